@@ -26,10 +26,6 @@ use kubemq_cli::{
     transactions,
 };
 
-/// What the server and `bench` say first in a build of the profile `dev`.
-const DEBUG_BUILD_NOTICE: &str =
-    "this is an unoptimized debug build, which is many times slower than one from `cargo install` or `--release`";
-
 /// A message broker with durable queues, events, commands and queries in one binary
 #[derive(Debug, clap::Parser)]
 #[command(
@@ -146,8 +142,8 @@ impl Cli {
             Command::Backup(backup) => backup.run(),
             Command::Ping(ping) => ping.run(),
             Command::Bench(bench) => {
-                if cfg!(debug_assertions) {
-                    output::note(format_args!("warning: {DEBUG_BUILD_NOTICE}"));
+                if let Some(notice) = crate::serve::BUILD_NOTICE {
+                    output::note(format_args!("warning: {notice}"));
                 }
                 bench.run()
             }

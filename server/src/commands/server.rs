@@ -10,7 +10,6 @@ use kubemq_runtime::{Runtime, chain};
 use kubemq_wire::telemetry;
 use kubemq_wire::telemetry::lines::{LogBuffer, LogWriterThread};
 
-use super::DEBUG_BUILD_NOTICE;
 use super::driver::Driver;
 use super::settings::{self, Settings};
 use crate::config::Config;
@@ -119,9 +118,6 @@ impl Server {
         lines: &LogBuffer,
     ) -> Result<Ended, ExitCode> {
         telemetry::start(&config.log, lines);
-        if cfg!(debug_assertions) {
-            tracing::info!("{DEBUG_BUILD_NOTICE}");
-        }
         if config.is_temporary && !bind::is_reachable_remotely(config.grpc.address) {
             loopback::enforce();
         }

@@ -39,6 +39,7 @@ use self::member::Member;
 use self::node::StartedNode;
 pub use self::preflight::preflight;
 use self::process::{EXIT_MARGIN, Listeners, Process, StopReason};
+pub(crate) use self::ready::BUILD_NOTICE;
 pub use self::routing::RoutingError;
 use self::signals::Signals;
 use crate::config::Config;

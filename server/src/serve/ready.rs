@@ -15,6 +15,13 @@ use super::kafka::KafkaAddresses;
 use crate::config::Config;
 use crate::peers::members::Members;
 
+/// What the ready line and `bench` say in a debug build.
+pub(crate) const BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
+    Some("this is an unoptimized debug build; `cargo install` builds a much faster program")
+} else {
+    None
+};
+
 /// Announces readiness once a leader is known.
 pub(super) fn announce_when_ready(node: &Node, members: Option<Members>, config: &Config, addresses: Addresses) {
     let replica = node.replica().clone();
@@ -62,6 +69,8 @@ struct Ready {
     durability: String,
     host: String,
     started_in_ms: u128,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    notice: Option<&'static str>,
 }
 
 /// The addresses that the server listens on.
@@ -110,6 +119,7 @@ impl Ready {
             durability: config.durability(),
             host: config.host.clone(),
             started_in_ms: runtime.clock.now().since(Instant::default()).as_millis(),
+            notice: BUILD_NOTICE,
         }
     }
 
@@ -120,9 +130,10 @@ impl Ready {
             let rest = self.rest.map(|rest| format!("REST {rest}, ")).unwrap_or_default();
             let mut kafka = kafka_text(self.kafka, self.kafka_advertised.as_deref());
             kafka.push_str(&kafka_text(self.kafka_external, self.kafka_external_advertised.as_deref()));
+            let notice = self.notice.map(|notice| format!(" ({notice})")).unwrap_or_default();
 
             output::line(format_args!(
-                "kubemq {} is ready: gRPC {}, {rest}{kafka}HTTP {}, data in {}, durability {}, dashboard at {}",
+                "kubemq {} is ready: gRPC {}, {rest}{kafka}HTTP {}, data in {}, durability {}, dashboard at {}{notice}",
                 self.version, self.grpc, self.http, self.data, self.durability, self.dashboard
             ))
         } else {
