@@ -57,6 +57,16 @@ impl ProducerState {
         self.batches.last().is_some_and(|batch| batch.count == 0)
     }
 
+    /// After an abort, returns how far a batch of the same epoch starts before the next sequence, unless it starts after it.
+    fn rewind_after_abort(&self, batch: BatchId) -> Option<u64> {
+        if !self.is_after_abort() || batch.epoch != self.epoch {
+            return None;
+        }
+
+        let behind = (self.next_sequence() + SEQUENCE_MODULUS).wrapping_sub(batch.sequence.into()) % SEQUENCE_MODULUS;
+        (behind < SEQUENCE_MODULUS / 2).then_some(behind)
+    }
+
     fn next_sequence(&self) -> u64 {
         self.batches.last().map_or(0, |batch| (u64::from(batch.sequence) + u64::from(batch.count)) % SEQUENCE_MODULUS)
     }
@@ -86,9 +96,18 @@ impl Producers {
         self.last_id
     }
 
-    /// Returns whether the next batch may skip sequences: after an abort, or if its producer may have been forgotten.
-    pub(crate) fn accepts_any_sequence(&self, key: ProducerKey) -> bool {
-        self.table.states.get(&key).map_or(key.producer <= self.highest_forgotten, ProducerState::is_after_abort)
+    /// Returns whether a batch would be stored although an earlier one is missing: after an abort, or if its producer may
+    /// have been forgotten.
+    pub(crate) fn could_overtake(&self, key: ProducerKey, batch: BatchId) -> bool {
+        match self.table.states.get(&key) {
+            Some(state) => state.rewind_after_abort(batch).is_some(),
+            None => key.producer <= self.highest_forgotten,
+        }
+    }
+
+    /// Returns whether a batch would be stored under a sequence that its producer used before its last abort.
+    pub(crate) fn reuses_sequence(&self, key: ProducerKey, batch: BatchId) -> bool {
+        self.table.states.get(&key).and_then(|state| state.rewind_after_abort(batch)).is_some_and(|behind| behind > 0)
     }
 
     /// Checks a batch of `count` records. If it is a retry, returns the batch that was stored.
@@ -103,10 +122,7 @@ impl Producers {
             None => batch.sequence == 0 || key.producer <= self.highest_forgotten,
             Some(state) if batch.epoch < state.epoch => return Err(OperationError::StaleProducerEpoch),
             Some(state) if batch.epoch > state.epoch => batch.sequence == 0,
-            Some(state) if state.is_after_abort() => {
-                let behind = (state.next_sequence() + SEQUENCE_MODULUS).wrapping_sub(batch.sequence.into());
-                behind % SEQUENCE_MODULUS < SEQUENCE_MODULUS / 2
-            }
+            Some(state) if state.is_after_abort() => state.rewind_after_abort(batch).is_some(),
             Some(state) => {
                 let is_retry = |stored: &&StoredBatch| stored.sequence == batch.sequence && stored.count == count;
                 if let Some(stored) = state.batches.iter().find(is_retry) {

@@ -49,7 +49,7 @@ pub enum PlantedBug {
     EarlyGroupOffset,
     /// A Kafka consumer gets its group's offset while a transaction has a newer one pending.
     IgnoredPendingOffset,
-    /// A delayed Kafka request counts as one of a new connection, so that an EndTxn can end the next transaction.
+    /// A Kafka producer keeps its epoch after it has repeated an EndTxn, whose first copy can end the next transaction.
     UnguardedEnd,
     /// A binding ignores the end of its node's lease.
     NoFence,

@@ -216,22 +216,55 @@ async fn a_fenced_producer_gets_the_error_that_its_version_knows() {
 }
 
 #[tokio::test]
-async fn a_request_that_was_stuck_on_an_abandoned_connection_does_not_end_the_next_transaction() {
+async fn a_client_that_reconnects_without_a_handshake_needs_no_retry() {
+    let server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create("t", 1).await;
+    kafka.wait_for_coordinator("g").await;
+    let mut producer = Producer::init(&address(&server), "a", LONG_TIMEOUT_MS).await;
+
+    // KafkaJS retries neither offsets nor a commit.
+    for offset in [1, 2] {
+        producer.kafka = Connection::open(&address(&server)).await;
+        producer.send_offset("g", "t", offset).await;
+
+        producer.kafka = Connection::open(&address(&server)).await;
+        assert_eq!(producer.kafka.call(0, &producer.end_request(true)).await.error_code, 0);
+        assert_eq!(kafka.committed("g", "t", 0).await, offset);
+    }
+}
+
+#[tokio::test]
+async fn batches_after_an_abort_on_another_connection_need_no_retry() {
+    let server = start(&[]).await;
+    let mut coordinator = Connection::open(&address(&server)).await;
+    coordinator.create("t", 1).await;
+    let mut producer = Producer::init(&address(&server), "a", LONG_TIMEOUT_MS).await;
+
+    // librdkafka does not resend a batch once the application aborts, and waits for it until the timeout.
+    for offset in 0..3 {
+        assert_eq!(producer.try_send("t", 0, &["aborted"]).await, Ok(offset));
+        assert_eq!(coordinator.call(3, &producer.end_request(false)).await.error_code, 0);
+    }
+}
+
+#[tokio::test]
+async fn a_fetch_lists_the_transaction_of_its_abort_marker() {
     let server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;
     kafka.create("t", 1).await;
     let mut producer = Producer::init(&address(&server), "a", LONG_TIMEOUT_MS).await;
-    producer.send("t", 0, &["first"]).await;
-
-    // So far, this connection has only negotiated its versions.
-    let mut abandoned = Connection::open(&address(&server)).await;
-    abandoned.call(3, &ApiVersionsRequest::default()).await;
-    assert_eq!(producer.end(true).await, 0);
-    producer.send("t", 0, &["second"]).await;
-
-    assert_eq!(abandoned.call(3, &producer.end_request(true)).await.error_code, COORDINATOR_LOAD_IN_PROGRESS);
+    producer.send("t", 0, &["aborted"; 3]).await;
     assert_eq!(producer.end(false).await, 0);
-    assert_eq!(kafka.read_committed("t", 0).await, ["first"]);
+
+    // This is the version that aiokafka 0.7 uses.
+    let response = kafka.call(4, &fetch_request("t", 0, 1).with_isolation_level(1)).await;
+    let marker = fetched(&response).unwrap().remove(0);
+    let listed = &response.responses[0].partitions[0].aborted_transactions.as_ref().unwrap()[0];
+
+    assert!(marker.control);
+    assert_eq!(listed.producer_id.0, marker.producer_id);
+    assert!(listed.first_offset <= marker.offset);
 }
 
 #[tokio::test]

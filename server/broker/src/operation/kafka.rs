@@ -116,8 +116,8 @@ pub struct Append {
     pub codec: Option<BatchCodec>,
     /// Whether the batch joins the open transaction of its producer. It must be false below level 6.
     pub is_transactional: bool,
-    /// For such a batch, a log entry that was applied before the client sent it; otherwise 0. A batch that may be older
-    /// than its producer's last abort is rejected, because it may belong to the aborted transaction.
+    /// For such a batch, the log entry as of which the proposer knows that it is no copy of an aborted batch; otherwise 0.
+    /// It is rejected if its producer has aborted since.
     pub applied: u64,
 }
 

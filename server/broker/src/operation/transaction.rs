@@ -22,10 +22,11 @@ pub struct ProducerEpoch {
     pub epoch: u16,
 }
 
-/// Tells a request from a delayed copy.
+/// Tells a request from a delayed copy: it is accepted only from the connection of the last one that it must not undo, or
+/// if it is known to be newer than that.
 ///
-/// A client repeats a request on another connection, and the first copy may arrive much later. So a request is accepted
-/// only from the connection of the last one that it must not undo, or if it is known to be newer than that.
+/// Ordinary clients fail at such rejections, so this program proposes only [`RequestOrigin::UNCHECKED`]. The operations
+/// of version 0.5.0 have real origins, and must keep their outcomes when they are replayed or applied beside it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestOrigin {
     /// Identifies the client's connection.
@@ -107,6 +108,9 @@ impl ProducerEpoch {
 }
 
 impl RequestOrigin {
+    /// Passes every check.
+    pub const UNCHECKED: Self = Self { connection: 0, applied: u64::MAX };
+
     fn decode(from: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(Self { connection: take_number(from)?, applied: take_number(from)? })
     }

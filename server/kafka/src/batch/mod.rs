@@ -13,7 +13,7 @@ pub(crate) use self::epoch::with_leader_epoch;
 pub(crate) use self::read::{Batch, BatchError, RecordBytes};
 pub use self::read::{MAX_BATCH_HEADERS, MAX_DECOMPRESSED_BYTES};
 pub use self::write::MAX_FETCHED_BATCH_BYTES;
-pub(crate) use self::write::{abort_marker, compressed, encode};
+pub(crate) use self::write::{MARKER_PRODUCER_ID, abort_marker, compressed, encode};
 
 const MAGIC: u8 = 2;
 /// The positions of fields in a batch. The length and the checksum each cover everything after themselves.

@@ -16,6 +16,8 @@ const MAX_RECORD_PREFIX_BYTES: usize = 21;
 /// The size at which a fetch response starts another batch: Kafka's default limit. It also keeps a batch far below
 /// 131,070 records, which is the most that older versions of Sarama accept.
 pub const MAX_FETCHED_BATCH_BYTES: usize = 1 << 20;
+/// The producer id of abort markers, which no producer has.
+pub(crate) const MARKER_PRODUCER_ID: i64 = 0;
 
 /// Encodes records so that the consumer continues at `next_offset`, also if there is a gap before it.
 pub(crate) fn encode(records: &[Record], next_offset: i64, is_log_append_time: bool) -> Bytes {
@@ -53,8 +55,10 @@ pub(crate) fn abort_marker(next_offset: i64) -> Bytes {
     let mut buffer = BytesMut::new();
     put_batch(&mut buffer, &[marker], next_offset - 1..next_offset, TRANSACTIONAL_BIT | CONTROL_BIT);
 
-    // A marker needs a producer id and an epoch. No producer has the id 0.
-    buffer[PRODUCER_AT..PRODUCER_AT + 8 + 2].fill(0);
+    let mut producer = &mut buffer[PRODUCER_AT..];
+    producer.put_i64(MARKER_PRODUCER_ID);
+    let epoch = 0;
+    producer.put_i16(epoch);
     seal(&mut buffer);
     buffer.freeze()
 }

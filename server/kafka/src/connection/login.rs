@@ -57,7 +57,7 @@ impl<'a> Login<'a> {
         };
         Ok(Self {
             port,
-            connection: gateway.kafka_connection(),
+            connection: KafkaConnection::default(),
             gateway,
             peer,
             own_address,
@@ -72,11 +72,6 @@ impl<'a> Login<'a> {
     /// Records the client library, which ApiVersions names before any other request.
     pub(super) fn set_software(&mut self, name: &str) {
         self.library = Library::named(name);
-    }
-
-    /// Call this before the response to a handshake, which clients wait for before they send more.
-    pub(super) fn finish_handshake(&self) {
-        self.connection.renew(&self.gateway);
     }
 
     pub(super) fn is_authenticated(&self) -> bool {

@@ -204,9 +204,6 @@ impl<'a> Requests<'a> {
                 }
             }
         };
-        if matches!(header.api, Api::ApiVersions | Api::SaslHandshake) {
-            self.login.finish_handshake();
-        }
 
         self.respond(Outcome::Ready(response), permit).await?;
         if login_error == errors::NONE { Ok(()) } else { Err(End::Closed) }

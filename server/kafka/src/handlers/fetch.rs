@@ -13,8 +13,8 @@ use super::{Context, Response, partition};
 use crate::port::IDLE_TIMEOUT;
 use crate::protocol::Header;
 use crate::protocol::messages::{
-    FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, FetchedTopic, ListOffsetsRequest,
-    ListOffsetsResponse, ListOffsetsTopic, ListedOffset, ListedTopic,
+    AbortedTransaction, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, FetchedTopic,
+    ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, ListedOffset, ListedTopic,
 };
 use crate::{batch, errors};
 
@@ -163,15 +163,24 @@ fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>,
     let error_code = errors::code(&result);
     let response = FetchedPartition { partition_index: wanted.partition, error_code, ..FetchedPartition::default() };
     let Ok(read) = result else { return response };
-    let records = match read.next_offset > wanted.fetch_offset {
-        true if read.records.is_empty() && read.has_aborts => batch::abort_marker(read.next_offset),
-        true => batch::encode(&read.records, read.next_offset, read.is_log_append_time),
-        false => Bytes::new(),
+
+    let mut aborted_transactions = Vec::new();
+    let records = if read.next_offset <= wanted.fetch_offset {
+        Bytes::new()
+    } else if read.records.is_empty() && read.has_aborts {
+        // Kafka lists the transaction of every abort marker, and aiokafka 0.7 fails at a marker without one.
+        let first_offset = wanted.fetch_offset;
+        aborted_transactions.push(AbortedTransaction { producer_id: batch::MARKER_PRODUCER_ID, first_offset });
+        batch::abort_marker(read.next_offset)
+    } else {
+        batch::encode(&read.records, read.next_offset, read.is_log_append_time)
     };
+
     FetchedPartition {
         high_watermark: read.high_watermark,
         last_stable_offset: read.last_stable_offset,
         log_start_offset: read.log_start_offset,
+        aborted_transactions,
         records: batch::with_leader_epoch(records, epoch),
         ..response
     }

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
 use crate::levels::CLIENT_LEVEL;
 use crate::name::{ChannelId, Kind};
-use crate::operation::{Append, Operation, ProducerEpoch};
+use crate::operation::{Append, BatchId, Operation, ProducerEpoch};
 use crate::options::RecordOptions;
 use crate::producers::{ProducerKey, StoredBatch};
 use crate::reference::Reference;
@@ -82,11 +82,17 @@ impl State {
         Ok(stored)
     }
 
-    /// Returns whether a producer's next batch for a partition may have any sequence. The proposer must then keep it from
-    /// overtaking an earlier one.
+    /// Returns whether a batch would be stored although an earlier one is missing. The proposer must then keep the order.
     #[must_use]
-    pub fn accepts_any_sequence(&self, topic: ChannelId, partition: u16, producer: u64) -> bool {
-        self.kafka.producers.accepts_any_sequence(ProducerKey { topic, partition, producer })
+    pub fn could_overtake(&self, topic: ChannelId, partition: u16, id: BatchId) -> bool {
+        self.kafka.producers.could_overtake(ProducerKey { topic, partition, producer: id.producer }, id)
+    }
+
+    /// Returns whether a batch would be stored under a sequence that its producer used before its last abort. The proposer
+    /// must then rule out that it is a delayed copy.
+    #[must_use]
+    pub fn reuses_sequence(&self, topic: ChannelId, partition: u16, id: BatchId) -> bool {
+        self.kafka.producers.reuses_sequence(ProducerKey { topic, partition, producer: id.producer }, id)
     }
 
     /// Indexes a native event that was just stored in channel `id`, if that channel serves as a topic.

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_COMMIT_METADATA_BYTES;
-use kubemq_broker::{CLIENT_LEVEL, ProducerEpoch, RequestOrigin, State, SubscriberKey};
+use kubemq_broker::{CLIENT_LEVEL, State, SubscriberKey};
 
 use super::admin::event;
 use super::{KafkaSession, locate};
@@ -18,8 +18,6 @@ use crate::types::kafka::coordinator::{GroupRequest, GroupResponse, OffsetToComm
 use crate::types::kafka::{CommittedOffset, ErrorCode, KafkaResult, Membership, TopicPartition, TransactionalProducer};
 
 const UNAVAILABLE: ErrorCode = ErrorCode::CoordinatorNotAvailable;
-/// The error for an offset that may be a delayed copy.
-const OLDER_CONNECTION: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
 /// The max size of the metadata of all offsets in one commit, which is one message to the leader.
 pub const MAX_TOTAL_METADATA_BYTES: usize = 16 << 20;
 
@@ -79,19 +77,10 @@ impl KafkaSession {
         membership: Membership,
         offsets: Vec<CommittedOffset>,
     ) -> Vec<KafkaResult<()>> {
-        let RequestOrigin { connection, applied } = self.connection.origin(self.gateway());
-        let sender = match self.admit_producer(producer).await {
-            Ok(ProducerEpoch { id, epoch }) => Sender { id, epoch, connection, applied },
-            Err(error) => return vec![Err(error); offsets.len()],
-        };
-
-        let results = self.send_offsets(Some(sender), membership, offsets).await;
-
-        let will_retry = results.iter().any(|it| it.as_ref().is_err_and(|error| error.code == OLDER_CONNECTION));
-        if will_retry && let Err(error) = self.renew_connection().await {
-            return vec![Err(error); results.len()];
+        match self.admit_producer(producer).await {
+            Ok(producer) => self.send_offsets(Some(producer.into()), membership, offsets).await,
+            Err(error) => vec![Err(error); offsets.len()],
         }
-        results
     }
 
     async fn send_offsets(

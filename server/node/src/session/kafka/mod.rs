@@ -92,7 +92,7 @@ impl Session {
             session: self.clone(),
             client: self.caller.identity.client().or(stated).unwrap_or(DEFAULT_CLIENT_ID).into(),
             lane: self.gateway.replica().outbox().lane(),
-            connection: self.gateway.kafka_connection().after_handshake(&self.gateway),
+            connection: KafkaConnection::default(),
             listener: Listener::Main,
             defaults: TopicDefaults::default(),
             consuming: Arc::default(),

@@ -107,13 +107,17 @@ impl KafkaSession {
     /// committed.
     pub async fn produce(&self, batches: Vec<ProduceBatch>) -> PendingProduce {
         let is_known = self.read(|state| batches.iter().all(|batch| locate(state, &batch.to).is_ok()));
-        let is_supported = self.supports_transactions() || batches.iter().all(|batch| !batch.is_transactional);
-        // This node may not have applied the creation of a topic yet, or of its configuration, or the latest level.
-        let is_current = is_known && is_supported && self.gateway().require_rules().is_ok();
+        let knows_transactions = batches.iter().all(|batch| !batch.is_transactional)
+            || (self.supports_transactions() && self.replica().leadership().is_leader());
+        // This node may not have applied the creation of a topic yet, or of its configuration, or the latest level, or the
+        // producer's last abort.
+        let is_current = is_known && knows_transactions && self.gateway().require_rules().is_ok();
         let barrier = if is_current { Ok(()) } else { self.barrier(ErrorCode::NotLeaderOrFollower).await };
         self.gateway().wait_for_capacity().await;
         let submit = |batch: ProduceBatch| {
-            let submitted = self.check_order(&batch).and_then(|()| barrier.clone()).and_then(|()| self.submit(&batch));
+            let submitted = self
+                .check_sequence(&batch)
+                .and_then(|applied| barrier.clone().and_then(|()| self.submit(&batch, applied)));
             submitted.inspect_err(|_| count_rejected(self.gateway(), batch.records.len()))
         };
         let batches: Vec<_> = batches.into_iter().map(submit).collect();
@@ -121,24 +125,42 @@ impl KafkaSession {
         PendingProduce { gateway: self.gateway().clone(), batches: batches.into_iter(), results }
     }
 
-    /// Rejects a batch that could overtake an earlier one. Call it before anything else can fail that one.
-    fn check_order(&self, batch: &ProduceBatch) -> KafkaResult<()> {
-        let Some(Ok(id)) = batch.producer.map(batch_id) else { return Ok(()) };
+    /// Rejects a batch that could overtake an earlier one. Call it before anything else can fail that one. Returns the
+    /// batch's [`Append::applied`].
+    ///
+    /// Kafka never stores a batch twice, but librdkafka gives the sequence of an aborted batch to its next one if it has
+    /// missed the response. So such a batch has to be sent again. A live client does that, and an abandoned connection
+    /// does not.
+    fn check_sequence(&self, batch: &ProduceBatch) -> KafkaResult<u64> {
+        let Some(Ok(id)) = batch.producer.map(batch_id) else { return Ok(0) };
         let located = self.read(|state| locate(state, &batch.to).map(|at| (at.topic.id(), at.number)));
-        let Ok((topic, partition)) = located else { return Ok(()) };
+        let Ok((topic, partition)) = located else { return Ok(0) };
 
         // Every batch is registered, because this node may learn only later of an abort that came before it.
         let key = BatchKey::new(topic, partition, id);
-        let is_first = self.connection.add_batch(self.gateway(), key);
-        if is_first || !self.read(|state| state.accepts_any_sequence(topic, partition, id.producer)) {
-            return Ok(());
+        let arrival = self.connection.add_batch(self.gateway(), key);
+        if arrival.is_first && !batch.is_transactional {
+            return Ok(0);
         }
 
-        self.connection.expect_retry(self.gateway(), key);
-        Err(RETRY.because(EARLIER_BATCH_MISSING))
+        let applied = self.read(|state| {
+            if !arrival.is_first && state.could_overtake(topic, partition, id) {
+                None
+            } else if !batch.is_transactional {
+                Some(0)
+            } else if state.reuses_sequence(topic, partition, id) {
+                Some(arrival.rejected_after.unwrap_or(0))
+            } else {
+                Some(state.entry())
+            }
+        });
+        applied.ok_or_else(|| {
+            self.connection.expect_retry(self.gateway(), key);
+            RETRY.because(EARLIER_BATCH_MISSING)
+        })
     }
 
-    fn submit(&self, batch: &ProduceBatch) -> KafkaResult<SubmittedBatch> {
+    fn submit(&self, batch: &ProduceBatch, applied: u64) -> KafkaResult<SubmittedBatch> {
         let name = batch.to.topic.as_str();
         self.check(name, Action::Write)?;
         self.require_support(ErrorCode::NotLeaderOrFollower)?;
@@ -162,7 +184,6 @@ impl KafkaSession {
         }
 
         let key = id.map(|id| BatchKey::new(topic, partition, id));
-        let applied = if is_transactional { self.connection.origin(self.gateway()).applied } else { 0 };
         let codec = batch.codec.filter(|_| self.replica().documents().borrow().level() >= CLIENT_LEVEL);
         let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec, is_transactional, applied };
         let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
@@ -289,7 +310,7 @@ impl SubmittedBatch {
         let Some(Outcome::Rejected(error)) = outcomes.first() else { return Ok(()) };
 
         let reason = match error {
-            OperationError::OlderConnection => "the batch may be older than the last abort; retry",
+            OperationError::OlderConnection => "the batch may be a copy of an aborted one; retry",
             // librdkafka would fail the transaction for a gap that this node has caused.
             OperationError::OutOfOrderSequence if connection.follows_rejected(gateway, *key) => EARLIER_BATCH_MISSING,
             _ => return Ok(()),

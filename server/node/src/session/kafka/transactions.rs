@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kubemq_broker::limits::MAX_NAME_BYTES;
 use kubemq_broker::{
-    KeyHash, Name, Operation, OperationError, Outcome, ProducerEpoch, State, TRANSACTION_LEVEL, TransactionOperation,
-    TransactionalId,
+    KeyHash, Name, Operation, OperationError, Outcome, ProducerEpoch, RequestOrigin, State, TRANSACTION_LEVEL,
+    TransactionOperation, TransactionalId,
 };
 
 use super::{KafkaSession, accepted, locate, rejected, signed};
@@ -61,9 +61,9 @@ impl KafkaSession {
             timeout_ms,
             min_id,
             stated: epoch_of(stated),
-            origin: self.connection.likely_origin(self.gateway()),
+            origin: RequestOrigin::UNCHECKED,
         };
-        match accepted(self.run(init).await?)? {
+        match self.run(init).await? {
             Outcome::Initialized { producer } => Ok(producer_of(&stated.name, producer)),
             _ => Err(UNAVAILABLE.because("no producer id was issued")),
         }
@@ -110,21 +110,9 @@ impl KafkaSession {
     /// If the producer is fenced or has no open transaction, or the call is not allowed. After a retriable error, the
     /// outcome is unknown.
     pub async fn end_transaction(&self, producer: &TransactionalProducer, commits: bool) -> KafkaResult<()> {
-        let origin = self.connection.origin(self.gateway());
         let producer = self.admit_producer(producer).await?;
 
-        accepted(self.run(TransactionOperation::End { producer, commits, origin }).await?)?;
-
-        // This spares the connection's next batch a retry.
-        if commits { Ok(()) } else { self.renew_connection().await }
-    }
-
-    /// Records that the connection's next request is newer than all that is stored now.
-    pub(super) async fn renew_connection(&self) -> KafkaResult<()> {
-        self.barrier(UNAVAILABLE).await?;
-
-        self.connection.renew(self.gateway());
-        Ok(())
+        self.run(TransactionOperation::End { producer, commits, origin: RequestOrigin::UNCHECKED }).await.map(drop)
     }
 
     async fn begin_transaction(&self, producer: &TransactionalProducer) -> KafkaResult<()> {
@@ -141,17 +129,12 @@ impl KafkaSession {
             }
         }
 
-        let begin = TransactionOperation::Begin { producer, origin: self.connection.likely_origin(self.gateway()) };
-        accepted(self.run(begin).await?).map(drop)
+        let begin = TransactionOperation::Begin { producer, origin: RequestOrigin::UNCHECKED };
+        self.run(begin).await.map(drop)
     }
 
     async fn run(&self, operation: TransactionOperation) -> KafkaResult<Outcome> {
-        let outcome = self.commit(vec![Operation::from(operation).to_bytes()], UNAVAILABLE).await?;
-
-        if outcome == Outcome::Rejected(OperationError::OlderConnection) {
-            self.renew_connection().await?;
-        }
-        Ok(outcome)
+        accepted(self.commit(vec![Operation::from(operation).to_bytes()], UNAVAILABLE).await?)
     }
 
     /// Checks that the caller may act as a producer. Whether that is fenced is left to the state machine.

@@ -47,25 +47,33 @@ impl Batch {
     }
 }
 
+/// What a connection knows about a batch that has arrived.
+pub(super) struct Arrival {
+    /// Whether it is remembered, and can overtake none.
+    pub(super) is_first: bool,
+    /// For a retry, what [`Unconfirmed::reject`] was given.
+    pub(super) rejected_after: Option<u64>,
+}
+
 /// The batches of a connection that are in flight or have failed.
 #[derive(Default)]
 pub(super) struct Unconfirmed(BTreeMap<BatchKey, Batch>);
 
 impl Unconfirmed {
-    /// Remembers a batch that has arrived, if there is space. For a retry, returns what [`Self::reject`] was given.
-    pub(super) fn add(&mut self, key: BatchKey, now: Instant) -> Option<u64> {
-        if let Some(known) = self.0.get_mut(&key) {
-            known.sent_at = now;
-            return known.rejected_after;
+    /// Remembers a batch that has arrived, if there is space.
+    pub(super) fn add(&mut self, key: BatchKey, now: Instant) -> Arrival {
+        if !self.0.contains_key(&key) && self.0.len() >= MAX_BATCHES {
+            self.0.retain(|_, batch| batch.is_recent(now));
+            if self.0.len() >= MAX_BATCHES {
+                return Arrival { is_first: false, rejected_after: None };
+            }
         }
 
-        if self.0.len() >= MAX_BATCHES {
-            self.0.retain(|_, batch| batch.is_recent(now));
-        }
-        if self.0.len() < MAX_BATCHES {
-            self.0.insert(key, Batch { sent_at: now, rejected_after: None });
-        }
-        None
+        let batch = self.0.entry(key).or_insert(Batch { sent_at: now, rejected_after: None });
+        batch.sent_at = now;
+        let rejected_after = batch.rejected_after;
+
+        Arrival { is_first: self.earlier(key, now).next().is_none(), rejected_after }
     }
 
     /// Records that the client is asked to retry a batch, after the log entry `applied`.
@@ -78,11 +86,6 @@ impl Unconfirmed {
     /// Forgets a stored batch, and those before it.
     pub(super) fn confirm(&mut self, key: BatchKey) {
         self.0.extract_if(key.first()..=key, |_, _| true).for_each(drop);
-    }
-
-    /// Returns whether a batch is remembered, and can overtake none.
-    pub(super) fn is_first(&self, key: BatchKey, now: Instant) -> bool {
-        self.0.contains_key(&key) && self.earlier(key, now).next().is_none()
     }
 
     /// Returns whether the client was asked to retry an earlier batch.

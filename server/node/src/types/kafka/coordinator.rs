@@ -61,10 +61,18 @@ pub(crate) struct Client {
 /// An [`OffsetSender`] on its way to the coordinator.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Sender {
-    pub(crate) id: u64,
-    pub(crate) epoch: u16,
-    pub(crate) connection: u64,
-    pub(crate) applied: u64,
+    id: u64,
+    epoch: u16,
+    connection: u64,
+    applied: u64,
+}
+
+impl From<ProducerEpoch> for Sender {
+    fn from(ProducerEpoch { id, epoch }: ProducerEpoch) -> Self {
+        let RequestOrigin { connection, applied } = RequestOrigin::UNCHECKED;
+
+        Self { id, epoch, connection, applied }
+    }
 }
 
 impl From<Sender> for OffsetSender {

@@ -11,7 +11,6 @@ use kubemq_node::types::kafka::KafkaResult;
 use super::super::clients::CLIENT;
 use super::super::kafka::is_retriable;
 use super::{Actor, CALL_TIMEOUT};
-use crate::run::PlantedBug;
 
 /// The longest that a request is stuck, in milliseconds.
 pub(super) const MAX_DELAY_MILLIS: u64 = 2_000;
@@ -71,7 +70,7 @@ impl Link {
 
     /// Sends a request once, and closes the connection without a response.
     pub(super) async fn send_and_abandon<T: Send + 'static>(&mut self, request: &Request<T>) {
-        let mut connection = self.take_connection().await;
+        let connection = self.take_connection().await;
         if self.actor.one_in(3) {
             let timeout = Duration::from_micros(self.actor.client.rng.below(5_000));
             connection.deliver(&self.actor, request, timeout).await;
@@ -82,9 +81,6 @@ impl Link {
         let request = Request(Arc::clone(&request.0));
         let arrive = async move {
             actor.client.sleep_up_to([30, 300, MAX_DELAY_MILLIS][actor.client.below(3)]).await;
-            if actor.plants(PlantedBug::UnguardedEnd) {
-                connection = Connection::open(&actor).await;
-            }
 
             actor.model.lock().stats.delayed += 1;
             connection.deliver(&actor, &request, CALL_TIMEOUT).await;
@@ -119,9 +115,7 @@ impl Connection {
         loop {
             let node = actor.client.node();
             let incarnation = actor.cluster().incarnation(node).map(|it| it.number);
-            let handshake = actor.cluster().call(node, CALL_TIMEOUT, |it| async move {
-                it.node.gateway().kafka_connection().after_handshake(it.node.gateway())
-            });
+            let handshake = actor.cluster().call(node, CALL_TIMEOUT, |_| async { KafkaConnection::default() });
 
             match handshake.await.zip(incarnation) {
                 Some((state, incarnation)) => return Self { node, incarnation, state },

@@ -1,8 +1,8 @@
 //! A transactional producer, as Kafka's clients implement it.
 //!
-//! The protocol lets a delayed Produce or TxnOffsetCommit join the next transaction of the same epoch. So the producer
-//! takes a new epoch after a batch that it has given up on. Unlike those clients, it also does so after offsets that it
-//! had to send again.
+//! As in Kafka, a delayed EndTxn or TxnOffsetCommit can affect a later transaction of the same epoch, and so can a delayed
+//! batch of which no copy was stored. So unlike those clients, the producer takes a new epoch after a transaction that may
+//! have left such a request in the network. It keeps the epoch after all other delayed requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -40,6 +40,8 @@ pub(super) struct Producer {
     transaction: TransactionId,
     /// The partitions that were added to the transaction.
     added: BTreeSet<Partition>,
+    /// Whether an EndTxn or a TxnOffsetCommit of this epoch may still arrive.
+    has_stray_request: bool,
 }
 
 /// Returns the request that stores a batch, and responds with its first offset.
@@ -60,6 +62,7 @@ impl Producer {
             sequences: BTreeMap::new(),
             transaction: 0,
             added: BTreeSet::new(),
+            has_stray_request: false,
         };
 
         if producer.initialize().await { Ok(producer) } else { Err("a new producer got no epoch".to_owned()) }
@@ -76,6 +79,7 @@ impl Producer {
         self.actor.client.scenario.check(self.actor.model.lock().initialized(&identity));
         self.identity = identity;
         self.sequences.clear();
+        self.has_stray_request = false;
         true
     }
 
@@ -87,8 +91,8 @@ impl Producer {
 
         match result {
             Err(Interruption::Crashed) => false,
-            Ok(()) => true,
-            Err(_) => self.initialize().await,
+            Ok(()) if !self.has_stray_request || self.actor.plants(PlantedBug::UnguardedEnd) => true,
+            _ => self.initialize().await,
         }
     }
 
@@ -124,15 +128,15 @@ impl Producer {
             self.link.send_and_abandon(&produce).await;
             return Err(Interruption::NeedsEpoch);
         }
-        if self.actor.one_in(40) {
-            // librdkafka drops a batch that awaits its retry when the application aborts, and keeps its epoch.
-            self.link.send_and_abandon(&produce).await;
-            self.sequences.insert(to, sequence);
-            return Err(Interruption::MustAbort);
-        }
 
         let offset = self.link.send(&produce).await.result.map_err(|error| self.on_error("Produce", &error))?;
         self.actor.client.scenario.check(self.actor.model.lock().acknowledged(&ids, offset));
+
+        if self.actor.one_in(40) {
+            // If librdkafka misses the response and the application aborts, it keeps its epoch and reuses the sequence.
+            self.sequences.insert(to, sequence);
+            return Err(Interruption::MustAbort);
+        }
         Ok(())
     }
 
@@ -158,7 +162,10 @@ impl Producer {
             }
         });
 
-        self.link.send(&commit).await.result.map_err(|error| match error.code {
+        let reply = self.link.send(&commit).await;
+        self.has_stray_request |= reply.is_retry;
+
+        reply.result.map_err(|error| match error.code {
             ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId => Interruption::MustAbort,
             _ => self.on_error("TxnOffsetCommit", &error),
         })
@@ -190,6 +197,7 @@ impl Producer {
 
         let is_inverted = self.actor.plants(if commits { PlantedBug::DroppedCommit } else { PlantedBug::VisibleAbort });
         let reply = self.link.send(&self.end_request(commits != is_inverted)).await;
+        self.has_stray_request |= reply.is_retry;
 
         match &reply.result {
             Ok(()) if commits => self.actor.client.scenario.check(self.actor.model.lock().committed(self.transaction)),

@@ -18,6 +18,7 @@ use crate::types::log_limiter::LogLimiter;
 const TIMEOUT: Duration = Duration::from_secs(600);
 const TIMEOUT_MS: i32 = 600_000;
 const FENCED: Option<ErrorCode> = Some(ErrorCode::InvalidProducerEpoch);
+const RETRY: Option<ErrorCode> = Some(ErrorCode::NotEnoughReplicas);
 const DENIED: Option<ErrorCode> = Some(ErrorCode::TransactionalIdAuthorizationFailed);
 
 /// A transactional producer on one connection.
@@ -47,6 +48,21 @@ impl Producer {
 
         let batch = ProduceBatch { producer, is_transactional: true, ..batch };
         self.kafka.produce(vec![batch]).await.await.remove(0).map(|appended| appended.base_offset)
+    }
+
+    /// Sends one record on any connection, without beginning a transaction.
+    async fn submit_on(&self, kafka: &KafkaSession, sequence: i32) -> PendingProduce {
+        let producer = Some(ProducerSequence { id: self.identity.id, epoch: self.identity.epoch, sequence });
+
+        kafka.produce(vec![ProduceBatch { producer, is_transactional: true, ..batch(0, &["x"]) }]).await
+    }
+
+    async fn error_on(&self, kafka: &KafkaSession, sequence: i32) -> Option<ErrorCode> {
+        code(self.submit_on(kafka, sequence).await.await.remove(0))
+    }
+
+    async fn begin(&self) {
+        self.kafka.add_partitions(&self.identity, &[at(0)]).await.remove(0).unwrap();
     }
 
     async fn send(&mut self, partition: i32, values: &[&str]) {
@@ -251,6 +267,8 @@ async fn a_batch_with_the_sequence_of_an_aborted_one_is_stored_and_not_taken_for
     producer.sequences[0] = 2;
     assert_eq!(code(producer.try_send(batch(0, &["gap"])).await), Some(ErrorCode::OutOfOrderSequenceNumber));
 
+    producer.sequences[0] = 0;
+    assert_eq!(code(producer.try_send(batch(0, &["new"])).await), RETRY);
     for _retry in 0..2 {
         producer.sequences[0] = 0;
         assert_eq!(producer.try_send(batch(0, &["new"])).await, Ok(1));
@@ -259,57 +277,59 @@ async fn a_batch_with_the_sequence_of_an_aborted_one_is_stored_and_not_taken_for
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn delayed_batches_of_an_aborted_transaction_cannot_join_the_next_one() {
-    let fixture = Fixture::new(2).await;
-    let producer = Producer::init(&fixture.kafka, "a").await;
-    let TransactionalProducer { id, epoch, .. } = producer.identity;
-    let send_on = async |kafka: &KafkaSession, partition| {
-        let producer = Some(ProducerSequence { id, epoch, sequence: 0 });
-        let batch = ProduceBatch { producer, is_transactional: true, ..batch(partition, &["x"]) };
-        code(kafka.produce(vec![batch]).await.await.remove(0))
-    };
-    let begin = async || producer.kafka.add_partitions(&producer.identity, &[at(0)]).await.remove(0).unwrap();
-    let too_old = Some(ErrorCode::NotEnoughReplicas);
-
+async fn a_delayed_copy_of_an_aborted_batch_is_not_stored_again() {
+    let fixture = Fixture::new(1).await;
     let abandoned = fixture.node.session().kafka("test");
-    let live = fixture.node.session().kafka("test");
-    begin().await;
-    assert_eq!(send_on(&abandoned, 1).await, None);
+    let mut producer = Producer::init(&fixture.kafka, "a").await;
+    producer.send(0, &["aborted"]).await;
     producer.end(false).await;
-    begin().await;
+    producer.begin().await;
 
-    assert_eq!([send_on(&abandoned, 0).await, send_on(&abandoned, 1).await], [too_old; 2]);
-    assert_eq!([send_on(&live, 0).await, send_on(&live, 0).await], [too_old, None], "a live client retries");
+    assert_eq!(producer.error_on(&abandoned, 0).await, RETRY);
+
+    producer.send(0, &["kept"]).await;
+    producer.end(true).await;
+    assert_eq!(fixture.contents(0).await, ["kept"]);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pipelined_batches_after_an_abort_need_no_retry_on_any_connection() {
+    let fixture = Fixture::new(1).await;
+    let older = fixture.node.session().kafka("test");
+    let producer = Producer::init(&fixture.kafka, "a").await;
+
+    for first in [0, 2, 4] {
+        producer.begin().await;
+        let pending = [producer.submit_on(&older, first).await, producer.submit_on(&older, first + 1).await];
+        for (results, offset) in pending.into_iter().zip(first..) {
+            assert_eq!(results.await.remove(0).unwrap().base_offset, i64::from(offset));
+        }
+        producer.end(false).await;
+    }
     fixture.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_batch_after_an_abort_overtakes_one_that_has_to_be_retried() {
-    let fixture = Fixture::new(3).await;
-    let older = fixture.node.session().kafka("test");
-    let mut producer = Producer::init(&fixture.kafka, "a").await;
-    producer.send(0, &["aborted"; 5]).await;
-    producer.end(false).await;
-    producer.kafka.add_partitions(&producer.identity, &[at(0)]).await.remove(0).unwrap();
+    // The second batch has a used sequence, the next one, or one after a gap.
+    for (aborted, second) in [(5, 1), (1, 1), (1, 2)] {
+        let fixture = Fixture::new(1).await;
+        let kafka = &fixture.kafka;
+        let mut producer = Producer::init(kafka, "a").await;
+        producer.send(0, &vec!["aborted"; aborted]).await;
+        producer.end(false).await;
+        producer.begin().await;
 
-    let TransactionalProducer { id, epoch, .. } = producer.identity;
-    let send = async |partition, sequence| {
-        let producer = Some(ProducerSequence { id, epoch, sequence });
-        let batch = ProduceBatch { producer, is_transactional: true, ..batch(partition, &["x"]) };
-        code(older.produce(vec![batch]).await.await.remove(0))
-    };
-    let retry = Some(ErrorCode::NotEnoughReplicas);
+        assert_eq!(producer.error_on(kafka, 0).await, RETRY);
+        assert_eq!(producer.error_on(kafka, second).await, RETRY);
 
-    assert_eq!([send(0, 0).await, send(1, 0).await, send(2, 0).await], [retry; 3]);
-    assert_eq!(send(2, 0).await, None, "the retry of any batch shows that the client is live");
-
-    // Partition 0 would accept any aborted sequence, and partition 1 would report a gap.
-    for partition in [0, 1] {
-        assert_eq!(send(partition, 1).await, retry);
-        assert_eq!([send(partition, 0).await, send(partition, 1).await], [None; 2]);
-        assert_eq!(send(partition, 9).await, Some(ErrorCode::OutOfOrderSequenceNumber));
+        for sequence in 0..=second {
+            assert_eq!(producer.error_on(kafka, sequence).await, None);
+        }
+        assert_eq!(producer.error_on(kafka, 9).await, Some(ErrorCode::OutOfOrderSequenceNumber));
+        fixture.node.stop().await;
     }
-    fixture.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -334,21 +354,22 @@ async fn packed_events_do_not_give_way_to_the_overstated_rest_of_their_block() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delayed_request_neither_fences_its_producer_nor_begins_a_transaction() {
+async fn each_request_of_a_transaction_may_come_on_another_connection() {
     let fixture = Fixture::new(1).await;
-    let [first, second] = [(); 2].map(|()| fixture.node.session().kafka("test"));
-    let too_old = Some(ErrorCode::CoordinatorLoadInProgress);
-    let mut producer = Producer::init(&fixture.kafka, "a").await;
+    let mut connections: Vec<_> = (0..10).map(|_| fixture.node.session().kafka("test")).collect();
+    Producer::init(&fixture.kafka, "a").await;
+    let mut producer = Producer::init(&connections.remove(0), "a").await;
 
-    assert_eq!(code(first.init_transactions(&named("a"), TIMEOUT_MS, TIMEOUT).await), too_old);
-    producer.send(0, &["x"]).await;
-    producer.end(true).await;
+    for (offset, commits, expected) in [(1, true, 1), (2, false, 1), (3, true, 3)] {
+        producer.kafka = connections.remove(0);
+        producer.send(0, &["x"]).await;
+        producer.kafka = connections.remove(0);
+        producer.send_offset(&outside("g"), offset).await.unwrap();
+        producer.kafka = connections.remove(0);
+        producer.end(commits).await;
 
-    assert_eq!(code(second.add_group(&producer.identity, "g").await), too_old);
-    assert_eq!(fixture.kafka.read(|state| state.transactions().open_count()), 0);
-
-    assert_eq!(second.add_group(&producer.identity, "g").await, Ok(()), "a live client retries");
-    assert_eq!(Producer::init(&first, "a").await.identity.epoch, 1);
+        assert_eq!(fixture.committed("g", 0).await, expected);
+    }
     fixture.node.stop().await;
 }
 
@@ -370,76 +391,20 @@ async fn a_batch_of_a_forgotten_producer_does_not_overtake_one_that_failed() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_without_a_handshake_has_to_repeat_its_commit() {
+async fn a_new_epoch_keeps_delayed_requests_from_the_next_transaction() {
     let fixture = Fixture::new(1).await;
+    let mut delayed = Producer::init(&fixture.node.session().kafka("test"), "a").await;
+    delayed.send(0, &["first"]).await;
+    delayed.end(true).await;
+
     let mut producer = Producer::init(&fixture.kafka, "a").await;
-    producer.send(0, &["x"]).await;
-    let silent = fixture.node.session().kafka("test").on_connection(fixture.node.gateway().kafka_connection());
+    producer.send(0, &["second"]).await;
+    assert_eq!(delayed.error_on(&delayed.kafka, 1).await, FENCED);
+    assert_eq!(code(delayed.send_offset(&outside("g"), 1).await), FENCED);
+    assert_eq!(code(delayed.kafka.end_transaction(&delayed.identity, true).await), FENCED);
 
-    assert_eq!(
-        code(silent.end_transaction(&producer.identity, true).await),
-        Some(ErrorCode::CoordinatorLoadInProgress)
-    );
-    assert_eq!(silent.end_transaction(&producer.identity, true).await, Ok(()));
-    fixture.node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_delayed_offset_cannot_join_the_next_transaction() {
-    let fixture = Fixture::new(1).await;
-    let producer = Producer::init(&fixture.kafka, "a").await;
-    let outsider = Membership { group: "g".to_owned(), generation: -1, member: MemberIdentity::default() };
-    let send_on = async |kafka: &KafkaSession, offset| {
-        let offsets = vec![CommittedOffset { at: at(0), offset, metadata: String::new() }];
-        kafka.commit_in_transaction(&producer.identity, outsider.clone(), offsets).await.remove(0)
-    };
-    let committed =
-        || fixture.kafka.read(|state| state.topic("t")?.cursor(&SubscriberKey::group(&Name::new("g").unwrap())));
-
-    let abandoned = fixture.node.session().kafka("test");
-    let spare = fixture.node.session().kafka("test");
-    fixture.produce(batch(0, &["x"; 9])).await.unwrap();
-    producer.send_offset(&outsider, 1).await.unwrap();
-    producer.end(true).await;
-    producer.send_offset(&outsider, 2).await.unwrap();
-
-    assert_eq!(code(send_on(&abandoned, 1).await), Some(ErrorCode::CoordinatorLoadInProgress));
-    producer.end(true).await;
-    assert_eq!(committed(), Some(2));
-
-    producer.send_offset(&outsider, 3).await.unwrap();
-    assert_eq!(code(send_on(&spare, 4).await), Some(ErrorCode::CoordinatorLoadInProgress));
-    assert_eq!(send_on(&spare, 4).await, Ok(()), "a live client retries");
-    assert_eq!(send_on(&fixture.node.session().kafka("test"), 5).await, Ok(()));
-    producer.end(true).await;
-    assert_eq!(committed(), Some(5));
-
-    // The producer aborts before any copy of its offset has arrived.
-    let slow = fixture.node.session().kafka("test");
-    producer.kafka.add_group(&producer.identity, "g").await.unwrap();
     producer.end(false).await;
-    producer.kafka.add_group(&producer.identity, "g").await.unwrap();
-    assert_eq!(code(send_on(&slow, 9).await), Some(ErrorCode::CoordinatorLoadInProgress));
-    producer.end(true).await;
-    assert_eq!(committed(), Some(5));
-    fixture.node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_delayed_request_cannot_end_the_next_transaction() {
-    let fixture = Fixture::new(1).await;
-    let mut producer = Producer::init(&fixture.kafka, "a").await;
-    let older = fixture.node.session().kafka("test");
-    producer.send(0, &["x"]).await;
-
-    let delayed = older.end_transaction(&producer.identity, true).await;
-    assert_eq!(code(delayed), Some(ErrorCode::CoordinatorLoadInProgress));
-    assert_eq!(fixture.find_committed(OffsetQuery::Latest).await, 0);
-
-    assert_eq!(older.end_transaction(&producer.identity, true).await, Ok(()), "a live client retries");
-    producer.kafka = older;
-    producer.send(0, &["y"]).await;
-    assert_eq!(fixture.node.session().kafka("test").end_transaction(&producer.identity, true).await, Ok(()));
+    assert_eq!(fixture.contents(0).await, ["first"]);
     fixture.node.stop().await;
 }
 
