@@ -10,7 +10,8 @@
 //! time has passed. After a reboot, the earliest clock among the leader and the peers that it has reached counts, so
 //! one wrong clock expires nothing. A process that restarts without a reboot does not need this; see [`TimeFile`].
 //! Second, clients see wall-clock time, computed as cluster time plus an [`ClockOffset`]. Every entry carries the
-//! offset, so all nodes report the same time. The leader updates it when its wall clock is adjusted.
+//! offset, so all nodes report the same time, and a state machine can remember the offsets of the past. The leader updates
+//! it when its wall clock differs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -14,7 +14,7 @@ use kubemq_storage::fs::{Anchor, DirLock, Disk, small};
 use kubemq_storage::snapshot::Reserve;
 
 /// The format version that this program writes.
-pub const FORMAT_VERSION: u32 = 6;
+pub const FORMAT_VERSION: u32 = 7;
 /// The oldest supported version. An older directory is upgraded to [`FORMAT_VERSION`] when a node starts on it. Every
 /// component can read the older formats, and the log adds the footers that older body files lack. The marker keeps out
 /// older programs, which would not understand newly written data.
@@ -398,8 +398,8 @@ mod tests {
         let rows = [
             (
                 "FORMAT",
-                "kubemq data directory, format 7\n",
-                "has format version 7, but this program supports up to version 6",
+                "kubemq data directory, format 8\n",
+                "has format version 8, but this program supports up to version 7",
             ),
             ("FORMAT", "something\n", "its FORMAT file has unexpected contents"),
             ("FORMAT", "", "its FORMAT file has unexpected contents"),

@@ -148,6 +148,8 @@ pub enum FindingCode {
     CompactionUnconfirmed,
     /// A Kafka transaction has been open for 30 seconds, and readers cannot pass it. The subject is the topic.
     TransactionBlocking,
+    /// A topic's configuration asks for a feature of Kafka that this broker lacks. The subject is the topic.
+    TopicSettingIgnored,
 }
 
 /// How urgent a problem is.

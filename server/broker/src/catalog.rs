@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::clock_history::ClockHistory;
 use crate::effect::{OperationError, Outcome};
 use crate::levels::{CATALOG_LEVEL, FIRST_LEVEL};
 use crate::limits::{MAX_CATALOG_BYTES, MAX_DOCUMENT_BYTES, MAX_DOCUMENTS};
@@ -37,11 +38,19 @@ pub struct Documents {
     /// The partition count of each topic that has several. It repeats what the channels say, so that permission checks
     /// can map a partition to its topic without the lock that guards the state.
     partition_counts: Arc<BTreeMap<Arc<str>, u16>>,
+    /// It is kept here because every delivery reads it, also without that lock.
+    pub(crate) clock: ClockHistory,
 }
 
 impl Default for Documents {
     fn default() -> Self {
-        Self { level: FIRST_LEVEL, all: Arc::default(), bytes: 0, partition_counts: Arc::default() }
+        Self {
+            level: FIRST_LEVEL,
+            all: Arc::default(),
+            bytes: 0,
+            partition_counts: Arc::default(),
+            clock: ClockHistory::default(),
+        }
     }
 }
 
@@ -50,6 +59,12 @@ impl Documents {
     #[must_use]
     pub fn level(&self) -> u32 {
         self.level
+    }
+
+    /// Returns the clock offsets of the entries so far.
+    #[must_use]
+    pub fn clock(&self) -> &ClockHistory {
+        &self.clock
     }
 
     /// Returns the document with this name.
@@ -76,6 +91,7 @@ impl Documents {
         self.level == earlier.level
             && Arc::ptr_eq(&self.all, &earlier.all)
             && Arc::ptr_eq(&self.partition_counts, &earlier.partition_counts)
+            && self.clock.is_same(&earlier.clock)
     }
 
     /// Returns the name by which rules, retention and the policy know an events-store channel: that of its topic if it

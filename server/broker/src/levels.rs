@@ -15,5 +15,7 @@ pub const CLIENT_LEVEL: u32 = 6;
 pub const PACK_LEVEL: u32 = CLIENT_LEVEL;
 /// The level that adds Kafka's transactions.
 pub const TRANSACTION_LEVEL: u32 = CLIENT_LEVEL;
+/// The level that adds the history of clock offsets, which keeps the timestamps of stored messages from changing.
+pub const CLOCK_LEVEL: u32 = 7;
 /// The highest level whose operations this program can apply.
-pub const NEWEST_LEVEL: u32 = CLIENT_LEVEL;
+pub const NEWEST_LEVEL: u32 = CLOCK_LEVEL;

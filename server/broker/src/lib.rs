@@ -14,13 +14,14 @@
 //! | `runs`, `packed`, `due_window`, `topic` | The index of a channel's messages; its packed prefix; the delayed messages that are due next; a channel as a Kafka topic |
 //! | `effect`, `copies`, `packed_sizes` | The results of applying an entry; the messages that were stored again; the sizes of packed events |
 //! | `operation` | The changes that entries contain, and their encoding |
-//! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index`, `pack`, `pending_offsets` | Values that operations and the state share |
+//! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index`, `clock_history`, `pack`, `pending_offsets` | Values that operations and the state share |
 //! | `codec` | The encoding of numbers and strings |
 //! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history` | Names, locations in the log, and marks on sequences |
 //! | [`limits`], `levels` | Constants |
 
 mod catalog;
 mod channel;
+mod clock_history;
 mod codec;
 mod copies;
 mod cursors;
@@ -54,13 +55,15 @@ mod transactions;
 
 pub use catalog::{Document, Documents, TOPIC_PREFIX};
 pub use channel::{Channel, CutBlock, Location, Lookup, Measure, MessageRange, SizeCut, Totals};
+pub use clock_history::{ClockChange, ClockHistory};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
 pub use levels::{
-    CATALOG_LEVEL, CLIENT_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL, TRANSACTION_LEVEL,
+    CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL,
+    TRANSACTION_LEVEL,
 };
 pub use limits::Limits;
 pub use name::{ChannelId, Kind, Name, NameError};
@@ -85,7 +88,7 @@ pub use state::referenced::{ReferenceWalk, ReferencedRange};
 pub use state::restore::{RestoreError, SnapshotLoader};
 pub use state::snapshot::{Snapshot, SnapshotChunks};
 pub use state::snapshot_reader::{SnapshotBlocks, WalkStep};
-pub use time_index::EventTimes;
+pub use time_index::{EventTimes, TimeSpan};
 pub use timer::{Scheduled, TimerRef};
 pub use timers::{Delayed, DelayedPage, DelayedPosition, Due};
 pub use transactions::{Ending, OpenTransaction, TransactionalId, Transactions};

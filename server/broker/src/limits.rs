@@ -154,3 +154,6 @@ impl Default for Limits {
         Self { channels: MAX_CHANNELS, origins: MAX_ORIGINS }
     }
 }
+
+/// Max number of changes of the clock offset that are remembered.
+pub const MAX_CLOCK_CHANGES: usize = 16_384;

@@ -40,6 +40,17 @@ pub(crate) struct Span {
     pub(crate) greatest: EventTimes,
 }
 
+/// Consecutive events with bounds of their times. The events that set the bounds may have been removed since.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TimeSpan {
+    /// Their sequences.
+    pub sequences: Range<u64>,
+    /// None of them is later.
+    pub greatest: EventTimes,
+    /// None of them was stored before this cluster time.
+    pub stored_from: u64,
+}
+
 /// See the module documentation.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TimeIndex {
@@ -88,20 +99,21 @@ impl TimeIndex {
         None
     }
 
-    /// Returns the spans among `sequences` that may have the greatest timestamp.
-    pub(crate) fn latest(&self, sequences: &Range<u64>) -> Vec<Range<u64>> {
-        let starts = std::iter::once(self.start).chain(self.spans.iter().map(|span| span.end));
-        let mut spans = starts
-            .zip(&self.spans)
-            .map(|(start, span)| (start.max(sequences.start)..span.end.min(sequences.end), span.greatest))
-            .filter(|(range, _)| !range.is_empty());
+    /// Returns the spans that have some of `sequences`.
+    pub(crate) fn spans_among(&self, sequences: &Range<u64>) -> Vec<TimeSpan> {
+        let mut found = Vec::new();
+        let mut start = self.start;
+        let mut stored_from = 0;
 
-        // The first span's maximums may be those of trimmed events.
-        let first = spans.next();
-        let by_timestamp = spans.clone().max_by_key(|(_, greatest)| greatest.timestamp_ms);
-        let by_entry = spans.max_by_key(|(_, greatest)| greatest.stored_at);
-
-        [first, by_timestamp, by_entry].into_iter().flatten().map(|(range, _)| range).collect()
+        for &Span { end, greatest } in &self.spans {
+            let sequences = start.max(sequences.start)..end.min(sequences.end);
+            if !sequences.is_empty() {
+                found.push(TimeSpan { sequences, greatest, stored_from });
+            }
+            start = end;
+            stored_from = stored_from.max(greatest.stored_at);
+        }
+        found
     }
 }
 
@@ -119,7 +131,9 @@ mod tests {
         assert_eq!(index.find(3, times(400, 8)), Some(3..11));
         assert_eq!(index.find(11, times(400, 8)), Some(31..41));
         assert_eq!(index.find(11, times(400, 7)), Some(21..31));
-        assert_eq!(index.latest(&(3..41)), [3..11, 31..41, 21..31]);
+        let spans = index.spans_among(&(25..35));
+        assert_eq!(spans[0], TimeSpan { sequences: 25..31, greatest: times(0, 7), stored_from: 0 });
+        assert_eq!(spans[1..], [TimeSpan { sequences: 31..35, greatest: times(500, 0), stored_from: 7 }]);
         index.trim(12);
         assert_eq!(index.find(1, times(600, 8)), None);
         assert_eq!(index.find(1, times(100, 8)), Some(11..21));

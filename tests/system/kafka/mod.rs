@@ -19,6 +19,8 @@ mod scenarios;
 mod security;
 mod settings;
 mod stalled;
+#[cfg(target_os = "linux")]
+mod timestamps;
 mod transactions;
 mod transactions_operators;
 mod whole_groups;

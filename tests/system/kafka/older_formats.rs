@@ -1,6 +1,7 @@
 //! Guarantee: the body files and backups of version 0.4.0 are read whole, also through the partitions of a topic.
+//! The transactions of version 0.5.0 keep their outcomes.
 //!
-//! That version wrote `format-5-bodies`: a data directory and a backup of it. Each of 300 rounds sent `CHANNEL-ROUND` to
+//! Version 0.4.0 wrote `format-5-bodies`: a data directory and a backup of it. Each of 300 rounds sent `CHANNEL-ROUND` to
 //! two streams, two queues and one of a topic's three partitions. The first hundred rounds went through a restore, most of
 //! the second through compaction, and the third follow the last snapshot. Each hundred also had one delayed message. Ten
 //! jobs were consumed.
@@ -14,6 +15,7 @@ use kubemq_tests::{Client, Options, Server};
 
 use super::connection::Connection;
 use super::raw::values;
+use super::transactions::{LONG_TIMEOUT_MS, Producer};
 use super::{address, with_kafka};
 use crate::durability::older_formats::unpack;
 
@@ -83,4 +85,26 @@ async fn a_backup_of_format_5_is_restored() {
     let directory = unpack("format-5-bodies");
 
     restore_and_serve(&directory.path().join("backup")).await;
+}
+
+/// Version 0.5.0 wrote these transactions to partition 0 of `ledger`, and was killed: 100 committed records, 3 aborted
+/// and 100 committed ones, which are packed and in a snapshot. The log after that has 2 records whose commit was rejected
+/// as a delayed request and which were then aborted, a committed record, and an open one.
+#[tokio::test]
+async fn transactions_in_format_6_keep_their_outcomes() {
+    let directory = unpack("format-6-transactions");
+    let options = Options { data: Some(directory.path().join("data")), ..Options::default() };
+    let mut server = Server::start_with(with_kafka(options, &["store.maxRetention=0"])).await;
+    let numbered = [sent("packed", 0..100), sent("second", 0..100), sent("last", 0..1)].concat();
+    let expected: Vec<String> = numbered.iter().map(|name| format!("{name} {}", "x".repeat(200))).collect();
+
+    // This aborts the open transaction, unless its timeout has.
+    Producer::init(&address(&server), "shop", LONG_TIMEOUT_MS).await;
+    for _start in 0..2 {
+        let mut kafka = Connection::open(&address(&server)).await;
+        assert_eq!(kafka.read_committed("ledger", 0).await, expected);
+
+        server.stop().await;
+        server.restart().await;
+    }
 }

@@ -43,6 +43,7 @@ scenarios! {
     offsets_are_found_by_time_inside_batches,
     bad_batches_are_rejected_and_store_nothing,
     topics_are_created_grown_trimmed_and_deleted,
+    records_are_deleted_only_if_the_cleanup_policy_allows_it,
     topic_configuration_is_changed_and_takes_effect,
     a_second_member_causes_a_rebalance,
     a_static_member_returns_without_a_rebalance,
@@ -242,6 +243,28 @@ async fn topics_are_created_grown_trimmed_and_deleted(address: &str) {
     assert_eq!(kafka.call(5, &delete).await.responses[0].error_code, 0);
     wait_for_partitions(&mut kafka, "managed", 0).await;
     assert_eq!(kafka.call(1, &delete).await.responses[0].error_code, 3);
+}
+
+async fn records_are_deleted_only_if_the_cleanup_policy_allows_it(address: &str) {
+    const POLICY_VIOLATION: i16 = 44;
+    let mut kafka = Connection::open(address).await;
+
+    for (topic, policy, error_code, start) in
+        [("table", "compact", POLICY_VIOLATION, 0), ("window", "compact,delete", 0, 1)]
+    {
+        let config = CreatableTopicConfig::default().with_name(text("cleanup.policy")).with_value(Some(text(policy)));
+        assert_eq!(kafka.try_create(new_topic(topic, 1).with_configs(vec![config])).await, 0);
+        wait_until("a leader", WAIT_TIMEOUT, async || kafka.offset(topic, 0, LATEST).await.ok()).await;
+        kafka.produce(topic, 0, batch(vec![Record { key: Some("key".into()), ..record("value") }])).await.unwrap();
+
+        let partitions = vec![DeleteRecordsPartition::default().with_offset(1)];
+        let topics = vec![DeleteRecordsTopic::default().with_name(text(topic)).with_partitions(partitions)];
+        let response =
+            kafka.call(2, &DeleteRecordsRequest::default().with_topics(topics).with_timeout_ms(30_000)).await;
+
+        assert_eq!(response.topics[0].partitions[0].error_code, error_code);
+        assert_eq!(kafka.offset(topic, 0, EARLIEST).await, Ok(start));
+    }
 }
 
 /// Waits until a key of the topic `configured` has a value, or else has its default.

@@ -3,6 +3,7 @@
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{ApiVersionsRequest, DescribeConfigsRequest, FindCoordinatorRequest, MetadataRequest};
+use kubemq_tests::api::Api;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::free_port;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -100,4 +101,37 @@ async fn java_clients_of_a_single_address_get_spare_brokers_that_lead_nothing() 
         let for_tools = kafka.call(12, &MetadataRequest::default().with_topics(Some(Vec::new()))).await;
         assert_eq!(for_tools.brokers.len(), 1);
     }
+}
+
+#[tokio::test]
+async fn a_topic_setting_without_effect_is_reported() {
+    let server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    let settings = [
+        ("remote.storage.enable", "true"),
+        ("min.insync.replicas", "2"),
+        ("retention.ms", "60000"),
+        ("local.retention.ms", "-2"),
+    ];
+    let configs =
+        settings.map(|(key, value)| CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value))));
+    assert_eq!(kafka.try_create(new_topic("tiered", 1).with_configs(configs.to_vec())).await, 0);
+
+    let resource = DescribeConfigsResource::default().with_resource_type(2).with_resource_name(text("tiered"));
+    let request = DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_documentation(true);
+    let described = kafka.call(4, &request).await.results.remove(0).configs;
+    let note = |key: &str| described.iter().find(|config| config.name.as_str() == key).unwrap().documentation.clone();
+    assert!(note("remote.storage.enable").unwrap().contains("no effect"));
+    assert_eq!(note("retention.ms"), None);
+
+    let is_listed = |overview: &serde_json::Value| overview["problems"].to_string().contains("topic_setting_ignored");
+    let overview = Api::of(&server).get_when("/overview", is_listed).await;
+    assert!(
+        overview.to_string().contains("Topic tiered has settings without effect: remote.storage.enable."),
+        "{overview}"
+    );
+
+    let log = server.log();
+    let is_logged = |key: &str| log.lines().any(|line| line.contains("has no effect") && line.contains(key));
+    assert_eq!(settings.map(|(key, _)| is_logged(key)), [true, true, false, false]);
 }

@@ -3,9 +3,9 @@
 
 use super::State;
 use super::kafka::transactions::records as transactions;
-use super::packs;
 use super::records::Records;
 use super::snapshot::{outcome_as_numbers, totals_as_list};
+use super::{clock, packs};
 use crate::channel::Channel;
 use crate::codec::Checksum;
 use crate::levels::CATALOG_LEVEL;
@@ -45,6 +45,7 @@ pub(crate) fn digest(state: &State) -> u64 {
             sum.slice(&document.value);
         }
     }
+    add_records(&mut sum, clock::records(state));
     state.keys.add_to(&mut sum);
     add_records(&mut sum, Records::of_producers(state));
     for (name, group) in state.groups().iter() {

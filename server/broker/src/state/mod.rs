@@ -1,8 +1,9 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! `publish`, `queue`, `events_store`, `kafka`, `packs`, `chain` and [`crate::catalog`]; no other code changes the state.
+//! `publish`, `queue`, `events_store`, `kafka`, `packs`, `chain`, `clock` and [`crate::catalog`]; no other code changes the state.
 
 pub(crate) mod audit;
 mod chain;
+mod clock;
 mod digest;
 mod end_delays;
 mod events_store;

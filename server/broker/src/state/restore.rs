@@ -8,6 +8,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 
 use super::State;
+use super::clock::{self, CLOCK_CHANGES};
 use super::expiries::{Expiries, Expiring, ExpiryKey};
 use super::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC};
 use super::kafka::transactions::records::{self as transactions, ENDINGS, OFFSETS, OWN_START, PENDING_OFFSETS};
@@ -297,6 +298,7 @@ impl PartialState {
             }
             RESULTS => self.results(record).ok_or(RestoreError::Record(tag)),
             DOCUMENT => read_document(record, &mut self.state.documents).ok_or(RestoreError::Record(tag)),
+            CLOCK_CHANGES => clock::read(record, &mut self.state).ok_or(RestoreError::Record(tag)),
             TOPIC..=COMMITS => kafka::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
             PACKED..=PACKS => packs::read(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
             COUNTERS..=MEMBER_PART => self.kafka.read(tag, record, &mut self.state).ok_or(RestoreError::Record(tag)),

@@ -5,7 +5,7 @@
 //! A record consists of its length, its tag and its content. The stream starts with a header and ends with a checksum
 //! of everything before it. Each channel is written as its header, its settled set, its cursors, its blocks of runs and
 //! its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists, the
-//! origins, the catalog, the keys, and Kafka's producers, groups and transactions.
+//! origins, the catalog, the clock's changes, the keys, and Kafka's producers, groups and transactions.
 
 use std::collections::btree_map;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::State;
 use super::expiries::ExpiryKey;
 use super::kafka::transactions::records as transactions;
-use super::packs;
 use super::records::Records;
 use super::referenced::ReferenceWalk;
 use super::restore::RestoreError;
 use super::snapshot_reader::{PreviousSnapshot, WalkStep};
+use super::{clock, packs};
 use crate::channel::{Channel, Totals};
 use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
@@ -71,8 +71,8 @@ pub(crate) const GENERATIONS: u8 = 16;
 pub(crate) const BACKOFFS: u8 = 17;
 pub(crate) const DEDUP_KEYS: u8 = 18;
 pub(crate) const DELAYED_OPTIONS: u8 = 19;
-// The tags from 20 to 28 are in `kafka::records`, 30 to 32 in `packs::records`, and 33 to 39 in
-// `kafka::transactions::records`.
+// The tags from 20 to 28 are in `kafka::records`, 30 to 32 in `packs::records`, 33 to 39 in
+// `kafka::transactions::records`, and 48 in `clock`.
 pub(crate) const START_HISTORIES: u8 = 29;
 
 /// Max number of items in one record.
@@ -288,6 +288,7 @@ impl SnapshotChunks {
             Stage::Origins => {
                 self.origins();
                 self.documents();
+                self.records(clock::records(&self.state));
                 Stage::Keys(0)
             }
             Stage::Keys(shard) => self.keys(shard),

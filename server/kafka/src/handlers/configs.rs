@@ -20,6 +20,8 @@ const BROKER: i8 = 4;
 /// Where a value comes from.
 const DYNAMIC_TOPIC_CONFIG: i8 = 1;
 const DEFAULT_CONFIG: i8 = 5;
+/// The documentation of a key that is only stored.
+const NO_EFFECT: &str = "KubeMQ stores this setting, but it has no effect.";
 
 pub(super) fn source(entry: &ConfigEntry) -> i8 {
     if entry.is_explicit { DYNAMIC_TOPIC_CONFIG } else { DEFAULT_CONFIG }
@@ -43,8 +45,11 @@ pub(super) async fn describe(context: &Context<'_>, mut request: DescribeConfigs
         let error_message = errors::message(&result);
         let keys: BTreeSet<String> = configuration_keys.into_iter().flatten().collect();
         let entries = result.into_iter().flatten().filter(|entry| keys.is_empty() || keys.contains(entry.name));
-        let configs =
-            entries.map(|entry| described(entry, resource_type == BROKER, request.include_synonyms)).collect();
+        let describe = |entry: ConfigEntry| DescribedConfig {
+            documentation: (request.include_documentation && !entry.has_effect).then(|| NO_EFFECT.to_owned()),
+            ..described(entry, resource_type == BROKER, request.include_synonyms)
+        };
+        let configs = entries.map(describe).collect();
         response.results.push(DescribedResource { error_code, error_message, resource_type, resource_name, configs });
     }
     response
@@ -79,6 +84,7 @@ fn broker_config(context: &Context<'_>, name: &str) -> KafkaResult<Vec<ConfigEnt
         value: value.to_string(),
         value_type,
         is_explicit: false,
+        has_effect: true,
     };
     Ok(vec![
         entry("auto.create.topics.enable", ConfigType::Boolean, &context.port.options.auto_create_topics),

@@ -248,7 +248,7 @@ impl Inventory {
             Since::Pack(pack) => self.packed_times.get_or_read((pack, oldest.sequence), read).await?,
             Since::Entry(_) | Since::Unknown => read.await?,
         };
-        Some(replica.offset().to_wall_time(time))
+        Some(replica.past_wall_time(time))
     }
 }
 

@@ -207,7 +207,8 @@ pub async fn reset(
         ResetTo::End => Start::New,
         ResetTo::Sequence(sequence) => Start::At(sequence),
         ResetTo::Time(time) => {
-            Start::At(replica.index().first_event_from(channel, replica.offset().to_cluster_time(time)).await?)
+            let time = replica.index().search_start(channel, time).await?;
+            Start::At(replica.index().first_event_from(channel, time).await?)
         }
     };
 

@@ -172,10 +172,10 @@ impl Position {
     /// Returns the sequence of the first record that was stored at or after a time, or else the end.
     async fn first_from(&self, session: &Session, time: u64) -> Result<u64, ManagementError> {
         let replica = session.gateway().replica();
-        let time = replica.offset().to_cluster_time(time);
 
         for (channel, sequences) in &self.extents {
-            let found = replica.index().first_event_from(*channel, time).await?;
+            let start = replica.index().search_start(*channel, time).await?;
+            let found = replica.index().first_event_from(*channel, start).await?;
             if found < sequences.end {
                 return Ok(found.max(sequences.start));
             }

@@ -76,14 +76,14 @@ impl StoredMessage {
             gateway.dead_letter(channel, delivery, &policy, &message.tags).filter(|_| kind == Kind::Queue);
         let origin = dead_letter.as_ref().map(|letter| &letter.origin).filter(|origin| is_queue(gateway, origin));
         let origin_queue = origin.map(|origin| origin.channel.clone());
-        let offset = gateway.replica().offset();
+        let clock = gateway.replica().wall_clock();
         Some(Self {
             size: message.body.len() as u64,
             message,
             sequence: Some(delivery.sequence),
-            stored_at: offset.to_wall_time(delivery.time),
+            stored_at: clock.past(delivery.time),
             due_at: None,
-            expires_at: Some(offset.to_wall_time(delivery.expires_at)).filter(|time| *time > 0),
+            expires_at: Some(clock.future(delivery.expires_at)).filter(|time| *time > 0),
             receive_count: delivery.receive_count - 1,
             dead_letter,
             origin_queue,

@@ -178,8 +178,8 @@ impl Scanner {
                 let Some(mut stored) = StoredMessage::decode(gateway, scan.kind, name, &delivery) else { continue };
                 if let Some(due) = due.map(|due| gateway.replica().offset().to_wall_time(due)) {
                     // The TTL of a delayed message starts when it is due.
-                    let expires_at =
-                        stored.expires_at.map(|at| due.saturating_add(at.saturating_sub(stored.stored_at)));
+                    let ttl = delivery.expires_at.saturating_sub(delivery.time);
+                    let expires_at = stored.expires_at.map(|_| due.saturating_add(ttl));
                     stored = StoredMessage { sequence: None, due_at: Some(due), expires_at, ..stored };
                 }
                 if let Some(item) = select(stored) {
@@ -196,16 +196,17 @@ impl Scanner {
 
 async fn first_position(gateway: &Gateway, scan: Scan) -> Result<Position, ManagementError> {
     let Scan { start, reverse, is_delayed, .. } = scan;
-    let cluster_time = |time| gateway.replica().offset().to_cluster_time(time);
     let edge = if reverse { u64::MAX } else { 0 };
     match start {
         Start::Edge if is_delayed => Ok(Position::Delayed(DelayedPosition::at(edge, reverse))),
         Start::Edge => Ok(Position::Sequence(edge)),
-        Start::Time(time) if is_delayed => Ok(Position::Delayed(DelayedPosition::at(cluster_time(time), reverse))),
-        Start::Time(time) if reverse => {
-            Ok(Position::Sequence(first_stored_since(gateway, scan, cluster_time(time).saturating_add(1)).await? - 1))
+        Start::Time(time) if is_delayed => {
+            Ok(Position::Delayed(DelayedPosition::at(gateway.replica().offset().to_cluster_time(time), reverse)))
         }
-        Start::Time(time) => Ok(Position::Sequence(first_stored_since(gateway, scan, cluster_time(time)).await?)),
+        Start::Time(time) if reverse => {
+            Ok(Position::Sequence(first_shown_since(gateway, scan, time.saturating_add(1)).await? - 1))
+        }
+        Start::Time(time) => Ok(Position::Sequence(first_shown_since(gateway, scan, time).await?)),
         Start::Position(position) if matches!(position, Position::Delayed(_)) == is_delayed => Ok(position),
         Start::Position(Position::Sequence(_)) => {
             Err(ManagementError::invalid("/from", "delayed messages have no sequences; start at a time"))
@@ -214,6 +215,19 @@ async fn first_position(gateway: &Gateway, scan: Scan) -> Result<Position, Manag
             Err(ManagementError::invalid("/cursor", "this cursor belongs to a search of delayed messages"))
         }
     }
+}
+
+/// Returns the sequence of the first message that clients see with `wall_time` or a later time, or else the end.
+async fn first_shown_since(gateway: &Gateway, scan: Scan, wall_time: u64) -> Result<u64, Unavailable> {
+    let mut first = 1;
+
+    for period in gateway.replica().wall_clock().periods_from(wall_time) {
+        first = first_stored_since(gateway, scan, period.start).await?;
+        if period.end == u64::MAX || first < first_stored_since(gateway, scan, period.end).await? {
+            break;
+        }
+    }
+    Ok(first)
 }
 
 /// Returns the lowest sequence from which on all messages were stored at or after `time`. Unlike a lookup in the

@@ -134,12 +134,12 @@ pub fn describe(session: &Session, key: TransactionKey) -> Option<Transaction> {
     let can_abort = protecting.iter().all(|topic| session.may(Kind::EventsStore, topic, Action::Write));
 
     let replica = session.gateway().replica();
-    let offset = replica.offset();
+    let clock = replica.wall_clock();
     let now = replica.time().0;
     let mut transaction = key.read(session, |state, id, open| Transaction {
         key,
         id: Arc::clone(&id.name),
-        began_at: offset.to_wall_time(open.began_at),
+        began_at: clock.past(open.began_at),
         age: age_of(open, now),
         timeout_ms: id.timeout_ms,
         topics: written_topics(state, open),

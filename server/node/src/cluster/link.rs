@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
+use std::num::NonZeroU64;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -228,6 +229,7 @@ impl Link {
                 let event = |(header, event): (EventHeader, Bytes)| StoredEvent {
                     sequence: header.sequence,
                     time: header.time,
+                    wall_time: NonZeroU64::new(header.wall_time),
                     event: Some(event),
                 };
                 // The member may have left in the meantime.

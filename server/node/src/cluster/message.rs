@@ -504,6 +504,9 @@ pub(crate) struct EventHeader {
     pub(crate) sequence: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) time: u64,
+    /// The time that clients see. It is 0 from a leader of version 0.5.0 or earlier.
+    #[prost(uint64, tag = "3")]
+    pub(crate) wall_time: u64,
 }
 
 /// A message and the location of its body.

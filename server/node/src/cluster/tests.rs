@@ -169,7 +169,7 @@ fn messages_of_the_serving_node() {
     );
     check(ServerMessage::PubSub(pubsub), "0a0e2a0c080112017318012201672802");
     check(
-        ServerMessage::Events(Events { member: 1, headers: vec![EventHeader { sequence: 2, time: 3 }] }),
+        ServerMessage::Events(Events { member: 1, headers: vec![EventHeader { sequence: 2, time: 3, wall_time: 4 }] }),
         "0a0a32080801120408021003",
     );
     check(ServerMessage::MemberEnded(1), "0a023801");

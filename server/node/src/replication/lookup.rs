@@ -40,6 +40,27 @@ impl IndexLookup<'_> {
         self.search_by_time(channel, time, &mut EntryTimes::default()).await
     }
 
+    /// Converts a time that a client searches for to cluster time. No event before the result has that timestamp or a later
+    /// one, and the first event from there on does.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if the index or the log cannot be read.
+    pub async fn search_start(self, channel: ChannelId, wall_time: u64) -> Result<u64, Unavailable> {
+        let mut periods = self.0.wall_clock().periods_from(wall_time);
+        let last = periods.pop().map_or(u64::MAX, |last| last.start);
+
+        // A clock that was ahead for a while matters only to the channels that got an event then.
+        let mut known = EntryTimes::default();
+        for period in periods {
+            let first = self.search_by_time(channel, period.start, &mut known).await?;
+            if first < self.search_by_time(channel, period.end, &mut known).await? {
+                return Ok(period.start);
+            }
+        }
+        Ok(last)
+    }
+
     /// Like [`Self::first_event_from`], but reads only the entries that `known` leaves in doubt, and adds them to it.
     pub(crate) async fn search_by_time(
         self,

@@ -29,6 +29,7 @@ use crate::types::health::{ClusterHealth, HealthReport};
 use crate::types::packing::PackingStatus;
 use crate::types::rules::Rules;
 use crate::types::service::{Outage, ServiceState};
+use crate::types::wall_clock::{WallClock, past_wall_time};
 
 /// A follower that has heard nothing from its leader for this long has none, even if their link is still open.
 const LEADER_SILENCE: Duration = Duration::from_secs(1);
@@ -261,10 +262,22 @@ impl Replica {
         UnixNanos(self.0.raft.time().now())
     }
 
-    /// Returns the offset that converts cluster time to the time that clients see.
+    /// Returns the present offset from cluster time to the time that clients see. For the past, use [`Self::wall_clock`].
     #[must_use]
     pub fn offset(&self) -> ClockOffset {
         self.0.raft.time().offset()
+    }
+
+    /// Returns the conversion of past and future cluster times, as of the entries that this node has applied.
+    #[must_use]
+    pub fn wall_clock(&self) -> WallClock {
+        WallClock::new(self.0.documents.borrow().clock().clone(), self.offset())
+    }
+
+    /// Converts the time of one entry that this node has applied to the time that clients see.
+    #[must_use]
+    pub fn past_wall_time(&self, time: u64) -> u64 {
+        past_wall_time(self.0.documents.borrow().clock(), self.offset(), time)
     }
 
     /// Returns the time that clients see, in nanoseconds since the Unix epoch.

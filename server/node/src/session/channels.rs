@@ -161,7 +161,7 @@ impl Session {
         for channel in &mut stored {
             channel.is_active =
                 is_recent(now, channel.last_activity) || replica.dispatcher().view(|view| view.is_used(channel.id));
-            channel.last_activity = replica.offset().to_wall_time(channel.last_activity);
+            channel.last_activity = replica.past_wall_time(channel.last_activity);
         }
         let pubsub = counters.into_iter().filter(|(name, _)| is_listed(name)).map(|(name, counters)| {
             let is_active = counters.subscribers > 0 || is_recent(wall, counters.last_seen);
@@ -249,7 +249,7 @@ impl Session {
         queues.retain(|queue| self.caller.access.may_see(client, Kind::Queue, &queue.name));
         for queue in &mut queues {
             queue.consumers = replica.dispatcher().view(|view| view.consumer_count(queue.id));
-            queue.last_activity = replica.offset().to_wall_time(queue.last_activity);
+            queue.last_activity = replica.past_wall_time(queue.last_activity);
         }
         Ok(queues)
     }

@@ -205,7 +205,7 @@ impl Held {
     ///
     /// [`Unavailable::Unreadable`] if one of them is corrupt.
     pub fn messages<M: From<Dequeued>>(&mut self) -> Result<Vec<M>, Unavailable> {
-        receive::decode(&self.channel, std::mem::take(&mut self.deliveries), self.gateway.replica().offset())
+        receive::decode(&self.channel, std::mem::take(&mut self.deliveries), &self.gateway.replica().wall_clock())
     }
 
     pub(super) fn shared_channel(&self) -> &Arc<str> {

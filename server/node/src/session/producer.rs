@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kubemq_broker::{Kind, Name, OperationError, Outcome, PublishOptions, put_publish_header};
 use kubemq_proto::{frame, id, stored};
-use kubemq_raft::ClockOffset;
 use kubemq_runtime::sync::OwnedSemaphorePermit;
 use prost::Message as _;
 
@@ -23,6 +22,7 @@ use crate::pubsub::Publisher;
 use crate::types::codec::{EventRecord, QueueRecord};
 use crate::types::rules::Settings;
 use crate::types::traffic::{PendingSends, Side};
+use crate::types::wall_clock::WallClock;
 
 /// The maximum size of the buffer that small messages share to avoid an allocation each.
 const MAX_SHARED_BUFFER_BYTES: usize = 64 * 1024;
@@ -384,13 +384,13 @@ impl Batch {
             _ => Error::Unconfirmed,
         };
         let outcomes = outcomes.unwrap_or_default();
-        let offset = gateway.replica().offset();
-        self.sent.count_stored(&outcomes, offset);
+        let clock = gateway.replica().wall_clock();
+        self.sent.count_stored(&outcomes, gateway.replica().offset());
         gateway.counters().count_rejected(Kind::Queue, Side::Send, self.rejected);
         for (position, waiting) in self.waiting.iter().enumerate() {
             let Some(published) = self.results.get_mut(waiting.result) else { continue };
             published.result = match outcomes.get(position) {
-                Some(outcome) => receipt(outcome, waiting.expiration, offset),
+                Some(outcome) => receipt(outcome, waiting.expiration, &clock),
                 None => Err(without_outcome.clone()),
             };
             if published.result.as_ref().is_ok_and(|receipt| receipt.is_duplicate) {
@@ -412,24 +412,24 @@ impl Batch {
     }
 }
 
-/// Returns the result of a publish operation, with its times converted from cluster time by `offset`.
-fn receipt(outcome: &Outcome, expiration: Duration, offset: ClockOffset) -> Result<Receipt, Error> {
+/// Returns the result of a publish operation, with its times converted from cluster time by `clock`.
+fn receipt(outcome: &Outcome, expiration: Duration, clock: &WallClock) -> Result<Receipt, Error> {
     match outcome {
         Outcome::Stored { time, .. } => {
-            let time = offset.to_wall_time(*time);
+            let time = clock.past(*time);
             Ok(Receipt { stored_at: time, expires_at: expires(time, expiration), ..Receipt::default() })
         }
         Outcome::Scheduled { time, due } => {
-            let due = offset.to_wall_time(*due);
+            let due = clock.future(*due);
             Ok(Receipt {
-                stored_at: offset.to_wall_time(*time),
+                stored_at: clock.past(*time),
                 delayed_until: due,
                 expires_at: expires(due, expiration),
                 is_duplicate: false,
             })
         }
         Outcome::Duplicate { time } => {
-            Ok(Receipt { stored_at: offset.to_wall_time(*time), is_duplicate: true, ..Receipt::default() })
+            Ok(Receipt { stored_at: clock.past(*time), is_duplicate: true, ..Receipt::default() })
         }
         // Only the guard of a replacement can conflict.
         Outcome::Rejected(OperationError::Conflict) => Err(Error::AlreadySettled),
@@ -545,11 +545,12 @@ mod tests {
 
     #[test]
     fn a_receipt_has_wall_clock_times() {
-        let stored = receipt(&Outcome::Stored { sequence: 1, time: 100 }, Duration::ZERO, ClockOffset(-50));
+        let clock = WallClock::new(kubemq_broker::ClockHistory::default(), kubemq_raft::ClockOffset(-50));
+        let stored = receipt(&Outcome::Stored { sequence: 1, time: 100 }, Duration::ZERO, &clock);
         assert_eq!(stored, Ok(Receipt { stored_at: 50, ..Receipt::default() }));
         let scheduled = Outcome::Scheduled { time: 100, due: 5_000_000_100 };
         let expected =
             Receipt { stored_at: 50, delayed_until: 5_000_000_050, expires_at: 15_000_000_050, is_duplicate: false };
-        assert_eq!(receipt(&scheduled, Duration::from_secs(10), ClockOffset(-50)), Ok(expected));
+        assert_eq!(receipt(&scheduled, Duration::from_secs(10), &clock), Ok(expected));
     }
 }

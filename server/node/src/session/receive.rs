@@ -8,7 +8,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_broker::Kind;
 use kubemq_proto::stored::{self, Attributes};
-use kubemq_raft::ClockOffset;
 use prost::DecodeError;
 
 use super::{
@@ -17,6 +16,7 @@ use super::{
 };
 use crate::replication::leadership::LEADER_TIMEOUT;
 use crate::types::traffic::Side;
+use crate::types::wall_clock::WallClock;
 
 /// The space reserved in a response for everything but the messages: ids, some of which the client chooses.
 pub(super) const RESPONSE_OVERHEAD_BYTES: u64 = 64 * 1024;
@@ -81,7 +81,7 @@ impl Consumer {
         let bytes = peeked.deliveries.iter().map(|delivery| delivery.message.len() as u64).sum();
         let begin = || DeferredAck::begin(limit, bytes, &mut peeked.memory, &session.runtime().clock);
         let deferred_ack = limit.may_reject(bytes).then(begin).flatten();
-        let messages = decode(self.channel(), peeked.deliveries, session.gateway.replica().offset())?;
+        let messages = decode(self.channel(), peeked.deliveries, &session.gateway.replica().wall_clock())?;
         Ok(Received { messages, expired: peeked.expired, memory: peeked.memory, deferred_ack })
     }
 
@@ -125,13 +125,13 @@ pub struct StoredMessages<'a> {
     /// Their queue.
     pub channel: &'a str,
     deliveries: &'a [Delivery],
-    offset: ClockOffset,
+    clock: &'a WallClock,
 }
 
 impl<'a> StoredMessages<'a> {
     /// Returns the bytes and the attributes of each message.
     pub fn iter(self) -> impl Iterator<Item = (&'a Bytes, Attributes<'a>)> {
-        self.deliveries.iter().map(move |delivery| (&delivery.message, attributes(delivery, self.offset)))
+        self.deliveries.iter().map(move |delivery| (&delivery.message, attributes(delivery, self.clock)))
     }
 
     /// Returns an upper bound of their size in a response.
@@ -166,7 +166,7 @@ impl<T: Default> DeliveryBatch<T> {
             let deliveries = std::mem::take(&mut held.deliveries);
             let channel = held.channel();
             let messages =
-                StoredMessages { channel, deliveries: &deliveries, offset: held.gateway().replica().offset() };
+                StoredMessages { channel, deliveries: &deliveries, clock: &held.gateway().replica().wall_clock() };
             encode(messages).map_err(|(sequence, error)| unreadable(channel, sequence, &error))
         })
     }
@@ -215,24 +215,24 @@ impl<T: Default> DeliveryBatch<T> {
 pub(super) fn decode<M: From<Dequeued>>(
     channel: &str,
     deliveries: Vec<Delivery>,
-    offset: ClockOffset,
+    clock: &WallClock,
 ) -> Result<Vec<M>, Unavailable> {
-    deliveries.into_iter().map(|delivery| decode_one(channel, &delivery, offset).map(M::from)).collect()
+    deliveries.into_iter().map(|delivery| decode_one(channel, &delivery, clock).map(M::from)).collect()
 }
 
 /// Converts one delivery to the form that clients see.
-fn decode_one(channel: &str, delivery: &Delivery, offset: ClockOffset) -> Result<Dequeued, Unavailable> {
-    stored::deliver(delivery.message.clone(), channel, &attributes(delivery, offset))
+fn decode_one(channel: &str, delivery: &Delivery, clock: &WallClock) -> Result<Dequeued, Unavailable> {
+    stored::deliver(delivery.message.clone(), channel, &attributes(delivery, clock))
         .map(Dequeued::from)
         .map_err(|error| unreadable(channel, delivery.sequence, &error))
 }
 
-fn attributes(delivery: &Delivery, offset: ClockOffset) -> Attributes<'_> {
+fn attributes<'a>(delivery: &'a Delivery, clock: &WallClock) -> Attributes<'a> {
     Attributes {
         sequence: delivery.sequence,
-        time: offset.to_wall_time(delivery.time),
+        time: clock.past(delivery.time),
         receive_count: delivery.receive_count,
-        expires_at: offset.to_wall_time(delivery.expires_at),
+        expires_at: clock.future(delivery.expires_at),
         rerouted_from: delivery.rerouted_from.as_deref(),
         cleared_policy: delivery.cleared_policy,
     }

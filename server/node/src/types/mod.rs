@@ -23,4 +23,5 @@ pub mod rules;
 pub mod service;
 pub mod sizes;
 pub mod traffic;
+pub mod wall_clock;
 pub(crate) mod wildcard;

@@ -92,6 +92,8 @@ impl Trends {
         findings.extend(reports.nodes.values().flat_map(|report| &report.pack_jobs).filter_map(of_pack_job));
         let unconfirmed = session.gateway().unconfirmed_compactions();
         findings.extend(unconfirmed.iter().map(|(topic, policy)| of_unconfirmed_compaction(topic, policy)));
+        let ignored = session.gateway().ignored_topic_settings();
+        findings.extend(ignored.iter().map(|(topic, keys)| of_ignored_settings(topic, keys)));
 
         for job in jobs::list(session).await.0 {
             if let JobState::Waiting(reason) = &job.state {
@@ -233,6 +235,17 @@ fn of_unconfirmed_compaction(topic: &str, policy: &str) -> Finding {
     );
 
     about(Kind::EventsStore, topic, finding(FindingCode::CompactionUnconfirmed, Severity::Warning, summary, &advice))
+}
+
+fn of_ignored_settings(topic: &str, keys: &[&str]) -> Finding {
+    let summary = format!("Topic {topic} has settings without effect: {}.", keys.join(", "));
+    let advice = format!(
+        "Do not rely on them. To remove them, run `kafka-configs.sh --bootstrap-server HOST:PORT --alter --topic {topic} \
+         --delete-config {}`.",
+        keys.join(",")
+    );
+
+    about(Kind::EventsStore, topic, finding(FindingCode::TopicSettingIgnored, Severity::Warning, summary, &advice))
 }
 
 fn about(kind: Kind, channel: &str, found: Finding) -> Finding {

@@ -83,9 +83,11 @@ impl<'a> ExportLine<'a> {
             Err(reason) => Err(reason.clone()),
         };
         line.unreadable = filled.err();
-        let client_time = |time| item.clock_offset.to_wall_time(time);
-        (line.time, line.due, line.expires_at) =
-            (client_time(line.time), line.due.map(client_time), client_time(line.expires_at));
+
+        // A delayed message counts as stored at its due time.
+        line.time = if line.due.is_some() { item.clock.future(line.time) } else { item.clock.past(line.time) };
+        line.due = line.due.map(|due| item.clock.future(due));
+        line.expires_at = item.clock.future(line.expires_at);
         line
     }
 

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use kubemq_broker::{
     BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, Operation, RestoreError, SnapshotLoader, State,
 };
+use kubemq_node::types::wall_clock::WallClock;
 use kubemq_raft::{ClockOffset, Envelope};
 use kubemq_runtime::{Runtime, chain};
 use kubemq_storage::fs::Disk;
@@ -44,15 +45,15 @@ pub(super) struct RecoveredMessage<'a> {
     pub(super) due: Option<u64>,
     pub(super) copy: Option<&'a MessageCopy>,
     pub(super) content: Result<Content, String>,
-    /// The clock offset that converts its times to those shown to clients.
-    pub(super) clock_offset: ClockOffset,
+    /// Converts its times to those shown to clients.
+    pub(super) clock: &'a WallClock,
 }
 
 impl<'a> RecoveredMessage<'a> {
-    fn new(channel: &'a Channel, content: Result<Content, String>, clock_offset: ClockOffset) -> Self {
+    fn new(channel: &'a Channel, content: Result<Content, String>, clock: &'a WallClock) -> Self {
         let kind = channel.kind();
 
-        Self { kind, channel: channel.name(), sequence: None, count: 1, due: None, copy: None, content, clock_offset }
+        Self { kind, channel: channel.name(), sequence: None, count: 1, due: None, copy: None, content, clock }
     }
 }
 
@@ -71,8 +72,8 @@ pub(super) struct RecoveredState {
     salvage: Salvage,
     state: State,
     uncommitted: UncommittedRecords,
-    /// The clock offset at the end of the log, which converts times to those shown to clients.
-    offset: ClockOffset,
+    /// Converts times to those shown to clients.
+    clock: WallClock,
     warnings: Vec<String>,
 }
 
@@ -115,7 +116,8 @@ impl RecoveredState {
         }
 
         let uncommitted = UncommittedRecords::of(&replay.state);
-        Ok(Self { salvage, uncommitted, state: replay.state, offset: replay.offset, warnings: replay.warnings })
+        let clock = WallClock::new(replay.state.documents().clock().clone(), replay.offset);
+        Ok(Self { salvage, uncommitted, state: replay.state, clock, warnings: replay.warnings })
     }
 
     /// Returns the warnings about data that may be wrong.
@@ -142,7 +144,7 @@ impl RecoveredState {
             let mut channels: Vec<&Channel> = self.state.channels(kind).collect();
             channels.sort_unstable_by_key(|channel| channel.name());
             for channel in channels {
-                visit_channel(&mut self.salvage, channel, &self.uncommitted, self.offset, &mut visit).await?;
+                visit_channel(&mut self.salvage, channel, &self.uncommitted, &self.clock, &mut visit).await?;
             }
         }
 
@@ -153,7 +155,7 @@ impl RecoveredState {
             }
 
             let content = content(&mut self.salvage, delayed.entry, delayed.part).await;
-            visit(RecoveredMessage { due: Some(delayed.due), ..RecoveredMessage::new(channel, content, self.offset) })?;
+            visit(RecoveredMessage { due: Some(delayed.due), ..RecoveredMessage::new(channel, content, &self.clock) })?;
         }
         Ok(())
     }
@@ -164,7 +166,7 @@ async fn visit_channel<E>(
     salvage: &mut Salvage,
     channel: &Channel,
     uncommitted: &UncommittedRecords,
-    offset: ClockOffset,
+    clock: &WallClock,
     visit: &mut impl FnMut(RecoveredMessage<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
     for pack in channel.packs() {
@@ -176,7 +178,7 @@ async fn visit_channel<E>(
             visit(RecoveredMessage {
                 sequence: Some(sequence),
                 count,
-                ..RecoveredMessage::new(channel, content, offset)
+                ..RecoveredMessage::new(channel, content, clock)
             })?;
         }
     }
@@ -189,7 +191,7 @@ async fn visit_channel<E>(
             continue;
         }
 
-        let message = RecoveredMessage::new(channel, content(salvage, location.entry, location.part).await, offset);
+        let message = RecoveredMessage::new(channel, content(salvage, location.entry, location.part).await, clock);
         visit(RecoveredMessage { sequence: Some(sequence), copy: location.copy, ..message })?;
     }
     Ok(())
@@ -300,6 +302,7 @@ impl Replay {
             rest = others;
         }
         drop(self.state.apply(index, entry.time, &batches));
+        self.state.apply_clock_offset(index, envelope.offset.0);
     }
 
     /// Blanks the operations on packs. After a loss, a pack may replace other events than it holds. Without it, its events

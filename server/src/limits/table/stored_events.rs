@@ -1,5 +1,6 @@
 //! Limits: stored events.
 
+use kubemq_broker::limits as broker;
 use kubemq_node::limits as node;
 
 use crate::config::keys;
@@ -91,5 +92,12 @@ pub(super) static LIMITS: &[Limit] = &[
         reached: "the rest are summed under `_other`",
         metric: "kubemq_reader_lag_events",
         test: "subscribers_beyond_the_label_limit_are_summed",
+    },
+    Limit {
+        value: Fixed(Count(broker::MAX_CLOCK_CHANGES as u64)),
+        what: "remembered jumps of the time that clients see",
+        reached: "the oldest is forgotten, which shifts the timestamps of the messages from before the next one",
+        metric: "none: the oldest is evicted",
+        test: "the_oldest_clock_change_is_forgotten_at_the_limit",
     },
 ];

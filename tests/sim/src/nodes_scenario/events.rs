@@ -341,10 +341,10 @@ impl Scenario {
             world.fail(format!("{subscriber:?} was sent an event that was never published: {event:?}"));
             return None;
         };
-        // Clients see the timestamp in terms of the leader's wall clock, which may change. This frame was converted
-        // just now, so the current offset converts it back.
-        let shown = u64::try_from(event.timestamp).unwrap_or(0);
-        let time = running.node.replica().offset().to_cluster_time(shown);
+        let documents = running.node.replica().dispatcher().read(|state| state.documents().clone());
+        event_oracle.observe_clock(documents.clock());
+        // Timestamps can change until a new cluster has raised its protocol level.
+        let time = (documents.level() >= kubemq_broker::CLOCK_LEVEL).then_some(event.timestamp.unsigned_abs());
         let seen = ObservedEvent { id, sequence: event.sequence, time };
         world.trace(
             node,

@@ -35,8 +35,8 @@ pub struct ObservedEvent {
     pub id: Id,
     /// Its sequence.
     pub sequence: u64,
-    /// When it was stored, in cluster time.
-    pub time: u64,
+    /// Its timestamp, unless that may still change.
+    pub time: Option<u64>,
 }
 
 struct Event {
@@ -55,7 +55,7 @@ struct Channel {
     /// How many events may have been stored.
     submitted: u64,
     /// The event and its timestamp, by sequence.
-    by_sequence: BTreeMap<u64, (Id, u64)>,
+    by_sequence: BTreeMap<u64, (Id, Option<u64>)>,
 }
 
 impl Channel {
@@ -102,6 +102,8 @@ pub struct EventOracle {
     events: BTreeMap<Id, Event>,
     channels: BTreeMap<ChannelNumber, Channel>,
     subscribers: BTreeMap<Subscriber, Progress>,
+    /// By how much the time that clients see was set back in total, in nanoseconds.
+    clock_setback: u64,
     /// Which subscription has sent which event.
     pub subscriptions: Subscriptions,
     /// Counters for the report.
@@ -123,6 +125,13 @@ pub struct EventStats {
 }
 
 impl EventOracle {
+    /// Notes how far timestamps may fall from one event to the next.
+    pub fn observe_clock(&mut self, history: &kubemq_broker::ClockHistory) {
+        let setbacks = history.changes().windows(2).map(|pair| (pair[0].offset - pair[1].offset).max(0).unsigned_abs());
+
+        self.clock_setback = self.clock_setback.max(setbacks.sum());
+    }
+
     /// Records that `channel` retains only its last `keep` events.
     pub fn set_retention(&mut self, channel: ChannelNumber, keep: u64) {
         self.channels.entry(channel).or_default().keep = Some(keep);
@@ -191,10 +200,11 @@ impl EventOracle {
             return Err(format!("event {id:x} has two sequences, {other} and {sequence}"));
         }
         let channel = self.channels.entry(subscriber.channel).or_default();
-        let (other, other_time) = *channel.by_sequence.entry(sequence).or_insert((id, time));
-        if (other, other_time) != (id, time) {
+        let (other, other_time) = channel.by_sequence.entry(sequence).or_insert((id, time));
+        *other_time = other_time.or(time);
+        if *other != id || (time.is_some() && time != *other_time) {
             return Err(format!(
-                "sequence {sequence} is both event {other:x} with time {other_time} and event {id:x} with time {time}"
+                "sequence {sequence} is both event {other:x} with time {other_time:?} and event {id:x} with time {time:?}"
             ));
         }
         let progress = self.subscribers.entry(subscriber).or_default();
@@ -327,7 +337,8 @@ impl EventOracle {
                 }
                 latest = latest.max(event.submitted);
             }
-            if !channel.by_sequence.values().map(|(_, time)| *time).is_sorted() {
+            let times = channel.by_sequence.values().filter_map(|(_, time)| *time);
+            if !times.is_sorted_by(|earlier, later| *earlier <= later + self.clock_setback) {
                 return Err(format!("the events of channel {number} are not in timestamp order"));
             }
         }
@@ -379,7 +390,7 @@ mod tests {
     }
 
     fn seen(sequence: u64) -> ObservedEvent {
-        ObservedEvent { id: sequence, sequence, time: sequence }
+        ObservedEvent { id: sequence, sequence, time: Some(sequence) }
     }
 
     fn read(oracle: &mut EventOracle, subscriber: Subscriber, sequence: u64) -> Result<(), String> {
@@ -433,7 +444,10 @@ mod tests {
         read(&mut oracle, SINGLE, 1).unwrap();
         assert!(oracle.sent(SINGLE, ObservedEvent { id: 1, ..seen(2) }).is_err());
         assert!(oracle.sent(SINGLE, ObservedEvent { id: 2, ..seen(1) }).is_err());
-        assert!(oracle.sent(SINGLE, ObservedEvent { time: 2, ..seen(1) }).is_err(), "an event has only one timestamp");
+        assert!(
+            oracle.sent(SINGLE, ObservedEvent { time: Some(2), ..seen(1) }).is_err(),
+            "an event has only one timestamp"
+        );
         assert!(oracle.sent(SINGLE, seen(9)).is_err(), "the event was never published");
         assert!(oracle.sent(Subscriber { channel: 1, ..SINGLE }, seen(2)).is_err());
     }
@@ -442,7 +456,7 @@ mod tests {
     fn confirmed_event_precedes_events_submitted_later() {
         let mut oracle = stored(2);
         for (id, sequence) in [(2, 1), (1, 2)] {
-            oracle.sent(SINGLE, ObservedEvent { id, sequence, time: 1 }).unwrap();
+            oracle.sent(SINGLE, ObservedEvent { id, sequence, time: Some(1) }).unwrap();
             oracle.arrived(SINGLE, sequence).unwrap();
         }
         assert!(oracle.check_read().is_err());

@@ -9,7 +9,7 @@ use crate::name::{ChannelId, Kind};
 use crate::operation::BatchCodec;
 use crate::state::State;
 use crate::state::audit::AUDIT_ID;
-use crate::time_index::EventTimes;
+use crate::time_index::{EventTimes, TimeSpan};
 use crate::topic::{Layout, TopicState};
 
 /// One partition of a topic.
@@ -192,18 +192,10 @@ impl Channel {
         self.topic.as_ref()?.last_compressed.filter(|batch| sequence < batch.end).map(|batch| batch.codec)
     }
 
-    /// Returns a few ranges of `sequences`, one of which has the greatest timestamp.
+    /// Returns the spans of the time index that have some of `sequences`.
     #[must_use]
-    pub fn find_latest(&self, sequences: &Range<u64>) -> Vec<Range<u64>> {
-        let mut ranges = self.topic.as_ref().map(|topic| topic.times.latest(sequences)).unwrap_or_default();
-
-        // The events before the index have the times of their entries, which rise.
-        let indexed = self.time_index_start().min(sequences.end);
-        if sequences.start < indexed {
-            ranges.push(indexed - 1..indexed);
-        }
-
-        ranges
+    pub fn time_spans(&self, sequences: &Range<u64>) -> Vec<TimeSpan> {
+        self.topic.as_ref().map(|topic| topic.times.spans_among(sequences)).unwrap_or_default()
     }
 
     /// Returns the lowest unpacked sequence whose body is at this position in the log or after it, or the next sequence if there

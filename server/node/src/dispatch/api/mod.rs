@@ -112,10 +112,14 @@ impl Dispatcher {
 
 fn apply_entry(state: &mut State, entry: &CommittedEntry) -> kubemq_broker::Applied {
     // Every node skips an unreadable entry in the same way.
-    let envelope = Envelope::from_parts(&entry.parts).unwrap_or_else(|error| {
-        tracing::error!(index = entry.id.index, %error, "skipping a log entry whose envelope cannot be decoded");
-        Envelope::default()
-    });
+    let envelope = match Envelope::from_parts(&entry.parts) {
+        Ok(envelope) => envelope,
+        Err(error) => {
+            tracing::error!(index = entry.id.index, %error, "skipping a log entry whose envelope cannot be decoded");
+            return state.apply(entry.id.index, entry.time, &[]);
+        }
+    };
+
     let operations: Vec<Bytes> = (1..entry.parts.count()).filter_map(|part| entry.parts.get(part)).collect();
     let mut first: u16 = 1;
     let mut rest = operations.as_slice();
@@ -128,5 +132,8 @@ fn apply_entry(state: &mut State, entry: &CommittedEntry) -> kubemq_broker::Appl
         first = first.saturating_add(batch.operations);
         rest = others;
     }
-    state.apply(entry.id.index, entry.time, &batches)
+
+    let applied = state.apply(entry.id.index, entry.time, &batches);
+    state.apply_clock_offset(entry.id.index, envelope.offset.0);
+    applied
 }

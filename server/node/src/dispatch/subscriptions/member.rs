@@ -2,6 +2,7 @@
 //! those that reached the client.
 
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Waker;
 
@@ -79,6 +80,8 @@ struct AssignedSpan {
 pub(crate) struct StoredEvent {
     pub(crate) sequence: u64,
     pub(crate) time: u64,
+    /// The time that clients see, if the leader has sent the event. This node may not have applied its entry yet.
+    pub(crate) wall_time: Option<NonZeroU64>,
     /// The stored bytes, or `None` if the event is skipped because it is unreadable or the group's filter rejects it.
     /// The last sequence of a gap stands for the whole gap.
     pub(crate) event: Option<Bytes>,

@@ -58,7 +58,12 @@ impl SubscriptionFixture {
         let sequences =
             ranges.iter().flat_map(|range| range.first_sequence..range.first_sequence + u64::from(range.count));
         let read: Vec<StoredEvent> = sequences
-            .map(|sequence| StoredEvent { sequence, time: 0, event: Some(Bytes::from_static(b"event")) })
+            .map(|sequence| StoredEvent {
+                sequence,
+                time: 0,
+                wall_time: None,
+                event: Some(Bytes::from_static(b"event")),
+            })
             .collect();
         let count = read.len() as u64;
         member.add(generation, read, Default::default());
@@ -151,7 +156,11 @@ fn a_read_of_revoked_events_is_discarded() {
     // The connection does not poll for a whole check interval.
     fixture.commit_offsets();
     fixture.commit_offsets();
-    member.add(generation, vec![StoredEvent { sequence: 1, time: 0, event: None }], Default::default());
+    member.add(
+        generation,
+        vec![StoredEvent { sequence: 1, time: 0, wall_time: None, event: None }],
+        Default::default(),
+    );
     assert!(member.take().is_none());
     assert_eq!(fixture.assign(&member, 9), 1);
 }
@@ -421,7 +430,12 @@ fn skipped_events_are_not_counted_and_do_not_hold_back_the_offset() {
         let want = FetchLimit { events: 8, bytes: u64::MAX };
         let Assignment { generation, .. } =
             fixture.core.assign_events(&fixture.key, &member, want, Waker::noop()).unwrap();
-        let read = |sequence| StoredEvent { sequence, time: 0, event: [2, 3, 6].contains(&sequence).then(Bytes::new) };
+        let read = |sequence| StoredEvent {
+            sequence,
+            time: 0,
+            wall_time: None,
+            event: [2, 3, 6].contains(&sequence).then(Bytes::new),
+        };
         member.add(generation, (1..=8).map(read).collect(), Default::default());
         while member.take().is_some() {}
         assert_eq!(member.taken(), (3, false));

@@ -8,6 +8,7 @@ use kubemq_runtime::sync::mpsc;
 
 use crate::cluster::Outgoing;
 use crate::cluster::message::{EventHeader, Events, MemberCredit, ServerMessage, decode_spans};
+use crate::dispatch::StoredEvent;
 use crate::session::{Caller, Gateway};
 use crate::types::connection::Connection;
 
@@ -57,7 +58,14 @@ pub(super) async fn serve(
             events.push(event);
         }
         credit -= events.len() as u64;
-        let headers = events.iter().map(|event| EventHeader { sequence: event.sequence, time: event.time }).collect();
+
+        let clock = gateway.replica().wall_clock();
+        let header = |event: &StoredEvent| EventHeader {
+            sequence: event.sequence,
+            time: event.time,
+            wall_time: clock.past(event.time),
+        };
+        let headers = events.iter().map(header).collect();
         let payloads = events.into_iter().map(|event| event.event.unwrap_or_default()).collect();
         sender.send_with(ServerMessage::Events(Events { member, headers }), payloads);
     }

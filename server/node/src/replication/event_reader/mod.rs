@@ -94,7 +94,7 @@ impl Events {
     fn skip(&mut self, sequences: Range<u64>) {
         if !sequences.is_empty() {
             self.events.pop_if(|last| last.event.is_none() && last.sequence + 1 == sequences.start);
-            self.events.push(StoredEvent { sequence: sequences.end - 1, time: 0, event: None });
+            self.events.push(StoredEvent { sequence: sequences.end - 1, time: 0, wall_time: None, event: None });
         }
     }
 
@@ -209,7 +209,7 @@ impl EventReader<'_> {
     /// Looks up an event again and reads it: it has moved, was packed or removed, or is corrupt on this node.
     async fn recover(self, channel: ChannelId, sequence: u64) -> Result<StoredEvent, Unavailable> {
         let replica = self.0;
-        let skipped = StoredEvent { sequence, time: 0, event: None };
+        let skipped = StoredEvent { sequence, time: 0, wall_time: None, event: None };
 
         if let Some(event) = replica.index().unpacked_message(channel, sequence).await? {
             let part = Reference::new(event.entry, event.part);
@@ -231,6 +231,7 @@ impl EventReader<'_> {
         Ok(packed.first().map_or(skipped, |found| StoredEvent {
             sequence,
             time: found.event.time,
+            wall_time: None,
             event: Some(Bytes::copy_from_slice(&found.event.bytes)),
         }))
     }
@@ -246,5 +247,5 @@ fn decode(sequence: u64, time: u64, operation: &Bytes) -> StoredEvent {
         _ => None,
     };
 
-    StoredEvent { sequence, time, event }
+    StoredEvent { sequence, time, wall_time: None, event }
 }

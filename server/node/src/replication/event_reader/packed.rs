@@ -48,6 +48,7 @@ impl EventReader<'_> {
                 read.events.push(StoredEvent {
                     sequence: found.sequence,
                     time: found.event.time,
+                    wall_time: None,
                     event: Some(content),
                 });
                 sequences.start = found.sequence + 1;

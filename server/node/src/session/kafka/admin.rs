@@ -45,6 +45,10 @@ impl KafkaSession {
             }
             outcome => accepted(outcome).map(|_| ChannelId::default())?,
         };
+        if !validate_only {
+            self.warn_of_ignored_keys(&topic.name, &config);
+        }
+
         let created =
             Topic { name: topic.name.clone(), id: topic_id(id, &self.epochs()), partitions: topic.partitions };
         Ok((created, self.entries(&topic.name, &config)))
@@ -86,11 +90,18 @@ impl KafkaSession {
     ///
     /// # Errors
     ///
-    /// If the partition does not exist, the offset is beyond its end, or the caller may not write to the topic.
+    /// If the partition does not exist, the offset is beyond its end, the topic's cleanup policy is only `compact`, or
+    /// the caller may not write to the topic.
     pub async fn delete_records(&self, from: &TopicPartition, before: i64) -> KafkaResult<i64> {
         self.writable(&from.topic).await?;
+        let config = self.config(&from.topic);
         let (first, ends) = self.read(|state| -> KafkaResult<(u64, Vec<(ChannelId, u64)>)> {
             let partition = locate(state, from)?.partition;
+            if config.asks_for_compaction() && config.keeps_everything() {
+                let problem = "records cannot be deleted from a topic whose cleanup.policy is only compact; add delete";
+                return Err(ErrorCode::PolicyViolation.because(problem));
+            }
+
             let offsets = partition.offsets();
             let before = if before == -1 { Some(offsets.end) } else { u64::try_from(before).ok() };
             let before = before.filter(|before| *before <= offsets.end);
@@ -185,10 +196,25 @@ impl KafkaSession {
 
             match self.set_topic(change, Some(event), validate_only).await? {
                 Outcome::Rejected(OperationError::Conflict) => {}
-                outcome => return accepted(outcome).map(drop),
+                outcome => {
+                    accepted(outcome)?;
+                    if !validate_only {
+                        self.warn_of_ignored_keys(topic, &config);
+                    }
+                    return Ok(());
+                }
             }
         }
         Err(rejected(OperationError::Conflict))
+    }
+
+    /// Logs each key once for a topic, because tools such as MirrorMaker set a configuration again and again.
+    fn warn_of_ignored_keys(&self, topic: &str, config: &TopicConfig) {
+        for key in config.ignored_keys() {
+            if self.is_new_warning(key, topic) {
+                tracing::warn!(topic, key, client = &*self.client, "the topic setting is stored, but has no effect");
+            }
+        }
     }
 
     /// Returns the name and the id of a topic that the caller may change.

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use kubemq_broker::{BatchCodec, ChannelId, Kind, Partition, State};
 use kubemq_proto::kafka::decode_event;
-use kubemq_raft::ClockOffset;
 use kubemq_runtime::sync::Notify;
 
 use super::{KafkaSession, Located, locate, signed, storage_error, topic_denied};
@@ -21,6 +20,7 @@ use crate::types::access::Action;
 use crate::types::kafka::epochs::LeaderEpochs;
 use crate::types::kafka::{ErrorCode, FetchPartition, FetchRequest, FetchedPartition, Isolation, KafkaResult, Record};
 use crate::types::traffic::Side;
+use crate::types::wall_clock::WallClock;
 
 /// The longest that a fetch waits, whatever the client asks for.
 const MAX_FETCH_WAIT: Duration = Duration::from_secs(600);
@@ -339,7 +339,7 @@ impl KafkaSession {
             return fetched;
         }
 
-        let clock_offset = self.replica().offset();
+        let clock = self.replica().wall_clock();
         let mut partition_bytes = wanted.max_bytes;
         let mut bytes = 0;
         fetched.records.reserve(read.events.len());
@@ -350,7 +350,7 @@ impl KafkaSession {
             }
             bytes += size;
             fetched.next_offset = signed(event.sequence);
-            fetched.records.extend(to_record(event, clock_offset));
+            fetched.records.extend(to_record(event, &clock));
         }
 
         if !fetched.records.is_empty() {
@@ -381,9 +381,9 @@ fn cut_to(planned: &mut [KafkaResult<Planned>], mut memory: u64) {
 }
 
 /// Returns the record of an event, unless it is skipped.
-pub(super) fn to_record(event: &StoredEvent, clock_offset: ClockOffset) -> Option<Record> {
+pub(super) fn to_record(event: &StoredEvent, clock: &WallClock) -> Option<Record> {
     let stored = event.event.as_ref()?;
-    let stored_at = signed(clock_offset.to_wall_time(event.time) / 1_000_000);
+    let stored_at = signed(clock.past(event.time) / 1_000_000);
 
     Some(Record { offset: signed(event.sequence) - 1, ..decode_event(stored, stored_at)? })
 }

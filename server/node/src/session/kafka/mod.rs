@@ -223,5 +223,5 @@ fn signed(number: u64) -> i64 {
 
 /// Converts cluster time to a Kafka timestamp.
 fn timestamp_of(replica: &Replica, time: u64) -> i64 {
-    signed(replica.offset().to_wall_time(time) / 1_000_000)
+    signed(replica.past_wall_time(time) / 1_000_000)
 }

@@ -94,6 +94,18 @@ impl Gateway {
         unconfirmed.collect()
     }
 
+    /// Returns the topics whose configuration asks for a feature that this broker lacks, each with those keys.
+    #[must_use]
+    pub fn ignored_topic_settings(&self) -> Vec<(String, Vec<&'static str>)> {
+        let documents = self.replica().documents().borrow().clone();
+        let ignored = documents.list(TOPIC_PREFIX).filter_map(|(topic, _)| {
+            let keys = TopicConfig::read(&documents, topic).0.ignored_features();
+            (!keys.is_empty()).then(|| (topic.to_owned(), keys))
+        });
+
+        ignored.collect()
+    }
+
     /// Returns the Kafka groups with members on a channel or on its topic, each with the number of its members.
     pub(in crate::session) fn kafka_member_counts(&self, channel: &str) -> Vec<(SubscriberKey, u64)> {
         self.replica().dispatcher().read(|state| {

@@ -337,7 +337,7 @@ impl SubmittedBatch {
             connection.confirm(*key);
         }
         if is_new {
-            let stored_at = UnixNanos(gateway.replica().offset().to_wall_time(time));
+            let stored_at = UnixNanos(gateway.replica().past_wall_time(time));
             self.row.add(self.records as u64, self.bytes as u64, stored_at);
         }
 

@@ -13,12 +13,12 @@ use crate::types::kafka::{ErrorCode, FoundOffset, Isolation, KafkaResult, Offset
 
 /// How much a search reads in one partition. It then returns the offset that it has reached, so a consumer that starts
 /// there skips no match. Only events that the time index does not cover can make it read this much in vain.
-const MAX_SCAN_BYTES: u64 = 1 << 30;
+pub(super) const MAX_SCAN_BYTES: u64 = 1 << 30;
 
 /// A search in one partition.
 struct Search {
     timestamp: i64,
-    /// The same time, for the index.
+    /// The same time, for the index of the channel that is being searched.
     times: EventTimes,
     bytes_read: u64,
 }
@@ -70,9 +70,7 @@ impl KafkaSession {
         self.check(&at.topic, Action::Read)?;
 
         let timestamp_ms = timestamp.max(0).unsigned_abs();
-        let stored_at = self.replica().offset().to_cluster_time(timestamp_ms.saturating_mul(1_000_000));
-        let times = EventTimes { timestamp_ms, stored_at };
-        let mut search = Search { timestamp, times, bytes_read: 0 };
+        let mut search = Search { timestamp, times: EventTimes { timestamp_ms, stored_at: 0 }, bytes_read: 0 };
         for (channel, sequences) in extents {
             let found = self.search(channel, sequences, &mut search).await;
             if let Some(found) = found.map_err(|error| storage_error(&error))? {
@@ -88,6 +86,9 @@ impl KafkaSession {
         sequences: Range<u64>,
         search: &mut Search,
     ) -> Result<Option<FoundOffset>, Unavailable> {
+        let wall_time = search.times.timestamp_ms.saturating_mul(1_000_000);
+        search.times.stored_at = Box::pin(self.replica().index().search_start(channel, wall_time)).await?;
+
         let indexed = self.read(|state| state.channel_by_id(channel).map_or(0, Channel::time_index_start));
         if sequences.start < indexed {
             let first = self.replica().index().first_event_from(channel, search.times.stored_at).await?;
@@ -126,8 +127,8 @@ impl KafkaSession {
             let read = reader.read(&plan).await.or_error()?;
             let Some(next) = read.next_sequence() else { return Ok(None) };
 
-            let clock_offset = self.replica().offset();
-            let mut records = read.events.iter().filter_map(|event| to_record(event, clock_offset));
+            let clock = self.replica().wall_clock();
+            let mut records = read.events.iter().filter_map(|event| to_record(event, &clock));
             if let Some(record) = records.find(|record| record.timestamp >= search.timestamp) {
                 return Ok(Some(FoundOffset { offset: record.offset, timestamp: record.timestamp }));
             }

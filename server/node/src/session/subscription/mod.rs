@@ -8,6 +8,7 @@
 
 pub(super) mod open;
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
@@ -108,8 +109,8 @@ impl StoredSubscription {
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Result<Encoded, Error>> {
         self.permit.check()?;
         let Poll::Ready(event) = self.poll_event(cx) else { return self.permit.poll_ended(cx).map(Err) };
-        let StoredEvent { sequence, time, event } = event?;
-        let time = self.gateway.replica().offset().to_wall_time(time);
+        let StoredEvent { sequence, time, wall_time, event } = event?;
+        let time = wall_time.map_or_else(|| self.gateway.replica().past_wall_time(time), NonZeroU64::get);
         let frame = Frame::stored_event(&self.key.channel, time, sequence, event.unwrap_or_default());
         self.uncounted = (self.uncounted.0 + 1, self.uncounted.1 + frame.len() as u64);
         if let Some(tracer) = &self.tracer {

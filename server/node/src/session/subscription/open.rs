@@ -320,14 +320,21 @@ impl Gateway {
         if !is_forced && self.saved_offset(key).is_some() {
             return Ok(Start::New);
         }
-        match self.replica().dispatcher().read(|state| state.channel(Kind::EventsStore, &key.channel).map(Channel::id))
-        {
-            Some(channel) => Ok(Start::At(self.replica().index().first_event_from(channel, time).await?)),
-            None if time > self.replica().time().0 => Ok(Start::New),
-            // The channel's first event may be stored before this subscription is, and is then newer than the start
+
+        let found =
+            self.replica().dispatcher().read(|state| state.channel(Kind::EventsStore, &key.channel).map(Channel::id));
+        let Some(channel) = found else {
+            // The channel's first event may be stored before this subscription is, and is then newer than a past start
             // time.
-            None => Ok(Start::First),
-        }
+            return Ok(if time > self.replica().time().0 { Start::New } else { Start::First });
+        };
+
+        let index = self.replica().index();
+        let time = match position {
+            Position::Time(wall_time) => Box::pin(index.search_start(channel, wall_time)).await?,
+            _ => time,
+        };
+        Ok(Start::At(index.first_event_from(channel, time).await?))
     }
 
     fn cursor_generation(&self, key: &SubscriptionKey) -> u64 {

@@ -32,6 +32,25 @@ const SEGMENT_MS: &str = "segment.ms";
 const COMPACTION_CONFIRMED: &str = "kubemq.compaction.confirmed";
 const MAX_LONG: &str = "9223372036854775807";
 
+/// The keys that have an effect. Kafka's other keys are only stored.
+const EFFECTIVE_KEYS: [&str; 12] = [
+    CLEANUP_POLICY,
+    COMPRESSION_TYPE,
+    DELETE_RETENTION_MS,
+    MAX_COMPACTION_LAG_MS,
+    MAX_MESSAGE_BYTES,
+    TIMESTAMP_TYPE,
+    MIN_DIRTY_RATIO,
+    MIN_COMPACTION_LAG_MS,
+    RETENTION_BYTES,
+    RETENTION_MS,
+    SEGMENT_BYTES,
+    SEGMENT_MS,
+];
+/// The prefixes of the keys without effect that ask for a feature. The others tune Kafka's files and replicas.
+const FEATURE_PREFIXES: [&str; 5] =
+    ["remote.storage.", "local.retention.", "message.timestamp.", "max.decompressed.", "errors."];
+
 /// The values that a key accepts.
 #[derive(Clone, Copy)]
 enum Values {
@@ -48,7 +67,7 @@ enum Values {
     List(&'static [&'static str]),
 }
 
-/// Kafka's keys with their defaults, sorted. Those without a constant above have no effect.
+/// Kafka's keys with their defaults, sorted.
 const KEYS: [(&str, &str, Values); 40] = [
     (CLEANUP_POLICY, "delete", Values::List(&["compact", "delete"])),
     ("compression.gzip.level", "-1", Values::Int(-1)),
@@ -214,6 +233,23 @@ impl TopicConfig {
         known.map(|(name, value)| (name.as_str(), value.as_str())).collect()
     }
 
+    /// Returns the keys that have no effect, although they differ from their defaults.
+    pub(crate) fn ignored_keys(&self) -> Vec<&'static str> {
+        let changed = KEYS
+            .iter()
+            .filter(|(name, default, _)| self.0.get(*name).is_some_and(|it| !it.eq_ignore_ascii_case(default)));
+
+        changed.map(|(name, ..)| *name).filter(|name| !EFFECTIVE_KEYS.contains(name)).collect()
+    }
+
+    /// Returns the ignored keys with which Kafka would store or accept other records.
+    pub(crate) fn ignored_features(&self) -> Vec<&'static str> {
+        let mut keys = self.ignored_keys();
+
+        keys.retain(|name| FEATURE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
+        keys
+    }
+
     /// Returns all keys, with their defaults where they are not set.
     pub(crate) fn entries(&self) -> Vec<ConfigEntry> {
         let entry = |&(name, default, values): &(&'static str, &str, Values)| ConfigEntry {
@@ -221,6 +257,7 @@ impl TopicConfig {
             value: self.0.get(name).map_or(default, String::as_str).to_owned(),
             value_type: values.value_type(),
             is_explicit: self.0.contains_key(name),
+            has_effect: EFFECTIVE_KEYS.contains(&name),
         };
         KEYS.iter().map(entry).collect()
     }

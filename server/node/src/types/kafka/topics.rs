@@ -103,6 +103,8 @@ pub struct ConfigEntry {
     pub value_type: ConfigType,
     /// Whether the key is set on the topic (`DYNAMIC_TOPIC_CONFIG`) and not a default (`DEFAULT_CONFIG`).
     pub is_explicit: bool,
+    /// Whether the broker acts on the key. Otherwise it only stores it.
+    pub has_effect: bool,
 }
 
 /// A topic's partitions and Kafka groups, for operators.

@@ -82,9 +82,7 @@ async fn produce(channel: &Channel, client: Client) {
 async fn stored_events(channel: &Channel) -> Result<BTreeMap<usize, u64>, String> {
     let (scenario, name) = (&channel.stage.scenario, channel.name);
     let leader = scenario.leader().await?;
-    if channel.inspect(leader, |_| ()).is_none() {
-        return Ok(BTreeMap::new());
-    }
+    let Some(id) = channel.inspect(leader, kubemq_broker::Channel::id) else { return Ok(BTreeMap::new()) };
     let reading = scenario.run_client(leader, Duration::from_secs(30), |context| async move {
         let (node, mut browse, mut stored) = (&context.running.node, Browse::default(), BTreeMap::new());
         loop {
@@ -96,7 +94,7 @@ async fn stored_events(channel: &Channel) -> Result<BTreeMap<usize, u64>, String
                 .await
                 .ok()?;
             for event in page.items {
-                let time = node.replica().offset().to_cluster_time(event.stored.stored_at);
+                let time = node.replica().index().stored_at(id, event.stored.sequence?).await.ok()??;
                 stored.insert(event.stored.message.id.parse::<usize>().ok()?, time);
             }
             let Some(next) = page.next else { return Some(stored) };

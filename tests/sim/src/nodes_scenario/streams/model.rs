@@ -45,7 +45,7 @@ struct Event {
     /// The sequence of the previous event with its partition and key.
     previous: Option<u64>,
     is_superseded: bool,
-    /// Its cluster time, as the first subscriber saw it.
+    /// Its timestamp, as the first subscriber saw it.
     stored_at: Option<u64>,
     /// An entry by which compaction is known to have removed it, or the tombstone after it.
     removed_by: u64,
@@ -189,7 +189,7 @@ impl Model {
         records.next().map_or(Ok(()), |record| Err(format!("a fetch has offset {} out of order", record.offset)))
     }
 
-    /// Checks an event that a subscriber got, which was stored at this cluster time.
+    /// Checks an event that a subscriber got, with this timestamp.
     pub(super) fn delivered(&mut self, delivered: &DeliveredEvent, time: u64, view: View) -> Result<(), String> {
         let sequence = delivered.sequence;
         if delivered.message.body != self.event(sequence)?.record.value.clone().unwrap_or_default() {

@@ -1,7 +1,7 @@
 //! A topic's only producer, which also adds its partitions and deletes its oldest records.
 
 use bytes::Bytes;
-use kubemq_node::types::kafka::{ErrorCode, NewTopic, ProduceBatch, ProducerSequence};
+use kubemq_node::types::kafka::{ConfigChange, ErrorCode, NewTopic, ProduceBatch, ProducerSequence};
 
 use super::model::{Cleanup, TOMBSTONE_TTL_MILLIS};
 use super::{MAX_PARTITIONS, StreamClient};
@@ -120,10 +120,27 @@ impl StreamClient {
         let before = if deletes_all { end } else { end / (2 + self.client.rng.below(4) as i64) };
         self.stream.model.lock().deleting(partition, before);
 
+        self.set_policy_if_compacted("compact,delete").await?;
         let deleted = self.client.until_done(|kafka| {
             let from = self.at(partition);
             async move { kafka.delete_records(&from, before).await }
         });
-        deleted.await.map(drop).map_err(|error| format!("no records were deleted: {error}"))
+        deleted.await.map_err(|error| format!("no records were deleted: {error}"))?;
+
+        self.set_policy_if_compacted("compact").await
+    }
+
+    /// Records cannot be deleted while the cleanup policy is only `compact`.
+    async fn set_policy_if_compacted(&self, policy: &'static str) -> Result<(), String> {
+        if self.stream.cleanup != Cleanup::CompactByKey {
+            return Ok(());
+        }
+
+        let topic = self.stream.name;
+        let changed = self.client.until_done(|kafka| async move {
+            let change = [("cleanup.policy".to_owned(), ConfigChange::Set(policy.to_owned()))];
+            kafka.alter_topic_config(topic, &change, false).await
+        });
+        changed.await.map_err(|error| format!("the cleanup policy was not changed: {error}"))
     }
 }

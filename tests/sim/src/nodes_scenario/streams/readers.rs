@@ -175,7 +175,7 @@ impl StreamClient {
         next: Option<u64>,
         min_entry: u64,
     ) -> Result<(), String> {
-        let time = running.node.replica().offset().to_cluster_time(event.stored_at.unsigned_abs());
+        let time = event.stored_at.unsigned_abs();
         let Some(next) = next else {
             self.stream.group.lock().delivered.insert(event.sequence);
             return self.stream.model.lock().delivered(event, time, self.remote_view());

@@ -29,6 +29,15 @@ impl Fixture {
         self.packer().compact_once(&settings, &mut Progress::default()).await;
     }
 
+    /// Deletes records as a user has to: while the cleanup policy allows it.
+    async fn delete_compacted(&self, partition: i32, before: i64) {
+        let policy = |value: &str| [("cleanup.policy".to_owned(), ConfigChange::Set(value.to_owned()))];
+
+        self.kafka.alter_topic_config("t", &policy("compact,delete"), false).await.unwrap();
+        self.kafka.delete_records(&at(partition), before).await.unwrap();
+        self.kafka.alter_topic_config("t", &policy("compact"), false).await.unwrap();
+    }
+
     async fn put(&self, partition: i32, key: &str, value: Option<&str>) -> Keyed {
         let bytes = |text: &str| Bytes::from(text.to_owned());
         let records = vec![Record { key: Some(bytes(key)), value: value.map(bytes), ..Record::default() }];
@@ -233,7 +242,7 @@ async fn a_rule_compacts_a_native_channel_and_a_group_moves_past_the_gaps() {
 async fn a_value_that_its_partition_has_trimmed_does_not_outlive_its_tombstone_for_native_subscribers() {
     let fixture = Fixture::compacted(2, &[("delete.retention.ms", "0")]).await;
     fixture.put(1, "a", Some("deleted")).await;
-    fixture.kafka.delete_records(&at(1), -1).await.unwrap();
+    fixture.delete_compacted(1, -1).await;
     fixture.put(1, "a", None).await;
     fixture.put(1, "b", Some("kept")).await;
 
@@ -268,7 +277,7 @@ async fn a_trimmed_tombstone_stays_while_a_pass_skips_the_pack_with_its_value() 
     let merged = fixture.topic(|topic| topic.packs()[1].summary);
     assert!(merged.first == 3 && merged.end > 5 && merged.tombstone_time > 0, "{merged:?}");
 
-    fixture.kafka.delete_records(&at(1), -1).await.unwrap();
+    fixture.delete_compacted(1, -1).await;
     set("delete.retention.ms", "0").await;
     fixture.compact().await;
 
@@ -287,7 +296,7 @@ async fn deleting_the_records_of_one_partition_does_not_move_the_start_of_a_comp
     fixture.put(1, "b", Some("1")).await;
     fixture.compact().await;
 
-    fixture.kafka.delete_records(&at(1), -1).await.unwrap();
+    fixture.delete_compacted(1, -1).await;
     fixture.enforce_retention().await;
 
     // A consumer whose offset is out of range may skip to the end, past the key's last value.
@@ -304,7 +313,7 @@ async fn a_trimmed_tombstone_does_not_keep_a_pass_due() {
     let has_tombstones = |topic: &Channel| topic.packs().iter().any(|pack| pack.summary.tombstone_time > 0);
     assert!(fixture.topic(has_tombstones));
 
-    fixture.kafka.delete_records(&at(0), 1).await.unwrap();
+    fixture.delete_compacted(0, 1).await;
     let expire = [("delete.retention.ms".to_owned(), ConfigChange::Set("0".to_owned()))];
     fixture.kafka.alter_topic_config("t", &expire, false).await.unwrap();
     fixture.compact().await;
@@ -384,7 +393,7 @@ async fn the_count_stays_exact_and_the_lag_an_upper_bound_when_a_trim_ends_in_a_
     }
 
     for (before, left) in [(7, 193), (3_500, 190), (3_910, 100)] {
-        fixture.kafka.delete_records(&at(0), before).await.unwrap();
+        fixture.delete_compacted(0, before).await;
         assert_eq!((fixture.offsets(0).await.len(), fixture.topic(Channel::waiting)), (left, left as u64));
     }
     fixture.node.stop().await;

@@ -178,6 +178,25 @@ async fn a_search_by_time_finds_no_open_or_aborted_record() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_greatest_timestamp_is_found_before_a_large_abort() {
+    let fixture = Fixture::new(1).await;
+    let mut producer = Producer::init(&fixture.kafka, "a").await;
+    // Each record fills a span of the time index.
+    let large = |timestamp| ProduceBatch { records: vec![record(&"x".repeat(1 << 20), timestamp)], ..batch(0, &[]) };
+
+    for timestamp in [10, 30, 20] {
+        fixture.produce(large(timestamp)).await.unwrap();
+    }
+    for timestamp in [40, 50, 60] {
+        producer.try_send(large(timestamp)).await.unwrap();
+    }
+    producer.end(false).await;
+
+    assert_eq!(fixture.find(0, OffsetQuery::MaxTimestamp).await, FoundOffset { offset: 1, timestamp: 30 });
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn native_subscribers_get_committed_events_in_order_and_pass_a_trailing_gap() {
     let fixture = Fixture::new(2).await;
     let mut producer = Producer::init(&fixture.kafka, "a").await;
