@@ -25,12 +25,16 @@ pub(crate) struct SentAt {
 pub(crate) struct FollowerContact {
     node: u64,
     followers: Mutex<BTreeMap<u64, Follower>>,
+    /// The voter sets, for the clients, which cannot read openraft's state.
+    voters: Mutex<Vec<BTreeSet<u64>>>,
 }
 
 #[derive(Default)]
 struct Follower {
     /// The send time of the latest request that it responded to.
     latest: Option<SentAt>,
+    /// When its latest response arrived, even if that granted no lease.
+    reached_at: Option<Instant>,
     /// The term of its longest lease, and when that lease ends.
     lease: (u64, Instant),
     /// Requests that were sent before this grant no lease.
@@ -59,7 +63,7 @@ pub(crate) fn is_quorum(voters: &[BTreeSet<u64>], counts: impl Fn(u64) -> bool) 
 impl FollowerContact {
     /// Creates the tracker for `node`, which has no followers yet.
     pub(crate) fn new(node: u64) -> Self {
-        Self { node, followers: Mutex::default() }
+        Self { node, followers: Mutex::default(), voters: Mutex::default() }
     }
 
     fn update<T>(&self, follower: u64, change: impl FnOnce(&mut Follower) -> T) -> T {
@@ -74,6 +78,21 @@ impl FollowerContact {
                 known.lease = known.lease.max((sent.term, sent.at + (lease - lease / CLOCK_DRIFT_DIVISOR)));
             }
         });
+    }
+
+    /// Sets the voters that [`Self::reached_quorum_within`] counts.
+    pub(crate) fn set_voters(&self, voters: Vec<BTreeSet<u64>>) {
+        *self.voters.lock() = voters;
+    }
+
+    /// Records that a response from `follower` has arrived.
+    pub(crate) fn record_reached(&self, follower: u64, now: Instant) {
+        self.update(follower, |known| known.reached_at = Some(now));
+    }
+
+    /// Returns whether responses from a quorum have arrived in the `period` before `now`.
+    pub(crate) fn reached_quorum_within(&self, period: Duration, now: Instant) -> bool {
+        self.holds_for_quorum(&self.voters.lock(), |known| known.reached_at.is_some_and(|at| now.since(at) < period))
     }
 
     /// Gives up the leases that were requested from `follower` before `now`, because a connection to it was reset or

@@ -350,6 +350,9 @@ impl<R: AsyncRuntime> Engine for Core<R> {
                         || all.membership_config != server.membership_config)
             };
 
+            let voters = metrics.borrow_watched().membership_config.membership().get_joint_config().clone();
+            self.contact.set_voters(voters);
+
             let status = self.status();
             self.update_heartbeat_timer(&status);
             publish(status);

@@ -211,6 +211,11 @@ impl ElectionState {
         (state.is_saving && self.0.clock.now().since(state.won_at?) < MAX_VOTE_SAVE).then_some(state.vote)
     }
 
+    /// Returns whether this node leads, and won its election less than `period` ago.
+    pub(crate) fn won_within(&self, period: Duration) -> bool {
+        self.0.state.lock().won_at.is_some_and(|at| self.0.clock.now().since(at) < period)
+    }
+
     /// Returns whether this node won with `vote`, and has neither resigned nor begun to vote for another node.
     pub(crate) fn leads_with(&self, vote: Vote) -> bool {
         let state = self.0.state.lock();

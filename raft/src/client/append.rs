@@ -143,6 +143,8 @@ impl<R: AsyncRuntime> Client<R> {
     async fn open_stream(&self, input: BoxStream<'static, Request<R>>) -> Result<Results<'_, R>, RPCError<Types<R>>> {
         let rpc_error =
             |error| self.rpc_error(error, RPCTypes::AppendEntries, self.context.options.append_stall_timeout);
+        self.context.check_quorum().map_err(rpc_error)?;
+
         let window = Arc::new(Window::new(self.context.options.window_bytes));
         let frames = input.map(|request| (request.vote.leader_id.term, frame::encode_append(request)));
         let requests = window.requests(frames, &self.context.clock);
@@ -236,6 +238,7 @@ impl<R: AsyncRuntime> Client<R> {
             Ok(None) | Err(AppendError::Conflict { .. }) => {}
         }
         contact.record_response(peer, sent, self.context.options.implied_lease());
+        contact.record_reached(peer, self.context.clock.now());
         Ok(())
     }
 }

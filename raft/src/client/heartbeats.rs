@@ -142,6 +142,8 @@ impl ClientContext {
         peer: &Peer,
         request: Request<R>,
     ) -> Result<HeartbeatResponse<R>, PeerError> {
+        self.regain_quorum(peer).await?;
+
         let sent = SentAt { term: request.vote.leader_id.term, at: self.clock.now() };
         let lease = lease_for(self.round_trips.lock().longest.get(&peer.id).copied(), &self.options);
         let knows_leases = self.peers.protocol(peer) >= heartbeat::PROTOCOL;
@@ -164,6 +166,7 @@ impl ClientContext {
         };
 
         self.contact.record_response(peer.id, sent, granted);
+        self.contact.record_reached(peer.id, now);
         self.round_trips.lock().record(peer.id, now.since(sent.at));
         Ok(response)
     }

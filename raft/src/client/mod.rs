@@ -5,6 +5,7 @@
 mod append;
 mod commit_notices;
 mod heartbeats;
+mod quorum_loss;
 mod window;
 
 use std::future::Future;

@@ -9,6 +9,7 @@ use kubemq_runtime::Random;
 use kubemq_storage::fs::{Disk, MemoryDisk};
 
 use crate::cluster::{Cluster, KillMode, Program};
+use crate::cuts::cut_links;
 use crate::membership::Change;
 use crate::network::{Network, NetworkFaults};
 use crate::world::{Order, random};
@@ -50,6 +51,8 @@ pub enum FaultKind {
     IsolateLeader,
     /// One node's outgoing messages are lost.
     OneWay,
+    /// Any number of links are cut, each in one direction or in both.
+    PartialCut,
     /// A node stalls and then resumes.
     Freeze,
     /// A sync fails, which stops the process.
@@ -109,6 +112,7 @@ impl FaultKind {
             Self::Isolate
                 | Self::IsolateLeader
                 | Self::OneWay
+                | Self::PartialCut
                 | Self::Freeze
                 | Self::WallJump
                 | Self::TransferLeader
@@ -297,6 +301,11 @@ pub(crate) fn start<P: Program>(cluster: &Cluster<P>, kind: FaultKind, rng: &Ran
             }
             let network = cluster.network().clone();
             schedule(cluster, time, move || network.heal());
+        }
+        FaultKind::PartialCut => {
+            cut_links(cluster, &[], rng);
+            let network = cluster.network().clone();
+            schedule(cluster, time * 2, move || network.heal());
         }
         FaultKind::Freeze => {
             let world = cluster.world().clone();

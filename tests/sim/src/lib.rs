@@ -4,6 +4,7 @@
 //! Start reading in [`world`], then [`openraft_runtime`].
 
 pub mod cluster;
+mod cuts;
 pub mod disk;
 pub mod excuses;
 pub mod faults;

@@ -10,7 +10,7 @@ use kubemq_runtime::Random;
 use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster, Program};
 use crate::network::address;
 
-const MAX_VOTERS: usize = 5;
+pub(crate) const MAX_VOTERS: usize = 5;
 const MIN_VOTERS: usize = 3;
 /// How long a leader may take for one step of a change.
 const STEP_TIMEOUT: Duration = Duration::from_secs(10);
@@ -42,6 +42,13 @@ impl<P: Program> Cluster<P> {
     pub fn change_membership(&self, change: Change) {
         let voter_sets = self.voter_sets();
         let [old] = voter_sets.as_slice() else { return };
+
+        // Until the founder has reached another node, there is no cluster that could survive its loss.
+        let statuses = self.statuses();
+        if !statuses.is_empty() && statuses.values().all(|status| status.last.is_none()) {
+            return;
+        }
+
         let leaving = match change {
             Change::Replace(node) | Change::Shrink(node) => Some(node),
             Change::Grow => None,

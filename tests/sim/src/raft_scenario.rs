@@ -1,5 +1,5 @@
-//! The scenario with only Raft and the log: three nodes whose state machine records what it applies, and clients that
-//! write.
+//! The scenario with only Raft and the log: three or five nodes whose state machine records what it applies, and clients
+//! that write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -23,16 +23,16 @@ use parking_lot::Mutex;
 
 use self::record::{REFERENCED_WRITES, Record, RecordRestorer, RecordSnapshot, Write};
 use crate::cluster::{Boot, CONVERGENCE_TIMEOUT, Cluster, Program};
-use crate::faults::{end_faults, inject_faults};
+use crate::cuts::check_progress_under_cuts;
+use crate::faults::{FaultKind, FaultPlan, end_faults, inject_faults};
 use crate::network::{Endpoint, address};
 use crate::openraft_runtime::SimRuntime;
 use crate::run::{PlantedBug, RunConfig, RunReport};
 use crate::slowness::{Slowness, check_majority_progress};
-use crate::world::{Fingerprint, Simulation, World};
+use crate::world::{Fingerprint, Simulation, World, random};
 
 mod record;
 
-const NODES: usize = 3;
 const CLIENTS: u64 = 4;
 /// The state machine requests a snapshot once this many writes are not covered by a durable one.
 const SNAPSHOT_THRESHOLD: usize = 400;
@@ -198,6 +198,8 @@ struct Recording {
     ledger: Arc<Mutex<Ledger>>,
     planted_bug: PlantedBug,
     sizes: Sizes,
+    /// The number of nodes that form the cluster.
+    founders: usize,
 }
 
 /// Thresholds that are small enough for segment rollovers, snapshots and purges to happen during a run.
@@ -224,6 +226,7 @@ impl Program for Recording {
     fn boot(&self, boot: Boot) -> BoxFuture<'static, Result<Running, String>> {
         let (world, ledger, planted_bug, sizes) =
             (self.world.clone(), Arc::clone(&self.ledger), self.planted_bug, self.sizes);
+        let founders = self.founders;
         Box::pin(async move {
             let Boot { node, incarnation, runtime, disk, network, joins } = boot;
             let peers = network.peers(&incarnation);
@@ -246,7 +249,7 @@ impl Program for Recording {
             let status = raft.status();
             if node == 1 && !joins && status.voters.is_empty() && status.last.is_none() {
                 let member = |node| (node as u64, Member { address: address(node) });
-                match raft.initialize((1..=NODES).map(member).collect()).await {
+                match raft.initialize((1..=founders).map(member).collect()).await {
                     Ok(()) | Err(kubemq_raft::Error::AlreadyFormed) => {}
                     Err(error) => return Err(chained(&error)),
                 }
@@ -454,10 +457,14 @@ impl Scenario {
         Err("no new write was acknowledged after the faults ended".to_owned())
     }
 
-    /// Makes one of the writes that follow all other checks. Returns whether it was acknowledged.
+    /// Makes one of the writes that follow all other checks, at the leader that `node` knows. Returns whether it was
+    /// acknowledged.
     async fn write_last(&self, node: usize) -> bool {
-        let number = u64::MAX - self.cluster.world().now();
-        matches!(self.write(node, number, 10, Duration::from_secs(20)).await, Outcome::Acked)
+        let leader = self.cluster.inspect(node, |running| running.node.status().leader).flatten();
+        let Some(leader) = leader.and_then(|id| usize::try_from(id).ok()) else { return false };
+
+        let number = u64::MAX - (self.cluster.world().now() << 8 | node as u64);
+        matches!(self.write(leader, number, 10, Duration::from_secs(20)).await, Outcome::Acked)
     }
 
     fn check_record(&self, node: usize, record: &Record) -> Result<(), String> {
@@ -512,17 +519,32 @@ impl Scenario {
     }
 }
 
+/// Returns how many nodes form the cluster in the run of `seed`.
+fn founders(seed: u64) -> usize {
+    if random(seed, "founders").below(2) == 0 { 3 } else { 5 }
+}
+
+/// Draws the faults for `seed`. With five nodes, about a third of them are partial cuts.
+pub(crate) fn fault_plan(seed: u64, seconds: u64) -> FaultPlan {
+    let mut plan = FaultPlan::draw(seed, seconds);
+    if founders(seed) == 5 {
+        plan.kinds.extend(vec![FaultKind::PartialCut; 1 + plan.kinds.len() / 2]);
+    }
+    plan
+}
+
 /// Runs the scenario.
 #[must_use]
 pub fn run(config: &RunConfig) -> RunReport {
     let plan = config.plan();
-    let time_limit = Duration::from_secs(config.seconds) + 8 * CONVERGENCE_TIMEOUT;
+    let time_limit = Duration::from_secs(config.seconds) + 12 * CONVERGENCE_TIMEOUT;
     let mut simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
     let world = simulation.world();
     let ledger = Arc::new(Mutex::new(Ledger::default()));
     let sizes = Sizes::draw(&world.random("sizes"));
-    let program = Recording { world, ledger: Arc::clone(&ledger), planted_bug: config.planted_bug, sizes };
-    let cluster = Cluster::new(&simulation, NODES, program);
+    let founders = founders(config.seed);
+    let program = Recording { world, ledger: Arc::clone(&ledger), planted_bug: config.planted_bug, sizes, founders };
+    let cluster = Cluster::new(&simulation, founders, program);
     let inspected = cluster.clone();
     simulation.at_each_instant(move || inspected.check_instant());
     let scenario = Scenario { cluster, oracle: Arc::default() };
@@ -554,7 +576,8 @@ pub fn run(config: &RunConfig) -> RunReport {
         end_faults(cluster);
         cluster.wait_for_membership().await?;
         root.check_final_state().await?;
-        check_majority_progress(cluster, |node| root.write_last(node)).await
+        check_majority_progress(cluster, |node| root.write_last(node)).await?;
+        check_progress_under_cuts(cluster, |node| root.write_last(node)).await
     });
     let stats = {
         let (oracle, ledger) = (scenario.oracle.lock(), ledger.lock());

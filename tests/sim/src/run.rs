@@ -206,7 +206,8 @@ impl RunConfig {
     #[must_use]
     pub fn plan(&self) -> FaultPlan {
         self.plan.clone().unwrap_or_else(|| match self.scenario {
-            Scenario::Raft | Scenario::Nodes => FaultPlan::draw(self.seed, self.seconds),
+            Scenario::Raft => crate::raft_scenario::fault_plan(self.seed, self.seconds),
+            Scenario::Nodes => FaultPlan::draw(self.seed, self.seconds),
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
             Scenario::Management | Scenario::Kafka => management::fault_plan(self.seed, self.seconds),
             Scenario::Rules => rules::fault_plan(self.seed, self.seconds),

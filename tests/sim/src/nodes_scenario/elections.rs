@@ -9,6 +9,7 @@ use futures_util::join;
 use super::scripted::{SIZES, next_leader, scripted, scripted_within, send, take};
 use super::{Running, Scenario};
 use crate::cluster::KillMode;
+use crate::membership::Change;
 use crate::network::NetworkFaults;
 use crate::slowness::Slowness;
 
@@ -200,6 +201,56 @@ fn a_leader_behind_a_rejecting_firewall_delivers_no_settled_message() {
                 assert_eq!(cluster.call(old, MINUTE, poll).await, Some(0), "round {round}");
                 cluster.network().heal();
                 scenario.expect_progress(&[old]).await?;
+            }
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
+fn three_of_five_replace_a_leader_that_reaches_only_one_of_them() {
+    let failure = scripted(|scenario, _| {
+        Box::pin(async move {
+            let cluster = &scenario.cluster;
+            for _ in 0..2 {
+                cluster.change_membership(Change::Grow);
+                cluster.wait_for_membership().await?;
+            }
+            cluster.wait_until_converged().await?;
+
+            let old = scenario.leader().await?;
+            let mut majority = scenario.others(old);
+            cluster.stop(majority.remove(0));
+            for node in &majority[1..] {
+                cluster.network().partition(old, *node);
+                cluster.network().partition(*node, old);
+            }
+
+            let pause = scenario.pause_during(&majority, async {}).await;
+            assert!(pause < 5 * SECOND, "{pause:?}");
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
+fn a_leader_resumes_as_soon_as_its_quorum_is_back() {
+    let failure = scripted(|scenario, leader| {
+        Box::pin(async move {
+            let world = scenario.cluster.world();
+            let others = scenario.others(leader);
+            let term = scenario.term();
+            scenario.cluster.stop(others[0]);
+
+            for seconds in [3, 5, 7] {
+                scenario.isolate(others[1]);
+                world.sleep(seconds * SECOND).await;
+                scenario.cluster.network().heal();
+
+                world.sleep(SECOND / 4).await;
+                assert_eq!(scenario.cluster.leader_with_lease(), term.map(|term| (leader, term)), "{seconds} s");
             }
             Ok(())
         })

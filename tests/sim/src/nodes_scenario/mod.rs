@@ -53,6 +53,7 @@ use parking_lot::Mutex;
 
 use self::operators::Launch;
 use crate::cluster::{Boot, CONVERGENCE_TIMEOUT, Cluster, Program};
+use crate::cuts::check_progress_under_cuts;
 use crate::faults::{MAX_DRIFT_PPM, end_faults, inject_faults};
 use crate::network::{Endpoint, address};
 use crate::openraft_runtime::SimRuntime;
@@ -280,7 +281,7 @@ fn wall_clock_error(world: &World) -> u64 {
 #[must_use]
 pub fn run(config: &RunConfig) -> RunReport {
     let plan = config.plan();
-    let time_limit = Duration::from_secs(config.seconds) + 11 * CONVERGENCE_TIMEOUT;
+    let time_limit = Duration::from_secs(config.seconds) + 15 * CONVERGENCE_TIMEOUT;
     let mut simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
     let world = simulation.world();
     let sizes = Sizes::draw(&world.random("sizes"));
@@ -308,7 +309,10 @@ pub fn run(config: &RunConfig) -> RunReport {
         end_faults(cluster);
         cluster.wait_for_membership().await?;
         root.check_final_state().await?;
-        check_majority_progress(cluster, |node| root.try_store(node, "progress", 10, Duration::from_secs(30))).await
+
+        let write = |node| root.try_store(node, "progress", 10, Duration::from_secs(30));
+        check_majority_progress(cluster, write).await?;
+        check_progress_under_cuts(cluster, write).await
     });
     let stats = scenario.oracle.lock().stats;
     let events = scenario.event_oracle.lock().stats;
