@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_listener::Stream;
-use kubemq_listener::accept::{Peer, accept};
+use kubemq_listener::accept::{Peer, accept_while_in_service};
 use kubemq_listener::disconnect::Disconnector;
 use kubemq_node::session::Gateway;
 use kubemq_node::types::log_limiter::LogLimiter;
@@ -59,9 +59,8 @@ pub fn serve(listener: TcpListener, admission: Arc<Admission>, options: KafkaOpt
             biased;
             () = admission.stopping() => {}
             () = announce_start(&admission, &announce) => {}
-            () = accept(&listener, &accept_options, runtime, serve) => {}
+            () = accept_while_in_service(listener, &accept_options, runtime, serve) => {}
         }
-        drop(listener);
         runtime.clock.timeout(DRAIN_TIMEOUT, all_closed.recv()).await.ok();
         announce.send(Availability::Unready);
     }

@@ -14,12 +14,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
 use crate::Stream;
-use crate::bind::is_reachable_remotely;
+use crate::bind::{ClosedPort, is_reachable_remotely};
 use crate::disconnect::Disconnector;
 use crate::open_files::{ConnectionLimit, FDS_RESERVED_FROM_CLIENTS};
 
 /// The backoff after a failed accept.
 pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+/// The backoff after a closed port could not be opened again.
+const REOPEN_BACKOFF: Duration = Duration::from_secs(5);
 /// The default timeout for the TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,7 +47,7 @@ pub struct Options {
     pub tls: Option<Arc<dyn Tls>>,
     /// The timeout for the TLS handshake.
     pub handshake_timeout: Duration,
-    /// Tells the port's protocol when to close its open connections.
+    /// Tells the port's protocol when to close its open connections, and when to turn new ones down.
     pub disconnector: Disconnector,
 }
 
@@ -124,6 +126,43 @@ pub async fn accept<F>(
             };
             serve(stream, Peer { address, certificate, is_loopback_port }).await;
         });
+    }
+}
+
+/// Like [`accept`], but the port refuses connections while the node is out of service. A client that has several
+/// addresses tries the next one only if it cannot connect, so an error response would bring it back here every time.
+pub async fn accept_while_in_service<F>(
+    mut listener: TcpListener,
+    options: &Options,
+    runtime: &Runtime,
+    serve: impl FnOnce(Stream, Peer) -> F + Clone + Send + 'static,
+) where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let disconnector = &options.disconnector;
+    let Ok(address) = listener.local_addr() else { return accept(&listener, options, runtime, serve).await };
+
+    loop {
+        tokio::select! {
+            biased;
+            () = disconnector.wait_until_in_service_is(false) => {}
+            () = accept(&listener, options, runtime, serve.clone()) => return,
+        }
+
+        let _registration = disconnector.register_closed_port();
+        let port = ClosedPort::new(listener, address);
+        listener = loop {
+            disconnector.wait_until_in_service_is(true).await;
+            match port.reopen() {
+                Ok(listener) => break listener,
+                Err(error) => tracing::error!(
+                    %address,
+                    %error,
+                    "cannot listen again after the node was out of service; it is not ready until the port is free"
+                ),
+            }
+            runtime.clock.sleep(REOPEN_BACKOFF).await;
+        };
     }
 }
 

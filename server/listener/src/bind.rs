@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use socket2::SockRef;
 use tokio::net::{TcpListener, TcpSocket};
 
-use crate::platform::{BINDS_OVERLAPPING_ADDRESSES, ephemeral_ports, overlapping_addresses};
+use crate::platform::{BINDS_OVERLAPPING_ADDRESSES, BOUND_PORT_REFUSES, ephemeral_ports, overlapping_addresses};
 
 /// The max number of connections waiting to be accepted.
 const BACKLOG: u32 = 1024;
@@ -41,6 +41,28 @@ pub fn listen(
         Ok((listener, bound))
     };
     with_ipv4_fallback(address, listen).map_err(|error| bind_error(interface, address, flag, &error))
+}
+
+/// A port that refuses connections for a while.
+pub(crate) struct ClosedPort {
+    address: SocketAddr,
+    /// Keeps the system from assigning the port to another socket.
+    _reservation: Option<TcpSocket>,
+}
+
+impl ClosedPort {
+    /// Closes `listener`, which is bound to `address`.
+    pub(crate) fn new(listener: TcpListener, address: SocketAddr) -> Self {
+        drop(listener);
+
+        let reservation = if BOUND_PORT_REFUSES { bind(address, false).ok() } else { None };
+        Self { address, _reservation: reservation }
+    }
+
+    /// Listens again.
+    pub(crate) fn reopen(&self) -> io::Result<TcpListener> {
+        bind(self.address, false)?.listen(BACKLOG)
+    }
 }
 
 /// Listens on the address. If that is `::` and the machine has no IPv6, falls back to all IPv4 interfaces.

@@ -16,6 +16,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::{StatusCode, Version};
 use axum::response::Response;
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body as _, Incoming};
@@ -32,11 +33,13 @@ use tower::ServiceExt as _;
 pub use self::private_socket::PrivateSocket;
 pub use self::stream::{HttpStream, LINGER_TIMEOUT};
 use crate::Stream;
-use crate::accept::{Options, Peer, accept};
+use crate::accept::{Options, Peer, accept, accept_while_in_service};
 use crate::disconnect::Disconnector;
 
 /// The timeout for the first line of a connection's first request, or for the HTTP/2 preface.
 pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
+/// While the node is out of service, how long the gRPC port waits for a call before it closes a new connection.
+const EARLY_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for a request's headers, including the idle time before them.
 pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The max size of an HTTP/2 request's headers.
@@ -122,12 +125,20 @@ impl Server {
                 shared.serve_connection(stream, peer).await;
             }
         };
+        let accepting = async {
+            let listener = listener;
+            if is_grpc {
+                accept(&listener, &options, &runtime, serve).await;
+            } else {
+                accept_while_in_service(listener, &options, &runtime, serve).await;
+            }
+        };
         tokio::select! {
             biased;
             () = stop => {}
-            () = accept(&listener, &options, &runtime, serve) => {}
+            () = accepting => {}
         }
-        drop((listener, stop_connections, is_open));
+        drop((stop_connections, is_open));
         runtime.clock.timeout(CLOSE_TIMEOUT, all_closed.recv()).await.ok();
     }
 }
@@ -170,15 +181,29 @@ fn builder(is_grpc: bool) -> Builder<TokioExecutor> {
 }
 
 impl Shared {
+    /// Reads the first bytes of a connection. Returns `None` if it must be closed without a response.
+    async fn read_opening(&self, stream: &mut Stream) -> Option<Bytes> {
+        let opening = self.clock.timeout(FIRST_LINE_TIMEOUT, opening::read(stream)).await.ok()?.ok()?;
+        if !self.is_grpc {
+            return Some(opening);
+        }
+        if !opening.starts_with(opening::HTTP2_PREFACE) {
+            return None;
+        }
+        if self.disconnector.is_in_service() {
+            return Some(opening);
+        }
+
+        // gRPC's libraries wait for the server's settings, and try their next address if they get none. The command line
+        // sends its call at once, and needs the response to name the cause and to find the management port.
+        self.clock.timeout(EARLY_CALL_TIMEOUT, opening::read_to_first_call(stream, &opening)).await.ok()?.ok()
+    }
+
     async fn serve_connection(&self, mut stream: Stream, peer: Peer) {
         // Each connection polls its own token, so that they do not contend for one lock.
         let clock = &self.clock;
         let stopping = self.stopping.child_token();
-        let reading = stopping.run_until_cancelled(opening::read(&mut stream));
-        let Ok(Some(Ok(opening))) = clock.timeout(FIRST_LINE_TIMEOUT, reading).await else { return };
-        if self.is_grpc && !opening.starts_with(opening::HTTP2_PREFACE) {
-            return;
-        }
+        let Some(Some(opening)) = stopping.run_until_cancelled(self.read_opening(&mut stream)).await else { return };
         let [has_request, lingers]: [Arc<AtomicBool>; 2] = Default::default();
         let (io, handler) = (self.open)(HttpStream::new(stream, opening, Arc::clone(&lingers), clock.clone()), peer);
         let note_request = Arc::clone(&has_request);

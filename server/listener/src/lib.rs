@@ -2,7 +2,7 @@
 //!
 //! [`bind`] opens a port, and [`accept`] is their one accept loop: it applies the connection limits and does the [`tls`]
 //! handshake. On top of it, [`http`] is the only HTTP server. Requests reserve their memory from one [`ingest`] budget,
-//! and [`browser`] keeps foreign web pages out. [`disconnect`] ends the connections of a node that cannot serve.
+//! and [`browser`] keeps foreign web pages out. [`disconnect`] sends the clients of a node that cannot serve away.
 //! [`loopback`] keeps the bindings of a temporary broker off the network.
 //!
 //! Start reading at [`accept`].

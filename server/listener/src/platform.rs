@@ -10,6 +10,9 @@ pub(crate) const MAX_OPEN_FILES: Option<u64> = if cfg!(target_os = "linux") { No
 /// more specific address then gets the connections.
 pub(crate) const BINDS_OVERLAPPING_ADDRESSES: bool = !cfg!(target_os = "linux");
 
+/// Whether a port that is bound but does not listen refuses connections. macOS lets them time out instead.
+pub(crate) const BOUND_PORT_REFUSES: bool = cfg!(target_os = "linux");
+
 /// Returns the other usual addresses whose connections a listener on `ip` would expect, or would take.
 pub(crate) fn overlapping_addresses(ip: IpAddr) -> Vec<IpAddr> {
     match ip {

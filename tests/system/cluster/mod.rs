@@ -10,7 +10,7 @@ mod identity;
 mod low_disk;
 mod membership;
 mod network;
-mod out_of_service;
+pub(crate) mod out_of_service;
 mod pods;
 mod resync;
 mod runbooks;

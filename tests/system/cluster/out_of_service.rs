@@ -1,5 +1,7 @@
-//! Guarantee: a node that cannot serve is not ready, fails calls instead of finding queues empty, and ends its client
-//! connections. Operators still reach it, and it recovers by itself. `kafka/cluster.rs` tests the Kafka port.
+//! Guarantee: a node that cannot serve is not ready, fails calls instead of finding queues empty, ends its client
+//! connections and lets new ones fail, so that clients try their next address. Operators still reach it, and it recovers by itself. `kafka/cluster.rs` tests the Kafka port.
+
+use std::io::ErrorKind;
 
 use kubemq_proto::strings::Rejection;
 use kubemq_tests::api::Api;
@@ -13,7 +15,7 @@ use kubemq_tests::shim::{hung_disk, hung_reads, unreachable_port};
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
 use kubemq_tests::{Client, Server, wait_until};
 use serde_json::json;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpSocket;
 use tonic::Code;
 
@@ -22,22 +24,37 @@ use super::health::{
     wait_until_reported,
 };
 
-/// Sends bytes on a new connection, and returns all that arrives until the server closes it.
-async fn read_until_closed(address: &str, request: &[u8]) -> Vec<u8> {
+/// A client's preface and settings.
+const HTTP2_HANDSHAKE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+
+/// Sends bytes on a new connection.
+async fn send_bytes(address: &str, request: &[u8]) -> impl AsyncRead + Unpin + use<> {
     let mut socket = TcpSocket::new_v4().unwrap().connect(address.parse().unwrap()).await.unwrap();
     socket.write_all(request).await.unwrap();
+    socket
+}
 
+/// Returns all that arrives until the server closes the connection.
+async fn read_until_closed(mut socket: impl AsyncRead + Unpin) -> Vec<u8> {
     let mut response = Vec::new();
     timeout(WAIT_TIMEOUT, socket.read_to_end(&mut response)).await.expect("the connection to be closed").unwrap();
     response
 }
 
+/// Returns whether a port refuses connections.
+pub(crate) async fn is_refused(address: &str) -> bool {
+    let connected = TcpSocket::new_v4().unwrap().connect(address.parse().unwrap()).await;
+    connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
+}
+
 /// Waits until a node is out of service, and checks what new clients and probes get.
 async fn assert_out_of_service(node: &Server, reason: &str, error: &Rejection) {
-    let rest = Rest::new(node.rest());
-    let is_rejected = async || Some(rest.get("/").await).filter(|response| response.status != 200);
-    assert_eq!(wait_until("a rejected call", WAIT_TIMEOUT, is_rejected).await.rejection(), (503, error.to_string()));
+    wait_until("the REST port to close", WAIT_TIMEOUT, async || is_refused(&node.rest()).await.then_some(())).await;
 
+    // Most gRPC libraries send this, and settle on an address as soon as the server's settings arrive.
+    assert_eq!(read_until_closed(send_bytes(&node.grpc(), HTTP2_HANDSHAKE).await).await, b"");
+
+    // This client does not wait for them.
     let mut client = Client::connect(&node.grpc()).await;
     let status = wait_until("a call that precedes the end of its connection", WAIT_TIMEOUT, async || {
         let status = client.api.send_queue_message(message("work", "rejected")).await.unwrap_err();
@@ -71,6 +88,8 @@ async fn the_last_node_fails_receives_and_ends_its_connections_on_every_port() {
     let mut worker = client.downstream().await;
     let mut subscription = client.events("news", "").await;
     let mut socket = Rest::new(cluster.nodes[0].rest()).open("/send/stream").await.unwrap();
+    let idle_grpc = send_bytes(&cluster.nodes[0].grpc(), HTTP2_HANDSHAKE).await;
+    let idle_rest = send_bytes(&cluster.nodes[0].rest(), HTTP2_HANDSHAKE).await;
     cluster.nodes[1..].iter_mut().for_each(Server::kill);
 
     // The first wait ends before the node goes out of service, and the second would outlast that.
@@ -88,19 +107,21 @@ async fn the_last_node_fails_receives_and_ends_its_connections_on_every_port() {
 
     assert_out_of_service(node, "no leader", &Rejection::NoLeader).await;
     printed(&kubemq(&["queues", "receive", "work", "--address", &node.grpc()]).await, 1);
-    for address in [node.grpc(), node.rest()] {
+    for connection in [idle_grpc, idle_rest] {
         const GOAWAY_WITHOUT_ERROR: &[u8] = b"\0\0\x08\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\0";
-        let frames = read_until_closed(&address, b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await;
+        let frames = read_until_closed(connection).await;
         assert!(frames.windows(GOAWAY_WITHOUT_ERROR.len()).any(|frame| frame == GOAWAY_WITHOUT_ERROR), "{frames:?}");
     }
     let post = b"POST /hook HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nx";
-    let response = String::from_utf8(read_until_closed(&source, post).await).unwrap();
+    let response = String::from_utf8(read_until_closed(send_bytes(&source, post).await).await).unwrap();
     assert!(response.starts_with("HTTP/1.1 503") && response.contains("connection: close"), "{response}");
 
     cluster.nodes[1].restart().await;
     cluster.nodes[0].wait_for_queue("work", &["stored"]).await;
     cluster.nodes[0].wait_for_log("in service again").await;
     client.downstream().await.hold("work", 1).await;
+    cluster.nodes[0].wait_ready().await;
+    assert_eq!(Rest::new(cluster.nodes[0].rest()).get("/").await.status, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

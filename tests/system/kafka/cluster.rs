@@ -1,15 +1,13 @@
 //! Guarantees: any node serves any request; and a leader change loses nothing, repeats nothing and causes no rebalance.
 
-use std::io::ErrorKind;
-
 use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, JoinGroupRequest, MetadataRequest};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::connection::{Connection, connect_socket, text};
+use super::connection::{Connection, text};
 use super::raw::*;
 use super::{KafkaCluster, scenarios};
+use crate::cluster::out_of_service::is_refused;
 
 #[tokio::test]
 async fn a_follower_serves_every_request() {
@@ -102,11 +100,10 @@ async fn a_node_without_a_majority_closes_its_connections_and_serves_again_later
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();
     kafka.assert_closed().await;
-    assert_eq!(brokers(&addresses[0]).await, None);
-    let mut socket = connect_socket(&addresses[0]).await;
-    socket.write_all(&[0]).await.unwrap();
-    assert_eq!(socket.read_u8().await.unwrap_err().kind(), ErrorKind::ConnectionReset, "clients retry after a reset");
+    wait_until("the port to close", WAIT_TIMEOUT, async || is_refused(&addresses[0]).await.then_some(())).await;
+
     cluster.nodes[1].restart().await;
+    cluster.nodes[0].wait_ready().await;
     wait_until("the node to serve", WAIT_TIMEOUT, async || brokers(&addresses[0]).await).await;
 }
 

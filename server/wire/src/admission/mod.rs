@@ -156,6 +156,7 @@ impl Admission {
     pub fn is_ready(&self) -> bool {
         matches!(self.phase(), Phase::Serving(gateway) if gateway.replica().accepts_clients())
             && self.membership.get().is_none_or(Membership::is_admitted)
+            && self.disconnector.takes_clients()
     }
 
     /// Waits until the node has started, and returns its gateway if it is serving.

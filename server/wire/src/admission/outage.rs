@@ -1,7 +1,7 @@
 //! Sends the clients of a node that is out of service to other nodes.
 //!
-//! Their streams end with the same code as at a shutdown, after which the SDKs reconnect. The ports stay open, so
-//! that a new call gets an error with the cause, and pings and health checks still work.
+//! Their streams end with the same code as at a shutdown, after which the SDKs reconnect. New connections fail, so
+//! that a client with several addresses tries the next one. The listener decides how, by the port's protocol.
 
 use std::time::Duration;
 
@@ -12,9 +12,11 @@ use kubemq_node::types::service::Outage;
 use super::{Admission, Phase};
 use crate::auth::Port;
 
-/// How often the connections are closed during an outage. A client that has reconnected to this node would otherwise
-/// stay here.
+/// How often the connections are closed during an outage. A gRPC client that did not wait for the handshake would
+/// otherwise stay here.
 const DISCONNECT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a node that is out of service checks whether it can open its ports again.
+const RECOVERY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The stop signals of the calls that were admitted since clients were last sent away.
 #[derive(Default)]
@@ -38,7 +40,9 @@ impl Admission {
     pub(crate) async fn disconnect_during_outages(&self) {
         let Some(gateway) = self.serving().await else { return std::future::pending().await };
         let replica = gateway.replica();
+        let clock = &self.runtime.clock;
         let mut logged = None;
+        let mut next_disconnect = clock.now();
 
         loop {
             if logged.is_none() {
@@ -46,13 +50,18 @@ impl Admission {
             }
 
             let outage = replica.outage();
+            self.disconnector.set_in_service(outage.is_none());
             if std::mem::replace(&mut logged, outage) != outage {
                 log_change(outage);
             }
-            if let Some(outage) = outage {
+
+            if let Some(outage) = outage
+                && clock.now() >= next_disconnect
+            {
                 self.disconnect_clients(outage);
+                next_disconnect = clock.now() + DISCONNECT_INTERVAL;
             }
-            self.runtime.clock.sleep(DISCONNECT_INTERVAL).await;
+            clock.sleep(RECOVERY_CHECK_INTERVAL).await;
         }
     }
 
@@ -82,8 +91,8 @@ fn log_change(outage: Option<Outage>) {
     match outage {
         Some(reason) => tracing::warn!(
             %reason,
-            "this node is out of service; it rejects calls and closes its client connections, so that clients use \
-             another node"
+            "this node is out of service; it closes its client connections and turns new ones down, so that clients \
+             use another node"
         ),
         None => tracing::info!("this node is in service again"),
     }
