@@ -1,20 +1,41 @@
-//! Detects whether the machine went down while the node was running.
+//! Detects whether the node may have lost writes that it acknowledged.
 //!
-//! A node that [fsyncs at intervals](kubemq_storage::log::SyncPolicy) can lose recently acknowledged writes, but only
-//! in a power loss. A marker file in its data directory therefore records the current boot id. On a clean stop the file
+//! A node that [fsyncs at intervals](kubemq_storage::log::SyncPolicy) can lose them in a power loss, or when an fsync of
+//! its log fails. A marker file in its data directory therefore records the current boot id. On a clean stop the file
 //! is renamed rather than deleted, so that it keeps its disk space and the node can start on a full disk.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_storage::Error;
 use kubemq_storage::fs::Disk;
+use kubemq_storage::{Error, log};
 
 const RUNNING_FILE: &str = "RUNNING";
 const STOPPED_FILE: &str = "STOPPED";
 /// The max bytes read from the marker file.
 const MAX_MARKER_BYTES: usize = 256;
+/// Overwrites the start of the boot id after a failed fsync.
+const SYNC_FAILED: &[u8] = b"sync failed ";
+
+/// Why a node may have lost writes that it acknowledged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    /// The machine went down.
+    Power,
+    /// An fsync of the log failed.
+    FailedSync,
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Power => "the machine went down",
+            Self::FailedSync => "a flush of the log failed",
+        })
+    }
+}
 
 /// Returns the boot id recorded by a running node with interval durability, if any.
 async fn recorded_boot_id(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, Error> {
@@ -25,10 +46,23 @@ async fn recorded_boot_id(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, 
     }
 }
 
-/// Returns whether the machine went down while a node with interval durability was running on the directory. It writes
-/// nothing, so the result stays the same until [`RunningMarker::begin`].
-pub(crate) async fn lost_power(disk: &dyn Disk, dir: &Path, boot_id: &str) -> Result<bool, Error> {
-    Ok(recorded_boot_id(disk, dir).await?.is_some_and(|found| found != boot_id.as_bytes()))
+/// Returns why the last node with interval durability on the directory may have lost writes, if it may have. Call it before
+/// the log is opened. The result stays the same until [`RunningMarker::begin`].
+pub(crate) async fn detect_loss(disk: &Arc<dyn Disk>, dir: &Path, boot_id: &str) -> Result<Option<Loss>, Error> {
+    let Some(found) = recorded_boot_id(&**disk, dir).await? else { return Ok(None) };
+    if found.starts_with(SYNC_FAILED) {
+        return Ok(Some(Loss::FailedSync));
+    }
+
+    if log::has_failed_sync(disk, &dir.join("log")).await? {
+        // The log forgets the failure when it is opened, but the node may restart again before it has recovered.
+        let file = disk.open(&dir.join(RUNNING_FILE)).await?;
+        file.write_at(0, &[Bytes::from_static(SYNC_FAILED)]).await?;
+        file.sync_data().await?;
+        return Ok(Some(Loss::FailedSync));
+    }
+
+    Ok((found != boot_id.as_bytes()).then_some(Loss::Power))
 }
 
 /// The marker in the data directory for a running node.
@@ -90,7 +124,7 @@ mod tests {
         let dir = Path::new("/data");
         disk.create_dir_all(dir).await.unwrap();
         let begin = async |boot_id, syncs_at_intervals| {
-            let lost_power = lost_power(&*disk, dir, boot_id).await.unwrap();
+            let lost_power = detect_loss(&disk, dir, boot_id).await.unwrap().is_some();
             (RunningMarker::begin(Arc::clone(&disk), dir, boot_id, syncs_at_intervals).await.unwrap(), lost_power)
         };
         assert!(!begin("one", true).await.1, "a new directory");
@@ -99,7 +133,8 @@ mod tests {
         running.end().await.unwrap();
         assert!(!begin("two", true).await.1, "the node had stopped cleanly");
         for _ in 0..2 {
-            assert!(super::lost_power(&*disk, dir, "three").await.unwrap(), "the result persists until the next begin");
+            let loss = detect_loss(&disk, dir, "three").await.unwrap();
+            assert_eq!(loss, Some(Loss::Power), "the result persists until the next begin");
         }
         assert!(begin("three", true).await.1, "the machine went down while the node was running");
 
@@ -114,5 +149,26 @@ mod tests {
         assert!(lost_power);
         assert!(!begin("five", false).await.1, "acknowledged writes were already fsynced");
         running.end().await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn a_failed_sync_is_remembered_until_the_node_has_recovered() {
+        let disk: Arc<dyn Disk> = Arc::new(MemoryDisk::new());
+        let dir = Path::new("/data");
+        let log_marker = dir.join("log/sync-failed");
+        let loss = async || detect_loss(&disk, dir, "boot").await.unwrap();
+        disk.create_dir_all(&dir.join("log")).await.unwrap();
+
+        disk.create(&log_marker).await.unwrap();
+        assert_eq!(loss().await, None, "group durability acknowledges only what is synced");
+
+        RunningMarker::begin(Arc::clone(&disk), dir, "boot", true).await.unwrap();
+        assert_eq!(loss().await, Some(Loss::FailedSync));
+
+        disk.remove(&log_marker).await.unwrap();
+        assert_eq!(loss().await, Some(Loss::FailedSync));
+
+        RunningMarker::begin(Arc::clone(&disk), dir, "boot", true).await.unwrap();
+        assert_eq!(loss().await, None);
     }
 }

@@ -2,15 +2,18 @@
 
 #![expect(clippy::disallowed_types, reason = "this module is part of the real disk")]
 
-pub(crate) use system::{CORRUPTION_ERRORS, evict_from_cache, preallocate};
+pub(crate) use system::{
+    CORRUPTION_ERRORS, disable_copy_on_write, evict_from_cache, has_ext4_journal, is_copied_on_write, preallocate,
+};
 
 #[cfg(target_os = "linux")]
 mod system {
     use std::fs::File;
     use std::num::NonZeroU64;
     use std::ops::Range;
+    use std::path::Path;
 
-    use rustix::fs::{Advice, FallocateFlags};
+    use rustix::fs::{Advice, FallocateFlags, IFlags};
     use rustix::io::Errno;
 
     /// The errors of a read that mean a bad sector, or data that fails the file system's own checks.
@@ -19,6 +22,53 @@ mod system {
     /// The max size of a folio in the page cache. The kernel evicts only whole folios, so one that straddles the end of
     /// a range is evicted with the next range.
     const MAX_FOLIO_BYTES: u64 = 2 << 20;
+
+    /// The numbers by which `statfs` identifies these file systems.
+    const EXT4: u32 = 0xef53;
+    const BTRFS: u32 = 0x9123_683e;
+    const OVERLAY: u32 = 0x794c_7630;
+
+    fn file_system(file: &File) -> Option<u32> {
+        // The field's type varies between architectures, but the numbers have 32 bits.
+        rustix::fs::fstatfs(file).ok().map(|info| info.f_type as u32)
+    }
+
+    /// Makes btrfs overwrite an empty file in place from now on. Otherwise each write needs free space, even where the
+    /// file was preallocated.
+    pub(crate) fn disable_copy_on_write(file: &File) -> rustix::io::Result<()> {
+        if file_system(file) != Some(BTRFS) {
+            return Ok(());
+        }
+
+        // btrfs cannot compress such a file, and rejects the two flags together.
+        let flags = rustix::fs::ioctl_getflags(file)?;
+        rustix::fs::ioctl_setflags(file, flags.difference(IFlags::COMPRESSED) | IFlags::NOCOW)
+    }
+
+    /// Returns whether a file lacks the effect of [`disable_copy_on_write`].
+    pub(crate) fn is_copied_on_write(file: &File) -> bool {
+        file_system(file) == Some(BTRFS)
+            && rustix::fs::ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
+    }
+
+    /// Returns whether a file is on ext4 with a journal. If that cannot be found out, it may be.
+    pub(crate) fn has_ext4_journal(file: &File) -> bool {
+        match file_system(file) {
+            Some(EXT4) => journal_task(file).is_none_or(|task| task.trim() != "<none>"),
+            // An overlay hides the file system below it.
+            Some(OVERLAY) | None => true,
+            Some(_) => false,
+        }
+    }
+
+    /// Returns what the kernel reports as the journal's thread for the ext4 file system that holds a file.
+    fn journal_task(file: &File) -> Option<String> {
+        let device = rustix::fs::fstat(file).ok()?.st_dev;
+        let link = format!("/sys/dev/block/{}:{}", rustix::fs::major(device), rustix::fs::minor(device));
+        let device_dir = std::fs::read_link(link).ok()?;
+
+        std::fs::read_to_string(Path::new("/sys/fs/ext4").join(device_dir.file_name()?).join("journal_task")).ok()
+    }
 
     /// Reserves disk space for the first `len` bytes. It never shortens the file.
     pub(crate) fn preallocate(file: &File, len: u64) -> rustix::io::Result<()> {
@@ -45,6 +95,21 @@ mod system {
 
     /// The errors of a read that mean a bad sector, or data that fails the file system's own checks.
     pub(crate) const CORRUPTION_ERRORS: &[Errno] = &[Errno::IO, Errno::BADMSG];
+
+    /// Does nothing, because only btrfs offers that.
+    pub(crate) fn disable_copy_on_write(_file: &File) -> rustix::io::Result<()> {
+        Ok(())
+    }
+
+    /// Returns whether a file lacks the effect of [`disable_copy_on_write`].
+    pub(crate) fn is_copied_on_write(_file: &File) -> bool {
+        false
+    }
+
+    /// Returns whether a file is on ext4 with a journal.
+    pub(crate) fn has_ext4_journal(_file: &File) -> bool {
+        false
+    }
 
     /// Reserves disk space for the first `len` bytes. It never shortens the file.
     pub(crate) fn preallocate(file: &File, len: u64) -> rustix::io::Result<()> {

@@ -40,18 +40,22 @@ fn is_installed(program: &str) -> bool {
 ///
 /// Panics if it is missing and the test was not started by `tests/run`, because nothing would report the skip.
 #[must_use]
-#[expect(clippy::disallowed_types, reason = "the harness runs outside the broker")]
 pub fn skips_without(program: &str) -> bool {
     if is_installed(program) {
         return false;
     }
 
+    skip_for_lack_of(program);
+    true
+}
+
+#[expect(clippy::disallowed_types, reason = "the harness runs outside the broker")]
+pub(crate) fn skip_for_lack_of(program: &str) {
     let Some(list) = std::env::var_os("KUBEMQ_SKIPPED_TESTS") else { panic!("this test needs {program}: install it") };
     let line = format!("{} skipped: needs {program}\n", std::thread::current().name().unwrap_or("a test"));
     let mut list =
         std::fs::File::options().create(true).append(true).open(list).expect("to open the list of skipped tests");
     list.write_all(line.as_bytes()).expect("to record the skipped test");
-    true
 }
 
 /// Installs a runner and returns its directory.

@@ -51,6 +51,22 @@ int fsync(int file) { return flush("fsync", file); }
 int fdatasync(int file) { return flush("fdatasync", file); }
 "#;
 
+/// Fails the flushes of the threads whose names contain `THREAD`.
+const FAILING_FLUSH: &str = r#"
+#include <errno.h>
+#include <string.h>
+#include <sys/prctl.h>
+
+int fdatasync(int file) {
+  int (*real)(int) = dlsym(RTLD_NEXT, "fdatasync");
+  char name[17] = "";
+  prctl(PR_GET_NAME, name);
+  if (!number() || !strstr(name, "THREAD")) return real(file);
+  errno = ENOSPC;
+  return -1;
+}
+"#;
+
 /// The server reads with a direct system call, which only a seccomp filter can intercept.
 const HUNG_READS: &str = r#"
 #include <errno.h>
@@ -133,6 +149,12 @@ pub fn slow_disk() -> Shim {
 #[must_use]
 pub fn hung_disk() -> Shim {
     Shim::build(HUNG_DISK, 0)
+}
+
+/// Returns a shim under which the flushes of the named thread fail while the number given to [`Shim::set`] is not zero.
+#[must_use]
+pub fn failing_flush(thread: &str) -> Shim {
+    Shim::build(&FAILING_FLUSH.replace("THREAD", thread), 0)
 }
 
 /// Returns a shim under which no read of a stored file returns while the number given to [`Shim::set`] is not zero.

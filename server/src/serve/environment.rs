@@ -74,7 +74,7 @@ pub(super) struct OpenedDataDir {
     /// Whether it belongs to a node of the cluster.
     pub(super) is_in_cluster: bool,
     /// Whether the node may have lost recently acknowledged writes.
-    pub(super) lost_power: bool,
+    pub(super) may_lack_entries: bool,
 }
 
 /// Locks the data directory and checks it against the cluster, which is given by its name and whether it was configured
@@ -89,6 +89,7 @@ pub(super) async fn open(
     }
 
     let data_dir = DataDir::open(Arc::clone(&disk), data.clone()).await?;
+    let loss = power::detect_loss(&disk, &data, &boot_id).await.map_err(ServerError::Log)?;
     let is_in_cluster = match &cluster {
         Some((name, is_explicit)) => data_dir::enter_cluster(&*disk, &data, name, *is_explicit).await?,
         None => {
@@ -103,14 +104,12 @@ pub(super) async fn open(
              first node of its cluster"
         );
     }
-    let lost_power = power::lost_power(&*disk, &data, &boot_id).await.map_err(ServerError::Log)?;
-    if lost_power {
+    if let Some(loss) = loss {
         tracing::warn!(
-            "the machine went down while this node was running with durability interval: recently acknowledged \
-             messages may be lost"
+            "{loss} while this node was running with durability interval: recently acknowledged messages may be lost"
         );
     }
-    Ok(OpenedDataDir { data_dir, is_in_cluster, lost_power })
+    Ok(OpenedDataDir { data_dir, is_in_cluster, may_lack_entries: loss.is_some() })
 }
 
 /// Prepares a directory for a standalone node. A node can leave its cluster only if it is the last member.

@@ -46,15 +46,15 @@ impl Member {
     }
 }
 
-/// Starts a cluster node, which listens for its peers and joins in the background. After a power loss the node may have
-/// lost acknowledged writes, so this returns only once it is a member with complete data.
+/// Starts a cluster node, which listens for its peers and joins in the background. If the node may have lost
+/// acknowledged writes, this returns only once it is a member with complete data.
 pub(super) async fn start(
     cluster: Cluster,
     listener: TcpListener,
     environment: &NodeEnvironment,
     options: Options,
     management: kubemq_management::Options,
-    lost_power: bool,
+    may_lack_entries: bool,
 ) -> Result<(Node, Management, Member, RunningMarker), ServerError> {
     let runtime = &environment.runtime;
     if cluster.protection == PeerAuth::Name {
@@ -72,12 +72,12 @@ pub(super) async fn start(
     let secret = secret::load(&credentials, &cluster.name, &environment.certificates, runtime).await?;
     let sockets = Arc::new(cluster.into_sockets(identity.clone(), secret, runtime));
     environment.startup.set_transport(Arc::clone(&sockets), topology.clone());
-    // Keep the old marker until the node has recovered, so that the next start detects the power loss too.
-    let running = if lost_power { None } else { Some(environment.mark_running().await?) };
+    // Keep the old marker until the node has recovered, so that the next start detects the loss too.
+    let running = if may_lack_entries { None } else { Some(environment.mark_running().await?) };
     let setup = ClusterSetup { topology, discovery: Arc::clone(&sockets) as _, identity };
     super::systemd::notify_if_waiting(environment.startup.clone(), runtime);
     let mut options = Options { formation: Formation::Discover(setup), protocol, ..options };
-    options.raft.may_lack_entries = lost_power;
+    options.raft.may_lack_entries = may_lack_entries;
     let (node, management) = tokio::select! {
         biased;
         node = start_node(options, management, environment, &sockets) => node?,

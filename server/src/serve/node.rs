@@ -47,7 +47,7 @@ pub(super) async fn start(
     let membership = cluster.as_ref().map(|(cluster, _)| (cluster.name.clone(), cluster.is_explicit));
     let opening = open(environment.clone(), membership);
     let opened = runtime.tasks.spawn_thread("data-directory", OnFailure::Log, opening).await;
-    let OpenedDataDir { data_dir, is_in_cluster, lost_power } =
+    let OpenedDataDir { data_dir, is_in_cluster, may_lack_entries } =
         opened.map_err(|_| ServerError::Task { task: "data-directory" })??;
 
     let certificates = environment.certificates.clone();
@@ -62,12 +62,12 @@ pub(super) async fn start(
         if let Some((cluster, listener)) = cluster.filter(|_| is_in_cluster) {
             let options = Options { profile: profile::profile(config, &cluster.plan.name), ..options };
             let (node, management, member, running) =
-                member::start(cluster, listener, environment, options, management, lost_power).await?;
+                member::start(cluster, listener, environment, options, management, may_lack_entries).await?;
             return Ok((node, management, Some(member), running));
         }
         let running = environment.mark_running().await?;
-        // After a power loss, the index may refer to messages that were lost.
-        let node = Node::open(options, environment.resources(Arc::new(NoPeers), lost_power)).await?;
+        // The index may refer to messages that were lost.
+        let node = Node::open(options, environment.resources(Arc::new(NoPeers), may_lack_entries)).await?;
         let (node, management) = Management::start(node, management).await?;
         node.ready().await;
         Ok((node, management, None, running))

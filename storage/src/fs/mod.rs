@@ -103,6 +103,11 @@ pub trait File: Send + Sync + 'static {
     fn check_directory(&self) -> Result<(), Error> {
         Ok(())
     }
+    /// Returns whether overwriting this file needs free space although overwriting a new one would not. That holds on
+    /// btrfs for a file that an earlier version or a copy has created.
+    fn is_copied_on_write(&self) -> bool {
+        false
+    }
     /// Makes the content and the length durable (fdatasync).
     async fn sync_data(&self) -> Result<(), Error>;
 }

@@ -38,7 +38,14 @@ pub struct RealDisk;
 impl Disk for RealDisk {
     async fn create(&self, path: &Path) -> Result<Arc<dyn File>, Error> {
         let file = fs::OpenOptions::new().read(true).write(true).create_new(true).open(path);
-        Ok(Arc::new(RealFile::new(file.map_err(|error| Error::disk("create", path, error))?, path)))
+        let file = file.map_err(|error| Error::disk("create", path, error))?;
+
+        // The file works without this, except on a full disk.
+        if let Err(error) = platform::disable_copy_on_write(&file) {
+            tracing::warn!(path = %path.display(), %error, "cannot turn off copy-on-write; a full disk may stop this node");
+        }
+
+        Ok(Arc::new(RealFile::new(file, path)))
     }
 
     async fn open(&self, path: &Path) -> Result<Arc<dyn File>, Error> {
@@ -138,18 +145,6 @@ fn sync_directory(dir: &Path) -> Result<(), Error> {
     opened.sync_all().map_err(|error| Error::disk("sync", dir, error))
 }
 
-/// Returns whether any ext4 file system on this host has a journal, according to `/proc/fs/jbd2`. Returns true if that
-/// directory exists but cannot be read.
-///
-/// Without a journal there is nothing to check, and the check would be expensive: the file's next fsync would have to
-/// write the inode table block that the file shares with its directory, which makes it a third slower.
-fn has_journal() -> bool {
-    match fs::read_dir("/proc/fs/jbd2") {
-        Ok(mut journals) => journals.next().is_some(),
-        Err(error) => error.kind() != io::ErrorKind::NotFound,
-    }
-}
-
 /// The kernel releases the lock when the file is closed, even if the process is killed.
 struct RealLock {
     _file: fs::File,
@@ -162,14 +157,15 @@ struct RealFile {
     /// The directory is checked rather than the file. After a `stat`, Linux updates a file's inode with its next write.
     directory: Option<Anchor>,
     path: PathBuf,
-    /// Whether an fsync may depend on a journal.
+    /// Whether an fsync may depend on ext4's journal. Without one, [`Self::check_journal`] would only make the next fsync
+    /// a third slower, because that would have to write the inode table block that the file shares with its directory.
     has_journal: bool,
 }
 
 impl RealFile {
     fn new(file: fs::File, path: &Path) -> Self {
         let directory = path.parent().and_then(|directory| Anchor::new(directory).ok());
-        Self { has_journal: has_journal(), file, directory, path: path.into() }
+        Self { has_journal: platform::has_ext4_journal(&file), file, directory, path: path.into() }
     }
 
     fn read(&self, offset: u64, len: usize) -> io::Result<Bytes> {
@@ -293,6 +289,10 @@ impl File for RealFile {
 
     fn check_directory(&self) -> Result<(), Error> {
         self.directory.as_ref().map_or(Ok(()), Anchor::check)
+    }
+
+    fn is_copied_on_write(&self) -> bool {
+        platform::is_copied_on_write(&self.file)
     }
 
     async fn sync_data(&self) -> Result<(), Error> {

@@ -221,11 +221,15 @@ impl FileManager {
         self.shared.disk.sync_dir(&self.shared.dir).await
     }
 
-    /// Returns whether a file has the size that the next segment will need.
+    /// Returns whether a file has the size that the next segment will need, and can be overwritten on a full disk.
     async fn is_recyclable(&self, segment: &Segment) -> bool {
-        let length = async { self.shared.files.open(&segment.file).await?.len().await };
-        segment.kind == SegmentKind::Log
-            && length.await.is_ok_and(|length| length == self.shared.options.segment_bytes + FOOTER_RESERVE_BYTES)
+        if segment.kind != SegmentKind::Log {
+            return false;
+        }
+
+        let Ok(file) = self.shared.files.open(&segment.file).await else { return false };
+        let needed = self.shared.options.segment_bytes + FOOTER_RESERVE_BYTES;
+        !file.is_copied_on_write() && file.len().await.is_ok_and(|length| length == needed)
     }
 
     async fn evict_from_cache(&self, ranges: Vec<FileRange>) {

@@ -58,6 +58,7 @@ mod writer;
 
 pub use cached_entry::CachedEntry;
 pub use range_reads::{PartsRead, TimeBracket};
+pub use recovery::has_failed_sync;
 pub use salvage::{Finding, Report, Salvage, check};
 pub use scrub::{ScrubCorruption, ScrubCursor, ScrubResult};
 pub use stats::Stats;

@@ -6,6 +6,7 @@
 //! nothing.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use kubemq_runtime::sync::oneshot;
@@ -38,6 +39,16 @@ impl NextSegment {
         let (reply, request) = oneshot::channel();
         shared.file_jobs.push(FileJob::Preallocate { reply });
         Self { request, spare: None, step: None, filled: 0, has_given_up: false }
+    }
+
+    /// Returns whether the segment is ready within `timeout`. It is not while the disk is full.
+    pub(super) async fn is_ready_within(&mut self, shared: &Shared, timeout: Duration) -> bool {
+        if self.spare.is_none() {
+            let response = shared.clock.timeout(timeout, &mut self.request).await;
+            self.spare = response.ok().map(|spare| spare.unwrap_or(Err(Error::Closed)));
+        }
+
+        matches!(self.spare, Some(Ok(_)))
     }
 
     /// Starts the next step if it is due, now that a small group ends at `offset` of the active segment. It never waits.

@@ -500,6 +500,16 @@ impl SyncFailureMarker {
     }
 }
 
+/// Returns whether the log in `dir` stopped because a sync failed, so that the next open drops what was not synced. With
+/// [interval syncing](super::SyncPolicy), that includes acknowledged entries.
+///
+/// # Errors
+///
+/// Fails on an I/O error.
+pub async fn has_failed_sync(disk: &Arc<dyn Disk>, dir: &Path) -> Result<bool, Error> {
+    Ok(read_marker(disk, dir).await?.is_some())
+}
+
 async fn read_marker(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<SyncFailureMarker>, Error> {
     let path = dir.join(SYNC_FAILURE_FILE);
     let file = match disk.open(&path).await {

@@ -8,12 +8,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use kubemq_runtime::{Instant, Task};
+use kubemq_runtime::{Clock, Instant, Task};
 
 use super::frame::Kind;
 use super::group::GroupBuilder;
 use super::types::SyncPolicy;
 use crate::Error;
+use crate::fs::File;
 
 /// At this many unsynced bytes, a sync starts before the interval is over. Otherwise the sync that seals the segment,
 /// which must finish before the next segment starts, would stall all writes.
@@ -32,12 +33,14 @@ pub(crate) struct SyncLag {
     /// The number of bytes that no sync covers yet.
     unsynced_bytes: u64,
     running_sync: Option<(SegmentOffset, Task<Result<Duration, Error>>)>,
+    /// Whether a sync of the segment has failed. The kernel may have dropped the data, and would not report that again.
+    pub(crate) has_failed: bool,
 }
 
 impl SyncLag {
     /// Creates the state for a segment that is synced up to `synced_offset` and has no unsynced data.
     pub(crate) fn new(policy: SyncPolicy, synced_offset: u64) -> Self {
-        Self { policy, synced_offset, unsynced_since: None, unsynced_bytes: 0, running_sync: None }
+        Self { policy, synced_offset, unsynced_since: None, unsynced_bytes: 0, running_sync: None, has_failed: false }
     }
 
     /// Returns whether a group may be acknowledged before it is synced.
@@ -73,24 +76,39 @@ impl SyncLag {
     }
 
     /// Waits for the sync in progress. If two ran concurrently, either could consume the other's error.
-    pub(crate) async fn wait_for_sync(&mut self) -> Result<(), Error> {
-        match self.running_sync.take() {
-            Some((_, policy)) => policy.await.unwrap_or(Err(Error::Closed)).map(drop),
-            None => Ok(()),
+    async fn wait_for_sync(&mut self) -> Result<(), Error> {
+        if self.running_sync.is_some() {
+            let (_, (_, upto)) = std::future::poll_fn(|cx| self.poll_synced(cx)).await?;
+            self.synced_up_to(upto);
         }
+        Ok(())
+    }
+
+    /// Syncs the segment's `file`, after the sync in progress. Returns how long the new sync took.
+    pub(crate) async fn sync(&mut self, file: &dyn File, clock: &Clock) -> Result<Duration, Error> {
+        self.wait_for_sync().await?;
+
+        let started = clock.now();
+        let synced = file.sync_data().await;
+        self.has_failed |= synced.is_err();
+        synced.map(|()| clock.now().since(started))
     }
 
     /// Records that a sync of everything written so far, up to `upto`, has started.
-    pub(crate) fn sync_started(&mut self, upto: SegmentOffset, policy: Task<Result<Duration, Error>>) {
+    pub(crate) fn sync_started(&mut self, upto: SegmentOffset, sync: Task<Result<Duration, Error>>) {
         (self.unsynced_since, self.unsynced_bytes) = (None, 0);
-        self.running_sync = Some((upto, policy));
+        self.running_sync = Some((upto, sync));
     }
 
     /// Polls the sync in progress. Returns its duration and the position that it covered.
     pub(crate) fn poll_synced(&mut self, cx: &mut Context<'_>) -> Poll<Result<(Duration, SegmentOffset), Error>> {
-        let Some((upto, policy)) = &mut self.running_sync else { return Poll::Pending };
-        let (upto, duration) = (*upto, ready!(Pin::new(policy).poll(cx)));
+        let Some((upto, sync)) = &mut self.running_sync else { return Poll::Pending };
+        let upto = *upto;
+        let duration = ready!(Pin::new(sync).poll(cx));
+
         self.running_sync = None;
+        // A sync that got no thread has not touched the file.
+        self.has_failed |= matches!(duration, Ok(Err(_)));
         Poll::Ready(duration.unwrap_or(Err(Error::Closed)).map(|duration| (duration, upto)))
     }
 

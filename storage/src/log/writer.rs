@@ -2,7 +2,8 @@
 //! acknowledges them in order. [`sync_lag`](super::sync_lag) decides when it may acknowledge before syncing.
 //!
 //! It never continues after a failed write or sync, because the disk's content is then uncertain. Every pending and
-//! later request gets the error, and the next open truncates the log at the last synced position.
+//! later request gets the error. If a sync of the active segment has failed, the next open truncates that segment at its
+//! last synced position. After any other failure, the writer still syncs what it has acknowledged.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -31,6 +32,8 @@ use crate::Error;
 
 /// After this long without writes, the writer appends a mark that records that everything is synced.
 const IDLE_MARK_DELAY: Duration = Duration::from_millis(100);
+/// How long the writer waits at its start for a segment to replace one that is copied on write.
+const SPARE_SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// While groups average at most this size, the space ahead of them is filled with zeros first. The first sync of space
 /// that was only preallocated also updates file system metadata, which takes longer than writing a small group.
@@ -99,6 +102,8 @@ impl LogWriter {
     pub(crate) async fn run(mut self) {
         let _guard = ShutdownGuard(Arc::clone(&self.shared));
         self.next = Some(NextSegment::request(&self.shared));
+        self.leave_copy_on_write_segment().await;
+
         let mut commands = Vec::new();
         loop {
             match self.wait(&mut commands).await {
@@ -124,6 +129,17 @@ impl LogWriter {
                 self.shared.inbox.take(&mut commands);
                 self.enqueue(&mut commands);
             }
+        }
+    }
+
+    /// Ends a recovered segment that could not be written on a full disk, so that the next group starts a new one.
+    async fn leave_copy_on_write_segment(&mut self) {
+        if let Some(active) = &mut self.active
+            && let Some(next) = &mut self.next
+            && active.file.is_copied_on_write()
+            && next.is_ready_within(&self.shared, SPARE_SEGMENT_TIMEOUT).await
+        {
+            active.len = active.offset;
         }
     }
 
@@ -371,13 +387,10 @@ impl LogWriter {
             self.publish(group, now);
             return self.drive_interval_sync(now);
         }
-        self.sync_lag.wait_for_sync().await?;
-        let started = self.shared.clock.now();
-        active.file.sync_data().await?;
-        let now = self.shared.clock.now();
-        self.shared.counters.record_sync(now.since(started));
+        let duration = self.sync_lag.sync(&*active.file, &self.shared.clock).await?;
+        self.shared.counters.record_sync(duration);
         self.sync_lag.fully_synced(end);
-        self.publish(group, now);
+        self.publish(group, self.shared.clock.now());
         Ok(())
     }
 
@@ -498,12 +511,10 @@ impl LogWriter {
         file.write_at(offset, &group.buffers).await?;
         let trailer = segment::trailer(number, offset);
         file.write_at(segment::trailer_at(file.len().await?, end), &[trailer]).await?;
-        self.sync_lag.wait_for_sync().await?;
-        let started = self.shared.clock.now();
-        file.sync_data().await?;
+        let duration = self.sync_lag.sync(&*file, &self.shared.clock).await?;
         rows.move_to_footer(segment::directory_offset(&group, offset));
 
-        self.shared.counters.record_sync(self.shared.clock.now().since(started));
+        self.shared.counters.record_sync(duration);
         LogCounters::add(&self.shared.counters.groups, 1);
         LogCounters::add(&self.shared.counters.frames, group.frames.len() as u64);
         LogCounters::add(&self.shared.counters.bytes, end - offset);
@@ -550,13 +561,28 @@ impl LogWriter {
     /// Stops the writer permanently after a disk failure.
     async fn fail(mut self, error: Error) {
         tracing::error!(error = %kubemq_runtime::chain(&error), "the log has failed and rejects all writes; the node must stop");
-        if let Some(active) = &self.active {
-            let offset = if active.offset == SEGMENT_HEADER_BYTES as u64 { 0 } else { self.sync_lag.synced_offset };
-            write_failure_marker(&self.shared, SyncFailureMarker { number: active.number, offset }).await;
-        }
+        self.save_or_mark_unsynced_data().await;
+
         self.shared.failure.send(Some(error.clone()));
         self.reject_all(&error);
         self.shared.tasks.fail("log-writer");
+    }
+
+    /// Syncs the groups that were acknowledged early. Once a sync of the active segment has failed, they cannot be
+    /// trusted, and are marked for truncation instead.
+    async fn save_or_mark_unsynced_data(&mut self) {
+        let Some(active) = &self.active else { return };
+        if !self.sync_lag.has_failed
+            && self.sync_lag.synced_offset < active.offset
+            && let Err(error) = self.sync_lag.sync(&*active.file, &self.shared.clock).await
+        {
+            tracing::error!(error = %kubemq_runtime::chain(&error), "failed to sync the last writes of the log");
+        }
+
+        if self.sync_lag.has_failed {
+            let offset = if active.offset == SEGMENT_HEADER_BYTES as u64 { 0 } else { self.sync_lag.synced_offset };
+            write_failure_marker(&self.shared, SyncFailureMarker { number: active.number, offset }).await;
+        }
     }
 }
 

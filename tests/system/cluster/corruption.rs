@@ -186,6 +186,30 @@ async fn interval_sync_node_rejoins_with_a_new_id_after_power_loss() {
     assert_all_intact(&cluster, 2).await;
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn interval_sync_node_rejoins_with_a_new_id_after_a_failed_flush() {
+    let disk = kubemq_tests::shim::failing_flush("log-flush");
+    let mut cluster = Cluster::prepare(|_| Options { errors_expected: true, ..interval_sync_options() });
+    let environment = &mut cluster.nodes[2].options().environment;
+    environment.extend(disk.environment());
+    environment.insert("STORE_FLUSH_INTERVAL_MILLISECONDS".to_owned(), "100".to_owned());
+    cluster.start_all().await;
+    Client::connect(&cluster.nodes[0].grpc()).await.fill("q", all_bodies()).await;
+    let before = wait_for_healthy(&cluster, 0, 2).await;
+
+    // Even an idle leader appends entries.
+    disk.set(1);
+    assert_eq!(cluster.nodes[2].wait_exit(WAIT_TIMEOUT).await.code(), Some(70));
+    disk.set(0);
+    cluster.nodes[2].restart().await;
+
+    cluster.nodes[2].wait_for_log("a flush of the log failed while this node was running").await;
+    assert_ne!(wait_for_healthy(&cluster, 0, 2).await, before, "the node has dropped writes that it acknowledged");
+    cluster.nodes[0].kill();
+    assert_all_intact(&cluster, 2).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn cluster_wide_power_loss_resumes_from_the_longest_log() {
     let mut cluster = Cluster::start_with(&interval_sync_options()).await;

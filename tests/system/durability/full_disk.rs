@@ -2,6 +2,7 @@
 //! Nothing is lost, and sends resume once there is space. Consuming messages frees that space without outside help,
 //! even on a completely full disk.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use kubemq_proto::strings::Rejection;
@@ -12,18 +13,20 @@ use kubemq_tests::process::Options;
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::stored::from_first;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, sleep, wait_until};
+use kubemq_tests::{Client, Server, sleep, test_on_file_systems, wait_until};
 
 const MIB: u64 = 1 << 20;
 
-fn small_disk() -> SmallDisk {
-    SmallDisk::new(64 * MIB).expect("to mount a small file system")
-}
+test_on_file_systems!(externally_filled_disk_rejects_sends_and_loses_nothing);
+test_on_file_systems!(each_receive_is_stored_on_a_completely_full_disk);
+test_on_file_systems!(a_log_that_was_copied_on_write_serves_a_full_disk [btrfs: Btrfs]);
+// XFS and btrfs create inodes as they need them.
+test_on_file_systems!(a_disk_without_inodes_rejects_sends_and_serves_consumers [tmpfs: Tmpfs, ext4: Ext4]);
+test_on_file_systems!(consuming_frees_a_completely_full_disk);
+test_on_file_systems!(full_disk_is_freed_although_every_segment_is_referenced);
+test_on_file_systems!(binding_waits_for_free_disk_space);
 
-#[tokio::test]
-#[ignore = "needs to mount a file system: tests/run all"]
-async fn externally_filled_disk_rejects_sends_and_loses_nothing() {
-    let disk = small_disk();
+async fn externally_filled_disk_rejects_sends_and_loses_nothing(disk: SmallDisk) {
     let data = Some(disk.path().join("data"));
     let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
     // The server logs an error when the disk is nearly full.
@@ -32,7 +35,7 @@ async fn externally_filled_disk_rejects_sends_and_loses_nothing() {
     let body = |number: usize| format!("{number:01000}");
     client.fill("q", (0..1000).map(body)).await;
 
-    // The server keeps four segments' worth of space free.
+    // The server keeps at least four segments' worth of space free.
     disk.leave_free(3 * MIB).unwrap();
     let rejection = wait_until("a rejected send", WAIT_TIMEOUT, async || {
         let response = client.send(message("refused", "x")).await;
@@ -56,10 +59,54 @@ async fn externally_filled_disk_rejects_sends_and_loses_nothing() {
     client.assert_empty("q").await;
 }
 
-#[tokio::test]
-#[ignore = "needs to mount a file system: tests/run all"]
-async fn a_disk_without_inodes_rejects_sends_and_serves_consumers() {
-    let disk = small_disk();
+/// Starts a server with a hundred messages in a segment that has space for all their receives.
+async fn start_with_messages(disk: &SmallDisk) -> Server {
+    let data = Some(disk.path().join("data"));
+    let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
+    let server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
+
+    Client::connect(&server.grpc()).await.fill("q", (0..100).map(|number| number.to_string())).await;
+    server
+}
+
+/// Receives these messages one by one, so that the log overwrites its last block again and again.
+async fn receive_each(server: &Server, numbers: Range<usize>) {
+    let client = Client::connect(&server.grpc()).await;
+    for number in numbers {
+        assert_eq!(bodies(&client.take("q", 1).await), [number.to_string()]);
+    }
+}
+
+async fn each_receive_is_stored_on_a_completely_full_disk(disk: SmallDisk) {
+    let mut server = start_with_messages(&disk).await;
+    disk.leave_free(0).unwrap();
+    receive_each(&server, 0..50).await;
+
+    server.kill();
+    disk.leave_free(0).unwrap();
+    server.restart().await;
+    receive_each(&server, 50..100).await;
+}
+
+async fn a_log_that_was_copied_on_write_serves_a_full_disk(disk: SmallDisk) {
+    let mut server = start_with_messages(&disk).await;
+    server.stop().await;
+
+    // A copy has no attributes, like the files of earlier versions.
+    let copy = disk.path().join("copy");
+    for file in std::fs::read_dir(server.data().join("log")).unwrap() {
+        let path = file.unwrap().path();
+        std::fs::write(&copy, std::fs::read(&path).unwrap()).unwrap();
+        std::fs::rename(&copy, path).unwrap();
+    }
+
+    server.restart().await;
+    receive_each(&server, 0..10).await;
+    disk.leave_free(0).unwrap();
+    receive_each(&server, 10..100).await;
+}
+
+async fn a_disk_without_inodes_rejects_sends_and_serves_consumers(disk: SmallDisk) {
     let data = Some(disk.path().join("data"));
     let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
     let mut server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
@@ -90,9 +137,8 @@ async fn a_disk_without_inodes_rejects_sends_and_serves_consumers() {
 
 /// Stores messages in many segments, fills the rest of the disk with another file, and consumes the messages. Sends
 /// must then resume, even if `pin_segments` leaves a message of another queue in each segment.
-async fn assert_consuming_frees_space(pin_segments: bool) {
+async fn assert_consuming_frees_space(disk: SmallDisk, pin_segments: bool) {
     const ROUNDS: usize = 30;
-    let disk = small_disk();
     let data = Some(disk.path().join("data"));
     let arguments = ["--set", "store.segmentSize=1MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into();
     let mut server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
@@ -119,22 +165,15 @@ async fn assert_consuming_frees_space(pin_segments: bool) {
     }
 }
 
-#[tokio::test]
-#[ignore = "needs to mount a file system: tests/run all"]
-async fn consuming_frees_a_completely_full_disk() {
-    assert_consuming_frees_space(false).await;
+async fn consuming_frees_a_completely_full_disk(disk: SmallDisk) {
+    assert_consuming_frees_space(disk, false).await;
 }
 
-#[tokio::test]
-#[ignore = "needs to mount a file system: tests/run all"]
-async fn full_disk_is_freed_although_every_segment_is_referenced() {
-    assert_consuming_frees_space(true).await;
+async fn full_disk_is_freed_although_every_segment_is_referenced(disk: SmallDisk) {
+    assert_consuming_frees_space(disk, true).await;
 }
 
-#[tokio::test]
-#[ignore = "needs to mount a file system: tests/run all"]
-async fn binding_waits_for_free_disk_space() {
-    let disk = small_disk();
+async fn binding_waits_for_free_disk_space(disk: SmallDisk) {
     let file = disk.path().join("bindings.yaml");
     std::fs::write(&file, "bindings:\n").unwrap();
     let data = Some(disk.path().join("data"));

@@ -1,5 +1,5 @@
 //! Guarantee: with durability `interval`, messages are acknowledged before the fsync, a process crash loses nothing,
-//! and a node that may have lost data in a power failure logs that.
+//! and a node that may have lost data to a power failure or a failed flush logs that.
 
 use kubemq_tests::process::Options;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -36,4 +36,32 @@ async fn messages_are_acknowledged_before_the_fsync_and_survive_a_kill() {
     server.terminate();
     assert!(server.wait_exit(WAIT_TIMEOUT).await.success());
     assert!(!server.data().join("RUNNING").exists(), "a clean shutdown syncs everything and removes the marker");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_failed_flush_of_the_next_segment_loses_no_acknowledged_message() {
+    let disk = kubemq_tests::shim::failing_flush("log-zero");
+    let mut environment = disk.environment();
+    environment.insert("KUBEMQ_DURABILITY".to_owned(), "interval".to_owned());
+    environment.insert("STORE_FLUSH_INTERVAL_MILLISECONDS".to_owned(), "60000".to_owned());
+    let arguments = ["--set", "store.segmentSize=2MiB"].map(str::to_owned).into();
+    let options = Options { environment, arguments, errors_expected: true, ..Options::default() };
+    let mut server = Server::start_with(options).await;
+
+    disk.set(1);
+    let mut client = Client::connect(&server.grpc()).await;
+    let mut acknowledged = 0;
+    while let Ok(response) = client.api.send_queue_message(kubemq_tests::message("q", vec![7; 8000])).await
+        && !response.get_ref().is_error
+    {
+        acknowledged += 1;
+        assert!(acknowledged < 1000, "no flush has failed");
+    }
+    assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(70));
+
+    disk.set(0);
+    server.restart().await;
+    assert!(!server.log().contains("may be lost"), "{}", server.log());
+    assert_eq!(Client::connect(&server.grpc()).await.take("q", acknowledged).await.len(), acknowledged);
 }

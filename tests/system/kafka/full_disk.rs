@@ -5,7 +5,7 @@ use kubemq_tests::api::Api;
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, shell, wait_until};
+use kubemq_tests::{Client, Options, Server, shell, test_on_file_systems, wait_until};
 
 use super::connection::Connection;
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
@@ -14,10 +14,10 @@ use super::{address, with_kafka};
 const MIB: u64 = 1 << 20;
 const KAFKA_STORAGE_ERROR: i16 = 56;
 
-#[tokio::test]
-#[ignore = "needs to mount a file system: tests/run all"]
-async fn new_consumers_read_a_full_disk_and_the_advice_frees_it() {
-    let disk = SmallDisk::new(64 * MIB).unwrap();
+test_on_file_systems!(new_consumers_read_a_full_disk_and_the_advice_frees_it);
+test_on_file_systems!(transactions_end_and_producers_are_fenced_on_a_full_disk);
+
+async fn new_consumers_read_a_full_disk_and_the_advice_frees_it(disk: SmallDisk) {
     let options = Options { data: Some(disk.path().join("data")), errors_expected: true, ..Options::default() };
     let server = Server::start_with(with_kafka(options, &["store.segmentSize=1MiB"])).await;
     let client = Client::connect(&server.grpc()).await;
@@ -25,7 +25,8 @@ async fn new_consumers_read_a_full_disk_and_the_advice_frees_it() {
     let store = async || client.store_event(stored("history", vec![7; 200_000])).await.sent;
     assert!(!api.get("/overview").await.to_string().contains("disk_full"));
 
-    while server.metric("kubemq_store_free_bytes") > (11 * MIB) as f64 {
+    let reserve = (disk.total_bytes().unwrap() / 20).max(4 * MIB);
+    while server.metric("kubemq_store_free_bytes") > (reserve + 7 * MIB) as f64 {
         assert!(store().await);
     }
     api.get_when("/overview", |overview| overview.to_string().contains("of disk space left")).await;
@@ -46,10 +47,7 @@ async fn new_consumers_read_a_full_disk_and_the_advice_frees_it() {
     wait_until("an event that is accepted", WAIT_TIMEOUT, async || store().await.then_some(())).await;
 }
 
-#[tokio::test]
-#[ignore = "needs to mount a file system: tests/run all"]
-async fn transactions_end_and_producers_are_fenced_on_a_full_disk() {
-    let disk = SmallDisk::new(64 * MIB).unwrap();
+async fn transactions_end_and_producers_are_fenced_on_a_full_disk(disk: SmallDisk) {
     let options = Options { data: Some(disk.path().join("data")), errors_expected: true, ..Options::default() };
     let server = Server::start_with(with_kafka(options, &["store.segmentSize=1MiB"])).await;
     let mut kafka = Connection::open(&address(&server)).await;

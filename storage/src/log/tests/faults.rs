@@ -182,6 +182,42 @@ fn data_recovered_after_a_failed_sync_is_durable_even_without_the_marker() {
 }
 
 #[test]
+fn with_interval_syncing_only_a_failed_sync_of_the_active_segment_loses_acknowledged_entries() {
+    let options = Options { sync_policy: SyncPolicy::Interval(Duration::from_secs(3600)), ..small() };
+    let mut kept = 0;
+    let mut marked = 0;
+
+    for n in 0..80 {
+        let memory = MemoryDisk::new();
+        let executor = TestExecutor::default();
+        let runtime = executor.runtime();
+        let decide = nth(n, Fault::Fail(ErrorKind::Other), |call| call.operation != Operation::Read);
+        let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(Arc::new(memory.clone()), runtime.clock.clone(), decide));
+        let Ok(log) = executor.run(Log::open(Arc::clone(&disk), dir(), options, &runtime)) else { continue };
+
+        let append = |index: &u64| executor.run(log.append_synced(entries(1, *index..index + 1, 150))).is_ok();
+        let acknowledged = (1..100).take_while(append).last().unwrap_or(0);
+        if !log.state().failed {
+            continue;
+        }
+        if executor.run(crate::log::has_failed_sync(&disk, &dir())).unwrap() {
+            let error = log.failure().borrow().clone().unwrap();
+            assert!(error.to_string().starts_with("cannot sync"), "call {n}: {error}");
+            marked += 1;
+            continue;
+        }
+
+        executor.crash();
+        let recovered = Fixture::on(memory.power_loss(&Random::from_seed(n)), options);
+        assert!(recovered.log.state().last.map_or(0, |last| last.index) >= acknowledged, "call {n}");
+        kept += 1;
+    }
+
+    assert!(kept > 20, "{kept}");
+    assert!(marked > 0);
+}
+
+#[test]
 fn appends_to_a_slow_disk_are_acknowledged_in_order() {
     let disk = MemoryDisk::new();
     let random = Random::from_seed(1);
