@@ -36,7 +36,7 @@ pub enum FileSystem {
     Btrfs,
 }
 
-/// Turns each `async fn(SmallDisk)` into a module with one test for each file system, on a disk with 64 MiB of free space.
+/// Turns each `async fn(SmallDisk)` into a module with one test for each file system, on a disk that 64 MiB fill.
 /// Brackets after a name choose the file systems.
 #[macro_export]
 macro_rules! test_on_file_systems {
@@ -80,8 +80,8 @@ impl SmallDisk {
         as_root.or_else(|_| Self::mount(MOUNT_TMPFS, bytes, &["--user", "--map-root-user", "--mount"]))
     }
 
-    /// Creates a disk with `bytes` of free space. Returns `None`, and lists the test as skipped, if this machine lacks the
-    /// file system or its tools.
+    /// Creates a disk that a server fills with about `bytes`. Returns `None`, and lists the test as skipped, if this
+    /// machine lacks the file system or its tools.
     ///
     /// # Panics
     ///
@@ -111,8 +111,9 @@ impl SmallDisk {
             return None;
         }
 
+        // The server keeps a twentieth of this larger disk free.
         let disk = disk.expect("to mount a loop device");
-        disk.fill("ballast", bytes).expect("to reduce the free space");
+        disk.fill("ballast", bytes + DEVICE_BYTES / 20).expect("to reduce the free space");
         Some(disk)
     }
 
