@@ -245,7 +245,9 @@ fn a_leader_resumes_as_soon_as_its_quorum_is_back() {
             scenario.cluster.stop(others[0]);
 
             for seconds in [3, 5, 7] {
+                // With its longer log, only the leader could win an election.
                 scenario.isolate(others[1]);
+                assert!(!scenario.try_store(leader, "ahead", 10, SECOND / 10).await);
                 world.sleep(seconds * SECOND).await;
                 scenario.cluster.network().heal();
 
