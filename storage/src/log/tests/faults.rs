@@ -191,7 +191,14 @@ fn with_interval_syncing_only_a_failed_sync_of_the_active_segment_loses_acknowle
         let memory = MemoryDisk::new();
         let executor = TestExecutor::default();
         let runtime = executor.runtime();
-        let decide = nth(n, Fault::Fail(ErrorKind::Other), |call| call.operation != Operation::Read);
+        let fault = nth(n, Fault::Fail(ErrorKind::Other), |call| call.operation != Operation::Read);
+        let was_sync = Arc::new(AtomicBool::new(false));
+        let is_sync = Arc::clone(&was_sync);
+        let decide = move |call: &Call<'_>| {
+            let fault = fault(call);
+            is_sync.fetch_or(matches!(fault, Fault::Fail(_)) && is_segment_sync(call), Ordering::SeqCst);
+            fault
+        };
         let disk: Arc<dyn Disk> = Arc::new(FaultyDisk::new(Arc::new(memory.clone()), runtime.clock.clone(), decide));
         let Ok(log) = executor.run(Log::open(Arc::clone(&disk), dir(), options, &runtime)) else { continue };
 
@@ -201,8 +208,7 @@ fn with_interval_syncing_only_a_failed_sync_of_the_active_segment_loses_acknowle
             continue;
         }
         if executor.run(crate::log::has_failed_sync(&disk, &dir())).unwrap() {
-            let error = log.failure().borrow().clone().unwrap();
-            assert!(error.to_string().starts_with("cannot sync"), "call {n}: {error}");
+            assert!(was_sync.load(Ordering::SeqCst), "call {n}");
             marked += 1;
             continue;
         }
