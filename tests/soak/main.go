@@ -37,7 +37,7 @@ var currentSettings = append([]string{"store.packAfter=2s"}, settings...)
 var workloads = []func(*soak){addEvents, addQueues, addKafka}
 
 // These need features that the previous release lacks, so they start after an upgrade.
-var currentWorkloads = []func(*soak){addResumingSubscriber, addCompaction, addTransactions}
+var currentWorkloads = []func(*soak){addResumingSubscriber, addCompaction, addExpiringKeys, addSizeLimit, addTransactions}
 
 type soak struct {
 	cluster harness.Cluster

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"sync"
+	"time"
 )
 
 type outcome uint8
@@ -24,6 +25,8 @@ const (
 
 type message struct {
 	outcome outcome
+	// When its send began. It is unset in a transaction.
+	sentAt time.Time
 	// Zero until the message is received.
 	sequence uint64
 	// Nil unless it was sent in one.
@@ -72,7 +75,7 @@ func numberOf(body []byte) int {
 func (c *Channel) Send(send func(body []byte) error) error {
 	c.lock.Lock()
 	number := len(c.messages)
-	c.messages = append(c.messages, message{})
+	c.messages = append(c.messages, message{sentAt: time.Now()})
 	c.lock.Unlock()
 
 	if err := send(c.body(number)); err != nil {
