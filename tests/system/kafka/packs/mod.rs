@@ -3,6 +3,7 @@
 mod compaction;
 mod corruption;
 mod features;
+mod format_6;
 mod log_files;
 mod old_data;
 
