@@ -55,8 +55,8 @@ store:
   segmentSize: 64MiB
 
   # The age from which the leader compresses stored events. It does so earlier if disk space or index memory runs
-  # short. With `off`, only compacted channels are compressed. Values: a duration from 1s to 365d, or off.
-  # Environment: STORE_PACK_AFTER. Since 0.5.
+  # short. With `off`, only compacted channels and topics near their `retention.bytes` are compressed. Values: a
+  # duration from 1s to 365d, or off. Environment: STORE_PACK_AFTER. Since 0.5.
   packAfter: 5m
 
   # The idle time after the last write before a snapshot of the index is written. A snapshot shortens the log

@@ -8,7 +8,7 @@ mod transactions;
 use std::ops::Range;
 use std::sync::Arc;
 
-pub use self::sizes::{CutBlock, Measure, SizeCut};
+pub use self::sizes::{CertainSize, Piece, PieceKind};
 use crate::copies::{Copies, MessageCopy, RemovedCopies};
 use crate::cursors::{Cursors, SubscriberKey};
 use crate::failed_deliveries::FailedDeliveries;

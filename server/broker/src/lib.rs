@@ -54,8 +54,8 @@ mod topic;
 mod transactions;
 
 pub use catalog::{Document, Documents, TOPIC_PREFIX};
-pub use channel::{Channel, CutBlock, Location, Lookup, Measure, MessageRange, SizeCut, Totals};
 pub use clock_history::{ClockChange, ClockHistory};
+pub use channel::{CertainSize, Channel, Location, Lookup, MessageRange, Piece, PieceKind, Totals};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
@@ -82,7 +82,6 @@ pub use state::State;
 pub use state::audit::{AUDIT_CHANNEL, AUDIT_ID};
 pub use state::expiries::ExpiryKey;
 pub use state::kafka::partition::Partition;
-pub use state::kafka::split::TopicExcess;
 pub use state::memory::EvictionCursor;
 pub use state::referenced::{ReferenceWalk, ReferencedRange};
 pub use state::restore::{RestoreError, SnapshotLoader};

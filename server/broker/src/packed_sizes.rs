@@ -1,7 +1,7 @@
 //! Which packed sequences a channel still retains, and about how many events and bytes they hold.
 //!
 //! The sequences are divided into spans. The count of a whole span is exact. The figures of a part are taken to be in
-//! proportion to its length, which says little if compaction has left the span *sparse*. So no limit cuts a sparse span
+//! proportion to its length, which says little if compaction has left gaps in the span. So no limit cuts a span
 //! by that estimate, and the proposer of a trim first [splits](PackedSizes::split) it by counting its events.
 //!
 //! Every partition has its own spans, so their number grows only with the logarithm of its size.
@@ -33,11 +33,6 @@ pub(crate) struct SizeSpan {
 impl SizeSpan {
     pub(crate) fn len(&self) -> u64 {
         self.sequences.end - self.sequences.start
-    }
-
-    /// Returns whether some of its sequences have no event.
-    pub(crate) fn is_sparse(&self) -> bool {
-        self.size.count < self.len()
     }
 
     /// Returns the part of this span within `sequences`, unless that is empty. Adjacent parts add up to the whole.

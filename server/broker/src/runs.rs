@@ -147,6 +147,11 @@ impl Sealed {
     }
 }
 
+/// Returns the size of all messages of these runs, settled or not.
+fn total_bytes(runs: &[Run]) -> u64 {
+    runs.iter().map(|run| u64::from(run.bytes)).sum()
+}
+
 /// Returns `bytes * count / all`, rounded down.
 fn share(bytes: u64, count: u64, all: u64) -> u64 {
     (u128::from(bytes) * u128::from(count) / u128::from(all.max(1))) as u64
@@ -341,17 +346,31 @@ impl Runs {
         Some((before, block.bytes))
     }
 
-    /// Estimates message sizes starting at `sequence`, which must be in a run and unsettled. Returns the sequence up to
-    /// which the estimate applies, and the message count and total size that it is based on.
-    pub(crate) fn size_estimate(&self, sequence: u64) -> Option<(u64, u64, u64)> {
-        if self.open_first().is_some_and(|open| open <= sequence) {
-            let RunLookup::Run(run) = self.find(sequence) else { return None };
-            return Some((run.end(), u64::from(run.count), u64::from(run.bytes)));
+    /// Returns the first sequence of the first block that starts after `sequence`.
+    pub(crate) fn next_block(&self, sequence: u64) -> Option<u64> {
+        let sealed = self.sealed.range(sequence + 1..).next().map(|(first, _)| *first);
+
+        sealed.or_else(|| self.open_first().filter(|first| *first > sequence))
+    }
+
+    /// Returns the size of the block that starts at `first`, if it has `count` unsettled messages. That is exact only if
+    /// none of its messages is settled.
+    pub(crate) fn block_bytes(&self, first: u64, count: u64) -> Option<u64> {
+        if self.open_first() == Some(first) {
+            return (u64::from(self.open_unsettled) == count).then(|| total_bytes(self.open().0));
         }
-        let (_, block) = self.sealed.range(..=sequence).next_back()?;
-        let next = self.sealed.range(sequence + 1..).next().map(|(next, _)| *next);
-        let end = next.or_else(|| self.open_first()).unwrap_or(u64::MAX);
-        Some((end, u64::from(block.unsettled), block.bytes))
+
+        let block = self.sealed.get(&first)?;
+        (u64::from(block.unsettled) == count).then_some(block.bytes)
+    }
+
+    /// Returns an upper bound for the size of the block that holds `sequence`.
+    pub(crate) fn max_block_bytes(&self, sequence: u64) -> u64 {
+        if self.open_first().is_some_and(|first| first <= sequence) {
+            return total_bytes(self.open().0);
+        }
+
+        self.sealed.range(..=sequence).next_back().and_then(|(_, block)| block.runs()).map_or(u64::MAX, total_bytes)
     }
 
     /// Returns the first sequence of the first sealed block that has a message from `entry` or a later entry.

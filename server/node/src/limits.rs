@@ -52,7 +52,7 @@ pub mod in_flight {
 pub mod kafka {
     pub use crate::coordinator::OFFSETS_INDEX_PERCENT;
     pub use crate::groups::{MAX_GROUP_BYTES, MAX_MEMBER_BYTES, MAX_SESSION_TIMEOUT};
-    pub use crate::maintenance::topic_retention::PRODUCER_TTL;
+    pub use crate::maintenance::retention::PRODUCER_TTL;
     pub use crate::maintenance::transactions::{TRANSACTIONAL_ID_TTL, TRANSACTIONAL_IDS_INDEX_PERCENT};
     pub use crate::session::kafka::{MAX_STORED_BATCH_BYTES, MAX_TOTAL_METADATA_BYTES};
 }

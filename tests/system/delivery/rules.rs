@@ -106,6 +106,33 @@ async fn drop_oldest_spares_messages_in_flight() {
 }
 
 #[tokio::test]
+async fn drop_oldest_drops_no_small_messages_for_the_large_ones_before_them() {
+    let large = "x".repeat(20_000);
+    let newest = "y".repeat(50_000);
+    let sent = [vec![large.as_str(); 4], vec!["small"; 96], vec![newest.as_str()]].concat();
+
+    // One batch is one run. Single messages fill a block of runs.
+    for batch_size in [101, 100, 1] {
+        let (_server, client) = start(json!({"maxBytes": "100KiB", "overflow": "drop_oldest"})).await;
+        for batch in sent.chunks(batch_size) {
+            client.fill("q", batch.iter().map(|body| (*body).to_owned())).await;
+        }
+
+        let is_trimmed = async || (client.peek("q", 101, 1).await.messages.len() < 100).then_some(());
+        wait_until("the oldest to be dropped", WAIT_TIMEOUT, is_trimmed).await;
+
+        // Dropping the next one takes another check, in which the first drop must not continue.
+        client.fill("q", [large.clone()]).await;
+        let is_trimmed = async || (client.peek("q", 101, 1).await.messages.len() < 100).then_some(());
+        wait_until("the next to be dropped", WAIT_TIMEOUT, is_trimmed).await;
+
+        let peeked = client.peek("q", 101, 1).await;
+        let left = bodies(&peeked.messages);
+        assert!(left == [&sent[3..], &[large.as_str()]].concat(), "batches of {batch_size}: {} are left", left.len());
+    }
+}
+
+#[tokio::test]
 async fn each_kind_of_failure_backs_off_and_keeps_the_sequence() {
     let (server, client) = start(json!({"backoff": {"first": "200ms", "factor": 2}})).await;
     client.fill("q", ["job"]).await;

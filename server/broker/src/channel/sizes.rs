@@ -1,96 +1,135 @@
-//! Measures a channel for retention and for the lag of subscribers. Sizes within a sealed block of runs or a packed span
-//! are averages.
+//! Measures a channel for its limits and for the lag of subscribers.
+//!
+//! The state does not know the size of each message. It knows that of a [`Piece`], until some of the piece's messages are
+//! removed: those are subtracted at the average size. So [`Channel::waiting_bytes`] is an estimate, by which nothing may
+//! be deleted.
 
-use super::Channel;
-use crate::pack::{Size, scale, scale_up};
+use std::ops::Range;
 
-/// Which size of packed events counts.
+use super::{Channel, MessageRange};
+use crate::pack::Size;
+use crate::runs::{Run, RunLookup};
+
+/// Neighboring messages that the state measures together.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Piece {
+    /// Their sequences, which may include gaps.
+    pub sequences: Range<u64>,
+    /// Their amount. The compressed size is 0 unless they are packed.
+    pub size: Size,
+    /// What they are.
+    pub kind: PieceKind,
+}
+
+/// What a [`Piece`] is, which says how far its size can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Measure {
-    /// The size before compression.
-    Original,
-    /// The size on disk. Events that are not packed yet count as if they compressed like the packed ones, but
-    /// never as more than they are.
-    Stored,
+pub enum PieceKind {
+    /// A span of packed events. The figures are exact, except that those of a channel's first span may not be.
+    Packed,
+    /// A block of runs that has all its messages. The figures are exact.
+    WholeBlock,
+    /// A part of a block of runs. Only the count is known, and the size is given as 0.
+    PartialBlock,
 }
 
-impl Measure {
-    pub(crate) fn of(self, size: Size) -> u64 {
-        match self {
-            Self::Original => size.bytes,
-            Self::Stored => size.stored,
-        }
-    }
-}
-
-/// What a size limit removes from a channel.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SizeCut {
-    /// The last sequence to remove if the messages of a block all have its average size; 0 to remove none.
-    pub upto: u64,
-    /// Where that estimate may be wrong.
-    pub block: Option<CutBlock>,
-    /// The last sequence that may be removed, whatever the sizes are.
-    max_upto: u64,
-}
-
-/// The unpacked messages among which a size limit is reached. The state knows only their average size.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct CutBlock {
-    /// The sequence of the first one.
-    pub first: u64,
-    /// The sequence after the last one.
-    pub end: u64,
-    /// The max size of those that stay.
-    pub max_bytes: u64,
-}
-
-impl SizeCut {
-    /// Replaces the estimate, once the messages of the block are measured.
-    pub fn correct(&mut self, upto: u64) {
-        self.upto = upto.min(self.max_upto);
-    }
-
-    pub(crate) fn at_most(self, max_upto: u64) -> Self {
-        Self { upto: self.upto.min(max_upto), max_upto, ..self }
-    }
+/// The size of a channel's unpacked messages, without any average.
+#[derive(Debug, Default)]
+pub struct CertainSize {
+    /// The size of the messages that are not listed below.
+    pub bytes: u64,
+    /// What is left of the runs that have lost some messages. Only the log has their sizes.
+    pub partial_runs: Vec<MessageRange>,
+    /// The first evicted block that has lost some messages. Such blocks do not count.
+    pub evicted: Option<u64>,
 }
 
 impl Channel {
-    /// Returns the size of all messages.
-    #[must_use]
-    pub fn measure(&self, measure: Measure) -> u64 {
-        measure.of(self.packed_size()).saturating_add(self.measure_unpacked(self.waiting_bytes, measure))
+    /// Returns the packed events among `sequences`, oldest first.
+    pub fn packed_pieces(&self, sequences: Range<u64>) -> impl Iterator<Item = Piece> + '_ {
+        self.packed_spans(sequences).map(|span| Piece {
+            sequences: span.sequences,
+            size: span.size,
+            kind: PieceKind::Packed,
+        })
     }
 
-    /// Returns what unpacked messages with a size of `bytes` count.
-    #[must_use]
-    pub fn measure_unpacked(&self, bytes: u64, measure: Measure) -> u64 {
-        let packed = self.packed_size();
+    /// Returns the unpacked messages among `sequences`, oldest first.
+    pub fn unpacked_pieces(&self, sequences: Range<u64>) -> impl Iterator<Item = Piece> + '_ {
+        let end = sequences.end.min(self.next);
+        let first = self.unpacked_piece(sequences.start..end);
 
-        if packed.bytes == 0 { bytes } else { scale(bytes, measure.of(packed), packed.bytes).min(bytes) }
+        std::iter::successors(first, move |before| self.unpacked_piece(before.sequences.end..end))
     }
 
-    /// Returns what must be removed, oldest first, so that at most `bytes` remain.
-    /// It stops before a packed span that it would have to cut, because the sizes in there may differ widely.
-    #[must_use]
-    pub fn excess_over(&self, bytes: u64) -> SizeCut {
-        self.last_to_remove(1, self.waiting_bytes().saturating_sub(bytes), Measure::Original)
+    fn unpacked_piece(&self, within: Range<u64>) -> Option<Piece> {
+        let first = self.next_unsettled(within.start).filter(|first| *first < within.end)?;
+        let block_end = self.runs.next_block(first).unwrap_or(self.next);
+        let end = block_end.min(within.end);
+        let count = self.unsettled_ranges(first, end).map(|(first, end)| end - first).sum();
+
+        let has_all = count == block_end - first && self.copies.count_in(first, end) == 0;
+        let bytes = if has_all { self.runs.block_bytes(first, count) } else { None };
+        Some(Piece {
+            sequences: first..end,
+            size: Size { count, bytes: bytes.unwrap_or(0), stored: 0 },
+            kind: if bytes.is_some() { PieceKind::WholeBlock } else { PieceKind::PartialBlock },
+        })
     }
 
-    /// Like [`Channel::excess_over`], so that at most `count` messages remain. It stops only before a span with gaps.
+    /// Measures the unpacked messages. This visits every block, and the runs of those that have lost messages.
     #[must_use]
-    pub fn excess_over_count(&self, count: u64) -> u64 {
-        let mut excess = self.waiting().saturating_sub(count);
-        let packed_upto = self.last_packed_to_remove(1, &mut excess, true, |size| size.count);
+    pub fn certain_size(&self) -> CertainSize {
+        let open = self.runs.open().0;
+        let open_bytes: u64 = open.iter().map(|run| self.unsettled_in(run).1).sum();
+        let sealed_bytes: u64 = self.runs.sealed().map(|(_, block)| block.bytes()).sum();
+        let copy_bytes = self.waiting_bytes.saturating_sub(open_bytes + sealed_bytes);
+        let mut size = CertainSize { bytes: copy_bytes, ..CertainSize::default() };
 
-        for (first, end) in self.unsettled_ranges(1, self.next) {
-            if (1..=end - first).contains(&excess) {
-                return first + excess - 1;
+        for (first, block) in self.runs.sealed() {
+            let end = self.runs.next_block(*first).unwrap_or(self.next);
+            if self.unsettled_ranges(*first, end).next() == Some((*first, end)) {
+                size.bytes += block.bytes();
+            } else if let Some(runs) = block.runs() {
+                self.add_runs(runs, &mut size);
+            } else {
+                size.evicted.get_or_insert(*first);
             }
-            excess = excess.saturating_sub(end - first);
         }
-        packed_upto
+
+        self.add_runs(open, &mut size);
+        size
+    }
+
+    fn add_runs(&self, runs: &[Run], size: &mut CertainSize) {
+        for run in runs {
+            for (first, end) in self.unsettled_ranges(run.first_sequence, run.end()) {
+                if end - first == u64::from(run.count) {
+                    size.bytes += u64::from(run.bytes);
+                } else {
+                    size.partial_runs.extend(self.next_range(first).found());
+                }
+            }
+        }
+    }
+
+    /// Returns whether the size that a range states is exact. For a part of a run, it is an average.
+    #[must_use]
+    pub fn has_exact_size(&self, range: &MessageRange) -> bool {
+        self.copy(range.first_sequence).is_some()
+            || matches!(self.runs.find(range.first_sequence), RunLookup::Run(run) if run.count == range.count)
+    }
+
+    /// Returns whether the original size of an events-store channel may be above `limit`.
+    #[must_use]
+    pub fn may_exceed(&self, limit: u64) -> bool {
+        // A trim or a pack has cut only the first block, but an abort may have cut any.
+        let max_error = match self.unpacked_pieces(1..self.next).next() {
+            Some(_) if self.has_aborts() => u64::MAX,
+            Some(Piece { kind: PieceKind::PartialBlock, sequences, .. }) => self.runs.max_block_bytes(sequences.start),
+            _ => 0,
+        };
+
+        self.waiting_bytes().saturating_add(max_error) > limit
     }
 
     /// Counts the messages after a sequence. Among compacted events, this is an upper bound.
@@ -102,95 +141,5 @@ impl Channel {
         let packed = spans.map(|span| span.size.count.min(span.sequences.end.saturating_sub(from)));
 
         packed.fold(unpacked, u64::saturating_add)
-    }
-
-    /// Returns what must be removed, starting at `from`, to free `excess` bytes. It cuts no packed span.
-    pub(crate) fn last_to_remove(&self, from: u64, mut excess: u64, measure: Measure) -> SizeCut {
-        let packed_upto = self.last_packed_to_remove(from, &mut excess, false, |size| measure.of(size));
-
-        let packed = self.packed_size();
-        let original =
-            if packed.bytes == 0 { excess } else { scale(excess, packed.bytes, measure.of(packed)).max(excess) };
-
-        let upto = packed_upto.max(self.last_unpacked_to_remove(from, original));
-        SizeCut { upto, block: self.cut_block(from, original), max_upto: u64::MAX }
-    }
-
-    /// Returns the sealed block or the open run in which the unpacked messages from `from` on reach `excess` bytes.
-    fn cut_block(&self, mut from: u64, mut excess: u64) -> Option<CutBlock> {
-        while excess > 0 {
-            let block = self.unpacked_block(from)?;
-            if block.max_bytes >= excess {
-                return Some(CutBlock { max_bytes: block.max_bytes - excess, ..block });
-            }
-
-            excess -= block.max_bytes;
-            from = block.end;
-        }
-        None
-    }
-
-    /// Returns the first sealed block or open run from `from` on, with its estimated size.
-    #[must_use]
-    pub fn unpacked_block(&self, from: u64) -> Option<CutBlock> {
-        let first = self.next_unsettled(from)?;
-        let (end, count, bytes) = self.runs.size_estimate(first)?;
-        let end = end.min(self.next);
-
-        let unsettled: u64 = self.unsettled_ranges(first, end).map(|(first, end)| end - first).sum();
-        Some(CutBlock { first, end, max_bytes: scale(bytes, unsettled, count) })
-    }
-
-    /// Like [`Channel::last_to_remove`] among the packed events, for any figure. Lowers `excess` by what they hold.
-    fn last_packed_to_remove(
-        &self,
-        from: u64,
-        excess: &mut u64,
-        cuts_dense: bool,
-        figure: impl Fn(Size) -> u64,
-    ) -> u64 {
-        let mut upto = 0;
-
-        for span in self.packed_spans(from..self.next) {
-            if *excess == 0 {
-                break;
-            }
-
-            let held = figure(span.size);
-            if held > *excess && (span.is_sparse() || !cuts_dense) {
-                *excess = 0;
-                break;
-            }
-
-            let length = if held > *excess { scale_up(span.len(), *excess, held) } else { span.len() };
-            upto = span.sequences.start + length - 1;
-            *excess = excess.saturating_sub(held);
-        }
-        upto
-    }
-
-    fn last_unpacked_to_remove(&self, mut from: u64, mut excess: u64) -> u64 {
-        let mut upto = 0;
-
-        while excess > 0
-            && let Some(first) = self.next_unsettled(from)
-        {
-            let (end, count, bytes) = match self.copies.find(first) {
-                Some(copy) => (first + 1, 1, u64::from(copy.bytes)),
-                None => self.runs.size_estimate(first).unwrap_or((first + 1, 1, 0)),
-            };
-            // There may be copies between the messages of a run.
-            let end = if self.copies.count() > 0 { first + 1 } else { self.settled.next_settled(first, end) };
-            let each = bytes / count.max(1);
-            let size = each * (end - first);
-
-            from = end;
-            upto = end - 1;
-            if size >= excess {
-                upto = upto.min(first + excess.div_ceil(each.max(1)) - 1);
-            }
-            excess = excess.saturating_sub(size);
-        }
-        upto
     }
 }

@@ -317,8 +317,13 @@ fn state_and_batches() -> (State, Vec<Vec<Bytes>>) {
 fn check_works(state: &State) {
     for topic in state.channels(Kind::EventsStore) {
         for channel in state.partition_channels(topic).chain([topic]) {
-            let excess = (state.topic_excess(channel, 50), channel.excess_over(5), channel.excess_over_count(5));
-            std::hint::black_box((excess, channel.waiting_after(4), channel.plan_packed(2..u64::MAX, 7, 7)));
+            let pieces = channel.packed_pieces(2..u64::MAX).chain(channel.unpacked_pieces(2..u64::MAX)).count();
+            std::hint::black_box((
+                pieces,
+                channel.may_exceed(5),
+                channel.waiting_after(4),
+                channel.plan_packed(2..u64::MAX, 7, 7),
+            ));
         }
     }
 

@@ -47,7 +47,7 @@ use self::drops::Drops;
 use self::evicted::BlockRequests;
 use self::fetches::WaitingFetches;
 use self::in_flight::InFlightLimit;
-pub(crate) use self::overflow::{Bounds, Overflow};
+pub(crate) use self::overflow::{Bounds, MessageSizes, Overflow};
 use self::pauses::Pauses;
 pub use self::pauses::{PAUSE_PREFIX, paused_queues};
 use self::queue::{ChannelDispatch, Demand};

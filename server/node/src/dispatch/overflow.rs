@@ -1,6 +1,11 @@
 //! Chooses the messages that `overflow: drop_oldest` removes. Only the leader's dispatcher knows which are in flight.
+//!
+//! The size that the state has for a queue is an estimate. It only says when to look: what is dropped follows from the
+//! sizes of whole runs, and from those of single messages, which the caller reads from the log.
 
-use kubemq_broker::{Channel, ChannelId, Lookup, Sequences};
+use std::collections::BTreeMap;
+
+use kubemq_broker::{Channel, ChannelId, Lookup, MessageRange, Sequences};
 
 use super::Core;
 use super::queue::MAX_SKIPPED_PER_TURN;
@@ -13,16 +18,17 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// Returns by how many messages and bytes a queue exceeds the bounds.
-    fn excess(self, queue: &Channel) -> (u64, u64) {
-        let messages = queue.waiting().saturating_add(queue.totals().delayed);
-        (messages.saturating_sub(self.messages), queue.waiting_bytes().saturating_sub(self.bytes))
+    fn excess_messages(self, queue: &Channel) -> u64 {
+        queue.waiting().saturating_add(queue.totals().delayed).saturating_sub(self.messages)
     }
 
-    pub(crate) fn are_exceeded_by(self, queue: &Channel) -> bool {
-        self.excess(queue) != (0, 0)
+    pub(crate) fn may_be_exceeded_by(self, queue: &Channel) -> bool {
+        self.excess_messages(queue) > 0 || queue.waiting_bytes() > self.bytes
     }
 }
+
+/// The sizes of some messages of a queue, by sequence.
+pub(crate) type MessageSizes = BTreeMap<u64, u64>;
 
 /// The result of one turn of [`Core::reserve_overflow`].
 #[derive(Debug, Default)]
@@ -33,18 +39,55 @@ pub(crate) struct Overflow {
     pub(crate) next: Option<u64>,
     /// The sequence of the first message that the turn saw and that is not a dead letter.
     pub(crate) first_droppable: Option<u64>,
+    /// Messages that did not count toward the queue's size, because their sizes are not known.
+    pub(crate) uncounted: Vec<MessageRange>,
+    /// The messages among which the queue reaches its size. Without their sizes, none of them is dropped for it.
+    pub(crate) undecided: Option<MessageRange>,
+}
+
+impl Overflow {
+    /// Returns by how much a queue certainly exceeds `max_bytes`, and an index block that would make that more exact.
+    fn excess_bytes(&mut self, queue: &Channel, max_bytes: u64, sizes: &MessageSizes) -> (u64, Option<u64>) {
+        if max_bytes == u64::MAX {
+            return (0, None);
+        }
+
+        let mut size = queue.certain_size();
+        for range in size.partial_runs {
+            match range.sequences().map(|sequence| sizes.get(&sequence)).sum::<Option<u64>>() {
+                Some(bytes) => size.bytes += bytes,
+                None => self.uncounted.push(range),
+            }
+        }
+        (size.bytes.saturating_sub(max_bytes), size.evicted)
+    }
 }
 
 impl Core {
     /// Reserves the oldest messages from sequence `from` on whose removal brings a queue within its bounds. Dead letters
     /// and messages in flight are exempt.
-    pub(super) fn reserve_overflow(&mut self, gateway: u64, id: ChannelId, bounds: Bounds, from: u64) -> Overflow {
+    pub(super) fn reserve_overflow(
+        &mut self,
+        gateway: u64,
+        id: ChannelId,
+        bounds: Bounds,
+        from: u64,
+        sizes: &MessageSizes,
+    ) -> Overflow {
         let mut overflow = Overflow::default();
         let Some(channel) = self.state.channel_by_id(id).filter(|_| self.dispatch.is_delivering()) else {
             return Overflow { first_droppable: Some(from), ..overflow };
         };
+
+        let mut messages = bounds.excess_messages(channel);
+        let (mut bytes, evicted) = overflow.excess_bytes(channel, bounds.bytes, sizes);
+        if evicted.is_some() {
+            self.dispatch.evicted.request(id, evicted);
+        }
+
+        // The messages before this sequence have been subtracted from `bytes`.
+        let mut subtracted_end = 0;
         let dispatch = self.dispatch.channels.get(&id);
-        let (mut messages, mut bytes) = bounds.excess(channel);
         let unsettled = std::iter::successors(channel.next_unsettled(from), |last| channel.next_unsettled(last + 1));
         for (visited, sequence) in unsettled.enumerate() {
             if visited == MAX_SKIPPED_PER_TURN {
@@ -55,26 +98,46 @@ impl Core {
                 continue;
             }
             overflow.first_droppable.get_or_insert(sequence);
-            if (messages, bytes) == (0, 0) {
+            if (messages, bytes) == (0, 0) && sequence >= subtracted_end {
                 break;
             }
             if dispatch.is_some_and(|dispatch| !dispatch.is_deliverable(sequence)) {
                 continue;
             }
-            match channel.locate(sequence) {
-                Lookup::Found(location) => bytes = bytes.saturating_sub(location.bytes),
-                Lookup::Evicted(block) if bytes > 0 => {
-                    self.dispatch.evicted.request(id, Some(block));
-                    overflow.next = Some(sequence);
-                    break;
+
+            if bytes > 0 && sequence >= subtracted_end {
+                match (sizes.get(&sequence), channel.next_range(sequence)) {
+                    (Some(size), _) => bytes = bytes.saturating_sub(*size),
+                    (None, Lookup::Found(range)) if is_wholly_dropped(channel, &range, bytes) => {
+                        bytes = bytes.saturating_sub(range.bytes);
+                        subtracted_end = range.sequences().end;
+                    }
+                    (None, Lookup::Found(range)) => {
+                        overflow.undecided = Some(range);
+                        bytes = 0;
+                        if messages == 0 {
+                            break;
+                        }
+                    }
+                    (None, Lookup::Evicted(block)) => {
+                        self.dispatch.evicted.request(id, Some(block));
+                        overflow.next = Some(sequence);
+                        break;
+                    }
+                    (None, Lookup::Missing) => {}
                 }
-                Lookup::Evicted(_) | Lookup::Missing => {}
             }
             messages = messages.saturating_sub(1);
             overflow.sequences.add(sequence);
         }
+
         self.claim(gateway, id, overflow.sequences.iter());
         self.mark_settling(gateway, id, overflow.sequences.iter());
         overflow
     }
+}
+
+/// Returns whether it is certain that freeing `bytes` takes all messages of a range.
+fn is_wholly_dropped(queue: &Channel, range: &MessageRange, bytes: u64) -> bool {
+    queue.has_exact_size(range) && (range.count == 1 || range.bytes < bytes)
 }

@@ -118,7 +118,8 @@ impl Fixture {
 
     /// Returns the messages that a turn of `drop_oldest` reserves, and where it would continue.
     fn overflow(&self, messages: u64, bytes: u64, from: u64) -> (Vec<u64>, Option<u64>) {
-        let overflow = self.core.lock().reserve_overflow(NODE, self.queue, Bounds { messages, bytes }, from);
+        let sizes = (1..=7).map(|sequence| (sequence, 10)).collect();
+        let overflow = self.core.lock().reserve_overflow(NODE, self.queue, Bounds { messages, bytes }, from, &sizes);
         (overflow.sequences.iter().collect(), overflow.next)
     }
 

@@ -16,7 +16,5 @@ pub mod scrub;
 pub(crate) mod scrub_progress;
 pub(crate) mod shared_retention;
 mod shared_rules;
-mod size_cuts;
 pub(crate) mod timers;
-pub(crate) mod topic_retention;
 pub(crate) mod transactions;

@@ -11,6 +11,7 @@ pub(crate) mod leader;
 pub mod leadership;
 pub mod lookup;
 pub(crate) mod machine;
+pub(crate) mod message_sizes;
 pub(crate) mod outbox;
 pub(crate) mod pack_reader;
 pub mod replica;

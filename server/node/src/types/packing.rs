@@ -55,7 +55,6 @@ struct DueJob {
 
 #[derive(Default)]
 struct Status {
-    packs_by_age: bool,
     due: BTreeMap<(PackJob, ChannelId), DueJob>,
     /// The channels whose events do not compress, with the cluster time at which they are tried again.
     incompressible: BTreeMap<ChannelId, u64>,
@@ -79,19 +78,6 @@ impl PackingStatus {
         let mut backlogs: Vec<PackBacklog> = self.0.lock().due.iter().map(backlog).collect();
         backlogs.sort_by_key(|backlog| std::cmp::Reverse(backlog.lag));
         backlogs
-    }
-
-    /// Returns whether a topic's unpacked events are going to be packed.
-    pub(crate) fn will_pack(&self, topic: ChannelId) -> bool {
-        let status = self.0.lock();
-        let is_stuck = status.due.get(&(PackJob::Packing, topic)).is_some_and(|due| due.problem.is_some());
-
-        status.packs_by_age && !is_stuck && !status.incompressible.contains_key(&topic)
-    }
-
-    /// Records whether this node packs older events while it leads.
-    pub(crate) fn set_packs_by_age(&self, packs_by_age: bool) {
-        self.0.lock().packs_by_age = packs_by_age;
     }
 
     /// Records that a job is due, unless that is known.

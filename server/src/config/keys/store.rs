@@ -45,7 +45,7 @@ keys! {
         kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_pack_after },
         default: "5m",
         doc: "The age from which the leader compresses stored events. It does so earlier if disk space or index memory \
-             runs short. With `off`, only compacted channels are compressed.",
+             runs short. With `off`, only compacted channels and topics near their `retention.bytes` are compressed.",
         since: "0.5",
     }
 

@@ -18,7 +18,7 @@ pub(super) static LIMITS: &[Limit] = &[
     Limit {
         value: Fixed(Time(packs::MIN_PACKED_RETENTION)),
         what: "shortest retention of a channel that is packed by age",
-        reached: "with a shorter one, events stay unpacked unless space runs short",
+        reached: "with a shorter one, events stay unpacked unless space runs short or `retention.bytes` needs packs",
         metric: "kubemq_events_unpacked_bytes",
         test: "a_channel_with_a_short_retention_is_not_packed",
     },

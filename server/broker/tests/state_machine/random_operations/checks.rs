@@ -169,19 +169,25 @@ fn check_reading(channel: &kubemq_broker::Channel, expected: &model::Channel) {
     let stored: Vec<_> = expected.messages.iter().map(|message| (message.sequence, message.body)).collect();
     assert_eq!(read, stored, "message ranges");
 
-    let all: u64 = expected.messages.iter().map(|message| message.size).sum();
-    for bytes in [0, all / 3, all] {
-        let mut remaining = all;
-        let mut upto = 0;
-        for message in &expected.messages {
-            if remaining <= bytes {
-                break;
-            }
-            remaining -= message.size;
-            upto = message.sequence;
+    let mut rest = expected.messages.iter().peekable();
+    for piece in channel.unpacked_pieces(1..u64::MAX) {
+        let own = std::iter::from_fn(|| rest.next_if(|message| piece.sequences.contains(&message.sequence)));
+        let sizes: Vec<u64> = own.map(|message| message.size).collect();
+
+        assert_eq!(piece.size.count, sizes.len() as u64, "{piece:?}");
+        if piece.kind == kubemq_broker::PieceKind::WholeBlock {
+            assert_eq!(piece.size.bytes, sizes.iter().sum::<u64>(), "{piece:?}");
         }
-        assert_eq!(channel.excess_over(bytes).upto, upto, "excess over {bytes} of {all}");
     }
+    assert!(rest.next().is_none(), "every message is in a piece");
+
+    let certain = channel.certain_size();
+    let is_measured = |sequence| !certain.partial_runs.iter().any(|range| range.sequences().contains(&sequence));
+    let measured = expected.messages.iter().filter(|message| is_measured(message.sequence));
+    if certain.evicted.is_none() {
+        assert_eq!(certain.bytes, measured.map(|message| message.size).sum::<u64>(), "{certain:?}");
+    }
+
     let is_contiguous = expected.messages.iter().zip(1..).all(|(message, offset)| {
         message.copy.is_none() && message.sequence == expected.stored + offset - expected.messages.len() as u64
     });

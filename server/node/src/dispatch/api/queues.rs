@@ -7,7 +7,7 @@ use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 use tokio::sync::futures::OwnedNotified;
 
-use crate::dispatch::{Bounds, Core, Overflow, Poll, PollRequest, Reserved};
+use crate::dispatch::{Bounds, Core, MessageSizes, Overflow, Poll, PollRequest, Reserved};
 
 /// See the module documentation. A `gateway` is the id of the node that a consumer is connected to.
 pub(crate) struct Queues<'a>(pub(super) &'a Arc<Mutex<Core>>);
@@ -178,8 +178,15 @@ impl Queues<'_> {
 
     /// Withholds the oldest messages from sequence `from` on by which a queue exceeds its bounds, until they are settled
     /// or released.
-    pub(crate) fn reserve_overflow(&self, gateway: u64, channel: ChannelId, bounds: Bounds, from: u64) -> Overflow {
-        self.0.lock().reserve_overflow(gateway, channel, bounds, from)
+    pub(crate) fn reserve_overflow(
+        &self,
+        gateway: u64,
+        channel: ChannelId,
+        bounds: Bounds,
+        from: u64,
+        sizes: &MessageSizes,
+    ) -> Overflow {
+        self.0.lock().reserve_overflow(gateway, channel, bounds, from, sizes)
     }
 
     /// Returns the signal for a new timer that is due before all others.

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{Channel, ChannelId, Kind, Measure, Reference, State};
+use kubemq_broker::{Channel, ChannelId, Kind, Reference, State};
 
 use super::cleanup::SMALL_PACK_BYTES;
 use super::error::PackingError;
 use super::pacer::{is_short_of_index, is_short_of_space};
 use super::{Packer, Topic};
 use crate::maintenance::shared_retention::MemberSettings;
+use crate::packs::MAX_PACK_BYTES;
 use crate::replication::entry_times::EntryTimes;
 use crate::types::kafka::config::TopicConfig;
 use crate::types::packing::PackJob;
@@ -19,6 +20,8 @@ use crate::types::packing::PackJob;
 pub const MIN_PACK_BYTES: u64 = 16 << 10;
 /// A channel that keeps its events for less than this is not packed by age.
 pub const MIN_PACKED_RETENTION: Duration = Duration::from_secs(3600);
+/// With so many unpacked bytes, a topic that may exceed its `retention.bytes` is packed without giving way to clients.
+const MAX_UNCOUNTED_BYTES: u64 = 64 << 20;
 
 /// A topic with events to pack.
 #[derive(Clone, Debug)]
@@ -28,6 +31,8 @@ pub(super) struct Due {
     pub(super) before: Reference,
     /// Whether they are packed even if they do not compress.
     pub(super) is_required: bool,
+    /// Whether they are packed without giving way to clients.
+    pub(super) is_urgent: bool,
 }
 
 /// A topic that has enough unpacked events, if they are old enough.
@@ -35,30 +40,37 @@ struct Candidate {
     topic: Topic,
     /// The age from which they are packed.
     age: Duration,
+    /// The size of those events, if `retention.bytes` is waiting for them.
+    uncounted_bytes: Option<u64>,
 }
 
 impl Packer {
     /// Returns the topics that are due, and records them in the status.
     pub(super) async fn due_for_packing(&self, settings: &MemberSettings, times: &mut EntryTimes) -> Vec<Due> {
         let status = self.replica.packing();
-        let Some(pack_after) = self.pack_after else { return Vec::new() };
-        let is_urgent = is_short_of_space(&self.replica);
+        let needs_space = is_short_of_space(&self.replica);
         let is_required = is_short_of_index(&self.replica) && !self.replica.lacks_disk_space();
         status.retry_incompressible(if is_required { u64::MAX } else { self.replica.time().0 });
 
         let candidates: Vec<Candidate> = self.replica.dispatcher().read(|state| {
             let topics = state.channels(Kind::EventsStore);
             let pending = topics.filter(|topic| unpacked_bytes(state, topic) >= MIN_PACK_BYTES);
-            pending.filter_map(|topic| candidate(state, topic, settings, pack_after, is_urgent)).collect()
+            pending.filter_map(|topic| candidate(state, topic, settings, self.pack_after, needs_space)).collect()
         });
 
         let mut all = Vec::new();
         let mut failed = Vec::new();
-        for Candidate { topic, age } in candidates.into_iter().filter(|it| !status.is_incompressible(it.topic.id)) {
+        for Candidate { topic, age, uncounted_bytes } in candidates {
+            let is_required = is_required || uncounted_bytes.is_some();
+            let is_urgent = uncounted_bytes.is_some_and(|bytes| bytes >= MAX_UNCOUNTED_BYTES);
+            if !is_required && status.is_incompressible(topic.id) {
+                continue;
+            }
+
             match self.end_of_due_events(topic.id, age, times).await {
                 Ok(Some(before)) => {
                     status.mark_due(PackJob::Packing, topic.id, &topic.name, self.replica.time().0);
-                    all.push(Due { topic, before, is_required });
+                    all.push(Due { topic, before, is_required, is_urgent });
                 }
                 Ok(None) => {}
                 Err(error) => {
@@ -127,21 +139,26 @@ fn candidate(
     state: &State,
     topic: &Channel,
     settings: &MemberSettings,
-    pack_after: Duration,
-    is_urgent: bool,
+    pack_after: Option<Duration>,
+    needs_space: bool,
 ) -> Option<Candidate> {
     let (config, _) = TopicConfig::read(state.documents(), topic.name());
     let is_short_lived = settings.topic_limits(topic.name(), &config).age.is_some_and(|age| age < MIN_PACKED_RETENTION);
 
-    // `retention.bytes` measures packs, so events must be packed before they reach that limit.
+    // `retention.bytes` counts only packs. So near that limit, events are packed as soon as they make a worthwhile pack.
+    let unpacked = unpacked_bytes(state, topic);
     let nears_limit = config.max_partition_bytes().flatten().is_some_and(|limit| {
-        let unpacked = |channel: &Channel| channel.measure(Measure::Stored) - channel.packed_size().stored;
-        let combined = limit.saturating_mul(topic.partition_count().into());
-        unpacked(topic) > combined / 2 || state.partition_channels(topic).any(|it| unpacked(it) > limit / 2)
+        topic.pack_bytes().saturating_add(unpacked) > limit && unpacked >= MAX_PACK_BYTES.min(limit / 2)
     });
 
-    let age = if is_urgent || nears_limit { Some(Duration::ZERO) } else { (!is_short_lived).then_some(pack_after) }?;
-    Some(Candidate { topic: Topic { id: topic.id(), name: Arc::clone(topic.name()) }, age })
+    let age = match pack_after {
+        _ if nears_limit => Duration::ZERO,
+        Some(_) if needs_space => Duration::ZERO,
+        Some(age) if !is_short_lived => age,
+        _ => return None,
+    };
+    let topic = Topic { id: topic.id(), name: Arc::clone(topic.name()) };
+    Some(Candidate { topic, age, uncounted_bytes: nears_limit.then_some(unpacked) })
 }
 
 /// Returns the size of a topic's unpacked events. Its partitions may hold some that its own channel has dropped.

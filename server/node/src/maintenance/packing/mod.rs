@@ -50,7 +50,7 @@ struct Topic {
 /// See the module documentation.
 pub(crate) struct Packer {
     replica: Replica,
-    /// The age from which events are packed. Without one, only those of compacted channels are.
+    /// The age from which events are packed. Without one, only those that compaction or `retention.bytes` needs are.
     pack_after: Option<Duration>,
     retention: SharedRetention,
     writer: Mutex<Writer>,
@@ -76,7 +76,6 @@ impl Packer {
     pub(crate) fn spawn(self) -> [kubemq_runtime::Task<()>; 2] {
         let tasks = self.replica.runtime().tasks.clone();
         let (running, stopped) = oneshot::channel::<()>();
-        self.replica.packing().set_packs_by_age(self.pack_after.is_some());
 
         let stopper = tasks.spawn("packer-stop", OnFailure::Log, async move {
             let _running = running;
@@ -167,13 +166,12 @@ impl Packer {
     }
 }
 
-/// Keeps retention from waiting for a thread that has ended, and the status from looking healthy after a panic.
+/// Keeps the status from looking healthy after a panic.
 struct StatusGuard<'a>(&'a Replica);
 
 impl Drop for StatusGuard<'_> {
     fn drop(&mut self) {
         let status = self.0.packing();
-        status.set_packs_by_age(false);
 
         // The guard is dropped only by a panic, or when the node stops and nobody reads the status any more.
         let problem = "its thread has stopped; see the log, and restart this node".to_owned();

@@ -1,4 +1,5 @@
-//! Makes the work on packs give way to clients. On an idle node it runs at full speed.
+//! Makes the work on packs give way to clients, in proportion to their load. Beside a trickle of sends it runs at full
+//! speed.
 
 use std::time::Duration;
 
@@ -6,8 +7,11 @@ use kubemq_runtime::Instant;
 
 use crate::replication::replica::Replica;
 
-/// From this many log entries a second that are not packs, the node counts as busy.
-const BUSY_ENTRIES_PER_SECOND: f64 = 20.0;
+/// From this many log entries or bytes a second that are not packs, the node counts as busy.
+const BUSY_ENTRIES_PER_SECOND: f64 = 1_000.0;
+const BUSY_BYTES_PER_SECOND: f64 = 4_000_000.0;
+/// Up to this fraction of those rates there is no pause. From there on, the pauses grow to their full length.
+const IDLE_FRACTION: f64 = 0.1;
 /// A busy node pauses for this multiple of the time that it worked, which leaves clients three quarters of a core.
 const PAUSE_PER_WORK: u32 = 3;
 /// It also pauses for this multiple of the time that a pack took to commit, so that less than one send in a hundred
@@ -23,6 +27,8 @@ pub(super) struct Commit {
     pub(super) duration: Duration,
     /// The original size of its events.
     pub(super) bytes: u64,
+    /// Its size in the log.
+    pub(super) stored_bytes: u64,
 }
 
 /// See the module documentation.
@@ -30,14 +36,23 @@ pub(super) struct Commit {
 pub(super) struct Pacer {
     /// When the current step started.
     started: Instant,
-    /// When the last step ended, and how many entries had been written by then.
+    /// When the last step ended, and how many entries and bytes had been written by then.
     ended: Instant,
     entries: u64,
+    bytes: u64,
+    /// Whether the current turn has no pauses.
+    is_urgent: bool,
 }
 
 impl Pacer {
-    pub(super) fn start_step(&mut self, replica: &Replica) {
+    /// Starts the first step of a job's turn at the writer.
+    pub(super) fn start_turn(&mut self, replica: &Replica) {
         self.started = replica.runtime().clock.now();
+        self.is_urgent = false;
+    }
+
+    pub(super) fn hurry(&mut self) {
+        self.is_urgent = true;
     }
 
     /// Ends a step, pauses if clients are writing, and starts the next step.
@@ -46,23 +61,37 @@ impl Pacer {
         let now = clock.now();
         let stats = replica.log().stats();
 
-        let others = stats.entries.saturating_sub(self.entries + u64::from(commit.is_some()));
-        let is_busy = others > 1 && others as f64 >= BUSY_ENTRIES_PER_SECOND * now.since(self.ended).as_secs_f64();
+        let entries = stats.entries.saturating_sub(self.entries + u64::from(commit.is_some()));
+        let commit = commit.unwrap_or_default();
+        let bytes = stats.bytes.saturating_sub(self.bytes + commit.stored_bytes);
+        let load = load(entries, bytes, now.since(self.ended));
         self.ended = now;
         self.entries = stats.entries;
+        self.bytes = stats.bytes;
 
-        if is_busy && !is_short_of_space(replica) {
-            let commit = commit.unwrap_or_default();
+        if load > 0.0 && !self.is_urgent && !is_short_of_space(replica) {
             let worked = now.since(self.started).saturating_sub(commit.duration);
-            clock.sleep((worked * PAUSE_PER_WORK).min(MAX_PAUSE)).await;
+            clock.sleep((worked * PAUSE_PER_WORK).min(MAX_PAUSE).mul_f64(load)).await;
 
-            let latest = now + (commit.duration * PAUSE_PER_COMMIT).min(MAX_PAUSE);
+            let latest = now + (commit.duration * PAUSE_PER_COMMIT).min(MAX_PAUSE).mul_f64(load);
             while clock.now() < latest && replica.log().stats().bytes - stats.bytes < commit.bytes / 2 {
                 clock.sleep_until(latest.min(clock.now() + POLL_INTERVAL)).await;
             }
         }
-        self.start_step(replica);
+        self.started = clock.now();
     }
+}
+
+/// Returns how busy clients are that wrote this much within `elapsed`, from 0 to 1.
+fn load(entries: u64, bytes: u64, elapsed: Duration) -> f64 {
+    // One entry says nothing about a rate.
+    if entries <= 1 {
+        return 0.0;
+    }
+
+    let busy_seconds = (entries as f64 / BUSY_ENTRIES_PER_SECOND).max(bytes as f64 / BUSY_BYTES_PER_SECOND);
+    let fraction = busy_seconds / elapsed.as_secs_f64().max(busy_seconds);
+    ((fraction - IDLE_FRACTION) / (1.0 - IDLE_FRACTION)).max(0.0)
 }
 
 /// Returns whether sends are going to be rejected unless packing frees disk space or index memory.
@@ -75,4 +104,25 @@ pub(super) fn is_short_of_index(replica: &Replica) -> bool {
     let resident = replica.dispatcher().read(|state| state.index_bytes().saturating_sub(state.sealed_bytes()));
 
     resident >= replica.index_memory().max_bytes() / 2
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    #[test]
+    fn a_trickle_of_small_sends_is_no_load() {
+        assert_eq!(load(100, 100 * 200, SECOND), 0.0);
+        assert_eq!(load(1, 200, Duration::ZERO), 0.0);
+    }
+
+    #[test]
+    fn the_load_grows_with_the_sends_or_with_their_size() {
+        assert!((0.49..0.51).contains(&load(550, 550 * 200, SECOND)));
+        assert_eq!(load(5_000, 5_000 * 200, SECOND), 1.0);
+        assert_eq!(load(10, 10_000_000, SECOND), 1.0);
+        assert_eq!(load(2, 400, Duration::ZERO), 1.0);
+    }
 }

@@ -59,6 +59,10 @@ impl Packer {
         window: &[Due],
         quota: u64,
     ) -> Vec<Result<bool, PackingError>> {
+        if window.iter().any(|due| due.is_urgent) {
+            writer.hurry();
+        }
+
         let mut gathered = Vec::with_capacity(window.len());
         for due in window {
             gathered.push(gather(&self.replica, due, quota).await);

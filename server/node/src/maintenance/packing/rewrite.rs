@@ -1,9 +1,10 @@
 //! Rewrites neighboring packs of a topic as one, without the events that are no longer needed.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use kubemq_broker::limits::MAX_REPLACED_PACKS;
-use kubemq_broker::{Channel, ChannelId, Freed, Pack, PackOperation, Reference, ReplacePacks, Size, State};
+use kubemq_broker::{Channel, ChannelId, Freed, Pack, PackOperation, Piece, Reference, ReplacePacks, Size, State};
 
 use super::error::PackingError;
 use super::gather::read_exactly;
@@ -210,7 +211,7 @@ impl Rewrite {
     }
 
     /// Returns what the rewrite frees, given what the new pack holds. The compressed bytes that it saves are attributed to
-    /// the removed events by their size, or else to all events.
+    /// the removed events by their size, or else to the newest events.
     fn freed(&self, state: &State, after: &Tally) -> Option<Vec<Freed>> {
         let mut all = Vec::new();
         let mut saved = BTreeMap::new();
@@ -218,8 +219,8 @@ impl Rewrite {
         for (partition, before) in &self.before.0 {
             let size = before.size.saturating_sub(after.0.get(partition).map_or(Size::default(), |after| after.size));
             if size.count == 0 && size.stored > 0 {
-                let channel = channel_of(state, self.topic, *partition)?.id();
-                all.push(Freed { channel, sequences: before.sequences.clone(), size });
+                let channel = channel_of(state, self.topic, *partition)?;
+                all.extend(freed_from_newest(channel, before.sequences.clone(), size.stored));
             }
             saved.insert(*partition, size);
         }
@@ -235,4 +236,21 @@ impl Rewrite {
         }
         Some(all)
     }
+}
+
+/// Takes compressed bytes from the spans among `sequences`, newest first. Retention deletes a span by the size of the
+/// newer ones, so those must not be overstated.
+fn freed_from_newest(channel: &Channel, sequences: Range<u64>, mut stored: u64) -> Vec<Freed> {
+    let mut pieces: Vec<Piece> = channel.packed_pieces(sequences).collect();
+    let mut all = Vec::new();
+
+    while stored > 0
+        && let Some(piece) = pieces.pop()
+    {
+        let size =
+            Size { stored: if pieces.is_empty() { stored } else { stored.min(piece.size.stored) }, ..Size::default() };
+        stored -= size.stored;
+        all.push(Freed { channel: channel.id(), sequences: piece.sequences, size });
+    }
+    all
 }

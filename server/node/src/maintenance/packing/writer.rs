@@ -36,7 +36,7 @@ impl Packer {
             return Err(PackingError::ReclaimPaused);
         }
 
-        writer.pacer.start_step(&self.replica);
+        writer.pacer.start_turn(&self.replica);
         Ok(writer)
     }
 }
@@ -58,10 +58,11 @@ impl Writer {
 
         let is_rewrite = matches!(operation, PackOperation::Replace(_));
         let mut operations: Vec<Bytes> = vec![Operation::from(operation).to_bytes()];
-        let mut bytes = 0;
+        let mut commit = Commit::default();
         if let Some(pack) = pack {
             self.reserve_disk_space(pack.stored_bytes(), is_rewrite)?;
-            bytes = pack.decoded.directory.blocks.iter().map(|block| block.bytes).sum();
+            commit.stored_bytes = pack.stored_bytes();
+            commit.bytes = pack.decoded.directory.blocks.iter().map(|block| block.bytes).sum();
             operations.extend(pack.parts);
         }
 
@@ -72,9 +73,14 @@ impl Writer {
             _ => {}
         }
 
-        let duration = self.replica.runtime().clock.now().since(started);
-        self.pacer.end_step(&self.replica, Some(Commit { duration, bytes })).await;
+        commit.duration = self.replica.runtime().clock.now().since(started);
+        self.pacer.end_step(&self.replica, Some(commit)).await;
         Ok(())
+    }
+
+    /// Stops giving way to clients for the rest of this turn.
+    pub(super) fn hurry(&mut self) {
+        self.pacer.hurry();
     }
 
     /// Gives way to clients after a step that wrote nothing.

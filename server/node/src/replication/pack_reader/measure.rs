@@ -1,8 +1,10 @@
-//! Counts packed events for a trim. The state knows how many a span of sequences has, but not where in it they are.
+//! Measures packed events for a trim. The state knows how many a span of sequences has, but not where in it they are.
 
-use kubemq_broker::{ChannelId, Operation, PackOperation, SplitSpan};
+use std::ops::Range;
 
-use super::PackReader;
+use kubemq_broker::{ChannelId, Operation, PackOperation, Reference, Size, SplitSpan};
+
+use super::{Loaded, PackReader};
 use crate::replication::replica::Unavailable;
 
 impl PackReader<'_> {
@@ -20,40 +22,71 @@ impl PackReader<'_> {
             return Ok(None);
         }
 
-        let mut split = SplitSpan { channel, held, sequences: span.start..at, count: 0, bytes: 0 };
-        let mut next = span.start;
-        while next < at {
-            let step = self.step(channel, next..at, usize::MAX).await?;
-            split.count += step.events.len() as u64;
-            split.bytes += step.events.iter().map(|found| found.event.bytes.len() as u64).sum::<u64>();
-            next = step.end;
-        }
-        Ok(Some(PackOperation::SplitSpan(split).into()))
+        let Size { count, bytes, .. } = self.measure(channel, span.start..at).await?;
+        Ok(Some(PackOperation::SplitSpan(SplitSpan { channel, held, sequences: span.start..at, count, bytes }).into()))
     }
 
-    /// Returns the last sequence to remove after `after`, so that `count` packed events and `bytes` are freed.
+    /// Reads the packed events with these sequences, and returns their number and their original size.
+    pub(crate) async fn measure(self, channel: ChannelId, mut sequences: Range<u64>) -> Result<Size, Unavailable> {
+        let mut size = Size::default();
+
+        while !sequences.is_empty() {
+            let step = self.step(channel, sequences.clone(), usize::MAX).await?;
+            size.count += step.events.len() as u64;
+            size.bytes += step.events.iter().map(|found| found.event.bytes.len() as u64).sum::<u64>();
+            sequences.start = step.end;
+        }
+        Ok(size)
+    }
+
+    /// Returns the last of these sequences to remove, so that at least the count and the original size of `excess` go.
     pub(crate) async fn last_to_remove(
         self,
         channel: ChannelId,
-        mut after: u64,
-        mut count: u64,
-        mut bytes: u64,
+        sequences: Range<u64>,
+        mut excess: Size,
     ) -> Result<u64, Unavailable> {
-        while count > 0 || bytes > 0 {
-            let events = self.first_events(channel, after + 1..u64::MAX, usize::MAX).await?;
+        let mut last = sequences.start - 1;
+
+        while excess != Size::default() {
+            let events = self.first_events(channel, last + 1..sequences.end, usize::MAX).await?;
             if events.is_empty() {
                 break;
             }
 
             for found in events {
-                if count == 0 && bytes == 0 {
+                if excess == Size::default() {
                     break;
                 }
-                count = count.saturating_sub(1);
-                bytes = bytes.saturating_sub(found.event.bytes.len() as u64);
-                after = found.sequence;
+                excess = excess.saturating_sub(Size { count: 1, bytes: found.event.bytes.len() as u64, stored: 0 });
+                last = found.sequence;
             }
         }
-        Ok(after)
+        Ok(last)
+    }
+
+    /// Returns the size of the blocks that lie wholly among these sequences. It reads the directories of all the topic's
+    /// packs. One that is lost or has just been replaced does not count.
+    pub(crate) async fn stored_bytes(self, channel: ChannelId, sequences: Range<u64>) -> Result<u64, Unavailable> {
+        let Some((owner, ())) = self.read(channel, |_| ()) else { return Ok(0) };
+        let mut bytes = 0;
+        let mut after = Reference::default();
+        // A pack that was merged meanwhile repeats events that are counted.
+        let mut counted_end = sequences.start;
+
+        while let Some(at) = self.first_pack(owner.topic, |pack| pack.last_body <= after) {
+            after = at.pack.summary.last_body;
+            let Loaded::Found(directory) = self.directory(at).await? else { continue };
+
+            let wanted = counted_end..sequences.end;
+            for block in &directory.blocks {
+                let own = block.sequences_in(owner.partition);
+                if !own.is_empty() && wanted.start <= own.start && own.end <= wanted.end {
+                    bytes += block.stored_bytes;
+                    counted_end = counted_end.max(own.end);
+                }
+            }
+        }
+        Ok(bytes)
     }
 }

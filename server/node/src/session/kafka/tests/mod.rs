@@ -7,6 +7,7 @@ mod pack_status;
 mod packs;
 mod records;
 mod retention;
+mod retention_model;
 mod tenants;
 mod topics;
 mod transactions;

@@ -283,7 +283,7 @@ async fn large_events_that_do_not_compress_are_packed_only_on_the_way_to_some_th
 async fn the_byte_limit_of_a_topic_measures_packs_and_a_native_one_measures_events() {
     let fixture = Fixture::with(options(), 2, &[("retention.bytes", "100000")]).await;
     fixture.fill(0, 2_000).await;
-    assert_eq!(fixture.enforce_retention().await, 2_000, "it waits for the first pack");
+    assert_eq!(fixture.enforce_retention().await, 2_000, "only packs count");
     fixture.pack().await;
     fixture.fill(0, 2_000).await;
     let small = pairs(&[("retention.bytes", "100")]);

@@ -1,0 +1,402 @@
+//! Decides what retention removes from a topic. [`decide`] is a pure function, and it uses no estimate: where the view
+//! lacks an exact figure, it asks a [`Question`]. If a question has no answer, it removes less.
+//!
+//! | Limit | Applies to | An event goes if |
+//! |---|---|---|
+//! | Age | the topic's channel and each partition | it was stored too long ago |
+//! | Count and size, from rules and the store | the topic's channel, which the partitions follow | it does not fit beside the newer events |
+//! | `retention.bytes` | each partition; the topic's channel gets the sum | the packed events after its span reach the limit |
+//!
+//! The topic's channel also drops the events before the oldest one that a partition holds.
+//!
+//! A trim always ends at an event, never in the gap after it that compaction or an abort has left. A consumer whose offset
+//! is in that gap has missed nothing, and would be reset if the start passed it. And a trim that touches the channel of
+//! partition 0 also removes everything that the partition holds from before the topic grew.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+use kubemq_broker::{ChannelId, Piece, PieceKind};
+
+use super::view::{ChannelView, PartitionLimit, Room, TopicView};
+
+/// The events of a channel from the sequence `first` up to the one before `end`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Events {
+    pub(super) channel: ChannelId,
+    pub(super) first: u64,
+    pub(super) end: u64,
+}
+
+impl Events {
+    fn of(channel: &ChannelView, sequences: &Range<u64>) -> Self {
+        Self { channel: channel.id, first: sequences.start, end: sequences.end }
+    }
+
+    pub(super) fn sequences(self) -> Range<u64> {
+        self.first..self.end
+    }
+}
+
+/// What only the index or the log can tell. A *position* is the word of a body's reference, which orders the events of a
+/// topic and of all its partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Question {
+    /// A sequence that separates the events that were stored before `time` from the others, which start there.
+    FirstSince { channel: ChannelId, time: u64 },
+    /// The same for a position.
+    FirstFrom { channel: ChannelId, position: u64 },
+    /// The sequence of the last event up to `upto`, or 0 if there is none.
+    LastEvent { channel: ChannelId, upto: u64 },
+    /// The position of the first of these events, or [`NO_POSITION`] if there is none.
+    FirstPosition(Events),
+    /// The original size of the `count` events of a partial block.
+    BlockBytes { events: Events, count: u64 },
+    /// The size of the compressed blocks that lie wholly among these events.
+    PackedBytes(Events),
+    /// The last sequence that must go from a block, so that the rest fits into `room`.
+    CutBlock { events: Events, room: Room },
+    /// The same for a span, for which the state has this count and size.
+    CutSpan { events: Events, count: u64, bytes: u64, room: Room },
+}
+
+/// See [`Question::FirstPosition`].
+pub(super) const NO_POSITION: u64 = u64::MAX;
+
+/// `None` stands for a question that could not be answered.
+pub(super) type Answers = BTreeMap<Question, Option<u64>>;
+
+/// What to remove from a topic.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Decision {
+    /// The last sequence to remove from the start of each channel.
+    pub(super) trims: BTreeMap<ChannelId, u64>,
+    /// The last sequence to remove from the topic's channel after its split.
+    pub(super) after_split: Option<u64>,
+}
+
+/// Returns what to remove from a topic, or else the questions that must be answered first.
+pub(super) fn decide(topic: &TopicView, answers: &Answers) -> Result<Decision, BTreeSet<Question>> {
+    let mut decider = Decider { topic, answers, open: BTreeSet::new(), cuts: Decision::default() };
+
+    decider.limit_channel();
+    decider.limit_partitions();
+    decider.limit_age();
+    decider.drop_unheld();
+
+    let decision = if decider.open.is_empty() { decider.end_at_events() } else { Decision::default() };
+    if decider.open.is_empty() { Ok(decision) } else { Err(decider.open) }
+}
+
+/// A piece with its channel.
+#[derive(Clone, Copy)]
+struct Held<'a> {
+    channel: &'a ChannelView,
+    piece: &'a Piece,
+}
+
+/// Returns the pieces of a channel that start among `sequences`, oldest first.
+fn pieces_of(channel: &ChannelView, sequences: Range<u64>) -> Vec<Held<'_>> {
+    let pieces = channel.pieces.iter().filter(|piece| sequences.contains(&piece.sequences.start));
+
+    pieces.map(|piece| Held { channel, piece }).collect()
+}
+
+/// The events of a channel up to a sequence are beyond a limit.
+struct Cut {
+    channel: ChannelId,
+    upto: u64,
+}
+
+struct Decider<'a> {
+    topic: &'a TopicView,
+    answers: &'a Answers,
+    /// The questions that `answers` lacks.
+    open: BTreeSet<Question>,
+    /// How far the limits reach. These may end in gaps.
+    cuts: Decision,
+}
+
+impl Decider<'_> {
+    fn ask(&mut self, question: Question) -> Option<u64> {
+        let answer = self.answers.get(&question);
+        if answer.is_none() {
+            self.open.insert(question);
+        }
+
+        *answer?
+    }
+
+    fn cut(&mut self, channel: ChannelId, upto: u64) {
+        let furthest = self.cuts.trims.entry(channel).or_default();
+
+        *furthest = upto.max(*furthest);
+    }
+
+    fn limit_age(&mut self) {
+        let Some(time) = self.topic.expired_before else { return };
+
+        for channel in self.topic.channels().filter(|channel| !channel.sequences.is_empty()) {
+            if let Some(first_kept) = self.ask(Question::FirstSince { channel: channel.id, time }) {
+                self.cut(channel.id, first_kept.saturating_sub(1));
+            }
+        }
+    }
+
+    /// Applies the count and size limits of rules and of the store.
+    fn limit_channel(&mut self) {
+        let own = &self.topic.own;
+        let Some(room) = self.topic.room else { return };
+        let Some(Cut { upto, .. }) = self.cut_to_fit(&pieces_of(own, 0..u64::MAX), room) else { return };
+
+        // Unless the partitions can follow, the topic keeps its events too, so that the next check finds them again.
+        if let Some(partitions) = self.follow_topic(upto) {
+            partitions.into_iter().for_each(|cut| self.cut(cut.channel, cut.upto));
+            self.cut(own.id, upto);
+        }
+    }
+
+    /// Returns what each partition loses with the topic's events up to `upto`.
+    fn follow_topic(&mut self, upto: u64) -> Option<Vec<Cut>> {
+        let TopicView { own, partitions, .. } = self.topic;
+        if partitions.is_empty() {
+            return Some(Vec::new());
+        }
+
+        let last = self.last_event(own, upto)?;
+        let position = self.ask(Question::FirstPosition(Events::of(own, &(last..last + 1))))?;
+        if position == NO_POSITION {
+            return None;
+        }
+
+        // All questions are asked before the first missing answer ends this.
+        let follow = |partition: &ChannelView| {
+            let first_kept = self.ask(Question::FirstFrom { channel: partition.id, position: position + 1 })?;
+            Some(Cut { channel: partition.id, upto: first_kept.saturating_sub(1) })
+        };
+        let cuts: Vec<Option<Cut>> = partitions.iter().map(follow).collect();
+        cuts.into_iter().collect()
+    }
+
+    /// Applies `retention.bytes`.
+    fn limit_partitions(&mut self) {
+        let TopicView { own, partitions, split, .. } = self.topic;
+        let Some(limit) = self.topic.partition_limit else { return };
+
+        // The events from before the topic grew count against partition 0 alone.
+        for (number, partition) in partitions.iter().enumerate() {
+            let unsplit = if number == 0 { split.unwrap_or(0) } else { 0 };
+            let pieces = [pieces_of(own, 0..unsplit), pieces_of(partition, 0..u64::MAX)].concat();
+
+            if let Some(cut) = self.cut_to_limit(&pieces, limit, 1) {
+                self.cut(cut.channel, cut.upto);
+            }
+        }
+
+        let later = pieces_of(own, split.unwrap_or(0)..u64::MAX);
+        let Some(Cut { upto, .. }) = self.cut_to_limit(&later, limit, partitions.len().max(1) as u64) else { return };
+        match (split, limit) {
+            (None, _) => self.cut(own.id, upto),
+            (Some(_), PartitionLimit::Packed(_)) => self.cuts.after_split = Some(upto.min(self.topic.max_gap_end)),
+            // The protocol level has no trim after the split either.
+            (Some(_), PartitionLimit::Original(_)) => {}
+        }
+    }
+
+    fn cut_to_limit(&mut self, pieces: &[Held], limit: PartitionLimit, partitions: u64) -> Option<Cut> {
+        match limit {
+            PartitionLimit::Packed(bytes) => self.cut_packed(pieces, bytes.saturating_mul(partitions)),
+            PartitionLimit::Original(bytes) => {
+                self.cut_to_fit(pieces, Room { events: u64::MAX, bytes: Some(bytes.saturating_mul(partitions)) })
+            }
+        }
+    }
+
+    /// Cuts after the newest span that the packed events after it make unnecessary, as Kafka does with segments.
+    ///
+    /// For example, take spans of 4, 3, 5 and 2 MB, oldest first, and a limit of 6 MB. The last two reach the limit, so the
+    /// first two go, and 7 MB stay. Unpacked events count for nothing, however many there are.
+    fn cut_packed(&mut self, pieces: &[Held], limit: u64) -> Option<Cut> {
+        let mut newer_bytes: u64 = 0;
+
+        for (index, Held { channel, piece }) in pieces.iter().enumerate().rev() {
+            let is_candidate = piece.kind == PieceKind::Packed && piece.size.count > 0 && newer_bytes >= limit;
+            if is_candidate && self.confirm_packed(&pieces[index + 1..], limit)? {
+                return Some(Cut { channel: channel.id, upto: piece.sequences.end - 1 });
+            }
+            newer_bytes = newer_bytes.saturating_add(piece.size.stored);
+        }
+        None
+    }
+
+    /// Returns whether these pieces do reach the limit, as the state says. The state can only divide what compaction saves
+    /// in a pack among its spans by proportion, so after that the packs' directories decide.
+    fn confirm_packed(&mut self, pieces: &[Held], limit: u64) -> Option<bool> {
+        if !pieces.iter().any(|held| held.channel.is_compacted) {
+            return Some(true);
+        }
+
+        let mut bytes: u64 = 0;
+        for held in pieces.chunk_by(|one, next| one.channel.id == next.channel.id) {
+            let sequences = held[0].piece.sequences.start..held[held.len() - 1].piece.sequences.end;
+            bytes = bytes.saturating_add(self.ask(Question::PackedBytes(Events::of(held[0].channel, &sequences)))?);
+        }
+        Some(bytes >= limit)
+    }
+
+    /// Keeps the newest events that fit into `room`, by their original size.
+    ///
+    /// For example, take a block with 4 events of 20 kB followed by 96 of 10 bytes, then a block of 5 kB, and a limit of
+    /// 30 kB. The second block leaves room for 25 kB of the first. By the average of 810 bytes, 70 of its events would go.
+    /// Their real sizes show that 3 are enough.
+    fn cut_to_fit(&mut self, pieces: &[Held], mut room: Room) -> Option<Cut> {
+        let open_before = self.open.len();
+
+        for Held { channel, piece } in pieces.iter().rev() {
+            let count = piece.size.count;
+            let bytes = if piece.kind == PieceKind::PartialBlock && room.bytes.is_some() {
+                self.ask(Question::BlockBytes { events: Events::of(channel, &piece.sequences), count }).unwrap_or(0)
+            } else {
+                piece.size.bytes
+            };
+
+            match room.after(count, bytes) {
+                Some(left) => room = left,
+                // The sizes that are still missing may move the cut.
+                None if self.open.len() > open_before => return None,
+                None => return Some(Cut { channel: channel.id, upto: self.cut_piece(channel, piece, room) }),
+            }
+        }
+        None
+    }
+
+    /// Returns the last sequence to remove, given that a piece does not fit into `room`.
+    fn cut_piece(&mut self, channel: &ChannelView, piece: &Piece, room: Room) -> u64 {
+        let events = Events::of(channel, &piece.sequences);
+        let is_dense = !channel.is_compacted && !channel.has_aborts && piece.size.count == events.end - events.first;
+        if is_dense && room.bytes.is_none() {
+            return events.end - 1 - room.events;
+        }
+
+        let question = match piece.kind {
+            PieceKind::Packed => Question::CutSpan { events, count: piece.size.count, bytes: piece.size.bytes, room },
+            PieceKind::WholeBlock | PieceKind::PartialBlock => Question::CutBlock { events, room },
+        };
+        self.ask(question).unwrap_or(events.first - 1)
+    }
+
+    /// Drops the topic's events before the oldest one that a partition holds.
+    fn drop_unheld(&mut self) {
+        let TopicView { own, partitions, split, has_trimmed_partition, .. } = self.topic;
+        // Before the split, partition 0 starts where the topic's channel does, even if only a gap is left there.
+        if !has_trimmed_partition || split.is_some() || own.sequences.is_empty() {
+            return;
+        }
+
+        let holding = partitions.iter().filter(|partition| !partition.sequences.is_empty());
+        let positions: Vec<Option<u64>> =
+            holding.map(|it| self.ask(Question::FirstPosition(Events::of(it, &it.sequences)))).collect();
+
+        // A missing answer sorts first.
+        let first_kept = match positions.into_iter().min().unwrap_or(Some(NO_POSITION)) {
+            Some(NO_POSITION) => Some(own.sequences.end),
+            Some(position) => self.ask(Question::FirstFrom { channel: own.id, position }),
+            None => None,
+        };
+        self.cut(own.id, first_kept.unwrap_or(0).saturating_sub(1));
+    }
+
+    /// Moves each cut back to the last event that it removes, and leaves out those that remove none.
+    fn end_at_events(&mut self) -> Decision {
+        let TopicView { own, split, .. } = self.topic;
+        let mut decision = Decision::default();
+
+        for channel in self.topic.channels() {
+            let upto = self.cuts.trims.get(&channel.id).copied().unwrap_or(0);
+            decision.trims.extend(self.last_event(channel, upto).map(|last| (channel.id, last)));
+        }
+
+        if let Some((split, upto)) = split.zip(self.cuts.after_split)
+            && decision.trims.get(&own.id).is_none_or(|last| *last < split)
+        {
+            decision.after_split = self.last_event(own, upto).filter(|last| *last >= split);
+        }
+        decision
+    }
+
+    /// Returns the sequence of a channel's last event up to `upto`, among those in the view.
+    fn last_event(&mut self, channel: &ChannelView, upto: u64) -> Option<u64> {
+        let upto = upto.min(channel.sequences.end - 1);
+        if upto < channel.sequences.start {
+            return None;
+        }
+
+        let may_have_gap_after_split = channel.id == self.topic.own.id && !self.topic.partitions.is_empty();
+        if !channel.is_compacted && !channel.has_aborts && !may_have_gap_after_split {
+            return Some(upto);
+        }
+        self.ask(Question::LastEvent { channel: channel.id, upto }).filter(|last| *last >= channel.sequences.start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kubemq_broker::Size;
+
+    use super::*;
+    use crate::maintenance::retention::view::Revision;
+
+    const ID: ChannelId = ChannelId(1);
+
+    /// Returns a topic without limits, whose pieces have these sizes and a hundred events each.
+    fn topic(kind: PieceKind, sizes: &[u64]) -> TopicView {
+        let piece = |(bytes, first): (&u64, u64)| {
+            let stored = if kind == PieceKind::Packed { *bytes } else { 0 };
+            Piece { sequences: first..first + 100, size: Size { count: 100, bytes: *bytes, stored }, kind }
+        };
+        let pieces = sizes.iter().zip((1..).step_by(100)).map(piece).collect();
+        let sequences = 1..1 + 100 * sizes.len() as u64;
+
+        TopicView {
+            own: ChannelView { id: ID, sequences, is_compacted: false, has_aborts: false, pieces },
+            partitions: Vec::new(),
+            split: None,
+            max_gap_end: 0,
+            has_trimmed_partition: false,
+            revision: Revision::default(),
+            expired_before: None,
+            room: None,
+            partition_limit: None,
+        }
+    }
+
+    fn last_removed(topic: &TopicView, answers: &[(Question, Option<u64>)]) -> Option<u64> {
+        decide(topic, &answers.iter().copied().collect()).unwrap().trims.get(&ID).copied()
+    }
+
+    #[test]
+    fn a_span_goes_once_the_packed_events_after_it_reach_the_limit() {
+        let limited = |kind, limit| TopicView {
+            partition_limit: Some(PartitionLimit::Packed(limit)),
+            ..topic(kind, &[4, 3, 5, 2])
+        };
+
+        assert_eq!(last_removed(&limited(PieceKind::Packed, 7), &[]), Some(200));
+        assert_eq!(last_removed(&limited(PieceKind::Packed, 8), &[]), Some(100));
+        assert_eq!(last_removed(&limited(PieceKind::Packed, 11), &[]), None);
+        assert_eq!(last_removed(&limited(PieceKind::WholeBlock, 0), &[]), None);
+    }
+
+    #[test]
+    fn a_cluster_without_packs_measures_events_and_keeps_a_block_that_it_cannot_measure() {
+        let limit = Some(PartitionLimit::Original(30_000));
+        let topic = TopicView { partition_limit: limit, ..topic(PieceKind::WholeBlock, &[1, 80_960, 5_000]) };
+
+        let events = Events { channel: ID, first: 101, end: 201 };
+        let question = Question::CutBlock { events, room: Room { events: u64::MAX - 100, bytes: Some(25_000) } };
+        assert_eq!(decide(&topic, &Answers::new()), Err([question].into()));
+
+        assert_eq!(last_removed(&topic, &[(question, Some(103))]), Some(103));
+        assert_eq!(last_removed(&topic, &[(question, None)]), Some(100));
+    }
+}

@@ -1,0 +1,361 @@
+//! Retention of stored events by age, count and size, with defaults and per-channel rules, and retention of subscriber
+//! offsets and producer states. See [`idle`](super::idle) for the channels themselves, and
+//! [`shared_retention`](super::shared_retention) for members whose settings differ.
+//!
+//! Every ten seconds, the leader takes a [view] of each topic. One pure function makes the [decision] what to trim. Where
+//! the view has no exact figure, it asks for a [lookup] in the index or the log.
+
+mod decision;
+mod lookup;
+mod view;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kubemq_broker::{ChannelId, KafkaOperation, Kind, Operation, State};
+use serde::{Deserialize, Serialize};
+
+use self::decision::{Answers, Decision, Question, decide};
+use self::lookup::Lookups;
+use self::view::{Revision, TopicView};
+use super::shared_retention::{MemberSettings, SharedRetention};
+use crate::catalog::Catalog;
+use crate::replication::replica::{Replica, Unavailable};
+use crate::types::kafka::config::TopicConfig;
+use crate::types::wildcard;
+
+/// How often retention is enforced.
+const CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The backoff while a member has not published its settings.
+const UNKNOWN_SETTINGS_BACKOFF: Duration = Duration::from_millis(500);
+
+/// How long the state of an idempotent producer is kept after its last batch.
+pub const PRODUCER_TTL: Duration = Duration::from_secs(24 * 3600);
+
+/// How long the records of the audit trail are kept.
+const AUDIT_RETENTION: Duration = Duration::from_secs(90 * 24 * 3600);
+/// The max size of the audit trail. Beyond it, the oldest records are removed early.
+pub const MAX_AUDIT_BYTES: u64 = 1 << 30;
+const AUDIT_LIMITS: RetentionLimits =
+    RetentionLimits { age: Some(AUDIT_RETENTION), events: None, bytes: Some(MAX_AUDIT_BYTES) };
+
+/// The retention limits of a channel. `None` means unlimited.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RetentionLimits {
+    /// The maximum age of an event.
+    pub age: Option<Duration>,
+    /// The maximum number of events.
+    pub events: Option<u64>,
+    /// The maximum total size of the events, in bytes.
+    pub bytes: Option<u64>,
+}
+
+/// What the configuration of a Kafka topic does to the retention of its channel.
+#[derive(Clone, Copy, Debug)]
+pub struct TopicRetention {
+    /// The limits that are in force.
+    pub limits: RetentionLimits,
+    /// The limits that would apply without the configuration.
+    pub unconfigured: RetentionLimits,
+    /// The max size of each partition.
+    pub partition_bytes: Option<u64>,
+}
+
+/// The retention settings of all channels.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retention {
+    /// The default limits, which apply where a channel's rule sets none.
+    pub defaults: RetentionLimits,
+    /// Limits for channels whose names match a pattern. The first match applies.
+    pub rules: Vec<(String, RetentionLimits)>,
+    /// How long an unused subscriber offset is kept; it is then removed if it is no longer useful. `None` keeps offsets
+    /// forever.
+    pub offset_ttl: Option<Duration>,
+    /// How long an empty, unused channel that was not created explicitly is kept. `None` keeps such channels forever.
+    pub idle: Option<Duration>,
+}
+
+impl Default for Retention {
+    fn default() -> Self {
+        let week = Duration::from_secs(7 * 24 * 3600);
+        let month = Duration::from_secs(30 * 24 * 3600);
+        let day = Duration::from_secs(24 * 3600);
+        let defaults = RetentionLimits { age: Some(week), ..RetentionLimits::default() };
+        Self { defaults, rules: Vec::new(), offset_ttl: Some(month), idle: Some(day) }
+    }
+}
+
+impl Retention {
+    /// Returns the rule that applies to the channel with this name.
+    #[must_use]
+    pub fn rule_for(&self, channel: &str) -> Option<&(String, RetentionLimits)> {
+        self.rules.iter().find(|(pattern, _)| wildcard::matches(pattern, channel))
+    }
+
+    /// Returns the limits of the channel with this name.
+    #[must_use]
+    pub fn limits_for(&self, channel: &str) -> RetentionLimits {
+        self.limits_over(channel, self.defaults)
+    }
+
+    /// Like [`Retention::limits_for`], with other defaults.
+    pub(super) fn limits_over(&self, channel: &str, defaults: RetentionLimits) -> RetentionLimits {
+        let own = self.rule_for(channel).map(|(_, limits)| *limits).unwrap_or_default();
+        RetentionLimits {
+            age: own.age.or(defaults.age),
+            events: own.events.or(defaults.events),
+            bytes: own.bytes.or(defaults.bytes),
+        }
+    }
+}
+
+/// Enforces retention until the node stops. Only a leader's proposals take effect.
+pub(crate) async fn enforce_retention(replica: Replica, mut shared: SharedRetention) {
+    let clock = replica.runtime().clock.clone();
+    let mut known = Known::default();
+    loop {
+        Catalog::new(&replica).wait_until_active_leader().await;
+        let Some(retention) = shared.of_members(&replica) else {
+            clock.sleep(UNKNOWN_SETTINGS_BACKOFF).await;
+            continue;
+        };
+        enforce_once(&replica, &retention, &mut known, replica.time().0).await;
+        clock.sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Removes what has exceeded its limits at the cluster time `now`.
+pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, known: &mut Known, now: u64) {
+    let limits_for = |name: &str, config: &TopicConfig| retention.topic_limits(name, config);
+    let topics = replica.dispatcher().read(|state| view_topics(state, limits_for, now));
+    known.retain_only(&topics);
+
+    let mut decisions = Vec::new();
+    for topic in &topics {
+        decisions.push((topic.own.id, Box::pin(known.decide(replica, topic)).await));
+    }
+
+    let mut operations = Vec::new();
+    for (topic, decision) in decisions {
+        match trim_operations(replica, topic, decision).await {
+            Ok(trims) => operations.extend(trims.iter().map(Operation::to_bytes)),
+            Err(error) => report_failed_read(topic, &error),
+        }
+    }
+    operations.extend(stale_offset_removals(replica, retention.offset_ttl(), now));
+    operations.extend(producer_expiry(replica, now));
+
+    if !operations.is_empty()
+        && let Err(error) = replica.propose(operations).await
+    {
+        tracing::debug!(%error, "could not trim channels; will retry");
+    }
+}
+
+fn view_topics(state: &State, limits_for: impl Fn(&str, &TopicConfig) -> RetentionLimits, now: u64) -> Vec<TopicView> {
+    let topics = state.channels(Kind::EventsStore).filter_map(|topic| {
+        let (config, _) = TopicConfig::read(state.documents(), topic.name());
+        TopicView::new(state, topic, limits_for(topic.name(), &config), config.max_partition_bytes().flatten(), now)
+    });
+    let audit_trail = state.audit_trail().and_then(|trail| TopicView::new(state, trail, AUDIT_LIMITS, None, now));
+
+    topics.chain(audit_trail).collect()
+}
+
+/// What earlier checks have learned, so that an idle topic is not read again.
+#[derive(Default)]
+pub(crate) struct Known {
+    /// The answers on which each topic's last decision rested.
+    answers: BTreeMap<ChannelId, (Revision, Answers)>,
+    lookups: Lookups,
+}
+
+impl Known {
+    fn retain_only(&mut self, topics: &[TopicView]) {
+        let ids: BTreeSet<ChannelId> = topics.iter().flat_map(TopicView::channels).map(|channel| channel.id).collect();
+
+        self.answers.retain(|id, _| ids.contains(id));
+        self.lookups.retain_only(&ids);
+    }
+
+    /// Answers the questions about a topic until there is a decision.
+    async fn decide(&mut self, replica: &Replica, topic: &TopicView) -> Decision {
+        let (revision, mut earlier) = self.answers.remove(&topic.own.id).unwrap_or_default();
+        // The question for a block's size names its messages, so that answer cannot become stale.
+        earlier.retain(|question, _| revision == topic.revision || matches!(question, Question::BlockBytes { .. }));
+
+        // The questions about one view are finite, and none is asked twice.
+        let mut answers = Answers::new();
+        let decision = loop {
+            let questions = match decide(topic, &answers) {
+                Ok(decision) => break decision,
+                Err(questions) => questions,
+            };
+
+            for question in questions {
+                let answer = match earlier.remove(&question).flatten() {
+                    Some(answer) => Some(answer),
+                    None => self.lookups.answer(replica, question).await.unwrap_or_else(|error| {
+                        report_failed_read(topic.own.id, &error);
+                        None
+                    }),
+                };
+                answers.insert(question, answer);
+            }
+        };
+
+        // The next check asks about another time.
+        answers.retain(|question, _| !matches!(question, Question::FirstSince { .. }));
+        if !answers.is_empty() {
+            self.answers.insert(topic.own.id, (topic.revision, answers));
+        }
+        decision
+    }
+}
+
+fn report_failed_read(topic: ChannelId, error: &Unavailable) {
+    tracing::warn!(channel = topic.0, %error, "could not read stored events; retention keeps them, and will retry");
+}
+
+/// Returns the operations that carry out a decision.
+async fn trim_operations(
+    replica: &Replica,
+    topic: ChannelId,
+    decision: Decision,
+) -> Result<Vec<Operation>, Unavailable> {
+    let mut operations = Vec::new();
+
+    for (channel, upto) in decision.trims {
+        operations.extend(Box::pin(replica.packs().prepare_trim(channel, upto)).await?);
+        operations.push(Operation::Trim { channel, upto });
+    }
+    if let Some(upto) = decision.after_split {
+        operations.extend(Box::pin(replica.packs().prepare_trim(topic, upto)).await?);
+        operations.push(KafkaOperation::TrimAfterSplit { topic, upto }.into());
+    }
+    Ok(operations)
+}
+
+/// Returns the cluster time that lies `age` before `now`.
+fn time_before(now: u64, age: Duration) -> u64 {
+    now.saturating_sub(u64::try_from(age.as_nanos()).unwrap_or(u64::MAX))
+}
+
+/// Returns the operation that removes expired producer states, if there are any.
+fn producer_expiry(replica: &Replica, now: u64) -> Option<Bytes> {
+    let before = time_before(now, PRODUCER_TTL);
+    replica.dispatcher().read(State::oldest_producer_use).filter(|used| *used < before)?;
+    Some(Operation::from(KafkaOperation::ForgetProducers { before }).to_bytes())
+}
+
+/// Returns the operations that remove stale subscriber offsets.
+fn stale_offset_removals(replica: &Replica, offset_ttl: Option<Duration>, now: u64) -> Vec<Bytes> {
+    let Some(offset_ttl) = offset_ttl else { return Vec::new() };
+    let before = time_before(now, offset_ttl);
+    replica.dispatcher().read(|state| {
+        let channels = state.channels(Kind::EventsStore).chain(state.audit_trail());
+        let channels = channels.flat_map(|channel| state.partition_channels(channel).chain([channel]));
+        let channels = channels.filter(|channel| channel.stale_cursors(before) > 0);
+        channels.map(|channel| Operation::RemoveStaleCursors { channel: channel.id(), before }.to_bytes()).collect()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use kubemq_broker::{Name, SubscriberKey};
+    use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
+    use kubemq_proto::kubemq::{Event, Subscribe};
+    use kubemq_storage::fs::MemoryDisk;
+
+    use super::*;
+    use crate::node::Options;
+    use crate::node::tests::{options, start_with};
+
+    #[test]
+    fn the_first_matching_rule_applies_and_falls_back_to_the_defaults() {
+        let limits = |age: u64, events: u64, bytes: u64| {
+            let some = |value: u64| (value > 0).then_some(value);
+            RetentionLimits { age: some(age).map(Duration::from_secs), events: some(events), bytes: some(bytes) }
+        };
+        let rules = [("a.*", limits(0, 5, 0)), ("a.b", limits(1, 1, 1)), ("x", limits(7, 0, 9))];
+        let rules = rules.map(|(pattern, limits)| (pattern.to_owned(), limits)).to_vec();
+        let retention = Retention { defaults: limits(60, 100, 0), rules, ..Retention::default() };
+        assert_eq!(retention.limits_for("a.b"), limits(60, 5, 0));
+        assert_eq!(retention.limits_for("x"), limits(7, 100, 9));
+        assert_eq!(retention.limits_for("y"), limits(60, 100, 0));
+    }
+
+    #[test]
+    fn the_audit_trail_has_its_own_retention() {
+        let channel = Name::new(kubemq_broker::AUDIT_CHANNEL).unwrap();
+        let message = vec![0; 1 << 20].into();
+        let record = Operation::Publish {
+            kind: Kind::EventsStore,
+            channel,
+            delay_ms: 0,
+            expiration_ms: 0,
+            options: None,
+            message,
+        };
+        let mut operations = vec![record.to_bytes(); (MAX_AUDIT_BYTES >> 20) as usize + 3];
+        operations[0] = Operation::Raise { level: kubemq_broker::NEWEST_LEVEL }.to_bytes();
+        let batch = kubemq_broker::BatchView { origin: 1, epoch: 1, number: 1, first_part: 1, operations: &operations };
+        let mut state = State::default();
+        let _applied = state.apply(1, 1, &[batch]);
+        let defaults = RetentionLimits { age: None, events: Some(1), bytes: None };
+        let trail = &view_topics(&state, |_, _| defaults, u64::MAX)[0];
+        assert_eq!(trail.room, Some(view::Room { events: u64::MAX, bytes: Some(MAX_AUDIT_BYTES) }));
+        assert_eq!(trail.expired_before, Some(time_before(u64::MAX, AUDIT_RETENTION)));
+    }
+
+    fn subscribe(client: &str, from: EventsStoreType) -> Subscribe {
+        Subscribe {
+            subscribe_type_data: SubscribeType::EventsStore as i32,
+            client_id: client.to_owned(),
+            channel: "e".to_owned(),
+            events_store_type_data: from as i32,
+            ..Subscribe::default()
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn offsets_expire_only_for_disconnected_subscribers() {
+        let all = RetentionLimits { events: Some(1), ..RetentionLimits::default() };
+        let retention = Retention { defaults: all, offset_ttl: Some(Duration::from_secs(4)), ..Retention::default() };
+        let node = start_with(Options { retention, ..options() }, &MemoryDisk::default()).await;
+        let session = node.session();
+        let subscribed = async |client: &str| {
+            let subscribe = subscribe(client, EventsStoreType::StartFromFirst);
+            session.kubemq().subscribe_stored(&subscribe).await.unwrap()
+        };
+        // Neither subscriber consumes anything. One leaves and the other stays.
+        drop(subscribed("gone").await);
+        let stays = subscribed("stays").await;
+        for _ in 0..3 {
+            let event = Event {
+                client_id: "c".to_owned(),
+                channel: "e".to_owned(),
+                body: "x".into(),
+                store: true,
+                ..Event::default()
+            };
+            assert!(session.kubemq().send_event(event).await.unwrap().sent);
+        }
+        let clock = &node.replica().runtime().clock;
+        let offset = |client: &str| {
+            let subscriber = SubscriberKey::client(&Name::new(client).unwrap());
+            node.replica().dispatcher().read(|state| state.channel(Kind::EventsStore, "e").unwrap().cursor(&subscriber))
+        };
+        assert_eq!((offset("gone"), offset("stays")), (Some(0), Some(0)));
+        let removed = async {
+            while offset("gone").is_some() {
+                clock.sleep(Duration::from_millis(20)).await;
+            }
+        };
+        clock.timeout(Duration::from_secs(60), removed).await.unwrap();
+        assert_eq!(offset("stays"), Some(0), "the subscriber is still connected");
+        drop(stays);
+        node.stop().await;
+    }
+}

@@ -1,0 +1,158 @@
+//! What retention needs to know about a topic, copied from the state. A native channel is a topic with one partition.
+
+use std::ops::Range;
+
+use kubemq_broker::{Channel, ChannelId, PACK_LEVEL, Piece, State};
+
+use super::{RetentionLimits, time_before};
+
+/// How much may stay.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Room {
+    pub(super) events: u64,
+    /// Their original size, if that is limited.
+    pub(super) bytes: Option<u64>,
+}
+
+impl Room {
+    /// Returns the room that is left beside these events, or `None` if they do not fit.
+    pub(super) fn after(self, events: u64, bytes: u64) -> Option<Self> {
+        let bytes = match self.bytes {
+            Some(room) => Some(room.checked_sub(bytes)?),
+            None => None,
+        };
+
+        Some(Self { events: self.events.checked_sub(events)?, bytes })
+    }
+}
+
+/// A topic's `retention.bytes`.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum PartitionLimit {
+    /// It measures packs. Events do not count until they are packed, because their compressed size is unknown.
+    Packed(u64),
+    /// The cluster's protocol level has no packs, so it measures the events as they are.
+    Original(u64),
+}
+
+/// Changes whenever a topic's events or packs do.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Revision {
+    next_sequence: u64,
+    events: u64,
+    pack_bytes: u64,
+}
+
+/// The channel of a topic or of a partition.
+#[derive(Debug)]
+pub(super) struct ChannelView {
+    pub(super) id: ChannelId,
+    /// From its first retained sequence to its last; empty if it retains none.
+    pub(super) sequences: Range<u64>,
+    pub(super) is_compacted: bool,
+    pub(super) has_aborts: bool,
+    /// Its events, oldest first, as far as a limit on their number or size needs them. No piece spans the topic's split.
+    pub(super) pieces: Vec<Piece>,
+}
+
+/// See the module documentation.
+#[derive(Debug)]
+pub(super) struct TopicView {
+    /// The topic's own channel.
+    pub(super) own: ChannelView,
+    /// The channels of its partitions, if it has several.
+    pub(super) partitions: Vec<ChannelView>,
+    /// While partition 0 starts in the topic's own channel: the sequence at which the topic grew.
+    pub(super) split: Option<u64>,
+    /// See [`Channel::max_gap_end`].
+    pub(super) max_gap_end: u64,
+    /// Whether a partition's channel has ever dropped an event.
+    pub(super) has_trimmed_partition: bool,
+    pub(super) revision: Revision,
+    /// Events that were stored before this cluster time are too old.
+    pub(super) expired_before: Option<u64>,
+    /// The limits of rules and of the store, if the topic's own channel may exceed them.
+    pub(super) room: Option<Room>,
+    /// `retention.bytes`, if a partition may have reached it.
+    pub(super) partition_limit: Option<PartitionLimit>,
+}
+
+impl TopicView {
+    /// Returns `None` if the topic has no events.
+    pub(super) fn new(
+        state: &State,
+        topic: &Channel,
+        limits: RetentionLimits,
+        partition_bytes: Option<u64>,
+        now: u64,
+    ) -> Option<Self> {
+        let channels = || state.partition_channels(topic).chain([topic]);
+        channels().find_map(Channel::first_sequence)?;
+
+        let may_exceed = limits.events.is_some_and(|events| topic.waiting() > events)
+            || limits.bytes.is_some_and(|bytes| topic.may_exceed(bytes));
+        let room = may_exceed.then(|| Room { events: limits.events.unwrap_or(u64::MAX), bytes: limits.bytes });
+
+        let partition_limit = match partition_bytes {
+            Some(limit) if state.documents().level() < PACK_LEVEL => Some(PartitionLimit::Original(limit)),
+            Some(limit) if topic.pack_bytes() >= limit => Some(PartitionLimit::Packed(limit)),
+            _ => None,
+        };
+        let detail = match partition_limit {
+            Some(PartitionLimit::Original(_)) => Detail::All,
+            Some(PartitionLimit::Packed(_)) => Detail::Packed,
+            None => Detail::None,
+        };
+
+        let starts_in_topic = state.partition(topic, 0).is_some_and(|partition| partition.extents().count() > 1);
+        let split = if starts_in_topic { topic.split() } else { None };
+        let events = channels().map(Channel::waiting).fold(0, u64::saturating_add);
+
+        Some(Self {
+            own: ChannelView::new(topic, if may_exceed { Detail::All } else { detail }),
+            partitions: state.partition_channels(topic).map(|channel| ChannelView::new(channel, detail)).collect(),
+            split,
+            max_gap_end: topic.max_gap_end(),
+            has_trimmed_partition: state.partition_channels(topic).any(|channel| channel.totals().expired > 0),
+            revision: Revision { next_sequence: topic.next_sequence(), events, pack_bytes: topic.pack_bytes() },
+            expired_before: limits.age.map(|age| time_before(now, age)),
+            room,
+            partition_limit,
+        })
+    }
+
+    pub(super) fn channels(&self) -> impl Iterator<Item = &ChannelView> {
+        self.partitions.iter().chain([&self.own])
+    }
+}
+
+/// Which pieces of a channel are listed.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Detail {
+    None,
+    Packed,
+    All,
+}
+
+impl ChannelView {
+    fn new(channel: &Channel, detail: Detail) -> Self {
+        let next = channel.next_sequence();
+        let split = channel.split().unwrap_or(1);
+
+        let mut pieces = Vec::new();
+        if detail >= Detail::Packed {
+            pieces.extend(channel.packed_pieces(1..split).chain(channel.packed_pieces(split..next)));
+        }
+        if detail == Detail::All {
+            pieces.extend(channel.unpacked_pieces(1..split).chain(channel.unpacked_pieces(split..next)));
+        }
+
+        Self {
+            id: channel.id(),
+            sequences: channel.first_sequence().unwrap_or(next)..next,
+            is_compacted: channel.compacted() > 0,
+            has_aborts: channel.has_aborts(),
+            pieces,
+        }
+    }
+}
