@@ -54,8 +54,8 @@ mod topic;
 mod transactions;
 
 pub use catalog::{Document, Documents, TOPIC_PREFIX};
-pub use clock_history::{ClockChange, ClockHistory};
 pub use channel::{CertainSize, Channel, Location, Lookup, MessageRange, Piece, PieceKind, Totals};
+pub use clock_history::{ClockChange, ClockHistory};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};

@@ -64,6 +64,7 @@ fn ticks(name: &str, hours: &[i64]) -> Value {
     hours.iter().map(|due| format!("{name}@{}", hour(*due))).collect()
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_schedule_fires_once_and_is_changed_paused_and_deleted() {
     let clock = WallClock::new();
@@ -106,6 +107,7 @@ async fn a_schedule_fires_once_and_is_changed_paused_and_deleted() {
     assert_eq!(column(&api.get("/audit?search=schedules/job").await, "action"), json!(actions));
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_schedule_continues_after_the_clock_was_ahead() {
     let clock = WallClock::new();
@@ -125,6 +127,7 @@ async fn a_schedule_continues_after_the_clock_was_ahead() {
     assert_eq!(ids(&api, "queues/witness").await, ticks("witness", &[1, 9, 2, 9]), "only the early tick is repeated");
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_schedule_waits_and_repeats_nothing_after_the_clock_was_set_back() {
     let clock = WallClock::new();
@@ -180,6 +183,7 @@ async fn an_invalid_schedule_is_rejected_with_its_field() {
     assert!(error.contains("schedules[0].message.bdoy") && error.contains("line 6"), "{error}");
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_schedule_from_a_file_survives_a_failover_and_shadows_the_api() {
     let (clock, directory) = (WallClock::new(), tempfile::tempdir().unwrap());

@@ -37,6 +37,7 @@ async fn the_address_flag_selects_the_broker() {
 }
 
 /// The command must not fall back to the default port, where another broker may listen.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_management_port_that_cannot_be_reached_is_reported() {
     let arguments = ["--set", "api.bindAddress=127.0.0.2"].map(str::to_owned).into();

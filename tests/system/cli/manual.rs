@@ -80,6 +80,7 @@ fn no_link_in_the_repository_is_dead() {
     assert!(succeeded, "{output}");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
 fn no_link_in_the_documentation_of_the_packages_is_dead() {
     let directory = tempfile::tempdir().unwrap();

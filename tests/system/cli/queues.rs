@@ -57,6 +57,7 @@ async fn messages_are_sent_peeked_received_and_discarded() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn unprinted_messages_stay_in_the_queue() {
     let (server, client) = connected().await;

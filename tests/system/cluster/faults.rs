@@ -95,6 +95,7 @@ impl Traffic {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn every_pattern_keeps_its_guarantees_under_every_fault() {
     let disks = [slow_disk(), slow_disk(), slow_disk()];
@@ -215,6 +216,7 @@ async fn send_while_disks_stall() -> u64 {
     elections
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_disks_delay_acknowledgements_and_lose_nothing() {
     send_while_disks_stall().await;
@@ -226,6 +228,7 @@ async fn timing_stalled_disks_cause_no_election() {
     assert_eq!(send_while_disks_stall().await, 0);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn clock_skew_between_leaders_shortens_no_delay_or_ttl() {
     let clocks = [wall_clock(-10), wall_clock(0), wall_clock(10)];
@@ -272,6 +275,7 @@ async fn node_with_a_full_disk_blocks_no_writes_and_catches_up_later() {
     take_all(&Client::connect(&cluster.nodes[2].grpc()).await, "queue", &bodies).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn wiped_node_rejoins_even_if_the_leader_dies_during_the_change() {
     let disk = slow_disk();

@@ -76,6 +76,7 @@ pub(super) async fn wait_for_other_leader(cluster: &Cluster, former: usize) {
     wait_until("another leader", WAIT_TIMEOUT, has_moved).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_disk_hangs_is_reported_and_hands_over() {
     let disk = hung_disk();
@@ -94,6 +95,7 @@ async fn a_leader_whose_disk_hangs_is_reported_and_hands_over() {
     cluster.nodes[0].wait_for_queue("work", &["during"]).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_held_on_a_follower_whose_disk_hangs_go_to_other_consumers() {
     let disk = hung_disk();
@@ -109,6 +111,7 @@ async fn messages_held_on_a_follower_whose_disk_hangs_go_to_other_consumers() {
     wait_until_recovered(&cluster).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_disk_hangs_tells_its_clients_so() {
     let disk = hung_disk();
@@ -128,6 +131,7 @@ async fn a_node_whose_disk_hangs_tells_its_clients_so() {
     cluster.nodes[2].wait_for_queue("work", &["before"]).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_standalone_node_is_not_ready_while_a_background_sync_hangs() {
     let disk = hung_disk();
@@ -145,6 +149,7 @@ async fn a_standalone_node_is_not_ready_while_a_background_sync_hangs() {
     server.wait_for_queue("work", &["before", "during"]).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_buffers_a_bounded_amount_for_its_disk() {
     const MIB: usize = 1 << 20;
@@ -190,6 +195,7 @@ async fn a_node_with_space_does_not_fill_the_disks_of_the_majority() {
     wait_until("an accepted send", WAIT_TIMEOUT, is_accepted).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_cannot_keep_up_is_reported() {
     let disk = slow_disk();
@@ -202,6 +208,7 @@ async fn a_follower_that_cannot_keep_up_is_reported() {
     wait_until_recovered(&cluster).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_that_needs_a_lagging_follower_is_rejected() {
     // The follower itself never reports its disk, so only the leader knows of a problem.
@@ -219,6 +226,7 @@ async fn a_removal_that_needs_a_lagging_follower_is_rejected() {
     wait_until_recovered(&cluster).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_is_rejected_before_the_lag_of_a_follower_is_reported() {
     let disk = hung_disk();
@@ -233,6 +241,7 @@ async fn a_removal_is_rejected_before_the_lag_of_a_follower_is_reported() {
     wait_until_recovered(&cluster).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_the_others_cannot_dial_hands_over() {
     let (cluster, proxies) = Cluster::start_behind_proxies(|_| options(None, SHORT)).await;
@@ -247,6 +256,7 @@ async fn a_leader_that_the_others_cannot_dial_hands_over() {
     wait_until_recovered(&cluster).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_entries_never_arrive_hands_over() {
     let (cluster, proxies) = Cluster::start_behind_proxies(|_| options(None, SHORT)).await;
@@ -272,6 +282,7 @@ async fn a_leader_whose_entries_never_arrive_hands_over() {
     wait_until_recovered(&cluster).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_transfer_succeeds_only_if_the_chosen_node_leads() {
     let disk = hung_disk();
@@ -302,6 +313,7 @@ async fn a_node_that_waits_after_a_power_loss_says_so() {
     assert!(http_get(&address, "/ready").unwrap().1.contains("may have lost"));
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn clocks_that_differ_are_reported() {
     let clock = wall_clock(30);
@@ -338,6 +350,7 @@ async fn timing_a_transfer_waits_for_a_successor_with_a_slow_disk() {
     disk.set(0);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_frozen_follower_loses_its_messages() {
     let cluster = Cluster::start_with(&options(None, NEVER)).await;

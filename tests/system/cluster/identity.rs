@@ -167,6 +167,7 @@ async fn a_copy_at_other_addresses_leaves_the_original_cluster_alone() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_rewrites_the_files_that_identify_it_if_they_are_unreadable() {
     let mut cluster = Cluster::start().await;

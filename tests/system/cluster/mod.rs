@@ -1,6 +1,7 @@
 //! Three real processes: failover, membership and faults.
 
 mod corruption;
+#[cfg(target_os = "linux")]
 mod dev;
 mod elections;
 mod failover;

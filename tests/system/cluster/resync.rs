@@ -45,6 +45,7 @@ fn bytes_read(server: &Server) -> usize {
     counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resync_and_a_backup_of_interleaved_queues_read_the_log_once() {
     // Their index is larger than its limit, and their bodies are larger than the log's caches.

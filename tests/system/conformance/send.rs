@@ -143,11 +143,13 @@ async fn w_07_a_call_to_a_starting_server_waits_until_it_is_ready() {
     panic!("no call arrived before the server was ready");
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn w_08_frequent_pings_without_streams_are_tolerated() {
     assert_stays_connected(Duration::from_secs(1), Duration::from_secs(12)).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn w_08_pings_of_sdks_are_tolerated_for_two_minutes() {
     assert_stays_connected(Duration::from_secs(5), Duration::from_secs(120)).await;
@@ -175,6 +177,7 @@ async fn assert_stays_connected(interval: Duration, duration: Duration) {
 
 /// A machine that disappears without closing its connections must not hold its client ids for long, so the kernel sends
 /// TCP keep-alive probes.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn silent_connections_are_probed_within_seconds() {
     let server = Server::start().await;

@@ -4,10 +4,12 @@ mod arrival;
 mod batches;
 mod cancellation;
 mod closes;
+#[cfg(target_os = "linux")]
 mod dead_clients;
 mod dead_letters;
 mod idempotency;
 mod lost_responses;
+#[cfg(target_os = "linux")]
 mod mixed_load;
 mod processing_timeout;
 mod resume;

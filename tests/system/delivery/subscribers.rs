@@ -198,6 +198,7 @@ async fn clean_disconnect_causes_no_redelivery() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn lagging_and_stalled_subscribers_cost_little_time_and_memory() {
     let environment = [("LIMITS_TAIL_CACHE".to_owned(), "1MiB".to_owned())].into();
@@ -248,6 +249,7 @@ async fn lagging_and_stalled_subscribers_cost_little_time_and_memory() {
     assert_eq!(last.sequences(2_000).await, (1..=2_000).collect::<Vec<_>>());
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn stalled_subscriber_does_not_slow_a_thousand_others() {
     const FOLLOWERS: usize = 1_000;

@@ -18,6 +18,7 @@ use super::{address, start, with_kafka};
 
 const MIB: usize = 1024 * 1024;
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn malformed_and_oversized_requests_close_the_connection() {
     let server = start(&[]).await;
@@ -83,6 +84,7 @@ fn gzip_batch(value_bytes: usize, copies: usize) -> Bytes {
     bytes.freeze()
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn batches_that_expand_too_much_are_rejected_within_the_memory_budget() {
     let server = start(&["limits.ingest=32MiB"]).await;

@@ -11,6 +11,7 @@ mod features;
 mod full_disk;
 mod limits;
 mod native;
+#[cfg(target_os = "linux")]
 mod old_records;
 mod older_formats;
 mod packs;

@@ -47,6 +47,7 @@ async fn a_quiet_channel_is_served_while_another_is_flooded() {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn draining_a_backlog_does_not_block_publishers_or_grow_memory() {
     const BACKLOG: usize = 20_000;

@@ -17,6 +17,7 @@ async fn start() -> Server {
     Server::start_with(Options { arguments, ..Options::default() }).await
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn queued_bodies_stay_on_disk_and_are_available_right_after_a_restart() {
     const BATCHES: usize = 100;
@@ -43,6 +44,7 @@ async fn queued_bodies_stay_on_disk_and_are_available_right_after_a_restart() {
     assert!(after < before + 64 * MIB, "after a restart memory went up to {} MiB", after / MIB);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn thousands_of_channels_take_kilobytes_each_and_none_is_forgotten() {
     const CHANNELS: usize = 5000;
@@ -65,6 +67,7 @@ async fn thousands_of_channels_take_kilobytes_each_and_none_is_forgotten() {
     assert_eq!(server.metric("kubemq_messages_pending"), left as f64);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn hundreds_of_connections_and_thousands_of_streams_take_kilobytes_each() {
     const CONNECTIONS: usize = 250;
@@ -94,6 +97,7 @@ async fn hundreds_of_connections_and_thousands_of_streams_take_kilobytes_each() 
     assert_eq!(bodies(&open.last_mut().unwrap().next().await.messages), ["here"]);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn an_idle_broker_returns_the_memory_of_a_burst() {
     let server = start().await;
@@ -114,6 +118,7 @@ async fn an_idle_broker_returns_the_memory_of_a_burst() {
     wait_until("the memory to be released", WAIT_TIMEOUT, is_released).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_allocator_reserves_little_address_space() {
     let server = start().await;

@@ -14,6 +14,7 @@ use kubemq_tests::{Client, Server, assert_soon, message, timed};
 
 const MIB: usize = 1024 * 1024;
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn concurrent_large_uploads_stay_within_budget_and_block_no_other_client() {
     const UPLOADS: usize = 32;

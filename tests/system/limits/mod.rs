@@ -7,12 +7,14 @@ mod delayed_memory;
 mod disk_space;
 mod fairness;
 mod footprint;
+#[cfg(target_os = "linux")]
 mod idle_cpu;
 mod index_memory;
 mod key_memory;
 mod large_uploads;
 mod open_files;
 mod ports;
+#[cfg(target_os = "linux")]
 mod slow_consumers;
 mod slow_subscribers;
 mod small_container;

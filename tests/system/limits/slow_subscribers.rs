@@ -17,6 +17,7 @@ use tonic::Code;
 
 const MEBIBYTE: u64 = 1024 * 1024;
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn stalled_subscriber_has_a_bounded_buffer_and_others_lose_nothing() {
     const EVENTS: usize = 64 * 1024;

@@ -168,6 +168,7 @@ async fn the_file_and_the_variables_of_an_application_are_ignored() {
     wait_until("the warning", WAIT_TIMEOUT, warned).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_file_of_a_real_broker_leads_to_no_data_cluster_or_network() {
     let project = Project::new();

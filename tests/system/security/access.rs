@@ -178,6 +178,7 @@ async fn stream_ends_when_its_token_expires() {
 }
 
 /// Runs the manual's first steps, except for the SDK program, which `sdk/tls_and_tokens.rs` covers.
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_first_steps_of_the_manual_work() {
     let steps = examples(include_str!("../../../deploy/manual/security.md"), "sh")[0];

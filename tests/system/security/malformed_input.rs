@@ -111,6 +111,7 @@ async fn assert_unharmed(server: &Server, sockets: usize) {
     }
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn undecodable_bytes_are_internal() {
     let server = Server::start().await;
@@ -125,6 +126,7 @@ async fn undecodable_bytes_are_internal() {
     assert_unharmed(&server, sockets).await;
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn text_that_is_not_utf_8_is_internal() {
     let server = Server::start().await;
@@ -246,6 +248,7 @@ async fn open_all(client: &Client) -> impl Sized + use<> {
     (upstream, holding, waiting, legacy, events, subscribed)
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn streams_that_are_opened_and_dropped_leave_nothing_behind() {
     let server = Server::start().await;

@@ -41,6 +41,7 @@ async fn a_node_with_peers_runs_standalone_if_the_cluster_is_disabled() {
     assert_eq!(Api::of(&server).get("/cluster").await["standalone"], true);
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_node_with_a_host_name_listens_without_a_secret_only_if_that_is_allowed() {
     let (_listed, listed_port) = free_port();

@@ -9,6 +9,7 @@ use kubemq_tests::{Options, Server};
 
 use super::start;
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn the_ports_and_the_data_directory_are_where_they_are_configured() {
     let data = tempfile::tempdir().unwrap();
