@@ -23,6 +23,9 @@ mod system {
     /// a range is evicted with the next range.
     const MAX_FOLIO_BYTES: u64 = 2 << 20;
 
+    /// The max size of the extents in which space is reserved on btrfs.
+    const BTRFS_EXTENT_BYTES: u64 = 1 << 20;
+
     /// The numbers by which `statfs` identifies these file systems.
     const EXT4: u32 = 0xef53;
     const BTRFS: u32 = 0x9123_683e;
@@ -72,7 +75,18 @@ mod system {
 
     /// Reserves disk space for the first `len` bytes. It never shortens the file.
     pub(crate) fn preallocate(file: &File, len: u64) -> rustix::io::Result<()> {
-        rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len)
+        if file_system(file) != Some(BTRFS) {
+            return rustix::fs::fallocate(file, FallocateFlags::empty(), 0, len);
+        }
+
+        // btrfs frees an extent only as a whole, so truncating a file that has just one would free nothing.
+        let mut offset = 0;
+        while offset < len {
+            let extent_bytes = BTRFS_EXTENT_BYTES.min(len - offset);
+            rustix::fs::fallocate(file, FallocateFlags::empty(), offset, extent_bytes)?;
+            offset += extent_bytes;
+        }
+        Ok(())
     }
 
     /// Tells the kernel that the range will not be read soon.
