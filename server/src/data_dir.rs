@@ -296,10 +296,13 @@ async fn reject_foreign_files(disk: &dyn Disk, dir: &Path) -> Result<(), DataDir
     }
     // An interrupted first start leaves the lock file, and perhaps a temporary format file.
     let ours = |name: &str| name == FORMAT_TEMP_FILE || name.eq_ignore_ascii_case(LOCK_FILE_NAME);
-    // Hidden files beside other directories are the sign of a project or a home directory.
-    let allows_hidden = !has_foreign_dirs(disk, dir).await;
-    if let Some(name) = names.iter().find(|name| !(ours(name) || allows_hidden && is_hidden(name))) {
+    if let Some(name) = names.iter().find(|name| !ours(name) && !is_hidden(name)) {
         return foreign(format!("it contains the file {name} but no FORMAT file"));
+    }
+    if let Some(name) = names.iter().find(|name| is_hidden(name))
+        && has_foreign_dirs(disk, dir).await
+    {
+        return foreign(format!("it contains the file {name} but no FORMAT file, and looks like a project or a home"));
     }
     for part in DURABLE_DIRS {
         match disk.list(&dir.join(part)).await {

@@ -92,6 +92,9 @@ enum ClusterCommand {
         /// Peer port of the first node; the others use the following ports
         #[arg(long, value_name = "PORT", default_value_t = 5228)]
         cluster_port: u16,
+        /// Set a configuration key of every node; may be repeated
+        #[arg(long, value_name = "KEY=VALUE")]
+        set: Vec<String>,
     },
 }
 
@@ -100,9 +103,10 @@ impl ClusterArguments {
     #[must_use]
     pub fn run(self) -> ExitCode {
         let Self { command, connection } = self;
-        if let ClusterCommand::Dev { data, grpc_port, http_port, rest_port, kafka_port, cluster_port } = command {
+        if let ClusterCommand::Dev { data, grpc_port, http_port, rest_port, kafka_port, cluster_port, set } = command {
             return local_cluster::run(
                 &data,
+                &set,
                 local_cluster::Ports {
                     grpc: grpc_port,
                     http: http_port,

@@ -53,9 +53,9 @@ enum DevClusterError {
 }
 
 /// Runs the nodes until a signal arrives or one of them cannot be kept running.
-pub(super) fn run(data: &Path, ports: Ports) -> ExitCode {
+pub(super) fn run(data: &Path, settings: &[String], ports: Ports) -> ExitCode {
     let executor = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match executor.map_err(DevClusterError::Io).and_then(|executor| executor.block_on(serve(data, ports))) {
+    match executor.map_err(DevClusterError::Io).and_then(|executor| executor.block_on(serve(data, settings, ports))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             output::note(format_args!("error: {error}"));
@@ -64,10 +64,10 @@ pub(super) fn run(data: &Path, ports: Ports) -> ExitCode {
     }
 }
 
-async fn serve(data: &Path, ports: Ports) -> Result<(), DevClusterError> {
+async fn serve(data: &Path, settings: &[String], ports: Ports) -> Result<(), DevClusterError> {
     let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     let clock = Clock::real();
-    let mut nodes = nodes(data, ports)?;
+    let mut nodes = nodes(data, settings, ports)?;
     let supervisors = nodes.iter_mut().map(|node| Box::pin(node.supervise(&clock)));
     let result = tokio::select! {
         biased;
@@ -90,7 +90,7 @@ async fn serve(data: &Path, ports: Ports) -> Result<(), DevClusterError> {
 }
 
 /// Returns the nodes, which are not started yet.
-fn nodes(data: &Path, ports: Ports) -> Result<Vec<DevNode>, DevClusterError> {
+fn nodes(data: &Path, settings: &[String], ports: Ports) -> Result<Vec<DevNode>, DevClusterError> {
     let [grpc, http, peers] = [consecutive(ports.grpc)?, consecutive(ports.http)?, consecutive(ports.peers)?];
     let kafka = ports.kafka.map(consecutive).transpose()?;
     let other_ports: Vec<u16> = [grpc, http, peers].into_iter().chain(kafka).flatten().collect();
@@ -118,6 +118,7 @@ fn nodes(data: &Path, ports: Ports) -> Result<Vec<DevNode>, DevClusterError> {
         if let Some(kafka) = kafka {
             command.args(["--set", "kafka.enable=true", "--set", &format!("kafka.port={}", kafka[number])]);
         }
+        command.args(settings.iter().flat_map(|setting| ["--set", setting]));
         DevNode { name, command, process: None, stdin: None }
     };
     Ok(NODES.into_iter().enumerate().map(node).collect())

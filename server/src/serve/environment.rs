@@ -1,6 +1,7 @@
 //! The disk and the data directory that a node runs on.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use kubemq_management::backup::{Directory, Survivor};
@@ -32,9 +33,24 @@ pub(super) struct NodeEnvironment {
     syncs_at_intervals: bool,
 }
 
+/// Makes a path absolute and resolves its `..`, which would stop working once the directory before it is removed. Later
+/// symbolic links stay.
+fn absolute_path(path: &Path) -> io::Result<PathBuf> {
+    let path = std::path::absolute(path)?;
+    let mut resolved = PathBuf::new();
+
+    for component in path.components() {
+        resolved.push(component);
+        if component == Component::ParentDir {
+            resolved = resolved.canonicalize().unwrap_or(resolved);
+        }
+    }
+    Ok(resolved)
+}
+
 impl NodeEnvironment {
     pub(super) fn new(config: &Config, runtime: Runtime) -> Self {
-        let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
+        let data = absolute_path(&config.data).unwrap_or_else(|_| config.data.clone());
 
         Self {
             disk: Arc::new(SpareInodes::new(Arc::new(RealDisk), data.join("inodes"))),

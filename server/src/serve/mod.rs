@@ -66,7 +66,8 @@ pub async fn run(
     runtime: Runtime,
     lines: &LogBuffer,
 ) -> Result<Ended, ServerError> {
-    let mut signals = Signals::install(&runtime, stops_with_stdin).map_err(ServerError::Signals)?;
+    let mut signals =
+        Signals::install(&runtime, stops_with_stdin, config.is_temporary).map_err(ServerError::Signals)?;
     log_configuration(&config);
     install_crypto_provider();
     let environment = NodeEnvironment::new(&config, runtime.clone());

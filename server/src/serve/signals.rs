@@ -1,6 +1,6 @@
 //! The signals that stop the process, and the end of its standard input, which can count as one.
 
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use futures_util::future::OptionFuture;
@@ -19,6 +19,8 @@ pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,
     quit: Signal,
+    /// Only for a temporary broker in a terminal, which must remove its directory when that is closed.
+    hangup: Option<Signal>,
     /// Ends when standard input does. It is `None` once the shutdown has begun, which it must not interrupt.
     stdin_reader: Option<Task<()>>,
     clock: Clock,
@@ -27,7 +29,9 @@ pub(super) struct Signals {
 
 impl Signals {
     /// Installs the signal handlers.
-    pub(super) fn install(runtime: &Runtime, stops_with_stdin: bool) -> io::Result<Self> {
+    pub(super) fn install(runtime: &Runtime, stops_with_stdin: bool, is_temporary: bool) -> io::Result<Self> {
+        // `nohup` leaves no terminal, and a handler would undo it.
+        let has_terminal = io::stdin().is_terminal() || io::stderr().is_terminal();
         let read_to_end = async {
             // An input that cannot be read counts as closed.
             io::copy(&mut io::stdin(), &mut io::sink()).ok();
@@ -37,6 +41,7 @@ impl Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             quit: signal(SignalKind::quit())?,
+            hangup: (is_temporary && has_terminal).then(|| signal(SignalKind::hangup())).transpose()?,
             stdin_reader: stops_with_stdin
                 .then(|| runtime.tasks.spawn_thread("stdin", OnFailure::StopNode, read_to_end)),
             clock: runtime.clock.clone(),
@@ -52,6 +57,7 @@ impl Signals {
                 _ = self.terminate.recv() => "SIGTERM",
                 _ = self.interrupt.recv() => "SIGINT",
                 _ = self.quit.recv() => "SIGQUIT",
+                Some(_) = OptionFuture::from(self.hangup.as_mut().map(Signal::recv)) => "SIGHUP",
                 Some(_) = OptionFuture::from(self.stdin_reader.as_mut()) => STDIN_CLOSED,
             };
             self.stdin_reader = None;

@@ -64,3 +64,15 @@ fn another_broker_is_not_changed_because_this_one_is_slow() {
 
     assert!(printed.contains("cannot find the management port of the broker at localhost:50000"), "{printed}");
 }
+
+#[test]
+#[ignore = "needs a network namespace: tests/run all"]
+fn another_broker_is_not_changed_because_this_one_uses_tls() {
+    let printed = run(r#"
+        "$0" tls create > /dev/null
+        "$0" server --temporary --config tls/server.yaml --http-port 8081 --rest-port 0 > mine &
+        until grep -qs ready mine; do kill -0 $!; sleep 0.05; done
+        "$0" rules set queues orders maxReceiveCount=3 2>&1 || true"#);
+
+    assert!(printed.contains("pass the CA of its certificate with --ca"), "{printed}");
+}

@@ -65,7 +65,7 @@ fn start(directory: &Path, peer_port: u16) -> DevCluster {
         "--cluster-port",
         &peer_port.to_string(),
     ]);
-    command.current_dir(directory).env("STORE_SEGMENT_SIZE", "1MiB");
+    command.current_dir(directory).args(["--set", "store.segmentSize=1MiB"]);
     DevCluster { process: command.spawn().unwrap(), output: directory.join("output") }
 }
 

@@ -90,3 +90,15 @@ async fn the_directory_that_replaces_it_loses_nothing() {
     server.restart().await;
     server.wait_for_queue("orders", &["1", "2", "3"]).await;
 }
+
+#[tokio::test]
+async fn a_directory_that_the_path_leaves_again_may_be_removed() {
+    let project = tempfile::tempdir().unwrap();
+    let build = project.path().join("build");
+    fs::create_dir(&build).unwrap();
+    let server = Server::start_with(Options { data: Some(build.join("../data")), ..Options::default() }).await;
+
+    fs::remove_dir(build).unwrap();
+
+    server.fill("orders", &["after"]).await;
+}

@@ -113,7 +113,7 @@ async fn a_small_disk_gets_advice_that_works() {
 
         match Server::try_start(options.clone()).await {
             Ok(server) => server.wait_for_log("lower store.segmentSize").await,
-            Err(failure) => assert!(failure.output.contains("lower store.segmentSize"), "{}", failure.output),
+            Err(failure) => assert!(failure.output.contains("--set store.segmentSize=2MiB"), "{}", failure.output),
         }
 
         let arguments = ["--set", "store.segmentSize=2MiB"].map(str::to_owned).into();

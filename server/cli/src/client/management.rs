@@ -245,7 +245,7 @@ impl Management {
         let Self { connection, runtime, .. } = self;
         let finding = async {
             if connection.context()?.addresses.is_empty() {
-                discovery::default_management_address(connection, address, &runtime.clock).await
+                discovery::default_management_address(connection, address, runtime).await
             } else {
                 discovery::management_address(connection, address).await
             }

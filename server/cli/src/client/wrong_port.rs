@@ -14,17 +14,26 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) const PROBE_PATH: &str = "/kubemq.kubemq/Ping";
 /// How much of the response is read. This covers the headers of any response from our server.
 const MAX_PROBE_BYTES: usize = 1024;
+/// The start of the alert with which a TLS server responds to plaintext.
+const TLS_ALERT: &str = "\u{15}\u{3}";
 
 /// Probes `uri` with an HTTP request and returns a hint on how to reach the gRPC port, or `None` if the probe reveals
 /// nothing.
 pub(super) async fn diagnose(runtime: &Runtime, uri: &Uri) -> Option<String> {
+    advice(&probe(runtime, uri).await?, uri.host()?, uri.port_u16()?)
+}
+
+/// Returns whether `uri` asks for plaintext, but its port uses TLS.
+pub(super) async fn needs_tls(runtime: &Runtime, uri: &Uri) -> bool {
+    probe(runtime, uri).await.is_some_and(|head| head.starts_with(TLS_ALERT))
+}
+
+async fn probe(runtime: &Runtime, uri: &Uri) -> Option<String> {
     if uri.scheme_str() == Some("https") {
         return None;
     }
-    let host = uri.host()?;
-    let port = uri.port_u16()?;
-    let head = runtime.clock.timeout(PROBE_TIMEOUT, head(host, port)).await.ok()?.ok()?;
-    advice(&head, host, port)
+
+    runtime.clock.timeout(PROBE_TIMEOUT, head(uri.host()?, uri.port_u16()?)).await.ok()?.ok()
 }
 
 async fn head(host: &str, port: u16) -> std::io::Result<String> {
@@ -37,8 +46,7 @@ async fn head(host: &str, port: u16) -> std::io::Result<String> {
 }
 
 fn advice(head: &str, host: &str, port: u16) -> Option<String> {
-    // This is the alert with which a TLS server responds to plaintext.
-    if head.starts_with("\u{15}\u{3}") {
+    if head.starts_with(TLS_ALERT) {
         return Some(format!("{host}:{port} uses TLS; pass the CA of its certificate with --ca"));
     }
     let mut lines = head.lines();

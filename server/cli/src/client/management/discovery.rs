@@ -5,7 +5,7 @@ use std::error::Error as _;
 use kubemq_api::{MANAGEMENT_PORT_HEADER, PROCESS_HEADER};
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_proto::kubemq::{Empty, PingResult};
-use kubemq_runtime::Clock;
+use kubemq_runtime::Runtime;
 use tonic::body::Body;
 use tonic::codegen::http::header::ALT_SVC;
 use tonic::codegen::http::{HeaderMap, Request, Uri};
@@ -35,12 +35,13 @@ pub(super) async fn management_address(connection: &Connection, address: &str) -
 pub(super) async fn default_management_address(
     connection: &Connection,
     address: &str,
-    clock: &Clock,
+    runtime: &Runtime,
 ) -> Result<String, Failure> {
-    let Ok(channel) = connection.endpoint_at(address)?.connect().await else { return Ok(DEFAULT_ADDRESS.to_owned()) };
+    let endpoint = connection.endpoint_at(address)?;
+    let Ok(channel) = endpoint.connect().await else { return Ok(DEFAULT_ADDRESS.to_owned()) };
     let mut client = KubemqClient::new(channel);
 
-    match clock.timeout(CONNECT_TIMEOUT, client.ping(Empty {})).await {
+    match runtime.clock.timeout(CONNECT_TIMEOUT, client.ping(Empty {})).await {
         Ok(Ok(ping)) if header(&ping, PROCESS_HEADER).is_some() => {
             let announced = announced_address(connection, address, &ping).await;
             // A container may map the announced port to the default one.
@@ -52,21 +53,26 @@ pub(super) async fn default_management_address(
             default_address_of_unready_broker(connection, address).await
         }
         Err(_) => default_address_of_unready_broker(connection, address).await,
+        Ok(Err(_)) if wrong_port::needs_tls(runtime, endpoint.uri()).await => {
+            let unknown = failure(address, "it uses TLS; pass the CA of its certificate with --ca");
+            default_address_if_it_belongs(connection).await.ok_or(unknown)
+        }
         // Another program has the port, or a version that announces nothing.
         Ok(_) => Ok(DEFAULT_ADDRESS.to_owned()),
     }
 }
 
-/// A broker that is starting or stopping answers no ping, but its management port works and names its gRPC port.
+/// A broker that is starting or stopping responds to no ping, but its management port works and names its gRPC port.
 async fn default_address_of_unready_broker(connection: &Connection, address: &str) -> Result<String, Failure> {
-    let headers = response_headers(connection, DEFAULT_ADDRESS, wrong_port::PROBE_PATH).await.unwrap_or_default();
-    let service = headers.get(ALT_SVC).and_then(|value| value.to_str().ok());
+    default_address_if_it_belongs(connection).await.ok_or_else(|| failure(address, "it does not respond to a ping"))
+}
 
-    if service.and_then(wrong_port::announced_grpc_port) == Some(DEFAULT_PORT) {
-        Ok(DEFAULT_ADDRESS.to_owned())
-    } else {
-        Err(failure(address, "it does not answer a ping"))
-    }
+/// Returns the default management address if the broker there has the default gRPC port.
+async fn default_address_if_it_belongs(connection: &Connection) -> Option<String> {
+    let headers = response_headers(connection, DEFAULT_ADDRESS, wrong_port::PROBE_PATH).await?;
+    let grpc_port = wrong_port::announced_grpc_port(headers.get(ALT_SVC)?.to_str().ok()?)?;
+
+    (grpc_port == DEFAULT_PORT).then(|| DEFAULT_ADDRESS.to_owned())
 }
 
 /// Returns the address that the broker at `address` announces in its response to a ping.
