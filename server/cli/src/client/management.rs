@@ -235,9 +235,35 @@ impl Management {
             let channel = client::connect(&endpoint(connection, &address)?, &address).await?;
             Ok((address, channel))
         };
-        let (first, connected) = failover::first_to_connect(&self.runtime.clock, &addresses, first, connect).await?;
+        let connect_if_ready = async |address: &str| {
+            let (address, channel) = connect(address).await?;
+            self.check_ready(&address, channel.clone()).await?;
+            Ok((address, channel))
+        };
+
+        // The management port of a node that is out of service works, but cannot reach the cluster. Such a node is used
+        // only if no other one is ready, because it can still report its own state.
+        let clock = &self.runtime.clock;
+        let mut ready = None;
+        if addresses.len() > 1 {
+            ready = Box::pin(failover::first_to_connect(clock, &addresses, first, connect_if_ready)).await.ok();
+        }
+        let (first, connected) = match ready {
+            Some(ready) => ready,
+            None => failover::first_to_connect(clock, &addresses, first, connect).await?,
+        };
+
         *self.state.lock() = State { connected: Some(connected.clone()), first };
         Ok(connected)
+    }
+
+    async fn check_ready(&self, address: &str, channel: Channel) -> Result<(), Failure> {
+        let probe = self.call(address, channel, Method::GET, "/ready", Vec::new(), None);
+
+        match self.runtime.clock.timeout(client::CONNECT_TIMEOUT, Box::pin(probe)).await {
+            Ok(Ok(_)) => Ok(()),
+            _ => Err(Failure::Failed(format!("the node at {address} is not ready"))),
+        }
     }
 
     /// Returns the address of the management port of the broker at a gRPC address.
