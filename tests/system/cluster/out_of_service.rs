@@ -234,4 +234,10 @@ async fn a_removed_node_sends_its_clients_away() {
 
     assert_eq!(subscription.try_next().await.unwrap_err().code(), Code::Aborted);
     assert_out_of_service(&cluster.nodes[2], "was removed", &Rejection::NoLeader).await;
+
+    // Its management port still works, but a command with another address must not use it.
+    let addresses = format!("{},{}", cluster.nodes[2].grpc(), cluster.nodes[0].grpc());
+    let change = ["rules", "set", "queues", "orders", "maxReceiveCount=3", "--address", &addresses];
+    let output = kubemq_tests::operator::kubemq(&change).await;
+    assert!(output.status.success(), "{output:?}");
 }

@@ -168,9 +168,10 @@ fn messages_of_the_serving_node() {
         "0a291a27080112170803100418052006280730083a09080110021a01712001180120022a06080110021803",
     );
     check(ServerMessage::PubSub(pubsub), "0a0e2a0c080112017318012201672802");
-    check(
-        ServerMessage::Events(Events { member: 1, headers: vec![EventHeader { sequence: 2, time: 3, wall_time: 4 }] }),
-        "0a0a32080801120408021003",
-    );
+    // Without a wall time, these are the bytes of version 0.5.0.
+    for (wall_time, hex) in [(0, "0a0a32080801120408021003"), (4, "0a0c320a08011206080210031804")] {
+        let headers = vec![EventHeader { sequence: 2, time: 3, wall_time }];
+        check(ServerMessage::Events(Events { member: 1, headers }), hex);
+    }
     check(ServerMessage::MemberEnded(1), "0a023801");
 }
