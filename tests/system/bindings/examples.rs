@@ -45,8 +45,8 @@ fn every_example_has_a_test() {
     for entry in std::fs::read_dir(directory("")).unwrap().map(Result::unwrap).filter(|entry| entry.path().is_dir()) {
         let name = entry.file_name().into_string().unwrap();
 
-        // `tests/examples/run` tests the clients.
-        assert!(name == "clients" || tests.contains(&format!("(\"{name}\"")), "{name}");
+        // `tests/examples/run` tests the clients, and `sdk::fixtures` the fixtures.
+        assert!(name == "clients" || name == "testing" || tests.contains(&format!("(\"{name}\"")), "{name}");
     }
 }
 
