@@ -25,7 +25,12 @@ fn read(path: &Path) -> Vec<String> {
 pub fn tests_named(files: &[String], name: &str) -> Vec<String> {
     let code_in = |file: &String| {
         let (before, _) = file.split_once(&format!("fn {name}("))?;
-        before.rsplit("\n\n").next().filter(|head| head.contains("#[test") || head.contains("::test"))?;
+        let head = before.rsplit("\n\n").next()?;
+        let is_generated = file.contains(&format!("test_on_file_systems!({name}"));
+        if !(head.contains("#[test") || head.contains("::test") || is_generated) {
+            return None;
+        }
+
         let test = function(file, name)?;
 
         // The product's own code in that file says nothing about the test.

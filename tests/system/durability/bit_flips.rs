@@ -67,6 +67,8 @@ async fn files_of_stopped_server() -> Files {
     assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0));
     let mut files = read(&server.data());
     files.retain(|path, bytes| !bytes.is_empty() && path.extension().is_none_or(|extension| extension != "free"));
+    // Only git reads this one.
+    files.remove(Path::new(".gitignore")).unwrap();
     files
 }
 
