@@ -3,7 +3,8 @@
 use axum::http::header;
 use axum::response::IntoResponse;
 
-#[cfg(all(test, feature = "openapi"))]
+#[cfg(test)]
+#[cfg(feature = "openapi")]
 mod generator;
 
 /// The checked-in description. A test keeps it current, so the program need not build it.
