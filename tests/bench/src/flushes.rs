@@ -3,7 +3,7 @@
 //! This covers fsync and fdatasync of every program without slowing them down. An fsync that also commits the file
 //! system's journal may count twice. No count is available without `/proc`, or if the device is not a disk.
 
-use std::os::linux::fs::MetadataExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 /// The index of the flush count in a line of `/proc/diskstats`. It follows the device's numbers and name, eleven fields
@@ -12,7 +12,7 @@ const FLUSHES_FIELD: usize = 3 + 11 + 4;
 
 /// Returns how many flushes the disk under `directory` has completed since the machine started.
 pub(crate) fn completed(directory: &Path) -> Option<u64> {
-    let device = std::fs::metadata(directory).ok()?.st_dev();
+    let device = std::fs::metadata(directory).ok()?.dev();
     // Decode the device number as the C library does.
     let major = ((device >> 8) & 0xFFF) | ((device >> 32) & !0xFFF);
     let minor = (device & 0xFF) | ((device >> 12) & !0xFF);
