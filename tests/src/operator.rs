@@ -90,6 +90,13 @@ impl Server {
         wait_until(text, WAIT_TIMEOUT, async || self.log().contains(text).then_some(())).await;
     }
 
+    /// Waits until `/ready` succeeds. Unlike the ready line, that also shows when an outage has ended and the ports are
+    /// open again.
+    pub async fn wait_until_in_service(&self) {
+        let is_ready = async || http_get(&self.http(), "/ready").ok().filter(|(status, _)| *status == 200);
+        wait_until("the node to be in service", WAIT_TIMEOUT, is_ready).await;
+    }
+
     /// Waits until `/ready` succeeds and a queue holds exactly these bodies.
     pub async fn wait_for_queue(&self, queue: &str, expected: &[&str]) {
         let description = format!("{expected:?} in the queue {queue}");

@@ -59,8 +59,7 @@ async fn corruption_on_each_node_in_turn_is_repaired_from_peers() {
         let file = flip(node, &text(CORRUPTED_MESSAGE));
         let repaired = async || (node.metric("kubemq_repaired_messages_total") >= 1.0).then_some(());
         wait_until("the message to be repaired from a peer", WAIT_TIMEOUT, repaired).await;
-        let is_ready = async || (http_get(&node.http(), "/ready").ok()?.0 == 200).then_some(());
-        wait_until("the node to be healthy again", WAIT_TIMEOUT, is_ready).await;
+        node.wait_until_in_service().await;
         assert!(node.metric("kubemq_damaged") == 0.0 && file.exists());
     }
     for node in &mut cluster.nodes {

@@ -120,7 +120,7 @@ async fn the_last_node_fails_receives_and_ends_its_connections_on_every_port() {
     cluster.nodes[0].wait_for_queue("work", &["stored"]).await;
     cluster.nodes[0].wait_for_log("in service again").await;
     client.downstream().await.hold("work", 1).await;
-    cluster.nodes[0].wait_ready().await;
+    cluster.nodes[0].wait_until_in_service().await;
     assert_eq!(Rest::new(cluster.nodes[0].rest()).get("/").await.status, 200);
 }
 

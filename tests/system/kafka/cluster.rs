@@ -103,7 +103,7 @@ async fn a_node_without_a_majority_closes_its_connections_and_serves_again_later
     wait_until("the port to close", WAIT_TIMEOUT, async || is_refused(&addresses[0]).await.then_some(())).await;
 
     cluster.nodes[1].restart().await;
-    cluster.nodes[0].wait_ready().await;
+    cluster.nodes[0].wait_until_in_service().await;
     wait_until("the node to serve", WAIT_TIMEOUT, async || brokers(&addresses[0]).await).await;
 }
 
