@@ -163,12 +163,12 @@ fn attach(
     std::mem::take(&mut config.rules).watch(node.replica(), move |reloaded| rules.set_file_rules(reloaded));
     std::mem::take(&mut config.schedules).watch(node.replica(), move |reloaded| schedules.file.send(reloaded));
     let bindings = std::mem::take(&mut config.bindings);
-    let bindings = bindings::start(broker, bindings, node.gateway(), members.clone(), started_at);
+    let bindings = bindings::start(broker, bindings, node.gateway(), members, started_at);
     handles.engine.get_or_init(|| Arc::clone(bindings.engine()));
     handles.bindings.get_or_init(|| bindings);
     kafka::advertise(node.gateway(), Listener::Main, addresses.kafka.clone());
     kafka::advertise(node.gateway(), Listener::External, addresses.kafka_external.clone());
-    ready::announce_when_ready(node, members, config, addresses.clone());
+    ready::announce_when_ready(node, Arc::clone(admission), config, addresses.clone());
     traces
 }
 

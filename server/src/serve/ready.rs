@@ -3,17 +3,18 @@
 
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use kubemq_cli::output;
 use kubemq_node::catalog::Catalog;
 use kubemq_node::node::Node;
 use kubemq_runtime::{Instant, OnFailure, Runtime};
+use kubemq_wire::admission::Admission;
 use kubemq_wire::telemetry::{self, LogFormat};
 use serde::Serialize;
 
 use super::kafka::KafkaAddresses;
 use crate::config::Config;
-use crate::peers::members::Members;
 
 /// What the ready line and `bench` say in a debug build.
 pub(crate) const BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
@@ -23,15 +24,18 @@ pub(crate) const BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
 };
 
 /// Announces readiness once a leader is known.
-pub(super) fn announce_when_ready(node: &Node, members: Option<Members>, config: &Config, addresses: Addresses) {
+pub(super) fn announce_when_ready(node: &Node, admission: Arc<Admission>, config: &Config, addresses: Addresses) {
     let replica = node.replica().clone();
     let config = config.clone();
     let tasks = replica.runtime().tasks.clone();
     let task = async move {
-        if let Some(members) = members {
-            members.membership().admitted().await;
+        if let Some(membership) = admission.membership.get() {
+            membership.admitted().await;
         }
         replica.leadership().wait_until_serving().await;
+        // A node that waited long for its first leader has closed them.
+        admission.wait_for_open_ports().await;
+
         if Catalog::new(&replica).is_on_hold() {
             tracing::warn!(
                 "the broker is on hold: bindings, schedules, jobs, retention and expiry are suspended until you \

@@ -125,6 +125,20 @@ async fn the_last_node_fails_receives_and_ends_its_connections_on_every_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_started_long_before_the_others_opens_its_ports_before_its_ready_line() {
+    let mut cluster = Cluster::start().await;
+    cluster.wait_until_healthy().await;
+    cluster.nodes.iter_mut().for_each(Server::kill);
+    cluster.nodes[0].launch();
+    cluster.nodes[0].wait_for_log("out of service").await;
+
+    cluster.nodes[1..].iter_mut().for_each(Server::launch);
+    cluster.nodes[0].wait_ready().await;
+
+    assert!(!is_refused(&cluster.nodes[0].rest()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_status_and_the_dashboard_agree_that_the_last_node_does_not_lead() {
     let mut cluster = Cluster::start().await;
     make_leader(&cluster, 0).await;

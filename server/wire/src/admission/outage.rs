@@ -36,6 +36,13 @@ impl Admission {
         Options { disconnector: self.disconnector.clone(), ..self.security.accept_options(port) }
     }
 
+    /// Waits until every port takes new clients. After an outage, that is shortly after the node can serve again.
+    pub async fn wait_for_open_ports(&self) {
+        while !self.disconnector.takes_clients() {
+            self.runtime.clock.sleep(RECOVERY_CHECK_INTERVAL).await;
+        }
+    }
+
     /// Ends the calls and connections of clients whenever the node is out of service. It never returns.
     pub(crate) async fn disconnect_during_outages(&self) {
         let Some(gateway) = self.serving().await else { return std::future::pending().await };
