@@ -152,16 +152,27 @@ impl<P: Payload> Backlog<P> {
         })
     }
 
+    /// Returns the waiting messages that follow `job` and have its ordering key, or like it have none.
+    pub(super) fn behind<'a>(&'a mut self, job: &'a Job<P>) -> impl Iterator<Item = &'a mut Job<P>> {
+        let order = &self.order;
+        let key = job.ordering_key(order);
+        self.waiting.iter_mut().filter(move |later| later.rank() > job.rank() && later.ordering_key(order) == key)
+    }
+
+    pub(super) fn has_waiting(&self, matches: impl Fn(&Job<P>) -> bool) -> bool {
+        self.waiting.iter().any(matches)
+    }
+
     /// Returns the priority of the first waiting message.
     pub(super) fn first_priority(&self) -> Option<u8> {
         self.waiting.front().map(|job| job.priority)
     }
 
-    /// Takes the last waiting messages until the others fit in `max`. The first one stays, as do those that have failed.
+    /// Takes the last waiting messages until the others fit in `max`. The first one stays, as do those that were tried.
     pub(super) fn take_excess(&mut self, max: Volume) -> Vec<Job<P>> {
         let mut jobs = Vec::new();
         while self.waiting.len() > 1 && (self.waiting.len() > max.messages || self.waiting_bytes > max.bytes) {
-            if self.waiting.back().is_some_and(|job| job.stalls.max(job.failures) > 0) {
+            if self.waiting.back().is_some_and(|job| job.has_failed() || job.early_confirmation.is_some()) {
                 break;
             }
             jobs.extend(self.waiting.pop_back().inspect(|job| self.waiting_bytes -= job.bytes()));

@@ -260,6 +260,10 @@ impl Intake {
         };
         match verdict {
             Verdict::Confirmed(response) => Ok(response),
+            // The item is at fault, but its source would take an ambiguous failure for an outage.
+            Verdict::Returned(failure) if failure.is_ambiguous() && self.binding.on_error == OnError::Requeue => {
+                Err(Failure::retryable(failure))
+            }
             Verdict::Returned(failure) => Err(failure),
             Verdict::GivenUp(failure) => {
                 Box::pin(self.give_up(&request, &failure, attempts, on_error)).await.map(|()| Response::done())

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
+use super::lookahead::EarlyConfirmation;
 use crate::binding::Order;
 use crate::broker::QueueRule;
 use crate::runtime::Instant;
@@ -66,6 +67,11 @@ pub(super) struct Job<P> {
     pub(super) stalls: u32,
     /// How many of those were ambiguous failures of this message alone.
     pub(super) ambiguous_failures: u32,
+    /// When the first of those happened.
+    pub(super) failing_since: Option<Instant>,
+    /// Whether its last attempt has been put off for a second lookahead.
+    pub(super) is_rechecked: bool,
+    pub(super) early_confirmation: Option<Box<EarlyConfirmation>>,
     /// Its priority in a local queue. It waits before all messages of a lower one.
     pub(super) priority: u8,
     /// The number of the first request that started after the target was first unavailable for this message alone.
@@ -89,6 +95,9 @@ impl<P: Payload> Job<P> {
             failures: 0,
             stalls: 0,
             ambiguous_failures: 0,
+            failing_since: None,
+            is_rechecked: false,
+            early_confirmation: None,
             priority: 0,
             suspect_since: None,
             max_batch: usize::MAX,
@@ -121,6 +130,25 @@ impl<P: Payload> Job<P> {
         self.rule.earlier_attempts.saturating_add(self.failures)
     }
 
+    /// Returns whether this many failed attempts reach its receive limit.
+    pub(super) fn is_limit(&self, attempts: u32) -> bool {
+        attempts >= self.payload.queue_rule(attempts).max_receive_count.unwrap_or(self.rule.max_attempts)
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.stalls > 0 || self.failures > 0
+    }
+
+    /// Returns how many of its targets, statements or outputs are done.
+    pub(super) fn parts_done(&self) -> PartsDone {
+        PartsDone { outputs: self.confirmed_outputs.len(), steps: count_steps(&self.progress) }
+    }
+
+    pub(super) fn forget_progress(&mut self) {
+        self.progress = Progress::default();
+        self.confirmed_outputs.clear();
+    }
+
     /// Returns the key that it shares with the messages that it must not overtake; `None` if there are none.
     pub(super) fn ordering_key(&self, order: &Order) -> Option<&str> {
         match order {
@@ -130,4 +158,17 @@ impl<P: Payload> Job<P> {
             Order::Unordered => None,
         }
     }
+}
+
+/// Changes whenever a part of a message takes effect.
+#[derive(PartialEq, Eq)]
+pub(super) struct PartsDone {
+    outputs: usize,
+    /// Those of the current output.
+    steps: usize,
+}
+
+fn count_steps(progress: &Progress) -> usize {
+    let of_parts: usize = progress.parts.iter().map(count_steps).sum();
+    progress.steps + usize::from(progress.response.is_some()) + of_parts
 }

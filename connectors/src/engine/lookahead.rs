@@ -1,85 +1,203 @@
-//! Tells a bad message from an outage when the order lets no other message go first.
+//! Finds out whether the target works while a message keeps failing with an ambiguous error, and the order lets no other
+//! message go first.
 //!
-//! Once a message has reached its receive limit on ambiguous failures, the next ones are sent one by one. If the target
-//! accepts one, those before it are at fault. They are not retried, because that would break the order.
+//! A lookahead sends the messages behind that suspect one by one, until the target accepts one. It settles none of them
+//! and gives none up: each returns to its position in the backlog. The acceptance is only
+//! [`Evidence`](super::blame::Evidence), by which the suspect's next failures count against its receive limit.
+//!
+//! When the accepted message has its turn, it is confirmed without another request, unless an earlier message may have
+//! overwritten it meanwhile. Then it is sent again, so that the target ends with the newest value.
 
 use std::time::Duration;
 
+use super::backlog::Backlog;
 use super::job::{Job, Payload};
 use crate::runtime::Instant;
 use crate::source::OnError;
-use crate::{Failure, Progress};
+use crate::{Failure, FailureClass, Progress, Response};
 
-/// How many messages behind the first one may fail before a lookahead ends as an outage.
+/// How many messages behind the suspect may fail before a lookahead ends as an outage.
 pub const MAX_LOOKAHEAD_MESSAGES: usize = 4;
-/// Minimum interval between two lookaheads in an outage.
+/// Minimum interval between two lookaheads in an outage. One that meets the end of the outage costs a duplicate.
 const LOOKAHEAD_INTERVAL: Duration = Duration::from_secs(300);
-/// The interval is at least this many times the duration of the lookahead. An outage that ends meanwhile costs
-/// dead letters, so that must stay unlikely with slow timeouts too.
-const INTERVAL_PER_DURATION: u32 = 20;
+/// A request that fails after this long may have timed out. It is just under the shortest `timeout_seconds`.
+const MIN_TIMEOUT: Duration = Duration::from_millis(900);
 
-/// A lookahead in progress. Its messages keep no ordering key busy, because no other request starts meanwhile.
-pub(super) struct Lookahead<P> {
-    /// The messages that have failed, in order, each with its last failure.
-    pub(super) suspects: Vec<(Job<P>, Failure)>,
-    started_at: Instant,
+/// The target's confirmation of a message that a lookahead sent before its turn.
+pub(super) struct EarlyConfirmation {
+    pub(super) response: Response,
+    /// Whether an earlier message may have taken effect after it.
+    pub(super) is_overwritten: bool,
 }
 
-/// A lookahead in which the target accepted nothing.
-pub(super) struct FailedLookahead {
-    /// How many messages behind the first one it tried.
+/// The lookaheads of one scheduler. No other request is in flight during one.
+#[derive(Default)]
+pub(super) struct Lookahead {
+    /// The positions of the suspect and of the messages that have failed behind it; empty between lookaheads.
+    failed: Vec<u64>,
+    /// The last lookahead, if the target has accepted nothing in it or since.
+    outage: Option<Outage>,
+    /// Whether the backlog may hold an [`EarlyConfirmation`]. Without one, requests need not search it.
+    has_confirmations: bool,
+}
+
+struct Outage {
+    /// How many messages behind the suspect were tried.
     tried: usize,
     repeat_at: Instant,
 }
 
-impl<P: Payload> Lookahead<P> {
-    pub(super) fn new(job: Job<P>, failure: Failure) -> Self {
-        Self { suspects: vec![(job, failure)], started_at: Instant::now() }
+impl Lookahead {
+    pub(super) fn is_active(&self) -> bool {
+        !self.failed.is_empty()
     }
 
-    /// Adds a message that has failed too.
-    pub(super) fn add(&mut self, mut job: Job<P>, failure: Failure) {
-        // A part that has overtaken an earlier message must be sent again after it.
-        let has_overtaken = self.suspects.iter().any(|(earlier, _)| is_ahead(&job.progress, &earlier.progress));
-        if has_overtaken || !job.outputs.is_empty() || !job.confirmed_outputs.is_empty() {
-            job.progress = Progress::default();
-            job.confirmed_outputs.clear();
+    /// Returns whether it is time to try the messages behind one that has just failed.
+    pub(super) fn is_due<P: Payload>(&self, suspect: &Job<P>, backlog: &Backlog<P>) -> bool {
+        if !is_eligible(suspect) || !keeps_failing(suspect) {
+            return false;
         }
 
-        self.suspects.push((job, failure));
+        let count = candidates(suspect, backlog).take(MAX_LOOKAHEAD_MESSAGES).count();
+        // A lookahead that ran out of messages is repeated as soon as there are more.
+        let may_repeat = |outage: &Outage| count > outage.tried || Instant::now() >= outage.repeat_at;
+        count > 0 && self.outage.as_ref().is_none_or(may_repeat)
     }
 
-    pub(super) fn is_exhausted(&self) -> bool {
-        self.suspects.len() > MAX_LOOKAHEAD_MESSAGES
+    pub(super) fn start<P: Payload>(&mut self, mut suspect: Job<P>, backlog: &mut Backlog<P>) {
+        self.failed.push(suspect.position);
+        suspect.max_batch = 1;
+        backlog.put_back(vec![suspect]);
     }
 
-    pub(super) fn to_failed(&self) -> FailedLookahead {
-        let interval = LOOKAHEAD_INTERVAL.max(self.started_at.elapsed() * INTERVAL_PER_DURATION);
-        FailedLookahead { tried: self.suspects.len() - 1, repeat_at: Instant::now() + interval }
+    /// Takes the next message to try, or ends the lookahead as an outage. A message that the target has already accepted
+    /// is the last resort, because it makes a duplicate.
+    pub(super) fn take_next<P: Payload>(&mut self, backlog: &mut Backlog<P>) -> Option<Job<P>> {
+        let candidates = || backlog.unblocked().take_while(|job| is_eligible(job));
+        let is_untried = |job: &&Job<P>| !self.failed.contains(&job.position);
+
+        let mut next = None;
+        if self.failed.len() <= MAX_LOOKAHEAD_MESSAGES {
+            next = candidates().filter(|job| job.early_confirmation.is_none()).find(is_untried);
+        }
+        if next.is_none() {
+            next = candidates().filter(|job| job.early_confirmation.is_some()).last().filter(is_untried);
+        }
+
+        let Some(position) = next.map(|job| job.position) else {
+            self.end_as_outage(self.failed.len() - 1);
+            return None;
+        };
+        backlog.take_one(|job| job.position == position)
+    }
+
+    /// Ends the lookahead with a message that the target has accepted, which then waits for its turn.
+    pub(super) fn record_success<P: Payload>(&mut self, mut job: Job<P>, response: Response, backlog: &mut Backlog<P>) {
+        self.failed.clear();
+        self.has_confirmations = true;
+
+        job.early_confirmation = Some(Box::new(EarlyConfirmation { response, is_overwritten: false }));
+        job.max_batch = 1;
+        forget_progress_from(&mut job, backlog);
+        backlog.insert(job);
+    }
+
+    /// Returns a message that has failed too to its position. The failure does not count against it.
+    pub(super) fn record_failure<P: Payload>(&mut self, mut job: Job<P>, failure: &Failure, backlog: &mut Backlog<P>) {
+        self.failed.push(job.position);
+        if is_outage(failure) {
+            self.end_as_outage(MAX_LOOKAHEAD_MESSAGES);
+        }
+
+        // A part that has overtaken an earlier message must be sent again after it.
+        let has_overtaken = backlog
+            .unblocked()
+            .take_while(|earlier| earlier.rank() < job.rank())
+            .any(|earlier| is_ahead(&job.progress, &earlier.progress));
+        if has_overtaken || !job.outputs.is_empty() || !job.confirmed_outputs.is_empty() {
+            forget_progress_from(&mut job, backlog);
+        }
+
+        job.stalls = job.stalls.saturating_add(1);
+        job.max_batch = 1;
+        backlog.insert(job);
+    }
+
+    /// Records that messages may have taken effect, so that those that were accepted ahead of them are sent again.
+    pub(super) fn record_write<P: Payload>(&mut self, jobs: &[Job<P>], backlog: &mut Backlog<P>) {
+        if !self.has_confirmations {
+            return;
+        }
+
+        for job in jobs {
+            for confirmation in backlog.behind(job).filter_map(|later| later.early_confirmation.as_mut()) {
+                confirmation.is_overwritten = true;
+            }
+        }
+
+        // During a lookahead, the message in flight may have one.
+        self.has_confirmations = self.is_active() || backlog.has_waiting(|job| job.early_confirmation.is_some());
+    }
+
+    /// Lets the next lookahead start at any time, because the target has accepted a message.
+    pub(super) fn forget_outage(&mut self) {
+        self.outage = None;
+    }
+
+    pub(super) fn cancel(&mut self) {
+        self.failed.clear();
+    }
+
+    fn end_as_outage(&mut self, tried: usize) {
+        self.failed.clear();
+        self.outage = Some(Outage { tried, repeat_at: Instant::now() + LOOKAHEAD_INTERVAL });
     }
 }
 
-impl FailedLookahead {
-    /// Returns whether the interval has elapsed, or the lookahead ran out of messages and there are more now.
-    pub(super) fn may_repeat(&self, candidates: usize) -> bool {
-        candidates.min(MAX_LOOKAHEAD_MESSAGES) > self.tried || Instant::now() >= self.repeat_at
-    }
-
-    /// Lets only the interval allow another lookahead.
-    pub(super) fn wait_for_interval(&mut self) {
-        self.tried = MAX_LOOKAHEAD_MESSAGES;
-    }
+/// Returns whether a failure is certainly not the fault of its message.
+pub(super) fn is_outage(failure: &Failure) -> bool {
+    failure.class() == FailureClass::Unavailable && !failure.is_ambiguous()
 }
 
-/// Returns whether a message can take part in a lookahead, which may give it up.
-pub(super) fn is_eligible<P>(job: &Job<P>) -> bool {
+/// Returns whether a request may have taken effect although it failed: its connection broke, or it timed out.
+pub(super) fn is_outcome_unknown(failure: &Failure, duration: Duration) -> bool {
+    is_outage(failure) || failure.is_ambiguous() && duration >= MIN_TIMEOUT
+}
+
+/// Returns whether the last attempt of a suspect counts only after a second lookahead, because an outage may have begun
+/// since the first. That takes another message to try.
+pub(super) fn needs_recheck<P: Payload>(suspect: &Job<P>, backlog: &Backlog<P>) -> bool {
+    !suspect.is_rechecked
+        && suspect.is_limit(suspect.attempts().saturating_add(1))
+        && candidates(suspect, backlog).any(|job| job.early_confirmation.is_some())
+        && candidates(suspect, backlog).any(|job| job.early_confirmation.is_none())
+}
+
+fn candidates<'a, P: Payload>(suspect: &'a Job<P>, backlog: &'a Backlog<P>) -> impl Iterator<Item = &'a Job<P>> {
+    backlog.unblocked_without(suspect).take_while(|job| is_eligible(job))
+}
+
+fn is_eligible<P>(job: &Job<P>) -> bool {
     job.rule.on_error != OnError::Block
 }
 
-/// Returns whether a message has reached its receive limit, if its ambiguous failures count.
-pub(super) fn is_at_limit<P: Payload>(job: &Job<P>) -> bool {
-    let attempts = job.attempts().saturating_add(job.ambiguous_failures);
-    attempts >= job.payload.queue_rule(attempts).max_receive_count.unwrap_or(job.rule.max_attempts)
+/// Returns whether a message has failed as often as its receive limit allows, and for as long as its rule's first backoff.
+/// A shorter fault is no reason to depart from the order.
+fn keeps_failing<P: Payload>(job: &Job<P>) -> bool {
+    let min_duration = match job.rule.on_error {
+        // Its backoff must not hold up the others.
+        OnError::Requeue => Duration::ZERO,
+        _ => job.payload.queue_rule(1).backoff.unwrap_or_default(),
+    };
+
+    job.is_limit(job.attempts().saturating_add(job.ambiguous_failures))
+        && job.failing_since.is_some_and(|since| since.elapsed() >= min_duration)
+}
+
+/// Makes the next attempt at a message send all of its parts. The messages behind it must then do the same.
+fn forget_progress_from<P: Payload>(job: &mut Job<P>, backlog: &mut Backlog<P>) {
+    job.forget_progress();
+    backlog.behind(job).for_each(Job::forget_progress);
 }
 
 /// Returns whether `later` has a confirmation that `earlier` lacks.

@@ -3,9 +3,9 @@
 //! A failure counts against a message only if the message was sent alone, and either the error is about that message or
 //! the target demonstrably accepts others. A failed batch is halved until that is the case. Any other failure is an
 //! outage: the circuit breaker opens and the messages wait. If the order lets no other message go first, a
-//! [`Lookahead`] decides.
+//! [`Lookahead`] supplies the evidence.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use super::backlog::Backlog;
 use super::blame::{Evidence, Stall};
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
 use super::job::{Job, Payload, RetryRule};
-use super::lookahead::{self, FailedLookahead, Lookahead, MAX_LOOKAHEAD_MESSAGES};
+use super::lookahead::{self, Lookahead};
 use super::outputs;
 use super::rejections::Rejection;
 use super::skip::Blocker;
@@ -86,9 +86,7 @@ pub(super) struct Scheduler<P> {
     next_request: u64,
     evidence: Evidence,
     pub(super) may_look_ahead: bool,
-    lookahead: Option<Lookahead<P>>,
-    /// The last lookahead since the target accepted a message.
-    failed_lookahead: Option<FailedLookahead>,
+    lookahead: Lookahead,
     last_request_was_retry: bool,
     wake_at: Option<Instant>,
     /// Changes when an operator skips a message.
@@ -102,6 +100,8 @@ struct Attempt<P> {
     outcome: BatchOutcome,
     /// Whether the target has confirmed a message. One that a transform drops is confirmed without it.
     is_accepted: bool,
+    /// Whether anything may have taken effect at the target, even if the request failed.
+    may_have_written: bool,
 }
 
 impl<P: Payload> Scheduler<P> {
@@ -123,8 +123,7 @@ impl<P: Payload> Scheduler<P> {
             next_request: 0,
             evidence: Evidence::default(),
             may_look_ahead: true,
-            lookahead: None,
-            failed_lookahead: None,
+            lookahead: Lookahead::default(),
             last_request_was_retry: false,
             wake_at: None,
             skipped: state.skips.subscribe(),
@@ -148,7 +147,7 @@ impl<P: Payload> Scheduler<P> {
 
     /// Returns whether another request could start if there were a message for it.
     pub(super) fn has_capacity(&self) -> bool {
-        self.lookahead.is_none() && self.in_flight.len() < self.breaker.capacity(self.concurrency)
+        !self.lookahead.is_active() && self.in_flight.len() < self.breaker.capacity(self.concurrency)
     }
 
     /// Starts as many requests as the order, the concurrency and the circuit breaker allow. Returns whether a batch is
@@ -168,37 +167,68 @@ impl<P: Payload> Scheduler<P> {
                 self.backlog.release(&withdrawn);
             }
             has_batch |= jobs.len() > 1;
-            if !jobs.is_empty() {
-                let attempt = self.attempt(jobs);
-                self.in_flight.push(attempt);
-                self.next_request += 1;
+            if let [job] = jobs.as_mut_slice()
+                && let Some(early) = job.early_confirmation.take_if(|early| !early.is_overwritten)
+            {
+                self.confirm_without_request(jobs, early.response);
+            } else if !jobs.is_empty() {
+                self.start_request(jobs);
             }
         }
         has_batch
     }
 
-    fn attempt(&mut self, mut jobs: Vec<Job<P>>) -> BoxFuture<'static, Attempt<P>> {
+    fn start_request(&mut self, mut jobs: Vec<Job<P>>) {
         let chain = Arc::clone(&self.chain);
-        let number = self.next_request;
         let batches = self.batches;
-        let Some(transform) = self.transform.clone() else { return attempt(chain, batches, number, jobs).boxed() };
-        let binding = Arc::clone(&self.binding);
-        let turn = OptionFuture::from(self.turns.as_mut().map(Turns::next));
-        Box::pin(async move {
-            let turn = turn.await;
-            let (outcome, is_accepted) =
-                outputs::Attempt::new(&chain, batches, &mut jobs, turn).run(&binding, &transform).await;
-            Attempt { number, jobs, outcome, is_accepted }
-        })
+        let transform = self.transform.clone().map(|transform| {
+            let turn = OptionFuture::from(self.turns.as_mut().map(Turns::next));
+            (transform, Arc::clone(&self.binding), turn)
+        });
+        let number = self.next_request;
+        self.next_request += 1;
+
+        self.in_flight.push(Box::pin(async move {
+            let started_at = Instant::now();
+            let parts_done = jobs.first().map(Job::parts_done);
+
+            let (outcome, is_accepted) = match transform {
+                Some((transform, binding, turn)) => {
+                    let turn = turn.await;
+                    outputs::Attempt::new(&chain, batches, &mut jobs, turn).run(&binding, &transform).boxed().await
+                }
+                None => {
+                    let outcome = send(&chain, batches, &mut jobs).await;
+                    let is_accepted = !outcome.confirmed.is_empty();
+                    (outcome, is_accepted)
+                }
+            };
+
+            let is_unknown = |failure| lookahead::is_outcome_unknown(failure, started_at.elapsed());
+            let may_have_written = is_accepted
+                || jobs.len() > 1
+                || jobs.first().map(Job::parts_done) != parts_done
+                || outcome.failure.as_ref().is_some_and(is_unknown);
+            Attempt { number, jobs, outcome, is_accepted, may_have_written }
+        }));
     }
 
-    /// Takes the messages that are not in flight, because the binding is stopping.
+    /// Confirms a message in its turn with the response that it got in a lookahead. That says nothing about the target now.
+    fn confirm_without_request(&mut self, jobs: Vec<Job<P>>, response: Response) {
+        let outcome = BatchOutcome::confirmed(vec![response]);
+        let attempt = Attempt { number: self.next_request, jobs, outcome, is_accepted: false, may_have_written: false };
+        self.in_flight.push(ready(attempt).boxed());
+    }
+
+    /// Takes the messages that are not in flight, because the binding is stopping or its queue is paused.
     pub(super) fn take_unstarted(&mut self) -> Vec<Job<P>> {
         self.wake_at = None;
-        if self.is_idle() {
-            self.end_lookahead();
+        // The message in flight would otherwise come first, and be confirmed before those that it has overtaken.
+        if self.lookahead.is_active() && !self.is_idle() {
+            return Vec::new();
         }
 
+        self.lookahead.cancel();
         self.backlog.take_all()
     }
 
@@ -209,7 +239,7 @@ impl<P: Payload> Scheduler<P> {
 
     /// Stops reporting the failed ones among messages that went back to their queue, because they may never return.
     pub(super) fn forget_released(&self, jobs: &[Job<P>]) {
-        for job in jobs.iter().filter(|job| job.stalls.max(job.failures) > 0) {
+        for job in jobs.iter().filter(|job| job.has_failed()) {
             self.state.skips.forget(job.fingerprint());
         }
         if let Some(job) = jobs.iter().rfind(|job| job.failures > 0)
@@ -265,9 +295,7 @@ impl<P: Payload> Scheduler<P> {
             () = deadline => {}
         }
         for mark in self.state.skips.marks() {
-            if let Some(job) =
-                self.backlog.take_one(|job| job.stalls.max(job.failures) > 0 && job.fingerprint() == mark)
-            {
+            if let Some(job) = self.backlog.take_one(|job| job.has_failed() && job.fingerprint() == mark) {
                 let failure = self.state.skips.forget(mark);
                 self.give_up_skipped(job, failure.unwrap_or_else(|| Failure::retryable("skipped by an operator")));
             }
@@ -287,10 +315,13 @@ impl<P: Payload> Scheduler<P> {
         self.state.skips.set_blocker(Blocker { id, failure: failure.clone(), fingerprint: job.fingerprint() });
     }
 
-    fn finish(&mut self, Attempt { number, jobs, outcome, is_accepted }: Attempt<P>) {
+    fn finish(&mut self, Attempt { number, jobs, outcome, is_accepted, may_have_written }: Attempt<P>) {
         let is_alone = jobs.len() == 1;
+        if may_have_written {
+            self.lookahead.record_write(&jobs, &mut self.backlog);
+        }
         if is_accepted {
-            self.blame_suspects();
+            self.lookahead.forget_outage();
             self.evidence.record_confirmation(number);
             self.state.record_acceptance();
             self.breaker.record_success();
@@ -298,6 +329,10 @@ impl<P: Payload> Scheduler<P> {
                 self.state.set_target_healthy(String::new());
             }
         }
+        if self.lookahead.is_active() {
+            return self.finish_in_lookahead(jobs, outcome, is_accepted);
+        }
+
         if !self.state.skips.is_empty() {
             for job in jobs.iter().take(outcome.confirmed.len()) {
                 self.state.skips.forget(job.fingerprint());
@@ -308,13 +343,12 @@ impl<P: Payload> Scheduler<P> {
             self.conclude(job, Verdict::Confirmed(response));
         }
         let mut jobs: Vec<Job<P>> = jobs.collect();
-        let Some(failure) = outcome.failure else { return self.backlog.put_back(jobs) };
-        if self.lookahead.is_some() {
-            return self.add_suspect(jobs, &failure);
-        }
+        let Some(failure) = outcome.failure else {
+            self.backlog.put_back(jobs);
+            return self.end_idle_outage();
+        };
 
-        let is_blamed =
-            is_alone && failure.is_ambiguous() && jobs.iter().all(|job| self.evidence.blames(job.suspect_since));
+        let is_blamed = is_alone && failure.is_ambiguous() && jobs.iter_mut().all(|job| self.judge(job));
         if failure.class() == FailureClass::Unavailable && !is_blamed {
             return self.stall(jobs, &failure);
         }
@@ -327,6 +361,20 @@ impl<P: Payload> Scheduler<P> {
         } else if let Some(job) = jobs.pop() {
             self.reject(job, failure);
         }
+    }
+
+    /// Decides whether an ambiguous failure counts against its message.
+    fn judge(&self, job: &mut Job<P>) -> bool {
+        if !self.evidence.blames(job.suspect_since) {
+            return false;
+        }
+        if lookahead::needs_recheck(job, &self.backlog) {
+            job.is_rechecked = true;
+            job.suspect_since = None;
+            return false;
+        }
+
+        true
     }
 
     fn conclude(&mut self, job: Job<P>, verdict: Verdict) {
@@ -359,11 +407,10 @@ impl<P: Payload> Scheduler<P> {
 
         if is_ambiguous && let [job] = jobs.as_mut_slice() {
             job.ambiguous_failures = job.ambiguous_failures.saturating_add(1);
-            // A silent target could return during the lookahead, and good messages would be blamed.
+            job.failing_since.get_or_insert_with(Instant::now);
+            // A target that fails its probe is down, which needs no further evidence.
             if was_reachable && self.needs_lookahead(job) {
-                self.backlog.release(job);
-                self.lookahead = jobs.pop().map(|job| Lookahead::new(job, failure.clone()));
-                return;
+                return self.lookahead.start(jobs.remove(0), &mut self.backlog);
             }
         }
 
@@ -379,7 +426,7 @@ impl<P: Payload> Scheduler<P> {
 
     /// Returns whether the messages behind one that has just failed are tried now.
     fn needs_lookahead(&self, job: &Job<P>) -> bool {
-        if !self.may_look_ahead || !self.is_idle() || !lookahead::is_eligible(job) || !lookahead::is_at_limit(job) {
+        if !self.may_look_ahead || !self.is_idle() {
             return false;
         }
         // Messages that may go first anyway show whose fault it is.
@@ -387,69 +434,50 @@ impl<P: Payload> Scheduler<P> {
             return false;
         }
 
-        let next = self.backlog.unblocked_without(job).take(MAX_LOOKAHEAD_MESSAGES);
-        let candidates = next.take_while(|next| lookahead::is_eligible(next)).count();
-        candidates > 0 && self.failed_lookahead.as_ref().is_none_or(|failed| failed.may_repeat(candidates))
+        self.lookahead.is_due(job, &self.backlog)
     }
 
     /// Sends the next message of a lookahead, although the circuit breaker is open.
     fn continue_lookahead(&mut self) {
-        while self.lookahead.is_some() && self.is_idle() {
-            let next =
-                self.backlog.unblocked().next().filter(|job| lookahead::is_eligible(job)).map(|job| job.position);
-            let Some(job) = next.and_then(|position| self.backlog.take_one(|job| job.position == position)) else {
-                return self.end_lookahead();
-            };
-
-            if !job.payload.is_withdrawn() {
-                let attempt = self.attempt(vec![job]);
-                self.in_flight.push(attempt);
-                self.next_request += 1;
+        while self.lookahead.is_active() && self.is_idle() {
+            if let Some(job) = self.lookahead.take_next(&mut self.backlog)
+                && !job.payload.is_withdrawn()
+            {
+                self.start_request(vec![job]);
             }
         }
     }
 
-    /// Records that a message of a lookahead has failed.
-    fn add_suspect(&mut self, jobs: Vec<Job<P>>, failure: &Failure) {
-        let Some(lookahead) = &mut self.lookahead else { return };
-        for job in jobs {
-            lookahead.add(job, failure.clone());
-        }
+    /// Handles the outcome of a message that was sent before its turn.
+    fn finish_in_lookahead(&mut self, mut jobs: Vec<Job<P>>, outcome: BatchOutcome, is_accepted: bool) {
+        let Some(job) = jobs.pop() else { return };
 
-        if failure.class() == FailureClass::Unavailable && !failure.is_ambiguous() {
-            self.breaker.record_outage(failure);
-        } else if !lookahead.is_exhausted() {
-            return;
-        }
-
-        self.end_lookahead();
-        if let Some(failed) = &mut self.failed_lookahead {
-            failed.wait_for_interval();
+        match outcome.into_single() {
+            Ok(response) if is_accepted => self.lookahead.record_success(job, response, &mut self.backlog),
+            // A message that the transform drops has no order to keep.
+            Ok(response) => self.verdicts.push((job, Verdict::Confirmed(response))),
+            Err(failure) => {
+                if lookahead::is_outage(&failure) {
+                    self.breaker.record_outage(&failure);
+                }
+                self.lookahead.record_failure(job, &failure, &mut self.backlog);
+            }
         }
     }
 
-    /// Ends a lookahead as an outage. Its messages return to their positions.
-    fn end_lookahead(&mut self) {
-        let Some(lookahead) = self.lookahead.take() else { return };
-
-        self.failed_lookahead = Some(lookahead.to_failed());
-        for (job, _) in lookahead.suspects {
-            self.backlog.insert(job);
+    /// Confirms a message that the target accepted in a lookahead and rejects now, as it would any duplicate.
+    fn confirm_duplicate(&mut self, job: Job<P>, response: Response, failure: &Failure) {
+        tracing::warn!(
+            binding = &*self.binding,
+            id = job.payload.message().id,
+            failure = %failure.one_line(),
+            "target accepted the message before its turn and rejects the repeat; it counts as delivered, out of order"
+        );
+        if self.breaker.is_closed() {
+            self.state.set_target_healthy(String::new());
         }
-    }
 
-    /// Applies `on_error` to the failed messages of a lookahead, because the target has accepted one behind them.
-    fn blame_suspects(&mut self) {
-        self.failed_lookahead = None;
-        let Some(lookahead) = self.lookahead.take() else { return };
-
-        for (mut job, failure) in lookahead.suspects {
-            // The rejection counts the last attempt.
-            job.failures = job.failures.saturating_add(job.ambiguous_failures.saturating_sub(1));
-            // A source may discard an item that it gets back with a permanent failure.
-            let is_returned = job.rule.on_error == OnError::Requeue;
-            self.reject(job, if is_returned { Failure::retryable(failure) } else { Failure::permanent(failure) });
-        }
+        self.conclude(job, Verdict::Confirmed(response));
     }
 
     /// Counts a failure against a message.
@@ -460,9 +488,16 @@ impl<P: Payload> Scheduler<P> {
             self.backlog.release(&job);
             return self.give_up_skipped(job, skipped);
         }
+
+        let is_final = failure.class() == FailureClass::Permanent || job.is_limit(job.attempts());
+        if (is_final || job.rule.on_error == OnError::Requeue)
+            && !failure.is_ambiguous()
+            && let Some(early) = job.early_confirmation.take()
+        {
+            return self.confirm_duplicate(job, early.response, &failure);
+        }
+
         let queue_rule = job.payload.queue_rule(job.attempts());
-        let max_attempts = queue_rule.max_receive_count.unwrap_or(job.rule.max_attempts);
-        let is_final = failure.class() == FailureClass::Permanent || job.attempts() >= max_attempts;
         let binding = &*self.binding;
         let id = &job.payload.message().id;
         let gives_up = is_final && matches!(job.rule.on_error, OnError::Skip | OnError::DeadLetter);
@@ -500,8 +535,9 @@ impl<P: Payload> Scheduler<P> {
     }
 }
 
-async fn attempt<P: Payload>(chain: Arc<Chain>, batches: Batches, number: u64, mut jobs: Vec<Job<P>>) -> Attempt<P> {
-    let outcome = if let [job] = jobs.as_mut_slice() {
+/// Sends messages that have no transform.
+async fn send<P: Payload>(chain: &Chain, batches: Batches, jobs: &mut Vec<Job<P>>) -> BatchOutcome {
+    if let [job] = jobs.as_mut_slice() {
         match job.payload.request() {
             Ok(request) => chain.resume(request, &mut job.progress).await.into(),
             Err(failure) => BatchOutcome::failed(failure),
@@ -509,14 +545,11 @@ async fn attempt<P: Payload>(chain: Arc<Chain>, batches: Batches, number: u64, m
     } else {
         let requests: Result<Vec<_>, _> = jobs.iter().map(|job| job.payload.request()).collect();
         match requests {
-            Ok(requests) if batches.are_unordered => {
-                confirmed_first(&mut jobs, chain.execute_unordered(requests).await)
-            }
+            Ok(requests) if batches.are_unordered => confirmed_first(jobs, chain.execute_unordered(requests).await),
             Ok(requests) => chain.execute_batch(requests).await,
             Err(failure) => BatchOutcome::failed(failure),
         }
-    };
-    Attempt { number, jobs, is_accepted: !outcome.confirmed.is_empty(), outcome }
+    }
 }
 
 /// Moves the failed messages of an unordered batch to its end, so that no confirmed one is sent again.

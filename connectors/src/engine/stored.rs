@@ -288,7 +288,10 @@ impl Pipeline {
         let Some(queue) = self.consumer.as_local_queue() else { return };
         // With this margin, the broker agrees that they have expired, and does not deliver them again.
         let before = runtime::wall().0.saturating_sub(EXPIRY_MARGIN_NANOS);
-        let expired = std::iter::from_fn(|| self.scheduler.backlog.take_one(|job| job.payload.has_expired(before)));
+        // A message that the target has accepted in a lookahead was delivered in time.
+        let has_expired =
+            |job: &Job<StoredMessage>| job.payload.has_expired(before) && job.early_confirmation.is_none();
+        let expired = std::iter::from_fn(|| self.scheduler.backlog.take_one(has_expired));
         let jobs: Vec<Job<StoredMessage>> = expired.collect();
         self.release(queue, &jobs);
     }

@@ -13,7 +13,7 @@ use kubemq_drivers::targets::{consul, s3};
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-use super::{Call, Reply, aws, aws_error, azure, google, google_error, listen, ok, serve, xml_error};
+use super::{Reply, aws, aws_error, azure, google, google_error, listen, ok, serve, xml_error};
 use crate::clouds::mapped;
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{Properties, connected, extended, message};
@@ -64,6 +64,9 @@ async fn aws_kinds_wait() {
     let function = with("run", json!({"function_name": "f"}));
     let namespace = with("put_metrics", json!({"namespace": "shop"}));
     let cluster = with("create_tags", json!({"resource_arn": "a"}));
+    let bucket = |url: &str| aws(url, &[("bucket", "orders"), ("key", "a")]);
+    let s3_errors =
+        [xml_error(403, "AccessDenied"), xml_error(404, "NoSuchBucket"), xml_error(400, "KMS.DisabledException")];
     join_all([
         waits(&sqs::KIND, sqs_queue, "a", &three("Successful"), errors("QueueDoesNotExist", "KmsDisabled")),
         waits(&sns::KIND, topic, "a", &published, sns_errors),
@@ -75,39 +78,9 @@ async fn aws_kinds_wait() {
         waits(&lambda::KIND, function, "{}", "{}", usual("RuntimeVersionDeletedException")),
         waits(&metrics::KIND, namespace, r#"[{"Value": 1}]"#, "<R/>", usual("OptInRequired")),
         waits(&redshift::KIND, cluster, "{}", "<R/>", errors("ResourceNotFoundFault", "Throttling")),
+        waits(&s3::AWS, bucket, "a", "", s3_errors),
     ])
     .await;
-}
-
-/// `AccessDenied` is ambiguous, and a fault that ends during a lookahead costs dead letters. No probe is sent during
-/// one, so each fault lasts until the next probe.
-#[tokio::test]
-async fn s3_waits() {
-    let run = async |(case, error): (Case, Reply)| {
-        let is_faulty = Arc::new(AtomicBool::new(false));
-        let is_ending = Arc::new(AtomicBool::new(false));
-        let respond = {
-            let is_faulty = Arc::clone(&is_faulty);
-            let is_ending = Arc::clone(&is_ending);
-            move |call: &Call| {
-                if call.method != "PUT" && is_ending.swap(false, Ordering::SeqCst) {
-                    is_faulty.store(false, Ordering::SeqCst);
-                }
-                if is_faulty.load(Ordering::SeqCst) { error.clone() } else { ok("") }
-            }
-        };
-
-        let properties = aws(&serve(respond).await, &[("bucket", "orders"), ("key", "a")]);
-        let set_fault = async |is_on: bool| {
-            let flag = if is_on { &is_faulty } else { &is_ending };
-            flag.store(true, Ordering::SeqCst);
-        };
-        faults::waits(&s3::AWS, &properties, case, set_fault).await;
-    };
-
-    let errors =
-        [xml_error(403, "AccessDenied"), xml_error(404, "NoSuchBucket"), xml_error(400, "KMS.DisabledException")];
-    join_all(CASES.into_iter().zip(errors).map(run)).await;
 }
 
 #[tokio::test]
