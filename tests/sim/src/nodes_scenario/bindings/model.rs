@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_connectors::Failure;
-use kubemq_connectors::engine::MAX_LOOKAHEAD_MESSAGES;
 
 /// A message. Its number is its position among the sends, which are made one at a time.
 #[derive(Clone, Default)]
@@ -24,8 +23,9 @@ pub(super) struct Model {
     is_keyed: bool,
     /// The response to every request, while the target is down.
     outage: Option<Failure>,
-    ambiguous_outages: usize,
-    /// The messages that failed in an ambiguous outage. A lookahead may blame them.
+    /// How many more requests fail, if that ends the outage.
+    remaining_failures: Option<u64>,
+    /// The messages that failed in an ambiguous outage. A lookahead may overtake them.
     suspects: BTreeSet<usize>,
     written: BTreeSet<usize>,
     /// The sequences that were written to each key, in order.
@@ -38,8 +38,13 @@ impl Model {
     }
 
     pub(super) fn set_outage(&mut self, outage: Option<Failure>) {
-        self.ambiguous_outages += usize::from(outage.as_ref().is_some_and(Failure::is_ambiguous));
         self.outage = outage;
+        self.remaining_failures = None;
+    }
+
+    /// Ends the outage after this many requests. A lookahead is so short that a random time rarely falls into it.
+    pub(super) fn end_outage_after(&mut self, failures: u64) {
+        self.remaining_failures = Some(failures);
     }
 
     /// Checks the connection, which an ambiguous outage does not affect.
@@ -49,6 +54,11 @@ impl Model {
 
     /// Returns the target's response to a message.
     pub(super) fn respond(&mut self, number: usize) -> Result<(), Failure> {
+        match &mut self.remaining_failures {
+            Some(0) => self.set_outage(None),
+            Some(remaining) => *remaining -= 1,
+            None => {}
+        }
         if self.outage.as_ref().is_some_and(Failure::is_ambiguous) {
             self.suspects.insert(number);
         }
@@ -93,7 +103,7 @@ impl Model {
         }
 
         let good: BTreeSet<usize> = dead_letters.iter().copied().filter(|it| self.sent[*it].poison.is_none()).collect();
-        if !good.is_subset(&self.suspects) || good.len() > self.ambiguous_outages * MAX_LOOKAHEAD_MESSAGES {
+        if !good.is_empty() {
             return Err(format!("the good messages {good:?} are dead letters"));
         }
 
@@ -126,6 +136,16 @@ mod tests {
     fn repeats_in_order_and_other_keys_are_allowed() {
         assert_eq!(check(false, &[0, 1, 2, 0, 1, 2], &[]), Ok(()));
         assert_eq!(check(true, &[1, 0, 2], &[]), Ok(()));
+    }
+
+    #[test]
+    fn ambiguous_outage_excuses_no_dead_letter() {
+        let mut model = Model::new(false);
+        model.sent.push(Sent { key: 0, poison: None, is_acknowledged: true });
+        model.set_outage(Some(Failure::ambiguous("status 500")));
+        assert!(model.respond(0).unwrap_err().is_ambiguous());
+
+        assert!(model.check_end(&[0].into()).unwrap_err().contains("dead letters"));
     }
 
     #[test]

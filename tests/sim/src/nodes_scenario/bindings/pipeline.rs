@@ -22,6 +22,8 @@ const LIVE_KEYS: u64 = 3;
 const MESSAGES_PER_KEY_SET: u64 = 12;
 /// Only the first two of this many messages can be poison. A longer row would look like an outage.
 const POISON_INTERVAL: u64 = 25;
+/// Enough for a batch to be halved, for its first message to reach its limit, and for a lookahead.
+const MAX_SHORT_OUTAGE_REQUESTS: u64 = 9;
 /// How long a binding may take to drain. After a lookahead in an outage, it waits five minutes for the next one.
 const DRAIN_SECONDS: u64 = 420;
 /// Time for the repeats that follow the last new message.
@@ -115,13 +117,17 @@ impl Pipeline {
 
     async fn interrupt(&self, client: Client) {
         while client.is_running() {
-            let outage = match client.rng.below(12) {
+            let choice = client.rng.below(12);
+            let outage = match choice {
                 0 => Some(Failure::unavailable("connection refused")),
-                1 => Some(Failure::ambiguous("status 500")),
+                1 | 2 => Some(Failure::ambiguous("status 500")),
                 _ => None,
             };
 
             self.model.lock().set_outage(outage);
+            if choice == 2 {
+                self.model.lock().end_outage_after(1 + client.rng.below(MAX_SHORT_OUTAGE_REQUESTS));
+            }
             client.sleep_up_to(6_000).await;
         }
 
@@ -150,6 +156,7 @@ impl Pipeline {
             world.sleep(Duration::from_secs(1)).await;
         }
         world.sleep(QUIET_PERIOD).await;
+        dead_letters.extend(self.take_dead_letters().await?);
 
         let model = self.model.lock();
         model.check_end(&dead_letters).map_err(|reason| format!("{}: {reason}", self.name))?;
