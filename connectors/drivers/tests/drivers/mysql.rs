@@ -3,6 +3,8 @@
 use kubemq_connectors::{FailureClass, Fault, Response, Target};
 use kubemq_drivers::targets::sql::{MYSQL, PERCONA, SINGLESTORE};
 use serde_json::{Value, json};
+use sqlx::mysql::MySqlConnectOptions;
+use sqlx::{ConnectOptions as _, Executor as _};
 
 use crate::compliance;
 use crate::compliance::binding::{self, Store};
@@ -153,6 +155,26 @@ async fn values_keep_their_types_and_a_timeout_cancels() {
     let running = "select id from information_schema.processlist where state = 'User sleep'";
     assert_eq!(run(&*requests, "query", running).await, Value::Null);
     assert_eq!(run(&*requests, "query", "select * from t").await, expected);
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn row_lock_is_never_the_fault_of_a_message() {
+    let server = Mysql::start().await;
+    let port = server.process.port;
+    let login = MySqlConnectOptions::new().host("127.0.0.1").port(port).username("tester").password(Mysql::PASSWORD);
+    let mut holder = login.database("store").connect().await.unwrap();
+    let lock = "create table t (n int) engine = InnoDB; insert into t values (0); begin; select * from t for update";
+    holder.execute(sqlx::raw_sql(lock)).await.unwrap();
+
+    let settings = [("statement", "update t set n = n + 1"), ("timeout_seconds", "11")];
+    let target = connected(&MYSQL, &extended(properties(port), &settings)).await;
+    let failure = target.execute(message("m", b"")).await.unwrap_err();
+    assert_eq!(failure.fault(), Fault::Availability, "{failure}");
+    assert!(failure.to_string().contains("holds the lock"), "{failure}");
+
+    holder.execute(sqlx::raw_sql("commit")).await.unwrap();
+    target.execute(message("m", b"")).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,6 +1,13 @@
 //! Decides whose fault an error of a database is.
 
+use std::time::Duration;
+
 use kubemq_connectors::Failure;
+
+/// Returns how long a statement may wait for a lock. That ends before its own timeout, so that the error names the lock.
+pub(super) fn lock_timeout(statement_timeout: Duration) -> Duration {
+    statement_timeout * 9 / 10
+}
 
 /// What caused an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,8 +24,10 @@ pub(super) enum Cause {
     Denied,
     /// The server does not let the user log in.
     Login,
-    /// The statement ran too long, or waited too long for a lock.
+    /// The statement ran too long.
     TimedOut,
+    /// Another transaction holds a lock that the statement needs. However long that lasts, the message is not at fault.
+    Locked,
     /// The server is down, full or read-only.
     Outage,
     /// The values, the set-up or another client may be at fault.
@@ -54,6 +63,7 @@ impl Cause {
             (Self::Denied, false) => Failure::ambiguous(text).with_advice(GRANT),
             (Self::Login, _) => self.connect_failure(text),
             (Self::TimedOut | Self::Unknown, _) => Failure::ambiguous(text),
+            (Self::Locked, _) => Failure::unavailable(text).with_advice("end the transaction that holds the lock"),
             (Self::Outage, _) => Failure::unavailable(text),
         }
     }
@@ -84,6 +94,7 @@ mod tests {
             (Cause::Denied, Unknown, Setup),
             (Cause::Login, Setup, Setup),
             (Cause::Unknown, Unknown, Unknown),
+            (Cause::Locked, Availability, Availability),
             (Cause::Outage, Availability, Availability),
         ] {
             let faults = [false, true].map(|is_configured| cause.failure(String::new(), is_configured).fault());

@@ -3,11 +3,13 @@
 use kubemq_connectors::Fault;
 use kubemq_drivers::targets::sql::POSTGRES;
 use serde_json::json;
+use sqlx::{Connection as _, Executor as _, PgConnection};
 
 use super::{exec, prepared, properties, query};
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{connect, connected, extended, message};
 use crate::servers::free_port;
+use crate::servers::pgbouncer::PgBouncer;
 use crate::servers::postgres::Postgres;
 
 #[tokio::test]
@@ -26,8 +28,33 @@ async fn set_up_faults_cost_no_message() {
     ] {
         let set_fault = async |is_on| exec(&*admin, if is_on { break_it } else { repair }).await;
         faults::waits(&POSTGRES, &table, case, set_fault).await;
+
+        // A fault that ends during a lookahead repeats a message.
+        assert_eq!(query(&*admin, "select count(distinct id) as n from t").await, json!([{"n": 6}]));
+        exec(&*admin, "truncate t").await;
     }
-    assert_eq!(query(&*admin, "select count(*) as n from t").await, json!([{"n": 24}]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn row_lock_is_never_the_fault_of_a_message() {
+    let (server, admin) = prepared("create table t (n int); insert into t values (0)").await;
+    let pooler = PgBouncer::start(&server, "").await;
+    let mut holder = PgConnection::connect(&Postgres::url(server.process.port)).await.unwrap();
+
+    for port in [server.process.port, pooler.process.port] {
+        let settings = [("statement", "update t set n = n + 1"), ("timeout_seconds", "10")];
+        let target = connected(&POSTGRES, &extended(properties(port), &settings)).await;
+
+        holder.execute(sqlx::raw_sql("begin; select * from t for update")).await.unwrap();
+        let failure = target.execute(message("m", b"")).await.unwrap_err();
+        assert_eq!(failure.fault(), Fault::Availability, "{failure}");
+        assert!(failure.to_string().contains("holds the lock"), "{failure}");
+
+        holder.execute(sqlx::raw_sql("commit")).await.unwrap();
+        target.execute(message("m", b"")).await.unwrap();
+    }
+    assert_eq!(query(&*admin, "select n from t").await, json!([{"n": 2}]));
 }
 
 #[tokio::test]

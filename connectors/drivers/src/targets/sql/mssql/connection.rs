@@ -13,7 +13,7 @@ use super::errors::{ServerError, convert};
 use super::options::Login;
 use super::{schema, values};
 use crate::targets::sql::argument::Argument;
-use crate::targets::sql::cause::Cause;
+use crate::targets::sql::cause::{Cause, lock_timeout};
 use crate::targets::sql::driver::{Connection, Prepared, TableSchema};
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::rows::Rows;
@@ -68,7 +68,9 @@ pub(super) async fn connect(login: &Login, timeout: Duration) -> Result<Box<dyn 
             connected => {
                 let mut connection =
                     MssqlConnection { client: connected.map_err(convert)?, timeout, has_isolation_level: false };
-                connection.batch(SETTINGS).await?;
+                connection
+                    .batch(&format!("{SETTINGS}; SET LOCK_TIMEOUT {}", lock_timeout(timeout).as_millis()))
+                    .await?;
                 return Ok(Box::new(connection));
             }
         }
@@ -215,7 +217,8 @@ impl Connection for MssqlConnection {
             // The server cannot describe every valid statement, and misses a temporary table that it creates. The
             // values are then sent as text, unless the attempt has cost the transaction.
             let is_final = ServerError::of(&error).is_none_or(|error| {
-                error.cause == Cause::TimedOut || error.is_wrong_statement() && is_stateless(&sql, Quotes::Mssql)
+                matches!(error.cause, Cause::TimedOut | Cause::Locked)
+                    || error.is_wrong_statement() && is_stateless(&sql, Quotes::Mssql)
             });
             if is_final || self.transaction_state().await? != state {
                 return Err(error);

@@ -64,7 +64,7 @@ fn cause(number: u32, severity: u8) -> Cause {
         4064 | 18452 | 18456 | 18470 | 18486..=18488 | 40532 | 40615 => Cause::Login,
         // From 17 on, the server lacks a resource such as memory or log space. From 20 on, it closes the connection.
         _ if severity >= 17 => Cause::Outage,
-        1222 => Cause::TimedOut,
+        1222 => Cause::Locked,
         // 1088 is also the response to `SET IDENTITY_INSERT` without the privilege ALTER.
         229 | 230 | 262 | 297 | 300 | 916 | 1088 | 8104 => Cause::Denied,
         // A missing or existing object, a parameter, or types that never convert.
@@ -126,7 +126,7 @@ mod tests {
             (Cause::Outage, &[(40613, 17), (49918, 16), (4060, 11), (3906, 16), (9002, 17), (596, 21)][..]),
             (Cause::Invalid, &[(245, 16), (2628, 16), (8115, 16)]),
             (Cause::Rejected, &[(2627, 14), (547, 16), (515, 16), (50000, 16)]),
-            (Cause::TimedOut, &[(1222, 16)]),
+            (Cause::Locked, &[(1222, 16)]),
             (Cause::Login, &[(18456, 14), (40615, 14)]),
             (Cause::Statement, &[(102, 15)]),
             (Cause::Schema, &[(208, 16), (2812, 16), (8655, 16), (11728, 16)]),

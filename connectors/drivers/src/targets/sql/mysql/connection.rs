@@ -14,6 +14,7 @@ use sqlx::{SqlSafeStr as _, Statement as _};
 use super::login::Login;
 use super::{schema, values};
 use crate::targets::sql::argument::Argument;
+use crate::targets::sql::cause::lock_timeout;
 use crate::targets::sql::driver::{Connection, Prepared, TableSchema};
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::rows::Rows;
@@ -25,6 +26,7 @@ const VALUE_OVERHEAD_BYTES: usize = 16;
 pub(super) async fn connect(login: &Arc<Login>, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
     let mut connection = login.connect().await?;
     login.set_variables(&mut connection).await?;
+    limit_lock_waits(&mut connection, timeout).await?;
     let max_packet = schema::variable(&mut connection, "max_allowed_packet").await?;
     let max_packet_bytes = max_packet.parse().unwrap_or(usize::MAX);
     let own = "SELECT CAST(id AS CHAR), host FROM information_schema.processlist WHERE id = CONNECTION_ID()";
@@ -39,6 +41,19 @@ pub(super) async fn connect(login: &Arc<Login>, timeout: Duration) -> Result<Box
     };
     let watchdog = Watchdog { login: Arc::clone(login), thread, timeout };
     Ok(Box::new(MysqlConnection { connection, watchdog, max_packet_bytes }))
+}
+
+/// Ends a wait for a row lock before the watchdog would. A shorter timeout of the server or the session stays.
+async fn limit_lock_waits(connection: &mut MySqlConnection, timeout: Duration) -> Result<(), sqlx::Error> {
+    let seconds = lock_timeout(timeout).as_secs().max(1);
+    let limit =
+        format!("SET innodb_lock_wait_timeout = CAST(LEAST(@@innodb_lock_wait_timeout, {seconds}) AS UNSIGNED)");
+
+    match connection.execute(sqlx::raw_sql(AssertSqlSafe(limit))).await {
+        // Another database with this protocol may lack the variable.
+        Ok(_) | Err(sqlx::Error::Database(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 struct MysqlConnection {

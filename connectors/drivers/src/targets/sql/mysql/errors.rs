@@ -32,8 +32,9 @@ fn cause(number: u16, code: &str) -> Cause {
         | 1047 | 1053 | 1077 | 1290 | 1792 | 1836 | 1874 | 1927 | 3032 | 3100 | 3169 => Cause::Outage,
         // A wrong or expired password, a locked account, a host that is not allowed, or a login without TLS.
         ACCESS_DENIED | 1130 | 1251 | 1698 | 1820 | 1862 | 3118 | 3159 | 3955 | 4151 => Cause::Login,
-        // A lock wait or a statement that timed out or was canceled.
-        1205 | 1317 | 1969 | 3024 => Cause::TimedOut,
+        1205 => Cause::Locked,
+        // A statement that timed out or was canceled.
+        1317 | 1969 | 3024 => Cause::TimedOut,
         1044 | 1142 | 1143 | 1227 | 1345 | 1370 => Cause::Denied,
         // A missing or existing object.
         1007 | 1008 | 1046 | 1049 | 1050 | 1051 | 1054 | 1060 | 1061 | 1091 | 1109 | 1146 | 1305 | 1356 | 1449 | 1932
@@ -68,7 +69,8 @@ mod tests {
             (Cause::Login, &[(1045, "28000"), (1862, "HY000")]),
             (Cause::Invalid, &[(1406, "22001"), (1366, "HY000"), (1690, "22003")]),
             (Cause::Rejected, &[(1062, "23000"), (1364, "HY000"), (3819, "HY000"), (5001, "45000")]),
-            (Cause::TimedOut, &[(1205, "HY000"), (1317, "70100"), (1969, "70100"), (3024, "HY000")]),
+            (Cause::Locked, &[(1205, "HY000")]),
+            (Cause::TimedOut, &[(1317, "70100"), (1969, "70100"), (3024, "HY000")]),
             (Cause::Denied, &[(1142, "42000"), (1143, "42000"), (1370, "42000")]),
             (Cause::Statement, &[(1064, "42000"), (1136, "21S01")]),
             (Cause::Schema, &[(1146, "42S02"), (1305, "42000"), (1449, "HY000"), (167, "22003")]),

@@ -16,6 +16,7 @@ use sqlx::{SqlSafeStr as _, Statement as _, TypeInfo as _};
 use super::options::Options;
 use super::values;
 use crate::targets::sql::argument::Argument;
+use crate::targets::sql::cause::lock_timeout;
 use crate::targets::sql::driver::{Column, Connection, PasswordSource, Prepared, TableSchema};
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::pool::CONNECT_TIMEOUT;
@@ -75,13 +76,20 @@ impl Connector {
                 if !self.is_postgres || ask(&mut connection, limit).await?.is_none() {
                     ask(&mut connection, format!("SET statement_timeout = {milliseconds}")).await?;
                 }
+                if self.is_postgres {
+                    ask(&mut connection, LIMIT_LOCK_WAITS.to_owned()).await?;
+                }
                 (connection, None)
             }
             None => {
                 let options = self.login(server).await?.extra_float_digits(None).statement_cache_capacity(0);
                 let connection = PgConnection::connect_with(&options).await?;
                 self.is_behind_pooler.store(true, Ordering::Relaxed);
-                (connection, Some(format!("SET LOCAL statement_timeout = {milliseconds}")))
+                let mut limits = format!("SET LOCAL statement_timeout = {milliseconds}");
+                if self.is_postgres {
+                    limits.push_str(&format!("; SET LOCAL lock_timeout = {}", lock_timeout(timeout).as_millis()));
+                }
+                (connection, Some(limits))
             }
         };
         // Unlike other settings, a pooler keeps this one apart for each client.
@@ -119,6 +127,11 @@ impl Connector {
         Ok(Some(connection))
     }
 }
+
+/// Sets the [`lock_timeout`] for the session's statement timeout, unless the role or the database has a shorter one.
+const LIMIT_LOCK_WAITS: &str = "SELECT set_config(l.name, (s.setting::bigint * 9 / 10)::text, false) \
+    FROM pg_settings l, pg_settings s WHERE l.name = 'lock_timeout' AND s.name = 'statement_timeout' \
+    AND l.setting::bigint NOT BETWEEN 1 AND s.setting::bigint * 9 / 10";
 
 /// Returns the first value of a statement, or an empty string if it has none. Returns `None` if the server rejects the
 /// statement, as other databases with this protocol may.

@@ -67,7 +67,8 @@ fn cause_of_code(code: &str) -> Cause {
         | "42P01" | "42P04" | "42P06" | "42P07" | "42P10" | "42P17" | "55000" => Cause::Schema,
         "42501" => Cause::Denied,
         "28000" | "28P01" => Cause::Login,
-        "55P03" | "57014" => Cause::TimedOut,
+        "55P03" => Cause::Locked,
+        "57014" => Cause::TimedOut,
         // The server is a read-only standby, as after a failover.
         "25006" => Cause::Outage,
         // The connection; resources such as disk space; a shutdown; the server's own I/O.
@@ -90,7 +91,8 @@ mod tests {
             ("42601 42804 42883 0A000", Cause::Statement),
             ("42P01 42P10 3D000 2200H 428C9 55000", Cause::Schema),
             ("42501", Cause::Denied),
-            ("57014 55P03", Cause::TimedOut),
+            ("55P03", Cause::Locked),
+            ("57014", Cause::TimedOut),
             ("40001 40P01 XX000 XX001 22ZZZ", Cause::Unknown),
         ] {
             for code in codes.split(' ') {
