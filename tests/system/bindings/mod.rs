@@ -2,6 +2,7 @@
 
 mod bridges;
 mod dead_letters;
+mod delivery;
 mod examples;
 mod gateway;
 mod kafka;
