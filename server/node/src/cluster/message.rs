@@ -34,7 +34,7 @@ pub(crate) enum LinkMessage {
 struct WireMessage {
     #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26")]
     notification: Option<Notification>,
-    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 60")]
+    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 60, 71")]
     request: Option<WireRequest>,
 }
 
@@ -89,6 +89,8 @@ pub(crate) enum WireRequest {
     ReadHolders(HoldersRequest),
     #[prost(message, tag = "60")]
     Coordinate(JsonRequest),
+    #[prost(message, tag = "71")]
+    ReplaceStream(StreamRequest),
 }
 
 impl WireRequest {
@@ -104,6 +106,7 @@ impl WireRequest {
         | Self::ReadHealth(call)
         | Self::Coordinate(JsonRequest { call, .. })
         | Self::ReadHolders(HoldersRequest { call, .. })
+        | Self::ReplaceStream(StreamRequest { call, .. })
         | Self::ReadReport(ReportRequest { call, .. })
         | Self::SettleTransaction(Settle { call, .. })
         | Self::ReadCounters(PatternRequest { call, .. })) = self;
@@ -354,6 +357,19 @@ pub(crate) struct JsonRequest {
     pub(super) call: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) json: Bytes,
+}
+
+/// The wire form of [`ReplaceStream`](super::requests::ReplaceStream).
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct StreamRequest {
+    #[prost(uint64, tag = "1")]
+    pub(super) call: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub(super) key: Bytes,
+    #[prost(uint64, tag = "3")]
+    pub(super) successor_node: u64,
+    #[prost(bool, tag = "4")]
+    pub(super) is_for_leader: bool,
 }
 
 /// A request about some messages of one queue.

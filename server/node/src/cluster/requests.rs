@@ -15,7 +15,7 @@ use super::Link;
 use super::counters::Channels;
 use super::message::{
     HoldersRequest, JsonRequest, Part, PatternRequest, Peek, QueueRequest, Reply, ReportRequest, ServerMessage, Settle,
-    WireRegister, WireRequest, WireReserved,
+    StreamRequest, WireRegister, WireRequest, WireReserved,
 };
 use super::request::{Request, RequestError};
 use crate::dispatch::Reserved;
@@ -198,6 +198,36 @@ impl Request for ReadHolders {
 
     fn decode_response(reply: Reply) -> Result<Self::Response, RequestError> {
         reply.bytes.and_then(|bytes| serde_json::from_slice(&bytes).ok()).ok_or(MALFORMED)
+    }
+}
+
+/// Asks a node to end the queue streams of a consumer that has opened a new one. The node rejects the request unless the
+/// leader has their messages back. Needs protocol level 7.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct ReplaceStream {
+    /// Identifies the consumer.
+    pub(crate) key: Bytes,
+    /// The node with the new stream, which ends its older ones itself.
+    pub(crate) successor_node: u64,
+    /// Whether the node must be the leader, and pass the request on to all others.
+    pub(crate) is_for_leader: bool,
+}
+
+impl Request for ReplaceStream {
+    type Response = ();
+    type Transport = Link;
+
+    fn encode(self) -> EncodedRequest {
+        let Self { key, successor_node, is_for_leader } = self;
+        WireRequest::ReplaceStream(StreamRequest { call: 0, key, successor_node, is_for_leader }).into()
+    }
+
+    fn encode_response((): Self::Response) -> Reply {
+        Reply::default()
+    }
+
+    fn decode_response(_: Reply) -> Result<Self::Response, RequestError> {
+        Ok(())
     }
 }
 
@@ -408,6 +438,7 @@ pub(crate) enum Incoming {
     PreparePurge(PreparePurge, Responder<PreparePurge>),
     CountMembers(CountMembers, Responder<CountMembers>),
     ReadHolders(ReadHolders, Responder<ReadHolders>),
+    ReplaceStream(ReplaceStream, Responder<ReplaceStream>),
     ReadPart(ReadPart, Responder<ReadPart>),
     Flush(Flush, Responder<Flush>),
     SettleTransaction(SettleTransaction, Responder<SettleTransaction>),
@@ -441,6 +472,9 @@ impl Incoming {
             }
             WireRequest::ReadHolders(HoldersRequest { call, channel, sequences }) => {
                 Self::ReadHolders(ReadHolders { queue: ChannelId(channel), sequences }, Responder::new(call))
+            }
+            WireRequest::ReplaceStream(StreamRequest { call, key, successor_node, is_for_leader }) => {
+                Self::ReplaceStream(ReplaceStream { key, successor_node, is_for_leader }, Responder::new(call))
             }
             WireRequest::ReadPart(Part { call, entry, part }) => {
                 let part = u16::try_from(part).unwrap_or(u16::MAX);

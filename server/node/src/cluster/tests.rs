@@ -67,6 +67,10 @@ fn requests() {
     check_request(AwaitArrival { queue: queue() }, "0a0772050809120171");
     check_request(PreparePurge { queue: queue() }, "0a077a050809120171");
     check_request(ReadPart { entry: 2, part: 3 }, "0a098a0106080910021803");
+    check_request(
+        ReplaceStream { key: "k".into(), successor_node: 2, is_for_leader: true },
+        "0a0cba0409080912016b18022001",
+    );
     check_request(ReadHolders { queue: ChannelId(2), sequences: vec![3] }, "0a0a920307080910021a0103");
     check_request(Flush, "0a03980109");
     check_request(SettleTransaction { client: Some("c".to_owned()), request: "ack".into() }, "0a08c201050809120163");

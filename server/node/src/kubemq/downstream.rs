@@ -10,6 +10,9 @@
 //! When the stream ends, all unsettled messages return to their queue. If it ends because the connection broke, that
 //! counts as a delivery, because the message may have crashed the client. Auto-acked messages are already gone from
 //! their queue, so they are sent before the stream ends, even during shutdown.
+//!
+//! A bridge puts two keys into the metadata of its Gets. With `x-uncounted`, which the response repeats, only a nack
+//! counts against the messages. With `x-consumer`, the stream also replaces earlier ones of that name.
 
 use std::collections::VecDeque;
 use std::future::Future as _;
@@ -22,6 +25,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{Fuse, FuturesUnordered};
 use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use kubemq_broker::Outcome;
+use kubemq_proto::downstream::UNCOUNTED_CLOSE;
 use kubemq_proto::framed::Framed;
 use kubemq_proto::kubemq::{
     QueuesDownstreamRequest, QueuesDownstreamRequestType as Type, QueuesDownstreamResponse as Response,
@@ -34,7 +38,8 @@ use kubemq_runtime::{Instant, OnFailure};
 use super::queues::check_empty;
 use super::settlement::{self, Settling, empty_response};
 use super::{remote_settlement, validate};
-use crate::session::stream::{Ended, ResponseSender, StreamLatencies};
+use crate::session::named_streams::{NamedStream, Replacement};
+use crate::session::stream::{Ended, ResponseSender, Stop, StreamLatencies};
 use crate::session::transactions::StreamTransactions;
 use crate::session::{
     Consumer, DeferredAck, DeliveryBatch, Error, Fetch, Held, MemoryReservation, OversizeWatch, Session,
@@ -49,6 +54,7 @@ pub const MAX_OPEN_TRANSACTIONS: usize = 64 * 1024;
 pub const MAX_PENDING_SETTLEMENTS: usize = 16 * 1024;
 /// If a connection breaks within this time after a stream was canceled, the stream counts as broken too.
 const DISCONNECT_GRACE_PERIOD: Duration = Duration::from_millis(100);
+const CONSUMER_NAME: &str = "x-consumer";
 
 /// Serves one stream until it ends, and records the latency of its requests.
 ///
@@ -67,6 +73,7 @@ where
     let mut requests = requests.fuse();
     let mut sender = ResponseSender::new(responses, session.caller.stop.clone());
     let transactions = session.transactions();
+    let replaced = Stop::new();
     let mut stream = Downstream {
         session: session.clone(),
         last_client_id: String::new(),
@@ -82,8 +89,15 @@ where
         done: VecDeque::new(),
         oversize_watch: None,
         deferred_acks: VecDeque::new(),
+        replaced: replaced.clone(),
+        named: None,
     };
-    let ended = exchange(&mut stream, &mut requests, &mut sender).await;
+    let ended = tokio::select! {
+        biased;
+        ended = exchange(&mut stream, &mut requests, &mut sender) => ended,
+        // The exchange cannot check this itself, because it may be waiting for a client that no longer reads.
+        () = replaced.raised() => Ok(Ended::Disconnected),
+    };
     if matches!(ended, Ok(Ended::Disconnected)) {
         stream.drain_settlements(&mut requests);
     }
@@ -197,6 +211,10 @@ struct Downstream {
     oversize_watch: Option<OversizeWatch>,
     /// Responses whose messages are auto-acked unless the client rejects them as too large.
     deferred_acks: VecDeque<DeferredAck>,
+    /// Raised when the consumer has opened another stream under the same name.
+    replaced: Stop,
+    /// The last field, because the successor starts when it is dropped.
+    named: Option<NamedStream>,
 }
 
 impl Drop for Downstream {
@@ -250,6 +268,7 @@ struct Get {
     encoded: Option<Framed>,
     /// Whether the node acknowledges the messages for the client.
     auto_ack: bool,
+    is_uncounted: bool,
     /// Messages that the client must settle.
     held: Option<Held>,
     /// The memory reserved for the response.
@@ -259,6 +278,20 @@ struct Get {
     /// How many settlements must be applied before the response may be sent.
     after: u64,
     began: Instant,
+}
+
+impl Get {
+    async fn take(&mut self, replacement: Option<Replacement>) -> Result<Held, Error> {
+        if let Some(replacement) = replacement {
+            replacement.await?;
+            // That wait must not make the response count as late.
+            self.fetch.deadline = self.fetch.deadline.max(self.consumer.session().runtime().clock.now());
+        }
+
+        let mut held = self.consumer.take_for_response(self.fetch).await?;
+        held.is_uncounted = self.is_uncounted;
+        Ok(held)
+    }
 }
 
 impl Downstream {
@@ -338,7 +371,7 @@ impl Downstream {
     }
 
     fn get(&mut self, request: QueuesDownstreamRequest, began: Instant) -> Option<Response> {
-        let response = Response {
+        let mut response = Response {
             transaction_id: id::uuid(&self.session.runtime().random),
             ref_request_id: request.request_id.clone(),
             request_type_data: Type::Get.into(),
@@ -360,6 +393,14 @@ impl Downstream {
             return Some(self.error_response(response, &Rejection::QueueSubscribe));
         }
 
+        let is_uncounted = request.metadata.contains_key(UNCOUNTED_CLOSE);
+        if is_uncounted {
+            response.metadata.insert(UNCOUNTED_CLOSE.to_owned(), "true".to_owned());
+            if let Some(name) = request.metadata.get(CONSUMER_NAME) {
+                self.named.get_or_insert_with(|| consumer.name_stream(name, self.replaced.clone()));
+            }
+        }
+
         let wait_end = self.session.poll_wait_end(began, wanted.wait);
         let is_late = wait_end.is_none();
         let wait_end = wait_end.unwrap_or(began);
@@ -373,6 +414,7 @@ impl Downstream {
             response,
             encoded: None,
             auto_ack,
+            is_uncounted,
             held: None,
             memory: MemoryReservation::default(),
             bytes: 0,
@@ -390,9 +432,10 @@ impl Downstream {
         None
     }
 
-    fn begin(&mut self, get: Get) {
+    fn begin(&mut self, mut get: Get) {
+        let replacement = self.named.as_ref().map(|named| named.replacement.clone());
         self.taking.push(Box::pin(async move {
-            let taken = get.consumer.take_for_response(get.fetch).await;
+            let taken = get.take(replacement).await;
             if taken.as_ref().is_ok_and(Held::is_settled) {
                 get.consumer.session().finish_cut_wait(get.wait_end).await;
             }
@@ -448,7 +491,11 @@ impl Downstream {
     /// connection breaks. Client libraries cancel their streams just before they exit, so the disconnect shows only a
     /// moment later. Otherwise the client has closed the stream: see [`Held::close`].
     fn release_unsettled(&mut self) {
-        let held = self.transactions.take_all();
+        // Otherwise a waiting Get would be the first to receive them.
+        self.taking.clear();
+
+        let mut held = self.transactions.take_all();
+        held.retain(|held| !held.is_uncounted);
         if held.is_empty() {
             return;
         }

@@ -50,7 +50,7 @@ impl Held {
     /// needs a commit, and the result completes afterwards. It has no outcomes, because a close has no response.
     pub(crate) fn close(mut self) -> Option<Submitted> {
         let gateway = self.gateway().clone();
-        let queue = self.channel_id().filter(|_| !gateway.is_strict())?;
+        let queue = self.channel_id().filter(|_| !gateway.is_strict() && !self.is_uncounted)?;
 
         // The consumer may never have looked at the later messages of its batch.
         let first = self.unsettled().next().filter(|first| self.has_dead_letter_queue(*first))?;

@@ -62,6 +62,8 @@ pub struct Held {
     pub memory: MemoryReservation,
     /// The number of expired messages that were removed while taking these.
     pub expired: u32,
+    /// Whether only a nack counts as a failed delivery: neither a close, a broken connection nor `processingTimeout`.
+    pub(crate) is_uncounted: bool,
     pub(super) buffers: Buffers,
     /// When it is too late to send the messages, if ever.
     pub(super) send_by: Option<Instant>,
@@ -91,6 +93,7 @@ impl Held {
             deliveries: Vec::new(),
             memory: MemoryReservation::default(),
             expired: 0,
+            is_uncounted: false,
             buffers: Buffers::Separate,
             send_by: None,
             unsettled: UnsettledMessages::default(),

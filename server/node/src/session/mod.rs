@@ -29,6 +29,7 @@ mod inspect;
 pub(crate) mod kafka;
 mod key_backlog;
 pub mod lag;
+pub(crate) mod named_streams;
 mod notices;
 mod overdue;
 mod permit;
@@ -131,6 +132,7 @@ struct GatewayInner {
     closes: parking_lot::Mutex<closes::CloseCounts>,
     requeue_turns: arrival::RequeueTurns,
     holders: holders::Holders,
+    named_streams: named_streams::NamedStreams,
     late_queues: batching::LateQueues,
     stalls: parking_lot::Mutex<stalls::StallDetector>,
     key_backlogs: key_backlog::RecentCounts,
@@ -175,6 +177,7 @@ impl Gateway {
             closes: parking_lot::Mutex::default(),
             requeue_turns: arrival::RequeueTurns::default(),
             holders: holders::Holders::default(),
+            named_streams: named_streams::NamedStreams::default(),
             late_queues: batching::LateQueues::default(),
             stalls: parking_lot::Mutex::default(),
             key_backlogs: key_backlog::RecentCounts::default(),

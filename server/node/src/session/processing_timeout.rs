@@ -2,7 +2,7 @@
 //!
 //! The node that has the consumer's stream keeps the time, so a leader change neither stops nor restarts it. One task
 //! serves all streams, because a stream whose client has stopped reading makes no progress itself. Bindings have no
-//! transactions, and so are exempt.
+//! transactions, and so are exempt. So are the uncounted deliveries that the bindings of other brokers request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -62,6 +62,7 @@ struct Entry {
     transaction: SharedTransaction,
     queue: Arc<str>,
     delivered_at: Instant,
+    is_uncounted: bool,
     deadline: Option<Instant>,
     connection: Connection,
     /// Set while there is a deadline.
@@ -75,6 +76,10 @@ impl Entry {
     }
 
     fn deadline_under(&self, rules: &Rules) -> Option<Instant> {
+        if self.is_uncounted {
+            return None;
+        }
+
         Some(self.delivered_at + rules.resolve(Kind::Queue, &self.queue)?.processing_timeout?)
     }
 }
@@ -93,6 +98,7 @@ impl Transactions {
             transaction,
             queue: Arc::clone(held.shared_channel()),
             delivered_at,
+            is_uncounted: held.is_uncounted,
             deadline: None,
             connection: connection.clone(),
             job: None,

@@ -44,6 +44,10 @@ impl ServedLink {
             Incoming::ReadHolders(read, responder) => {
                 self.sender.send(responder.respond(server.gateway.local_holders(read.queue, &read.sequences)));
             }
+            Incoming::ReplaceStream(request, responder) => {
+                let gateway = server.gateway.clone();
+                self.respond(responder, async move { gateway.serve_replacement(request).await.then_some(()) });
+            }
             Incoming::ReadPart(read, responder) => {
                 let log = replica.log().clone();
                 // If a peer's repair started one here, a message that is corrupt on both would keep both repairing.
