@@ -413,6 +413,41 @@ pub trait StoredConsumer: Send + Sync + 'static {
     fn as_local_queue(&self) -> Option<&dyn LocalQueue> {
         None
     }
+
+    /// Returns what only a consumer of a queue in another broker can do.
+    fn as_remote_queue(&self) -> Option<&dyn RemoteQueue> {
+        None
+    }
+}
+
+/// A consumer of a queue in another broker.
+#[async_trait]
+pub trait RemoteQueue: Sync {
+    /// Returns whether the broker may count a crash or a timeout against the messages that this consumer holds.
+    fn counts_held_messages(&self) -> bool;
+
+    /// Returns all unsettled messages to their positions in the queue, without counting the delivery.
+    ///
+    /// # Errors
+    ///
+    /// [`Failure`] if the connection is lost.
+    async fn release_all(&self) -> Result<(), Failure>;
+
+    /// Receives the released messages again, and up to `extra` more, in polls of at most `poll_size`.
+    ///
+    /// # Errors
+    ///
+    /// [`Failure`] if the queue cannot be read now.
+    async fn reacquire(&self, extra: usize, poll_size: usize) -> Result<Reacquired, Failure>;
+}
+
+/// How a remote queue has changed while a consumer's messages were released.
+#[derive(Debug)]
+pub struct Reacquired {
+    /// The sequences that did not return, for example because another consumer has them.
+    pub gone: BTreeSet<u64>,
+    /// The messages that the consumer did not have before.
+    pub new: Vec<Delivery>,
 }
 
 /// A consumer of a queue in the local broker. Its prefetched messages follow the queue's pause and their TTL.

@@ -17,7 +17,7 @@
 //! | `messaging`, `oauth` | What the kinds for other message brokers share; OAuth 2.0 access tokens |
 //! | `chosen_by` | Whether the binding or the message names a destination |
 //! | `http` | The HTTP client |
-//! | `system_roots` | The system's CA certificates |
+//! | `linger`, `system_roots` | A socket option for libraries that lack it; the system's CA certificates |
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -37,6 +37,8 @@ mod folder;
 pub mod fuzzing;
 #[cfg(feature = "http")]
 mod http;
+#[cfg(any(feature = "amqp", feature = "http", feature = "mongodb", feature = "sql"))]
+mod linger;
 #[cfg(feature = "messaging")]
 mod messaging;
 #[cfg(feature = "http")]

@@ -141,6 +141,11 @@ impl<P: Payload> Scheduler<P> {
         self.next_position += 1;
     }
 
+    /// Returns whether no request is in flight, and the circuit breaker lets none start.
+    pub(super) fn is_waiting_for_target(&self) -> bool {
+        self.in_flight.is_empty() && self.breaker.capacity(1) == 0
+    }
+
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }

@@ -20,7 +20,7 @@ use super::priorities::Priorities;
 use super::scheduler::{RETRY_BACKOFF, Schedule, Scheduler, Verdict};
 use super::settle::Settler;
 use crate::binding::Order;
-use crate::broker::{Delivery, LocalQueue, StoredConsumer};
+use crate::broker::{Delivery, LocalQueue, RemoteQueue, StoredConsumer};
 use crate::runtime::{self, Instant};
 use crate::{Batching, Failure};
 
@@ -102,6 +102,13 @@ pub(super) async fn forward(
             if pipeline.scheduler.is_idle() && pipeline.settler.len() == 0 {
                 return Ok(());
             }
+        } else if let Some(queue) = consumer.as_remote_queue().filter(|queue| pipeline.must_release(*queue)) {
+            fetch = None;
+            let Some(new) = stop.run_until_cancelled(pipeline.wait_without_holding(queue).boxed()).await else {
+                return Ok(());
+            };
+            pipeline.add(new?, accept);
+            continue;
         } else if fetch.is_none()
             && let Some(max_messages) = pipeline.messages_to_fetch(is_outranked)
         {
@@ -270,6 +277,29 @@ impl Pipeline {
         true
     }
 
+    /// Returns whether the target is down, and another broker could count the wait against the prefetched messages.
+    fn must_release(&self, queue: &dyn RemoteQueue) -> bool {
+        self.scheduler.is_waiting_for_target()
+            && !self.scheduler.backlog.is_empty()
+            && self.settler.len() == 0
+            && queue.counts_held_messages()
+    }
+
+    /// Leaves the messages in their queue until the target is tried again, and returns the new ones that came back with
+    /// them. Their jobs stay, so that neither their attempts nor the confirmations of some of several targets are lost.
+    async fn wait_without_holding(&mut self, queue: &dyn RemoteQueue) -> Result<Vec<Delivery>, Failure> {
+        queue.release_all().await?;
+        self.scheduler.advance().await;
+
+        let extra = self.messages_to_fetch(false).unwrap_or(0);
+        let reacquired = queue.reacquire(extra, self.window.min(MAX_FETCH_MESSAGES)).await?;
+
+        let is_gone = |job: &Job<StoredMessage>| reacquired.gone.contains(&job.payload.sequence);
+        let jobs: Vec<_> = std::iter::from_fn(|| self.scheduler.backlog.take_one(is_gone)).collect();
+        self.scheduler.forget_released(&jobs);
+        Ok(reacquired.new)
+    }
+
     /// Checks the prefetched messages of a local queue, and reports their backoffs. Fails if the queue was deleted.
     fn review(&mut self) -> Result<(), Failure> {
         self.release_expired();
@@ -316,7 +346,9 @@ impl Pipeline {
             let own_limit = Some(job.payload.policy.max_receive_count).filter(|limit| *limit > 0);
             let is_last = rule.max_receive_count.into_iter().chain(own_limit).any(|limit| deliveries >= limit);
             let breaks_order = rule.backoff.is_some() && self.context.order != Order::Unordered;
-            if !is_last && !breaks_order {
+            // Another broker's limit is not known, and it stores a nacked message behind all others.
+            let is_remote = self.consumer.as_remote_queue().is_some();
+            if !is_last && !breaks_order && !is_remote {
                 self.settler.nack(job.payload.sequence, Duration::ZERO);
             }
         }

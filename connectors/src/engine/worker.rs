@@ -326,7 +326,10 @@ impl Worker {
         if self.is_local(values) {
             return Ok(local_broker.client(&client));
         }
-        Ok(Arc::new(Remote::new(values, &client, Arc::clone(&self.binding.name), local_broker)?))
+
+        let remote = Remote::new(values, &client, Arc::clone(&self.binding.name), local_broker)?;
+        let source = self.binding.sources.iter().position(|source| std::ptr::eq(&source.values, values));
+        Ok(Arc::new(remote.with_source_index(source.unwrap_or(0))))
     }
 
     /// Opens one of the binding's sources, and forwards its messages until `stop` is cancelled.

@@ -1,9 +1,9 @@
 //! The messages that a consumer has received from a remote queue.
 //!
-//! The remote broker delivers a message again if its `processingTimeout` passes, and then ignores the acknowledgement of
-//! the first delivery. Passed on twice, it would reach the target after later messages.
+//! Up to version 0.5.0, the remote broker delivers a message again if its `processingTimeout` passes, and then ignores
+//! the acknowledgement of the first delivery. Passed on twice, it would reach the target after later messages.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::offset::Offset;
@@ -40,6 +40,8 @@ impl Identity {
 pub(super) struct Held {
     /// Each unsettled message with the transaction in which it was last received.
     unsettled: BTreeMap<u64, (Identity, Arc<str>)>,
+    /// The messages that are back in their queue, while the binding still has its copies.
+    released: BTreeMap<u64, Offset>,
     /// Oldest first.
     acknowledged: VecDeque<Identity>,
 }
@@ -50,9 +52,12 @@ impl Held {
         let sequence = delivery.message.sequence;
         let new = Identity { offset: Offset::of(&delivery.message), receive_count: delivery.receive_count };
 
+        let released = self.released.remove(&sequence);
         let arrival = match self.unsettled.get(&sequence) {
             Some((earlier, _)) if new.repeats(*earlier) => Arrival::Held,
             Some(_) => return Arrival::Conflict,
+            None if released == Some(new.offset) => Arrival::Held,
+            None if released.is_some() => return Arrival::Conflict,
             None if new.receive_count > 1 && self.acknowledged.iter().any(|earlier| new.repeats(*earlier)) => {
                 Arrival::Acknowledged
             }
@@ -61,6 +66,26 @@ impl Held {
 
         self.unsettled.insert(sequence, (new, Arc::clone(transaction)));
         arrival
+    }
+
+    /// Records that all messages go back to their queue, and returns their transactions.
+    pub(super) fn release_all(&mut self) -> BTreeSet<Arc<str>> {
+        let mut transactions = BTreeSet::new();
+        for (sequence, (identity, transaction)) in std::mem::take(&mut self.unsettled) {
+            self.released.insert(sequence, identity.offset);
+            transactions.insert(transaction);
+        }
+        transactions
+    }
+
+    /// Returns how many released messages were not received again.
+    pub(super) fn released(&self) -> usize {
+        self.released.len()
+    }
+
+    /// Returns their sequences. They count as new from now on.
+    pub(super) fn forget_released(&mut self) -> BTreeSet<u64> {
+        std::mem::take(&mut self.released).into_keys().collect()
     }
 
     /// Stops holding a message, and returns its transaction.

@@ -3,6 +3,7 @@
 //! It uses KubeMQ's public API, so the remote broker may be any implementation. A broken connection is reopened by the
 //! next call. Open streams end, and the binding restarts.
 
+mod abortive;
 mod held;
 mod in_order;
 mod offset;
@@ -26,6 +27,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Status, Streaming};
 
+pub use self::abortive::abortive_channel;
 pub use self::in_order::{ENQUEUE_IN_ORDER, STORE_EVENTS_IN_ORDER};
 use crate::broker::{
     Broker, IncomingMessage, LocalBroker, Pattern, Policy, PubSubSubscriber, ReplyTo, RpcResponse, Start,
@@ -46,7 +48,10 @@ type GrpcClient = KubemqClient<Transport>;
 
 /// A client of a remote broker.
 pub struct Remote {
+    /// For subscriptions. It closes gracefully, so that their last acknowledgements arrive.
     client: GrpcClient,
+    /// For messages and requests, which must not arrive after the binding has given up on them.
+    writer: GrpcClient,
     /// The same connection, for the methods that the generated client does not have.
     grpc: Grpc<Transport>,
     /// When the last of their calls failed.
@@ -54,6 +59,7 @@ pub struct Remote {
     address: String,
     name: String,
     binding: Arc<str>,
+    source_index: usize,
     /// The local broker, which stores the offsets of subscriptions to the remote broker's stored events.
     local_broker: Arc<dyn LocalBroker>,
     runtime: Runtime,
@@ -73,20 +79,30 @@ impl Remote {
         local_broker: Arc<dyn LocalBroker>,
     ) -> Result<Self, Failure> {
         let token = values.optional("auth_token").map(str::parse).transpose();
-        let token = token
+        let token: Option<MetadataValue<Ascii>> = token
             .map_err(|_| Failure::permanent("`auth_token` contains characters that cannot be sent in a header"))?;
-        let transport = InterceptedService::new(endpoint(values)?.connect_lazy(), Token(token));
-        let client = KubemqClient::new(transport.clone());
+
+        let endpoint = endpoint(values)?;
+        let abortive = InterceptedService::new(abortive_channel(&endpoint, CONNECT_TIMEOUT), Token(token.clone()));
+        let graceful = InterceptedService::new(endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy(), Token(token));
+
         Ok(Self {
-            client: client.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES),
-            grpc: Grpc::new(transport),
+            client: grpc_client(graceful),
+            writer: grpc_client(abortive.clone()),
+            grpc: Grpc::new(abortive),
             batch_failed_at: Mutex::default(),
             address: values.text("address").to_owned(),
             name: name.to_owned(),
             binding,
+            source_index: 0,
             local_broker,
             runtime: Runtime::real(),
         })
+    }
+
+    /// Sets which of the binding's sources this client serves, so that two on one queue do not replace each other.
+    pub(crate) fn with_source_index(self, source_index: usize) -> Self {
+        Self { source_index, ..self }
     }
 
     /// Awaits a response, with extra time added to the usual timeout.
@@ -122,6 +138,12 @@ impl Remote {
     }
 }
 
+fn grpc_client(transport: Transport) -> GrpcClient {
+    KubemqClient::new(transport)
+        .max_decoding_message_size(MAX_MESSAGE_BYTES)
+        .max_encoding_message_size(MAX_MESSAGE_BYTES)
+}
+
 /// Returns the gRPC endpoint of the remote broker.
 fn endpoint(values: &Values) -> Result<Endpoint, Failure> {
     let address = values.text("address");
@@ -134,7 +156,6 @@ fn endpoint(values: &Values) -> Result<Endpoint, Failure> {
         return Err(invalid());
     }
     let endpoint = endpoint
-        .connect_timeout(CONNECT_TIMEOUT)
         .tcp_nodelay(true)
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(4 << 20)
@@ -162,7 +183,7 @@ fn endpoint(values: &Values) -> Result<Endpoint, Failure> {
 impl Broker for Remote {
     async fn send(&self, pattern: Pattern, message: Message, policy: &Policy) -> Result<(), Failure> {
         let message = self.queue_message(message, policy);
-        let mut client = self.client.clone();
+        let mut client = self.writer.clone();
         let error = if pattern == Pattern::Queue {
             let result = self.call(Duration::ZERO, client.send_queue_message(message)).await?;
             if result.is_error { Some(result.error) } else { None }
@@ -194,7 +215,7 @@ impl Broker for Remote {
             tags,
             ..wire::Request::default()
         };
-        let response = self.call(timeout, self.client.clone().send_request(request)).await?;
+        let response = self.call(timeout, self.writer.clone().send_request(request)).await?;
         let wire::Response { executed, error, metadata, body, tags, .. } = response;
         Ok(RpcResponse { executed, error, metadata, body, tags })
     }
@@ -243,7 +264,7 @@ impl Broker for Remote {
     }
 
     async fn probe(&self) -> Result<(), Failure> {
-        self.call(Duration::ZERO, self.client.clone().ping(wire::Empty {})).await.map(drop)
+        self.call(Duration::ZERO, self.writer.clone().ping(wire::Empty {})).await.map(drop)
     }
 }
 

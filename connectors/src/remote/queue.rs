@@ -1,41 +1,83 @@
 //! Consumes a queue of a remote broker.
+//!
+//! Each poll asks the broker not to count what is only held, and names the binding, so that the broker ends the stream
+//! of its previous run. KubeMQ and versions up to 0.5.0 ignore both.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
+use kubemq_proto::downstream::UNCOUNTED_CLOSE;
 use kubemq_proto::kubemq::{
     QueueMessage, QueuesDownstreamRequest, QueuesDownstreamRequestType as Kind, QueuesDownstreamResponse,
 };
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{OnceCell, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::held::{Arrival, Held};
 use super::{Remote, classify_error, next};
-use crate::broker::{Delivery, Policy, StoredConsumer};
+use crate::broker::{Delivery, LocalBroker, Policy, Reacquired, RemoteQueue, StoredConsumer};
 use crate::{Failure, Message};
 
 /// How long one poll waits. It is short because some brokers process no settlement until the poll has returned.
 const MAX_POLL_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of requests queued for sending.
 const MAX_QUEUED_REQUESTS: usize = 64;
-/// How long the remote broker may take to process the final settlements.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the remote broker may take to end the last poll and process the final settlements.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the first poll waits for the id of a new cluster, which is created just after its first election.
+const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
+const CLUSTER_ID_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const CONSUMER_NAME: &str = "x-consumer";
 
 /// A queue consumer. Unsettled messages are released to other consumers when its stream ends.
 pub(super) struct Queue {
     channel: String,
-    client: String,
-    requests: mpsc::Sender<QueuesDownstreamRequest>,
+    /// Identifies the source within its cluster.
+    source: String,
+    local_broker: Arc<dyn LocalBroker>,
+    consumer_name: OnceCell<Option<String>>,
+    requests: RequestSender,
     downstream: tokio::sync::Mutex<Downstream>,
     held: Mutex<Held>,
+    /// Whether the broker has confirmed that it does not count what is only held.
+    is_uncounted: AtomicBool,
     runtime: Runtime,
 }
 
+#[derive(Clone)]
+struct RequestSender {
+    client: String,
+    sender: mpsc::Sender<QueuesDownstreamRequest>,
+}
+
+impl RequestSender {
+    /// Returns a poll or a close that counts against no message.
+    fn uncounted(&self, kind: Kind) -> QueuesDownstreamRequest {
+        QueuesDownstreamRequest {
+            client_id: self.client.clone(),
+            request_type_data: kind.into(),
+            metadata: [(UNCOUNTED_CLOSE.to_owned(), "true".to_owned())].into(),
+            ..QueuesDownstreamRequest::default()
+        }
+    }
+
+    async fn send(&self, request: QueuesDownstreamRequest) -> Result<(), Failure> {
+        self.sender.send(request).await.map_err(|_| Failure::unavailable("the remote broker closed the connection"))
+    }
+
+    async fn close(&self, transaction: &str) -> Result<(), Failure> {
+        let ref_transaction_id = transaction.to_owned();
+        self.send(QueuesDownstreamRequest { ref_transaction_id, ..self.uncounted(Kind::CloseByClient) }).await
+    }
+}
+
+#[derive(Default)]
 struct Downstream {
     /// `None` once the consumer is closed.
     responses: Option<Streaming<QueuesDownstreamResponse>>,
@@ -46,43 +88,90 @@ struct Downstream {
     poll_size: usize,
 }
 
+impl Downstream {
+    /// Waits for the response to the outstanding poll. Cancel safe.
+    async fn poll_response(&mut self) -> Result<QueuesDownstreamResponse, Failure> {
+        let responses = self.responses.as_mut().ok_or_else(|| Failure::unavailable("the queue is closed"))?;
+        loop {
+            let response = next(responses).await?;
+            if response.request_type_data == i32::from(Kind::Get) {
+                self.requested = None;
+                return if response.is_error { Err(classify_error(&response.error)) } else { Ok(response) };
+            }
+
+            // The message was already settled, or was released to other consumers.
+            tracing::debug!(error = response.error, "could not settle a message at the remote broker");
+        }
+    }
+
+    /// Returns the messages of these transactions to their queue, and those that an outstanding poll receives.
+    async fn release(&mut self, requests: &RequestSender, transactions: BTreeSet<Arc<str>>) -> Result<(), Failure> {
+        for transaction in transactions {
+            requests.close(&transaction).await?;
+        }
+
+        if self.requested.is_some() {
+            let response = self.poll_response().await?;
+            requests.close(&response.transaction_id).await?;
+        }
+        Ok(())
+    }
+}
+
 impl Queue {
     pub(super) async fn open(remote: &Remote, channel: &str) -> Result<Self, Failure> {
-        let (requests, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
+        let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let mut client = remote.client.clone();
         let responses = remote.call(Duration::ZERO, client.queues_downstream(ReceiverStream::new(receiver))).await?;
+
         Ok(Self {
             channel: channel.to_owned(),
-            client: remote.name.clone(),
-            requests,
+            source: format!("{}/{}", remote.binding, remote.source_index),
+            local_broker: Arc::clone(&remote.local_broker),
+            consumer_name: OnceCell::new(),
+            requests: RequestSender { client: remote.name.clone(), sender },
             downstream: tokio::sync::Mutex::new(Downstream {
                 responses: Some(responses),
                 requested: None,
                 poll_size: 1,
             }),
             held: Mutex::default(),
+            is_uncounted: AtomicBool::new(false),
             runtime: remote.runtime.clone(),
         })
     }
 
-    async fn send(&self, request: QueuesDownstreamRequest) -> Result<(), Failure> {
-        self.requests.send(request).await.map_err(|_| Failure::unavailable("the remote broker closed the connection"))
+    /// Returns a name that this source has on every node and in every run. Another cluster may have the same binding.
+    async fn find_consumer_name(&self) -> Option<String> {
+        let clock = &self.runtime.clock;
+        let deadline = clock.now() + CLUSTER_ID_TIMEOUT;
+
+        while self.local_broker.cluster_id().is_none() && clock.now() < deadline {
+            clock.sleep(CLUSTER_ID_CHECK_INTERVAL).await;
+        }
+        Some(format!("{}/{}", self.local_broker.cluster_id()?, self.source))
     }
 
-    async fn poll(&self, max_messages: usize, wait: Duration) -> Result<(), Failure> {
-        self.send(QueuesDownstreamRequest {
-            client_id: self.client.clone(),
-            request_type_data: Kind::Get.into(),
+    async fn poll(&self, downstream: &mut Downstream, max_messages: usize, wait: Duration) -> Result<(), Failure> {
+        let mut request = QueuesDownstreamRequest {
             channel: self.channel.clone(),
             max_items: i32::try_from(max_messages).unwrap_or(i32::MAX),
             wait_timeout: i32::try_from(wait.min(MAX_POLL_WAIT).as_millis()).unwrap_or(i32::MAX),
-            ..QueuesDownstreamRequest::default()
-        })
-        .await
+            ..self.requests.uncounted(Kind::Get)
+        };
+        if let Some(name) = self.consumer_name.get_or_init(|| self.find_consumer_name()).await {
+            request.metadata.insert(CONSUMER_NAME.to_owned(), name.clone());
+        }
+
+        self.requests.send(request).await?;
+        downstream.requested = Some(max_messages);
+        Ok(())
     }
 
     /// Holds the messages of a response, and returns those that were not passed on before.
     fn keep(&self, response: QueuesDownstreamResponse) -> Result<Vec<Delivery>, Failure> {
+        self.is_uncounted.store(response.metadata.contains_key(UNCOUNTED_CLOSE), Ordering::Relaxed);
+
         let transaction: Arc<str> = response.transaction_id.into();
         let mut new = Vec::new();
         let mut acknowledged = Vec::new();
@@ -100,7 +189,7 @@ impl Queue {
 
         // Waiting could cancel the call, and lose the new messages. If this fails, the others just return once more.
         for settlement in self.settlements(Kind::AckRange, &acknowledged) {
-            self.requests.try_send(settlement).ok();
+            self.requests.sender.try_send(settlement).ok();
         }
         Ok(new)
     }
@@ -115,7 +204,7 @@ impl Queue {
             }
         }
         let request = |(transaction, sequence_range): (Arc<str>, _)| QueuesDownstreamRequest {
-            client_id: self.client.clone(),
+            client_id: self.requests.client.clone(),
             request_type_data: kind.into(),
             ref_transaction_id: transaction.to_string(),
             sequence_range,
@@ -129,34 +218,18 @@ impl Queue {
 impl StoredConsumer for Queue {
     async fn receive(&self, max_messages: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
         let mut downstream = self.downstream.lock().await;
-        let downstream = &mut *downstream;
-        let Some(responses) = &mut downstream.responses else {
-            return Err(Failure::unavailable("the queue is closed"));
-        };
         loop {
             let requested = match downstream.requested {
                 // An earlier call was cancelled before its response arrived.
                 Some(requested) => requested,
                 None => {
                     let requested = downstream.poll_size.min(max_messages).max(1);
-                    self.poll(requested, if requested > 1 { Duration::ZERO } else { wait }).await?;
-                    *downstream.requested.insert(requested)
+                    self.poll(&mut downstream, requested, if requested > 1 { Duration::ZERO } else { wait }).await?;
+                    requested
                 }
             };
-            let response = next(responses).await?;
-            if response.request_type_data != i32::from(Kind::Get) {
-                // The message was already settled, or was released to other consumers.
-                tracing::debug!(
-                    channel = self.channel,
-                    error = response.error,
-                    "could not settle a message at the remote broker"
-                );
-                continue;
-            }
-            downstream.requested = None;
-            if response.is_error {
-                return Err(classify_error(&response.error));
-            }
+
+            let response = downstream.poll_response().await?;
             downstream.poll_size =
                 if response.messages.len() < requested { 1 } else { (requested * 2).min(max_messages.max(1)) };
             if response.messages.is_empty() && requested > 1 {
@@ -168,31 +241,79 @@ impl StoredConsumer for Queue {
 
     async fn settle(&self, sequences: &[u64]) -> Result<(), Failure> {
         for settlement in self.settlements(Kind::AckRange, sequences) {
-            self.send(settlement).await?;
+            self.requests.send(settlement).await?;
         }
         Ok(())
     }
 
     async fn nack(&self, sequence: u64) -> Result<(), Failure> {
         for settlement in self.settlements(Kind::NAckRange, &[sequence]) {
-            self.send(settlement).await?;
+            self.requests.send(settlement).await?;
         }
         Ok(())
+    }
+
+    fn as_remote_queue(&self) -> Option<&dyn RemoteQueue> {
+        Some(self)
+    }
+}
+
+#[async_trait]
+impl RemoteQueue for Queue {
+    fn counts_held_messages(&self) -> bool {
+        !self.is_uncounted.load(Ordering::Relaxed)
+    }
+
+    async fn release_all(&self) -> Result<(), Failure> {
+        let mut downstream = self.downstream.lock().await;
+        let transactions = self.held.lock().release_all();
+
+        downstream.release(&self.requests, transactions).await
+    }
+
+    async fn reacquire(&self, extra: usize, poll_size: usize) -> Result<Reacquired, Failure> {
+        let mut downstream = self.downstream.lock().await;
+        let mut wanted = self.held.lock().released() + extra;
+        let mut new = Vec::new();
+
+        while wanted > 0 {
+            self.poll(&mut downstream, wanted.min(poll_size), Duration::ZERO).await?;
+            let response = downstream.poll_response().await?;
+            if response.messages.is_empty() {
+                break;
+            }
+
+            wanted = wanted.saturating_sub(response.messages.len());
+            new.extend(self.keep(response)?);
+            if !new.is_empty() && self.held.lock().released() == 0 {
+                break;
+            }
+        }
+
+        Ok(Reacquired { gone: self.held.lock().forget_released(), new })
     }
 }
 
 impl Drop for Queue {
-    /// Closes gracefully: the remote broker processes the final settlements and then sees the end of the request
-    /// stream.
+    /// Closes gracefully: the remote broker processes the final settlements, gets the other messages back, and then
+    /// sees the end of the request stream.
     fn drop(&mut self) {
-        if let Some(mut responses) = self.downstream.get_mut().responses.take() {
-            let clock = self.runtime.clock.clone();
-            let draining = async move {
-                // Discard any further responses. Messages delivered now are released to other consumers.
-                clock.timeout(CLOSE_TIMEOUT, async { while let Ok(Some(_)) = responses.message().await {} }).await.ok();
-            };
-            drop(self.runtime.tasks.spawn("remote-queue", OnFailure::Log, draining));
-        }
+        let mut downstream = std::mem::take(self.downstream.get_mut());
+        let transactions = self.held.get_mut().release_all();
+        let requests = self.requests.clone();
+        let close = async move {
+            downstream.release(&requests, transactions).await.ok();
+            drop(requests);
+
+            // No poll is outstanding, so this returns at the end of the stream.
+            downstream.poll_response().await.ok();
+        };
+
+        let clock = self.runtime.clock.clone();
+        let closing = async move {
+            clock.timeout(CLOSE_TIMEOUT, close).await.ok();
+        };
+        drop(self.runtime.tasks.spawn("remote-queue", OnFailure::Log, closing));
     }
 }
 

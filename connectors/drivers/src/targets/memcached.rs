@@ -180,6 +180,7 @@ impl Host {
         }
         let connection = TcpStream::connect(&self.address).await.map_err(|error| self.unavailable(&error))?;
         connection.set_nodelay(true).map_err(|error| self.unavailable(&error))?;
+        connection.set_zero_linger().map_err(|error| self.unavailable(&error))?;
         Ok(BufStream::new(Box::new(connection)))
     }
 

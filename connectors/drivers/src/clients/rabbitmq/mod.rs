@@ -62,6 +62,7 @@ pub(crate) async fn connect(settings: &Settings) -> Result<Connection, Failure> 
             let host = url.authority.host.clone();
             let plain = AMQPUri { scheme: AMQPScheme::AMQP, ..url };
             let stream = plain.connect_with_config_async(TLSConfig::default(), &sockets).await?;
+            crate::linger::set_zero_for_server(plain.authority.port);
             let stream = match &connector {
                 Some(connector) => stream.into_rustls(connector, &host).await?,
                 None => stream,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use axum::http::uri::PathAndQuery;
+use kubemq_connectors::remote::abortive_channel;
 use kubemq_connectors::{Failure, Values};
 use kubemq_runtime::chain;
 use reqwest::StatusCode;
@@ -47,9 +48,9 @@ impl Client {
         if access.endpoint.scheme() == "https" {
             endpoint = endpoint.tls_config(ClientTlsConfig::new().with_native_roots()).map_err(invalid)?;
         }
-        let endpoint = endpoint.connect_timeout(CONNECT_TIMEOUT).http2_keep_alive_interval(PING_INTERVAL);
+        let endpoint = endpoint.http2_keep_alive_interval(PING_INTERVAL);
         let timeout = values.seconds(cloud::TIMEOUT.name);
-        Ok(Self { access, channel: endpoint.connect_lazy().into(), endpoint, timeout })
+        Ok(Self { access, channel: abortive_channel(&endpoint, CONNECT_TIMEOUT).into(), endpoint, timeout })
     }
 
     /// Makes a call and returns its responses, or `None` if it does not end in time.
@@ -98,7 +99,7 @@ impl Client {
             Ok(responses)
         });
         let Ok(result) = tokio::time::timeout(timeout, calling).await else {
-            *self.channel.lock() = self.endpoint.connect_lazy();
+            *self.channel.lock() = abortive_channel(&self.endpoint, CONNECT_TIMEOUT);
             let seconds = timeout.as_secs();
             return Ok(Err(Status::deadline_exceeded(format!("no response from the service within {seconds} s"))));
         };

@@ -34,6 +34,7 @@ pub(super) fn builder(values: &Values) -> Result<SessionBuilder, Failure> {
     // The keyspaces without their columns are enough to send a request to one of its replicas.
     let mut builder = SessionBuilder::new()
         .connection_timeout(values.seconds(CONNECT_TIMEOUT.name))
+        .tcp_zero_linger()
         .fetch_full_schema_metadata(false);
     let hosts = values.list(HOSTS.name);
     let default_port = u16::try_from(values.number("port")).unwrap_or_default();

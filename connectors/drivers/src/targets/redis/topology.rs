@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use redis::aio::MultiplexedConnection;
 use redis::cluster::ClusterClient;
 use redis::cluster_async::ClusterConnection;
+use redis::io::tcp::TcpSettings;
 use redis::{
     AsyncConnectionConfig, Client, ConnectionAddr, ConnectionInfo, IntoConnectionInfo as _, RedisConnectionInfo,
     RedisError, TlsCertificates, Value,
@@ -177,7 +178,10 @@ impl Nodes {
 }
 
 fn cluster_client(nodes: &Nodes, certificates: Option<&TlsCertificates>) -> Result<ClusterClient, Failure> {
-    let builder = ClusterClient::builder(nodes.all()).connection_timeout(CONNECT_TIMEOUT).retries(MAX_CLUSTER_RETRIES);
+    let builder = ClusterClient::builder(nodes.all())
+        .tcp_settings(tcp_settings())
+        .connection_timeout(CONNECT_TIMEOUT)
+        .retries(MAX_CLUSTER_RETRIES);
     let builder = match certificates {
         Some(certificates) => builder.certs(certificates.clone()),
         None => builder,
@@ -331,7 +335,13 @@ impl Sentinels {
     }
 }
 
+/// Without these, the kernel would still deliver an abandoned write after its connection was closed.
+fn tcp_settings() -> TcpSettings {
+    TcpSettings::default().set_linger_time(Duration::ZERO)
+}
+
 async fn connect(info: ConnectionInfo) -> Result<MultiplexedConnection, Failure> {
+    let info = info.set_tcp_settings(tcp_settings());
     let config = AsyncConnectionConfig::new()
         .set_connection_timeout(Some(CONNECT_TIMEOUT))
         .set_response_timeout(None)

@@ -1,5 +1,6 @@
 //! The compliance suite for targets, whatever the external system. Each kind's test runs [`all`].
 
+mod abandoned;
 pub mod binding;
 pub mod faults;
 pub mod tombstones;
@@ -122,6 +123,9 @@ pub async fn connection_faults(subject: &Subject) {
     replaces_dead_idle_connections(subject).await;
     requests_time_out(subject).await;
     closes_in_time(subject).await;
+    if abandoned::KINDS.contains(&subject.kind.about.name) {
+        Box::pin(abandoned::write_is_discarded(subject)).await;
+    }
 }
 
 /// Runs the checks that do not break connections. Only these work for a system that advertises its own address to

@@ -54,6 +54,7 @@ pub(super) async fn connect(login: &Login, timeout: Duration) -> Result<Box<dyn 
     for _ in 0..=MAX_REDIRECTS {
         let socket = connect_to_any(&host, port).await?;
         socket.set_nodelay(true)?;
+        socket.set_zero_linger()?;
         match Box::pin(Client::connect(config.clone(), socket.compat_write())).await {
             Err(tiberius::error::Error::Routing { host: server, port: new_port }) => {
                 // The login needs the name of the instance as well.
