@@ -9,6 +9,8 @@ bindings:
       properties:
         connection: env:DATABASE_URL
         statement: >-
-          INSERT INTO orders (message_id, customer, quantity, body)
-          VALUES (:message_id, :body.customer, :body.quantity, :body)
-          ON CONFLICT (message_id) DO NOTHING
+          INSERT INTO orders (id, version, customer, quantity)
+          VALUES (:body.id, :body.version, :body.customer, :body.quantity)
+          ON CONFLICT (id) DO UPDATE
+          SET version = excluded.version, customer = excluded.customer, quantity = excluded.quantity
+          WHERE orders.version < excluded.version

@@ -1,6 +1,6 @@
 CREATE TABLE orders (
-    message_id text PRIMARY KEY,
-    customer   text NOT NULL,
-    quantity   integer NOT NULL,
-    body       jsonb NOT NULL
+    id       integer PRIMARY KEY,
+    version  integer NOT NULL,
+    customer text NOT NULL,
+    quantity integer NOT NULL
 );
