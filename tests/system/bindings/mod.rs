@@ -11,6 +11,7 @@ mod owners;
 mod placement;
 mod postgres;
 mod prefetched;
+mod remote_queues;
 mod saved_state;
 mod single_node;
 mod starts;

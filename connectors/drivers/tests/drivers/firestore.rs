@@ -106,7 +106,8 @@ pub async fn check_operations(port: u16) {
 }
 
 pub async fn check_compliance(port: u16) {
-    let write = |_: &[u8]| call("set collection=c item=a", "{}");
+    let write =
+        |bytes: &[u8]| call("set collection=c item=a", json!({"a": "x".repeat(bytes.len().min(200_000))}).to_string());
     compliance::all(&subject(&KIND, port, project, write, call("add collection=c", NESTED_ARRAY))).await;
     let target = connected(&KIND, &project(port)).await;
     let properties = |port| mapped(project(port), "set", &json!({"collection": "orders", "item": "{body.id}"}));
