@@ -3,6 +3,7 @@
 use std::io::{Read as _, Write as _};
 
 use bytes::{Bytes, BytesMut};
+use kafka_protocol::messages::ApiVersionsRequest;
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::records::{Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions};
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -93,6 +94,12 @@ async fn fetched_codec(kafka: &mut Connection, version: i16, topic: &str, offset
     batch.compression
 }
 
+async fn open_as(software: &str, address: &str) -> Connection {
+    let mut kafka = Connection::open(address).await;
+    kafka.call(3, &ApiVersionsRequest::default().with_client_software_name(text(software))).await;
+    kafka
+}
+
 /// Waits until the cluster uses the protocol version with which partitions remember codecs.
 async fn wait_for_codecs(kafka: &mut Connection) {
     kafka.create("probe", 1).await;
@@ -106,7 +113,7 @@ async fn wait_for_codecs(kafka: &mut Connection) {
 #[tokio::test]
 async fn a_fetch_has_the_codec_of_the_producers_unless_the_topic_or_the_client_needs_another() {
     let server = start(&[]).await;
-    let kafka = &mut Connection::open(&address(&server)).await;
+    let kafka = &mut open_as("apache-kafka-java", &address(&server)).await;
     wait_for_codecs(kafka).await;
 
     for (name, codec) in CODECS {
@@ -142,6 +149,42 @@ async fn a_fetch_has_the_codec_of_the_producers_unless_the_topic_or_the_client_n
 }
 
 #[tokio::test]
+async fn a_consumer_gets_a_codec_only_if_its_software_has_it_or_the_topic_sets_it() {
+    let server = start(&[]).await;
+    // Like KafkaJS, this client does not name its software.
+    let unnamed = &mut Connection::open(&address(&server)).await;
+    wait_for_codecs(unnamed).await;
+
+    for (topic, codec) in CODECS {
+        unnamed.create(topic, 1).await;
+        produce(unnamed, topic, codec).await;
+        assert_eq!(fetched_codec(unnamed, 11, topic, 0).await, Compression::None);
+
+        let built_in = if codec == Compression::Snappy { codec } else { Compression::Lz4 };
+        for (software, expected) in [
+            ("kafka-python", Compression::None),
+            ("librdkafka", built_in),
+            ("confluent-kafka-python", codec),
+            ("kgo", codec),
+            ("sarama", codec),
+        ] {
+            let consumer = &mut open_as(software, &address(&server)).await;
+            assert_eq!(fetched_codec(consumer, 11, topic, 0).await, expected, "{software}");
+        }
+    }
+
+    for (setting, expected) in [("producer", Compression::None), ("gzip", Compression::Gzip)] {
+        let topic = format!("set-{setting}");
+        let config =
+            CreatableTopicConfig::default().with_name(text("compression.type")).with_value(Some(text(setting)));
+        assert_eq!(unnamed.try_create(new_topic(&topic, 1).with_configs(vec![config])).await, 0);
+
+        produce(unnamed, &topic, Compression::Snappy).await;
+        assert_eq!(fetched_codec(unnamed, 11, &topic, 0).await, expected);
+    }
+}
+
+#[tokio::test]
 async fn a_follower_without_producers_knows_the_codec_also_after_a_restart() {
     let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&[]).await;
     let leader = cluster.leader().await;
@@ -155,6 +198,7 @@ async fn a_follower_without_producers_knows_the_codec_also_after_a_restart() {
     let assert_codec = async || {
         let mut consumer = wait_until("the follower's records", WAIT_TIMEOUT, async || {
             let mut consumer = Connection::open(&addresses[follower]).await;
+            consumer.try_call(3, &ApiVersionsRequest::default().with_client_software_name(text("kgo"))).await?;
             let response = consumer.try_call(6, &list_offsets_request("orders", 0, LATEST)).await?;
             (response.topics[0].partitions[0].offset == BATCH_RECORDS as i64).then_some(consumer)
         })

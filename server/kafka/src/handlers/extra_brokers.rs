@@ -4,31 +4,11 @@ use std::ops::RangeInclusive;
 
 use kubemq_node::types::kafka::{Broker, Cluster};
 
-use super::Context;
+use super::{Context, Library};
 
 /// Far above the ids of real brokers. One spare may have been connected to the stopped node, and the load balancer may
 /// still send the next one there.
 const SPARE_IDS: RangeInclusive<i32> = 1001..=1003;
-
-/// The client libraries that need further brokers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Library {
-    Java,
-    Librdkafka,
-    #[default]
-    Other,
-}
-
-impl Library {
-    /// Recognizes the software name of an ApiVersions request. The wrappers of librdkafka state their own.
-    pub(crate) fn named(software: &str) -> Self {
-        match software {
-            "apache-kafka-java" => Self::Java,
-            _ if software.contains("rdkafka") || software.starts_with("confluent-kafka") => Self::Librdkafka,
-            _ => Self::Other,
-        }
-    }
-}
 
 /// Returns the brokers to add to a Metadata response with this many topics. Admin clients learn the brokers from a
 /// response without topics, and tools from one with all of them.
@@ -38,7 +18,7 @@ pub(super) fn list(context: &Context<'_>, cluster: &Cluster, topics: usize, are_
         // When a broker leaves the list, librdkafka stops connecting to it, but keeps it as a group's coordinator.
         // `send_offsets_to_transaction` then never returns (confluentinc/librdkafka#5511). A failed attempt to connect
         // makes it look for the coordinator again.
-        Library::Librdkafka if topics > 0 && are_named => cluster.offline.clone(),
+        Library::Confluent | Library::Librdkafka if topics > 0 && are_named => cluster.offline.clone(),
         _ => Vec::new(),
     }
 }

@@ -9,7 +9,7 @@ use kubemq_broker::BatchCodec;
 use kubemq_node::session::KafkaSession;
 use kubemq_node::types::kafka::{self, Isolation, KafkaResult, OffsetQuery};
 
-use super::{Context, Response, partition};
+use super::{Context, Library, Response, partition};
 use crate::port::IDLE_TIMEOUT;
 use crate::protocol::Header;
 use crate::protocol::messages::{
@@ -69,10 +69,9 @@ pub(super) async fn fetch(context: &Context<'_>, header: &Header, mut request: F
     let fetched = session.fetch(&query).await;
 
     let epoch = session.leader_epoch();
-    let is_readable = |codec: &BatchCodec| *codec != BatchCodec::Zstd || header.version >= ZSTD_VERSION;
     let mut codecs = Vec::new();
     let mut results = fetched.partitions.inspect(|result| {
-        codecs.push(result.as_ref().ok().and_then(|read| read.codec).filter(is_readable));
+        codecs.push(result.as_ref().ok().and_then(|read| codec(read, context.library, header.version)));
     });
     let topics = request.topics.into_iter().map(|topic| FetchedTopic {
         topic_id: topic.topic_id,
@@ -92,6 +91,12 @@ pub(super) async fn fetch(context: &Context<'_>, header: &Header, mut request: F
     responses.extend(unresolved);
     let response = FetchResponse { responses, ..FetchResponse::default() };
     Some(Response { pieces: header.encode_response(&response), memory: fetched.memory })
+}
+
+/// Returns the codec in which a consumer gets a partition's records.
+fn codec(read: &kafka::FetchedPartition, library: Library, version: i16) -> Option<BatchCodec> {
+    let codec = if read.topic_sets_codec { read.codec } else { library.codec_for(read.codec?) };
+    codec.filter(|codec| *codec != BatchCodec::Zstd || version >= ZSTD_VERSION)
 }
 
 fn isolation(level: i8) -> Isolation {

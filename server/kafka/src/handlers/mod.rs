@@ -8,6 +8,7 @@ mod epochs;
 mod extra_brokers;
 mod fetch;
 mod groups;
+mod library;
 mod metadata;
 mod offsets;
 pub(crate) mod produce;
@@ -23,7 +24,7 @@ use kubemq_node::session::{KafkaSession, MemoryReservation, Session};
 use kubemq_node::types::kafka::{Address, Cluster, TopicPartition};
 use parking_lot::Mutex;
 
-pub(crate) use self::extra_brokers::Library;
+pub(crate) use self::library::Library;
 use crate::batch::Compressor;
 use crate::port::Port;
 use crate::protocol::codec::Field;

@@ -358,6 +358,7 @@ impl KafkaSession {
             let config = self.config(topic);
             fetched.is_log_append_time = config.is_log_append_time();
             fetched.codec = config.codec(available.codec);
+            fetched.topic_sets_codec = config.codec(None).is_some();
             let row = self.gateway().traffic().row(Kind::EventsStore, Side::Receive, topic, &self.client);
             row.add(fetched.records.len() as u64, bytes, self.gateway().runtime().clock.wall());
         }

@@ -95,6 +95,8 @@ pub struct FetchedPartition {
     pub is_log_append_time: bool,
     /// The codec with which the records may be compressed.
     pub codec: Option<BatchCodec>,
+    /// Whether the topic's `compression.type` names that codec. Otherwise it is that of the producers.
+    pub topic_sets_codec: bool,
 }
 
 /// Which offset of a partition a client looks for.
