@@ -92,6 +92,7 @@ pub fn warnings(binding: &Binding) -> Vec<String> {
     warnings.extend(binding.sources.iter().flat_map(|source| (source.kind.about().warnings)(&source.values)));
     warnings.extend(unfilled_placeholders(binding));
     warnings.extend(returns_to_source(binding));
+    warnings.extend(binding.transform.iter().flat_map(|transform| transform.warnings()));
     warnings.into_iter().map(|warning| format!("binding `{}`: {warning}", binding.name)).collect()
 }
 

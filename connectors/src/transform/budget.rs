@@ -67,7 +67,6 @@ pub(super) enum Exceeded {
     Recursion,
     Depth,
     Outputs,
-    Pattern(&'static str),
     Unsupported(&'static str),
     Panicked,
 }
@@ -80,7 +79,6 @@ impl fmt::Display for Exceeded {
             Self::Recursion => formatter.write_str("its recursion is too deep"),
             Self::Depth => write!(formatter, "a value is nested more than {MAX_DEPTH} levels deep"),
             Self::Outputs => write!(formatter, "it has more than {MAX_OUTPUTS} outputs"),
-            Self::Pattern(reason) => write!(formatter, "invalid regular expression: {reason}"),
             Self::Unsupported(what) => write!(formatter, "{what} is not supported"),
             Self::Panicked => formatter.write_str("the interpreter panicked"),
         }

@@ -215,14 +215,6 @@ impl<'a> Compiler<'a> {
     /// Names the newest variable, and adds a variable for each part that the pattern takes from it.
     fn pattern(&mut self, pattern: &Pattern<&'a str>, variables: &mut Vec<Id>) -> Compiled<'a, ()> {
         let whole = self.names.len();
-        let first = whole - variables.len();
-        if let Pattern::Var(name) = pattern
-            && *name != "$_"
-            && self.names[first..].iter().any(|known| matches!(known, Name::Variable(it) if it == name))
-        {
-            return Err(Mistake { at: name, text: format!("the pattern has `{name}` twice; rename one") });
-        }
-
         self.names.push(Name::Variable(if let Pattern::Var(name) = pattern { name } else { "" }));
 
         let parts: Vec<_> = match pattern {
@@ -267,7 +259,7 @@ impl<'a> Compiler<'a> {
         let ids = arguments.iter().map(|argument| self.term(argument)).collect::<Compiled<Vec<_>>>()?;
         let position = self.names.iter().rposition(|known| match known {
             Name::Function(known, parameters, _) => *known == name && parameters.len() == arity,
-            Name::Parameter(known) => known.trim_start_matches('$') == name && arity == 0,
+            Name::Parameter(known) => *known == name && arity == 0,
             Name::Variable(_) | Name::Label(_) => false,
         });
 
@@ -277,10 +269,6 @@ impl<'a> Compiler<'a> {
                     if name.starts_with('$') { Argument::Value(id) } else { Argument::Filter(id) }
                 };
                 Node::Call { body: *body, distance, arguments: parameters.iter().zip(ids).map(pass).collect() }
-            }
-            Some((Name::Parameter(known), _)) if *known != name => {
-                let text = format!("the parameter `{known}` hides `{name}`; write `{known}`, or rename the parameter");
-                return Err(Mistake { at: name, text });
             }
             Some((_, distance)) => Node::Bound(distance),
             None => built_in(name, ids).ok_or_else(|| undefined("function", name, &format!("/{arity}")))?,

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use memchr::memmem;
 
 use super::number::Number;
+use super::strictness::is_strict;
 use super::tree::Native;
 use super::value::{Error, Outcome, Value, character_starts};
 use super::{budget, deletions, json, time};
@@ -35,6 +36,7 @@ pub(super) fn find(name: &str, arity: usize) -> Option<Native> {
         "delpaths"(input, paths) => delete_paths(input, paths),
         "tostring"(input) => Ok(to_string(input)),
         "_urid"(input) => decode_uri(input),
+        "_is_strict"(_) => Ok(is_strict().into()),
         "null"(_) => Ok(Value::Null),
         "true"(_) => Ok(true.into()),
         "false"(_) => Ok(false.into()),
@@ -44,7 +46,7 @@ pub(super) fn find(name: &str, arity: usize) -> Option<Native> {
         "contains"(input, part) => contains(input, part).map(Value::from),
         "indices"(input, part) => indices(input, part),
         "add"(input) => add(input),
-        "fabs"(input) => calculate(input, f64::abs),
+        "_fabs"(input) => calculate(input, f64::abs),
         "_group_pairs"(input) => group_pairs(input),
         "floor"(input) => round(input, f64::floor),
         "ceil"(input) => round(input, f64::ceil),
@@ -135,7 +137,7 @@ fn contains(whole: &Value, part: &Value) -> Outcome<bool> {
             _ => whole == part,
         }
     }
-    if whole.type_name() != part.type_name() || whole.is_true() != part.is_true() {
+    if whole.type_name() != part.type_name() || (is_strict() && whole.is_true() != part.is_true()) {
         return Err(Error::str(format_args!("cannot check whether {whole} contains {part}")));
     }
     Ok(is_within(part, whole))
@@ -151,6 +153,7 @@ fn indices(whole: &Value, part: &Value) -> Outcome {
     }
 
     match (whole, part) {
+        (Value::Null, _) if !is_strict() => Ok(Value::Null),
         (Value::Array(_), Value::Array(_)) => whole.index(part),
         (Value::Array(_), _) => whole.index(&Value::from_iter([part.clone()])),
         _ => whole.index(part),
@@ -194,7 +197,8 @@ fn to_number(input: &Value) -> Outcome {
         Value::Number(_) => Some(input.clone()),
         Value::String(text) => {
             budget::allocate(text.len());
-            Number::parse(input.as_str()?).map(Value::Number)
+            let text = input.as_str()?;
+            Number::parse(if is_strict() { text } else { text.trim() }).map(Value::Number)
         }
         _ => None,
     }

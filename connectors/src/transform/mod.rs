@@ -3,10 +3,13 @@
 //! jaq provides the parser. The rest is ours, so that results are those of jq and all work counts against a budget.
 //! A program first runs on the caller's thread with a small one. If that is not enough, it starts again on a thread of
 //! its own, so that it delays nothing but other long runs.
+//!
+//! The language is frozen: a program that gives a result must keep giving it. `tests/upgrade/transforms` checks that.
 
 mod access;
 mod budget;
 mod compiler;
+mod defaults;
 mod deletions;
 mod functions;
 mod interpreter;
@@ -15,6 +18,7 @@ mod message;
 mod number;
 mod patterns;
 mod program;
+mod strictness;
 mod syntax;
 #[cfg(test)]
 mod tests;
@@ -78,6 +82,11 @@ impl Transform {
     pub fn compile(code: &str) -> Result<Self, String> {
         let growth = Arc::new(Semaphore::new(MAX_GROWTH_BYTES));
         Ok(Self { program: Program::compile(code)?, long_run: Mutex::default(), growth })
+    }
+
+    /// Returns warnings about parts of the program that do not do what they seem to, each with its position and rewrite.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        self.program.warnings.iter().map(|warning| format!("`transform`: {warning}"))
     }
 
     /// Runs the program and blocks until it has finished.

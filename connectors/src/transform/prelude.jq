@@ -1,4 +1,5 @@
 # The built-in functions that are written in jq. Each can use those above it.
+# `_is_strict` is true within `try`; see strictness.rs.
 
 def error(reason): reason | error;
 def not: if . then false else true end;
@@ -15,7 +16,7 @@ def until(condition; f): def again: if condition then . else f | again end; agai
 def range($stop): range(0; $stop);
 def range($start; $stop; $step): $start | while($step > 0 and . < $stop or $step < 0 and . > $stop; . + $step);
 
-def _count: if . < 0 then error("a count or a depth must not be negative") end;
+def _count: if . >= 0 then . elif _is_strict then error("a count or a depth must not be negative") else 0 end;
 def first(f): label $found | f | ., break $found;
 def last(f): reduce f as $item ([]; [$item]) | .[];
 def limit($count; f): select($count | _count > 0)
@@ -44,12 +45,16 @@ def iterables: select(type | . == "array" or . == "object");
 def scalars: select(type | . != "array" and . != "object");
 
 def abs: if . < 0 then -. end;
+def fabs: if type == "number" or _is_strict then _fabs else abs end;
 def toboolean: if . == true or . == "true" then true elif . == false or . == "false" then false
   else error("only true, false and their strings are booleans") end;
 
-def _array: if type != "array" then error("expected an array, but found a value of the type " + type) end;
+def _is_lenient_object: type == "object" and (_is_strict | not);
+def _array: if type == "array" then . elif _is_lenient_object then [.[]]
+  else error("expected an array, but found a value of the type " + type) end;
 def reverse: [.[-1 - range(length)]];
-def combinations: if length > 0 then .[0][] as $head | [$head] + (.[1:] | combinations) else [] end;
+def combinations: def rest: if length > 0 then .[0][] as $head | [$head] + (.[1:] | rest) else [] end;
+  if _is_lenient_object then [.[]] end | rest;
 def combinations(count): [range(count) as $_ | .] | combinations;
 def add(f): [f] | add;
 def group_by(f): _array | map([[f], .]) | _group_pairs;
@@ -76,9 +81,12 @@ def INDEX(key): INDEX(.[]; key);
 
 def keys: keys_unsorted | sort;
 def to_entries: [keys_unsorted[] as $key | {$key, value: .[$key]}];
-def from_entries: map({(.key // .Key // .name // .Name): .[if has("value") then "value" else "Value" end]}) | add // {};
+def _entry_key: (.key // .Key // .name // .Name) as $key
+  | if ($key | type) == "string" or _is_strict then $key else .key // .k // .name // .Name // .Key // .K | tostring end;
+def _entry_value: if has("value") then .value elif has("Value") then .Value else .v end;
+def from_entries: map({(_entry_key): _entry_value}) | add // {};
 def with_entries(f): to_entries | map(f) | from_entries;
-def paths(f): path(.. | select(f)) | select(. != []);
+def paths(f): path(if _is_strict then . else .[]? end | .. | select(f)) | select(. != []);
 def paths: path(.[]? | ..);
 def leaf_paths: paths(scalars);
 def setpath(keys; value): value as $value | keys as $keys | getpath($keys) = $value;
@@ -87,8 +95,9 @@ def pick(f): . as $whole | reduce path(f) as $keys (null; getpath($keys) = ($who
 def walk(f): def visit: if type == "array" then map(visit) elif type == "object" then .[] |= visit end | f; visit;
 
 def trim: ltrim | rtrim;
-def ltrimstr($prefix): if startswith($prefix) then .[$prefix | length:] end;
-def rtrimstr($suffix): if endswith($suffix) then .[:length - ($suffix | length)] end;
+def _is_trimmed: type == "string" or _is_strict;
+def ltrimstr($prefix): if _is_trimmed and startswith($prefix) then .[$prefix | length:] end;
+def rtrimstr($suffix): if _is_trimmed and endswith($suffix) then .[:length - ($suffix | length)] end;
 def trimstr($ends): ltrimstr($ends) | rtrimstr($ends);
 def split($separator): if type == "string" then . / $separator else error("only a string can be split") end;
 

@@ -5,7 +5,7 @@ use jaq_core::load::parse::Term;
 use super::interpreter::Interpreter;
 use super::tree::Id;
 use super::value::{Outcome, Value};
-use super::{budget, compiler, syntax};
+use super::{budget, compiler, defaults, syntax};
 
 /// Maximum length of a program.
 pub const MAX_PROGRAM_BYTES: usize = 16 << 10;
@@ -13,6 +13,8 @@ pub const MAX_PROGRAM_BYTES: usize = 16 << 10;
 const STACK_PER_PROGRAM_BYTE: usize = if cfg!(debug_assertions) { 32 << 10 } else { 4 << 10 };
 /// The stack for compiling the built-in functions.
 const BASE_STACK_BYTES: usize = 2 << 20;
+/// How many warnings about one program are reported.
+const MAX_WARNINGS: usize = 20;
 
 /// The definitions, and a term that makes a program of them.
 const PRELUDE: &str = concat!(include_str!("prelude.jq"), ".");
@@ -20,6 +22,7 @@ const PRELUDE: &str = concat!(include_str!("prelude.jq"), ".");
 pub(super) struct Program {
     interpreter: Interpreter,
     root: Id,
+    pub(super) warnings: Vec<String>,
 }
 
 impl Program {
@@ -41,9 +44,13 @@ impl Program {
 
 fn compile(code: &str) -> Result<Program, syntax::Mistake<'_>> {
     let term = syntax::parse(code)?;
-    syntax::check(code, &term)?;
+
+    let mut warnings = syntax::check(code, &term)?;
+    warnings.extend(defaults::unassigned(code));
+    warnings.sort_by_key(|warning| warning.at.as_ptr());
+    let warnings = warnings.iter().take(MAX_WARNINGS).map(|warning| warning.describe(code)).collect();
 
     let prelude = if let Term::Def(definitions, _) = syntax::parse(PRELUDE)? { definitions } else { Vec::new() };
     let (nodes, root) = compiler::compile(&prelude, &term)?;
-    Ok(Program { interpreter: Interpreter::new(nodes), root })
+    Ok(Program { interpreter: Interpreter::new(nodes), root, warnings })
 }

@@ -15,7 +15,11 @@ const MAX_QUOTED_BYTES: usize = 20;
 /// How many regular expressions of a program are compiled to check them.
 const MAX_CHECKED_PATTERNS: usize = 32;
 
-/// An error in a program.
+const FLAG_WARNING: &str = "the flag `s` has no effect; write `m` instead, so that `.` matches a line break";
+const SET_OPERATION_WARNING: &str = "within a class, jq reads `[`, `&&`, `--` and `~~` as characters; write \
+                                     `(?![aeiou])[a-z]` for `[a-z&&[^aeiou]]`, or escape the characters";
+
+/// An error in a program, or a warning about it.
 pub(super) struct Mistake<'a> {
     /// A slice of the program that starts at the error.
     pub(super) at: &'a str,
@@ -65,8 +69,11 @@ pub(super) fn parse(code: &str) -> Result<Term<&str>, Mistake<'_>> {
     })
 }
 
-pub(super) fn check<'a>(code: &'a str, term: &Term<&'a str>) -> Result<(), Mistake<'a>> {
-    Checker { code, open: Vec::new(), patterns_left: MAX_CHECKED_PATTERNS }.term(term)
+/// Returns the warnings about a program's regular expressions, or its first error.
+pub(super) fn check<'a>(code: &'a str, term: &Term<&'a str>) -> Result<Vec<Mistake<'a>>, Mistake<'a>> {
+    let mut checker = Checker { code, patterns_left: MAX_CHECKED_PATTERNS, ..Checker::default() };
+    checker.term(term)?;
+    Ok(checker.warnings)
 }
 
 fn check_nesting<'a>(Token(text, kind): &Token<&'a str>, depth: usize) -> Result<(), Mistake<'a>> {
@@ -80,16 +87,20 @@ fn check_nesting<'a>(Token(text, kind): &Token<&'a str>, depth: usize) -> Result
     }
 }
 
-fn terms_of<'t, T>(parts: &'t [StrPart<&str, T>]) -> impl Iterator<Item = &'t T> {
+pub(super) fn terms_of<'t, T>(parts: &'t [StrPart<&str, T>]) -> impl Iterator<Item = &'t T> {
     parts.iter().filter_map(|part| if let StrPart::Term(term) = part { Some(term) } else { None })
 }
 
+#[derive(Default)]
 struct Checker<'a> {
     code: &'a str,
     /// The name and arity of each enclosing definition that takes a filter.
     open: Vec<(&'a str, usize)>,
     /// How many more regular expressions are checked.
     patterns_left: usize,
+    /// Whether the program defines a function such as `test`, which may take something else than a regular expression.
+    hides_search: bool,
+    warnings: Vec<Mistake<'a>>,
 }
 
 impl<'a> Checker<'a> {
@@ -148,20 +159,33 @@ impl<'a> Checker<'a> {
 
     /// Checks the regular expression of a call, if it is a constant. An invalid one would fail every message.
     fn pattern(&mut self, name: &'a str, arguments: &[Term<&'a str>]) -> Result<(), Mistake<'a>> {
-        let Some(position) = flags_position(name, arguments.len()).filter(|_| self.patterns_left > 0) else {
+        let Some(position) = flags_position(name, arguments.len()) else { return Ok(()) };
+        if self.hides_search {
             return Ok(());
-        };
-        let Some(pattern) = arguments.first().and_then(constant) else { return Ok(()) };
+        }
+
+        let pattern = arguments.first().and_then(constant);
+        if pattern.as_deref().is_some_and(patterns::has_set_operation) {
+            self.warnings.push(Mistake { at: name, text: SET_OPERATION_WARNING.to_owned() });
+        }
+
         let Some(flags) = arguments.get(position).map_or(Some(String::new()), constant) else { return Ok(()) };
+        if flags.contains('s') && !flags.contains(['m', 'p']) {
+            self.warnings.push(Mistake { at: name, text: FLAG_WARNING.to_owned() });
+        }
+
+        let Some(pattern) = pattern else { return Ok(()) };
+        if self.patterns_left == 0 {
+            return Ok(());
+        }
+
         self.patterns_left -= 1;
         patterns::check(&pattern, &flags).map_err(|text| Mistake { at: name, text })
     }
 
     fn definition(&mut self, Def { name, args, body }: &Def<&'a str>) -> Result<(), Mistake<'a>> {
-        // The program's own function of that name may take something else.
-        if flags_position(name, args.len()).is_some() {
-            self.patterns_left = 0;
-        }
+        self.hides_search |= flags_position(name, args.len()).is_some();
+
         let enclosing = self.open.len();
         if args.iter().any(|parameter| !parameter.starts_with('$')) {
             self.open.push((name, args.len()));

@@ -9,6 +9,7 @@ use jiff::tz::{Offset, TimeZone};
 use kubemq_runtime::Clock;
 
 use super::budget;
+use super::strictness::is_strict;
 use super::value::{Error, Outcome, Value};
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
@@ -33,6 +34,11 @@ pub(super) fn now() -> Value {
     Value::float((Clock::real().wall().0 / 1000) as f64 / 1e6)
 }
 
+/// Returns the error for a `try` to catch. Without one, the message fails with what is not supported.
+fn unsupported(what: &'static str, caught: Error) -> Error {
+    if is_strict() { caught } else { budget::unsupported(what) }
+}
+
 /// Converts seconds, to the nearest microsecond.
 fn duration(seconds: &Value) -> Option<SignedDuration> {
     let seconds = Some(seconds.as_number().ok()?.to_f64()).filter(|seconds| seconds.abs() < MAX_SECONDS)?;
@@ -45,7 +51,8 @@ fn duration(seconds: &Value) -> Option<SignedDuration> {
 
 /// Reads seconds since the Unix epoch, or the array that `gmtime` returns.
 fn time_of(value: &Value) -> Outcome<DateTime> {
-    let out_of_range = || budget::unsupported("a time beyond the year 9999 (divide milliseconds by 1000)");
+    let invalid = || Error::typ(value.clone(), "a time in seconds");
+    let out_of_range = || unsupported("a time beyond the year 9999 (divide milliseconds by 1000)", invalid());
     let Value::Array(parts) = value else {
         value.as_number()?;
         return duration(value).and_then(|elapsed| EPOCH.checked_add(elapsed).ok()).ok_or_else(out_of_range);
@@ -102,13 +109,20 @@ fn parts(time: DateTime) -> Value {
 }
 
 pub(super) fn to_parts(input: &Value) -> Outcome {
+    if matches!(input, Value::Array(_)) && !is_strict() {
+        return time_of(input).map(parts);
+    }
+
     let seconds = input.as_number()?.to_f64();
     let whole = parts(time_of(&Value::float(seconds.trunc()))?);
     whole.change(&Value::integer(5), |second| second + Value::float(seconds - seconds.floor()))
 }
 
 pub(super) fn from_parts(input: &Value) -> Outcome {
-    input.as_array()?;
+    if is_strict() {
+        input.as_array()?;
+    }
+
     time_of(input).map(|time| Value::integer(whole_seconds(time)))
 }
 
@@ -133,7 +147,7 @@ pub(super) fn format(input: &Value, format: &Value) -> Outcome {
     };
     fields.set_offset(Some(Offset::UTC));
     let text = fields.to_string_with_config(&Config::new().custom(PosixCustom::new()), format);
-    text.map(Value::from).map_err(|_| budget::unsupported("a directive in this format of `strftime`"))
+    text.map(Value::from).map_err(|error| Error::str(format_args!("cannot format a time: {error}")))
 }
 
 pub(super) fn parse(input: &Value, format: &Value) -> Outcome {
@@ -153,7 +167,7 @@ pub(super) fn parse(input: &Value, format: &Value) -> Outcome {
         if BrokenDownTime::parse_prefix(start, text)
             .is_ok_and(|(_, end)| start != format || text.as_bytes().get(end).is_some_and(u8::is_ascii_whitespace))
         {
-            budget::unsupported("`strptime` with the name of a zone, or with text after the time,");
+            return Err(unsupported("`strptime` with the name of a zone, or with text after the time,", invalid()));
         }
         return Err(invalid());
     };
@@ -162,7 +176,7 @@ pub(super) fn parse(input: &Value, format: &Value) -> Outcome {
         Some(timestamp) => Some(Offset::UTC.to_datetime(timestamp)),
         None => parsed.to_datetime().ok().and_then(|local| to_utc(local, parsed.offset().unwrap_or(Offset::UTC))),
     };
-    time.map(parts).ok_or_else(|| budget::unsupported("`strptime` without a whole and valid date"))
+    time.map(parts).ok_or_else(|| unsupported("`strptime` without a whole and valid date", invalid()))
 }
 
 /// Reads the form that jq accepts, in which February 30 is a day in March.

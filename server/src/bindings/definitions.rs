@@ -120,6 +120,20 @@ impl Loaded {
         Self { files, api }
     }
 
+    /// Logs the warnings about each new revision, so also about every definition after a start.
+    fn log_new_warnings(&self, before: &Self) {
+        for (name, definition) in self.documents() {
+            let known = before.api.as_ref().and_then(|api| api.get(name));
+            if known.is_some_and(|known| known.revision == definition.revision && known.binding.is_some()) {
+                continue;
+            }
+
+            for warning in definition.binding.iter().flat_map(check::warnings) {
+                tracing::warn!("{warning}");
+            }
+        }
+    }
+
     fn log_new_obstacles(&self, before: &Self) {
         for (name, Definition { obstacle, .. }) in self.documents() {
             let known = before.api.as_ref().and_then(|api| api.get(name)).and_then(|it| it.obstacle.as_ref());
@@ -173,6 +187,7 @@ pub(super) async fn follow(
             next_poll = runtime.clock.now() + FILE_POLL_INTERVAL;
             if new != *before {
                 new.log_new_obstacles(&before);
+                new.log_new_warnings(&before);
                 definitions.send(Arc::new(new));
             }
         }

@@ -6,7 +6,8 @@ use kubemq_tests::cluster::Cluster;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::process::free_port;
 use kubemq_tests::rest::Rest;
-use kubemq_tests::{Options, Server};
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Options, Server, wait_until};
 use serde_json::{Value, json};
 
 use super::{bind, endpoint, redrive_one, wait_for_bodies};
@@ -126,4 +127,33 @@ async fn programs_are_checked_and_tried_without_a_broker() {
         problem.contains("at line 1, column 22 of the program: expected term") && problem.contains("(line 5)"),
         "{problem}"
     );
+}
+
+#[tokio::test]
+async fn default_that_is_never_assigned_is_reported_by_the_check_and_at_every_start() {
+    const REWRITE: &str = "write `.a = (.b // 1)`";
+    let code = ".body.n = .body.count // 1";
+    assert!(printed(&kubemq(&["bindings", "transform", "--program", code, "{}"]).await, 0).contains(REWRITE));
+
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("bindings.yaml").display().to_string();
+    let mut binding = spec(code, "out");
+    binding["name"] = "from-file".into();
+    std::fs::write(&file, json!({"bindings": [binding]}).to_string()).unwrap();
+    assert!(printed(&kubemq(&["bindings", "check", &file]).await, 0).contains(REWRITE));
+
+    let environment = [("CONNECTORS_FILES".to_owned(), file)].into();
+    let mut server = Server::start_with(Options { environment, ..Options::default() }).await;
+    server.wait_for_log("binding `from-file`: `transform`: at line 1, column 23").await;
+
+    let warning = "binding `from-api`: `transform`: at line 1, column 23";
+    bind(&Api::of(&server), "from-api", spec(code, "out")).await;
+    server.wait_for_log(warning).await;
+
+    server.stop().await;
+    server.restart().await;
+    wait_until("the warning after the restart", WAIT_TIMEOUT, async || {
+        (server.log().matches(warning).count() == 2).then_some(())
+    })
+    .await;
 }

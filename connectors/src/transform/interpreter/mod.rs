@@ -12,6 +12,7 @@ use std::cell::Cell;
 use self::state::{Binding, Item, Rest, Scope, Stop};
 use super::budget;
 use super::patterns::Patterns;
+use super::strictness::{is_strict, set_strict};
 use super::tree::{Argument, Fold, IDENTITY, Id, Node};
 use super::value::{Error, Nested, Outcome, Value};
 
@@ -29,6 +30,9 @@ impl Interpreter {
     }
 
     pub(super) fn run(&self, root: Id, input: Value, emit: &mut dyn FnMut(Value) -> Outcome<()>) -> Outcome<()> {
+        // The previous run on this thread may have exceeded its budget within a `try`.
+        set_strict(false);
+
         self.each(root, &Scope::default(), input.into(), &mut |item| Ok(emit(item.value)?)).map_err(|stop| match stop {
             Stop::Error(error) => *error,
             Stop::Break(_) => Error::str("a `break` has left its `label`"),
@@ -151,10 +155,17 @@ impl Interpreter {
     fn catch(&self, body: Id, handler: Option<Id>, scope: &Scope, input: Item, emit: Emit) -> Flow {
         let trail = input.trail.clone();
         let mut is_downstream = false;
+        let was_strict = is_strict();
+
+        set_strict(true);
         let result = self.evaluate(Rest::Run(body, scope.clone(), input), &mut |item| {
             budget::step(1);
-            emit(item).inspect_err(|_| is_downstream = true)
+            set_strict(was_strict);
+            let emitted = emit(item);
+            set_strict(true);
+            emitted.inspect_err(|_| is_downstream = true)
         });
+        set_strict(was_strict);
 
         match (result, handler) {
             (Ok(last), _) => Ok(last.map_or(Rest::Nothing, Rest::Output)),
@@ -164,7 +175,7 @@ impl Interpreter {
                 Ok(Rest::Run(handler, scope.clone(), Item { value: error.into_val(), trail }))
             }
             // jq would pass an internal value to the handler.
-            (Err(Stop::Break(_)), Some(_)) => budget::unsupported("`break` within `try … catch`"),
+            (Err(stop @ Stop::Break(_)), Some(_)) => Err(stop),
         }
     }
 

@@ -5,6 +5,7 @@ use jaq_core::ops::Cmp;
 use super::state::{Item, Rest, Scope};
 use super::{Emit, Flow, Interpreter};
 use crate::transform::budget;
+use crate::transform::strictness::is_strict;
 use crate::transform::tree::{Id, Operation};
 use crate::transform::value::{Error, Members, Nested, Outcome, Value};
 
@@ -78,7 +79,14 @@ fn object(keys_and_values: &[Value]) -> Outcome {
 }
 
 fn range(mut next: Value, end: &Value, input: &Item, emit: Emit) -> Flow {
-    while next.as_number()?.compare(end.as_number()?).is_lt() {
+    // These sort after every number, so the range would not end.
+    let is_endless = matches!(end, Value::String(_) | Value::Array(_) | Value::Object(_));
+    if is_strict() || is_endless {
+        next.as_number()?;
+        end.as_number()?;
+    }
+
+    while next < *end {
         emit(Item { value: next.clone(), trail: input.trail.clone() })?;
         next = (next + Value::integer(1))?;
     }

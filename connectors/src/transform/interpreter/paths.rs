@@ -2,6 +2,7 @@
 
 use super::state::{Binding, Item, Rest, Scope, Stop};
 use super::{Emit, Flow, Interpreter};
+use crate::transform::strictness::is_strict;
 use crate::transform::tree::Id;
 use crate::transform::value::Value;
 use crate::transform::{budget, deletions};
@@ -38,7 +39,7 @@ impl Interpreter {
             budget::unsupported("an assignment within a path expression");
         }
 
-        let mut whole = input.value;
+        let whole = input.value;
         let mut found = Vec::new();
         self.each(paths, scope, Item::root(whole.clone()), &mut |item| {
             let path = item.path()?;
@@ -47,8 +48,25 @@ impl Interpreter {
             Ok(())
         })?;
 
+        let has_nested_paths =
+            found.windows(2).any(|pair| pair[0].len() < pair[1].len() && pair[1].starts_with(&pair[0]));
+        if is_strict() || !has_nested_paths {
+            return self.update_paths(&found, update, scope, whole);
+        }
+
+        // In `(.. | arrays) |= length`, the outer update removes the inner paths. Release 0.4.0 began with the inner ones.
+        match self.update_paths(&found, update, scope, whole.clone()) {
+            Err(Stop::Error(_)) => {
+                found.reverse();
+                self.update_paths(&found, update, scope, whole)
+            }
+            updated => updated,
+        }
+    }
+
+    fn update_paths(&self, found: &[Vec<Value>], update: Id, scope: &Scope, mut whole: Value) -> Flow {
         let mut deleted = Vec::new();
-        for path in &found {
+        for path in found {
             let old = path.iter().try_fold(whole.clone(), |value, key| value.index(key))?;
 
             // If no other path can read the old value, the update gets the only reference and need not copy it.

@@ -2,6 +2,7 @@
 
 use std::sync::LazyLock;
 
+use regex_syntax::ast;
 use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, HirKind};
 
 static LETTERS: LazyLock<ClassUnicode> = LazyLock::new(|| subset(&WORD, char::is_alphabetic));
@@ -32,7 +33,39 @@ pub(super) fn contains(set: &ClassUnicode, character: char) -> bool {
 pub(super) fn lookup(source: &str) -> Option<ClassUnicode> {
     match regex_syntax::parse(source).ok()?.into_kind() {
         HirKind::Class(Class::Unicode(set)) => Some(set),
+        HirKind::Literal(text) => std::str::from_utf8(&text.0).ok()?.parse().ok().map(|only| range(only, only)),
         _ => None,
+    }
+}
+
+/// Returns the class in brackets with which a text starts in the syntax of `regex`.
+pub(super) fn leading(text: &str) -> Option<&str> {
+    let mut candidates = text.match_indices(']').map(|(end, _)| &text[..=end]);
+    candidates.find(|class| ast::parse::Parser::new().parse(class).is_ok())
+}
+
+/// Returns whether `regex` would read a nested class, or an operator such as `&&`, in a pattern.
+pub(in crate::transform) fn has_set_operation(pattern: &str) -> bool {
+    ast::parse::Parser::new().parse(pattern).is_ok_and(|tree| ast::visit(&tree, PlainClasses).is_err())
+}
+
+/// Fails at the first class that is more than a list.
+struct PlainClasses;
+
+impl ast::Visitor for PlainClasses {
+    type Output = ();
+    type Err = ();
+
+    fn finish(self) -> Result<(), ()> {
+        Ok(())
+    }
+
+    fn visit_class_set_item_pre(&mut self, item: &ast::ClassSetItem) -> Result<(), ()> {
+        if matches!(item, ast::ClassSetItem::Bracketed(_)) { Err(()) } else { Ok(()) }
+    }
+
+    fn visit_class_set_binary_op_pre(&mut self, _: &ast::ClassSetBinaryOp) -> Result<(), ()> {
+        Err(())
     }
 }
 
@@ -57,7 +90,7 @@ pub(super) fn posix(name: &str) -> Option<ClassUnicode> {
     }
 }
 
-/// Returns punctuation and symbols. The build has no table of them, so they are what remains of the other categories.
+/// Returns punctuation and symbols, as what remains of the other categories. That includes emoji newer than the tables.
 fn punctuation() -> ClassUnicode {
     let source = concat!(
         r"[[^\w\s\x00-\x1f\x7f-\x9f\xad\u0600-\u0605\u061c\u06dd\u070f\u0890\u0891\u08e2\u180e\u200b-\u200f",

@@ -5,8 +5,12 @@ use std::sync::Arc;
 
 use regex_syntax::hir::ClassUnicode;
 
+use super::visits::Visits;
 use super::{Pattern, class};
 use crate::transform::budget;
+
+/// A move is one instruction or one compared character, which is much less work than a term of a program.
+const MOVES_PER_STEP: usize = 8;
 
 /// Jumps are relative, so that code can be copied.
 #[derive(Clone)]
@@ -38,8 +42,17 @@ pub(super) enum Inner {
 }
 
 enum Undo {
-    Resume { next: usize, at: usize },
-    Restore { slot: usize, old: Option<usize> },
+    /// The second branch of a fork, at a position and at each of the `earlier` bytes before it. So `.*` takes one entry
+    /// for a run of ASCII characters.
+    Resume {
+        next: u32,
+        at: usize,
+        earlier: u32,
+    },
+    Restore {
+        slot: usize,
+        old: Option<usize>,
+    },
 }
 
 pub(super) struct Matcher<'a> {
@@ -50,15 +63,43 @@ pub(super) struct Matcher<'a> {
     start: usize,
     slots: Vec<Option<usize>>,
     stack: Vec<Undo>,
+    visits: Visits<'a>,
+    moves: usize,
 }
 
 impl<'a> Matcher<'a> {
     pub(super) fn new(pattern: &'a Pattern, text: &'a [u8]) -> Self {
-        let skips_empty = pattern.flags.contains('n');
-        Self { code: &pattern.code, text, skips_empty, start: 0, slots: vec![None; pattern.slots], stack: Vec::new() }
+        Self {
+            code: &pattern.code,
+            text,
+            skips_empty: pattern.flags.contains('n'),
+            start: 0,
+            slots: vec![None; pattern.slots],
+            stack: Vec::new(),
+            visits: Visits::new(&pattern.forks, text.len()),
+            moves: 0,
+        }
     }
 
     pub(super) fn next_match(&mut self) -> Option<Range<usize>> {
+        loop {
+            let Range { start, end } = self.search()?;
+            self.visits.ignore_through(end);
+
+            // After an empty match, jq continues at the next byte, even within a character. Only another empty match
+            // counts there, because any other would cut the character in two.
+            let boundary = previous(self.text, start).and_then(|at| Some(at + decode(self.text, at)?.1)).unwrap_or(0);
+            if boundary > start && end > start {
+                self.start = boundary;
+                continue;
+            }
+
+            self.start = end.max(start + 1);
+            return Some(start.max(boundary)..end.max(boundary));
+        }
+    }
+
+    fn search(&mut self) -> Option<Range<usize>> {
         self.slots.fill(None);
         self.stack.clear();
 
@@ -66,15 +107,7 @@ impl<'a> Matcher<'a> {
             let start = self.start;
             self.start += decode(self.text, start).map_or(1, |(_, length)| length);
             if let Some(end) = self.run(0, start, self.skips_empty) {
-                // After an empty match, jq continues at the next byte, even within a character.
-                self.start = end.max(start + 1);
-                let boundary =
-                    previous(self.text, start).and_then(|at| Some(at + decode(self.text, at)?.1)).unwrap_or(0);
-                if boundary > start && end > start {
-                    budget::unsupported("a pattern that matches both nothing and a part of a character");
-                }
-
-                return Some(start.max(boundary)..end.max(boundary));
+                return Some(start..end);
             }
         }
         None
@@ -90,6 +123,23 @@ impl<'a> Matcher<'a> {
         Some(self.slots[2 * index]?..self.slots[2 * index + 1]?).filter(|found| found.start <= found.end)
     }
 
+    fn count_move(&mut self) {
+        self.moves += 1;
+        if self.moves.is_multiple_of(MOVES_PER_STEP) {
+            budget::step(1);
+        }
+    }
+
+    fn push_branch(&mut self, branch: usize, position: usize) {
+        match self.stack.last_mut() {
+            Some(Undo::Resume { next, at, earlier }) if *next as usize == branch && *at + 1 == position => {
+                *at = position;
+                *earlier += 1;
+            }
+            _ => self.push(Undo::Resume { next: branch as u32, at: position, earlier: 0 }),
+        }
+    }
+
     fn push(&mut self, undo: Undo) {
         // The first few entries are free, because they would add up over many small searches.
         if self.stack.len() == self.stack.capacity() && self.stack.len() >= 1024 {
@@ -103,7 +153,7 @@ impl<'a> Matcher<'a> {
         let base = self.stack.len();
         let mut at = start;
         loop {
-            budget::step(1);
+            self.count_move();
             if matches!(self.code[next], Instruction::Accept) && !(skips_empty && at == start) {
                 return Some(at);
             }
@@ -115,7 +165,12 @@ impl<'a> Matcher<'a> {
     fn backtrack(&mut self, base: usize) -> Option<(usize, usize)> {
         while self.stack.len() > base {
             match self.stack.pop()? {
-                Undo::Resume { next, at } => return Some((next, at)),
+                Undo::Resume { next, at, earlier } => {
+                    if earlier > 0 {
+                        self.stack.push(Undo::Resume { next, at: at - 1, earlier: earlier - 1 });
+                    }
+                    return Some((next as usize, at));
+                }
                 Undo::Restore { slot, old } => self.slots[slot] = old,
             }
         }
@@ -130,7 +185,12 @@ impl<'a> Matcher<'a> {
             Instruction::Folded(expected) => at = self.folded(expected, at)?,
             Instruction::Assert(holds) => holds(self.text, at).then_some(())?,
             Instruction::Fork(first, second) => {
-                self.push(Undo::Resume { next: current.wrapping_add_signed(*second), at });
+                let has_failed = self.visits.record(current, at, &self.slots);
+                if has_failed {
+                    return None;
+                }
+
+                self.push_branch(current.wrapping_add_signed(*second), at);
                 jump = *first;
             }
             Instruction::Jump(distance) => jump = *distance,
@@ -158,11 +218,16 @@ impl<'a> Matcher<'a> {
         Some((current.wrapping_add_signed(jump), at))
     }
 
-    fn folded(&self, mut expected: &str, mut at: usize) -> Option<usize> {
+    fn folded(&mut self, mut expected: &str, mut at: usize) -> Option<usize> {
         while !expected.is_empty() {
-            budget::step(1);
             let (found, length) = decode(self.text, at)?;
-            expected = class::fold(found).try_fold(expected, |rest, folded| rest.strip_prefix(folded))?;
+            if found.is_ascii() {
+                self.count_move();
+                expected = expected.strip_prefix(found.to_ascii_lowercase())?;
+            } else {
+                budget::step(1);
+                expected = class::fold(found).try_fold(expected, |rest, folded| rest.strip_prefix(folded))?;
+            }
             at += length;
         }
         Some(at)
@@ -200,4 +265,9 @@ fn previous(text: &[u8], at: usize) -> Option<usize> {
 pub(super) fn is_word_boundary(text: &[u8], at: usize) -> bool {
     let is_word = |at| decode(text, at).is_some_and(|(character, _)| class::contains(&class::WORD, character));
     previous(text, at).is_some_and(is_word) != is_word(at)
+}
+
+pub(super) fn is_ascii_word_boundary(text: &[u8], at: usize) -> bool {
+    let is_word = |byte: &u8| byte.is_ascii_alphanumeric() || *byte == b'_';
+    text[..at].last().is_some_and(is_word) != text.get(at).is_some_and(is_word)
 }

@@ -5,6 +5,7 @@
 mod class;
 mod matcher;
 mod parser;
+mod visits;
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -14,8 +15,11 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use self::matcher::{Instruction, Matcher};
-use super::budget::{self, Exceeded};
-use super::value::{Members, Nested, Outcome, Value, character_starts};
+use self::visits::Forks;
+use super::budget;
+use super::value::{Error, Members, Nested, Outcome, Value, character_starts};
+
+pub(super) use self::class::has_set_operation;
 
 /// How many compiled patterns a program keeps.
 const MAX_CACHED: usize = 32;
@@ -32,6 +36,7 @@ struct Pattern {
     source: String,
     flags: String,
     code: Vec<Instruction>,
+    forks: Forks,
     /// The name of each group.
     names: Vec<Option<Bytes>>,
     /// How many positions a search records.
@@ -44,7 +49,7 @@ impl Patterns {
     pub(super) fn search(&self, input: &Value, pattern: &Value, flags: &Value, form: &Value) -> Outcome {
         let text = input.as_bytes()?;
         let flags = if flags.is_null() { "" } else { flags.as_str()? };
-        let pattern = self.get(pattern.as_str()?, flags);
+        let pattern = self.get(pattern.as_str()?, flags)?;
         let wants_pieces = form.as_str()? == "pieces";
 
         let mut results = Nested::<Vec<Value>>::new();
@@ -72,26 +77,28 @@ impl Patterns {
         Ok(Value::Array(results))
     }
 
-    /// An error ends the run. jq may accept the pattern, so catching the error could give another result.
-    fn get(&self, source: &str, flags: &str) -> Arc<Pattern> {
+    fn get(&self, source: &str, flags: &str) -> Outcome<Arc<Pattern>> {
         if let Some(cached) = self.0.lock().iter().find(|cached| cached.source == source && cached.flags == flags) {
-            return Arc::clone(cached);
+            return Ok(Arc::clone(cached));
         }
 
         budget::step(STEPS_PER_COMPILATION + STEPS_PER_PATTERN_BYTE * source.len());
-        let compiled =
-            Arc::new(parser::parse(source, flags).unwrap_or_else(|reason| budget::abort(Exceeded::Pattern(reason))));
+        let compiled = Arc::new(compile(source, flags).map_err(Error::str)?);
 
         let mut cache = self.0.lock();
         cache.truncate(MAX_CACHED - 1);
         cache.push_front(Arc::clone(&compiled));
-        compiled
+        Ok(compiled)
     }
 }
 
 /// Returns the error that a search with this pattern would have.
 pub(super) fn check(pattern: &str, flags: &str) -> Result<(), String> {
-    parser::parse(pattern, flags).map(drop).map_err(|reason| Exceeded::Pattern(reason).to_string())
+    compile(pattern, flags).map(drop)
+}
+
+fn compile(source: &str, flags: &str) -> Result<Pattern, String> {
+    parser::parse(source, flags).map_err(|reason| format!("invalid regular expression: {reason}"))
 }
 
 impl Pattern {

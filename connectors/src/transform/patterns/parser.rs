@@ -1,9 +1,12 @@
 //! Compiles a regular expression. Syntax that it does not know is an error, never a literal.
+//!
+//! It also reads the syntax of `regex`, which release 0.4.0 used, wherever that would otherwise be an error.
 
 use bytes::Bytes;
 use regex_syntax::hir::ClassUnicode;
 
-use super::matcher::{Inner, Instruction, is_word_boundary};
+use super::matcher::{Inner, Instruction, is_ascii_word_boundary, is_word_boundary};
+use super::visits::Forks;
 use super::{Pattern, class};
 
 /// Maximum length of a pattern.
@@ -14,6 +17,8 @@ const MAX_FLAGS: usize = 16;
 const MAX_INSTRUCTIONS: usize = 40_000;
 /// Maximum number of groups in a pattern, and of levels in it.
 const MAX_GROUPS: usize = 32;
+/// The slots before this one hold the start and the end of each group.
+pub(super) const FIRST_LOOP_SLOT: usize = 2 * MAX_GROUPS;
 const TOO_LARGE: &str = "it exceeds size limits; lower its counts";
 const START: Instruction = Instruction::Assert(|_, at| at == 0);
 const END: Instruction = Instruction::Assert(|text, at| matches!(text[at..], [] | [b'\n']));
@@ -21,12 +26,14 @@ const END: Instruction = Instruction::Assert(|text, at| matches!(text[at..], [] 
 type Code = Vec<Instruction>;
 type Parsed<T = Code> = Result<T, &'static str>;
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 struct Modes {
     ignores_case: bool,
     is_extended: bool,
     dot_matches_all: bool,
     is_multiline: bool,
+    is_ascii: bool,
+    swaps_greed: bool,
 }
 
 struct Parser<'a> {
@@ -48,14 +55,22 @@ pub(super) fn parse(source: &str, flags: &str) -> Parsed<Pattern> {
         ignores_case: flags.contains('i'),
         is_extended: flags.contains('x'),
         dot_matches_all: flags.contains(['m', 'p']),
-        is_multiline: false,
+        ..Modes::default()
     };
-    let mut parser = Parser { rest: source, modes, depth: 0, names: Vec::new(), slots: 2 * MAX_GROUPS };
+    let mut parser = Parser { rest: source, modes, depth: 0, names: Vec::new(), slots: FIRST_LOOP_SLOT };
     let mut code = either(parser.branches()?);
     require(parser.rest.is_empty(), "unopened group")?;
 
     code.push(Instruction::Accept);
-    Ok(Pattern { source: source.to_owned(), flags: flags.to_owned(), code, names: parser.names, slots: parser.slots })
+    let forks = Forks::of(&code);
+    Ok(Pattern {
+        source: source.to_owned(),
+        flags: flags.to_owned(),
+        code,
+        forks,
+        names: parser.names,
+        slots: parser.slots,
+    })
 }
 
 fn require(holds: bool, error: &'static str) -> Parsed<()> {
@@ -71,6 +86,10 @@ impl<'a> Parser<'a> {
         let character = self.rest.chars().next().ok_or("it ends within a class, a group or an escape")?;
         self.rest = &self.rest[character.len_utf8()..];
         Ok(character)
+    }
+
+    fn take_several(&mut self, count: usize) -> Parsed<String> {
+        (0..count).map(|_| self.take()).collect()
     }
 
     fn until(&mut self, end: &str) -> Parsed<&'a str> {
@@ -144,7 +163,7 @@ impl<'a> Parser<'a> {
         require(max.is_none_or(|max| min <= max), "the counts of a repetition are in the wrong order")?;
         require(max.unwrap_or(min).max(1).saturating_mul(piece.len() + 1) <= MAX_INSTRUCTIONS, TOO_LARGE)?;
 
-        let is_lazy = self.accept("?");
+        let is_lazy = self.accept("?") != self.modes.swaps_greed;
         let fork = |skipped: usize| {
             let exit = skipped as isize + 1;
             if is_lazy { Instruction::Fork(exit, 1) } else { Instruction::Fork(1, exit) }
@@ -176,9 +195,10 @@ impl<'a> Parser<'a> {
             return Ok(vec![Instruction::Set(set.into())]);
         }
 
+        let start = self.rest;
         let instruction = match self.take()? {
             '(' => return self.group(),
-            '[' => Instruction::Set(self.brackets()?.into()),
+            '[' => Instruction::Set(self.brackets().or_else(|error| self.set_operation(start).ok_or(error))?.into()),
             '.' if self.modes.dot_matches_all => Instruction::Set(class::range('\0', char::MAX).into()),
             '.' => Instruction::Set(class::negated_if(true, class::range('\n', '\n')).into()),
             '^' if self.modes.is_multiline => {
@@ -208,6 +228,8 @@ impl<'a> Parser<'a> {
             'A' => START,
             'Z' => END,
             'z' => Instruction::Assert(|text, at| at == text.len()),
+            'b' if self.modes.is_ascii => Instruction::Assert(is_ascii_word_boundary),
+            'B' if self.modes.is_ascii => Instruction::Assert(|text, at| !is_ascii_word_boundary(text, at)),
             'b' => Instruction::Assert(is_word_boundary),
             'B' => Instruction::Assert(|text, at| !is_word_boundary(text, at)),
             digit @ '1'..='9' if !self.modes.ignores_case && !self.rest.starts_with(char::is_numeric) => {
@@ -222,8 +244,11 @@ impl<'a> Parser<'a> {
     fn escaped(&mut self, letter: char) -> Parsed<char> {
         let code = |digits: &str| u32::from_str_radix(digits, 16).ok().and_then(char::from_u32);
         let character = match letter {
-            'x' if self.accept("{") => code(self.until("}")?),
-            'x' => code(&String::from_iter([self.take()?, self.take()?])).filter(char::is_ascii),
+            'x' | 'u' | 'U' if self.accept("{") => code(self.until("}")?),
+            'x' => code(&self.take_several(2)?),
+            'u' => code(&self.take_several(4)?),
+            'U' => code(&self.take_several(8)?),
+            'v' => Some('\x0b'),
             _ if letter.is_ascii_alphanumeric() => "aefnrt".find(letter).map(|at| b"\x07\x1b\x0c\n\r\t"[at].into()),
             _ => Some(letter),
         };
@@ -242,6 +267,8 @@ impl<'a> Parser<'a> {
         } else if self.accept(r"\p{") || self.accept(r"\P{") {
             let name = self.until("}")?;
             class::lookup(&format!(r"\p{{{name}}}")).or_else(|| class::posix(&name.to_ascii_lowercase()))
+        } else if self.accept(r"\p") || self.accept(r"\P") {
+            class::lookup(&format!(r"\p{}", self.take()?))
         } else if is_in_brackets && self.accept("[:") {
             is_negated = self.accept("^");
             class::posix(self.until(":]")?)
@@ -249,7 +276,11 @@ impl<'a> Parser<'a> {
             return Ok(None);
         };
 
-        Ok(Some(class::negated_if(is_negated, set.ok_or("unsupported class; list its characters")?)))
+        let mut set = set.ok_or("unsupported class; list its characters")?;
+        if self.modes.is_ascii {
+            set.intersect(&class::range('\0', '\x7f'));
+        }
+        Ok(Some(class::negated_if(is_negated, set)))
     }
 
     fn brackets(&mut self) -> Parsed<ClassUnicode> {
@@ -263,6 +294,15 @@ impl<'a> Parser<'a> {
             set.try_case_fold_simple().map_err(|_| "this build cannot ignore case")?;
         }
         Ok(class::negated_if(is_negated, set))
+    }
+
+    /// Reads a class such as `[\w--\d]` again, from its opening bracket.
+    fn set_operation(&mut self, start: &'a str) -> Option<ClassUnicode> {
+        let source = class::leading(start).filter(|source| source.contains("--"))?;
+        self.rest = &start[source.len()..];
+
+        let mode = if self.modes.ignores_case { "(?i)" } else { "" };
+        class::lookup(&format!("{mode}{source}"))
     }
 
     fn member(&mut self) -> Parsed<ClassUnicode> {
@@ -318,6 +358,8 @@ impl<'a> Parser<'a> {
                 'm' => modes.is_multiline = is_on,
                 's' => modes.dot_matches_all = is_on,
                 'x' => modes.is_extended = is_on,
+                'u' => modes.is_ascii = !is_on,
+                'U' => modes.swaps_greed = is_on,
                 ':' => return self.enclosed(modes).map(either),
                 ')' => break,
                 _ => return Err("unsupported kind of group"),

@@ -100,10 +100,16 @@ fn suspended_evaluations_are_limited() {
 
 #[test]
 fn regular_expressions_are_bounded() {
+    let budget = Budget { steps: 200_000, ..Budget::SHORT };
+    for code in [
+        r#""a" * 100000 | test("(a|b){900}c")"#,
+        r#""a" * 50 | test("(a*)*\\1b")?"#,
+        r#""a" * 50 | test("(?=(a*)*b)")?"#,
+    ] {
+        assert_eq!(exceeds(code, budget), Some(Exceeded::Steps), "{code}");
+    }
+
     for (code, error) in [
-        (r#""a" * 100000 | test("(a|b){900}c")"#, "steps"),
-        (r#""A" * 100000 | gsub(".*[^A-Z]|[A-Z]"; "")"#, "steps"),
-        (r#""a" * 50 | test("(a*)*b")?"#, "steps"),
         (r#"test("a" * 2000)"#, "longer than 1024 bytes"),
         (r#"test("(a{1000})" + "{1000}")"#, "exceeds size limit"),
         (r#"test("()" * 40)"#, "more than 32 groups"),
@@ -113,6 +119,36 @@ fn regular_expressions_are_bounded() {
         let text = run(&format!(".body |= ({code})"), &message("")).unwrap_err();
         assert!(text.contains(error), "{code}: {text}");
     }
+}
+
+#[test]
+fn everyday_patterns_take_fewer_steps_than_their_text_adds_to_the_limit() {
+    for (code, piece) in [
+        (r#"test(".*healthcheck.*")"#, "the order was sent "),
+        (r#"test(".*?order.*was.*lost"; "i")"#, "the order was sent "),
+        (r#"test("^(\\w+\\s?)*!$")"#, "the order was sent "),
+        (r#"test("(.|\\n)*\\bEND\\b(?!:)")"#, "für Müller\n"),
+        (r#"sub(".*: "; "")"#, "the order was sent "),
+        (r#"capture("(?<key>[^=]+)=(?<value>.*)")"#, "the order was sent "),
+        (r#"gsub("[a-zA-Z0-9._]+@[a-z.]+"; "hidden")"#, "eyJhbGci0"),
+        (r#"gsub("\\w{1,64}@"; "hidden")"#, "eyJhbGci0"),
+        (r#"gsub(".*:|order"; "")"#, "the order was sent "),
+        (r#"test("(a*)*b")"#, "a"),
+    ] {
+        let text = piece.repeat(20_000 / piece.len());
+        let full = Budget::full(text.len());
+        let budget = Budget { steps: full.steps - MAX_STEPS, ..full };
+
+        let transform = Transform::compile(&format!(".body |= [{code}]")).unwrap();
+        let ran = transform.run_within(budget, &message(text));
+        assert!(matches!(ran, Ok((Ok(_), _))), "{code}: {ran:?}");
+    }
+}
+
+#[test]
+fn repeated_class_takes_no_memory_for_each_character() {
+    let budget = Budget { steps: MAX_STEPS, ..Budget::SHORT };
+    assert_eq!(exceeds(r#""a" * 100000 | test(".*b")"#, budget), None);
 }
 
 #[test]

@@ -4,9 +4,9 @@ use super::*;
 
 const CASES: &str = include_str!("jq.txt");
 
-/// Returns the outputs as an array, `error` if the program can catch its error, and otherwise `unsupported`.
+/// Returns the text that a program makes of an input, `unsupported`, or another failure.
 fn result(code: &str, input: &'static str) -> String {
-    let wrapped = format!(r#"{{body: (try ([.body | ({code})] | tojson) catch "error")}}"#);
+    let wrapped = format!("{{body: (.body | {code})}}");
     let Ok(transform) = Transform::compile(&wrapped) else { return "unsupported".to_owned() };
 
     match transform.run_blocking(&message(input)) {
@@ -28,9 +28,20 @@ fn programs_give_the_result_of_jq_or_fail() {
 
         let (code, expected) = line.split_once(" ## ").unwrap();
         let (code, expected) = code.strip_prefix("! ").map_or((code, expected), |code| (code, "unsupported"));
-        let actual = result(code, input);
-        if actual != expected {
-            wrong.push(format!("{line}\n  got {actual}"));
+        let plain = format!("[{code}] | tojson");
+        let guarded = format!(r#"try ({plain}) catch "error""#);
+        // Some functions are strict only within `try`, which must not change any result of jq.
+        let programs = match expected {
+            "unsupported" => vec![plain],
+            "error" => vec![guarded],
+            _ => vec![plain, guarded],
+        };
+
+        for program in programs {
+            let actual = result(&program, input);
+            if actual != expected {
+                wrong.push(format!("{line}\n  got {actual} from {program}"));
+            }
         }
     }
 

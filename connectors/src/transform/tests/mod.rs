@@ -2,6 +2,7 @@ mod bounds;
 mod jq;
 mod language;
 mod manual;
+mod warnings;
 
 use bytes::Bytes;
 
