@@ -41,10 +41,11 @@ pub struct Content<'a> {
 }
 
 impl<'a> Content<'a> {
-    /// Reads the tags of a message. Values that some protocol cannot carry are ignored.
+    /// Reads the tags of a message. Values that some protocol cannot carry are ignored, and so is a wrong form type.
     #[must_use]
-    pub fn from_tags(tags: &'a BTreeMap<String, String>) -> Self {
-        let media_type = first_valid(tags, TYPE_TAGS).filter(|value| value.contains('/'));
+    pub fn from_tags(tags: &'a BTreeMap<String, String>, body: &[u8]) -> Self {
+        let media_type =
+            first_valid(tags, TYPE_TAGS).filter(|value| value.contains('/') && !is_mislabeled_form(value, body));
         let is_compression = |name: &str| COMPRESSIONS.iter().any(|known| known.eq_ignore_ascii_case(name.trim()));
         let encoding = first_valid(tags, ENCODING_TAGS).filter(|value| value.split(',').all(is_compression));
 
@@ -54,7 +55,7 @@ impl<'a> Content<'a> {
     /// Describes the payload of a request. The tags say nothing about one that was unpacked from the message's body.
     #[must_use]
     pub fn of(message: &'a Message, data: &[u8]) -> Self {
-        if data.len() == message.body.len() { Self::from_tags(&message.tags) } else { Self::default() }
+        if data.len() == message.body.len() { Self::from_tags(&message.tags, data) } else { Self::default() }
     }
 
     /// Returns the HTTP headers.
@@ -72,6 +73,21 @@ impl<'a> Content<'a> {
             "content_encoding" => self.encoding,
             _ => None,
         }
+    }
+}
+
+/// Returns whether JSON or XML is declared as a form, which `curl --data`, Python's urllib and jQuery do by default.
+fn is_mislabeled_form(media_type: &str, body: &[u8]) -> bool {
+    let name = media_type.split(';').next().unwrap_or_default().trim();
+    if !name.eq_ignore_ascii_case("application/x-www-form-urlencoded") {
+        return false;
+    }
+
+    match body.trim_ascii_start().first() {
+        Some(b'{' | b'<') => true,
+        // The name of a form's field can be an index, as in `[0].id=1`.
+        Some(b'[') => serde_json::from_slice::<&RawValue>(body).is_ok(),
+        _ => false,
     }
 }
 

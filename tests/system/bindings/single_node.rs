@@ -7,6 +7,7 @@ use std::process::{Command, Stdio};
 use kubemq_proto::kubemq::Response;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
+use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary, free_port};
@@ -319,6 +320,47 @@ async fn binding_waits_until_its_client_is_authorized() {
     // The server must reload the policy, and the binding must retry.
     let done = async || client.receive("done", 1, 1).await.messages.pop();
     wait_until("the message to be forwarded", WAIT_TIMEOUT, done).await;
+}
+
+#[tokio::test]
+async fn json_that_curl_declares_as_a_form_reaches_a_service_as_json() {
+    const FORM: &str = "application/x-www-form-urlencoded";
+
+    let (_reserved, port) = free_port();
+    let at = format!("127.0.0.1:{port}");
+    let file = BindingsFile::new(&format!(
+        "bindings:
+  - name: webhook
+    source: {{kind: http, properties: {{listen: '{at}', methods: post, path: /orders}}}}
+    target: {{kind: kubemq.queue, properties: {{channel: orders}}}}
+  - name: forward
+    source: {{kind: kubemq.queue, properties: {{channel: orders}}}}
+    target: {{kind: http, properties: {{url: 'http://{at}/service'}}}}
+  - name: service
+    source: {{kind: http, properties: {{listen: '{at}', methods: post, path: /service}}}}
+    target: {{kind: kubemq.queue, properties: {{channel: arrived}}}}
+"
+    ));
+    let server = Server::start_with(file.options()).await;
+    let client = Client::connect(&server.grpc()).await;
+    for path in ["/bindings/webhook", "/bindings/service"] {
+        Api::of(&server).get_when(path, |binding| binding["status"]["state"] == "running").await;
+    }
+
+    for (body, declared, expected) in [
+        (r#"{"id": 1}"#, FORM, "application/json"),
+        (" [1]", "application/x-www-form-urlencoded; charset=UTF-8", "application/json"),
+        ("<id>1</id>", FORM, "text/plain; charset=utf-8"),
+        ("id=1", FORM, FORM),
+        ("[0].id=1", FORM, FORM),
+        ("{}", "application/merge-patch+json", "application/merge-patch+json"),
+    ] {
+        Rest::new(&*at).call("POST", "/orders", &[("Content-Type", declared)], body).await;
+
+        let arrived =
+            wait_until(body, WAIT_TIMEOUT, async || client.receive("arrived", 1, 1).await.messages.pop()).await;
+        assert_eq!(arrived.tags["content-type"], expected, "{body}");
+    }
 }
 
 #[tokio::test]

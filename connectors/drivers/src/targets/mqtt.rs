@@ -135,7 +135,7 @@ impl Target for Mqtt {
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let values = &self.settings.values;
         let properties = match values.text("version") {
-            "5" => properties::from_tags(&request.message.tags)?,
+            "5" => properties::from_tags(&request.message.tags, &request.data)?,
             _ => PublishProperties::default(),
         };
         let (topic, qos, data) = match &self.topic {

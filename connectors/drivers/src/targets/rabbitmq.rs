@@ -126,7 +126,7 @@ impl RabbitMq {
         let write = |template: &Template| template.render(&request.message, str::to_owned);
         let exchange = write(&route.0)?;
         let routing_key = write(&route.1)?;
-        let mut properties = properties::from_tags(&request.message.tags)?;
+        let mut properties = properties::from_tags(&request.message.tags, &request.data)?;
         if properties.delivery_mode().is_none() {
             properties = properties.with_delivery_mode(if values.flag("persistent") { 2 } else { 1 });
         }
@@ -157,7 +157,7 @@ fn route_by_request(request: Request) -> Result<Publication, Failure> {
     if values.flag("immediate") {
         return Err(Failure::permanent("`immediate` is not supported by RabbitMQ since version 3: remove it"));
     }
-    let mut properties = properties::from_tags(&request.message.tags)?
+    let mut properties = properties::from_tags(&request.message.tags, &request.data)?
         .with_delivery_mode(u8::try_from(values.number("delivery_mode")).unwrap_or(1))
         .with_priority(u8::try_from(values.number("priority")).unwrap_or(0));
     if properties.content_type().is_none() {

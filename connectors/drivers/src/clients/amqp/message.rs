@@ -243,7 +243,7 @@ pub(crate) fn from_tags<'a>(
     given: impl Fn(&str) -> Option<&'a str>,
 ) -> Result<AmqpMessage, Failure> {
     let tag = |name: &str| all.get(&format!("{kind}.{name}")).map(String::as_str);
-    let declared = Content::from_tags(all);
+    let declared = Content::from_tags(all, data);
     let either = |name: &str| given(name).or_else(|| tag(name)).or(declared.property(name));
     let text = |name: &str| either(name).map(str::to_owned);
     let id = |name: &str| match given(name) {

@@ -32,7 +32,7 @@ pub(crate) fn push(message_tags: &mut Vec<(String, String)>, properties: Publish
 /// # Errors
 ///
 /// A permanent failure that names the tag that MQTT cannot carry.
-pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>) -> Result<PublishProperties, Failure> {
+pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>, body: &[u8]) -> Result<PublishProperties, Failure> {
     let mut user_properties = Vec::new();
     for (name, value) in tags::headers(message_tags, "mqtt")? {
         let invalid = |reason: &str| {
@@ -49,7 +49,7 @@ pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>) -> Result<Publi
         content_type: message_tags
             .get(CONTENT_TYPE)
             .cloned()
-            .or_else(|| Content::from_tags(message_tags).media_type.map(str::to_owned)),
+            .or_else(|| Content::from_tags(message_tags, body).media_type.map(str::to_owned)),
         response_topic: message_tags.get(RESPONSE_TOPIC).cloned(),
         correlation_data: message_tags.get(CORRELATION).map(|data| tags::from_base64(CORRELATION, data)).transpose()?,
         ..PublishProperties::default()
@@ -72,13 +72,13 @@ mod tests {
         };
         let mut message_tags = Vec::new();
         push(&mut message_tags, properties.clone());
-        assert_eq!(from_tags(&message_tags.into_iter().collect()).unwrap(), properties);
+        assert_eq!(from_tags(&message_tags.into_iter().collect(), b"").unwrap(), properties);
     }
 
     #[test]
     fn error_names_the_tag_that_mqtt_cannot_carry() {
         for value in ["a\0b".to_owned(), "x".repeat(65_536)] {
-            let failure = from_tags(&[("region".to_owned(), value)].into()).unwrap_err();
+            let failure = from_tags(&[("region".to_owned(), value)].into(), b"").unwrap_err();
             assert!(failure.to_string().starts_with("the tag `region`"), "{failure}");
         }
     }

@@ -45,9 +45,9 @@ pub(crate) fn property_strings(properties: &BasicProperties) -> Vec<(&'static st
 }
 
 /// Rebuilds properties from the tags that [`push_headers`] and a source created. All other tags become headers.
-pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>) -> Result<BasicProperties, Failure> {
+pub(crate) fn from_tags(message_tags: &BTreeMap<String, String>, body: &[u8]) -> Result<BasicProperties, Failure> {
     let tag = |name: &str| message_tags.get(&format!("rabbitmq.{name}")).map(String::as_str);
-    let declared = Content::from_tags(message_tags);
+    let declared = Content::from_tags(message_tags, body);
     let text = |name: &str| tag(name).or(declared.property(name)).map(|value| short_string(name, value)).transpose();
     let number = |name: &str| {
         let invalid =
@@ -210,7 +210,7 @@ mod tests {
         let mut tags = vec![("rabbitmq.exchange".to_owned(), "x".to_owned())];
         tags.extend(property_strings(&properties).into_iter().map(|(name, value)| (format!("rabbitmq.{name}"), value)));
         push_headers(&mut tags, &headers);
-        assert_eq!(from_tags(&tags.into_iter().collect()).unwrap(), properties);
+        assert_eq!(from_tags(&tags.into_iter().collect(), b"").unwrap(), properties);
     }
 
     #[test]
@@ -222,13 +222,13 @@ mod tests {
         let mut tags: BTreeMap<String, String> = tags.into_iter().collect();
         tags.insert("rabbitmq.json.tries".into(), "2".into());
         headers.insert("tries".into(), AMQPValue::LongLongInt(2));
-        assert_eq!(from_tags(&tags).unwrap().headers(), &Some(headers));
+        assert_eq!(from_tags(&tags, b"").unwrap().headers(), &Some(headers));
     }
 
     #[test]
     fn error_names_the_out_of_range_tag() {
         let tags = |name: &str, value: &str| [(name.to_owned(), value.to_owned())].into();
-        let invalid = |name, value| from_tags(&tags(name, value)).unwrap_err().to_string();
+        let invalid = |name, value| from_tags(&tags(name, value), b"").unwrap_err().to_string();
         assert_eq!(invalid("rabbitmq.priority", "300"), "the tag `rabbitmq.priority` is not between 0 and 255");
         assert!(invalid("rabbitmq.reply_to", &"x".repeat(256)).contains("255 bytes"));
     }
