@@ -7,7 +7,8 @@ use kubemq_connectors::{BatchOutcome, Failure, Response};
 use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::{Elasticsearch, classify_item, parse_response};
+use super::{Elasticsearch, classify_item, json_of, parse_response};
+use crate::http::Reply;
 use crate::targets::push_json_line;
 
 /// Maximum number of documents that one request looks for.
@@ -17,6 +18,14 @@ const MAX_LOOKUPS: usize = 1000;
 pub(super) struct Location {
     pub(super) index: String,
     pub(super) id: String,
+}
+
+/// The copies of some documents in the other indexes of an alias.
+struct Copies {
+    /// The bulk request that deletes them.
+    lines: Vec<u8>,
+    /// Whether the user may read all of those indexes.
+    is_complete: bool,
 }
 
 impl Elasticsearch {
@@ -50,7 +59,8 @@ impl Elasticsearch {
         outcome
     }
 
-    /// Returns `false` if the user may not list the indexes of the alias.
+    /// Returns `false` if the user may not list, read or write some of the indexes. Such a user can still write
+    /// through the alias, so its queue must move on.
     async fn delete_elsewhere(&self, alias: &str, write_index: &str, ids: &[&str]) -> Result<bool, Failure> {
         let reply = self.call(Method::GET, &[alias, "_alias"], Bytes::new()).await?;
         if reply.status == StatusCode::FORBIDDEN {
@@ -66,19 +76,22 @@ impl Elasticsearch {
             .filter_map(|(index, entry)| Some((index, entry["aliases"].get(alias)?)))
             .collect();
 
+        let mut is_complete = true;
         for indexes in others.chunks(MAX_LOOKUPS.div_ceil(ids.len())) {
-            let lines = self.find_copies(indexes, ids).await?;
-            if !lines.is_empty() {
-                self.delete_copies(lines).await?;
+            let copies = self.find_copies(indexes, ids).await?;
+            is_complete &= copies.is_complete;
+
+            if !copies.lines.is_empty() {
+                is_complete &= self.delete_copies(copies.lines).await?;
             }
         }
 
-        Ok(true)
+        Ok(is_complete)
     }
 
-    /// Returns the bulk request that deletes the documents that exist, so that a read-only index without them is no
-    /// obstacle. Each index comes with its options for the alias. Unlike a search, this sees the latest writes.
-    async fn find_copies(&self, indexes: &[(&String, &Value)], ids: &[&str]) -> Result<Vec<u8>, Failure> {
+    /// Finds the documents that exist, so that a read-only index without them is no obstacle. Each index comes
+    /// with its options for the alias. Unlike a search, this sees the latest writes.
+    async fn find_copies(&self, indexes: &[(&String, &Value)], ids: &[&str]) -> Result<Copies, Failure> {
         let mut candidates = Vec::new();
         let mut lookups = Vec::new();
         for (index, options) in indexes {
@@ -96,9 +109,13 @@ impl Elasticsearch {
 
         let body = json!({"docs": lookups}).to_string();
         let reply = self.call(Method::POST, &["_mget"], body.into()).await?;
-        let found = parse_response(&reply, self.chosen_by())?;
+        if is_request_denied(&reply) {
+            return Ok(Copies { lines: Vec::new(), is_complete: false });
+        }
 
+        let found = parse_response(&reply, self.chosen_by())?;
         let mut lines = Vec::new();
+        let mut is_complete = true;
         for (position, (address, is_filtered)) in candidates.iter().enumerate() {
             let result = &found["docs"][position];
             match result["found"].as_bool() {
@@ -111,29 +128,51 @@ impl Elasticsearch {
                 Some(true) => push_json_line(&mut lines, json!({"delete": address}).to_string().as_bytes()),
                 Some(false) => {}
                 None if result["error"]["type"] == "index_not_found_exception" => {}
+                None if is_item_denied(result) => is_complete = false,
                 None => {
                     let reason = result["error"]["reason"].as_str().unwrap_or("the response is incomplete");
-                    return Err(Failure::setup(reason)
-                        .with_advice("check that the indexes are open and that the user may read them"));
+                    return Err(Failure::setup(reason).with_advice("check that the indexes are open"));
                 }
             }
         }
 
-        Ok(lines)
+        Ok(Copies { lines, is_complete })
     }
 
-    async fn delete_copies(&self, lines: Vec<u8>) -> Result<(), Failure> {
+    /// Returns `false` if the user may not delete some of them.
+    async fn delete_copies(&self, lines: Vec<u8>) -> Result<bool, Failure> {
         let reply = self.call(Method::POST, &["_bulk"], lines.into()).await?;
-        let results = parse_response(&reply, self.chosen_by())?;
+        if is_request_denied(&reply) {
+            return Ok(false);
+        }
 
-        let failed =
-            results["items"].as_array().into_iter().flatten().find(|item| !item["delete"]["result"].is_string());
-        failed.map_or(Ok(()), |item| Err(classify_item(&item["delete"], self.chosen_by())))
+        let results = parse_response(&reply, self.chosen_by())?;
+        let mut is_complete = true;
+        for item in results["items"].as_array().into_iter().flatten() {
+            let result = &item["delete"];
+            if is_item_denied(result) {
+                is_complete = false;
+            } else if !result["result"].is_string() {
+                return Err(classify_item(result, self.chosen_by()));
+            }
+        }
+
+        Ok(is_complete)
     }
 }
 
+/// A read-only cluster also responds with 403, but that is an outage. A denial by AWS or a proxy has no error type.
+fn is_request_denied(reply: &Reply) -> bool {
+    reply.status == StatusCode::FORBIDDEN && json_of(reply)["error"]["type"] != "cluster_block_exception"
+}
+
+fn is_item_denied(result: &Value) -> bool {
+    result["error"]["type"] == "security_exception"
+}
+
 fn mark_incomplete(responses: &mut [Response], positions: &[usize]) {
-    let reason = "the delete reached only the write index of the alias; grant the user `view_index_metadata`";
+    let reason = "the delete may have left copies in other indexes of the alias; grant the user \
+        `view_index_metadata`, `read` and `delete` on all of them";
 
     for position in positions {
         if let Some(response) = responses.get_mut(*position) {

@@ -67,9 +67,10 @@ pub const KIND: TargetKind = TargetKind {
              break between JSON values becomes a space. Documents behind a rejected one may already be written \
              while it is retried, and are then written again. In a data stream, documents are created and never \
              overwritten, so one whose id is there already counts as written. If `index` is an alias, a write goes \
-             to its write index and leaves copies in the others. A delete removes all copies, for which the user \
-             must be allowed to list, read and write those indexes. It waits while one is closed, or has a copy \
-             and is read-only. A copy in another index of a filtered alias fails the message.",
+             to its write index and leaves copies in the others. A delete removes all copies if the user may \
+             list, read and write those indexes; otherwise it succeeds with a warning. It waits while an index is \
+             closed, or has a copy and is read-only. \
+             A copy in another index of a filtered alias fails the message.",
         example: "urls: http://localhost:9200\nindex: orders\nkey: \"{message_id}\"",
         ..KindInfo::DEFAULTS
     },

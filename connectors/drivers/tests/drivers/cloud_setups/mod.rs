@@ -1,6 +1,7 @@
 //! Restricted users and unusual set-ups of the cloud kinds. No emulator has them, so scripted stand-ins reply with the
 //! errors in the providers' SDKs and API references.
 
+mod aliases;
 mod faults;
 mod logins;
 mod objects;
