@@ -9,7 +9,7 @@ use crate::broker::Pattern;
 use crate::describe::{KindInfo, Placement};
 use crate::secret::{self, MASK};
 use crate::transform::{self, Transform};
-use crate::{Field, OnError, SourceKind, TargetKind, Values, channels};
+use crate::{Field, OnError, SourceKind, TargetKind, Values, channels, loopback};
 
 /// The binding's own settings, apart from those of its source, target and middleware.
 pub const FIELDS: &[Field] = &[
@@ -38,7 +38,7 @@ pub const FIELDS: &[Field] = &[
     Field::choice(
         "placement",
         &["one_node", "every_node"],
-        "where the binding runs in a cluster; `every_node` is for the sources `http`, where it is the default, and \
+        "where the binding runs in a cluster; `every_node` is for commands, queries and the sources `http` and \
          `storage.filesystem`",
     ),
     transform::FIELD,
@@ -78,21 +78,32 @@ pub struct Binding {
 }
 
 impl Binding {
-    /// Returns whether the binding runs on every node that has it.
+    /// Returns whether the binding runs on every node that has it, each with an input of its own.
     #[must_use]
     pub fn runs_on_every_node(&self) -> bool {
-        self.placement.or_else(|| local_placement(&self.sources)) == Some(Placement::EveryNode)
+        local_placement(&self.sources).is_some_and(|default| self.placement.unwrap_or(default) == Placement::EveryNode)
     }
 
-    /// Returns whether several nodes may run the binding at once, each with a part of its commands or queries.
+    /// Returns whether several nodes run the binding at once, each with a part of its commands or queries. By default
+    /// they do not if that would change results: each would apply the rate limit by itself, or use another target.
     #[must_use]
     pub fn shares_requests(&self) -> bool {
-        let kind = self.sources.first().map(|source| source.kind);
-        let is_serial = self.order == Some(Order::Strict) || self.concurrency == Some(1);
+        let depends_on_node = || self.properties.number("rate_per_seconds") > 0 || self.has_local_target();
 
-        matches!(kind, Some(SourceType::Channel(Pattern::Commands | Pattern::Queries)))
-            && self.placement.is_none()
-            && !is_serial
+        self.may_share_requests() && (self.placement == Some(Placement::EveryNode) || !depends_on_node())
+    }
+
+    /// Returns whether another node may share the requests even if this one does not. It may run 0.5.0, or have another
+    /// address for the target.
+    pub(crate) fn may_share_requests(&self) -> bool {
+        let is_serial = self.order == Some(Order::Strict) || self.concurrency == Some(1);
+        let is_allowed = self.placement.map_or(!is_serial, |placement| placement == Placement::EveryNode);
+
+        receives_requests(&self.sources) && is_allowed
+    }
+
+    fn has_local_target(&self) -> bool {
+        self.targets.iter().any(|target| target.kind.about().uses_server_files || loopback::is_used(&target.values))
     }
 
     /// Returns whether the source reads from the machine that it runs on.
@@ -143,6 +154,11 @@ impl Binding {
         spec.extend((!properties.is_empty()).then(|| ("properties".to_owned(), json!(properties))));
         spec
     }
+}
+
+/// Returns whether the sources are channels of commands or queries.
+pub(crate) fn receives_requests(sources: &[BindingEndpoint<SourceType>]) -> bool {
+    sources.iter().any(|source| matches!(source.kind, SourceType::Channel(Pattern::Commands | Pattern::Queries)))
 }
 
 /// Returns the default placement of sources whose input belongs to one machine, and `None` for all others.

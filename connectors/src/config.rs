@@ -187,11 +187,12 @@ impl<'a> ConfigReader<'a> {
     }
 
     fn placement(&mut self, text: &str, sources: &[BindingEndpoint<SourceType>], line: usize) -> Option<Placement> {
-        if text == "every_node" && !sources.is_empty() && binding::local_placement(sources).is_none() {
+        let can_run_everywhere = binding::local_placement(sources).is_some() || binding::receives_requests(sources);
+        if text == "every_node" && !sources.is_empty() && !can_run_everywhere {
             self.problem(
                 line,
-                "`placement: every_node` needs the source `http` or `storage.filesystem`; with this source, the nodes \
-                 would share one input: remove `placement`",
+                "`placement: every_node` needs the source `http` or `storage.filesystem`, or commands or queries; \
+                 with this source, the nodes would share one input: remove `placement`",
             );
         }
         (!text.is_empty()).then_some(if text == "every_node" { Placement::EveryNode } else { Placement::OneNode })

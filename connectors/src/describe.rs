@@ -46,7 +46,7 @@ pub struct KindInfo {
     pub overrides_metadata: &'static [&'static str],
     /// Whether it reads or writes the server's own files, which only a bindings file may make it do.
     pub uses_server_files: bool,
-    /// The default placement of a source whose input belongs to one machine. Only such a source may run on every node.
+    /// The default placement of a source whose input belongs to one machine.
     pub local_placement: Option<Placement>,
     /// The default of a source's `max_inflight` if the target takes batches, where that differs.
     pub batch_window: Option<usize>,

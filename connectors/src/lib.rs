@@ -15,7 +15,7 @@
 //! | [`middleware`], [`remote`] | What wraps each call of a target; the client of another broker |
 //! | [`binding`], [`channel_target`], [`echo`] | A validated binding; the two targets that need no driver |
 //! | [`transform`] | Runs a jq program on a message, within bounds |
-//! | [`channels`] | The descriptions of the kinds `kubemq.*` |
+//! | [`channels`], [`loopback`] | The descriptions of the kinds `kubemq.*`; addresses of the node's own machine |
 //! | [`describe`] | How a kind describes itself |
 //! | [`target`], [`path`] | The interface of a target; loop detection |
 //! | [`broker`], [`source`] | The interfaces of a broker and of a source |
@@ -50,6 +50,7 @@ pub mod engine;
 pub mod failure;
 pub mod fields;
 pub mod isolation;
+pub mod loopback;
 pub mod middleware;
 pub mod path;
 pub mod registry;

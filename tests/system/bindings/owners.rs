@@ -9,7 +9,7 @@ use kubemq_tests::client::bodies;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::request;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, sleep, wait_until};
+use kubemq_tests::{Client, Options, Server, runtime, sleep, wait_until};
 use serde_json::{Value, json};
 
 use super::{bind, endpoint};
@@ -81,4 +81,46 @@ async fn queries_get_responses_throughout_a_rolling_restart() {
 
         tokio::join!(restart, queries);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn queries_stay_on_one_node_if_sharing_them_would_change_results() {
+    let folders = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    let other_broker = Server::start().await;
+    let options = |node: usize| {
+        let echo = json!({"kind": "echo"});
+        let files = json!({"kind": "storage.filesystem", "properties": {"base_path": folders[node].path()}});
+        let sidecar = json!({"kind": "kubemq.queue", "properties": {"channel": "q", "address": other_broker.grpc()}});
+        let limit = json!({"rate_per_seconds": 5});
+        let source = |channel| endpoint("query", channel);
+        let bindings = json!([
+            {"name": "files", "source": source("files"), "target": files},
+            {"name": "sidecar", "source": source("sidecar"), "target": sidecar},
+            {"name": "limited", "source": source("limited"), "target": echo, "properties": limit},
+            {"name": "all", "source": source("all"), "target": echo, "properties": limit, "placement": "every_node"},
+        ]);
+
+        Options { environment: [("KUBEMQ_BINDINGS".to_owned(), bindings.to_string())].into(), ..Options::default() }
+    };
+    let cluster = Cluster::start_each(options).await;
+    let api = Api::of(&cluster.nodes[0]);
+
+    for (name, nodes) in [("all", 3), ("files", 1), ("sidecar", 1), ("limited", 1)] {
+        let is_placed = |binding: &Value| {
+            let status = &binding["status"];
+            status["state"] == "running" && status["nodes"].as_array().map(Vec::len) == Some(nodes)
+        };
+        api.get_when(&format!("/bindings/{name}"), is_placed).await;
+    }
+
+    let query = || request(RequestType::Query, "limited", r#"{"metadata":{"a":"b"},"data":"eA=="}"#, 20_000);
+    let started = runtime().clock.now();
+    for node in &cluster.nodes {
+        let client = Client::connect(&node.grpc()).await;
+        let execute = async || client.send_request(query()).await.ok().filter(|response| response.executed);
+        wait_until("a response", WAIT_TIMEOUT, execute).await;
+    }
+
+    let earliest_end = started + Duration::from_millis(400);
+    assert!(runtime().clock.now() >= earliest_end, "the rate limit applies to the whole cluster");
 }

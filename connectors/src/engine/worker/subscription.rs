@@ -20,7 +20,7 @@ impl Worker {
         let values = &self.binding.sources[index].values;
         let group = match pattern {
             Pattern::Queue => String::new(),
-            _ if self.binding.shares_requests() && values.text("group").is_empty() => self.own_group(index),
+            _ if self.binding.may_share_requests() && values.text("group").is_empty() => self.own_group(index),
             _ => values.text("group").to_owned(),
         };
         let mut subscription = Subscription { channel: values.text("channel").to_owned(), group, start: Start::New };
