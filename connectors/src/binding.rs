@@ -73,8 +73,26 @@ pub struct Binding {
     pub placement: Option<Placement>,
     /// The program whose outputs are sent in the place of each message.
     pub transform: Option<Arc<Transform>>,
+    /// The sources, its own included, that read one of its channels under the same client id, in configuration order.
+    /// It is empty if no other binding has one.
+    pub(crate) shared_readers: Vec<StoredReader>,
     /// The raw configuration, used to detect changes.
     pub(crate) raw_settings: RawSettings,
+}
+
+/// A source that reads stored events without a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct StoredReader {
+    pub(crate) binding: Arc<str>,
+    pub(crate) address: String,
+    pub(crate) channel: String,
+    pub(crate) client: String,
+}
+
+impl StoredReader {
+    pub(crate) fn is_same_subscriber(&self, other: &Self) -> bool {
+        self.channel == other.channel && self.client == other.client
+    }
 }
 
 impl Binding {
@@ -213,7 +231,9 @@ impl std::fmt::Debug for RawSettings {
 impl PartialEq for Binding {
     /// Compares the configurations. If they are equal, a reload can keep the running binding.
     fn eq(&self, other: &Self) -> bool {
-        self.name == other.name && self.raw_settings == other.raw_settings
+        self.name == other.name
+            && self.raw_settings == other.raw_settings
+            && self.shared_readers == other.shared_readers
     }
 }
 

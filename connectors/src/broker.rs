@@ -98,6 +98,8 @@ pub struct Subscription {
     pub group: String,
     /// Where a new subscriber to stored events starts.
     pub start: Start,
+    /// The name of its offset in the local broker, if that is not the client id.
+    pub offset_name: Option<String>,
 }
 
 /// Where a new subscriber to stored events starts. A returning subscriber resumes at its saved offset.
@@ -297,6 +299,16 @@ pub trait Broker: Send + Sync + 'static {
     /// As [`open`](Broker::open).
     async fn create_offset(&self, _subscription: &Subscription, _since: Option<u64>) -> Result<(), Failure> {
         Ok(())
+    }
+
+    /// Like [`create_offset`](Broker::create_offset), but just after the event with this sequence.
+    async fn create_offset_after(&self, _subscription: &Subscription, _sequence: u64) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Returns the sequence after which a subscription resumes. Only the local broker knows it.
+    fn saved_offset(&self, _subscription: &Subscription) -> Option<u64> {
+        None
     }
 
     /// Moves a subscription's saved offset before the first event. Only the local broker does that.

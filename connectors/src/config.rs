@@ -170,6 +170,7 @@ impl<'a> ConfigReader<'a> {
             concurrency,
             placement,
             transform,
+            shared_readers: Vec::new(),
             raw_settings,
         })
     }

@@ -10,7 +10,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | [`config`], [`isolation`] | Parses bindings from files and from the API; runs a driver in a child process |
-//! | [`check`], [`circles`], [`shared_offsets`], [`registry`] | Finds what would keep a binding from running, by itself or beside others; finds a kind by name |
+//! | [`check`], [`circles`], [`registry`] | Finds what would keep a binding from running, by itself or beside others; finds a kind by name |
 //! | [`engine`] | Runs the bindings: fetches, schedules, retries and settles messages |
 //! | [`middleware`], [`remote`] | What wraps each call of a target; the client of another broker |
 //! | [`binding`], [`channel_target`], [`echo`] | A validated binding; the two targets that need no driver |
@@ -59,7 +59,6 @@ pub mod request;
 pub mod runtime;
 pub mod saved_value;
 pub mod secret;
-pub mod shared_offsets;
 pub mod source;
 pub mod target;
 pub mod template;

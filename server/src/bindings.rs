@@ -54,7 +54,7 @@ pub fn start(
     let tasks = &replica.runtime().tasks;
     let (reloading, file) = watch::channel(Arc::<[Binding]>::from(bindings.all.clone()));
     let secrets = bindings.secrets_directory.clone();
-    let (loading, loaded) = watch::channel(Arc::new(Loaded { files: Arc::clone(&file.borrow()), api: None }));
+    let (loading, loaded) = watch::channel(Arc::new(Loaded::new(&bindings.all, None)));
     let engine = Arc::new(Engine::new(Arc::new(broker)));
     let local = LocalBindings::new(engine, replica.clone(), file.clone(), loaded.clone(), secrets.clone());
     if let Some(members) = &members {

@@ -51,8 +51,8 @@ pub use self::report::{Status, error_response};
 pub use self::skip::Blocker;
 pub use self::state::{DROPPED_EVENT, Phase};
 pub use self::stored::MAX_PENDING_MESSAGES;
-pub use self::worker::default_client_id;
 pub(crate) use self::worker::{EndpointProblem, Role, dry_run};
+pub use self::worker::{default_client_id, shared_offsets};
 
 /// A binding's `properties`: the middleware settings, how messages are distributed among several targets, and what a
 /// message keeps when it moves between channels.

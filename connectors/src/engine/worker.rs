@@ -26,6 +26,7 @@ use crate::{Failure, FailureClass, LocalChannels, Settings, Values, path};
 
 mod dry_run;
 mod redriven;
+pub mod shared_offsets;
 mod subscription;
 mod targets;
 

@@ -219,24 +219,6 @@ mod tests {
         }
     }
 
-    #[test]
-    fn bindings_may_share_an_offset_only_as_a_group() {
-        for (names, properties, expected) in [
-            (["a", "b"], json!({"channel": "in"}), 0),
-            (["a.b", "a-b"], json!({"channel": "in"}), 1),
-            (["a", "b"], json!({"channel": "in", "client_id": "c"}), 1),
-            (["a", "b"], json!({"channel": "in", "client_id": "c", "group": "g"}), 0),
-            (["a", "b"], json!({"channel": "in", "client_id": "c", "address": "127.0.0.1:1"}), 0),
-        ] {
-            let source = json!({"kind": "events-store", "properties": properties});
-            let target = json!({"kind": "queue", "properties": {"channel": "out"}});
-            let bindings = read(&json!(names.map(|name| json!({"name": name, "source": source, "target": target}))));
-
-            let shared = kubemq_connectors::shared_offsets::find(bindings.iter(), &str::is_empty);
-            assert_eq!(shared.len(), expected, "{names:?} with {properties}");
-        }
-    }
-
     #[cfg(feature = "full")]
     #[test]
     fn unfilled_placeholder_is_rejected_only_if_keys_collide() {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use kubemq_broker::{CATALOG_LEVEL, Documents};
 use kubemq_connectors::config::api::{self, ApiBinding, Spec};
-use kubemq_connectors::engine::Phase;
+use kubemq_connectors::engine::{Phase, shared_offsets};
 use kubemq_connectors::{Binding, check};
 use kubemq_management::definitions::{Definitions, Kind, View};
 use kubemq_node::catalog::Catalog;
@@ -73,6 +73,14 @@ pub(super) struct Definition {
 }
 
 impl Loaded {
+    pub(super) fn new(files: &[Binding], mut api: Option<BTreeMap<String, Definition>>) -> Self {
+        let mut files = files.to_vec();
+        let from_api = api.iter_mut().flatten().filter_map(|(_, definition)| definition.binding.as_mut());
+        shared_offsets::link(files.iter_mut().chain(from_api));
+
+        Self { files: files.into(), api }
+    }
+
     pub(super) fn documents(&self) -> impl Iterator<Item = (&String, &Definition)> {
         self.api.iter().flatten()
     }
@@ -117,7 +125,7 @@ impl Loaded {
             Some((name, definition))
         };
         let api = Some(revisions.into_iter().filter_map(read).collect());
-        Self { files, api }
+        Self::new(&files, api)
     }
 
     /// Logs the warnings about each new revision, so also about every definition after a start.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use kubemq_api::BindingRows;
 use kubemq_connectors::config::api::{self, ApiBinding, InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
-use kubemq_connectors::{Binding, Engine, circles, shared_offsets};
+use kubemq_connectors::{Binding, Engine, circles};
 use kubemq_management::audit;
 use kubemq_management::definitions::Definitions;
 use kubemq_node::catalog::{Catalog, CatalogError};
@@ -47,7 +47,7 @@ struct Inner {
     secrets_directory: Option<PathBuf>,
     idle: Mutex<Vec<Idle>>,
     claims: Mutex<BTreeSet<String>>,
-    /// The bindings that do not run because they would close a circle or share an offset, each with the reason.
+    /// The bindings that do not run because they would close a circle, each with the reason.
     conflicts: Mutex<BTreeMap<String, String>>,
     /// The pauses that are not in the catalog yet.
     paused_in_memory: Mutex<BTreeSet<String>>,
@@ -193,16 +193,12 @@ impl LocalBindings {
 
     fn find_conflicts<'a>(&self, bindings: impl Iterator<Item = &'a Binding>) -> BTreeMap<String, String> {
         let is_local = |address: &str| self.0.engine.is_local_address(address);
-        let all: Vec<&Binding> = bindings.collect();
 
-        // A paused binding passes no message on, but keeps its offset.
-        let active = all.iter().copied().filter(|binding| !self.is_paused(&binding.name));
-        let mut found = circles::endless(active, &is_local);
-        found.extend(shared_offsets::find(all.into_iter(), &is_local));
-        found
+        // A paused binding passes no message on.
+        circles::endless(bindings.filter(|binding| !self.is_paused(&binding.name)), &is_local)
     }
 
-    /// Determines which bindings would close a circle, or share an offset.
+    /// Determines which bindings would close a circle.
     pub(super) fn update_conflicts(&self, definitions: &Loaded) {
         let found = self.find_conflicts(definitions.runnable());
         let before = std::mem::replace(&mut *self.0.conflicts.lock(), found.clone());

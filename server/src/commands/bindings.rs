@@ -125,9 +125,6 @@ impl BindingsArguments {
                     let mut problems = crate::bindings::check(&bindings.all);
                     problems
                         .extend(kubemq_connectors::circles::endless(bindings.all.iter(), &str::is_empty).into_values());
-                    problems.extend(
-                        kubemq_connectors::shared_offsets::find(bindings.all.iter(), &str::is_empty).into_values(),
-                    );
 
                     let success = format!("{file}: {} bindings are valid", bindings.all.len());
                     output::finish(settings::conclude(&file, &bindings.warnings, &problems, &success, output))

@@ -13,6 +13,7 @@ mod postgres;
 mod prefetched;
 mod remote_queues;
 mod saved_state;
+mod shared_offsets;
 mod single_node;
 mod starts;
 mod strict;

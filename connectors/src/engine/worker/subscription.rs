@@ -23,8 +23,10 @@ impl Worker {
             _ if self.binding.may_share_requests() && values.text("group").is_empty() => self.own_group(index),
             _ => values.text("group").to_owned(),
         };
-        let mut subscription = Subscription { channel: values.text("channel").to_owned(), group, start: Start::New };
+        let channel = values.text("channel").to_owned();
+        let mut subscription = Subscription { channel, group, start: Start::New, offset_name: None };
         if pattern == Pattern::EventsStore {
+            subscription.offset_name = self.offset_name(index).await?;
             subscription.start = self.start(index, &subscription).await?;
         }
 

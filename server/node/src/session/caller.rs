@@ -108,6 +108,8 @@ pub struct Caller {
     pub reports_writes: bool,
     /// The de-duplication key of the call, for messages without one.
     pub idempotency_key: Option<IdempotencyKey>,
+    /// The name of the caller's offsets in stored events, if that is not its client id. Only bindings set this.
+    pub offset_name: Option<Arc<str>>,
     /// Raised at shutdown, to end all waits.
     pub stop: Stop,
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use kubemq_api::{Binding, BindingChannel, BindingChannelRole, BindingChannels};
 use kubemq_broker::Kind;
 use kubemq_connectors::binding::{SourceType, TargetType};
-use kubemq_connectors::engine::{DROPPED_EVENT, Phase, default_client_id};
+use kubemq_connectors::engine::{DROPPED_EVENT, Phase, default_client_id, shared_offsets};
 use kubemq_management::offsets::{self, SubscriberName};
 use kubemq_management::state::catch_up;
 use kubemq_management::transactions;
@@ -86,7 +86,8 @@ pub(in crate::admin) fn mark_blocked(session: &Session, local: &LocalBindings, r
         let blocker_of = |properties: &Value| {
             let source =
                 Endpoint { role: BindingChannelRole::Source, kind: Kind::EventsStore, properties: properties.clone() };
-            let blocker = transactions::blocker_of(session, source.text("channel"), &source.subscriber(binding));
+            let blocker =
+                transactions::blocker_of(session, source.text("channel"), &source.subscriber(session, binding));
             blocker.filter(|_| local.engine().is_local_address(source.text("address")))
         };
 
@@ -175,7 +176,7 @@ impl Endpoint {
         let messages = match (self.kind, self.role) {
             (Kind::Queue, _) => return queue(call, self.role, name),
             (Kind::EventsStore, BindingChannelRole::Source) => {
-                offsets::get(&call.session, &name, &self.subscriber(binding)).map(|offset| offset.lag)
+                offsets::get(&call.session, &name, &self.subscriber(&call.session, binding)).map(|offset| offset.lag)
             }
             _ => None,
         };
@@ -183,11 +184,15 @@ impl Endpoint {
     }
 
     /// Returns whose offset a source of stored events advances.
-    fn subscriber(&self, binding: &str) -> SubscriberName {
-        match (self.text("group"), self.text("client_id")) {
-            ("", "") => SubscriberName { is_group: false, name: default_client_id(binding) },
-            ("", client) => SubscriberName { is_group: false, name: client.to_owned() },
-            (group, _) => SubscriberName { is_group: true, name: group.to_owned() },
-        }
+    fn subscriber(&self, session: &Session, binding: &str) -> SubscriberName {
+        let client = match (self.text("group"), self.text("client_id")) {
+            ("", "") => default_client_id(binding),
+            ("", client) => client.to_owned(),
+            (group, _) => return SubscriberName { is_group: true, name: group.to_owned() },
+        };
+
+        let own = SubscriberName { is_group: false, name: shared_offsets::own_name(&client, binding) };
+        let has_own_offset = offsets::get(session, self.text("channel"), &own).is_some();
+        if has_own_offset { own } else { SubscriberName { is_group: false, name: client } }
     }
 }

@@ -162,6 +162,13 @@ impl Client {
         messages.into_iter().map(|(message, policy)| queue_message(self.outgoing(message), &policy)).collect()
     }
 
+    /// Returns the session for a subscription to stored events.
+    fn session_for(&self, subscription: &Subscription) -> Session {
+        let mut session = self.session.clone();
+        session.caller.offset_name = subscription.offset_name.as_deref().map(Arc::from);
+        session
+    }
+
     fn subscriber(&self, Subscription { channel, group, .. }: &Subscription) -> Subscriber {
         Subscriber { client: self.name.clone(), channel: channel.clone(), group: group.clone() }
     }
@@ -272,7 +279,7 @@ impl Broker for Client {
         }
 
         // Events that were received but not processed when the binding stops are delivered again.
-        let mut session = self.session.clone();
+        let mut session = self.session_for(subscription);
         session.caller.connection = connection;
         let events = session.subscribe_stored(&self.subscriber(subscription), position(subscription.start)).await;
         Ok(Box::new(StoredEvents::new(events.map_err(classify_stored)?, self.session.runtime().clock.clone())))
@@ -283,11 +290,26 @@ impl Broker for Client {
         let now = self.session.runtime().clock.wall().0;
         let position = since.map_or(Position::New, |since| Position::Ago(now.saturating_sub(since).max(1)));
 
-        self.session.create_offset(&self.subscriber(subscription), position).await.map_err(classify_stored)
+        self.session_for(subscription)
+            .create_offset(&self.subscriber(subscription), position)
+            .await
+            .map_err(classify_stored)
+    }
+
+    async fn create_offset_after(&self, subscription: &Subscription, sequence: u64) -> Result<(), Failure> {
+        let position = Position::Sequence(sequence + 1);
+        self.session_for(subscription)
+            .create_offset(&self.subscriber(subscription), position)
+            .await
+            .map_err(classify_stored)
+    }
+
+    fn saved_offset(&self, subscription: &Subscription) -> Option<u64> {
+        self.session_for(subscription).saved_offset(&self.subscriber(subscription))
     }
 
     async fn rewind_offset(&self, subscription: &Subscription) -> Result<(), Failure> {
-        self.session.rewind_offset(&self.subscriber(subscription)).await.map_err(classify_stored)
+        self.session_for(subscription).rewind_offset(&self.subscriber(subscription)).await.map_err(classify_stored)
     }
 
     fn events_store_id(&self, channel: &str) -> Option<u64> {
@@ -296,7 +318,7 @@ impl Broker for Client {
     }
 
     fn subscribed_events_store_id(&self, subscription: &Subscription) -> Option<u64> {
-        Some(self.session.channel_with_offset(&self.subscriber(subscription))?.0)
+        Some(self.session_for(subscription).channel_with_offset(&self.subscriber(subscription))?.0)
     }
 
     async fn subscribe(

@@ -50,7 +50,7 @@ async fn take_over(broker: &NodeBroker) -> FencedBroker {
 }
 
 async fn open(broker: &dyn LocalBroker, pattern: Pattern, channel: &str) -> Box<dyn StoredConsumer> {
-    let subscription = Subscription { channel: channel.to_owned(), group: String::new(), start: Start::First };
+    let subscription = Subscription { channel: channel.to_owned(), start: Start::First, ..Subscription::default() };
     broker.client("reader").open(pattern, &subscription).await.unwrap()
 }
 

@@ -58,7 +58,7 @@ impl Session {
         let is_audit_reader = subscriber.channel == AUDIT_CHANNEL && self.may_follow_audit_trail();
         validate::stored_subscriber(subscriber, position, is_audit_reader)?;
 
-        let (channel, key) = subscription_key(subscriber)?;
+        let (channel, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
         if self.gateway.saved_offset(&key).is_some() {
             return Ok(());
         }
@@ -73,10 +73,17 @@ impl Session {
         self.submit_offset_change(&open).await
     }
 
+    /// Returns the subscriber's saved offset, as far as this node knows it.
+    #[must_use]
+    pub fn saved_offset(&self, subscriber: &Subscriber) -> Option<u64> {
+        let (_, key) = subscription_key(subscriber, self.offset_name(subscriber)).ok()?;
+        self.gateway.saved_offset(&key)
+    }
+
     /// Returns the subscriber's channel, if it has a saved offset there.
     #[must_use]
     pub fn channel_with_offset(&self, subscriber: &Subscriber) -> Option<ChannelId> {
-        let (_, key) = subscription_key(subscriber).ok()?;
+        let (_, key) = subscription_key(subscriber, self.offset_name(subscriber)).ok()?;
 
         self.gateway.replica().dispatcher().read(|state| {
             let channel = state.channel(Kind::EventsStore, &key.channel)?;
@@ -91,7 +98,7 @@ impl Session {
     /// If the subscriber may not read the channel, or the offset may not have moved.
     pub async fn rewind_offset(&self, subscriber: &Subscriber) -> Result<(), Error> {
         self.check(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
-        let (_, key) = subscription_key(subscriber)?;
+        let (_, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
         let Some(channel) = self.channel_with_offset(subscriber) else { return Ok(()) };
         if self.gateway.replica().documents().borrow().level() < CATALOG_LEVEL {
             return Ok(());
@@ -160,9 +167,9 @@ impl Session {
         validate::stored_subscriber(subscribe, position, is_audit_reader)?;
         let permit = self.permit(&subscribe.client, Kind::EventsStore, &subscribe.channel, Action::Read)?;
 
-        let (name, key) = subscription_key(subscribe)?;
+        let (name, key) = subscription_key(subscribe, self.offset_name(subscribe))?;
         let generation = gateway.cursor_generation(&key);
-        let exclusive = gateway.lock_client(subscribe).await?;
+        let exclusive = gateway.lock_client(self.offset_name(subscribe)).await?;
         let mut announced = gateway.announce(&key).await.ok_or(Error::AlreadySubscribed)?;
 
         let records_later = self.records_start_later(&key);
@@ -240,12 +247,16 @@ impl Session {
             _ => Err(Unavailable::Unknown.into()),
         }
     }
+
+    fn offset_name<'a>(&'a self, subscriber: &'a Subscriber) -> &'a str {
+        self.caller.offset_name.as_deref().unwrap_or(&subscriber.client)
+    }
 }
 
 /// Returns the name of a subscriber's channel, and the key of its subscription.
-fn subscription_key(subscribe: &Subscriber) -> Result<(Name, SubscriptionKey), Error> {
+fn subscription_key(subscribe: &Subscriber, offset_name: &str) -> Result<(Name, SubscriptionKey), Error> {
     let reader = if subscribe.group.is_empty() {
-        Name::new(&subscribe.client).map(|client| SubscriberKey::client(&client))
+        Name::new(offset_name).map(|client| SubscriberKey::client(&client))
     } else {
         Name::new(&subscribe.group).map(|group| SubscriberKey::group(&group))
     };
@@ -260,11 +271,11 @@ fn subscription_key(subscribe: &Subscriber) -> Result<(Name, SubscriptionKey), E
 impl Gateway {
     /// In strict mode a client may have only one subscription. Returns a guard that blocks its others until it is
     /// dropped.
-    async fn lock_client(&self, subscribe: &Subscriber) -> Result<Option<PendingSubscription>, Error> {
+    async fn lock_client(&self, client: &str) -> Result<Option<PendingSubscription>, Error> {
         if self.0.subscriptions == CompatibilityMode::Lenient {
             return Ok(None);
         }
-        let client = Name::new(&subscribe.client).map_err(|_| Error::SubscriberId)?;
+        let client = Name::new(client).map_err(|_| Error::SubscriberId)?;
         // No channel has an empty name, so this key never joins.
         let key = SubscriptionKey::new("", SubscriberKey::client(&client));
         self.announce(&key).await.map(Some).ok_or(Error::AlreadySubscribed)

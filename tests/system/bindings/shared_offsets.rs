@@ -1,0 +1,102 @@
+//! Guarantee: bindings that read the same stored events under one client id each get every event.
+
+use kubemq_tests::api::Api;
+use kubemq_tests::cluster::Cluster;
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, Options, Server};
+use serde_json::{Value, json};
+
+use super::{bind, endpoint, wait_for_bodies};
+
+/// Restarts the server with bindings that each copy `orders` to the queue of their name.
+async fn restart_with(server: &mut Server, names: &[&str]) {
+    let properties = json!({"channel": "orders", "client_id": "shop", "start_from": "first"});
+    let source = json!({"kind": "kubemq.events-store", "properties": properties});
+    let bindings: Value =
+        names.iter().map(|name| json!({"name": name, "source": source, "target": endpoint("queue", name)})).collect();
+
+    server.terminate();
+    server.wait_exit(WAIT_TIMEOUT).await;
+    server.options().environment.insert("KUBEMQ_BINDINGS".to_owned(), bindings.to_string());
+    server.restart().await;
+}
+
+async fn store(server: &Server, number: u64) {
+    Client::connect(&server.grpc()).await.store("orders", [number]).await;
+}
+
+async fn wait_for_lag(api: &Api, name: &str, lag: u64) {
+    api.get_when(&format!("/bindings/{name}/channels"), |channels| channels["items"][0]["messages"] == lag).await;
+}
+
+/// Waits until a binding has copied these events, and has saved its offset.
+async fn wait_for_copies(api: &Api, name: &str, bodies: &[&str]) {
+    wait_for_bodies(api, name, bodies).await;
+    wait_for_lag(api, name, 0).await;
+}
+
+async fn pause(server: &Server, name: &str) {
+    server.manage(&["bindings", "pause", name]).await;
+    Api::of(server).get_when(&format!("/bindings/{name}"), |binding| binding["status"]["state"] == "paused").await;
+}
+
+#[tokio::test]
+async fn a_paused_binding_keeps_its_offset_even_if_the_other_is_removed() {
+    let mut server = Server::start().await;
+    let api = Api::of(&server);
+    store(&server, 1).await;
+    restart_with(&mut server, &["billing", "search"]).await;
+    wait_for_copies(&api, "search", &["1"]).await;
+
+    pause(&server, "search").await;
+    store(&server, 2).await;
+    wait_for_copies(&api, "billing", &["1", "2"]).await;
+    wait_for_lag(&api, "search", 1).await;
+
+    restart_with(&mut server, &["search"]).await;
+    server.manage(&["bindings", "resume", "search"]).await;
+    wait_for_copies(&api, "search", &["1", "2"]).await;
+}
+
+#[tokio::test]
+async fn both_resume_at_the_offset_of_their_client_with_its_permissions() {
+    // It allows no client id with a double hyphen.
+    let policy = json!([{
+        "ClientID": "([^-]+-?)*", "Channel": ".*", "EventsStore": true, "Queues": true, "Read": true, "Write": true,
+    }]);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(file.path(), policy.to_string()).unwrap();
+    let path = format!("authorization.filePath={}", file.path().display());
+    let arguments = ["--set", "authorization.enable=true", "--set", &path].map(str::to_owned).into();
+    let mut server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let api = Api::of(&server);
+
+    store(&server, 1).await;
+    restart_with(&mut server, &["billing"]).await;
+    wait_for_copies(&api, "billing", &["1"]).await;
+    restart_with(&mut server, &[]).await;
+    store(&server, 2).await;
+
+    restart_with(&mut server, &["search", "billing"]).await;
+    wait_for_copies(&api, "billing", &["1", "2"]).await;
+    wait_for_copies(&api, "search", &["2"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_with_the_same_default_client_id_get_their_own_offsets_in_a_cluster() {
+    let cluster = Cluster::start().await;
+    cluster.id().await;
+    let node = &cluster.nodes[0];
+    let api = Api::of(node);
+    for name in ["a.b", "a-b"] {
+        bind(&api, name, json!({"source": endpoint("events-store", "orders"), "target": endpoint("queue", name)}))
+            .await;
+    }
+
+    pause(node, "a.b").await;
+    store(node, 1).await;
+    wait_for_copies(&api, "a-b", &["1"]).await;
+
+    node.manage(&["bindings", "resume", "a.b"]).await;
+    wait_for_copies(&api, "a.b", &["1"]).await;
+}
