@@ -9,7 +9,7 @@ use kubemq_tests::client::bodies;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::request;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, runtime, sleep, wait_until};
+use kubemq_tests::{Client, Options, Server, now, sleep, wait_until};
 use serde_json::{Value, json};
 
 use super::{bind, endpoint};
@@ -114,7 +114,7 @@ async fn queries_stay_on_one_node_if_sharing_them_would_change_results() {
     }
 
     let query = || request(RequestType::Query, "limited", r#"{"metadata":{"a":"b"},"data":"eA=="}"#, 20_000);
-    let started = runtime().clock.now();
+    let started = now();
     for node in &cluster.nodes {
         let client = Client::connect(&node.grpc()).await;
         let execute = async || client.send_request(query()).await.ok().filter(|response| response.executed);
@@ -122,5 +122,5 @@ async fn queries_stay_on_one_node_if_sharing_them_would_change_results() {
     }
 
     let earliest_end = started + Duration::from_millis(400);
-    assert!(runtime().clock.now() >= earliest_end, "the rate limit applies to the whole cluster");
+    assert!(now() >= earliest_end, "the rate limit applies to the whole cluster");
 }
