@@ -80,6 +80,7 @@ impl Admission {
             reports_writes: false,
             idempotency_key: None,
             stop: stop.clone(),
+            offset_name: None,
         })
     }
 
