@@ -66,10 +66,14 @@ tls:
   clientCertificates: false
 
 tokens:
-  # A Secret whose entry `key` verifies tokens (JWT). When it is set, every call needs a token.
+  # A Secret whose entry `key` verifies tokens (JWT). When it is set, every call needs a token. It replaces the keys
+  # of an identity provider; for a secret beside those, put AUTHENTICATION_LOCAL_TOKENS_KEY into `envFromSecrets`.
   secretName: ""
   # The signature algorithm, such as RS256. A key set (JWKS) does not need it.
   signatureType: ""
+  # Whether the nodes fetch token keys with their service account's token and the cluster's CA. Set it if the identity
+  # provider in `config.authentication` is the Kubernetes API server. It gives that token to the provider.
+  mountServiceAccountToken: false
 
 cluster:
   # A Secret whose entry CLUSTER_SECRET authenticates the nodes to each other. By default the chart generates one at

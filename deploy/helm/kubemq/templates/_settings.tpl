@@ -80,6 +80,10 @@ env:
   - {name: AUTHENTICATION_ENABLE, value: "true"}
   - {name: AUTHENTICATION_JWT_CONFIG_FILE_PATH, value: /etc/kubemq/key}
   {{- end }}
+  {{- if .mountServiceAccountToken }}
+  - {name: AUTHENTICATION_PROVIDER_CA_FILE, value: /etc/kubemq-provider/ca.crt}
+  - {name: AUTHENTICATION_PROVIDER_TOKEN_FILE, value: /etc/kubemq-provider/token}
+  {{- end }}
   {{- with .signatureType }}
   - {name: AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE, value: {{ . }}}
   {{- end }}
@@ -108,6 +112,9 @@ bindings.yaml: |
 {{- if .Values.bindingSecrets }}
 - {name: binding-secrets, mountPath: /etc/kubemq-secrets, readOnly: true}
 {{- end }}
+{{- if .Values.tokens.mountServiceAccountToken }}
+- {name: provider, mountPath: /etc/kubemq-provider, readOnly: true}
+{{- end }}
 {{- with .Values.extraVolumeMounts }}
 {{ toYaml . }}
 {{- end }}
@@ -124,6 +131,13 @@ bindings.yaml: |
       {{- range . }}
       - secret: {name: {{ . }}}
       {{- end }}
+{{- end }}
+{{- if $values.tokens.mountServiceAccountToken }}
+- name: provider
+  projected:
+    sources:
+      - serviceAccountToken: {path: token}
+      - configMap: {name: kube-root-ca.crt}
 {{- end }}
 {{- with $values.cluster.tlsSecretName }}
 - {name: cluster, secret: {secretName: {{ . }}}}
