@@ -52,6 +52,8 @@ pub struct KindInfo {
     pub batch_window: Option<usize>,
     /// Returns warnings about settings of a source that protect less than they seem to.
     pub warnings: fn(&Values) -> Vec<String>,
+    /// Returns whether a source accepts messages from other machines without authentication.
+    pub is_open: fn(&Values) -> bool,
     /// Returns why a source cannot run beside another of its kind, given the other's binding and settings.
     pub conflict: fn(&Values, &str, &Values) -> Option<String>,
 }
@@ -73,6 +75,7 @@ impl KindInfo {
         local_placement: None,
         batch_window: None,
         warnings: |_| Vec::new(),
+        is_open: |_| false,
         conflict: |_, _, _| None,
     };
 }

@@ -20,12 +20,15 @@ mod summary;
 pub(crate) mod text;
 mod transport;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use kubemq_connectors::broker::LocalBroker as _;
 use kubemq_connectors::{Binding, Engine};
 use kubemq_node::catalog::Catalog;
 use kubemq_node::session::Gateway;
 use kubemq_node::session::bindings::{SOURCES_DOCUMENT, Sources};
+use kubemq_node::types::protections::ProtectionStatus;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, UnixNanos};
 use kubemq_wire::bindings::NodeBroker;
@@ -55,6 +58,9 @@ pub fn start(
     let (reloading, file) = watch::channel(Arc::<[Binding]>::from(bindings.all.clone()));
     let secrets = bindings.secrets_directory.clone();
     let (loading, loaded) = watch::channel(Arc::new(Loaded::new(&bindings.all, None)));
+    if broker.port_settings().authenticates {
+        drop(tasks.spawn("open-bindings", OnFailure::Log, report_open(loaded.clone(), replica.protections().clone())));
+    }
     let engine = Arc::new(Engine::new(Arc::new(broker)));
     let local = LocalBindings::new(engine, replica.clone(), file.clone(), loaded.clone(), secrets.clone());
     if let Some(members) = &members {
@@ -79,6 +85,22 @@ pub fn start(
     let reconciling = reconcile::run(local.clone(), loaded, replica.clone(), members, started_at);
     drop(tasks.spawn("bindings", OnFailure::Log, reconciling));
     local
+}
+
+/// Returns the names of the bindings that accept messages from other machines without authentication.
+pub(crate) fn open_to_anyone<'a>(bindings: impl Iterator<Item = &'a Binding>) -> BTreeSet<String> {
+    let is_open = |binding: &&Binding| binding.sources.iter().any(|end| (end.kind.about().is_open)(&end.values));
+    bindings.filter(is_open).map(|binding| binding.name.to_string()).collect()
+}
+
+/// Keeps those names in the node's report, until the node stops.
+async fn report_open(mut defined: watch::Receiver<Arc<Loaded>>, status: ProtectionStatus) {
+    loop {
+        status.set_open_bindings(open_to_anyone(defined.borrow_and_update().all()));
+        if defined.changed().await.is_err() {
+            return;
+        }
+    }
 }
 
 /// Tells the other members which bindings from the API this node can run.

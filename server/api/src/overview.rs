@@ -114,9 +114,9 @@ pub enum FindingCode {
     CertificateExpiring,
     /// The cluster was restored or started on hold, and has not been resumed.
     OnHold,
-    /// Nodes differ in a setting that matters.
+    /// Nodes differ in a setting that matters, or in their policy.
     SettingsDiffer,
-    /// A node's changed configuration file is invalid, so its earlier rules or schedules stay. The subject is the node.
+    /// A node cannot load its changed configuration file, its policy or its keys. The subject is the node.
     ReloadFailed,
     /// A schedule has a step that cron cannot express, or the clock was set far back. The subject is the schedule.
     ScheduleWarning,
@@ -150,6 +150,8 @@ pub enum FindingCode {
     TransactionBlocking,
     /// A topic's configuration asks for a feature of Kafka that this broker lacks. The subject is the topic.
     TopicSettingIgnored,
+    /// A source accepts messages from anyone, although the broker authenticates. The subject is the binding.
+    UnauthenticatedSource,
 }
 
 /// How urgent a problem is.

@@ -79,7 +79,7 @@ async fn serve_while_available(
     port.admission.runtime.clock.timeout(STARTUP_WAIT, started).await.ok();
     let current = availability.borrow().clone();
     let Availability::Serving(gateway) = current else { return reset(port, stream).await };
-    if gateway.replica().outage().is_some() {
+    if gateway.replica().outage().is_some() || port.admission.security.why_not_ready().is_some() {
         return reset(port, stream).await;
     }
 

@@ -42,8 +42,8 @@ pub const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 const EARLY_CALL_TIMEOUT: Duration = Duration::from_millis(500);
 /// The timeout for a request's headers, including the idle time before them.
 pub const HEADER_READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// The max size of an HTTP/2 request's headers.
-pub const MAX_HEADER_LIST_BYTES: u32 = 16 * 1024;
+/// The max size of an HTTP/2 request's headers: 32 KiB for a token with many groups, and 16 KiB for the rest.
+pub const MAX_HEADER_LIST_BYTES: u32 = 48 * 1024;
 /// How long an HTTP/2 connection may be idle before a keepalive ping is sent.
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the client may take to acknowledge that ping.

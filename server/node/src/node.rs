@@ -36,6 +36,7 @@ use crate::pubsub;
 use crate::replication::replica::Replica;
 use crate::session::{Caller, Gateway, Session};
 use crate::types::certificates::CertificateExpiries;
+use crate::types::protections::ProtectionStatus;
 use crate::types::routing::Routing;
 use crate::types::rules::Rule;
 
@@ -92,6 +93,8 @@ pub struct Options {
     pub stall_timeout: Duration,
     /// When the certificates of the node's ports expire, which the node reports.
     pub certificates: CertificateExpiries,
+    /// Whether its keys and its policy are in force, which the node reports.
+    pub protections: ProtectionStatus,
 }
 
 impl Options {
@@ -122,6 +125,7 @@ impl Options {
             scrub: ScrubOptions::default(),
             stall_timeout: STALL_TIMEOUT,
             certificates: CertificateExpiries::default(),
+            protections: ProtectionStatus::default(),
         }
     }
 }

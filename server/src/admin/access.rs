@@ -77,7 +77,11 @@ pub(super) fn caller(shared: &Shared, parts: &Parts) -> Result<Caller, Denied> {
     let role = role(shared, parts, &authenticated);
     Ok(Caller {
         identity: authenticated.client.map(Identity::of).unwrap_or_default(),
-        access: if role == Role::Admin { Access::default() } else { shared.admission.security.access().clone() },
+        access: if role == Role::Admin {
+            Access::default()
+        } else {
+            shared.admission.security.access().for_groups(&authenticated.groups)
+        },
         role,
         address: peer(parts).address,
         credentials_expire_at: authenticated.expires_at,
@@ -146,6 +150,7 @@ pub(super) fn require_cluster_right(shared: &Shared, parts: &Parts) -> Result<()
     let access = shared.admission.security.access();
     let alternative = ", or a policy rule that allows commands on the channel `cluster` by name";
     require(shared, parts, alternative, |caller| {
+        let access = access.for_groups(&caller.groups);
         let client = caller.client.as_deref();
         client.is_some_and(|client| access.allows_by_name(client, Kind::Commands, CLUSTER_CHANNEL, Action::Write))
     })
@@ -159,7 +164,7 @@ pub(super) fn require_binding_right(shared: &Shared, parts: &Parts, binding: &st
     let alternative = format!(", or permission to send commands to the channel `{channel}`");
     require(shared, parts, &alternative, |caller| match &caller.client {
         Some(_) if caller.is_signed_in && !access.is_limited() => false,
-        Some(client) => access.allows(client, Kind::Commands, &channel, Action::Write),
+        Some(client) => access.for_groups(&caller.groups).allows(client, Kind::Commands, &channel, Action::Write),
         None => is_local(shared, parts),
     })
 }
@@ -201,7 +206,7 @@ pub(super) fn viewer(shared: &Shared, parts: &Parts) -> Viewer {
 
     Viewer {
         is_view_only: role(shared, parts, &caller) == Role::ViewOnly,
-        access: shared.admission.security.access().clone(),
+        access: shared.admission.security.access().for_groups(&caller.groups),
         client: caller.client.unwrap_or_default(),
         gateway: shared.gateway(),
     }

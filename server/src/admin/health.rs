@@ -38,6 +38,10 @@ fn problem(shared: &Shared) -> Option<String> {
         return Some(HealthProblem::DiskStalled.to_string());
     }
 
+    if let Some(reason) = shared.admission.security.why_not_ready() {
+        return Some(reason.to_owned());
+    }
+
     let outage = || Some(shared.gateway()?.replica().why_not_serving()?.to_string());
     match shared.handles.members.get() {
         Some(members) => members.membership().problem().or_else(outage),

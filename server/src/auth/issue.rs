@@ -13,6 +13,10 @@ pub struct Grant {
     pub client: String,
     /// The claim that the server reads the client from, if one is configured.
     pub identity_claim: Option<String>,
+    /// The client's groups.
+    pub groups: Vec<String>,
+    /// The claim that the server reads the groups from.
+    pub groups_claim: String,
     /// How long the token is valid.
     pub ttl: Duration,
     /// The `aud` claim, if the server requires one.
@@ -43,6 +47,9 @@ pub fn issue(grant: &Grant, algorithm: SignatureAlgorithm, key: &str, now: UnixN
     if let Some(issuer) = &grant.issuer {
         claim("iss", issuer.clone().into());
     }
+    if !grant.groups.is_empty() {
+        claim(&grant.groups_claim, grant.groups.clone().into());
+    }
     if let Some(name) = &grant.identity_claim {
         claim(name, grant.client.clone().into());
     }
@@ -63,6 +70,8 @@ mod tests {
             let grant = Grant {
                 client: "bob".to_owned(),
                 identity_claim: rules.identity_claim.clone(),
+                groups: Vec::new(),
+                groups_claim: String::new(),
                 ttl: Duration::from_secs(60),
                 audience: None,
                 issuer: None,

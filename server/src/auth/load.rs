@@ -1,18 +1,21 @@
 //! Loads certificates, keys and the policy, and starts the tasks that reload them.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_node::types::access::{Access, Policy};
+use kubemq_node::types::access::{Access, Matching, Policy, PolicyError};
 use kubemq_node::types::certificates::CertificateExpiries;
+use kubemq_node::types::protections::ProtectionStatus;
 use kubemq_runtime::Runtime;
 use kubemq_wire::auth::{
     AuthFailures, LoginOptions, Refresh, Security, SecuritySettings, SharedKeys, TokenRules, Verifier, decode_if_base64,
 };
+use serde_json::{Value, json};
 
 use super::certificates::{ExpiryNames, ServerConfigs, Tls};
 use super::reload::{FILE_POLL_INTERVAL, Reload, WatchedSources, read};
-use super::{Certificates, Options, PolicyOptions, SecurityError, Source, TokenOptions};
+use super::{Certificates, Options, PolicyOptions, ProviderFiles, SecurityError, Source, TokenOptions};
 
 /// How often keys are refetched from a URL. A token with an unknown key id triggers an immediate fetch.
 const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -23,39 +26,53 @@ const EXPIRY_NAMES: ExpiryNames = ExpiryNames { chain: "server", trusted_cas: "c
 ///
 /// # Errors
 ///
-/// [`SecurityError`] if any of them is unusable. An unreachable URL is not an error: it is retried, and all callers are
-/// rejected until it responds.
+/// [`SecurityError`] if any of them is unusable. An unreachable URL is not an error: it is retried, and the node is not
+/// ready until it responds.
 pub(crate) async fn start(
     options: &Options,
     expiries: &CertificateExpiries,
     runtime: &Runtime,
 ) -> Result<Security, SecurityError> {
+    check_provider_files(options, runtime).await?;
+
+    let status = ProtectionStatus::default();
     let failures = AuthFailures::new(runtime.clock.clone());
     let tls = match &options.certificates {
-        Some(certificates) => Some(start_tls(certificates, expiries, runtime).await?.for_ports(failures.clone())),
+        Some(certificates) => {
+            Some(start_tls(certificates, expiries, &status, runtime).await?.for_ports(failures.clone()))
+        }
         None => None,
     };
     let verifier = match &options.tokens {
-        Some(tokens) => Some(start_verifier(tokens.clone(), runtime).await?),
+        Some(tokens) => Some(start_verifier("the token key", tokens.clone(), &status, runtime).await?),
+        None => None,
+    };
+    let local_verifier = match &options.local_tokens {
+        Some(tokens) => Some(start_verifier("the secret of local tokens", tokens.clone(), &status, runtime).await?),
         None => None,
     };
     let login = match &options.login {
-        Some(login) => Some((login.clone(), start_verifier(id_tokens(login), runtime).await?)),
+        Some(login) => {
+            let verifier = start_verifier("the sign-in key", id_tokens(login, options), &status, runtime).await?;
+            Some((login.clone(), verifier))
+        }
         None => None,
     };
     let access = match &options.policy {
-        Some(policy_options) => start_policy(policy_options, runtime).await?,
+        Some(policy_options) => start_policy(policy_options, &status, runtime).await?,
         None => Access::default(),
     };
     Ok(Security::new(SecuritySettings {
         clock: runtime.clock.clone(),
         tls,
-        requires_client_certificate: options.certificates.as_ref().is_some_and(|it| it.client_ca.is_some()),
+        requires_client_certificate: options.requires_client_certificate(),
         client_id_from_certificate: options.client_id_from_certificate,
         certificate_name: options.certificate_name,
         verifier,
+        local_verifier,
         login,
         access,
+        status,
         failures,
         is_api_open: options.is_api_open,
         metrics_are_public: options.metrics_are_public,
@@ -64,9 +81,24 @@ pub(crate) async fn start(
     }))
 }
 
+/// Checks the files that requests to identity providers need. Unlike an outage, a wrong path does not go away by itself.
+pub(crate) async fn check_provider_files(options: &Options, runtime: &Runtime) -> Result<(), SecurityError> {
+    let login = options.login.as_ref().map(|login| id_tokens(login, options));
+
+    for tokens in options.tokens.iter().chain(&login) {
+        if let Source::Provider(provider) = &tokens.key
+            && let Err(reason) = provider.files.read(runtime).await
+        {
+            return Err(SecurityError::Unreadable { what: "a file for the identity provider", reason });
+        }
+    }
+    Ok(())
+}
+
 async fn start_tls(
     certificates: &Certificates,
     expiries: &CertificateExpiries,
+    status: &ProtectionStatus,
     runtime: &Runtime,
 ) -> Result<Tls, SecurityError> {
     let sources = certificates.sources();
@@ -77,7 +109,13 @@ async fn start_tls(
     if sources.iter().any(|source| matches!(source, Source::File(_))) {
         let shared = tls.clone();
         let expiries = expiries.clone();
-        let watched = WatchedSources { what, sources, loaded: Some(texts), reload_interval: FILE_POLL_INTERVAL };
+        let watched = WatchedSources {
+            what,
+            sources,
+            loaded: Some(texts),
+            reload_interval: FILE_POLL_INTERVAL,
+            status: status.clone(),
+        };
         Reload::start(runtime, watched, move |texts| {
             shared.replace(ServerConfigs::read(texts).map_err(|error| error.to_string())?);
             EXPIRY_NAMES.record(texts, &expiries);
@@ -87,42 +125,55 @@ async fn start_tls(
     Ok(tls)
 }
 
-async fn start_policy(policy_options: &PolicyOptions, runtime: &Runtime) -> Result<Access, SecurityError> {
+async fn start_policy(
+    policy_options: &PolicyOptions,
+    status: &ProtectionStatus,
+    runtime: &Runtime,
+) -> Result<Access, SecurityError> {
     let PolicyOptions { source, matching, reload_interval } = policy_options.clone();
     let what = "the policy";
-    let parse = move |text: &str| Policy::parse(&decode_if_base64(text, &["["]), matching);
     let (access, loaded) = match (source.read(runtime).await, &source) {
         (Ok(text), _) => {
-            let policy = parse(&text).map_err(SecurityError::Policy)?;
-            log_warnings(&policy);
+            let policy = load_policy(&text, matching, status).map_err(SecurityError::Policy)?;
             (Access::with_policy(policy), Some(vec![text]))
         }
         (Err(reason), Source::Url(_)) => {
             tracing::error!("cannot read the policy; denying all requests until it is loaded: {reason}");
+            status.set_failed(what, &reason, false);
             (Access::with_policy(Policy::deny_all()), None)
         }
         (Err(reason), _) => return Err(SecurityError::Unreadable { what, reason }),
     };
     if let Some(reload_interval) = source.poll_interval(reload_interval, loaded.is_some()) {
         let shared = access.clone();
-        Reload::start(runtime, WatchedSources { what, sources: vec![source], loaded, reload_interval }, move |texts| {
-            let policy = parse(texts.first().map_or("", String::as_str)).map_err(|error| error.to_string())?;
-            log_warnings(&policy);
-            shared.replace(policy);
+        let status = status.clone();
+        let watched = WatchedSources { what, sources: vec![source], loaded, reload_interval, status: status.clone() };
+        Reload::start(runtime, watched, move |texts| {
+            let policy = load_policy(texts.first().map_or("", String::as_str), matching, &status);
+            shared.replace(policy.map_err(|error| error.to_string())?);
             Ok(())
         });
     }
     Ok(access)
 }
 
-fn log_warnings(policy: &Policy) {
+/// Parses the policy that is about to take effect, logs its warnings and reports its checksum.
+fn load_policy(text: &str, matching: Matching, status: &ProtectionStatus) -> Result<Policy, PolicyError> {
+    let text = decode_if_base64(text, &["["]);
+    let policy = Policy::parse(&text, matching)?;
     for warning in policy.warnings() {
         tracing::warn!("{warning}");
     }
+
+    // Neither the layout nor the order of the records or their fields makes a policy different.
+    let records: Vec<BTreeMap<String, Value>> = serde_json::from_str(&text).unwrap_or_default();
+    let records: BTreeSet<String> = records.iter().map(|record| json!(record).to_string()).collect();
+    status.set_policy_checksum(crc32c::crc32c(String::from_iter(records).as_bytes()));
+    Ok(policy)
 }
 
 /// Returns how the ID tokens of the dashboard's identity provider are verified.
-fn id_tokens(login: &LoginOptions) -> TokenOptions {
+fn id_tokens(login: &LoginOptions, options: &Options) -> TokenOptions {
     let rules = TokenRules {
         audience: vec![login.client_id.clone()],
         issuer: vec![login.issuer.clone()],
@@ -131,12 +182,17 @@ fn id_tokens(login: &LoginOptions) -> TokenOptions {
         groups_claim: Some(login.groups_claim.clone()),
         require_expiration: true,
     };
-    TokenOptions { key: Source::provider(&login.issuer), algorithm: None, rules }
+    let files = ProviderFiles { ca: options.login_ca.clone(), token: None };
+    TokenOptions { key: Source::of_issuer(&login.issuer, files), algorithm: None, rules }
 }
 
-async fn start_verifier(tokens: TokenOptions, runtime: &Runtime) -> Result<Verifier, SecurityError> {
+async fn start_verifier(
+    what: &'static str,
+    tokens: TokenOptions,
+    status: &ProtectionStatus,
+    runtime: &Runtime,
+) -> Result<Verifier, SecurityError> {
     let TokenOptions { key: source, algorithm, rules } = tokens;
-    let what = "the token key";
     let keys = SharedKeys::default();
     let loaded = match (source.read(runtime).await, &source) {
         (Ok(text), _) => {
@@ -145,6 +201,7 @@ async fn start_verifier(tokens: TokenOptions, runtime: &Runtime) -> Result<Verif
         }
         (Err(reason), Source::Url(_) | Source::Provider(_)) => {
             tracing::error!("cannot read the token keys; rejecting their tokens until they are loaded: {reason}");
+            status.set_failed(what, &reason, false);
             None
         }
         (Err(reason), _) => return Err(SecurityError::Unreadable { what, reason }),
@@ -153,7 +210,7 @@ async fn start_verifier(tokens: TokenOptions, runtime: &Runtime) -> Result<Verif
         return Ok(Verifier { keys, rules, refresh: None });
     };
     let shared = keys.clone();
-    let watched = WatchedSources { what, sources: vec![source], loaded, reload_interval };
+    let watched = WatchedSources { what, sources: vec![source], loaded, reload_interval, status: status.clone() };
     let reload = Arc::new(Reload::start(runtime, watched, move |texts| {
         shared.load(texts.first().map_or("", String::as_str), algorithm).map_err(str::to_owned)
     }));

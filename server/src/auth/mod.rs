@@ -11,6 +11,7 @@ mod provider;
 mod reload;
 pub(crate) mod source;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use kubemq_listener::tls::NameField;
@@ -22,7 +23,8 @@ pub use self::ca::{CaError, CertificateAndKey, CertificateAuthority};
 pub use self::certificates::{CertificateError, Certificates};
 pub(crate) use self::certificates::{ExpiryNames, TlsMaterial};
 pub use self::issue::{Grant, issue};
-pub(crate) use self::load::start;
+pub(crate) use self::load::{check_provider_files, start};
+pub use self::provider::{Provider, ProviderFiles};
 pub(crate) use self::reload::{FILE_POLL_INTERVAL, Reload, WatchedSources, read};
 pub use self::source::Source;
 
@@ -37,18 +39,43 @@ pub struct Options {
     pub certificate_name: NameField,
     /// Requires a token on every call.
     pub tokens: Option<TokenOptions>,
+    /// The operator's own tokens, which are accepted beside those.
+    pub local_tokens: Option<TokenOptions>,
     /// The authorization policy.
     pub policy: Option<PolicyOptions>,
     /// Whether unauthenticated callers may read metrics.
     pub metrics_are_public: bool,
     /// The identity provider of the dashboard.
     pub login: Option<LoginOptions>,
+    /// The CAs of that provider, if they are not the system's.
+    pub login_ca: Option<PathBuf>,
     /// Whether every caller of the management port may read and change messages.
     pub is_api_open: bool,
     /// The admins: client names, and group names prefixed with `group:`.
     pub admins: Vec<String>,
     /// The accepted host names, in addition to addresses and `localhost`.
     pub hosts: Vec<String>,
+}
+
+impl Options {
+    /// Returns whether every caller needs a client certificate.
+    pub(crate) fn requires_client_certificate(&self) -> bool {
+        self.certificates.as_ref().is_some_and(|certificates| certificates.client_ca.is_some())
+    }
+
+    /// Returns whether every caller needs a token or a certificate.
+    pub(crate) fn authenticates(&self) -> bool {
+        self.tokens.is_some() || self.requires_client_certificate()
+    }
+
+    /// Returns whether there is a policy, and a caller may choose the `ClientID` by which it is judged.
+    pub(crate) fn policy_trusts_client_ids(&self) -> bool {
+        let rules = self.tokens.as_ref().map(|tokens| &tokens.rules);
+        let is_named_by_token = rules.is_some_and(|rules| rules.require_client_id || rules.identity_claim.is_some());
+        let is_named_by_certificate = self.requires_client_certificate() && self.client_id_from_certificate;
+
+        self.policy.is_some() && !is_named_by_token && !is_named_by_certificate
+    }
 }
 
 /// How tokens are verified.

@@ -1,57 +1,84 @@
-//! OpenID Connect: discovers an identity provider's keys from its issuer URL.
+//! Fetches an identity provider's keys, from their own URL or through OpenID Connect discovery.
 
-use kubemq_wire::auth::decode_if_base64;
-use serde::Deserialize;
+use std::path::{Path, PathBuf};
 
-use super::{Source, TokenOptions, TokenRules};
+use kubemq_runtime::Runtime;
+use reqwest::Certificate;
 
-/// The provider settings, in the format that KubeMQ's Kubernetes operator writes.
-#[derive(Default, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-struct Provider {
-    issuer: String,
-    #[serde(rename = "clientID", alias = "clientId", alias = "client_id")]
-    client: String,
-    #[serde(rename = "skipClientIDCheck")]
-    skip_client_check: bool,
-    skip_issuer_check: bool,
-    skip_expiry_check: bool,
-    insecure_skip_signature_check: bool,
+use super::source::{FetchOptions, Source, fetch, load_file};
+
+/// Where an identity provider publishes its keys.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Provider {
+    pub(super) url: String,
+    /// Whether the URL is that of a discovery document, which points to the keys.
+    uses_discovery: bool,
+    pub(super) files: ProviderFiles,
 }
 
-impl TokenOptions {
-    /// Builds the token settings from a provider description in JSON, optionally base64-encoded. The provider
-    /// replaces the audience and the issuer in `rules`.
-    ///
-    /// # Errors
-    ///
-    /// If the description is invalid.
-    pub fn from_provider(text: &str, rules: TokenRules) -> Result<Self, &'static str> {
-        let provider: Provider = serde_json::from_str(&decode_if_base64(text, &["{"]))
-            .map_err(|_| r#"must have the form {"issuer": "https://…", "clientID": "…"}"#)?;
-        if !["http://", "https://"].iter().any(|scheme| provider.issuer.starts_with(scheme)) {
-            return Err("issuer is required and must be a URL that starts with https://");
-        }
-        if provider.client.is_empty() && !provider.skip_client_check {
-            return Err("client_id is required");
-        }
-        if provider.skip_expiry_check || provider.insecure_skip_signature_check {
-            return Err(
-                "signature and expiry are always checked: remove skipExpiryCheck and insecureSkipSignatureCheck",
-            );
-        }
-        let key = Source::provider(&provider.issuer);
-        let audience = Vec::from_iter((!provider.skip_client_check).then_some(provider.client));
-        let issuer = Vec::from_iter((!provider.skip_issuer_check).then_some(provider.issuer));
-        Ok(Self { key, algorithm: None, rules: TokenRules { audience, issuer, require_expiration: true, ..rules } })
-    }
+/// The files that a request to a provider needs. They are read for each fetch, because they may be rotated.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ProviderFiles {
+    /// The CAs to trust instead of the system's, in PEM.
+    pub ca: Option<PathBuf>,
+    /// A bearer token.
+    pub token: Option<PathBuf>,
 }
 
 impl Source {
     /// Returns the source of the keys of the provider with this issuer URL.
-    pub(super) fn provider(issuer: &str) -> Self {
-        Self::Provider(format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/')))
+    pub(crate) fn of_issuer(issuer: &str, files: ProviderFiles) -> Self {
+        let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
+        Self::Provider(Box::new(Provider { url, uses_discovery: true, files }))
     }
+
+    /// Returns the source of the key set at this URL.
+    pub(crate) fn of_key_set(url: String, files: ProviderFiles) -> Self {
+        Self::Provider(Box::new(Provider { url, uses_discovery: false, files }))
+    }
+}
+
+impl Provider {
+    pub(super) async fn fetch_keys(&self, runtime: &Runtime) -> Result<String, String> {
+        let options = self.files.read(runtime).await?;
+        let document = fetch(&self.url, &options).await?;
+        if !self.uses_discovery {
+            return Ok(document);
+        }
+
+        fetch(&keys_url(&self.url, &document)?, &options).await
+    }
+}
+
+impl ProviderFiles {
+    pub(super) async fn read(&self, runtime: &Runtime) -> Result<FetchOptions, String> {
+        let mut options = FetchOptions::default();
+        if let Some(path) = &self.ca {
+            options.trusted_cas = Some(read_cas(path, runtime).await?);
+        }
+        if let Some(path) = &self.token {
+            options.bearer_token = Some(read_token(path, runtime).await?);
+        }
+
+        Ok(options)
+    }
+}
+
+async fn read_cas(path: &Path, runtime: &Runtime) -> Result<Vec<Certificate>, String> {
+    match Certificate::from_pem_bundle(load_file(path, runtime).await?.as_bytes()) {
+        Ok(cas) if !cas.is_empty() => Ok(cas),
+        _ => Err(format!("{} must contain certificates in PEM format", path.display())),
+    }
+}
+
+async fn read_token(path: &Path, runtime: &Runtime) -> Result<String, String> {
+    let text = load_file(path, runtime).await?;
+    let token = text.trim();
+    if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
+        return Err(format!("{} must contain one token and nothing else", path.display()));
+    }
+
+    Ok(token.to_owned())
 }
 
 /// Returns the URL of the key set (`jwks_uri`) from a provider's discovery document.

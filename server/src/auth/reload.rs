@@ -1,9 +1,10 @@
 //! Polls sources and applies their changes. If a source is unreadable or invalid, the previous version stays in use,
-//! and the error is logged once rather than on every poll.
+//! the overview shows the error, and it is logged once rather than on every poll.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_node::types::protections::ProtectionStatus;
 use kubemq_runtime::sync::{Notify, watch};
 use kubemq_runtime::{Instant, OnFailure, Runtime};
 
@@ -33,6 +34,8 @@ pub(crate) struct WatchedSources {
     pub(crate) loaded: Option<Vec<String>>,
     /// The time between polls.
     pub(crate) reload_interval: Duration,
+    /// Where failures are reported.
+    pub(crate) status: ProtectionStatus,
 }
 
 impl Reload {
@@ -69,35 +72,40 @@ async fn poll_sources(
     requested: Arc<Notify>,
     last_poll: watch::Sender<Instant>,
 ) {
-    let WatchedSources { what, sources, mut loaded, reload_interval } = watched;
+    let WatchedSources { what, sources, mut loaded, reload_interval, status } = watched;
     let mut logged_error = None;
     let mut has_version = loaded.is_some();
+    // Why the contents in `loaded` were rejected.
+    let mut invalid: Option<String> = None;
+
     loop {
-        // Retry more often until the first successful read.
-        let interval = if loaded.is_some() { reload_interval } else { reload_interval.min(FILE_POLL_INTERVAL) };
+        // Retry more often until the first successful load.
+        let interval = if has_version { reload_interval } else { reload_interval.min(FILE_POLL_INTERVAL) };
         tokio::select! {
             biased;
             () = runtime.clock.sleep(interval) => {}
             () = requested.notified() => {}
         }
-        let found = read(&sources, &runtime).await;
-        let problem = match found {
+
+        let problem = match read(&sources, &runtime).await {
             Err(problem) => Some(problem),
-            Ok(texts) if loaded.as_ref() == Some(&texts) => None,
+            Ok(texts) if loaded.as_ref() == Some(&texts) => invalid.clone(),
             Ok(texts) => {
-                let applied = apply(&texts);
+                invalid = apply(&texts).err();
                 loaded = Some(texts);
-                match applied {
-                    Ok(()) => {
-                        tracing::info!("reloaded {what}");
-                        logged_error = None;
-                        has_version = true;
-                        None
-                    }
-                    Err(problem) => Some(problem),
+                if invalid.is_none() {
+                    tracing::info!("reloaded {what}");
+                    logged_error = None;
+                    has_version = true;
                 }
+                invalid.clone()
             }
         };
+
+        match &problem {
+            Some(problem) => status.set_failed(what, problem, has_version),
+            None => status.set_loaded(what),
+        }
         if let Some(problem) = problem
             && logged_error.as_ref() != Some(&problem)
         {

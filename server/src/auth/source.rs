@@ -7,7 +7,7 @@ use std::time::Duration;
 use kubemq_runtime::{Runtime, chain};
 use kubemq_schema::file::decode_exactly;
 
-use super::provider::keys_url;
+use super::provider::Provider;
 use super::reload::FILE_POLL_INTERVAL;
 
 /// The max size of a source's contents.
@@ -24,8 +24,8 @@ pub enum Source {
     File(PathBuf),
     /// A URL, fetched with GET.
     Url(String),
-    /// The URL of an identity provider's discovery document, which points to its keys.
-    Provider(String),
+    /// The keys of an identity provider.
+    Provider(Box<Provider>),
 }
 
 impl fmt::Debug for Source {
@@ -34,7 +34,7 @@ impl fmt::Debug for Source {
         match self {
             Self::Text(_) => f.write_str("Text(…)"),
             Self::File(path) => f.debug_tuple("File").field(path).finish(),
-            Self::Url(url) | Self::Provider(url) => f.debug_tuple("Url").field(&host(url)).finish(),
+            Self::Url(_) | Self::Provider(_) => f.debug_tuple("Url").field(&self.to_string()).finish(),
         }
     }
 }
@@ -44,7 +44,8 @@ impl fmt::Display for Source {
         match self {
             Self::Text(_) => f.write_str("the configuration"),
             Self::File(path) => path.display().fmt(f),
-            Self::Url(url) | Self::Provider(url) => f.write_str(host(url)),
+            Self::Url(url) => f.write_str(host(url)),
+            Self::Provider(provider) => f.write_str(host(&provider.url)),
         }
     }
 }
@@ -72,15 +73,18 @@ impl Source {
     pub(crate) async fn read(&self, runtime: &Runtime) -> Result<String, String> {
         match self {
             Self::Text(text) => Ok(text.clone()),
-            Self::File(path) => {
-                let path = path.clone();
-                let reading = runtime.tasks.spawn_blocking("read-a-secret", move || read_file(&path));
-                reading.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()))
-            }
-            Self::Url(url) => self.with_timeout(fetch(url), runtime).await,
-            Self::Provider(url) => {
-                self.with_timeout(async { fetch(&keys_url(url, &fetch(url).await?)?).await }, runtime).await
-            }
+            Self::File(path) => load_file(path, runtime).await,
+            Self::Url(url) => self.with_timeout(fetch(url, &FetchOptions::default()), runtime).await,
+            Self::Provider(provider) => self.with_timeout(provider.fetch_keys(runtime), runtime).await,
+        }
+    }
+
+    /// Returns the URL, unless the source is on this machine.
+    pub(crate) fn url(&self) -> Option<&str> {
+        match self {
+            Self::Text(_) | Self::File(_) => None,
+            Self::Url(url) => Some(url),
+            Self::Provider(provider) => Some(&provider.url),
         }
     }
 
@@ -106,6 +110,12 @@ impl Source {
     }
 }
 
+pub(super) async fn load_file(path: &Path, runtime: &Runtime) -> Result<String, String> {
+    let path = path.to_owned();
+    let reading = runtime.tasks.spawn_blocking("read-a-secret", move || read_file(&path));
+    reading.await.unwrap_or_else(|_| Err("the node is shutting down".to_owned()))
+}
+
 fn read_file(path: &Path) -> Result<String, String> {
     let describe = |reason: &dyn fmt::Display| format!("{} cannot be read: {reason}", path.display());
     let metadata = std::fs::metadata(path).map_err(|error| describe(&error))?;
@@ -118,11 +128,29 @@ fn read_file(path: &Path) -> Result<String, String> {
     decode_exactly(std::fs::read(path).map_err(|error| describe(&error))?).map_err(|error| describe(&error))
 }
 
-async fn fetch(url: &str) -> Result<String, String> {
+/// How a web server and this node authenticate each other.
+#[derive(Default)]
+pub(super) struct FetchOptions {
+    /// The CAs to trust instead of the system's.
+    pub(super) trusted_cas: Option<Vec<reqwest::Certificate>>,
+    pub(super) bearer_token: Option<String>,
+}
+
+pub(super) async fn fetch(url: &str, options: &FetchOptions) -> Result<String, String> {
     // The URL may contain a password.
     let describe = |error: reqwest::Error| chain(&error.without_url()).to_string();
-    let client = reqwest::Client::builder().build().map_err(describe)?;
-    let mut response = client.get(url).send().await.map_err(describe)?;
+
+    // A redirect must not turn TLS off. The library does not pass the token on to another host.
+    let mut client = reqwest::Client::builder().https_only(url.starts_with("https://"));
+    if let Some(trusted_cas) = &options.trusted_cas {
+        client = client.tls_certs_only(trusted_cas.iter().cloned());
+    }
+    let mut request = client.build().map_err(describe)?.get(url);
+    if let Some(token) = &options.bearer_token {
+        request = request.bearer_auth(token);
+    }
+
+    let mut response = request.send().await.map_err(describe)?;
     if !response.status().is_success() {
         return Err(format!("the server responded with status {}", response.status().as_u16()));
     }

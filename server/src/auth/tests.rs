@@ -7,7 +7,7 @@ use axum::Router;
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::routing::get;
 use kubemq_broker::Kind;
-use kubemq_node::types::access::Action;
+use kubemq_node::types::access::{Action, Policy};
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_wire::auth::{Authenticated, ConnectionInfo, Verifier, sign};
@@ -43,6 +43,8 @@ fn token(client: &str, algorithm: &str, key: &str, runtime: &Runtime) -> String 
     let grant = Grant {
         client: client.to_owned(),
         identity_claim: None,
+        groups: Vec::new(),
+        groups_claim: String::new(),
         ttl: Duration::from_secs(3600),
         audience: None,
         issuer: None,
@@ -159,11 +161,13 @@ pub(crate) async fn start_provider(runtime: &Runtime) -> (String, String) {
 async fn oidc_keys_are_found_through_discovery() {
     let runtime = Runtime::real();
     let (issuer, key) = start_provider(&runtime).await;
-    let tokens = TokenOptions::from_provider(
-        &format!(r#"{{"issuer": "{issuer}", "clientID": "broker"}}"#),
-        TokenRules::default(),
-    )
-    .unwrap();
+    let rules = TokenRules {
+        audience: vec!["broker".to_owned()],
+        issuer: vec![issuer.clone()],
+        require_expiration: true,
+        ..TokenRules::default()
+    };
+    let tokens = TokenOptions { key: Source::of_issuer(&issuer, ProviderFiles::default()), algorithm: None, rules };
     let security =
         start(&Options { tokens: Some(tokens), ..Options::default() }, &Default::default(), &runtime).await.unwrap();
     let es256 = SignatureAlgorithm::from_name("ES256").unwrap();
@@ -236,6 +240,27 @@ async fn s72_policy_is_reloaded_and_an_invalid_one_is_ignored() {
     }
     *page.write() = (StatusCode::OK, policy("c"));
     wait_until(&runtime, async || reads("c") && !reads("b")).await;
+}
+
+#[tokio::test]
+async fn the_rights_of_a_group_follow_the_policy() {
+    let rule = |group: &str| format!(r#"[{{"Group": "{group}", "Channel": "q", "Queues": true, "Read": true}}]"#);
+    let options = with_policy(Source::Text(rule("büro|shop")));
+    let security = start(&options, &Default::default(), &Runtime::real()).await.unwrap();
+    let member = security.access().for_groups(&["staff".to_owned(), "büro".to_owned()].into());
+
+    assert!(member.allows("ann", Kind::Queue, "q", Action::Read));
+    assert!(member.allows_by_name("ann", Kind::Queue, "q", Action::Read));
+    assert!(!member.allows("ann", Kind::Queue, "q", Action::Write));
+    assert!(!member.allows("ann", Kind::Queue, "other", Action::Read));
+    assert!(!security.access().allows("shop", Kind::Queue, "q", Action::Read));
+    assert_eq!(member.effective_groups(), ["büro"]);
+
+    security.access().replace(Policy::parse(&rule("shop"), Matching::Whole).unwrap());
+    assert!(!member.allows("ann", Kind::Queue, "q", Action::Read));
+
+    let both = Policy::parse(r#"[{"ClientID": ".*", "Group": "shop", "Channel": "q"}]"#, Matching::Whole);
+    assert!(both.unwrap_err().to_string().contains("has both ClientID and Group"));
 }
 
 #[tokio::test]

@@ -101,7 +101,8 @@ async fn check(
     format: Format,
     runtime: Runtime,
 ) -> Result<CommandOutcome, Failure> {
-    let mut problems = serve::preflight(&config, &runtime).await;
+    let serve::Preflight { mut problems, warnings } = Box::pin(serve::preflight(&config, &runtime)).await;
+    config.warnings.extend(warnings);
 
     if checks_members && let Some(cluster) = &config.cluster {
         match Box::pin(pods::running_members(cluster, &config.data, &runtime)).await {

@@ -10,6 +10,7 @@ use kubemq_schema::quantities;
 
 use super::settings::{self, Settings};
 use crate::auth::{Grant, SignatureAlgorithm, Source, issue};
+use crate::config::keys;
 
 /// Create tokens for trying out authentication
 #[derive(Debug, clap::Args)]
@@ -27,18 +28,21 @@ enum TokenCommand {
 #[derive(Debug, clap::Args)]
 #[command(mut_args = hide_server_flag, after_help = "Examples:
   kubemq token create orders --config tls/server.yaml > orders.token
-  kubemq token create orders --ttl 1h --config tls/server.yaml
+  kubemq token create orders --group shop --ttl 1h --config tls/server.yaml
   kubemq token create orders --key-file private.pem --signature-type ES256
   kubemq queues send orders hello --client-id orders --token @orders.token
 
 The key, signature type, audience, issuer and identity claim come from the
 server's configuration. If that has a public key, pass the private key with
---key-file.
+--key-file. If it has `authentication.localTokens`, that secret signs the token.
 
 Exit codes: 0 success, 1 the token could not be created, 2 usage error.")]
 struct CreateToken {
     /// The client that the token is for: the only ClientID that its bearer may use
     name: String,
+    /// A group of the client, for the policy and `api.admins`; may be repeated
+    #[arg(long, value_name = "NAME")]
+    group: Vec<String>,
     /// How long the token is valid, such as 90s, 12h or 30d
     #[arg(long, alias = "life", value_name = "TIME", default_value = "30d")]
     ttl: String,
@@ -54,7 +58,8 @@ struct CreateToken {
 
 /// Hides the flags of [`Settings`] that have no effect on a token. They are still accepted.
 fn hide_server_flag(flag: clap::Arg) -> clap::Arg {
-    let is_shown = matches!(flag.get_long(), None | Some("ttl" | "key-file" | "signature-type" | "config" | "set"));
+    let is_shown =
+        matches!(flag.get_long(), None | Some("group" | "ttl" | "key-file" | "signature-type" | "config" | "set"));
     flag.hide(!is_shown)
 }
 
@@ -78,13 +83,13 @@ impl CreateToken {
             settings::print_errors(&invalid);
             Failure::Failed("the configuration is invalid".to_owned())
         })?;
-        let tokens = config.security.tokens;
+        let tokens = config.security.local_tokens.or(config.security.tokens);
         let requested =
             self.signature_type.as_deref().map(SignatureAlgorithm::from_name).transpose().map_err(Failure::Usage)?;
         let algorithm = requested.or(tokens.as_ref().and_then(|tokens| tokens.algorithm));
         let Some(algorithm) = algorithm else {
             let text = "the signature type is unknown: pass the server's configuration with --config, or use \
-                 --signature-type and --key-file";
+                 --signature-type and --key-file. Beside an identity provider, set `authentication.localTokens.filePath`";
             return Err(Failure::Usage(text.to_owned()));
         };
         let key = match (self.key_file, tokens.as_ref().map(|tokens| &tokens.key)) {
@@ -106,6 +111,8 @@ impl CreateToken {
         let grant = Grant {
             client: name.to_owned(),
             identity_claim: rules.identity_claim,
+            groups: self.group,
+            groups_claim: rules.groups_claim.unwrap_or_else(|| keys::GROUPS_CLAIM.default.to_owned()),
             ttl: Duration::from_secs(ttl_seconds),
             audience: rules.audience.into_iter().next(),
             issuer: rules.issuer.into_iter().next(),

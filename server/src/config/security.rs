@@ -1,19 +1,21 @@
 //! Security configuration. An incomplete setup is rejected.
 
+#[cfg(test)]
+mod combinations;
+mod tokens;
+
+use std::path::PathBuf;
 use std::time::Duration;
 
 use kubemq_listener::browser;
 use kubemq_listener::tls::NameField;
 use kubemq_node::types::access::Matching;
-use kubemq_schema::{file, secret};
 
 use super::check::Checked;
 use super::key::Key;
 use super::keys;
-use super::load::Problem;
-use crate::auth::{
-    Certificates, LoginOptions, Options, PolicyOptions, SignatureAlgorithm, Source, TokenOptions, TokenRules,
-};
+use super::load::{Origin, Problem};
+use crate::auth::{Certificates, LoginOptions, Options, PolicyOptions, Source};
 
 const ENCODING_ADVICE: &str = "in a user name or password, write `/` as %2F, `?` as %3F and `#` as %23";
 
@@ -24,7 +26,7 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         reject(key, text);
         None
     });
-    let tokens = tokens(checked).unwrap_or_else(|(key, text)| {
+    let tokens = tokens::options(checked).unwrap_or_else(|(key, text)| {
         reject(key, text);
         None
     });
@@ -40,19 +42,22 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
     let sources =
         [(key_url, tokens.as_ref().map(|it| &it.key)), (&keys::POLICY_URL, policy.as_ref().map(|it| &it.source))];
     for (key, source) in sources {
-        if let Some(Source::Url(url) | Source::Provider(url)) = source
+        if let Some(url) = source.and_then(Source::url)
             && let Err(error) = reqwest::Url::parse(url)
         {
             reject(key, format!("is not a valid URL ({error}); {ENCODING_ADVICE}"));
         }
     }
-    Options {
+
+    let options = Options {
         certificates,
         client_id_from_certificate: checked.is_on(&keys::CERTIFICATES_NAME_CLIENTS),
         tokens,
+        local_tokens: tokens::local(checked),
         policy,
         metrics_are_public: checked.is_on(&keys::METRICS_OPEN),
         login,
+        login_ca: path(checked, &keys::OIDC_CA_FILE),
         is_api_open: checked.is_on(&keys::API_OPEN),
         admins: checked.list(&keys::API_ADMINS),
         hosts: checked.list(&keys::API_HOSTS),
@@ -62,13 +67,30 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
             "email" => NameField::Email,
             _ => NameField::CommonName,
         },
+    };
+
+    let uses_provider = options.tokens.is_some() && tokens::is_oidc(checked);
+    let is_deliberate = checked.origin(&keys::REQUIRE_CLIENT_ID) != Some(&Origin::Default);
+    if uses_provider && options.policy_trusts_client_ids() && !is_deliberate {
+        let text = "is required with OpenID Connect and a policy, because any token could otherwise act as any client: \
+             set it to the claim that names the client, such as sub. To accept that risk instead, set \
+             `authentication.requireClientId: false`";
+        reject(&keys::IDENTITY_CLAIM, text.to_owned());
     }
+    options
 }
 
 /// Returns warnings about protections that are configured but not enabled, a weak token secret, and values that are
 /// probably not read as they were meant.
 pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
-    let tokens = [&keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE, &keys::TOKEN_KEY_URL, &keys::PROVIDER];
+    let tokens = [
+        &keys::TOKEN_KEY,
+        &keys::TOKEN_KEY_FILE,
+        &keys::TOKEN_KEY_URL,
+        &keys::PROVIDER,
+        &keys::LOCAL_KEY,
+        &keys::LOCAL_KEY_FILE,
+    ];
     let policy = [&keys::POLICY_DATA, &keys::POLICY_FILE, &keys::POLICY_URL];
     let protections = [
         (&keys::TOKENS, &tokens[..], "no token is required"),
@@ -80,14 +102,7 @@ pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
             warnings.push(format!("`{}` is set, but {effect}: set `{}: true`", part.name, switch.name));
         }
     }
-    let shared = options.tokens.as_ref().filter(|it| it.algorithm.is_some_and(SignatureAlgorithm::uses_shared_secret));
-    let secret = match shared.map(|tokens| &tokens.key) {
-        Some(Source::Text(text)) => Some((&keys::TOKEN_KEY, text.clone())),
-        // An unreadable file is reported when the key is loaded.
-        Some(Source::File(path)) => file::read(path).ok().map(|text| (&keys::TOKEN_KEY_FILE, text)),
-        _ => None,
-    };
-    warnings.extend(secret.and_then(|(key, secret)| secret::warn_if_short(key.name, &secret)));
+    warnings.extend(tokens::warnings(checked, options));
     for key in [&keys::TOKEN_KEY_URL, &keys::POLICY_URL] {
         let url = reqwest::Url::parse(&checked.text(key));
         let has_cut_login = |url: reqwest::Url| {
@@ -118,6 +133,10 @@ pub(super) fn source(checked: &Checked, text: &Key, file: &Key, url: Option<&Key
         .map(Source::Text)
         .or_else(|| given(file).map(|path| Source::File(path.into())))
         .or_else(|| given(url?).map(Source::Url))
+}
+
+fn path(checked: &Checked, key: &Key) -> Option<PathBuf> {
+    Some(checked.text(key)).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
 fn certificates(checked: &Checked) -> CheckResult<Certificates> {
@@ -168,51 +187,6 @@ fn login(checked: &Checked) -> CheckResult<LoginOptions> {
     }))
 }
 
-fn tokens(checked: &Checked) -> CheckResult<TokenOptions> {
-    if !checked.is_on(&keys::TOKENS)
-        || is_any_invalid(checked, &[&keys::TOKEN_KEY, &keys::TOKEN_KEY_URL, &keys::PROVIDER])
-    {
-        return Ok(None);
-    }
-    let name = checked.text(&keys::SIGNATURE);
-    let algorithm = match name.as_str() {
-        "" => None,
-        name => Some(SignatureAlgorithm::from_name(name).map_err(|text| (&keys::SIGNATURE, text))?),
-    };
-    let key = source(checked, &keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE, Some(&keys::TOKEN_KEY_URL));
-    let is_oidc = checked.text(&keys::TOKEN_TYPE).eq_ignore_ascii_case("oidc");
-    let claim = |key: &Key| Some(checked.text(key)).filter(|name| !name.is_empty());
-    let rules = TokenRules {
-        audience: checked.list(&keys::AUDIENCE),
-        issuer: checked.list(&keys::ISSUER),
-        require_client_id: checked.is_on(&keys::REQUIRE_CLIENT_ID),
-        identity_claim: claim(&keys::IDENTITY_CLAIM),
-        groups_claim: claim(&keys::GROUPS_CLAIM),
-        require_expiration: is_oidc,
-    };
-    if key.is_none() && is_oidc {
-        let tokens = TokenOptions::from_provider(&checked.text(&keys::PROVIDER), rules);
-        return tokens.map(Some).map_err(|text| (&keys::PROVIDER, text.to_owned()));
-    }
-    let Some(key) = key else {
-        let text = "bad jwt configuration: no verification key provided";
-        let missing = "missing jwt configuration parameters: a key (authentication.jwtConfig.key, .filePath or \
-             .jwksUrl) and its signatureType";
-        return Err((&keys::TOKENS, if algorithm.is_some() { text } else { missing }.to_owned()));
-    };
-    // A key set specifies the algorithm of each key, and a file may contain a key set.
-    if algorithm.is_none() && matches!(key, Source::Text(_)) {
-        return Err((&keys::SIGNATURE, "bad jwt configuration: missing jwt signature type".to_owned()));
-    }
-    if matches!(key, Source::Url(_)) && algorithm.is_some_and(SignatureAlgorithm::uses_shared_secret) {
-        return Err((
-            &keys::SIGNATURE,
-            "a JWKS URL provides public keys, but this type signs with a secret".to_owned(),
-        ));
-    }
-    Ok(Some(TokenOptions { key, algorithm, rules }))
-}
-
 fn policy(checked: &Checked) -> CheckResult<PolicyOptions> {
     if !checked.is_on(&keys::POLICY) || is_any_invalid(checked, &[&keys::POLICY_DATA, &keys::POLICY_URL]) {
         return Ok(None);
@@ -233,7 +207,7 @@ mod tests {
     use crate::auth::{Options, Source};
     use crate::config::{Config, Sources};
 
-    fn with(given: &str) -> Result<Options, String> {
+    pub(super) fn with(given: &str) -> Result<Options, String> {
         load(given).map(|config| config.security)
     }
 
@@ -326,7 +300,51 @@ mod tests {
             assert!(provider(text).is_err_and(|message| message.contains(expected)), "{text}");
         }
         let tokens = provider(r#"{"issuer":"https://a/","clientID":"b"}"#).unwrap().tokens.unwrap();
-        assert_eq!(tokens.key, Source::Provider("https://a/.well-known/openid-configuration".to_owned()));
+        assert_eq!(tokens.key.url(), Some("https://a/.well-known/openid-configuration"));
+    }
+
+    const PROVIDER: &str = r#"AUTHENTICATION_ENABLE=1 AUTHENTICATION_CONFIG={"issuer":"https://a","clientID":"b"}"#;
+
+    #[test]
+    fn settings_that_would_weaken_a_provider_are_rejected() {
+        let rows = [
+            ("AUTHORIZATION_ENABLE=1 AUTHORIZATION_FILE_PATH=p", "`authentication.identityClaim`: is required"),
+            ("AUTHENTICATION_JWT_CONFIG_FILE_PATH=k AUTHENTICATION_JWT_CONFIG_AUDIENCE=c", "skipClientIDCheck"),
+            ("AUTHENTICATION_JWT_CONFIG_FILE_PATH=k AUTHENTICATION_JWT_CONFIG_ISSUER=c", "skipIssuerCheck"),
+            ("AUTHENTICATION_JWT_CONFIG_JWKS_URL=http://a AUTHENTICATION_PROVIDER_TOKEN_FILE=t", "https://"),
+            ("AUTHENTICATION_JWT_CONFIG_JWKS_URL=http://a AUTHENTICATION_PROVIDER_CA_FILE=c", "https://"),
+        ];
+
+        for (given, expected) in rows {
+            let message = with(&format!("{PROVIDER} AUTHENTICATION_TYPE=oidc {given}")).unwrap_err();
+            assert!(message.contains(expected), "{given}: {message}");
+        }
+    }
+
+    #[test]
+    fn ignored_token_settings_are_warned_about() {
+        let secret = format!("AUTHENTICATION_TYPE=oidc {HS256} AUTHENTICATION_JWT_CONFIG_FILE_PATH=k");
+        let rows = [
+            ("AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a", "`authentication.config` is ignored"),
+            ("AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a", "tokens for any other application"),
+            ("AUTHENTICATION_TYPE=oidc AUTHENTICATION_JWT_CONFIG_AUDIENCE=c", "audience` is ignored"),
+            ("AUTHENTICATION_TYPE=oidc AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=ES256", "signatureType` is ignored"),
+            ("AUTHENTICATION_TYPE=oidc AUTHENTICATION_LOCAL_TOKENS_KEY=hush", "localTokens.key` is shorter"),
+            (&secret, "replaces the provider's keys"),
+        ];
+
+        for (given, expected) in rows {
+            let warnings = load(&format!("{PROVIDER} {given}")).unwrap().warnings.concat();
+            assert!(warnings.contains(expected), "{given}: {warnings}");
+        }
+    }
+
+    #[test]
+    fn a_list_of_audiences_replaces_the_skipped_check_of_a_provider() {
+        let provider = r#"AUTHENTICATION_CONFIG={"issuer":"https://a","skipClientIDCheck":true}"#;
+        let given = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_TYPE=oidc AUTHENTICATION_JWT_CONFIG_AUDIENCE=b,c";
+
+        assert_eq!(with(&format!("{given} {provider}")).unwrap().tokens.unwrap().rules.audience, ["b", "c"]);
     }
 
     #[test]

@@ -93,6 +93,10 @@ pub fn example() -> String {
             }
             match key.default {
                 "" => text.push_str(&format!("{indent}# {leaf}:\n")),
+                // Stating this default turns a check off, which a copy of the example must not do.
+                default if key.name == keys::REQUIRE_CLIENT_ID.name => {
+                    text.push_str(&format!("{indent}# {leaf}: {default}\n"));
+                }
                 // Quote it, because YAML reads a value that ends in a colon as a key.
                 default if default.ends_with(':') => text.push_str(&format!("{indent}{leaf}: \"{default}\"\n")),
                 default => text.push_str(&format!("{indent}{leaf}: {default}\n")),
@@ -134,7 +138,8 @@ mod tests {
         let values = |config: &Config| -> Vec<_> { listing(config).into_iter().map(|line| line.value).collect() };
         assert_eq!(values(&read), values(&bare));
         let from_file = listing(&read).iter().filter(|line| line.origin.starts_with("file ")).count();
-        assert_eq!(from_file, keys::all().filter(|key| !key.default.is_empty()).count());
+        let is_stated = |key: &&Key| !key.default.is_empty() && key.name != keys::REQUIRE_CLIENT_ID.name;
+        assert_eq!(from_file, keys::all().filter(is_stated).count());
     }
 
     #[test]

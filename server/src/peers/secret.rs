@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use kubemq_listener::tls::{ClientAuth, Protocol, server_config};
 use kubemq_node::types::certificates::CertificateExpiries;
+use kubemq_node::types::protections::ProtectionStatus;
 use kubemq_runtime::Runtime;
 use kubemq_wire::peers::{PeerTls, Secret};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
@@ -125,6 +126,8 @@ async fn from_certificates(
         sources,
         loaded: Some(texts),
         reload_interval: FILE_POLL_INTERVAL,
+        // The overview reports this certificate only when it is about to expire.
+        status: ProtectionStatus::default(),
     };
     Reload::start(runtime, watched, move |texts| {
         replaced.replace(certificates::peer_tls(texts)?);

@@ -58,10 +58,7 @@ pub(super) async fn start(
 ) -> Result<(Node, Management, Member, RunningMarker), ServerError> {
     let runtime = &environment.runtime;
     if cluster.protection == PeerAuth::Name {
-        tracing::warn!(
-            "the nodes authenticate each other only by the cluster's name, which is not secret: set the same \
-             CLUSTER_SECRET on every node to keep others out"
-        );
+        tracing::warn!("{}", super::warnings::UNPROTECTED_PEERS);
     }
     let identity = Identity::load(Arc::clone(&environment.disk), environment.data.clone(), runtime).await;
     let identity = identity.map_err(ServerError::Log)?;

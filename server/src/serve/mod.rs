@@ -37,7 +37,7 @@ use self::environment::NodeEnvironment;
 pub use self::error::ServerError;
 use self::member::Member;
 use self::node::StartedNode;
-pub use self::preflight::preflight;
+pub use self::preflight::{Preflight, preflight};
 use self::process::{EXIT_MARGIN, Listeners, Process, StopReason};
 pub(crate) use self::ready::BUILD_NOTICE;
 pub use self::routing::RoutingError;
@@ -72,8 +72,8 @@ pub async fn run(
     install_crypto_provider();
     let environment = NodeEnvironment::new(&config, runtime.clone());
     let security = auth::start(&config.security, &environment.certificates, &runtime).await?;
-    let routing = routing::start(config.routing.as_ref(), &runtime).await?;
-    let listeners = Listeners::bind(&config, &security)?;
+    let routing = routing::start(config.routing.as_ref(), security.status(), &runtime).await?;
+    let listeners = Listeners::bind(&config)?;
     let cluster = config.cluster.take();
     let peers =
         cluster.as_ref().map(|cluster| listen("the cluster", cluster.address, "--set cluster.port")).transpose()?;

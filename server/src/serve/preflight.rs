@@ -6,42 +6,92 @@ use std::path::Path;
 use kubemq_node::types::certificates::CertificateExpiries;
 use kubemq_runtime::{Runtime, chain};
 
-use crate::auth::{self, Source};
+use super::{routing, warnings};
 use crate::config::Config;
-use crate::peers::secret;
+use crate::peers::{PeerAuth, secret};
+use crate::{auth, bindings};
+
+/// The result of [`preflight`].
+#[derive(Debug, Default)]
+pub struct Preflight {
+    /// What would prevent a start or all connections.
+    pub problems: Vec<String>,
+    /// What a start would warn about, in addition to the warnings in the [`Config`].
+    pub warnings: Vec<String>,
+}
 
 /// Loads the certificates, keys, policy, routing table and cluster credentials as a start does, and checks the ports,
-/// the data directory and the bindings. Returns one message for each problem.
-pub async fn preflight(config: &Config, runtime: &Runtime) -> Vec<String> {
+/// the data directory and the bindings.
+pub async fn preflight(config: &Config, runtime: &Runtime) -> Preflight {
     super::install_crypto_provider();
-    let is_local = |source: &Source| matches!(source, Source::Text(_) | Source::File(_));
-    let auth::Options { certificates, tokens, policy, .. } = config.security.clone();
-    let none = auth::Options::default;
-    // One at a time, so that all problems are reported together.
-    let parts = [
-        auth::Options { certificates, ..none() },
-        auth::Options { tokens: tokens.filter(|tokens| is_local(&tokens.key)), ..none() },
-        auth::Options { policy: policy.filter(|policy| is_local(&policy.source)), ..none() },
-    ];
-    let mut problems = Vec::new();
+    let mut found = Preflight::default();
     let expiries = CertificateExpiries::default();
-    for part in parts {
-        problems.extend(auth::start(&part, &expiries, runtime).await.err().map(|error| chain(&error).to_string()));
+    Box::pin(found.check_security(&config.security, &expiries, runtime)).await;
+
+    let table = config.routing.as_ref().and_then(|routing| routing.table.as_ref());
+    if let Some(table) = table.filter(|table| table.url().is_none()) {
+        match routing::check(table, runtime).await {
+            Ok(warnings) => found.warnings.extend(warnings),
+            Err(error) => found.problems.push(error.to_string()),
+        }
     }
-    let routing = config.routing.as_ref().filter(|routing| routing.table.as_ref().is_some_and(is_local));
-    problems.extend(super::routing::start(routing, runtime).await.err().map(|error| error.to_string()));
+
     if let Some(cluster) = &config.cluster {
         let loaded = secret::load(&cluster.protection, &cluster.name, &expiries, runtime).await;
-        problems.extend(loaded.err().map(|error| chain(&error).to_string()));
+        found.problems.extend(loaded.err().map(|error| chain(&error).to_string()));
+        if cluster.protection == PeerAuth::Name {
+            found.warnings.push(warnings::UNPROTECTED_PEERS.to_owned());
+        }
     }
+
     let now = runtime.clock.wall();
-    let expired = expiries.all().into_iter().filter(|expiry| expiry.has_expired(now));
-    problems.extend(expired.map(|expiry| format!("{}: renew it", expiry.describe(now))));
-    problems.extend(config.bindings.problems.iter().map(|it| format!("{}: {}", it.location, it.text)));
-    problems.extend(crate::bindings::check(&config.bindings.all));
-    problems.extend(shared_ports(config));
-    problems.extend(unusable_directory(&config.data));
-    problems
+    for expiry in expiries.all().into_iter().filter(|expiry| expiry.needs_renewal(now)) {
+        let list = if expiry.has_expired(now) { &mut found.problems } else { &mut found.warnings };
+        list.push(format!("{}: renew it", expiry.describe(now)));
+    }
+
+    found.check_bindings(config);
+    found.warnings.extend(warnings::of_ports(&config.security, config.grpc.address, config.api.address));
+    found.problems.extend(shared_ports(config));
+    found.problems.extend(unusable_directory(&config.data));
+    found
+}
+
+impl Preflight {
+    async fn check_security(&mut self, options: &auth::Options, expiries: &CertificateExpiries, runtime: &Runtime) {
+        let auth::Options { certificates, tokens, local_tokens, policy, .. } = options.clone();
+        let none = auth::Options::default;
+        // One at a time, so that all problems are reported together.
+        let parts = [
+            auth::Options { certificates, ..none() },
+            auth::Options { tokens: tokens.filter(|tokens| tokens.key.url().is_none()), ..none() },
+            auth::Options { local_tokens, ..none() },
+            auth::Options { policy: policy.filter(|policy| policy.source.url().is_none()), ..none() },
+        ];
+
+        for part in parts {
+            match auth::start(&part, expiries, runtime).await.map(|security| security.access().policy()) {
+                Ok(Some(policy)) => self.warnings.extend_from_slice(policy.warnings()),
+                Ok(None) => {}
+                Err(error) => self.problems.push(chain(&error).to_string()),
+            }
+        }
+        self.problems.extend(auth::check_provider_files(options, runtime).await.err().map(|error| error.to_string()));
+    }
+
+    fn check_bindings(&mut self, config: &Config) {
+        self.problems.extend(config.bindings.problems.iter().map(|it| format!("{}: {}", it.location, it.text)));
+        self.problems.extend(bindings::check(&config.bindings.all));
+
+        if config.security.authenticates() {
+            for name in bindings::open_to_anyone(config.bindings.all.iter()) {
+                self.warnings.push(format!(
+                    "the binding {name} accepts messages from the network without authentication, although the broker \
+                     requires it: set `auth`, or listen on 127.0.0.1"
+                ));
+            }
+        }
+    }
 }
 
 fn shared_ports(config: &Config) -> Vec<String> {
@@ -82,6 +132,7 @@ mod tests {
     async fn what_would_prevent_a_start_is_found() {
         let tokens = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_FILE_PATH=src/auth/fixtures/rsa.pub.pem \
              AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE";
+        let provider = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a AUTHENTICATION_PROVIDER";
         let rows = [
             (String::new(), None),
             (format!("{tokens}=RS256"), None),
@@ -92,6 +143,9 @@ mod tests {
             ("KUBEMQ_HOST=a KUBEMQ_PEERS=a=h:1,b=h:2 CLUSTER_SECRET=short".to_owned(), Some("at least 16 characters")),
             ("ROUTING_ENABLE=1 ROUTING_DATA=[{}]".to_owned(), Some("invalid routing table entry key")),
             ("ROUTING_ENABLE=1 ROUTING_FILE_PATH=none.json".to_owned(), Some("cannot read the routing table")),
+            (format!("{tokens}=RS256 AUTHENTICATION_LOCAL_TOKENS_FILE_PATH=none"), Some("the secret of local tokens")),
+            (format!("{provider}_CA_FILE=Cargo.toml"), Some("must contain certificates")),
+            (format!("{provider}_TOKEN_FILE=Cargo.toml"), Some("must contain one token")),
             ("GRPC_PORT=8080".to_owned(), Some("`grpc.port` and `api.port` are both 8080")),
             ("KUBEMQ_DATA=Cargo.toml/data".to_owned(), Some("Cargo.toml is not a directory")),
         ];
@@ -99,7 +153,7 @@ mod tests {
             let pairs = given.split_whitespace().filter_map(|pair| pair.split_once('='));
             let environment = pairs.map(|(name, text)| (name.to_owned(), text.to_owned())).collect();
             let config = Config::load(&Sources { environment, ..Sources::default() }).unwrap();
-            let problems = preflight(&config, &Runtime::real()).await.concat();
+            let problems = preflight(&config, &Runtime::real()).await.problems.concat();
             assert!(expected.map_or(problems.is_empty(), |text| problems.contains(text)), "{given}: {problems}");
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all};
-use kubemq_listener::bind::{self, BindError, listen};
+use kubemq_listener::bind::{BindError, listen};
 use kubemq_listener::http::PrivateSocket;
 use kubemq_node::membership::Verdict;
 use kubemq_node::node::Node;
@@ -24,7 +24,7 @@ use super::kafka::KafkaPort;
 use super::member::Member;
 use super::ready::Addresses;
 use super::signals::Signals;
-use super::warnings::warn_if_insecure;
+use super::warnings;
 use super::{ServerError, grpc_services};
 use crate::admin::{self, NodeHandles};
 use crate::config::Config;
@@ -50,12 +50,11 @@ pub(super) struct Listeners {
 
 impl Listeners {
     /// Binds the ports, and warns if they are insecure.
-    pub(super) fn bind(config: &Config, security: &Security) -> Result<Self, ServerError> {
+    pub(super) fn bind(config: &Config) -> Result<Self, ServerError> {
         let (http, http_address) = listen("HTTP", config.api.address, "--http-port")?;
         let (grpc, grpc_address) = listen("gRPC", config.grpc.address, "--grpc-port")?;
-        warn_if_insecure(&config.security, grpc_address);
-        if config.security.is_api_open && !security.authenticates() && bind::is_reachable_remotely(http_address) {
-            tracing::warn!("api.open is set: anyone who can reach {http_address} can read and delete messages");
+        for warning in warnings::of_ports(&config.security, grpc_address, http_address) {
+            tracing::warn!("{warning}");
         }
         // Before REST, which gives way if it is on its default port.
         let kafka = KafkaPort::bind(config, Listener::Main)?;

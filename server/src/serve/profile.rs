@@ -5,7 +5,7 @@ use kubemq_node::membership::Profile;
 use crate::config::{self, Config};
 
 /// The keys, or prefixes of keys, whose values clients can observe. None of them is secret.
-const COMPARED: [&str; 24] = [
+const COMPARED: [&str; 28] = [
     "durability",
     "compatibility",
     "queue.",
@@ -28,6 +28,10 @@ const COMPARED: [&str; 24] = [
     "api.admins",
     "authentication.enable",
     "authentication.requireClientId",
+    "authentication.identityClaim",
+    "authentication.groupsClaim",
+    "authentication.jwtConfig.audience",
+    "authentication.jwtConfig.issuer",
     "authorization.enable",
     "authorization.legacyRegex",
 ];

@@ -4,6 +4,7 @@
 use std::io::{self, IsTerminal as _};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kubemq_cli::output;
 use kubemq_node::catalog::Catalog;
@@ -23,12 +24,18 @@ pub(crate) const BUILD_NOTICE: Option<&str> = if cfg!(debug_assertions) {
     None
 };
 
-/// Announces readiness once a leader is known.
+/// How often a node that lacks its token keys or its policy checks whether they have arrived.
+const SECURITY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Announces readiness once the token keys and the policy are loaded, and a leader is known.
 pub(super) fn announce_when_ready(node: &Node, admission: Arc<Admission>, config: &Config, addresses: Addresses) {
     let replica = node.replica().clone();
     let config = config.clone();
     let tasks = replica.runtime().tasks.clone();
     let task = async move {
+        while admission.security.why_not_ready().is_some() {
+            replica.runtime().clock.sleep(SECURITY_POLL_INTERVAL).await;
+        }
         if let Some(membership) = admission.membership.get() {
             membership.admitted().await;
         }

@@ -1,5 +1,6 @@
 //! Loads the routing table, and reloads it when it changes.
 
+use kubemq_node::types::protections::ProtectionStatus;
 use kubemq_node::types::routing::{RouteTable, Routing, TableError};
 use kubemq_runtime::Runtime;
 use kubemq_wire::auth::decode_if_base64;
@@ -19,7 +20,11 @@ pub enum RoutingError {
 }
 
 /// Returns the node's routing, which is off without `options`. A URL that does not respond does not prevent a start.
-pub(super) async fn start(options: Option<&RoutingOptions>, runtime: &Runtime) -> Result<Routing, RoutingError> {
+pub(super) async fn start(
+    options: Option<&RoutingOptions>,
+    status: &ProtectionStatus,
+    runtime: &Runtime,
+) -> Result<Routing, RoutingError> {
     let Some(options) = options else { return Ok(Routing::default()) };
     let Some(source) = &options.table else { return Ok(Routing::enabled(Some(RouteTable::default()))) };
     let text = match source.read(runtime).await {
@@ -36,13 +41,20 @@ pub(super) async fn start(options: Option<&RoutingOptions>, runtime: &Runtime) -
         let shared = routing.clone();
         let sources = vec![source.clone()];
         let loaded = text.map(|text| vec![text]);
-        let watched = WatchedSources { what: "the routing table", sources, loaded, reload_interval };
+        let watched =
+            WatchedSources { what: "the routing table", sources, loaded, reload_interval, status: status.clone() };
         Reload::start(runtime, watched, move |texts| {
             shared.replace(parse(texts.first().map_or("", String::as_str)).map_err(|error| error.to_string())?);
             Ok(())
         });
     }
     Ok(routing)
+}
+
+/// Reads a routing table as a start does, and returns its warnings.
+pub(super) async fn check(source: &Source, runtime: &Runtime) -> Result<Vec<String>, RoutingError> {
+    let text = source.read(runtime).await.map_err(RoutingError::Unreadable)?;
+    Ok(parse(&text)?.warnings().to_vec())
 }
 
 fn parse(text: &str) -> Result<RouteTable, TableError> {

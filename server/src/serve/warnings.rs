@@ -6,37 +6,40 @@ use kubemq_listener::bind;
 
 use crate::auth;
 
-/// Logs the warnings for a node whose gRPC port is at `grpc`.
-pub(super) fn warn_if_insecure(security: &auth::Options, grpc: SocketAddr) {
-    let has_certificates = security.certificates.as_ref().is_some_and(|certificates| certificates.client_ca.is_some());
-    let Some(tokens) = &security.tokens else {
-        if security.policy.is_some() && !(has_certificates && security.client_id_from_certificate) {
-            tracing::warn!(
-                "the policy trusts the ClientID that each client claims: set authentication.enable or require client \
-                 certificates to verify it"
-            );
-        }
-        if bind::is_reachable_remotely(grpc) && !has_certificates {
-            let missing =
-                if security.certificates.is_some() { "no authentication" } else { "neither TLS nor authentication" };
-            tracing::warn!(
-                "{grpc} has {missing}: anyone who can reach it can read and write every message; keep the network \
-                 private, or set grpc.bindAddress to 127.0.0.1"
-            );
-        }
-        return;
-    };
-    if security.certificates.is_none() && bind::is_reachable_remotely(grpc) {
-        tracing::warn!("{grpc} has no TLS: tokens can be intercepted and reused");
-    }
-    if security.policy.is_some()
-        && !tokens.rules.require_client_id
-        && tokens.rules.identity_claim.is_none()
-        && !has_certificates
-    {
-        tracing::warn!(
+/// The warning for a cluster without a secret or certificates.
+pub(super) const UNPROTECTED_PEERS: &str = "the nodes authenticate each other only by the cluster's name, which is not \
+    secret: set the same CLUSTER_SECRET on every node to keep others out";
+
+/// Returns the warnings for a node whose gRPC port is at `grpc`, and whose management port is at `http`.
+pub(super) fn of_ports(security: &auth::Options, grpc: SocketAddr, http: SocketAddr) -> Vec<String> {
+    let mut warnings = Vec::new();
+
+    if security.policy_trusts_client_ids() {
+        let text = if security.tokens.is_some() {
             "a token without the claim ClientID can act as any client in the policy: set \
              authentication.identityClaim to the claim that names the client, or authentication.requireClientId"
-        );
+        } else {
+            "the policy trusts the ClientID that each client claims: set authentication.enable or require client \
+             certificates to verify it"
+        };
+        warnings.push(text.to_owned());
     }
+
+    let has_tls = security.certificates.is_some();
+    if bind::is_reachable_remotely(grpc) && !security.authenticates() {
+        let missing = if has_tls { "no authentication" } else { "neither TLS nor authentication" };
+        warnings.push(format!(
+            "{grpc} has {missing}: anyone who can reach it can read and write every message; keep the network \
+             private, or set grpc.bindAddress to 127.0.0.1"
+        ));
+    } else if bind::is_reachable_remotely(grpc) && !has_tls {
+        warnings.push(format!("{grpc} has no TLS: tokens can be intercepted and reused"));
+    }
+
+    if security.is_api_open && !security.authenticates() && bind::is_reachable_remotely(http) {
+        warnings.push(format!("api.open is set: anyone who can reach {http} can read and delete messages"));
+    } else if security.is_api_open && security.login.is_some() && security.policy.is_none() {
+        warnings.push("api.open is set: anyone who can sign in can read and delete messages".to_owned());
+    }
+    warnings
 }

@@ -22,6 +22,7 @@ mod settings;
 mod stalled;
 #[cfg(target_os = "linux")]
 mod timestamps;
+mod token_groups;
 mod transactions;
 mod transactions_operators;
 mod whole_groups;

@@ -200,7 +200,7 @@ fn configuration_is_checked_without_starting() {
         let printed = [output.stdout, output.stderr].map(|printed| String::from_utf8(printed).unwrap());
         (output.status.code(), printed.concat())
     };
-    let good = "store: {storePath: mine}\n";
+    let good = "store: {storePath: mine}\ngrpc: {bindAddress: 127.0.0.1}\n";
     assert_eq!(run(&["config", "check", "mine.yaml"], good), (Some(0), "mine.yaml is valid\n".to_owned()));
     let (code, printed) = run(&["config", "check", "mine.yaml"], "grpc: {prot: 1}\napi: {port: 70000}\nAPI: {}\n");
     assert_eq!((code, printed.lines().count()), (Some(1), 3), "{printed}");

@@ -105,7 +105,7 @@ async fn oversized_token_is_rejected_over_http2() {
     let files = SecurityFiles::create(&[]);
     let server = Server::start_with(files.options(&[])).await;
     let url = format!("https://{}/health", server.http());
-    for (bytes, expected) in [(15_000, 200), (17_000, 431)] {
+    for (bytes, expected) in [(48_000, 200), (50_000, 431)] {
         let header = format!("Authorization: {}", "a".repeat(bytes));
         assert_eq!(files.curl(&["--http2", "--header", &header, &url]).await.0, expected);
     }

@@ -6,4 +6,5 @@ mod certificate_expiry;
 mod malformed_input;
 mod peer_certificates;
 mod policy;
+mod reporting;
 mod secret_rotation;

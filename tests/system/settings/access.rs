@@ -19,29 +19,34 @@ fn signing_key() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap()
 }
 
-fn public_keys() -> Value {
+pub(super) fn public_keys() -> Value {
     let key = URL_SAFE_NO_PAD.encode(signing_key().public_key());
     json!([{"kty": "OKP", "crv": "Ed25519", "alg": "EdDSA", "kid": "1", "x": key}])
 }
 
 /// Starts an identity provider whose discovery document is also its key set.
-fn identity_provider() -> WebServer {
+pub(super) fn identity_provider() -> WebServer {
     let provider = WebServer::start(Value::Null);
     provider.set(json!({"jwks_uri": provider.url, "keys": public_keys()}));
     provider
 }
 
-/// Returns how the server sees a caller whose token has these claims.
-async fn session(server: &Server, mut claims: Value) -> Value {
+/// Returns a token of the identity provider.
+pub(super) fn token(mut claims: Value) -> String {
     claims["exp"] = json!(wall() / 1_000_000_000 + 3600);
     let signed = [json!({"alg": "EdDSA", "kid": "1"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));
     let signed = signed.join(".");
     let signature = URL_SAFE_NO_PAD.encode(signing_key().sign(signed.as_bytes()));
 
-    session_with(server, &format!("{signed}.{signature}")).await
+    format!("{signed}.{signature}")
 }
 
-async fn session_with(server: &Server, token: &str) -> Value {
+/// Returns how the server sees a caller whose token has these claims.
+pub(super) async fn session(server: &Server, claims: Value) -> Value {
+    session_with(server, &token(claims)).await
+}
+
+pub(super) async fn session_with(server: &Server, token: &str) -> Value {
     let api = Api::of(server).with_header("Authorization", &format!("Bearer {token}"));
     let response = api.call("GET", "/session", &Value::Null).await;
 
@@ -49,7 +54,7 @@ async fn session_with(server: &Server, token: &str) -> Value {
 }
 
 /// Like [`session`], once the server has fetched the keys and accepts the token.
-async fn signed_in(server: &Server, claims: Value) -> Value {
+pub(super) async fn signed_in(server: &Server, claims: Value) -> Value {
     let has_name = async || Some(session(server, claims.clone()).await).filter(|caller| caller["name"].is_string());
     wait_until("the token to be accepted", WAIT_TIMEOUT, has_name).await
 }

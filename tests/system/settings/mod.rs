@@ -9,6 +9,7 @@ mod keepalive;
 mod messages;
 mod pods;
 mod ports;
+mod provider;
 mod store;
 mod telemetry;
 mod web_server;

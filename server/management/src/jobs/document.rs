@@ -94,6 +94,9 @@ pub struct Job {
     /// The name of the caller that started it, whose permissions count.
     pub creator: String,
     pub(super) creator_is_admin: bool,
+    /// The groups that gave the creator its permissions.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) creator_groups: Vec<String>,
     /// When it was started.
     pub created_at: u64,
     /// When it ended.

@@ -182,6 +182,7 @@ async fn new_job(session: &Session, mut spec: JobSpec) -> Result<(Job, u64), Man
         state: JobState::Running,
         creator: session.caller.identity.client().unwrap_or_default().to_owned(),
         creator_is_admin: session.caller.role == Role::Admin,
+        creator_groups: session.caller.access.effective_groups(),
         created_at: session.gateway().replica().wall_time(),
         finished_at: None,
         total: named.unwrap_or(waiting),

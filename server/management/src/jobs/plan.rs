@@ -26,7 +26,7 @@ pub(super) enum Verdict {
 /// See the module documentation.
 pub(super) struct Planner<'a> {
     gateway: &'a Gateway,
-    access: &'a Access,
+    access: Access,
     job: &'a Job,
     selector: Selector,
     /// Whether the creator may write to each origin so far.
@@ -36,8 +36,9 @@ pub(super) struct Planner<'a> {
 }
 
 impl<'a> Planner<'a> {
-    pub(super) fn new(gateway: &'a Gateway, access: &'a Access, job: &'a Job) -> Result<Self, ManagementError> {
+    pub(super) fn new(gateway: &'a Gateway, access: &Access, job: &'a Job) -> Result<Self, ManagementError> {
         let selector = job.selector()?;
+        let access = access.for_groups(&job.creator_groups.as_slice().into());
         Ok(Self { gateway, access, job, selector, origins: BTreeMap::new(), bytes_read: 0 })
     }
 

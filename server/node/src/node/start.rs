@@ -254,6 +254,7 @@ impl GatewayParts {
             health: Mutex::default(),
             majority_lacks_space: AtomicBool::new(false),
             certificates: options.certificates.clone(),
+            protections: options.protections.clone(),
             local_hold: watch::channel(false).0,
         });
         Ok(Server { gateway: Gateway::new(replica, pubsub, options.of_gateway()), leader: local, followers })

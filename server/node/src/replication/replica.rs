@@ -27,6 +27,7 @@ use crate::dispatch::Dispatcher;
 use crate::types::certificates::CertificateExpiries;
 use crate::types::health::{ClusterHealth, HealthReport};
 use crate::types::packing::PackingStatus;
+use crate::types::protections::ProtectionStatus;
 use crate::types::rules::Rules;
 use crate::types::service::{Outage, ServiceState};
 use crate::types::wall_clock::{WallClock, past_wall_time};
@@ -100,6 +101,7 @@ pub(crate) struct ReplicaParts {
     /// Follows from `health`. It is kept separately because every send reads it.
     pub(crate) majority_lacks_space: AtomicBool,
     pub(crate) certificates: CertificateExpiries,
+    pub(crate) protections: ProtectionStatus,
     /// Whether this node is on hold although the catalog does not say so yet.
     pub(crate) local_hold: watch::Sender<bool>,
 }
@@ -225,6 +227,12 @@ impl Replica {
     #[must_use]
     pub fn certificates(&self) -> &CertificateExpiries {
         &self.0.certificates
+    }
+
+    /// Returns whether this node's keys and policy are in force.
+    #[must_use]
+    pub fn protections(&self) -> &ProtectionStatus {
+        &self.0.protections
     }
 
     /// Returns the channel rules that are in force on this node.

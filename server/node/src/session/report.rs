@@ -52,6 +52,7 @@ impl Gateway {
             is_index_full: replica.index_memory().is_full(),
             is_full_of_keys: replica.index_memory().is_full_of_keys(),
             certificates: replica.certificates().all(),
+            protections: replica.protections().report(),
             channels: if with_clients { Vec::new() } else { self.channel_reports() },
             incidents: if with_clients { Vec::new() } else { self.incidents() },
             overdue: if with_clients { Vec::new() } else { self.overdue_messages(self.runtime().clock.now()) },

@@ -3,14 +3,17 @@
 //! A policy is a list of records in KubeMQ 2.4's format. Each record has regular expressions for clients and channels,
 //! which must match whole names, the patterns that it covers, and whether it grants read, write or both. Anything that
 //! no record allows is denied. Without a policy everything is allowed.
+//!
+//! In place of clients, a record may name groups from the caller's token.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 
 use kubemq_broker::Kind;
 use kubemq_runtime::sync::Notify;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use regex::bytes::{RegexBuilder, RegexSet, RegexSetBuilder};
 use serde_json::{Map, Value};
 
@@ -35,9 +38,30 @@ pub enum Action {
     Write,
 }
 
-/// The access policy in effect, which can be replaced at runtime. Clones share it.
+/// The access policy in effect, as it applies to a caller. It can be replaced at runtime. Clones share it.
 #[derive(Clone, Default)]
-pub struct Access(Option<Arc<SharedPolicy>>);
+pub struct Access {
+    shared: Option<Arc<SharedPolicy>>,
+    groups: Option<Arc<CallerGroups>>,
+}
+
+/// The groups of a caller. A token may list hundreds, so they are matched once per policy and not once per message.
+struct CallerGroups {
+    names: Arc<[String]>,
+    /// The policy that was last used, and the indexes of its records that name one of the groups.
+    matched: Mutex<(Weak<Policy>, Arc<[usize]>)>,
+}
+
+impl CallerGroups {
+    fn records_in(&self, policy: &Arc<Policy>) -> Arc<[usize]> {
+        let mut matched = self.matched.lock();
+        if !std::ptr::eq(matched.0.as_ptr(), Arc::as_ptr(policy)) {
+            *matched = (Arc::downgrade(policy), policy.records_of_groups(&self.names).into_keys().collect());
+        }
+
+        Arc::clone(&matched.1)
+    }
+}
 
 struct SharedPolicy {
     policy: RwLock<Arc<Policy>>,
@@ -51,12 +75,37 @@ impl Access {
     #[must_use]
     pub fn with_policy(policy: Policy) -> Self {
         let policy = RwLock::new(Arc::new(policy));
-        Self(Some(Arc::new(SharedPolicy { policy, version: AtomicU64::new(0), replaced: Notify::new() })))
+        let shared = SharedPolicy { policy, version: AtomicU64::new(0), replaced: Notify::new() };
+        Self { shared: Some(Arc::new(shared)), groups: None }
+    }
+
+    /// Returns the same policy for a caller that is a member of exactly these groups.
+    #[must_use]
+    pub fn for_groups(&self, names: &Arc<[String]>) -> Self {
+        let is_needed = self.is_limited() && !names.is_empty();
+        let groups = is_needed.then(|| Arc::new(CallerGroups { names: Arc::clone(names), matched: Mutex::default() }));
+        Self { shared: self.shared.clone(), groups }
+    }
+
+    /// Returns enough of the caller's groups to keep all its rights under the current policy: at most one per record.
+    #[must_use]
+    pub fn effective_groups(&self) -> Vec<String> {
+        let Some(policy) = self.policy() else { return Vec::new() };
+        let Some(groups) = &self.groups else { return Vec::new() };
+
+        let names: BTreeSet<&String> = policy.records_of_groups(&groups.names).into_values().collect();
+        names.into_iter().cloned().collect()
+    }
+
+    /// Returns the current policy, if there is one.
+    #[must_use]
+    pub fn policy(&self) -> Option<Arc<Policy>> {
+        self.shared.as_ref().map(|shared| Arc::clone(&shared.policy.read()))
     }
 
     /// Replaces the current policy. Does nothing if there is none.
     pub fn replace(&self, policy: Policy) {
-        if let Some(shared) = &self.0 {
+        if let Some(shared) = &self.shared {
             *shared.policy.write() = Arc::new(policy);
             shared.version.fetch_add(1, Ordering::Release);
             shared.replaced.notify_waiters();
@@ -66,17 +115,17 @@ impl Access {
     /// Returns whether a policy is in effect.
     #[must_use]
     pub fn is_limited(&self) -> bool {
-        self.0.is_some()
+        self.shared.is_some()
     }
 
     /// Returns a number that changes with every replacement, to invalidate cached decisions.
     pub(crate) fn version(&self) -> u64 {
-        self.0.as_ref().map_or(0, |shared| shared.version.load(Ordering::Acquire))
+        self.shared.as_ref().map_or(0, |shared| shared.version.load(Ordering::Acquire))
     }
 
     /// Waits until the policy is no longer the one with this version. Cancel safe.
     pub(crate) async fn changed(&self, version: u64) {
-        let Some(shared) = &self.0 else { return std::future::pending().await };
+        let Some(shared) = &self.shared else { return std::future::pending().await };
         // Created before the version is read, so that a replacement in between is not missed.
         let replaced = shared.replaced.notified();
         if self.version() == version {
@@ -93,32 +142,41 @@ impl Access {
     /// Returns whether `client` may perform `action` on a channel.
     #[must_use]
     pub fn allows(&self, client: &str, kind: Kind, channel: &str, action: Action) -> bool {
-        match &self.0 {
-            None => true,
-            Some(shared) => Arc::clone(&shared.policy.read()).allows(client, kind, channel, action),
-        }
+        let Some(policy) = self.policy() else { return true };
+        let channels = policy.channels.matches(channel.as_bytes());
+
+        self.has_record(&policy, client, |record| {
+            channels.matched(record) && policy.grants[record].covers(kind, action)
+        })
     }
 
     /// Returns whether `client` may perform `action` on at least one channel of a kind.
     pub(crate) fn allows_any(&self, client: &str, kind: Kind, action: Action) -> bool {
-        let Some(shared) = &self.0 else { return true };
-        let policy = Arc::clone(&shared.policy.read());
+        let Some(policy) = self.policy() else { return true };
 
-        policy.clients.matches(client.as_bytes()).into_iter().any(|record| policy.grants[record].covers(kind, action))
+        self.has_record(&policy, client, |record| policy.grants[record].covers(kind, action))
     }
 
     /// Returns whether a record that spells out the name of the channel lets `client` perform `action` on it. A
     /// wildcard such as `.*` does not count, and neither does the absence of a policy.
     #[must_use]
     pub fn allows_by_name(&self, client: &str, kind: Kind, channel: &str, action: Action) -> bool {
-        self.0.as_ref().is_some_and(|shared| {
-            let policy = Arc::clone(&shared.policy.read());
-            let names_channel = |record: usize| {
-                let mut alternatives = policy.channels.patterns()[record].split('|');
-                alternatives.any(|name| name.trim_matches(['^', '$', '(', ')', '?', ':']) == channel)
-            };
-            policy.granting(client, kind, channel, action).any(names_channel)
+        let Some(policy) = self.policy() else { return false };
+        let channels = policy.channels.matches(channel.as_bytes());
+        let names_channel = |record: usize| {
+            let mut alternatives = policy.channels.patterns()[record].split('|');
+            alternatives.any(|name| name.trim_matches(['^', '$', '(', ')', '?', ':']) == channel)
+        };
+
+        self.has_record(&policy, client, |record| {
+            channels.matched(record) && policy.grants[record].covers(kind, action) && names_channel(record)
         })
+    }
+
+    /// Returns whether `accepts` accepts the index of a record that names `client` or one of the caller's groups.
+    fn has_record(&self, policy: &Arc<Policy>, client: &str, accepts: impl Fn(usize) -> bool) -> bool {
+        policy.clients.records_of(client).any(&accepts)
+            || self.groups.as_ref().is_some_and(|groups| groups.records_in(policy).iter().copied().any(&accepts))
     }
 }
 
@@ -131,11 +189,44 @@ impl fmt::Debug for Access {
 /// A parsed and compiled policy.
 #[derive(Debug)]
 pub struct Policy {
-    /// The client and channel expressions of the records, in the order of `grants`.
-    clients: RegexSet,
+    clients: Principals,
+    groups: Principals,
+    /// The channel expressions of the records, in the order of `grants`.
     channels: RegexSet,
     grants: Vec<Grant>,
     warnings: Vec<String>,
+}
+
+/// To whom a record applies.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum PrincipalKind {
+    Client,
+    Group,
+}
+
+/// The expressions of the records that name clients, or of those that name groups.
+#[derive(Debug, Default)]
+struct Principals {
+    expressions: RegexSet,
+    /// The index of each expression's record.
+    records: Vec<usize>,
+}
+
+impl Principals {
+    fn new(all: &[Record], kind: PrincipalKind) -> Result<Self, PolicyError> {
+        let records: Vec<usize> = (0..all.len()).filter(|index| all[*index].principal_kind == kind).collect();
+        let expressions = compile(records.iter().map(|index| &all[*index].principal))?;
+        Ok(Self { expressions, records })
+    }
+
+    fn records_of(&self, name: &str) -> impl Iterator<Item = usize> {
+        self.expressions.matches(name.as_bytes()).into_iter().map(|expression| self.records[expression])
+    }
+}
+
+fn compile<'a>(expressions: impl Iterator<Item = &'a String>) -> Result<RegexSet, PolicyError> {
+    let set = RegexSetBuilder::new(expressions).unicode(false).size_limit(MAX_COMPILED_BYTES).build();
+    set.map_err(|error| PolicyError::TooLarge(error.to_string()))
 }
 
 /// What one record allows.
@@ -201,14 +292,11 @@ impl Policy {
             warnings.extend(record.warnings.iter().map(|text| format!("record {number} of the policy {text}")));
             records.push(record);
         }
-        let compile = |expressions: Vec<&String>| {
-            let mut set = RegexSetBuilder::new(expressions);
-            let set = set.unicode(false).size_limit(MAX_COMPILED_BYTES).build();
-            set.map_err(|error| PolicyError::TooLarge(error.to_string()))
-        };
+
         Ok(Self {
-            clients: compile(records.iter().map(|record| &record.client).collect())?,
-            channels: compile(records.iter().map(|record| &record.channel).collect())?,
+            clients: Principals::new(&records, PrincipalKind::Client)?,
+            groups: Principals::new(&records, PrincipalKind::Group)?,
+            channels: compile(records.iter().map(|record| &record.channel))?,
             grants: records.iter().map(|record| record.grant).collect(),
             warnings,
         })
@@ -217,7 +305,13 @@ impl Policy {
     /// Returns a policy that denies everything.
     #[must_use]
     pub fn deny_all() -> Self {
-        Self { clients: RegexSet::empty(), channels: RegexSet::empty(), grants: Vec::new(), warnings: Vec::new() }
+        Self {
+            clients: Principals::default(),
+            groups: Principals::default(),
+            channels: RegexSet::empty(),
+            grants: Vec::new(),
+            warnings: Vec::new(),
+        }
     }
 
     /// Returns warnings about likely mistakes in the policy.
@@ -232,15 +326,13 @@ impl Policy {
         self.grants.len()
     }
 
-    fn allows(&self, client: &str, kind: Kind, channel: &str, action: Action) -> bool {
-        self.granting(client, kind, channel, action).next().is_some()
-    }
+    /// Returns the index of each record that names one of the groups, with such a group.
+    fn records_of_groups<'a>(&self, groups: &'a [String]) -> BTreeMap<usize, &'a String> {
+        if self.groups.records.is_empty() {
+            return BTreeMap::new();
+        }
 
-    /// Returns the indexes of the records that allow the action.
-    fn granting(&self, client: &str, kind: Kind, channel: &str, action: Action) -> impl Iterator<Item = usize> {
-        let channels = self.channels.matches(channel.as_bytes());
-        let clients = self.clients.matches(client.as_bytes()).into_iter();
-        clients.filter(move |record| channels.matched(*record) && self.grants[*record].covers(kind, action))
+        groups.iter().flat_map(|group| self.groups.records_of(group).map(move |record| (record, group))).collect()
     }
 }
 
@@ -256,7 +348,8 @@ impl Grant {
 }
 
 struct Record {
-    client: String,
+    principal_kind: PrincipalKind,
+    principal: String,
     channel: String,
     grant: Grant,
     warnings: Vec<String>,
@@ -268,7 +361,7 @@ impl Record {
         // Field names are case-insensitive.
         let mut fields: Map<String, Value> =
             fields.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
-        let client = expression(fields.remove("clientid"), "ClientID", matching)?;
+        let (principal_kind, principal) = take_principal(&mut fields, matching)?;
         let channel = expression(fields.remove("channel"), "Channel", matching)?;
         let mut flag = |name: &str| match fields.remove(name) {
             None | Some(Value::Null) => Ok(false),
@@ -293,8 +386,25 @@ impl Record {
                 "covers none of Events, EventsStore, Commands, Queries and Queues, so it has no effect".to_owned(),
             );
         }
-        Ok(Self { client, channel, grant, warnings })
+        Ok(Self { principal_kind, principal, channel, grant, warnings })
     }
+}
+
+/// Removes the field that says to whom a record applies, and returns its expression.
+fn take_principal(fields: &mut Map<String, Value>, matching: Matching) -> Result<(PrincipalKind, String), String> {
+    let mut take = |name: &str| fields.remove(name).filter(|value| !value.is_null() && value.as_str() != Some(""));
+    let client = take("clientid");
+    let group = take("group");
+
+    if group.is_none() {
+        return Ok((PrincipalKind::Client, expression(client, "ClientID", matching)?));
+    }
+    // Versions up to 0.5.0 ignore the group of such a record, and so would grant more.
+    if client.is_some() {
+        return Err("has both ClientID and Group: remove one, or write two records".to_owned());
+    }
+
+    Ok((PrincipalKind::Group, expression(group, "Group", Matching::Whole)?))
 }
 
 /// Validates the regular expression in `field`, and returns it in the form to compile.

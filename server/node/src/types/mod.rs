@@ -15,6 +15,7 @@ pub mod log_limiter;
 pub mod message;
 pub mod names;
 pub mod packing;
+pub mod protections;
 pub mod report;
 pub(crate) mod response_budget;
 pub mod resync;

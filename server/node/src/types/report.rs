@@ -8,6 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::certificates::CertificateExpiry;
 use super::channel_counters::ChannelCounters;
+use super::protections::ProtectionReport;
 
 /// One node's report. It travels as JSON, so that later versions can add to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,6 +30,8 @@ pub struct NodeReport {
     pub is_full_of_keys: bool,
     /// When the certificates that the node uses expire.
     pub certificates: Vec<CertificateExpiry>,
+    /// Whether its keys and its policy are in force.
+    pub protections: ProtectionReport,
     /// The channels that have consumers or pub/sub traffic on the node.
     pub channels: Vec<ChannelReport>,
     /// The recent rejections and losses of messages.

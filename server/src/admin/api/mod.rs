@@ -31,6 +31,7 @@ mod overview;
 mod page;
 mod pauses;
 mod problem;
+mod protections;
 mod routes;
 mod rules;
 mod schedules;

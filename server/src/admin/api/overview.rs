@@ -8,7 +8,7 @@ use super::channel_list::ChannelsView;
 use super::extract::Json;
 use super::findings::{self, Suspects};
 use super::routes::{Routes, routes};
-use super::{Call, cluster, time, transactions};
+use super::{Call, cluster, protections, time, transactions};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -43,6 +43,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     let mut problems = findings::of_cluster(&cluster, reports, &names);
     problems.extend(findings::of_clocks(&call, &names));
     problems.extend(findings::of_certificates(reports, &names, call.gateway.runtime().clock.wall()));
+    problems.extend(protections::findings(&call, reports, &names));
     problems.extend(findings::of_files(&call, &names));
     problems.extend(findings::of_schedules(&call));
     problems.extend(findings::of_kafka_groups(call.gateway.coordinator().usage()));

@@ -263,8 +263,18 @@ keys! {
         env: &["API_OIDC_GROUPS_CLAIM"],
         kind: Kind::Text,
         default: "groups",
-        doc: "The claim that lists the user's groups for `api.admins`.",
+        doc: "The claim that lists the user's groups for the policy and `api.admins`.",
         since: "0.3",
+    }
+
+    OIDC_CA_FILE {
+        name: "api.oidc.caFile",
+        aliases: &[],
+        env: &["API_OIDC_CA_FILE"],
+        kind: Kind::File,
+        default: "",
+        doc: "A PEM file with the CAs that verify the dashboard's provider. They replace the system's CAs.",
+        since: "0.6",
     }
 
     OIDC_SCOPES {

@@ -105,8 +105,8 @@ keys! {
         env: &["AUTHENTICATION_TYPE"],
         kind: Kind::Text,
         default: "",
-        doc: "With oidc, tokens are verified against the OpenID Connect provider in `authentication.config`, unless \
-             `authentication.jwtConfig` has a key.",
+        doc: "With oidc, tokens are verified against the OpenID Connect provider in `authentication.config`. A key \
+             or URL in `authentication.jwtConfig` replaces only the provider's keys, not its issuer and audience.",
         since: "0.3",
     }
 
@@ -119,6 +119,28 @@ keys! {
         doc: "The OpenID Connect provider as JSON, optionally base64-encoded, with the fields issuer (its URL) and \
              clientID (the audience of its tokens).",
         since: "0.3",
+    }
+
+    PROVIDER_CA_FILE {
+        name: "authentication.provider.caFile",
+        aliases: &[],
+        env: &["AUTHENTICATION_PROVIDER_CA_FILE"],
+        kind: Kind::File,
+        default: "",
+        doc: "A PEM file with the CAs that verify the identity provider when its keys are fetched. They replace the \
+             system's CAs.",
+        since: "0.6",
+    }
+
+    PROVIDER_TOKEN_FILE {
+        name: "authentication.provider.tokenFile",
+        aliases: &[],
+        env: &["AUTHENTICATION_PROVIDER_TOKEN_FILE"],
+        kind: Kind::File,
+        default: "",
+        doc: "A file with a bearer token for fetching the provider's keys over HTTPS, as Kubernetes requires. It is \
+             read for each fetch, so it may be rotated.",
+        since: "0.6",
     }
 
     TOKEN_KEY {
@@ -184,6 +206,27 @@ keys! {
         since: "0.3",
     }
 
+    LOCAL_KEY_FILE {
+        name: "authentication.localTokens.filePath",
+        aliases: &[],
+        env: &["AUTHENTICATION_LOCAL_TOKENS_FILE_PATH"],
+        kind: Kind::File,
+        default: "",
+        doc: "A file with a secret (HS256) for `kubemq token create`, whose tokens are then accepted beside an identity \
+             provider's. They need the claims ClientID and exp, and may have groups. It is reloaded when it changes.",
+        since: "0.6",
+    }
+
+    LOCAL_KEY {
+        name: "authentication.localTokens.key",
+        aliases: &[],
+        env: &["AUTHENTICATION_LOCAL_TOKENS_KEY"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "The secret of local tokens as inline text. It takes precedence over the file.",
+        since: "0.6",
+    }
+
     REQUIRE_CLIENT_ID {
         name: "authentication.requireClientId",
         aliases: &[],
@@ -192,7 +235,8 @@ keys! {
         default: "false",
         doc: "Whether a token must have the claim ClientID, which is then the only ClientID that the caller may use. \
              If false, a token without the claim is valid for any ClientID, and so for anything that the policy \
-             allows any client to do.",
+             allows any client to do. With OpenID Connect and a policy, either this or `authentication.identityClaim` \
+             must be set, unless certificates name the clients.",
         since: "0.3",
     }
 
@@ -214,7 +258,8 @@ keys! {
         env: &["AUTHENTICATION_GROUPS_CLAIM"],
         kind: Kind::Text,
         default: "groups",
-        doc: "The claim that lists the caller's groups for `api.admins`, such as roles or realm_access.roles.",
+        doc: "The claim that lists the caller's groups for the policy and `api.admins`, such as roles or \
+             realm_access.roles.",
         since: "0.3",
     }
 

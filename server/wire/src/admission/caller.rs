@@ -59,7 +59,7 @@ impl Admission {
 
     fn caller(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
         let peer = call.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
-        let Authenticated { client, expires_at: until, .. } = match call.is_public {
+        let Authenticated { client, expires_at: until, groups, .. } = match call.is_public {
             true => Authenticated::default(),
             false => self.security.authenticate(call.headers, &peer)?,
         };
@@ -69,7 +69,7 @@ impl Admission {
         let deadline = timeout(call.headers).map(|time| Deadline::after(time, self.runtime.clock.now()));
         Ok(Caller {
             identity: client.map(Identity::of).unwrap_or_default(),
-            access: self.security.access().clone(),
+            access: self.security.access().for_groups(&groups),
             role: Role::Client,
             address: peer.address,
             credentials_expire_at: until,

@@ -117,9 +117,14 @@ impl Admission {
         })
     }
 
-    /// Admits an API call and returns the caller's session. It authenticates first, so that unauthenticated callers
-    /// learn nothing about the node's state. If the node is still starting, it waits.
+    /// Admits an API call and returns the caller's session. It authenticates first if it can, so that unauthenticated
+    /// callers learn nothing about the node's state. If the node is still starting, it waits.
     pub(crate) async fn admit(&self, call: &IncomingCall<'_>) -> Result<Session, Rejection> {
+        // A client retries after this error, whereas it gives up on a rejected token or a missing permission.
+        if !call.is_public && self.security.why_not_ready().is_some() {
+            return Err(Rejection::NotReady);
+        }
+
         let caller = self.authenticate(call).await?;
         let is_starting = matches!(*self.phase.borrow(), Phase::Starting);
         if is_starting {
@@ -157,6 +162,7 @@ impl Admission {
         matches!(self.phase(), Phase::Serving(gateway) if gateway.replica().accepts_clients())
             && self.membership.get().is_none_or(Membership::is_admitted)
             && self.disconnector.takes_clients()
+            && self.security.why_not_ready().is_none()
     }
 
     /// Waits until the node has started, and returns its gateway if it is serving.

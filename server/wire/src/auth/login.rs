@@ -5,7 +5,6 @@ use axum::http::HeaderMap;
 use kubemq_proto::strings::Rejection;
 
 use super::security::token;
-use super::tokens::TokenError;
 use super::{Authenticated, ConnectionInfo, Security};
 
 /// The identity provider of the dashboard.
@@ -32,7 +31,7 @@ impl Security {
     }
 
     /// Authenticates a caller of the management port: by an ID token of the dashboard's provider, or else like any
-    /// client.
+    /// client. A required certificate is required of both, but an ID token names the user whatever the certificate says.
     ///
     /// # Errors
     ///
@@ -45,19 +44,24 @@ impl Security {
         let (Some((_, verifier)), Ok(token)) = (&self.0.login, token(headers)) else {
             return self.authenticate(headers, peer);
         };
+        self.check_certificate(peer)?;
+
         let error = match verifier.verify(token, self.unix_seconds()) {
             Ok(claims) => return Ok(Authenticated { is_signed_in: true, ..self.authenticated(claims) }),
             Err(error) => error,
         };
-        let is_foreign = matches!(
-            error,
-            TokenError::Algorithm(_) | TokenError::UnknownKey | TokenError::NoKeys | TokenError::Signature
-        );
         let rejection = Rejection::AuthenticationFailed(error.to_string());
-        if !self.accepts_tokens() {
-            return Err(rejection);
-        }
-        self.authenticate(headers, peer).map_err(|as_client| if is_foreign { as_client } else { rejection })
+        let Some(client_verifier) = &self.0.verifier else { return Err(rejection) };
+
+        // One provider may sign both kinds of token. The useful error is that of the kind which this one is.
+        let is_client_token = || match client_verifier.verify(token, self.unix_seconds()) {
+            Ok(_) => true,
+            Err(as_client) => !as_client.is_signed_by_other_key() && !as_client.is_for_other_recipient(),
+        };
+        self.authenticate(headers, peer).map_err(|as_client| {
+            let is_other_kind = error.is_signed_by_other_key() || (error.is_for_other_recipient() && is_client_token());
+            if is_other_kind { as_client } else { rejection }
+        })
     }
 
     /// Like [`Security::refresh_keys_for`], for the keys of the dashboard's provider.

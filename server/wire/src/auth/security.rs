@@ -10,6 +10,7 @@ use kubemq_listener::browser::{self, ForeignHost};
 use kubemq_listener::open_files::{FDS_RESERVED_FROM_CLIENTS, FDS_RESERVED_FROM_OPERATORS};
 use kubemq_listener::tls::{NameField, certificate_name};
 use kubemq_node::types::access::Access;
+use kubemq_node::types::protections::ProtectionStatus;
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{Clock, Runtime};
 
@@ -57,10 +58,14 @@ pub struct SecuritySettings {
     pub certificate_name: NameField,
     /// Requires a token on every call.
     pub verifier: Option<Verifier>,
+    /// Verifies the operator's own tokens, which are accepted beside those of `verifier`.
+    pub local_verifier: Option<Verifier>,
     /// The identity provider of the dashboard, and the verifier of its tokens.
     pub login: Option<(LoginOptions, Verifier)>,
     /// The authorization policy.
     pub access: Access,
+    /// Whether the keys and the policy are in force.
+    pub status: ProtectionStatus,
     /// The tracker of failed authentications.
     pub failures: AuthFailures,
     /// Whether every caller of the management port may read and change messages.
@@ -84,8 +89,10 @@ impl SecuritySettings {
             client_id_from_certificate: false,
             certificate_name: NameField::default(),
             verifier: None,
+            local_verifier: None,
             login: None,
             access: Access::default(),
+            status: ProtectionStatus::default(),
             failures: AuthFailures::new(runtime.clock.clone()),
             is_api_open: false,
             metrics_are_public: true,
@@ -164,6 +171,22 @@ impl Security {
         &self.0.access
     }
 
+    /// Returns whether the keys and the policy are in force.
+    pub fn status(&self) -> &ProtectionStatus {
+        &self.0.status
+    }
+
+    /// Returns why this node rejects callers that the other nodes accept, if it does.
+    pub fn why_not_ready(&self) -> Option<&'static str> {
+        if self.0.verifier.as_ref().is_some_and(|verifier| !verifier.has_keys()) {
+            return Some("the token keys have not been loaded yet; the node's log has the cause");
+        }
+
+        // A policy that was loaded has at least one record.
+        let lacks_policy = self.0.access.policy().is_some_and(|policy| policy.records() == 0);
+        lacks_policy.then_some("the policy has not been loaded yet; the node's log has the cause")
+    }
+
     /// Returns the tracker of failed authentications.
     pub fn failures(&self) -> &AuthFailures {
         &self.0.failures
@@ -203,18 +226,14 @@ impl Security {
     ///
     /// If credentials are missing or invalid, or the token and the certificate name different clients.
     pub fn authenticate(&self, headers: &HeaderMap, peer: &ConnectionInfo) -> Result<Authenticated, Rejection> {
-        if self.0.requires_client_certificate && peer.certificate.is_none() {
-            let reason = "a client certificate is required, with a name in the field `security.certificateName`";
-            return Err(Rejection::AuthenticationFailed(reason.to_owned()));
-        }
+        self.check_certificate(peer)?;
         let certificate_client = peer.certificate.clone().filter(|_| self.0.client_id_from_certificate);
         let Some(verifier) = &self.0.verifier else {
             return Ok(Authenticated { client: certificate_client, ..Authenticated::default() });
         };
         let token = token(headers)?;
-        let claims = verifier
-            .verify(token, self.unix_seconds())
-            .map_err(|reason| Rejection::AuthenticationFailed(reason.to_string()))?;
+        let claims =
+            self.verify(verifier, token).map_err(|reason| Rejection::AuthenticationFailed(reason.to_string()))?;
         if let (Some(certificate_client), Some(token_client)) = (&certificate_client, &claims.client)
             && certificate_client != token_client
         {
@@ -224,6 +243,30 @@ impl Security {
         }
         let by_token = self.authenticated(claims);
         Ok(Authenticated { client: by_token.client.or(certificate_client), ..by_token })
+    }
+
+    pub(super) fn check_certificate(&self, peer: &ConnectionInfo) -> Result<(), Rejection> {
+        if self.0.requires_client_certificate && peer.certificate.is_none() {
+            let reason = "a client certificate is required, with a name in the field `security.certificateName`";
+            return Err(Rejection::AuthenticationFailed(reason.to_owned()));
+        }
+
+        Ok(())
+    }
+
+    /// Verifies a client's token. It counts as a local token only if no key of `verifier` signed it, so that it cannot
+    /// evade the rules of `verifier`.
+    fn verify(&self, verifier: &Verifier, token: &str) -> Result<Claims, TokenError> {
+        let now = self.unix_seconds();
+        let error = match verifier.verify(token, now) {
+            Err(error) if error.is_signed_by_other_key() => error,
+            result => return result,
+        };
+
+        match self.0.local_verifier.as_ref().map(|local| local.verify(token, now)) {
+            None | Some(Err(TokenError::Algorithm(_))) => Err(error),
+            Some(result) => result,
+        }
     }
 
     pub(super) fn authenticated(&self, claims: Claims) -> Authenticated {

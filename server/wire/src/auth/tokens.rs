@@ -21,6 +21,8 @@ pub(super) const CLOCK_SKEW_SECONDS: u64 = 60;
 pub const MAX_KEYS: usize = 64;
 /// The max number of verified tokens that are cached. The cache is cleared when it is full.
 pub const MAX_CACHED_TOKENS: usize = 10_000;
+/// The max memory of the groups in that cache, which is also cleared at this limit.
+const MAX_CACHED_GROUP_BYTES: usize = 32 * 1024 * 1024;
 /// The max length of a claim that an error message quotes.
 const MAX_QUOTED_CHARS: usize = 300;
 /// The default claim that holds the client id.
@@ -79,18 +81,50 @@ pub(super) enum TokenError {
     Audience { found: String, accepted: String },
     #[error("the token is from another issuer: it has {found}, and the server accepts {accepted}")]
     Issuer { found: String, accepted: String },
-    #[error("the token names no client: it needs the claim {0}, which must be a non-empty string")]
-    MissingClientId(String),
+    #[error(
+        "the token names no client: it needs the claim {claim}, which must be a non-empty string; it has the \
+         claims {found}"
+    )]
+    MissingClientId { claim: String, found: String },
     #[error("the token never expires: it needs the claim exp")]
     MissingExpiration,
+}
+
+impl TokenError {
+    /// Returns whether none of the keys signed the token, so that it may be meant for another verifier.
+    pub(super) fn is_signed_by_other_key(&self) -> bool {
+        matches!(self, Self::Algorithm(_) | Self::UnknownKey | Self::NoKeys | Self::Signature)
+    }
+
+    /// Returns whether the token is for another application, or from another issuer with the same keys.
+    pub(super) fn is_for_other_recipient(&self) -> bool {
+        matches!(self, Self::Audience { .. } | Self::Issuer { .. })
+    }
 }
 
 /// The keys used to verify tokens.
 #[derive(Default)]
 pub(super) struct Keys {
     keys: Vec<VerifyingKey>,
+    cache: Mutex<Cache>,
+}
+
+#[derive(Default)]
+struct Cache {
     /// The claims of verified tokens, by the token's digest.
-    cache: Mutex<BTreeMap<[u8; 32], Claims>>,
+    claims: BTreeMap<[u8; 32], Claims>,
+    group_bytes: usize,
+}
+
+impl Cache {
+    fn insert(&mut self, token_digest: [u8; 32], claims: Claims) {
+        if self.claims.len() >= MAX_CACHED_TOKENS || self.group_bytes >= MAX_CACHED_GROUP_BYTES {
+            *self = Self::default();
+        }
+
+        self.group_bytes += claims.groups.iter().map(|group| size_of::<String>() + group.len()).sum::<usize>();
+        self.claims.insert(token_digest, claims);
+    }
 }
 
 struct VerifyingKey {
@@ -199,19 +233,19 @@ impl Keys {
         let mut token_digest = [0; 32];
         // The cache compares digests, so lookup timing reveals nothing about a token.
         token_digest.copy_from_slice(digest(&SHA256, token.as_bytes()).as_ref());
-        let cache = self.cache.lock().get(&token_digest).cloned();
+        let cache = self.cache.lock().claims.get(&token_digest).cloned();
         if let Some(claims) = cache {
             claims.check_valid_at(now)?;
             return Ok(claims);
         }
         let claims = Claims::read(&self.verify_signature(token)?, rules)?;
         claims.check_valid_at(now)?;
-        let mut cache = self.cache.lock();
-        if cache.len() >= MAX_CACHED_TOKENS {
-            cache.clear();
-        }
-        cache.insert(token_digest, claims.clone());
+        self.cache.lock().insert(token_digest, claims.clone());
         Ok(claims)
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
     }
 
     fn verify_signature(&self, token: &str) -> Result<Map<String, Value>, TokenError> {
@@ -319,14 +353,20 @@ impl Claims {
 
 /// Returns the client that the claims name, if any.
 fn client_id(claims: &Map<String, Value>, rules: &TokenRules) -> Result<Option<Arc<str>>, TokenError> {
+    let missing = |claim: &str| {
+        let mut names: Vec<String> = claims.keys().cloned().collect();
+        names.sort_unstable();
+        TokenError::MissingClientId { claim: claim.to_owned(), found: quoted(&names) }
+    };
+
     if let Some(claim) = &rules.identity_claim {
         let name = find_claim(claims, claim).and_then(Value::as_str).filter(|name| !name.is_empty());
-        return name.map(|name| Some(Arc::from(name))).ok_or_else(|| TokenError::MissingClientId(claim.clone()));
+        return name.map(|name| Some(Arc::from(name))).ok_or_else(|| missing(claim));
     }
     // Match the claim name case-insensitively. Otherwise a token with a lowercase name could act as any client.
     let mut named = claims.iter().filter(|(name, _)| name.eq_ignore_ascii_case(CLIENT_ID_CLAIM));
     match (named.next(), named.next()) {
-        (None, _) if rules.require_client_id => Err(TokenError::MissingClientId(CLIENT_ID_CLAIM.to_owned())),
+        (None, _) if rules.require_client_id => Err(missing(CLIENT_ID_CLAIM)),
         (None, _) => Ok(None),
         (Some((_, Value::String(name))), None) if !name.is_empty() => Ok(Some(Arc::from(name.as_str()))),
         _ => Err(TokenError::Claim(CLIENT_ID_CLAIM)),

@@ -60,6 +60,10 @@ impl Verifier {
         self.verify(token, now.0 / NANOS_PER_SECOND).map(|claims| claims.client).map_err(|reason| reason.to_string())
     }
 
+    pub(super) fn has_keys(&self) -> bool {
+        !self.keys.0.read().is_empty()
+    }
+
     pub(super) fn verify(&self, token: &str, now: u64) -> Result<Claims, TokenError> {
         Arc::clone(&self.keys.0.read()).verify(token, &self.rules, now)
     }

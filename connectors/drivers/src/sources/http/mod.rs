@@ -48,6 +48,7 @@ pub const KIND: SourceKind = SourceKind {
         example: "methods: post\npath: /orders\nlisten: 127.0.0.1:8083",
         local_placement: Some(Placement::EveryNode),
         warnings: keys::warnings,
+        is_open,
         conflict: route_conflict,
         ..KindInfo::DEFAULTS
     },
@@ -224,6 +225,10 @@ fn listen_address(values: &Values) -> Result<SocketAddr, Failure> {
     address.parse().map_err(|_| {
         Failure::permanent(format_args!("`listen: {listen}` is not an address and port such as 0.0.0.0:8083"))
     })
+}
+
+fn is_open(values: &Values) -> bool {
+    values.text("auth") == "none" && listen_address(values).map(loopback::confine).is_ok_and(is_reachable_remotely)
 }
 
 fn route(values: &Values) -> Result<Route, Failure> {

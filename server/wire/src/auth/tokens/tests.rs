@@ -79,7 +79,7 @@ fn s66_cached_token_still_expires() {
     let token = sign(&json!({"exp": NOW}), algorithm("HS256"), "secret").unwrap();
     let verify = |now| keys.verify(&token, &TokenRules::default(), now).map(|claims| claims.expires);
     assert_eq!(verify(NOW), Ok(Some(NOW)));
-    assert_eq!(keys.cache.lock().len(), 1);
+    assert_eq!(keys.cache.lock().claims.len(), 1);
     assert_eq!(verify(NOW + CLOCK_SKEW_SECONDS - 1), Ok(Some(NOW)));
     assert_eq!(verify(NOW + CLOCK_SKEW_SECONDS), Err(TokenError::Expired));
 }
@@ -118,7 +118,10 @@ fn malformed_claim_is_not_treated_as_absent() {
     }
     assert_eq!(verified(&json!({}), &rules), Err(audience("none")));
     let named = TokenRules { require_client_id: true, ..TokenRules::default() };
-    assert_eq!(verified(&json!({}), &named), Err(TokenError::MissingClientId("ClientID".to_owned())));
+    assert_eq!(
+        verified(&json!({}), &named),
+        Err(TokenError::MissingClientId { claim: "ClientID".to_owned(), found: "none".to_owned() })
+    );
     assert!(verified(&json!({"ClientID": "a"}), &named).is_ok());
     assert!(verified(&json!([]), &named).is_err());
 }
@@ -191,7 +194,20 @@ fn token_cache_is_bounded() {
     }
     let token = sign(&json!({}), algorithm("HS256"), "secret").unwrap();
     keys.verify(&token, &TokenRules::default(), NOW).unwrap();
-    assert_eq!(keys.cache.lock().len(), 1);
+    assert_eq!(keys.cache.lock().claims.len(), 1);
+}
+
+#[test]
+fn large_groups_fill_the_token_cache_sooner() {
+    let groups = Arc::from(["g".repeat(MAX_CACHED_GROUP_BYTES / 100)]);
+    let claims = Claims { client: None, groups, expires: None, not_before: None };
+    let mut cache = Cache::default();
+
+    for number in 0..=100 {
+        cache.insert([number; 32], claims.clone());
+    }
+
+    assert_eq!(cache.claims.len(), 1);
 }
 
 #[test]
@@ -207,8 +223,9 @@ fn configured_claim_is_the_identity() {
     for (claim, claims, expected) in rows {
         let rules = TokenRules { identity_claim: Some(claim.to_owned()), ..TokenRules::default() };
         assert_eq!(verified(&claims, &rules).unwrap().client.as_deref(), Some(expected));
-        for unnamed in [json!({"ClientID": "orders"}), json!({claim: ""})] {
-            assert_eq!(verified(&unnamed, &rules), Err(TokenError::MissingClientId(claim.to_owned())));
+        for (name, value) in [("ClientID", "orders"), (claim, "")] {
+            let missing = TokenError::MissingClientId { claim: claim.to_owned(), found: format!("[{name:?}]") };
+            assert_eq!(verified(&json!({name: value}), &rules), Err(missing));
         }
         assert!(verified(&json!({claim: ["orders"]}), &rules).is_err());
     }
