@@ -229,9 +229,13 @@ api:
   # change themselves. Values: text. Environment: API_OIDC_NAME_CLAIM. Since 0.3.
   oidc.nameClaim: sub
 
-  # The claim that lists the user's groups for `api.admins`. Values: text. Environment: API_OIDC_GROUPS_CLAIM.
-  # Since 0.3.
+  # The claim that lists the user's groups for the policy and `api.admins`. Values: text. Environment:
+  # API_OIDC_GROUPS_CLAIM. Since 0.3.
   oidc.groupsClaim: groups
+
+  # A PEM file with the CAs that verify the dashboard's provider. They replace the system's CAs. Values: a file.
+  # Environment: API_OIDC_CA_FILE. Since 0.6.
+  # oidc.caFile:
 
   # The scopes that the dashboard requests. Some providers need `groups` too. Values: a comma-separated list.
   # Environment: API_OIDC_SCOPES. Since 0.3.
@@ -342,14 +346,23 @@ authentication:
   # AUTHENTICATION_ENABLE. Since 0.3.
   enable: false
 
-  # With oidc, tokens are verified against the OpenID Connect provider in `authentication.config`, unless
-  # `authentication.jwtConfig` has a key. Values: text. Environment: AUTHENTICATION_TYPE. Since 0.3.
+  # With oidc, tokens are verified against the OpenID Connect provider in `authentication.config`. A key or URL in
+  # `authentication.jwtConfig` replaces only the provider's keys, not its issuer and audience. Values: text.
+  # Environment: AUTHENTICATION_TYPE. Since 0.3.
   # type:
 
   # The OpenID Connect provider as JSON, optionally base64-encoded, with the fields issuer (its URL) and clientID
   # (the audience of its tokens). Values: secret text, never displayed. Environment: AUTHENTICATION_CONFIG. Since
   # 0.3.
   # config:
+
+  # A PEM file with the CAs that verify the identity provider when its keys are fetched. They replace the system's
+  # CAs. Values: a file. Environment: AUTHENTICATION_PROVIDER_CA_FILE. Since 0.6.
+  # provider.caFile:
+
+  # A file with a bearer token for fetching the provider's keys over HTTPS, as Kubernetes requires. It is read for
+  # each fetch, so it may be rotated. Values: a file. Environment: AUTHENTICATION_PROVIDER_TOKEN_FILE. Since 0.6.
+  # provider.tokenFile:
 
   # The key that verifies tokens: the shared secret for HS256, HS384 and HS512, or the public key in PEM for other
   # algorithms. It takes precedence over the file. Values: secret text, never displayed. Environment:
@@ -378,18 +391,29 @@ authentication:
   # comma-separated list. Environment: AUTHENTICATION_JWT_CONFIG_ISSUER. Since 0.3.
   # jwtConfig.issuer:
 
+  # A file with a secret (HS256) for `kubemq token create`, whose tokens are then accepted beside an identity
+  # provider's. They need the claims ClientID and exp, and may have groups. It is reloaded when it changes.
+  # Values: a file. Environment: AUTHENTICATION_LOCAL_TOKENS_FILE_PATH. Since 0.6.
+  # localTokens.filePath:
+
+  # The secret of local tokens as inline text. It takes precedence over the file. Values: secret text, never
+  # displayed. Environment: AUTHENTICATION_LOCAL_TOKENS_KEY. Since 0.6.
+  # localTokens.key:
+
   # Whether a token must have the claim ClientID, which is then the only ClientID that the caller may use. If
   # false, a token without the claim is valid for any ClientID, and so for anything that the policy allows any
-  # client to do. Values: true or false. Environment: AUTHENTICATION_REQUIRE_CLIENT_ID. Since 0.3.
-  requireClientId: false
+  # client to do. With OpenID Connect and a policy, either this or `authentication.identityClaim` must be set,
+  # unless certificates name the clients. Values: true or false. Environment: AUTHENTICATION_REQUIRE_CLIENT_ID.
+  # Since 0.3.
+  # requireClientId: false
 
   # The claim that names the client, such as sub, azp or preferred_username; dots select a nested claim. Every
   # token must then have it, and its value is the only ClientID that the caller may use. If empty, the claim is
   # ClientID. Values: text. Environment: AUTHENTICATION_IDENTITY_CLAIM. Since 0.3.
   # identityClaim:
 
-  # The claim that lists the caller's groups for `api.admins`, such as roles or realm_access.roles. Values: text.
-  # Environment: AUTHENTICATION_GROUPS_CLAIM. Since 0.3.
+  # The claim that lists the caller's groups for the policy and `api.admins`, such as roles or realm_access.roles.
+  # Values: text. Environment: AUTHENTICATION_GROUPS_CLAIM. Since 0.3.
   groupsClaim: groups
 
 authorization:
