@@ -45,7 +45,7 @@ async fn assert_sends(node: &Server, token: &str, is_allowed: bool) {
     let order = json!({"ClientID": "shop", "Channel": "orders", "Body": "eA=="}).to_string();
     let headers = [("Authorization", token), ("Content-Type", "application/json")];
     let sent = Rest::new(node.rest()).call("POST", "/queue/send", &headers, &order).await;
-    assert_eq!(sent.json()["is_error"], !is_allowed, "{}", sent.text);
+    assert_eq!(sent.data()["IsError"] == true, !is_allowed, "{}", sent.text);
 
     let api = Api::of(node).with_header("Authorization", token);
     let sent = api.call("POST", "/channels/queues/orders/messages", &json!({"body": "x"})).await;

@@ -66,7 +66,7 @@ async fn a_policy_needs_the_claim_that_names_the_client_unless_that_is_waived() 
             Server::start_with(with_provider(&provider, &["authorization.enable=true", &policy, setting])).await;
         let headers = [("Authorization", orders.as_str()), ("Content-Type", "application/json")];
         let response = Rest::new(server.rest()).call("POST", "/queue/send", &headers, &as_billing).await;
-        assert_eq!(response.json()["is_error"], is_denied, "{setting}: {}", response.text);
+        assert_eq!(response.data()["IsError"] == true, is_denied, "{setting}: {}", response.text);
     }
 }
 
