@@ -164,6 +164,7 @@ async fn adding_a_setting_admits_only_the_callers_that_it_is_for() {
     let (issuer, key) = start_provider(&runtime).await;
     let settings = settings(&issuer, directory.path(), &runtime).await;
     let tokens = tokens(&issuer, &key);
+    let keys = std::fs::read_to_string(directory.path().join("keys.json")).unwrap();
     let provider = json!({"issuer": issuer, "clientID": "broker"});
 
     // Each bit of a combination stands for one setting.
@@ -172,7 +173,11 @@ async fn adding_a_setting_admits_only_the_callers_that_it_is_for() {
         let chosen: Vec<usize> = (0..settings.len()).filter(|index| combination & (1 << index) != 0).collect();
         let given = chosen.iter().map(|index| settings[*index].variables.as_str()).collect::<Vec<_>>().join(" ");
         let all = format!("AUTHENTICATION_ENABLE=1 AUTHENTICATION_TYPE=oidc AUTHENTICATION_CONFIG={provider} {given}");
-        let Ok(options) = with(&all) else { continue };
+        let Ok(mut options) = with(&all) else { continue };
+
+        // Hundreds of fetches that each load the system's CAs would take minutes.
+        options.tokens.as_mut().unwrap().key = Source::Text(keys.clone());
+        options.login_ca = Some(directory.path().join("ca.pem"));
 
         let security = auth::start(&options, &Default::default(), &runtime).await.unwrap();
         let successful = successful_attempts(&security, &options, &tokens);
