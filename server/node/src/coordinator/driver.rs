@@ -178,6 +178,11 @@ impl<'a> Driver<'a> {
                     Err(error) => Err(error),
                 }
             }
+            GroupRequest::AddReader { group, client, topics } => {
+                self.coordinator.add_reader(now, &group, &client, &topics);
+                self.perform_effects();
+                return self.respond_after_writes(responder, GroupResponse::Done);
+            }
             GroupRequest::Describe(names) => {
                 Ok(GroupResponse::Groups(names.iter().filter_map(|name| self.coordinator.describe(name)).collect()))
             }

@@ -83,7 +83,8 @@ impl Group {
 
     pub(super) fn bytes(&self) -> usize {
         let pending = self.pending.keys().map(|id| id.len() + PENDING_OVERHEAD_BYTES);
-        self.members.values().map(|member| member_bytes(&member.stored)).chain(pending).sum()
+        let members = self.members.values().map(|member| member_bytes(&member.stored));
+        members.chain(pending).sum::<usize>() + self.header.readers.bytes()
     }
 
     /// Returns when the first timeout ends.
@@ -228,6 +229,15 @@ impl Group {
     pub(super) fn restart_rebalance_timeout(&mut self, now: Instant) {
         let timeout = self.members.values().map(|member| member.stored.rebalance_timeout).max();
         self.rebalance_deadline = Some(now + timeout.unwrap_or_default());
+    }
+
+    pub(super) fn add_reader(&mut self, client: &str, topics: &BTreeSet<u64>, context: &mut Context<'_>) {
+        let has_changed = self.header.readers.add(client, topics, context.free_bytes);
+
+        // An unfinished rebalance must not be stored. The next generation takes the change along.
+        if has_changed && matches!(self.phase, GroupPhase::Empty | GroupPhase::Stable) {
+            self.store(context);
+        }
     }
 
     pub(super) fn store_if_empty(&mut self, context: &mut Context<'_>) {

@@ -153,6 +153,11 @@ impl Coordinator {
         }
     }
 
+    /// Records that a client has used a group while it was allowed to read `topics`.
+    pub(crate) fn add_reader(&mut self, now: Instant, name: &str, client: &str, topics: &BTreeSet<u64>) {
+        self.update(now, name, |group, context| group.add_reader(client, topics, context));
+    }
+
     pub(crate) fn describe(&self, name: &str) -> Option<GroupDescription> {
         Some(self.groups.get(name)?.group.describe(name, true))
     }

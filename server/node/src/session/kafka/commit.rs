@@ -103,12 +103,16 @@ impl KafkaSession {
             return results;
         }
 
+        let topics: Vec<u64> = valid.iter().map(|offset| offset.topic).collect();
         let (committed, error) = match self.ask(GroupRequest::Commit { membership, offsets: valid, sender }).await {
             Ok(GroupResponse::Each(committed)) => (committed, unavailable()),
             Ok(_) => (Vec::new(), unavailable()),
             Err(error) => (Vec::new(), error),
         };
         self.warn_of_budget(committer.group.name(), &committed);
+
+        let topics = topics.into_iter().zip(&committed).filter(|(_, it)| it.is_ok()).map(|(topic, _)| topic).collect();
+        Box::pin(self.record_committer(committer.group.name(), topics)).await;
 
         let mut committed = committed.into_iter();
         for result in results.iter_mut().filter(|result| result.is_ok()) {

@@ -1,13 +1,13 @@
 //! The calls of group members, and the administration of groups. The gateway checks them, and the coordinator decides.
 //!
 //! A caller needs `Read` on all topics that a group subscribes to. To see, join or delete a group, it also needs `Read`
-//! on those in which the group has offsets.
+//! on those in which the group has offsets. Except for a deletion, [having had it](super::readers) is enough there.
 
 use kubemq_broker::limits::{MAX_GROUP_MEMBERS, MAX_NAME_BYTES};
 use kubemq_broker::{Kind, Name};
 
 use super::KafkaSession;
-use crate::coordinator::commits::{committed_topics, topics_with_commits};
+use crate::coordinator::commits::committed_topics;
 use crate::coordinator::unavailable;
 use crate::session::AuditEvent;
 use crate::types::access::Action;
@@ -68,10 +68,14 @@ impl KafkaSession {
         self.check_group(&request.membership.group)?;
         check_member_ids(request.assignments.iter().map(|one| &one.member_id))?;
         request.assignments.iter_mut().for_each(|one| one.assignment = one.assignment.to_vec().into());
-        match self.ask(GroupRequest::Sync(request)).await? {
-            GroupResponse::Sync(synced) => Ok(synced),
-            _ => Err(unavailable()),
-        }
+
+        let group = request.membership.group.clone();
+        let GroupResponse::Sync(synced) = self.ask(GroupRequest::Sync(request)).await? else {
+            return Err(unavailable());
+        };
+
+        Box::pin(self.record_member(&group)).await;
+        Ok(synced)
     }
 
     /// Extends a member's session.
@@ -124,7 +128,7 @@ impl KafkaSession {
         Ok(description)
     }
 
-    /// Describes, without their members, the groups whose topics and offsets the caller may all read.
+    /// Describes, without their members, the groups that the caller may see.
     ///
     /// # Errors
     ///
@@ -132,13 +136,13 @@ impl KafkaSession {
     pub async fn list_groups(&self) -> KafkaResult<Vec<GroupDescription>> {
         self.check_group_topics(&[])?;
         let GroupResponse::Groups(mut groups) = self.ask(GroupRequest::List).await? else { return Err(unavailable()) };
-        let access = &self.session.caller.access;
-        if access.is_limited() {
+        if self.session.caller.access.is_limited() {
             self.barrier(ErrorCode::CoordinatorNotAvailable).await?;
             let committed = self.read(committed_topics);
             groups.retain(|group| {
-                let mut topics = group.topics.iter().chain(committed.get(&group.name).into_iter().flatten());
-                topics.all(|topic| access.allows(&self.client, Kind::EventsStore, topic, Action::Read))
+                let committed = committed.get(&group.name).map(Vec::as_slice).unwrap_or_default();
+                group.topics.iter().all(|topic| self.may_read(topic))
+                    && self.blocking_topics(&group.name, committed).is_empty()
             });
         }
         Ok(groups)
@@ -185,11 +189,7 @@ impl KafkaSession {
             return Ok(());
         }
 
-        self.check_group_topics(&self.committed_topics_of(group))
-    }
-
-    fn committed_topics_of(&self, group: &str) -> Vec<String> {
-        self.read(|state| topics_with_commits(state, group).map(|topic| topic.name().to_string()).collect())
+        self.check_group_topics(&self.blocking_topics(group, &self.committed_topics_of(group)))
     }
 
     /// Keeps a caller that may read nothing away from the groups that have no topics.

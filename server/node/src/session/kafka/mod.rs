@@ -17,6 +17,7 @@ mod offsets;
 mod overview;
 mod parts;
 mod produce;
+mod readers;
 mod search;
 #[cfg(test)]
 mod tests;

@@ -1,11 +1,13 @@
 //! What a gateway asks of the group coordinator, and what the coordinator stores. Both are encoded as JSON.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{OffsetSender, ProducerEpoch, RequestOrigin};
 use serde::{Deserialize, Serialize};
 
+use super::readers::Readers;
 use super::{
     GroupDescription, JoinRequest, JoinResponse, KafkaResult, MemberIdentity, Membership, Protocol, SyncRequest,
     Synced, base64_bytes,
@@ -27,6 +29,12 @@ pub(crate) enum GroupRequest {
         /// The producer whose transaction the commit joins. Needs protocol version 6.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sender: Option<Sender>,
+    },
+    /// Adds to the group's [`Readers`]. Needs protocol version 7.
+    AddReader {
+        group: String,
+        client: String,
+        topics: BTreeSet<u64>,
     },
     /// Describes these groups with their members, and leaves out those that do not exist.
     Describe(Vec<String>),
@@ -105,6 +113,8 @@ pub(crate) struct GroupHeader {
     pub(crate) protocol: String,
     /// The id of the member that computes the assignments.
     pub(crate) leader: String,
+    #[serde(default, skip_serializing_if = "Readers::is_empty")]
+    pub(crate) readers: Readers,
 }
 
 /// What is stored about a member.

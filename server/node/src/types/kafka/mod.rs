@@ -10,6 +10,7 @@ pub mod epochs;
 mod error;
 mod groups;
 mod port;
+pub(crate) mod readers;
 mod records;
 pub(crate) mod rejection;
 mod topics;

@@ -81,7 +81,7 @@ async fn an_empty_group_belongs_to_the_readers_of_its_offsets() {
     let fixture = Fixture::new(1).await;
     fixture.create("u", 1, &[]).await.unwrap();
     let owner = client(&fixture, "Read", "t");
-    let other = client(&fixture, "Read", "u");
+    let other = named_client(&fixture, "other", "Read", "u");
     let join =
         |topic: &str| JoinRequest { topics: vec![topic.to_owned()], requires_member_id: true, ..join_request("g") };
     assert_eq!(try_commit(&owner, outside("g"), "t", 0).await, None);
@@ -91,6 +91,61 @@ async fn an_empty_group_belongs_to_the_readers_of_its_offsets() {
     assert_eq!(try_commit(&other, outside("g"), "u", 0).await, GROUP_DENIED);
 
     assert_eq!(code(owner.join_group(join("t")).await), None);
+    fixture.node.stop().await;
+}
+
+/// Starts to join the group `g` for one topic, and returns the error.
+async fn try_join(kafka: &KafkaSession, topic: &str) -> Option<ErrorCode> {
+    let request = JoinRequest { topics: vec![topic.to_owned()], requires_member_id: true, ..join_request("g") };
+
+    code(kafka.join_group(request).await)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_revoked_topic_keeps_only_other_clients_out_of_a_group() {
+    let mut fixture = Fixture::new(1).await;
+    fixture.create("legacy", 1, &[]).await.unwrap();
+    fixture.create("new", 1, &[]).await.unwrap();
+    assert_eq!(try_commit(&fixture.kafka, outside("g"), "legacy", 0).await, None);
+    assert_eq!(try_commit(&fixture.kafka, outside("g"), "t", 0).await, None);
+
+    // The offsets are older than the policy, and the service commits none.
+    fixture.kafka = named_client(&fixture, "billing", "Read", "t|legacy");
+    fixture.leave(fixture.join("g").await).await;
+
+    let other = named_client(&fixture, "shop", "Read", "t|new");
+    assert_eq!(try_commit(&other, outside("g"), "t", 0).await, None);
+    assert_eq!(try_join(&other, "t").await, GROUP_DENIED);
+    assert_eq!(try_commit(&other, outside("g"), "new", 0).await, GROUP_DENIED);
+    assert!(other.list_groups().await.unwrap().is_empty());
+
+    let billing = named_client(&fixture, "billing", "Read", "t|new");
+    assert_eq!(try_join(&billing, "t").await, None);
+    assert_eq!(try_commit(&billing, outside("g"), "new", 0).await, None);
+    assert_eq!(billing.list_groups().await.unwrap().len(), 1);
+
+    assert_eq!(try_join(&billing, "legacy").await, GROUP_DENIED);
+    assert_eq!(try_commit(&billing, outside("g"), "legacy", 0).await, TOPIC_DENIED);
+    assert_eq!(code(billing.delete_group("g").await), GROUP_DENIED);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_earlier_reader_has_no_claim_on_a_group_that_another_team_took_over() {
+    let fixture = Fixture::new(1).await;
+    fixture.create("payroll", 1, &[]).await.unwrap();
+    let before = named_client(&fixture, "shop", "Read", "t");
+    let after = named_client(&fixture, "shop", "Read", "u");
+    let billing = named_client(&fixture, "billing", "Read", "t|payroll");
+
+    assert_eq!(try_commit(&before, outside("g"), "t", 0).await, None);
+    assert_eq!(try_join(&after, "u").await, None, "the group's only client may move to another topic");
+
+    assert_eq!(try_commit(&billing, outside("g"), "t", 0).await, None);
+    assert_eq!(try_join(&after, "u").await, GROUP_DENIED);
+
+    assert_eq!(try_commit(&billing, outside("g"), "payroll", 0).await, None);
+    assert_eq!(try_join(&before, "t").await, GROUP_DENIED);
     fixture.node.stop().await;
 }
 
