@@ -13,6 +13,8 @@
 //!
 //! A bridge puts two keys into the metadata of its Gets. With `x-uncounted`, which the response repeats, only a nack
 //! counts against the messages. With `x-consumer`, the stream also replaces earlier ones of that name.
+//!
+//! Once the caller's credentials have expired, every Get fails, and the stream ends when its transactions are closed.
 
 use std::collections::VecDeque;
 use std::future::Future as _;
@@ -55,6 +57,8 @@ pub const MAX_PENDING_SETTLEMENTS: usize = 16 * 1024;
 /// If a connection breaks within this time after a stream was canceled, the stream counts as broken too.
 const DISCONNECT_GRACE_PERIOD: Duration = Duration::from_millis(100);
 const CONSUMER_NAME: &str = "x-consumer";
+/// How often a stream with expired credentials checks whether a timeout or another stream has closed its transactions.
+const EXPIRED_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Serves one stream until it ends, and records the latency of its requests.
 ///
@@ -76,6 +80,8 @@ where
     let replaced = Stop::new();
     let mut stream = Downstream {
         session: session.clone(),
+        settlement_session: session.for_settlements(),
+        has_expired: false,
         last_client_id: String::new(),
         latencies,
         transactions,
@@ -114,7 +120,11 @@ where
     S: Stream<Item = Result<QueuesDownstreamRequest, E>> + Send + Unpin,
 {
     let mut end = None;
+    let mut expiry_check = stream.session.credentials_expiry();
     loop {
+        if stream.has_expired && stream.is_idle() && stream.transactions.are_all_closed() {
+            end.get_or_insert(Ok(Ended::Expired));
+        }
         if stream.is_idle()
             && let Some(end) = end
         {
@@ -135,6 +145,11 @@ where
                     None
                 }
                 ended => return Ok(ended),
+            },
+            () = &mut expiry_check => {
+                stream.has_expired = true;
+                expiry_check = stream.session.runtime().clock.sleep(EXPIRED_CHECK_INTERVAL);
+                None
             },
             result = oldest_settlement(&mut stream.settling), if !stream.settling.is_empty() => stream.finish(result),
             Some((get, is_settled)) = stream.acking.next(), if !stream.acking.is_empty() => {
@@ -188,6 +203,10 @@ async fn leader_lost(gets: &VecDeque<Get>) -> Option<usize> {
 
 struct Downstream {
     session: Session,
+    /// Authorizes the queues to which settlements move messages.
+    settlement_session: Session,
+    /// Whether the caller's credentials have expired.
+    has_expired: bool,
     /// The client id of the last Get.
     last_client_id: String,
     latencies: Arc<StreamLatencies>,
@@ -333,9 +352,13 @@ impl Downstream {
 
     fn settle(&mut self, request: QueuesDownstreamRequest, began: Instant) -> Option<Response> {
         let response = empty_response(&request);
+        if self.has_expired && !self.transactions.contains(&request.ref_transaction_id) {
+            return self.unknown_transaction(response, &Error::CredentialsExpired.into());
+        }
+
         // Some clients send their client id only in Gets.
         let client = if request.client_id.is_empty() { &self.last_client_id } else { &request.client_id };
-        let to = match settlement::destination(&self.session, client, &request) {
+        let to = match settlement::destination(&self.settlement_session, client, &request) {
             Ok(to) => to,
             Err(error) => return Some(self.error_response(response, &error.into())),
         };
@@ -594,8 +617,8 @@ impl Downstream {
             let get = self.done.remove(at)?;
 
             // While the Get waited for settlements, another leader may have delivered the same messages, or the client
-            // may have given up.
-            if get.held.as_ref().is_none_or(|held| held.is_exclusive() && !held.is_late()) {
+            // may have given up or lost its credentials.
+            if get.held.as_ref().is_none_or(|held| held.is_exclusive() && !held.is_late() && !self.has_expired) {
                 return Some(get);
             }
             self.restart(get);

@@ -2,7 +2,7 @@
 //! visibility timeout expires.
 //!
 //! The response to the final request is sent before the stream ends. If the client disconnects without settling, that
-//! counts as one delivery.
+//! counts as one delivery. The stream outlasts the caller's credentials only while it holds its message.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -56,10 +56,13 @@ where
         oversize_watch: None,
         last,
     };
+    let mut credentials_expiry = stream.session.credentials_expiry();
     loop {
+        let holds_message = matches!(stream.state, StreamState::Active { .. });
         let step = tokio::select! {
             biased;
             ended = stream.sender.ended() => Err(ended),
+            () = &mut credentials_expiry, if !holds_message => Err(Ended::Expired),
             taken = received(&mut stream.state) => stream.on_received(taken).await,
             () = expiry(&mut stream.timer) => stream.on_visibility_timeout().await,
             request = requests.next() => match request {
@@ -265,6 +268,8 @@ impl QueueStream {
         let rule = is_default_visibility.then(|| gateway.processing_timeout(batch.held.channel())).flatten();
         batch.held.register_holder(&self.session, &client_id);
         self.state = StreamState::Active { ids: ids.clone(), held: Box::new(batch.held), sequence };
+        // The stream never receives a second message.
+        self.session = self.session.for_settlements();
 
         self.start_timer(rule.unwrap_or(visibility));
         self.timed_client = rule.map(|_| client_id);

@@ -38,6 +38,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use kubemq_broker::Kind;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
@@ -52,6 +53,9 @@ use crate::types::traffic::Side;
 
 /// The max length of a client id or channel name in the log.
 const MAX_LOGGED_BYTES: usize = 256;
+
+/// How long after its credentials have expired a client can still settle the messages that it holds.
+const SETTLEMENT_GRACE_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The identity that a caller proved with a token or a certificate. The default is unauthenticated.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -92,11 +96,13 @@ pub struct Caller {
     pub access: Access,
     /// The role.
     pub role: Role,
+    /// Whether lists also show the channels that the policy hides from the caller, as they do for an admin.
+    pub lists_all_channels: bool,
     /// The IP address, unless the caller is in this process.
     pub address: Option<IpAddr>,
     /// The caller's connection.
     pub connection: Connection,
-    /// When the caller's credentials expire. Its open calls and streams end then.
+    /// When the caller's credentials expire. Its open calls and streams end then, except those that hold messages.
     pub credentials_expire_at: Option<Instant>,
     /// The deadline of the call or stream.
     pub deadline: Deadline,
@@ -112,6 +118,14 @@ pub struct Caller {
     pub offset_name: Option<Arc<str>>,
     /// Raised at shutdown, to end all waits.
     pub stop: Stop,
+}
+
+impl Caller {
+    /// Returns when the transport ends a stream that still holds messages although the credentials have expired.
+    #[must_use]
+    pub fn settlement_deadline(&self) -> Option<Instant> {
+        self.credentials_expire_at.map(|expires_at| expires_at + SETTLEMENT_GRACE_PERIOD)
+    }
 }
 
 /// See the module documentation. Clones belong to the same caller.
@@ -228,6 +242,20 @@ impl Session {
             Some(expires_at) if self.runtime().clock.now() >= expires_at => Err(Error::CredentialsExpired),
             _ => Ok(()),
         }
+    }
+
+    /// Completes when the caller's credentials expire, which may be never.
+    pub(crate) fn credentials_expiry(&self) -> BoxFuture<'static, ()> {
+        match self.caller.credentials_expire_at {
+            Some(expires_at) => self.runtime().clock.sleep_until(expires_at),
+            None => Box::pin(std::future::pending()),
+        }
+    }
+
+    /// Returns a session for settling messages that the caller holds. It outlasts the credentials, because a job may take
+    /// longer than a token lasts. The policy still applies.
+    pub(crate) fn for_settlements(&self) -> Self {
+        self.gateway.session(Caller { credentials_expire_at: None, ..self.caller.clone() })
     }
 
     fn log_denial(&self, client_id: &str, kind: Kind, channel: &str, action: Action, error: &Error) {

@@ -138,14 +138,14 @@ impl Session {
         Error::first_of(&outcomes).map_or(Ok(()), Err)
     }
 
-    /// Lists the channels of a kind that `client` may read or write and whose names pass `filter`.
+    /// Lists the channels of a kind that `client` may see and whose names pass `filter`.
     ///
     /// # Errors
     ///
     /// If the caller is another client, or the state cannot be read now.
     pub async fn channels(&self, client: &str, kind: Kind, filter: impl Fn(&str) -> bool) -> Result<Channels, Error> {
         let client = self.effective_client_id(client)?;
-        let is_listed = |name: &str| self.caller.access.may_see(client, kind, name) && filter(name);
+        let is_listed = |name: &str| self.lists(client, kind, name) && filter(name);
         let mut stored = self.channel_views(kind).await?;
         let counters = match pattern_of(kind) {
             Some(pattern) => self.pubsub_counters(pattern).await,
@@ -168,6 +168,10 @@ impl Session {
             PubSubChannel { name, counters, is_active }
         });
         Ok(Channels { stored, pubsub: pubsub.collect() })
+    }
+
+    fn lists(&self, client: &str, kind: Kind, channel: &str) -> bool {
+        self.caller.lists_all_channels || self.caller.access.may_see(client, kind, channel)
     }
 
     /// Returns how many messages of each queue are in flight, on this node and on those that respond in time.
@@ -228,7 +232,7 @@ impl Session {
     }
 
     /// Returns the queues with these names in their order, or all queues by name. Queues that do not exist, or that the
-    /// caller may neither read nor write, are left out.
+    /// caller may not see, are left out.
     ///
     /// # Errors
     ///
@@ -246,7 +250,7 @@ impl Session {
             }
         };
         let client = self.caller.identity.client().unwrap_or_default();
-        queues.retain(|queue| self.caller.access.may_see(client, Kind::Queue, &queue.name));
+        queues.retain(|queue| self.lists(client, Kind::Queue, &queue.name));
         for queue in &mut queues {
             queue.consumers = replica.dispatcher().view(|view| view.consumer_count(queue.id));
             queue.last_activity = replica.past_wall_time(queue.last_activity);

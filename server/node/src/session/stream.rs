@@ -24,6 +24,8 @@ pub enum Ended {
     Disconnected,
     /// The node is shutting down or out of service.
     Stopped,
+    /// The caller's credentials have expired, and it holds no message.
+    Expired,
 }
 
 /// The request latencies of streams on which clients receive messages.

@@ -114,6 +114,16 @@ impl StreamTransactions {
         is_owned.then(|| NamedTransaction { node: self.node.clone(), id, transaction })
     }
 
+    /// Returns whether a transaction belongs to this stream.
+    pub(crate) fn contains(&self, id: &str) -> bool {
+        self.known.contains_key(id)
+    }
+
+    /// Returns whether the client holds no message any more.
+    pub(crate) fn are_all_closed(&self) -> bool {
+        self.known.values().all(|transaction| transaction.lock().is_closed())
+    }
+
     /// Returns whether at least `max` transactions are open.
     pub fn is_full(&mut self, max: usize) -> bool {
         if self.known.len() >= max {

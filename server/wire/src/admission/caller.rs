@@ -59,10 +59,12 @@ impl Admission {
 
     fn caller(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
         let peer = call.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
-        let Authenticated { client, expires_at: until, groups, .. } = match call.is_public {
+        let authenticated = match call.is_public {
             true => Authenticated::default(),
             false => self.security.authenticate(call.headers, &peer)?,
         };
+        let is_admin = self.security.identifies_callers() && self.security.is_listed_admin(&authenticated);
+        let Authenticated { client, expires_at: until, groups, .. } = authenticated;
         let is_request_response = call.method.is_some_and(|method| REQUEST_RESPONSE_METHODS.contains(&method));
         let stops = self.call_stops.read();
         let stop = if is_request_response { &stops.final_stop } else { &stops.stop };
@@ -71,6 +73,7 @@ impl Admission {
             identity: client.map(Identity::of).unwrap_or_default(),
             access: self.security.access().for_groups(&groups),
             role: Role::Client,
+            lists_all_channels: is_admin,
             address: peer.address,
             credentials_expire_at: until,
             connection: peer.connection.clone(),

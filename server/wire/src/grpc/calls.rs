@@ -34,6 +34,8 @@ const PUBLIC_PATHS: [&str; 2] = ["/kubemq.kubemq/Ping", "/grpc.health.v1.Health/
 /// The client-streaming methods.
 const CLIENT_STREAMING_METHODS: [&str; 4] =
     ["SendEventsStream", "QueuesUpstream", "QueuesDownstream", "StreamQueueMessage"];
+/// The methods on which a client holds messages. They handle the expiry of its credentials themselves.
+const SETTLING_METHODS: [&str; 2] = ["QueuesDownstream", "StreamQueueMessage"];
 /// The unary methods whose message stays in memory until it is stored.
 const STORING_METHODS: [&str; 3] = ["SendEvent", "SendQueueMessage", "SendQueueMessagesBatch"];
 const STATUS_HEADER: &str = "grpc-status";
@@ -69,9 +71,14 @@ impl Calls {
         let method = path.strip_prefix(SERVICE_PATH);
         let is_public = PUBLIC_PATHS.iter().any(|open| path == *open || open.ends_with('/') && path.starts_with(open));
         let call = IncomingCall { method, headers: &parts.headers, extensions: &parts.extensions, is_public };
-        let (deadline, expires_at, session) = if method.is_some() {
+        let (deadline, expires_at, session) = if let Some(method) = method {
             let session = admission.admit(&call).await?;
-            (session.caller.deadline, session.caller.credentials_expire_at, Some(session))
+            let expires_at = if SETTLING_METHODS.contains(&method) {
+                session.caller.settlement_deadline()
+            } else {
+                session.caller.credentials_expire_at
+            };
+            (session.caller.deadline, expires_at, Some(session))
         } else {
             let caller = admission.authenticate(&call).await?;
             (caller.deadline, caller.credentials_expire_at, None)

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{Stream, TryStreamExt as _};
 use http_body::Frame;
 use kubemq_node::session::stream::{Ended, Stop};
-use kubemq_node::session::{Caller, DeferredAck, MemoryReservation, ResponseLimit, Transfer};
+use kubemq_node::session::{Caller, DeferredAck, Error, MemoryReservation, ResponseLimit, Transfer};
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::task::Task;
@@ -73,6 +73,7 @@ impl<T> Stream for Outgoing<T> {
         Poll::Ready(match ended {
             Ok(Ok(Ended::Finished | Ended::Disconnected)) => None,
             Ok(Ok(Ended::Stopped)) => Some(Err(stopped_status(&self.stop))),
+            Ok(Ok(Ended::Expired)) => Some(Err(Rejection::from(Error::CredentialsExpired).into())),
             Ok(Err(status)) => Some(Err(with_expected_code(status))),
             Err(_) => Some(Err(Rejection::Crashed.into())),
         })

@@ -89,6 +89,7 @@ pub(super) async fn info(
 
 pub(super) async fn open(State(rest): State<Rest>, Admitted(session): Admitted, upgrade: Upgrade) -> RestResult {
     let durations = Arc::clone(&rest.admission.durations.queue_stream);
+    let upgrade = upgrade.open_until(session.caller.settlement_deadline());
     Ok(upgrade.accept(move |mut socket| async move {
         let (requests, received) = mpsc::channel(1);
         let (responses, to_send) = mpsc::channel(MAX_BUFFERED_RESPONSES);
@@ -97,6 +98,7 @@ pub(super) async fn open(State(rest): State<Rest>, Admitted(session): Admitted, 
         match tokio::join!(serving, exchange(&mut socket, requests, to_send)) {
             (Err(Disconnected), _) | (_, Err(Disconnected)) => {}
             (Ok(Ended::Stopped), Ok(())) => socket.close(CloseCode::Away).await,
+            (Ok(Ended::Expired), Ok(())) => socket.close_as_expired().await,
             (Ok(_), Ok(())) => socket.close_gracefully().await,
         }
     }))

@@ -108,7 +108,7 @@ impl Socket {
     pub(super) async fn next(&mut self) -> Result<Option<Text>, Disconnected> {
         loop {
             if self.expires_at.is_some_and(|expires_at| self.clock.now() >= expires_at) {
-                self.send_close(CloseCode::Policy, "token is expired", CLOSE_TIMEOUT).await;
+                self.close_as_expired().await;
                 return Err(Disconnected);
             }
             let memory = &mut self.socket.get_mut().memory;
@@ -187,6 +187,11 @@ impl Socket {
     /// Closes the connection with a code that the client can act on.
     pub(super) async fn close(mut self, code: CloseCode) {
         self.send_close(code, "", CLOSE_TIMEOUT).await;
+    }
+
+    /// Closes the connection because the client's token has expired.
+    pub(super) async fn close_as_expired(&mut self) {
+        self.send_close(CloseCode::Policy, "token is expired", CLOSE_TIMEOUT).await;
     }
 
     /// Sends a close frame, and discards the client's input until it closes its side or `linger` has passed.

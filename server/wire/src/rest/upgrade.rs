@@ -68,6 +68,11 @@ impl FromRequestParts<Rest> for Upgrade {
 }
 
 impl Upgrade {
+    /// Keeps the socket open until `expires_at` instead of the token's expiry.
+    pub(super) fn open_until(self, expires_at: Option<Instant>) -> Self {
+        Self { expires_at, ..self }
+    }
+
     /// Accepts the upgrade and passes the socket to the handler. The call counts as in progress until the handler ends.
     pub(super) fn accept<F>(self, serve: impl FnOnce(Socket) -> F + Send + 'static) -> Response
     where
