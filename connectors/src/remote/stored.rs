@@ -7,6 +7,7 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{EventReceive, Subscribe};
+use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
 use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 use tonic::Streaming;
@@ -55,7 +56,21 @@ impl EventStream {
             events_store_type_value: value,
             ..remote.subscribe_to(SubscribeType::EventsStore, subscription)
         };
-        let stream = remote.call(Duration::ZERO, remote.client.clone().subscribe_to_events(subscribe)).await?;
+
+        // Where the token names the client, the broker accepts only that very name or a one-off id.
+        let client_id = if is_exact { format!("{ONE_OFF_CLIENT_PREFIX}bridge{suffix}") } else { remote.name.clone() };
+        let as_authenticated = Subscribe { client_id, ..subscribe.clone() };
+        let subscribing = Box::pin(async {
+            let mut client = remote.client.clone();
+            match client.subscribe_to_events(subscribe).await {
+                Err(denied) if denied.code() == tonic::Code::PermissionDenied => {
+                    client.subscribe_to_events(as_authenticated).await
+                }
+                result => result,
+            }
+        });
+
+        let stream = remote.call(Duration::ZERO, subscribing).await?;
         Ok(Self { stream, buffered: Vec::new(), expected: None, last_sequence: 0 })
     }
 

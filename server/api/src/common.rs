@@ -13,6 +13,9 @@ pub const MANAGEMENT_PORT_HEADER: &str = "kubemq-management-port";
 pub const PROCESS_HEADER: &str = "kubemq-process";
 /// The header of a ping's response that says why the node is out of service. A node that serves does not send it.
 pub const OUTAGE_HEADER: &str = "kubemq-out-of-service";
+/// A ping with this header is authenticated. Its response has the header too, with the client that the caller's
+/// credentials name, or empty if they name none.
+pub const IDENTITY_HEADER: &str = "kubemq-identity-bin";
 
 /// The messaging pattern of a channel.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -8,16 +8,15 @@ use std::time::Duration;
 use futures_util::stream::{self, LocalBoxStream, SelectAll};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use kubemq_broker::Kind;
-use kubemq_proto::id;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
-use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
+use kubemq_proto::strings::Rejection;
 use kubemq_runtime::Runtime;
 use regex::Regex;
 use serde::Serialize;
 
 use super::channels;
-use super::client::{Client, await_response, check_error};
+use super::client::{Client, await_response, check_error, one_off_client_id};
 use super::event_json::EventView;
 use super::message_json;
 use super::output::{self, CommandOutcome, Failure, Format};
@@ -65,10 +64,7 @@ impl Attach {
         let Session { client, connection, runtime } = session;
         let (client, runtime, client_id) = (client.clone(), runtime.clone(), connection.client_id());
         let watcher = Watcher { kind, client, runtime, client_id };
-        let mut observations: SelectAll<LocalBoxStream<'static, Observation>> = SelectAll::new();
-        for channel in watcher.channels(&self.channels).await? {
-            observations.push(watcher.clone().watch(channel).await?);
-        }
+        let mut observations = watcher.watch_each(&self.channels).await?;
         let mut remaining = self.messages;
         while remaining != Some(0) {
             let Some(one) = observations.next().await else { return Ok(CommandOutcome::NothingReceived) };
@@ -101,17 +97,28 @@ struct Watcher {
 }
 
 impl Watcher {
-    /// Returns the channels to watch. For stored kinds, `all` expands to every existing channel; for the others, to a
-    /// wildcard.
-    async fn channels(&self, named: &[String]) -> Result<Vec<String>, Failure> {
-        if named != ["all"] {
-            return Ok(named.to_vec());
+    /// Watches the named channels. For stored kinds, `all` expands to every existing channel that the client may read;
+    /// for the others, to a wildcard.
+    async fn watch_each(
+        mut self,
+        named: &[String],
+    ) -> Result<SelectAll<LocalBoxStream<'static, Observation>>, Failure> {
+        let is_all = named == ["all"];
+        let is_listed = is_all && matches!(self.kind, Kind::Queue | Kind::EventsStore);
+        let channels = if is_listed {
+            channels::names(&mut self.client, &self.runtime, &self.client_id, self.kind).await?
+        } else if is_all {
+            vec![">".to_owned()]
+        } else {
+            named.to_vec()
+        };
+
+        let mut observations = SelectAll::new();
+        for channel in channels {
+            let watched = self.clone().watch(channel.clone()).await;
+            observations.push(if is_listed { skip_if_denied(channel, watched) } else { watched? });
         }
-        if !matches!(self.kind, Kind::Queue | Kind::EventsStore) {
-            return Ok(vec![">".to_owned()]);
-        }
-        let (mut client, runtime) = (self.client.clone(), &self.runtime);
-        channels::names(&mut client, runtime, &self.client_id, self.kind).await
+        Ok(observations)
     }
 
     async fn watch(mut self, channel: String) -> Result<LocalBoxStream<'static, Observation>, Failure> {
@@ -122,10 +129,14 @@ impl Watcher {
             Kind::Commands => (SubscribeType::Commands, EventsStoreType::Undefined),
             Kind::Queries => (SubscribeType::Queries, EventsStoreType::Undefined),
         };
+        let client_id = if self.kind == Kind::EventsStore {
+            one_off_client_id(&self.runtime.random)
+        } else {
+            self.client_id.clone()
+        };
         let subscribe = proto::Subscribe {
             subscribe_type_data: kind.into(),
-            // Use a one-off client id, so that no other subscriber's offset is affected.
-            client_id: format!("{ONE_OFF_CLIENT_PREFIX}{}", id::nuid(&self.runtime.random)),
+            client_id,
             channel,
             events_store_type_data: events_store_type_data.into(),
             ..proto::Subscribe::default()
@@ -192,6 +203,24 @@ impl Watcher {
         check_error(response.is_error, &response.error)?;
         Ok(response.messages)
     }
+}
+
+/// Turns a denial into a note. A list also has channels that the client may only write to or, as an admin, only see.
+fn skip_if_denied(
+    channel: String,
+    watched: Result<LocalBoxStream<'static, Observation>, Failure>,
+) -> LocalBoxStream<'static, Observation> {
+    // A denied peek has no status code, only KubeMQ's error string.
+    let denial = Rejection::AccessDenied.to_string();
+    let is_allowed = move |observation: &Observation| {
+        let is_denied = matches!(observation, Err(Failure::Failed(text)) if *text == denial);
+        if is_denied {
+            output::note(format_args!("skipping '{channel}', which this client may not read"));
+        }
+        std::future::ready(!is_denied)
+    };
+
+    stream::iter([watched]).try_flatten().take_while(is_allowed).boxed_local()
 }
 
 fn observation(channel: &str, view: &impl Serialize, body: &[u8]) -> Observation {

@@ -9,7 +9,6 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
-use kubemq_api::SessionInfo;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_runtime::{Runtime, chain};
@@ -22,12 +21,13 @@ use tonic::{Request, Status};
 use self::context::{Context, Contexts, split};
 use self::credentials::Credentials;
 pub use self::failover::Failover;
-use self::management::Management;
+pub use self::identity::one_off_client_id;
 use super::output::{CommandOutcome, Failure, Format};
 
 pub(crate) mod context;
 pub(crate) mod credentials;
 pub(crate) mod failover;
+mod identity;
 pub mod management;
 mod upload;
 mod wrong_port;
@@ -59,9 +59,6 @@ pub const VARIABLES: [&str; 8] = [
     "KUBEMQ_TOKEN",
 ];
 
-/// The default client id.
-pub const DEFAULT_CLIENT_ID: &str = "kubemq-cli";
-
 /// Max size of a message that is sent or received, the same as in the SDKs.
 pub const MAX_MESSAGE_BYTES: usize = 100 * 1024 * 1024;
 
@@ -74,9 +71,6 @@ const USER_AGENT: &str = concat!("kubemq-cli/", env!("CARGO_PKG_VERSION"));
 
 /// Timeout for connecting and receiving the response to the first ping.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
-
-/// Timeout for asking the broker which client a token names.
-const IDENTITY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Timeout for a call that the broker has no reason to delay.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -115,7 +109,7 @@ pub struct Connection {
     #[arg(long, global = true, value_name = "HOST:PORT", help_heading = "Connection")]
     management: Option<String>,
 
-    /// The client id to use [default: the one that the token names, or kubemq-cli]
+    /// The client id to use [default: the one that the token or certificate names, or kubemq-cli]
     #[arg(long, global = true, value_name = "NAME", help_heading = "Connection")]
     client_id: Option<String>,
 
@@ -130,9 +124,9 @@ pub struct Connection {
     #[arg(skip)]
     connected_address: OnceLock<String>,
 
-    /// The effective client id. It is cached because determining it may require reading the token from a file.
+    /// The client that the token or certificate names, if any.
     #[arg(skip)]
-    effective_client_id: OnceLock<String>,
+    identity: OnceLock<Option<String>>,
 
     /// How to print results
     #[arg(long, global = true, value_enum, default_value_t, help_heading = "Connection")]
@@ -163,8 +157,8 @@ impl Connection {
         let mut channels: Vec<Channel> = endpoints.iter().map(Endpoint::connect_lazy).collect();
         channels[index] = channel;
         self.connected_address.get_or_init(|| addresses[index].clone());
-        Box::pin(self.learn_client_id(runtime)).await?;
         let client = KubemqClient::with_interceptor(Failover::new(channels.into(), index), self.token()?);
+        Box::pin(self.learn_identity(client.clone(), runtime)).await?;
         Ok(client.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES))
     }
 
@@ -199,25 +193,6 @@ impl Connection {
                 CONNECT_TIMEOUT.as_secs_f32()
             ))),
         }
-    }
-
-    /// Asks the broker which client a token without the standard claim names. Only the broker knows its
-    /// `authentication.identityClaim`. If it does not say, the default id is used.
-    async fn learn_client_id(&self, runtime: &Runtime) -> Result<(), Failure> {
-        let Context { client_id, credentials, .. } = self.context()?;
-        if client_id.is_some() || credentials.token()?.is_none() || credentials.client().is_some() {
-            return Ok(());
-        }
-        let mut context = self.context()?.clone();
-        context.addresses = vec![self.address()];
-        // A variable may name the management port of another broker, which must not get this token.
-        context.management.clear();
-        let broker = Management::new(Self { resolved: context.into(), ..self.clone() }, runtime.clone());
-        let session = runtime.clock.timeout(IDENTITY_TIMEOUT, broker.get::<SessionInfo>("/api/v1/session")).await;
-        if let Ok(Ok(SessionInfo { name: Some(name), .. })) = session {
-            self.effective_client_id.get_or_init(|| name);
-        }
-        Ok(())
     }
 
     /// Returns the flags, completed from a context or else from the variables. The two are never mixed, and an address
@@ -257,13 +232,6 @@ impl Connection {
     #[must_use]
     pub fn address(&self) -> String {
         self.connected_address.get().cloned().or_else(|| self.addresses().ok()?.into_iter().next()).unwrap_or_default()
-    }
-
-    /// Returns the client id to use. Call this after [`Self::connect`].
-    #[must_use]
-    pub fn client_id(&self) -> String {
-        let configured = || self.context().ok().and_then(|it| it.client_id.clone().or_else(|| it.credentials.client()));
-        self.effective_client_id.get_or_init(|| configured().unwrap_or_else(|| DEFAULT_CLIENT_ID.to_owned())).clone()
     }
 
     /// Returns the endpoint for one of the broker's addresses.

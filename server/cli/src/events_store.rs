@@ -9,14 +9,14 @@ use kubemq_api::ChannelKind;
 use kubemq_broker::Kind;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
-use kubemq_proto::subscribe::{MAX_EVENTS_KEY, ONE_OFF_CLIENT_PREFIX};
+use kubemq_proto::subscribe::MAX_EVENTS_KEY;
 use kubemq_schema::quantities;
 use tonic::metadata::MetadataValue;
 
 use super::attach::Attach;
 use super::browse::Browse;
 use super::channels;
-use super::client::{Connection, DEFAULT_CLIENT_ID, await_response, check_error};
+use super::client::{Connection, await_response, check_error};
 use super::duplicates::await_sent;
 use super::event_flags::EventFlags;
 use super::event_json::EventView;
@@ -94,7 +94,7 @@ struct StoreEvent {
 The broker saves an offset for each --client-id or --group, and the next run
 resumes from it. The start flags apply only if there is no saved offset, but a
 new --start-sequence can go back before it. Without --client-id and --group,
-each run is a new subscriber.
+each run is a new subscriber, also with a token or a certificate.
 Exits with code 3 if no event arrives before --wait-timeout expires.")]
 struct ReceiveStoredEvents {
     /// The channel
@@ -217,14 +217,9 @@ impl StoreEvent {
 impl ReceiveStoredEvents {
     async fn run(self, session: Session) -> Result<CommandOutcome, Failure> {
         let (start, value) = self.start.position();
-        let client_id = match session.connection.client_id().as_str() {
-            // With the default client id, each run is a new one-off subscriber without a saved offset.
-            DEFAULT_CLIENT_ID => format!("{ONE_OFF_CLIENT_PREFIX}{}", kubemq_proto::id::nuid(&session.runtime.random)),
-            given => given.to_owned(),
-        };
         let subscribe = proto::Subscribe {
             subscribe_type_data: SubscribeType::EventsStore as i32,
-            client_id,
+            client_id: session.connection.subscriber_id(&session.runtime.random),
             channel: self.channel,
             group: self.group,
             events_store_type_data: start as i32,

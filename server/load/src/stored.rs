@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures_util::{Stream, StreamExt as _};
-use kubemq_cli::client::{MAX_MESSAGE_BYTES, status_failure};
+use kubemq_cli::client::{MAX_MESSAGE_BYTES, one_off_client_id, status_failure};
 use kubemq_cli::output::Failure;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
@@ -133,7 +133,7 @@ pub(super) async fn replay(
         }
         let subscribe = proto::Subscribe {
             subscribe_type_data: SubscribeType::EventsStore as i32,
-            client_id: kubemq_proto::id::nuid(&random),
+            client_id: one_off_client_id(&random),
             channel: options.channel.clone(),
             events_store_type_data: EventsStoreType::StartFromFirst as i32,
             ..proto::Subscribe::default()

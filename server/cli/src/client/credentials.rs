@@ -115,6 +115,11 @@ impl Credentials {
         Ok(Some(text.trim().to_owned()))
     }
 
+    /// Returns whether there is a token or a client certificate.
+    pub(crate) fn may_name_client(&self) -> bool {
+        non_empty(self.token.as_ref()).is_some() || non_empty(self.cert.as_ref()).is_some()
+    }
+
     /// Returns the client id in the token's standard claim, if it has one.
     pub(crate) fn client(&self) -> Option<String> {
         let token = self.token().ok()??;

@@ -64,7 +64,7 @@ impl Api<'_> {
     ///
     /// If the subscription is invalid or not allowed, or the node cannot serve it now.
     pub async fn subscribe_stored(self, subscribe: &Subscribe) -> Result<StoredSubscription, Rejection> {
-        let position = validate::start(subscribe, self.0.subscription_mode())
+        let position = validate::start(subscribe, &self.0.caller.identity, self.0.subscription_mode())
             .inspect_err(|_| self.0.count_rejected(Kind::EventsStore, Side::Receive))?;
         Ok(self.0.subscribe_stored(&subscribe.into(), position).await?)
     }

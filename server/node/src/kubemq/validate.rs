@@ -13,8 +13,10 @@ use kubemq_proto::strings::Rejection;
 use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
 use kubemq_proto::validate::QueueLimits;
 
-use crate::session::RequestKind;
-use crate::session::validate::{queue_message, queue_name, queue_source, stored_subscriber_names, subscriber_names};
+use crate::session::validate::{
+    is_plain_in_client_id, queue_message, queue_name, queue_source, stored_subscriber_names, subscriber_names,
+};
+use crate::session::{Identity, RequestKind};
 use crate::types::names::is_return_queue;
 
 fn within(value: i32, max: i32) -> bool {
@@ -205,7 +207,12 @@ pub(super) fn no_start(subscribe: &Subscribe) -> Result<(), Rejection> {
 }
 
 /// Returns where a subscription to stored events starts. Errors in its names are reported before 111 to 114.
-pub(super) fn start(subscribe: &Subscribe, mode: CompatibilityMode) -> Result<Position, Rejection> {
+pub(super) fn start(subscribe: &Subscribe, caller: &Identity, mode: CompatibilityMode) -> Result<Position, Rejection> {
+    // An authenticated client cannot choose its name.
+    if caller.client().is_none() && !subscribe.client_id.chars().all(is_plain_in_client_id) {
+        return Err(Rejection::StoreClientId);
+    }
+
     stored_subscriber_names(&subscribe.into())?;
     subscribe::position(subscribe, mode)
 }

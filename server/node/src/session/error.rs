@@ -11,8 +11,8 @@ pub enum Error {
     /// The client id is empty.
     #[error("the client id is empty")]
     EmptyClientId,
-    /// The client id of a subscriber to stored events is too long or has unsupported characters.
-    #[error("the client id of a subscriber to stored events is too long or has unsupported characters")]
+    /// The client id of a subscriber to stored events is too long.
+    #[error("the client id of a subscriber to stored events is too long")]
     SubscriberId,
     /// The channel name is empty, too long, reserved or has an empty segment.
     #[error("the channel name is empty, too long, reserved or has an empty segment")]

@@ -209,6 +209,11 @@ pub(crate) fn subscriber(subscriber: &Subscriber) -> Result<(), Error> {
     require(!subscriber.group.contains(is_blank) && subscriber.group.len() <= MAX_SUBJECT_BYTES, Error::GroupName)
 }
 
+/// Returns whether KubeMQ accepts a character in the client id of a subscriber to stored events.
+pub(crate) fn is_plain_in_client_id(character: char) -> bool {
+    character.is_ascii_alphanumeric() || matches!(character, '-' | '_')
+}
+
 /// Makes the first checks of a subscriber to stored events.
 ///
 /// # Errors
@@ -216,8 +221,7 @@ pub(crate) fn subscriber(subscriber: &Subscriber) -> Result<(), Error> {
 /// For the client id, then the characters of the channel.
 pub fn stored_subscriber_names(Subscriber { client, channel, .. }: &Subscriber) -> Result<(), Error> {
     require(!client.is_empty(), Error::EmptyClientId)?;
-    let is_usual = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    require(client.bytes().all(is_usual) && client.len() <= MAX_NAME_BYTES, Error::SubscriberId)?;
+    require(client.len() <= MAX_NAME_BYTES, Error::SubscriberId)?;
     stored_channel(channel)
 }
 

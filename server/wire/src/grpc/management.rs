@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use kubemq_api::{MANAGEMENT_PORT_HEADER, OUTAGE_HEADER, PROCESS_HEADER};
-use kubemq_proto::kubemq::{PingResult, QueuesInfoRequest, QueuesInfoResponse};
+use kubemq_api::{IDENTITY_HEADER, MANAGEMENT_PORT_HEADER, OUTAGE_HEADER, PROCESS_HEADER};
+use kubemq_proto::kubemq::{Empty, PingResult, QueuesInfoRequest, QueuesInfoResponse};
+use tonic::metadata::MetadataValue;
 use tonic::{Request, Response};
 
 use super::queues::consumer_session;
 use super::{RpcResult, unavailable};
-use crate::admission::Admission;
+use crate::admission::{Admission, IncomingCall};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
@@ -26,8 +27,8 @@ pub(crate) fn ping(admission: &Arc<Admission>) -> PingResult {
 }
 
 /// Returns the response to a ping over gRPC. It tells the command line where this process's management port is,
-/// and whether to prefer another node.
-pub(super) fn ping_response(admission: &Arc<Admission>) -> Response<PingResult> {
+/// whether to prefer another node and, on request, which client it is.
+pub(super) async fn ping_response(admission: &Arc<Admission>, request: Request<Empty>) -> RpcResult<PingResult> {
     let mut response = Response::new(ping(admission));
     response.metadata_mut().insert(MANAGEMENT_PORT_HEADER, admission.server_info.management_port.into());
     response.metadata_mut().insert(PROCESS_HEADER, admission.server_info.started.0.into());
@@ -35,7 +36,16 @@ pub(super) fn ping_response(admission: &Arc<Admission>) -> Response<PingResult> 
     if let Some(reason) = admission.outage().and_then(|outage| outage.to_string().parse().ok()) {
         response.metadata_mut().insert(OUTAGE_HEADER, reason);
     }
-    response
+
+    if request.metadata().contains_key(IDENTITY_HEADER) {
+        let headers = request.metadata().clone().into_headers();
+        let call = IncomingCall { method: None, headers: &headers, extensions: request.extensions(), is_public: false };
+        let caller = admission.authenticate(&call).await?;
+
+        let client = caller.identity.client().unwrap_or_default();
+        response.metadata_mut().insert_bin(IDENTITY_HEADER, MetadataValue::from_bytes(client.as_bytes()));
+    }
+    Ok(response)
 }
 
 pub(crate) async fn queues_info(mut request: Request<QueuesInfoRequest>) -> RpcResult<QueuesInfoResponse> {

@@ -123,8 +123,8 @@ impl Kubemq for Service {
         queues::ack_all(request).await
     }
 
-    async fn ping(&self, _request: Request<Empty>) -> RpcResult<PingResult> {
-        Ok(management::ping_response(&self.admission))
+    async fn ping(&self, request: Request<Empty>) -> RpcResult<PingResult> {
+        management::ping_response(&self.admission, request).await
     }
 
     async fn queues_downstream(

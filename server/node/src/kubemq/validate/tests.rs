@@ -53,7 +53,7 @@ fn requests_subscription(subscribe: &Subscribe) -> Result<RequestKind, Rejection
 }
 
 fn stored_events(subscribe: &Subscribe, mode: CompatibilityMode) -> Result<Position, Rejection> {
-    let position = start(subscribe, mode)?;
+    let position = start(subscribe, &Identity::default(), mode)?;
     rules::stored_subscriber(&subscribe.into(), position, false)?;
     Ok(position)
 }

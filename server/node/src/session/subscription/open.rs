@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{
-    AUDIT_CHANNEL, CATALOG_LEVEL, CLIENT_LEVEL, Channel, ChannelId, Kind, Name, Operation, Outcome, Start,
+    AUDIT_CHANNEL, CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, Channel, ChannelId, Kind, Name, Operation, Outcome, Start,
     StartRequest, SubscriberKey,
 };
-use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
+use kubemq_proto::subscribe::{self, CompatibilityMode, ONE_OFF_CLIENT_PREFIX, Position};
 
 use super::{FETCH_EVENTS, StoredSubscription};
 use crate::dispatch::subscriptions::OpenedCursor;
@@ -17,6 +17,7 @@ use crate::session::{Error, Gateway, Session, Subscriber, Unavailable, start_rec
 use crate::types::access::Action;
 use crate::types::codec::{self, SubscriberRecord};
 use crate::types::connection::Connection;
+use crate::types::names::shortened;
 use crate::types::rules::StartPolicy;
 use crate::types::traffic::Side;
 
@@ -39,14 +40,44 @@ impl Session {
         subscriber: &Subscriber,
         position: Position,
     ) -> Result<StoredSubscription, Error> {
-        let subscribed = self.subscribe_locally(subscriber, position).await;
+        let one_off = self.one_off_subscriber(subscriber);
+        let (client, subscriber) = match &one_off {
+            Some((client, one_off)) => (*client, one_off),
+            None => (subscriber.client.as_str(), subscriber),
+        };
+
+        let subscribed = self.subscribe_locally(client, subscriber, position).await;
         let mut subscription = subscribed.inspect_err(|_| self.count_rejected(Kind::EventsStore, Side::Receive))?;
         if subscription.key.subscriber.is_group() && self.gateway.pubsub().is_clustered() {
-            let record = codec::stored_subscriber(subscriber, position, self.subscription_mode());
+            let record = self.record_for_leader(subscriber, position);
             let member = Arc::clone(&subscription.member);
             subscription.remote = Some(RemoteEvents::begin(self.gateway.replica(), &record, member));
         }
         Ok(subscription)
+    }
+
+    /// An authenticated client may subscribe under a one-off id, which leaves its own offset alone. Returns that client,
+    /// and the subscriber under a name that no other client can use.
+    fn one_off_subscriber(&self, subscriber: &Subscriber) -> Option<(&str, Subscriber)> {
+        let client = self.caller.identity.client()?;
+        if subscriber.client == client || !subscriber.client.starts_with(ONE_OFF_CLIENT_PREFIX) {
+            return None;
+        }
+
+        let name = shortened("", &format!("{} ({client})", subscriber.client), "");
+        Some((client, Subscriber { client: name, ..subscriber.clone() }))
+    }
+
+    /// Describes a member of a group for the leader.
+    fn record_for_leader(&self, member: &Subscriber, position: Position) -> SubscriberRecord {
+        let mut member = member.clone();
+
+        // An older leader rejects other characters. The offset belongs to the group, so the id may differ.
+        if self.gateway.replica().documents().borrow().level() < CLOCK_LEVEL {
+            member.client = member.client.replace(|character| !validate::is_plain_in_client_id(character), "-");
+        }
+
+        codec::stored_subscriber(&member, position, self.subscription_mode())
     }
 
     /// Saves an offset for a subscriber that has none, so that its first subscription resumes at `position`.
@@ -128,7 +159,8 @@ impl Session {
             return None;
         }
         let position = subscribe::position(record, self.subscription_mode()).ok()?;
-        let subscription = self.subscribe_locally(&record.into(), position).await.ok()?;
+        let member: Subscriber = record.into();
+        let subscription = self.subscribe_locally(&member.client, &member, position).await.ok()?;
         subscription.member.mark_remote();
         (subscription.member.cursor_generation <= generation).then_some(subscription)
     }
@@ -160,12 +192,18 @@ impl Session {
         level < CLIENT_LEVEL && !key.subscriber.is_group() && !self.caller.connection.confirms_explicitly()
     }
 
-    /// Subscribes at this node's dispatcher only. Group members get events from it only while this node leads.
-    async fn subscribe_locally(&self, subscribe: &Subscriber, position: Position) -> Result<StoredSubscription, Error> {
+    /// Subscribes at this node's dispatcher only, with the permissions of `client`. Group members get events from it
+    /// only while this node leads.
+    async fn subscribe_locally(
+        &self,
+        client: &str,
+        subscribe: &Subscriber,
+        position: Position,
+    ) -> Result<StoredSubscription, Error> {
         let gateway = &self.gateway;
         let is_audit_reader = subscribe.channel == AUDIT_CHANNEL && self.may_follow_audit_trail();
         validate::stored_subscriber(subscribe, position, is_audit_reader)?;
-        let permit = self.permit(&subscribe.client, Kind::EventsStore, &subscribe.channel, Action::Read)?;
+        let permit = self.permit(client, Kind::EventsStore, &subscribe.channel, Action::Read)?;
 
         let (name, key) = subscription_key(subscribe, self.offset_name(subscribe))?;
         let generation = gateway.cursor_generation(&key);
@@ -212,13 +250,13 @@ impl Session {
                 let topic = gateway.replica().topic_of(&subscribe.channel);
                 if topic != subscribe.channel {
                     // At the first check, this node may not have known yet that the channel is a partition.
-                    self.check(&subscribe.client, Kind::EventsStore, topic, Action::Read)?;
+                    self.check(client, Kind::EventsStore, topic, Action::Read)?;
                 }
                 let key = announced.key.clone();
                 let connection = self.caller.connection.clone();
                 let cursor = OpenedCursor { channel: *channel, after: *after, generation };
                 let member = announced.join(cursor, connection.clone()).ok_or(Unavailable::OffsetReset)?;
-                let row = gateway.traffic().row(Kind::EventsStore, Side::Receive, topic, &subscribe.client);
+                let row = gateway.traffic().row(Kind::EventsStore, Side::Receive, topic, client);
                 let recorder = records_later
                     .then(|| start_recorder::spawn(gateway.replica(), *channel, key.subscriber.clone(), position));
 
