@@ -288,7 +288,9 @@ pub type Upstream = Duplex<QueuesUpstreamRequest, QueuesUpstreamResponse>;
 pub type Downstream = Duplex<QueuesDownstreamRequest, QueuesDownstreamResponse>;
 
 impl<Q, A> Duplex<Q, A> {
-    pub(crate) fn new(requests: mpsc::Sender<Q>, responses: Streaming<A>) -> Self {
+    /// Joins the two directions of an open stream.
+    #[must_use]
+    pub fn new(requests: mpsc::Sender<Q>, responses: Streaming<A>) -> Self {
         Self { requests: Some(requests), responses }
     }
 

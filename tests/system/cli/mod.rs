@@ -11,3 +11,4 @@ mod pubsub;
 mod queues;
 mod slow_upload;
 mod tutorial;
+mod with_token;

@@ -17,7 +17,7 @@ mod older_formats;
 mod packs;
 mod raw;
 mod scenarios;
-mod security;
+pub(crate) mod security;
 mod settings;
 mod stalled;
 #[cfg(target_os = "linux")]

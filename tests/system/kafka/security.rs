@@ -24,7 +24,7 @@ const TOKEN_KEY: &str = "a-secret-of-more-than-thirty-two-characters";
 const CLOCK_SKEW_SECONDS: i64 = 60;
 
 /// Returns a token that the server accepts for about `seconds`.
-pub(super) fn token(client: &str, seconds: i64) -> String {
+pub(crate) fn token(client: &str, seconds: i64) -> String {
     let claims = json!({"ClientID": client, "exp": wall() / 1_000_000_000 + seconds - CLOCK_SKEW_SECONDS});
     let signed = [json!({"alg": "HS256"}), claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     let key = ring::hmac::Key::new(ring::hmac::HMAC_SHA256, TOKEN_KEY.as_bytes());
@@ -43,7 +43,7 @@ fn with_tokens_and(settings: &[&str]) -> Options {
 }
 
 /// Returns the options of a server that requires tokens, and has a policy.
-pub(super) fn with_policy(policy: &str, settings: &[&str]) -> Options {
+pub(crate) fn with_policy(policy: &str, settings: &[&str]) -> Options {
     let environment = [
         ("AUTHENTICATION_ENABLE", "true".to_owned()),
         ("AUTHENTICATION_JWT_CONFIG_KEY", TOKEN_KEY.to_owned()),

@@ -3,6 +3,8 @@
 mod access;
 mod browsers;
 mod certificate_expiry;
+mod identities;
+mod long_jobs;
 mod malformed_input;
 mod peer_certificates;
 mod policy;
