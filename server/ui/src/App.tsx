@@ -2,7 +2,7 @@ import { useEffect } from "preact/hooks";
 import { useResource } from "./api/resource";
 import { api } from "./api/routes";
 import { SessionContext } from "./auth/session";
-import { rejectToken, signInPrompt, token } from "./auth/token";
+import { currentToken, rejectToken, sessionNumber, signInPrompt } from "./auth/token";
 import { Failure, Loading } from "./components/States";
 import { useStore } from "./lib/store";
 import { Shell } from "./Shell";
@@ -12,9 +12,9 @@ import { Entrance, SignIn } from "./screens/SignIn";
 const SESSION_INTERVAL_MS = 10_000;
 
 export function App() {
-  const bearer = useStore(token);
-  // The key discards everything that was loaded with another token.
-  return <Session key={bearer} hasToken={bearer !== null} />;
+  const number = useStore(sessionNumber);
+  // The key discards everything that was loaded for another user.
+  return <Session key={number} hasToken={currentToken() !== null} />;
 }
 
 function Session({ hasToken }: { hasToken: boolean }) {

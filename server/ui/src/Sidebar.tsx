@@ -2,7 +2,7 @@ import { useState } from "preact/hooks";
 import { paused, type Resource } from "./api/resource";
 import type { Overview } from "./api/types";
 import { useSession } from "./auth/session";
-import { setToken, signInPrompt, token } from "./auth/token";
+import { currentToken, setToken, signInPrompt } from "./auth/token";
 import { Button } from "./components/Button";
 import { Segments } from "./components/Fields";
 import { Icon, type IconName } from "./components/Icon";
@@ -110,7 +110,7 @@ export function Sidebar({ path, section: current, overview, onSkip }: Props) {
           ]}
           onChange={(zone) => chooseUtc(zone === "utc")}
         />
-        {token.get() ? (
+        {currentToken() ? (
           <Button onClick={() => setToken(null)}>Sign out</Button>
         ) : (
           session.login.oidc && <Button onClick={() => signInPrompt.set({})}>Sign in</Button>

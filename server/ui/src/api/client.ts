@@ -1,4 +1,5 @@
-import { rejectToken, token } from "../auth/token";
+import { renewIfDue } from "../auth/renewal";
+import { currentToken, rejectToken } from "../auth/token";
 import type { FieldError, Problem } from "./types";
 
 const READ_TIMEOUT_MS = 15_000;
@@ -52,7 +53,7 @@ function errorOf(response: Response, text: string): ApiError {
 }
 
 async function request(call: Call<unknown>, signal: AbortSignal): Promise<Response> {
-  const bearer = token.get();
+  const bearer = currentToken();
   const response = await fetch(addressOf(call), {
     method: call.method,
     headers: {
@@ -64,12 +65,13 @@ async function request(call: Call<unknown>, signal: AbortSignal): Promise<Respon
     cache: "no-store",
     signal,
   });
-  if (response.status === 401 && bearer && bearer === token.get()) rejectToken();
+  if (response.status === 401 && bearer && bearer === currentToken()) rejectToken();
   return response;
 }
 
 /** Yields each line of a response that does not end by itself. */
 export async function* stream<T>(call: Call<T>, signal: AbortSignal): AsyncGenerator<T> {
+  await renewIfDue();
   const silence = new AbortController();
   /** The broker sends a line every few seconds, so a longer silence is a dead connection. */
   async function inTime<R>(step: Promise<R>): Promise<R> {
@@ -95,6 +97,7 @@ export async function* stream<T>(call: Call<T>, signal: AbortSignal): AsyncGener
 }
 
 export async function send<T>(call: Call<T>, signal?: AbortSignal): Promise<T> {
+  await renewIfDue();
   const timeout = AbortSignal.timeout(call.method === "GET" ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS);
   let response: Response;
   let text: string;

@@ -2,10 +2,11 @@
 import * as oauth from "oauth4webapi";
 import { asError } from "../api/client";
 import type { OidcLogin } from "../api/types";
+import { discover, requestOptions } from "./provider";
+import { planRenewal } from "./renewal";
 import { setToken, signInPrompt } from "./token";
 
 const KEY = `kubemq.login ${location.pathname}`;
-const PROVIDER_TIMEOUT_MS = 15_000;
 
 /** What must survive the visit to the provider. */
 interface Attempt {
@@ -17,22 +18,6 @@ interface Attempt {
 }
 
 const redirectUri = () => location.origin + location.pathname;
-
-function requestOptions({ issuer }: OidcLogin) {
-  // Plain HTTP is allowed only if the operator configured such an issuer.
-  return {
-    [oauth.allowInsecureRequests]: issuer.startsWith("http:"),
-    signal: AbortSignal.timeout(PROVIDER_TIMEOUT_MS),
-  };
-}
-
-async function discover(login: OidcLogin) {
-  const issuer = new URL(login.issuer);
-  const response = await oauth.discoveryRequest(issuer, requestOptions(login)).catch(() => {
-    throw new Error(`The provider ${login.issuer} is unreachable, or does not allow requests from ${location.origin}.`);
-  });
-  return oauth.processDiscoveryResponse(issuer, response);
-}
 
 /** Leaves the page for the provider's login form. */
 export async function startSignIn(login: OidcLogin) {
@@ -75,7 +60,7 @@ async function redeem({ login, verifier, state, nonce }: Attempt, callback: URLS
     requestOptions(login),
   );
   const expected = { expectedNonce: nonce, requireIdToken: true };
-  return (await oauth.processAuthorizationCodeResponse(provider, client, response, expected)).id_token ?? null;
+  return oauth.processAuthorizationCodeResponse(provider, client, response, expected);
 }
 
 /** If the provider has just redirected here, exchanges its code for an ID token and restores the route. */
@@ -87,7 +72,8 @@ export async function finishSignIn() {
   const attempt: Attempt = JSON.parse(saved);
   history.replaceState(null, "", redirectUri() + attempt.route);
   try {
-    setToken(await redeem(attempt, callback));
+    const tokens = await redeem(attempt, callback);
+    setToken(tokens.id_token ?? null, planRenewal(attempt.login, tokens));
   } catch (thrown) {
     const isFromProvider =
       thrown instanceof oauth.AuthorizationResponseError || thrown instanceof oauth.ResponseBodyError;
