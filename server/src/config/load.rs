@@ -265,9 +265,13 @@ fn unknown_key_message(path: &str) -> String {
     }
 }
 
-/// Returns the known key that is most similar to a path.
+/// Returns the known key that is most similar to a path. For the name of a section, that is its first key: a key of
+/// the same name elsewhere, such as `cluster.tls.cert` for `security.cert`, has another purpose.
 pub(super) fn nearest(path: &str) -> Option<&'static str> {
-    spelling::nearest(path, keys::all().flat_map(Key::names))
+    let section = format!("{}.", path.to_ascii_lowercase());
+    let first_in_section = keys::all().map(|key| key.name).find(|name| name.to_ascii_lowercase().starts_with(&section));
+
+    first_in_section.or_else(|| spelling::nearest(path, keys::all().flat_map(Key::names)))
 }
 
 /// Finds and parses the configuration file, either the specified one or one in a default location. Returns its name and
@@ -400,6 +404,9 @@ mod tests {
             ("store: {maxDelaySeconds: 1}", "`store.maxDelaySeconds`", "did you mean `queue.maxDelaySeconds`?"),
             ("logs: {level: info}", "`logs.level`", "did you mean `log.level`?"),
             ("\nrest: {enabled: false}", "`rest.enabled`", "did you mean `rest.enable`? (line 2)"),
+            ("security: {cert: a.pem}", "`security.cert`", "did you mean `security.cert.filename`?"),
+            ("security: {key: a.pem}", "`security.key`", "did you mean `security.key.filename`?"),
+            ("security: {ca: a.pem}", "`security.ca`", "did you mean `security.ca.filename`?"),
             ("zebra: 1", "`zebra`", "there is no such key, `kubemq config print` lists all keys"),
             ("grpc: 5", "`grpc`", "there is no such key"),
             ("host: {name: x}", "`host`", "must be one value, not a section"),
