@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
+use kubemq_listener::tls_errors;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_runtime::{Runtime, chain};
@@ -248,7 +249,7 @@ impl Connection {
         let host_port = address.strip_prefix("https://").unwrap_or(address);
         endpoint(&format!("https://{host_port}"))?
             .tls_config(tls.timeout(TLS_HANDSHAKE_TIMEOUT))
-            .map_err(|error| Failure::Usage(format!("invalid TLS configuration: {}", chain(&error))))
+            .map_err(|error| Failure::Usage(format!("invalid TLS configuration: {}", tls_errors::explain(&error))))
     }
 
     /// Returns the token that authenticates this client.
@@ -322,6 +323,13 @@ pub fn endpoint(address: &str) -> Result<Endpoint, Failure> {
 /// Fails if the connection cannot be established.
 pub async fn connect(endpoint: &Endpoint, address: &str) -> Result<Channel, Failure> {
     endpoint.connect().await.map_err(|error| {
+        if tls_errors::find(&error).is_some() {
+            return Failure::Failed(format!(
+                "the TLS handshake with {address} failed: {}",
+                tls_errors::explain(&error)
+            ));
+        }
+
         Failure::Failed(format!(
             "could not connect to a broker at {address} ({}); run `kubemq server` to start one",
             chain(&error)

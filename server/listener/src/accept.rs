@@ -13,10 +13,10 @@ use rustls::pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
 
-use crate::Stream;
 use crate::bind::{ClosedPort, is_reachable_remotely};
 use crate::disconnect::Disconnector;
 use crate::open_files::{ConnectionLimit, FDS_RESERVED_FROM_CLIENTS};
+use crate::{Stream, tls_errors};
 
 /// The backoff after a failed accept.
 pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
@@ -114,7 +114,8 @@ pub async fn accept<F>(
                 Some(tls) => match clock.timeout(timeout, Box::pin(handshake(socket, tls.config()))).await {
                     Ok(Ok(stream)) => stream,
                     Ok(Err(error)) if error.kind() == io::ErrorKind::InvalidData => {
-                        return tls.reject(error, address).await;
+                        let explained = io::Error::new(error.kind(), tls_errors::explain(&error));
+                        return tls.reject(explained, address).await;
                     }
                     // The client disconnected or stalled, which is not worth logging.
                     _ => return,

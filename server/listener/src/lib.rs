@@ -20,5 +20,6 @@ pub mod open_files;
 mod platform;
 mod stream;
 pub mod tls;
+pub mod tls_errors;
 
 pub use self::stream::Stream;

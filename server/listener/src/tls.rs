@@ -1,5 +1,6 @@
-//! The server side of TLS, and the names in client certificates.
+//! The server side of TLS, and the names in certificates.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
@@ -75,9 +76,9 @@ pub enum Protocol {
 /// Why a TLS configuration is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// The key is unusable, or does not belong to the certificate.
-    #[error(transparent)]
-    KeyPair(#[from] rustls::Error),
+    /// The certificate or the key is unusable, or they do not belong together.
+    #[error("{}", crate::tls_errors::explain(.0))]
+    KeyPair(rustls::Error),
     /// The CAs for client certificates are unusable.
     #[error(transparent)]
     ClientCa(#[from] VerifierBuilderError),
@@ -109,8 +110,10 @@ pub fn server_config(
         Protocol::Kafka => (rustls::DEFAULT_VERSIONS, Vec::new()),
         Protocol::Peer => (&tls13, Vec::new()),
     };
-    let builder = ServerConfig::builder_with_provider(provider).with_protocol_versions(versions)?;
-    let mut config = builder.with_client_cert_verifier(verifier).with_single_cert(chain, key)?;
+    let builder =
+        ServerConfig::builder_with_provider(provider).with_protocol_versions(versions).map_err(TlsError::KeyPair)?;
+    let mut config =
+        builder.with_client_cert_verifier(verifier).with_single_cert(chain, key).map_err(TlsError::KeyPair)?;
     config.alpn_protocols = application_protocols;
     Ok(Arc::new(config))
 }
@@ -148,6 +151,24 @@ pub fn certificate_name(certificate: &CertificateDer<'_>, field: NameField) -> O
         }
     };
     (!name.is_empty()).then(|| name.into())
+}
+
+/// Returns the host names and IP addresses for which a server's certificate is valid.
+#[must_use]
+pub fn certificate_hosts(certificate: &CertificateDer<'_>) -> Vec<String> {
+    let Ok((_, certificate)) = X509Certificate::from_der(certificate) else { return Vec::new() };
+    let Ok(Some(alternatives)) = certificate.subject_alternative_name() else { return Vec::new() };
+
+    let host = |name: &GeneralName<'_>| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let v6 = <[u8; 16]>::try_from(bytes).map(IpAddr::from);
+            v4.or(v6).ok().map(|address| address.to_string())
+        }
+        _ => None,
+    };
+    alternatives.value.general_names.iter().filter_map(host).collect()
 }
 
 /// Returns a certificate's whole subject.

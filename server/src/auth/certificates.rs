@@ -145,7 +145,7 @@ fn build(
         Port::Kafka => Protocol::Kafka,
     };
     server_config(chain, key, clients, protocol).map_err(|error| match error {
-        TlsError::KeyPair(error) => CertificateError(format!("error creating x509 key pair: {error}")),
+        TlsError::KeyPair(_) => CertificateError(format!("error creating x509 key pair: {error}")),
         TlsError::ClientCa(error) => CertificateError(format!("invalid ca data: {error}")),
     })
 }

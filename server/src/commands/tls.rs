@@ -6,9 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use kubemq_cli::output::{self, CommandOutcome, Failure};
+use kubemq_listener::tls::certificate_hosts;
 use kubemq_runtime::{Clock, Random};
 use rustix::fs::Mode;
 use rustix::process::umask;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 
 use crate::auth::{CertificateAndKey, CertificateAuthority};
 
@@ -38,11 +41,12 @@ enum TlsCommand {
 Writes these files: ca.pem (clients use it to verify the server), ca.key,
 server.pem, server.key, token.key (`kubemq token create` signs with it), and
 server.yaml, a configuration that uses them. An existing CA, token.key and
-server.yaml are kept. Certificates are reissued, and a running server reloads
-them.
+server.yaml are kept. The server's certificate is renewed, for the same hosts
+unless you give --host, and a running server reloads it.
 
-With --client, a newly created server.yaml requires client certificates. Each
-client certificate is valid for one ClientID.
+With --client and without --host, an existing server certificate is kept. Each
+client certificate is valid for one ClientID. If server.yaml is created in the
+same run, it requires client certificates.
 
 Exit codes: 0 success, 1 the files could not be created, 2 usage error.")]
 struct CreateCertificates {
@@ -52,7 +56,7 @@ struct CreateCertificates {
     /// Host name or IP address of the server, in addition to this machine's own
     #[arg(long, value_name = "HOST")]
     host: Vec<String>,
-    /// Also create a client certificate with this name
+    /// Create a client certificate with this name
     #[arg(long, value_name = "NAME")]
     client: Vec<String>,
 }
@@ -82,9 +86,14 @@ impl CreateCertificates {
         // Create all files as private. Public ones get wider permissions after they are written.
         umask(Mode::RWXG | Mode::RWXO);
 
+        let is_set_up = ["ca.key", "server.pem", "server.key"].iter().all(|name| directory.join(name).exists());
+        let only_adds_clients = is_set_up && self.host.is_empty() && !self.client.is_empty();
+
         let ca = load_or_create_ca(&directory)?;
         let or_fail = |issued: Result<CertificateAndKey, _>| issued.map_err(|error| failed(&directory, &error));
-        write_pair(&directory, "server", &or_fail(ca.sign_server(&self.hosts()))?)?;
+        if !only_adds_clients {
+            write_pair(&directory, "server", &or_fail(ca.sign_server(&self.hosts(&directory)))?)?;
+        }
         for name in &self.client {
             write_pair(&directory, name, &or_fail(ca.sign_client(name))?)?;
         }
@@ -102,13 +111,22 @@ impl CreateCertificates {
         output::line(format_args!("Start server: kubemq server --config {dir}/server.yaml"))?;
         output::line(format_args!("Create token: kubemq token create NAME --config {dir}/server.yaml"))?;
         output::line(format_args!("Clients:      verify the server with {dir}/ca.pem"))?;
+        for name in &self.client {
+            output::line(format_args!("Certificate:  --cert {dir}/{name}.pem --key {dir}/{name}.key"))?;
+        }
         Ok(CommandOutcome::Done)
     }
 
-    /// Returns this machine's names plus those from the command line.
-    fn hosts(&self) -> Vec<String> {
+    /// Returns this machine's names, plus those from the command line or else those of the existing certificate.
+    fn hosts(&self, directory: &Path) -> Vec<String> {
+        let existing = std::fs::read(directory.join("server.pem")).unwrap_or_default();
+        let others = match CertificateDer::from_pem_slice(&existing) {
+            Ok(certificate) if self.host.is_empty() => certificate_hosts(&certificate),
+            _ => self.host.clone(),
+        };
+
         let mut hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
-        for host in crate::host::name().iter().chain(&self.host) {
+        for host in crate::host::name().iter().chain(&others) {
             if !host.is_empty() && !hosts.contains(host) {
                 hosts.push(host.clone());
             }

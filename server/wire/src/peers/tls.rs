@@ -6,7 +6,7 @@ use std::{fmt, io};
 
 use futures_util::future::BoxFuture;
 pub(super) use kubemq_listener::Stream as PeerStream;
-use kubemq_listener::accept;
+use kubemq_listener::{accept, tls_errors};
 use parking_lot::RwLock;
 use rustls::ServerConfig;
 use rustls::pki_types::ServerName;
@@ -41,7 +41,11 @@ impl PeerTls {
         }
         io::Error::new(
             error.kind(),
-            format!("the nodes could not authenticate each other with {}: {error}", self.method),
+            format!(
+                "the nodes could not authenticate each other with {}: {}",
+                self.method,
+                tls_errors::explain(&error)
+            ),
         )
     }
 }

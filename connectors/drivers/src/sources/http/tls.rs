@@ -51,7 +51,7 @@ impl Tls {
             ClientAuth::Optional(Arc::new(roots))
         };
         let config = server_config(chain, key, clients, Protocol::Http).map_err(|error| match error {
-            TlsError::KeyPair(error) => invalid("tls_key", &error),
+            TlsError::KeyPair(_) => invalid("tls_key", &error),
             TlsError::ClientCa(error) => invalid("client_authority", &error),
         })?;
         Ok(Some(Self { settings, config }))
