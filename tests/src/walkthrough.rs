@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `sh` | Commands, all of which must succeed |
 //! | `text` | The output of the commands before it. They are repeated until they print it, so they must be safe to repeat |
-//! | any other that starts with `# NAME` | Text that is appended to the file `NAME` |
+//! | any other that starts with `# NAME` or `// NAME` | Text that is appended to the file `NAME` |
 
 use std::collections::BTreeMap;
 use std::io::Write as _;
@@ -25,6 +25,10 @@ const MANAGEMENT_PORT: u16 = 8080;
 const REST_PORT: u16 = 9090;
 const PEER_PORT: u16 = 5228;
 const HTTP_SOURCE_PORT: u16 = 8083;
+const PROVIDER_PORT: u16 = 3000;
+
+/// The timeout for one block of commands, which may restart three nodes in turn.
+const BLOCK_TIMEOUT: Duration = WAIT_TIMEOUT.saturating_mul(3);
 
 /// The time between two runs of commands that have not printed the expected output yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -75,7 +79,8 @@ pub fn steps(page: &str) -> Vec<Step<'_>> {
             ("sh", _) => steps.push(Step::Run { commands: text, output: None }),
             ("text", Some(Step::Run { output, .. })) => *output = Some(text),
             _ => {
-                let file = text.strip_prefix("# ").and_then(|rest| rest.split([',', '\n']).next());
+                let comment = text.strip_prefix("# ").or_else(|| text.strip_prefix("// "));
+                let file = comment.and_then(|rest| rest.split([',', '\n']).next());
                 steps.push(Step::Append { file: file.expect("a block that starts with its file name"), text });
             }
         }
@@ -103,7 +108,7 @@ impl Reader {
     pub fn new() -> Self {
         let mut ports = BTreeMap::new();
         let mut reserved_ports = Vec::new();
-        for documented in [GRPC_PORT, MANAGEMENT_PORT, REST_PORT, PEER_PORT, HTTP_SOURCE_PORT] {
+        for documented in [GRPC_PORT, MANAGEMENT_PORT, REST_PORT, PEER_PORT, HTTP_SOURCE_PORT, PROVIDER_PORT] {
             let (sockets, first) = consecutive_ports();
             ports.extend((0..3).map(|offset| (documented + offset, first + offset)));
             reserved_ports.extend(sockets);
@@ -201,8 +206,22 @@ impl Reader {
         }
     }
 
-    /// Returns the standard output of the commands, or all their output if one of them failed.
-    async fn run(&mut self, commands: &str) -> Result<String, String> {
+    /// Runs a command that must fail.
+    ///
+    /// # Panics
+    ///
+    /// Panics unless it fails and prints `expected`.
+    pub async fn assert_fails(&mut self, command: &str, expected: &str) {
+        let output = self.run(command).await.expect_err(command);
+        assert!(output.contains(expected), "{command}\n{output}");
+    }
+
+    /// Runs commands once, and returns their standard output.
+    ///
+    /// # Errors
+    ///
+    /// Returns all their output if one of them failed.
+    pub async fn run(&mut self, commands: &str) -> Result<String, String> {
         let cluster = format!(
             "kubemq cluster dev --grpc-port {GRPC_PORT} --http-port {MANAGEMENT_PORT} --rest-port {REST_PORT} \
              --cluster-port {PEER_PORT}"
@@ -213,7 +232,7 @@ impl Reader {
         std::fs::write(control.join("result"), "").expect("to clear the result");
         self.send("run\n");
         let read = |name: &str| std::fs::read_to_string(control.join(name)).expect("a file of the shell");
-        let result = wait_until(commands, WAIT_TIMEOUT, async || read("result").chars().next()).await;
+        let result = wait_until(commands, BLOCK_TIMEOUT, async || read("result").chars().next()).await;
         if result == '0' { Ok(read("stdout")) } else { Err(read("stdout") + &read("stderr")) }
     }
 

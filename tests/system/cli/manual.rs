@@ -110,7 +110,7 @@ fn the_index_lists_every_page_of_the_manual() {
 }
 
 /// Returns the pages that have examples.
-fn pages() -> Vec<String> {
+pub(super) fn pages() -> Vec<String> {
     let root = repository();
     let manual = std::fs::read_dir(root.join("deploy/manual")).unwrap().map(|entry| entry.unwrap().path());
     let manual = manual.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
@@ -151,17 +151,4 @@ async fn every_configuration_in_the_manual_passes_its_check() {
         checked += 1;
     }
     assert!(checked >= 5);
-}
-
-#[tokio::test]
-async fn the_example_policy_allows_the_quick_start() {
-    let policy = examples(include_str!("../../../deploy/manual/security.md"), "json")[0];
-    let environment = [("AUTHORIZATION_ENABLE", "true"), ("AUTHORIZATION_POLICY_DATA", policy)];
-    let environment = environment.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
-    let steps = "kubemq queues send orders 'one espresso' --client-id orders
-        kubemq queues receive orders --client-id orders
-        if kubemq queues send payroll raise --client-id orders; then exit 1; fi";
-    let output = run(&server, tempfile::tempdir().unwrap().path(), steps).await;
-    assert!(output.contains("one espresso"), "{output}");
 }

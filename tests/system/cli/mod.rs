@@ -6,6 +6,7 @@ mod default_ports;
 mod jobs;
 mod management;
 mod manual;
+mod manual_settings;
 mod operations;
 mod pubsub;
 mod queues;

@@ -3,5 +3,6 @@
 mod fixtures;
 mod recipes;
 mod scenarios;
+mod security;
 mod tls_and_tokens;
 mod tutorial;

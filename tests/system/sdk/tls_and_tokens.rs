@@ -3,12 +3,9 @@
 
 use std::process::{Command, Output};
 
-use kubemq_proto::kubemq::QueueMessage;
 use kubemq_tests::Server;
-use kubemq_tests::client::message;
-use kubemq_tests::manual::examples;
 use kubemq_tests::sdk::{directory, install, skips_without};
-use kubemq_tests::secured::{SecurityFiles, with_token};
+use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::wait::runtime;
 
 /// Timeout for one run of a program. Only a hung run reaches it.
@@ -109,32 +106,4 @@ async fn sdks_authenticate_with_tokens_and_certificates() {
         assert!(!received(&output), "{} without a certificate: {output:?}", sdk.name);
         eprintln!("{}: passed", sdk.name);
     }
-}
-
-/// Runs the program from the manual's first steps, which receives the message sent from the shell.
-#[tokio::test]
-#[ignore = "needs an SDK: run `tests/run sdk`"]
-async fn the_program_of_the_first_steps_runs() {
-    if skips_without("python3") {
-        return;
-    }
-    let install_directory = install("python");
-    let files = SecurityFiles::create(&[]);
-    let server = Server::start_with(files.options(&[])).await;
-    let token = files.token("orders");
-    std::fs::write(files.path("orders.token"), &token).unwrap();
-    let client = files.connect(&server, None).await.unwrap();
-    let sent = QueueMessage { client_id: "orders".into(), ..message("orders", "one espresso") };
-    client.api.clone().send_queue_message(with_token(&token, sent)).await.unwrap();
-    let program = examples(include_str!("../../../deploy/manual/security.md"), "python")[0];
-    let program = program.replace("50000", &server.grpc_port().to_string()).replace("tls/ca.pem", "ca.pem");
-    let mut command = Command::new("timeout");
-    command
-        .arg(RUN_TIMEOUT_SECONDS)
-        .arg(install_directory.join("bin/python"))
-        .arg("-c")
-        .arg(program)
-        .current_dir(files.path(""));
-    let output = runtime().tasks.spawn_blocking("program", move || command.output().unwrap()).await.unwrap();
-    assert!(received(&output), "{output:?}");
 }

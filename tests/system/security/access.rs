@@ -10,12 +10,10 @@ use kubemq_proto::kubemq::{
     Response, Subscribe,
 };
 use kubemq_tests::client::{CLIENT_ID, message, message_with, receive_request};
-use kubemq_tests::manual::examples;
-use kubemq_tests::process::{binary, free_port};
 use kubemq_tests::pubsub::{event, executed, request};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::{SecurityFiles, with_token};
-use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
+use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, get, settle, wait_until};
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
@@ -175,29 +173,6 @@ async fn stream_ends_when_its_token_expires() {
     // The server allows one minute of clock skew.
     let ended = kubemq_tests::wait::timeout(Duration::from_secs(90), events.message()).await.unwrap().unwrap_err();
     assert_eq!(ended.code(), Code::Unauthenticated, "{ended}");
-}
-
-/// Runs the manual's first steps, except for the SDK program, which `sdk/tls_and_tokens.rs` covers.
-#[cfg(target_os = "linux")]
-#[tokio::test]
-async fn the_first_steps_of_the_manual_work() {
-    let steps = examples(include_str!("../../../deploy/manual/security.md"), "sh")[0];
-    let lines: Vec<&str> = steps.lines().filter(|line| !line.starts_with("python3 ")).collect();
-    assert_eq!(lines.len(), 4, "{steps}");
-    let directory = tempfile::tempdir().unwrap();
-    let (_reserved_port, port) = free_port();
-    let server = lines.iter().position(|line| line.ends_with('&')).unwrap();
-    let mut script = lines.clone();
-    script.insert(server + 1, "trap 'kill %1; wait' EXIT; until kubemq ping --ca tls/ca.pem; do sleep 0.1; done");
-    script.push("kubemq queues receive orders --ca tls/ca.pem --token @orders.token");
-    let path = format!("{}:{}", binary().parent().unwrap().display(), std::env::var("PATH").unwrap());
-    let mut command = std::process::Command::new("timeout");
-    command.args(["60", "bash", "-euc", &script.join("\n")]).current_dir(&directory).env("PATH", path);
-    command.env("GRPC_PORT", port.to_string()).env("KUBEMQ_ADDRESS", format!("localhost:{port}"));
-    command.env("REST_PORT", "0").env("API_PORT", "0").env("API_BIND_ADDRESS", "127.0.0.1");
-    let output = runtime().tasks.spawn_blocking("steps", move || command.output().unwrap()).await.unwrap();
-    let printed = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && printed.contains("one espresso"), "{output:?}");
 }
 
 const POLICY: &str = r#"[

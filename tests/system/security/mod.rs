@@ -3,9 +3,11 @@
 mod access;
 mod browsers;
 mod certificate_expiry;
+mod certificates;
 mod identities;
 mod long_jobs;
 mod malformed_input;
+mod manual;
 mod peer_certificates;
 mod policy;
 mod reporting;
