@@ -32,7 +32,6 @@ use kubemq_raft::Node as Raft;
 use kubemq_storage::index::IndexWriter;
 use kubemq_storage::log::Log;
 use kubemq_wire::admission::{Admission, Connections, Durations, IngestBudget};
-use kubemq_wire::auth::AuthFailures;
 use kubemq_wire::grpc::server as grpc;
 use kubemq_wire::metrics::ChannelSums;
 use kubemq_wire::telemetry::lines::LogBuffer;
@@ -68,7 +67,7 @@ struct MetricSources {
     connections: Connections,
     kafka_connections: Connections,
     lines: LogBuffer,
-    auth_failures: AuthFailures,
+    admission: Arc<Admission>,
     spans: Arc<SpanCounters>,
     ages: Ages,
     channel_sums: Mutex<ChannelSums>,
@@ -86,7 +85,7 @@ impl Metrics {
         schedules: Schedules,
         grpc: &grpc::GrpcOptions,
         lines: &LogBuffer,
-        admission: &Admission,
+        admission: &Arc<Admission>,
         spans: Arc<SpanCounters>,
     ) -> Self {
         let sources = MetricSources {
@@ -101,7 +100,7 @@ impl Metrics {
             connections: grpc.connections.clone(),
             kafka_connections: admission.kafka_connections.clone(),
             lines: lines.clone(),
-            auth_failures: admission.security.failures().clone(),
+            admission: Arc::clone(admission),
             spans,
             ages: Ages::default(),
             channel_sums: Mutex::default(),

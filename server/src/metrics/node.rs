@@ -91,6 +91,9 @@ impl NodeStats {
         let status = raft.status();
         let last = status.last.unwrap_or(0);
         let followers = status.matched.iter().filter(|(id, _)| **id != status.node);
+        // A removed node remembers the old members, which would mislead the alerts.
+        let is_removed = sources.admission.is_removed();
+
         Self {
             state,
             pubsub: PubSubStats::read(gateway.pubsub(), &mut sources.dropped.lock()),
@@ -102,7 +105,7 @@ impl NodeStats {
             pending_requests: gateway.counters().pending(),
             connections: sources.connections.open(),
             kafka_connections: sources.kafka_connections.open(),
-            auth_failures: sources.auth_failures.count(),
+            auth_failures: sources.admission.security.failures().count(),
             dropped_lines: sources.lines.dropped(),
             leaderships: replica.leadership().leaderships(),
             operations: gateway.operations(),
@@ -124,9 +127,9 @@ impl NodeStats {
             index: sources.index.stats(),
             term: status.term,
             is_leader: status.is_leader(),
-            is_ready: replica.accepts_clients(),
-            voters: as_u64(status.voters.len()),
-            tolerated_failures: replica.tolerated_failures(),
+            is_ready: sources.admission.is_ready(),
+            voters: if is_removed { 0 } else { as_u64(status.voters.len()) },
+            tolerated_failures: if is_removed { 0 } else { replica.tolerated_failures() },
             is_on_hold: Catalog::new(replica).is_on_hold(),
             backup_bytes: sources.backup_bytes.load(Ordering::Relaxed),
             last_backup: sources.last_backup.load(Ordering::Relaxed),

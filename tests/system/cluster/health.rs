@@ -67,7 +67,6 @@ pub(super) async fn wait_until_recovered(cluster: &Cluster) {
     for node in &cluster.nodes {
         wait_for_metric(node, "kubemq_cluster_tolerated_failures 1").await;
         wait_for_metric(node, "kubemq_ready 1").await;
-        node.wait_until_in_service().await;
     }
 }
 

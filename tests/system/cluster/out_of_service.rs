@@ -248,6 +248,8 @@ async fn a_removed_node_sends_its_clients_away() {
 
     assert_eq!(subscription.try_next().await.unwrap_err().code(), Code::Aborted);
     assert_out_of_service(&cluster.nodes[2], "was removed", &Rejection::NoLeader).await;
+    wait_for_finding(&cluster.nodes[2], "unhealthy_node", "was removed").await;
+    assert_eq!(cluster.nodes[2].metric("kubemq_cluster_voters"), 0.0);
 
     // Its management port still works, but a command with another address must not use it.
     let addresses = format!("{},{}", cluster.nodes[2].grpc(), cluster.nodes[0].grpc());

@@ -186,7 +186,8 @@ impl Membership {
     }
 
     /// Returns whether this node has learned that it was removed from its cluster.
-    pub(crate) fn is_removed(&self) -> bool {
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
         self.0.standing.borrow().is_removed
     }
 

@@ -94,6 +94,17 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
     findings
 }
 
+/// Reports that this node was removed. The leader's view of the members does not show that.
+pub(super) fn of_removal(call: &Call) -> Option<Finding> {
+    let summary = "This node was removed from its cluster, and serves no clients.";
+    let advice = "Stop it, or add it again with `kubemq cluster add`.";
+
+    call.shared
+        .admission
+        .is_removed()
+        .then(|| finding(FindingCode::UnhealthyNode, Severity::Error, summary.to_owned(), advice))
+}
+
 /// Reports the most urgent lack of disk space, inodes or memory on a node.
 fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
     let free_inodes = "Delete other programs' files from its file system (see `df -i`), or grow it.";

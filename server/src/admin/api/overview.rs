@@ -41,6 +41,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     let names = call.node_names();
     let cluster = cluster::describe(&call, status, reports, stale);
     let mut problems = findings::of_cluster(&cluster, reports, &names);
+    problems.extend(findings::of_removal(&call));
     problems.extend(findings::of_clocks(&call, &names));
     problems.extend(findings::of_certificates(reports, &names, call.gateway.runtime().clock.wall()));
     problems.extend(protections::findings(&call, reports, &names));

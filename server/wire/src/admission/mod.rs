@@ -165,6 +165,11 @@ impl Admission {
             && self.security.why_not_ready().is_none()
     }
 
+    /// Returns whether this node was removed from its cluster.
+    pub fn is_removed(&self) -> bool {
+        self.membership.get().is_some_and(Membership::is_removed)
+    }
+
     /// Waits until the node has started, and returns its gateway if it is serving.
     pub async fn serving(&self) -> Option<Gateway> {
         self.phase.clone().wait_for(|phase| !matches!(phase, Phase::Starting)).await.ok();
