@@ -19,10 +19,12 @@ const OTHER_NAMES: &[&str] = &[
     // Values of the chart.
     "cluster.secretName",
     "cluster.tlsSecretName",
+    "kafka.enabled",
     // Kafka's own settings.
     "log.flush.interval.messages",
     "security.protocol",
     // Tags of messages.
+    "kafka.",
     "kafka.h.NAME",
     "kafka.h64.NAME",
     "kafka.header_order",
