@@ -131,6 +131,7 @@ async fn every_command_in_the_manual_has_valid_flags() {
             (Some((before, _)), Some((_, after))) => format!("{before}word{after}"),
             _ => line.to_owned(),
         };
+        let line = line.replace("2>", ">");
         let command = line.split(['#', '>', '<', '|', '&']).next().unwrap().replace('$', "");
         run(&server, directory.path(), &format!("{command} --help")).await;
     }

@@ -17,6 +17,7 @@ async fn the_walkthrough_secures_three_nodes() {
 
     reader.assert_fails("kubemq queues receive billing.invoices --token @orders.token", "access denied").await;
     reader.assert_fails("kubemq queues receive billing.invoices --client-id invoicing", "token").await;
+    reader.assert_fails("kubemq audit --token @orders.token", "admin").await;
     reader.assert_fails("kubemq cluster transfer n2 --token @orders.token", "admin").await;
 }
 
