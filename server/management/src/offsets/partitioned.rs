@@ -12,7 +12,8 @@ use kubemq_node::session::lag::reads_by_partition;
 use super::{Offset, ResetTo};
 use crate::error::ManagementError;
 
-/// Leaves room in a chain for the two steps of its guard, and for the audit record.
+/// Leaves room in a chain for the two steps of its guard, and for the audit record. Each chain is atomic, so only
+/// a topic with more partitions than this can be left half changed.
 const PARTITIONS_PER_CHAIN: usize = MAX_CHAIN_STEPS - 3;
 
 /// Returns the name of a group for each offset that it has in a topic's partition channels.

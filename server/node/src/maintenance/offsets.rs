@@ -1,7 +1,8 @@
 //! Commits the offsets of subscribers of stored events to the log while they are subscribed.
 //!
 //! An event is committed at the second check after it was written to the client. If the node or the client crashes, at
-//! most one second of events is delivered again.
+//! most one second of events is delivered again. More is repeated if a subscription ends while its node cannot write:
+//! without a leader, with a stalled disk, or just after its machine was suspended.
 
 use std::time::Duration;
 

@@ -1,6 +1,7 @@
 //! Detects a client that has stopped confirming events: it responds to no ping, or its HTTP/2 window is full.
 
-/// After this many consecutive checks without a confirmation, a client counts as silent for the first time.
+/// After this many consecutive checks without a confirmation, a client counts as silent for the first time. That takes
+/// about 2.5 seconds. It stays subscribed, so if it recovers, it also receives the events that went to other members.
 pub const MAX_SILENT_CHECKS: u64 = 5;
 
 /// How long a client has confirmed none of its outstanding events.

@@ -95,7 +95,9 @@ impl Gateway {
         Ok(PublishPlan { options: Some(options), ..plan })
     }
 
-    /// Exempts `publish` from de-duplication if it would be a duplicate of the held message that it replaces.
+    /// Exempts `publish` from de-duplication if it would be a duplicate of the held message that it replaces. That
+    /// covers the queue that the held message is in, the one that it was sent to, and the one that a binding
+    /// dead-lettered it from.
     pub(in crate::session) async fn exempt_replacement(&self, publish: &mut Operation, held: &Held, sequence: u64) {
         let Operation::Publish { channel, options: Some(options), .. } = publish else { return };
         let Some(key) = options.dedup.map(|dedup| dedup.key) else { return };

@@ -166,6 +166,11 @@ impl Session {
     }
 
     /// Returns whether the start position or the saved offset of this subscription wins.
+    ///
+    /// [`StartPolicy::Auto`] needs the sequence that the program asks for at every start. A cursor does not know it if it
+    /// was created under [`StartPolicy::Saved`], at a future sequence or after a removal, or if a Kafka client committed
+    /// it last. The lowest sequence requested so far then stands in for it, so the first request resumes at the saved
+    /// offset. A request for a position that is not a sequence ends this guess.
     fn start_policy(&self, key: &SubscriptionKey) -> StartPolicy {
         let replica = self.gateway.replica();
         let level = replica.documents().borrow().level();
