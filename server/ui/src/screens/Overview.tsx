@@ -40,7 +40,9 @@ export function OverviewScreen({ overview }: { overview: Resource<Overview> }) {
 function remedyOf({ code, subject, kind }: Finding): [title: string, href: string] {
   const within = (list: string) => link(subject ? [list, subject] : [list]);
   if (code === "dead_letters") return ["Inspect", within("dead-letters")];
-  if (code === "binding_waiting") return [subject ? "Open binding" : "Open bindings", within("bindings")];
+  if (code === "binding_waiting" || code === "unauthenticated_source") {
+    return [subject ? "Open binding" : "Open bindings", within("bindings")];
+  }
   if (code === "messages_dropped" && subject && !kind) return ["Open binding", within("bindings")];
   if (code === "schedule_warning" || code === "schedule_waiting")
     return [subject ? "Open schedule" : "Open schedules", within("schedules")];
