@@ -14,42 +14,58 @@ pub const FIELDS: &[Field] =
 
 pub(super) struct RateLimit {
     interval: Duration,
-    /// When the next request may start.
-    next: std::sync::Mutex<Option<Instant>>,
+    /// When the next request may start. Requests get the lock in the order of their arrival.
+    next: tokio::sync::Mutex<Option<Instant>>,
 }
 
 impl RateLimit {
     pub(super) fn new(properties: &Values) -> Self {
         let rate = u32::try_from(properties.number("rate_per_seconds")).unwrap_or(0);
         let interval = if rate == 0 { Duration::ZERO } else { Duration::from_secs(1) / rate };
-        Self { interval, next: std::sync::Mutex::default() }
+        Self { interval, next: tokio::sync::Mutex::default() }
     }
 
     pub(super) fn is_limited(&self) -> bool {
         !self.interval.is_zero()
     }
 
-    /// Waits for a request's time slot. A cancelled wait still uses up its slot.
+    /// Waits for a request's time slot. A cancelled wait leaves its slot to the next request.
     pub(super) async fn acquire(&self) {
         if !self.is_limited() {
             return;
         }
-        let now = Instant::now();
-        let slot = {
-            let mut next = self.next.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
-            let slot = next.map_or(now, |next| next.max(now));
-            *next = Some(slot + self.interval);
-            slot
-        };
-        if slot > now {
+
+        // Counting from the arrival keeps the rate exact when the interval is shorter than the timer's resolution.
+        let arrival = Instant::now();
+        let mut next = self.next.lock().await;
+        let slot = next.map_or(arrival, |next| next.max(arrival));
+
+        if slot > Instant::now() {
             runtime::sleep_until(slot).await;
         }
+        *next = Some(slot + self.interval);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
+
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn cancelled_requests_do_not_delay_later_ones() {
+        let limit = RateLimit::new(&Values::check(&[FIELDS], [("rate_per_second", "1")]).unwrap());
+        let begin = Instant::now();
+        limit.acquire().await;
+
+        for _ in 0..50 {
+            assert_eq!(limit.acquire().now_or_never(), None);
+        }
+        limit.acquire().await;
+
+        assert_eq!(begin.elapsed().as_secs(), 1);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn requests_are_spread_over_the_second() {
