@@ -154,6 +154,18 @@ async fn one_success_between_two_outages_costs_no_message() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn second_outage_skips_nothing_even_without_a_third_message() {
+    for success in 1..8 {
+        for end in success + 2..20 {
+            let table = Table::new([0..success, success + 1..end], Batching::NONE);
+            forward_to(&[&table], "0 1", &[LIMIT, ("on_error", "skip")]).await;
+
+            assert_eq!(table.last_writes(), numbers(2), "{success}, {end}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn outage_around_a_bad_message_costs_no_other() {
     for start in 0..10 {
         for length in 1..10 {
