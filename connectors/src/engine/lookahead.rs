@@ -167,12 +167,15 @@ pub(super) fn is_outcome_unknown(failure: &Failure, duration: Duration) -> bool 
 /// Returns whether the last attempt of a suspect counts only after a second lookahead, because an outage may have begun
 /// since the first. That takes another message to try, or a duplicate, which is only worth it to prevent a loss.
 pub(super) fn needs_recheck<P: Payload>(suspect: &Job<P>, backlog: &Backlog<P>) -> bool {
-    let would_be_lost = suspect.rule.on_error == OnError::Skip;
+    if suspect.is_rechecked || !suspect.is_limit(suspect.attempts().saturating_add(1)) {
+        return false;
+    }
+    if suspect.rule.on_error == OnError::Skip {
+        return candidates(suspect, backlog).next().is_some();
+    }
 
-    !suspect.is_rechecked
-        && suspect.is_limit(suspect.attempts().saturating_add(1))
-        && candidates(suspect, backlog).any(|job| job.early_confirmation.is_some())
-        && (would_be_lost || candidates(suspect, backlog).any(|job| job.early_confirmation.is_none()))
+    candidates(suspect, backlog).any(|job| job.early_confirmation.is_some())
+        && candidates(suspect, backlog).any(|job| job.early_confirmation.is_none())
 }
 
 fn candidates<'a, P: Payload>(suspect: &'a Job<P>, backlog: &'a Backlog<P>) -> impl Iterator<Item = &'a Job<P>> {
