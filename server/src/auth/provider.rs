@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use kubemq_runtime::Runtime;
+use kubemq_schema::file::without_bom;
 use reqwest::Certificate;
 
 use super::source::{FetchOptions, Source, fetch, load_file};
@@ -65,7 +66,7 @@ impl ProviderFiles {
 }
 
 async fn read_cas(path: &Path, runtime: &Runtime) -> Result<Vec<Certificate>, String> {
-    match Certificate::from_pem_bundle(load_file(path, runtime).await?.as_bytes()) {
+    match Certificate::from_pem_bundle(without_bom(&load_file(path, runtime).await?).as_bytes()) {
         Ok(cas) if !cas.is_empty() => Ok(cas),
         _ => Err(format!("{} must contain certificates in PEM format", path.display())),
     }
@@ -73,7 +74,7 @@ async fn read_cas(path: &Path, runtime: &Runtime) -> Result<Vec<Certificate>, St
 
 async fn read_token(path: &Path, runtime: &Runtime) -> Result<String, String> {
     let text = load_file(path, runtime).await?;
-    let token = text.trim();
+    let token = without_bom(&text).trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(format!("{} must contain one token and nothing else", path.display()));
     }

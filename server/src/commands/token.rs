@@ -99,7 +99,9 @@ impl CreateToken {
         };
         let key = match key {
             Source::Text(text) => text,
-            Source::File(path) => std::fs::read_to_string(&path)
+            Source::File(path) => std::fs::read(&path)
+                .map_err(|error| error.to_string())
+                .and_then(kubemq_schema::file::decode_exactly)
                 .map_err(|error| Failure::Failed(format!("{} cannot be read: {error}", path.display())))?,
             Source::Url(_) | Source::Provider(_) => {
                 return Err(Failure::Usage("pass the signing key with --key-file".to_owned()));

@@ -86,7 +86,7 @@ async fn the_url_of_the_keys_leaves_audience_and_issuer_checked() {
 async fn a_node_is_ready_only_with_the_keys_of_its_private_provider() {
     let files = SecurityFiles::create(&[]);
     let provider = private_provider(&files, Some("current"));
-    std::fs::write(files.path("bearer"), "current\n").unwrap();
+    std::fs::write(files.path("bearer"), "\u{feff}current\r\n").unwrap();
     let ca = format!("authentication.provider.caFile={}", files.path("ca.pem").display());
     let bearer = format!("authentication.provider.tokenFile={}", files.path("bearer").display());
     let mut server = Server::start_with(with_provider(&provider, &[&ca, &bearer])).await;
