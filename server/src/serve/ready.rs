@@ -34,8 +34,11 @@ pub(super) fn announce_when_ready(node: &Node, admission: Arc<Admission>, config
     let tasks = replica.runtime().tasks.clone();
     let task = async move {
         while admission.security.why_not_ready().is_some() {
+            replica.protections().set_incomplete(true);
             replica.runtime().clock.sleep(SECURITY_POLL_INTERVAL).await;
         }
+        replica.protections().set_incomplete(false);
+
         if let Some(membership) = admission.membership.get() {
             membership.admitted().await;
         }

@@ -257,3 +257,29 @@ async fn a_removed_node_sends_its_clients_away() {
     let output = kubemq_tests::operator::kubemq(&change).await;
     assert!(output.status.success(), "{output:?}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_its_policy_leaves_its_clients_and_the_leadership_to_another() {
+    let mut cluster = Cluster::start().await;
+    cluster.wait_until_healthy().await;
+    make_leader(&cluster, 0).await;
+
+    // The third node misses a write, so only the first can win the next election.
+    cluster.nodes[2].kill();
+    cluster.nodes[0].fill("work", &["stored"]).await;
+    cluster.nodes[..2].iter_mut().for_each(Server::kill);
+
+    let (_reserved, closed_port) = free_port();
+    let options = cluster.nodes[0].options();
+    options.arguments.push("--set=authorization.enable=true".to_owned());
+    options.arguments.push(format!("--set=authorization.url=http://127.0.0.1:{closed_port}"));
+    options.errors_expected = true;
+    cluster.nodes[0].launch();
+    cluster.nodes[2].restart().await;
+
+    let third_leads = async || (cluster.nodes[2].metric("kubemq_raft_leader") == 1.0).then_some(());
+    wait_until("the third node to lead", WAIT_TIMEOUT, third_leads).await;
+    cluster.nodes[0].wait_for_log("this node is out of service").await;
+    wait_for_finding(&cluster.nodes[2], "unhealthy_node", "its token keys or its policy").await;
+    cluster.nodes[2].wait_for_queue("work", &["stored"]).await;
+}

@@ -39,7 +39,7 @@ groups:
           summary: A follower does not keep up with the leader
           description: "The node with id {{ $labels.peer }} is {{ $value }} log entries behind."
       - alert: KubeMQNodeUnhealthy
-        expr: kubemq_node_problem{job=~".+", problem=~"lagging|unreachable|no_leader_connection|no_peer_connection"} == 1
+        expr: kubemq_node_problem{job=~".+", problem=~"lagging|unreachable|no_leader_connection|no_peer_connection|no_keys_or_policy"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -114,6 +114,7 @@ impl Monitor {
             are_reads_stalled: self.overdue_reads >= DISK_CHECKS,
             is_corrupt: self.replica.corruption().repairs().is_corrupt,
             is_disk_nearly_full: log.is_nearly_full(),
+            lacks_keys_or_policy: self.replica.protections().report().is_incomplete,
             lacks_quorum: status.is_leader() && !status.quorum_contact,
             is_catching_up: self.replica.why_not_serving() == Some(Outage::CatchingUp),
             unreachable: self.peers.unreachable(),
@@ -168,6 +169,15 @@ impl Monitor {
             tracing::warn!(
                 to = self.replica.name_of(successor),
                 "handing over leadership, because this node cannot read its disk"
+            );
+            self.hand_over(status.term, Some(successor));
+        } else if self.replica.outage() == Some(Outage::NoKeysOrPolicy)
+            && let Some(successor) = voters().find(|voter| health.is_healthy(*voter))
+        {
+            // Kafka clients connect to the leader.
+            tracing::warn!(
+                to = self.replica.name_of(successor),
+                "handing over leadership, because this node has not loaded its token keys or its policy"
             );
             self.hand_over(status.term, Some(successor));
         } else if self.replica.raft().cannot_replicate(self.stall_timeout) {

@@ -81,6 +81,8 @@ impl ServiceRule {
             ServiceState::OutOfService(Outage::NoLeader)
         } else if self.failover_for > CATCH_UP_TIMEOUT + extra_time {
             ServiceState::OutOfService(Outage::CatchingUp)
+        } else if own.lacks_keys_or_policy && has_substitute {
+            ServiceState::OutOfService(Outage::NoKeysOrPolicy)
         } else if self.lagging_for > LAG_CONFIRMATION_TIME && has_substitute {
             ServiceState::OutOfService(Outage::Lagging)
         } else if self.corrupt_for > OUT_OF_SERVICE_TIMEOUT && has_substitute {

@@ -65,7 +65,11 @@ impl From<Outage> for Unavailable {
         match outage {
             Outage::NoLeader => Self::NotLeader,
             Outage::DiskStalled => Self::DiskStalled,
-            Outage::CatchingUp | Outage::Lagging | Outage::Corrupt | Outage::NoPeerConnection => Self::CatchingUp,
+            Outage::CatchingUp
+            | Outage::Lagging
+            | Outage::Corrupt
+            | Outage::NoPeerConnection
+            | Outage::NoKeysOrPolicy => Self::CatchingUp,
         }
     }
 }

@@ -25,6 +25,8 @@ pub(crate) struct HealthReport {
     pub(crate) are_reads_stalled: bool,
     pub(crate) is_corrupt: bool,
     pub(crate) is_disk_nearly_full: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) lacks_keys_or_policy: bool,
     /// Whether it takes itself for the leader, but no majority confirms that.
     pub(crate) lacks_quorum: bool,
     /// Whether it is still catching up, long after a leader change.
@@ -55,17 +57,20 @@ pub enum HealthProblem {
     NoPeerConnection,
     /// It stores entries long after they were committed, or not at all.
     Lagging,
+    /// It has not loaded its token keys or its policy, so it serves no clients.
+    NoKeysOrPolicy,
 }
 
 impl HealthProblem {
     /// All problems.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::DiskStalled,
         Self::Corrupt,
         Self::Unreachable,
         Self::NoLeaderConnection,
         Self::NoPeerConnection,
         Self::Lagging,
+        Self::NoKeysOrPolicy,
     ];
 
     /// Returns the value of the metric's label.
@@ -78,6 +83,7 @@ impl HealthProblem {
             Self::NoLeaderConnection => "no_leader_connection",
             Self::NoPeerConnection => "no_peer_connection",
             Self::Lagging => "lagging",
+            Self::NoKeysOrPolicy => "no_keys_or_policy",
         }
     }
 
@@ -91,6 +97,7 @@ impl HealthProblem {
             Self::NoLeaderConnection => "it cannot connect to the leader",
             Self::NoPeerConnection => "its link to another follower is broken",
             Self::Lagging => "it does not keep up with the leader",
+            Self::NoKeysOrPolicy => "it has not loaded its token keys or its policy",
         }
     }
 }
@@ -140,6 +147,9 @@ impl ClusterHealth {
         }
         if report.is_some_and(|report| report.is_corrupt) {
             return Some(HealthProblem::Corrupt);
+        }
+        if report.is_some_and(|report| report.lacks_keys_or_policy) {
+            return Some(HealthProblem::NoKeysOrPolicy);
         }
         if self.is_unreachable(member) {
             return Some(HealthProblem::Unreachable);

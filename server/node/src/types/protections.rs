@@ -19,6 +19,8 @@ pub struct ProtectionReport {
     pub policy_checksum: Option<u32>,
     /// The bindings that accept messages from anyone on the network, although the broker authenticates its clients.
     pub open_bindings: BTreeSet<String>,
+    /// Whether the node cannot admit any client, because it has no token keys or no policy yet.
+    pub is_incomplete: bool,
 }
 
 /// A file or URL that is unreadable or invalid.
@@ -54,6 +56,11 @@ impl ProtectionStatus {
     /// Sets [`ProtectionReport::open_bindings`].
     pub fn set_open_bindings(&self, names: BTreeSet<String>) {
         self.0.lock().open_bindings = names;
+    }
+
+    /// Sets [`ProtectionReport::is_incomplete`].
+    pub fn set_incomplete(&self, is_incomplete: bool) {
+        self.0.lock().is_incomplete = is_incomplete;
     }
 
     /// Returns the current state.

@@ -35,6 +35,8 @@ pub enum Outage {
     Corrupt,
     /// Its subscribers would miss what is published at another follower.
     NoPeerConnection,
+    /// It cannot check tokens or permissions yet.
+    NoKeysOrPolicy,
 }
 
 impl fmt::Display for Outage {
@@ -45,6 +47,7 @@ impl fmt::Display for Outage {
             Self::DiskStalled => HealthProblem::DiskStalled.description(),
             Self::Lagging => HealthProblem::Lagging.description(),
             Self::NoPeerConnection => HealthProblem::NoPeerConnection.description(),
+            Self::NoKeysOrPolicy => HealthProblem::NoKeysOrPolicy.description(),
             Self::Corrupt => HealthProblem::Corrupt.description(),
         })
     }
