@@ -84,7 +84,8 @@ fn set_zero(socket: RawFd) {
     unsafe { libc::setsockopt(socket, libc::SOL_SOCKET, libc::SO_LINGER, (&raw const linger).cast(), length) };
 }
 
-#[cfg(all(test, feature = "http", feature = "sql"))]
+#[cfg(all(feature = "http", feature = "sql"))]
+#[cfg(test)]
 mod tests {
     use std::time::Duration;
 
