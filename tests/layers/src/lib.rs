@@ -8,6 +8,8 @@
 
 #![cfg(test)]
 
+mod selects;
+
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 

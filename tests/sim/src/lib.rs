@@ -16,8 +16,11 @@ pub mod openraft_watch;
 pub mod oracle;
 pub mod raft_scenario;
 pub mod run;
+pub mod runner;
 pub mod seeds;
 pub mod slowness;
 pub mod stored_events;
+#[cfg(test)]
+mod tests;
 pub mod tripwire;
 pub mod world;

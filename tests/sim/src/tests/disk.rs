@@ -3,9 +3,10 @@
 use std::path::Path;
 use std::time::Duration;
 
-use kubemq_sim::disk::{DiskFaults, SimDisk};
-use kubemq_sim::world::{Order, Simulation};
 use kubemq_storage::fs::{Disk, MemoryDisk};
+
+use crate::disk::{DiskFaults, SimDisk};
+use crate::world::{Order, Simulation};
 
 /// Writes and syncs `a`, writes `b` without a sync, and loses power. Returns which calls succeeded, the surviving data,
 /// and the elapsed time.

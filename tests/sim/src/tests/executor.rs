@@ -6,10 +6,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use kubemq_runtime::OnFailure;
 use kubemq_runtime::sync::{mpsc, watch};
-use kubemq_sim::openraft_runtime::SimRuntime;
-use kubemq_sim::world::{Order, Simulation, World};
 use openraft::AsyncRuntime;
 use parking_lot::Mutex;
+
+use crate::openraft_runtime::SimRuntime;
+use crate::world::{Order, Simulation, World};
 
 const MINUTE: Duration = Duration::from_secs(60);
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kubemq_sim::tripwire;
-use kubemq_sim::world::{Order, Simulation};
+use crate::tripwire;
+use crate::world::{Order, Simulation};
 
 fn run_at(node: usize, work: impl FnOnce() + Send + 'static) -> Result<(), String> {
     tripwire::arm();

@@ -1,4 +1,4 @@
-//! Source code rules that clippy cannot check.
+//! Checks that every `select!` is biased. A random choice of branch would keep the simulation from replaying a seed.
 
 use std::path::{Path, PathBuf};
 

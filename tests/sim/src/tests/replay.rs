@@ -2,26 +2,40 @@
 
 use std::process::Command;
 
-use kubemq_sim::nodes_scenario::rules;
-use kubemq_sim::run::{PlantedBug, RunConfig, Scenario, run};
+use crate::nodes_scenario::rules;
+use crate::run::{PlantedBug, RunConfig, Scenario};
+use crate::runner::run_on_new_thread;
 
 const SECONDS: u64 = 5;
+/// Tells `print_hash` what to run: a scenario's name and a seed.
+const RUN_VARIABLE: &str = "KUBEMQ_SIM_RUN";
 
-/// Runs on a new thread, as the command line does.
 fn hash(scenario: Scenario, seed: u64) -> u64 {
-    #[expect(clippy::disallowed_methods, reason = "the test itself is not simulated")]
-    let report = std::thread::spawn(move || run(&RunConfig::new(scenario, seed, SECONDS))).join().unwrap();
+    let report = run_on_new_thread(&RunConfig::new(scenario, seed, SECONDS)).unwrap();
     assert!(report.failure.is_none(), "{:?}", report.failure);
     report.hash
 }
 
 fn hash_in_subprocess(scenario: Scenario, seed: u64) -> u64 {
-    let arguments =
-        ["run", "--seed", &seed.to_string(), "--seconds", &SECONDS.to_string(), "--scene", &scenario.to_string()];
-    let output = Command::new(env!("CARGO_BIN_EXE_kubemq-sim")).args(arguments).output().unwrap();
+    let output = Command::new(std::env::current_exe().unwrap())
+        .args(["--exact", "tests::replay::print_hash", "--ignored", "--nocapture"])
+        .env(RUN_VARIABLE, format!("{scenario} {seed}"))
+        .output()
+        .unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
     let text = String::from_utf8(output.stdout).unwrap();
-    let hash = text.split("hash ").nth(1).and_then(|rest| rest.split(',').next());
-    u64::from_str_radix(hash.unwrap(), 16).unwrap()
+    let hash = text.split("hash=").nth(1).and_then(|rest| rest.lines().next());
+    hash.unwrap().parse().unwrap()
+}
+
+#[test]
+#[ignore = "the subprocess of the other tests"]
+fn print_hash() {
+    let run = std::env::var(RUN_VARIABLE).unwrap();
+    let (name, seed) = run.split_once(' ').unwrap();
+
+    println!("hash={}", hash(Scenario::from_name(name).unwrap(), seed.parse().unwrap()));
 }
 
 #[test]
@@ -60,8 +74,7 @@ fn first_failure(planted_bug: PlantedBug, scenario: Scenario, seeds: u64, second
 }
 
 fn failure_of(config: RunConfig) -> Option<String> {
-    #[expect(clippy::disallowed_methods, reason = "the test itself is not simulated")]
-    let report = std::thread::spawn(move || run(&config)).join().unwrap();
+    let report = run_on_new_thread(&config).unwrap();
     report.failure.map(|failure| failure.reason)
 }
 

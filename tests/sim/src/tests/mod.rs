@@ -1,0 +1,16 @@
+//! The tests of the simulation as a whole. They can share a process because the simulated world and the tripwires keep
+//! their state per thread.
+
+mod disk;
+mod executor;
+mod replay;
+mod tripwire;
+
+use crate::runner::SeedRunner;
+
+#[test]
+fn the_checked_in_seeds_pass() {
+    let passed = SeedRunner::default().run_checked_in(None).unwrap();
+
+    assert!(passed, "a line with FAILED above gives the reason");
+}
