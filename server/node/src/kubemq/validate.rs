@@ -154,7 +154,7 @@ fn reference(request: &StreamQueueMessagesRequest) -> Result<u64, Rejection> {
 
 /// The parameters of a valid Get.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Get {
+pub(super) struct GetParameters {
     /// The maximum number of messages to return.
     pub(super) max: usize,
     /// How long to wait for them.
@@ -166,7 +166,7 @@ pub(super) struct Get {
 /// # Errors
 ///
 /// 101, 120, 121.
-pub(super) fn get(request: &QueuesDownstreamRequest, limits: &QueueLimits) -> Result<Get, Rejection> {
+pub(super) fn get(request: &QueuesDownstreamRequest, limits: &QueueLimits) -> Result<GetParameters, Rejection> {
     if request.client_id.is_empty() {
         return Err(Rejection::EmptyClientId);
     }
@@ -176,7 +176,7 @@ pub(super) fn get(request: &QueuesDownstreamRequest, limits: &QueueLimits) -> Re
         Ok(0) | Err(_) => limits.default_max_items,
         Ok(max) => max,
     };
-    Ok(Get { max, wait: Duration::from_millis(u64::try_from(request.wait_timeout).unwrap_or(0)) })
+    Ok(GetParameters { max, wait: Duration::from_millis(u64::try_from(request.wait_timeout).unwrap_or(0)) })
 }
 
 /// Checks that a request is a command or a query: 206.

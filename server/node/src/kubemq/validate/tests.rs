@@ -356,7 +356,7 @@ fn gets_report_the_first_error_and_fill_in_defaults() {
         wait_timeout,
         ..QueuesDownstreamRequest::default()
     };
-    let get_of = |max, millis| Ok(Get { max, wait: Duration::from_millis(millis) });
+    let get_of = |max, millis| Ok(GetParameters { max, wait: Duration::from_millis(millis) });
     let rows = [
         (request("c", "q", 10, 2500), get_of(10, 2500)),
         (request("c", "q", 10, 1), get_of(10, 1)),
