@@ -93,10 +93,7 @@ pub fn example() -> String {
             }
             match key.default {
                 "" => text.push_str(&format!("{indent}# {leaf}:\n")),
-                // Stating this default turns a check off, which a copy of the example must not do.
-                default if key.name == keys::REQUIRE_CLIENT_ID.name => {
-                    text.push_str(&format!("{indent}# {leaf}: {default}\n"));
-                }
+                default if is_commented_out(key) => text.push_str(&format!("{indent}# {leaf}: {default}\n")),
                 // Quote it, because YAML reads a value that ends in a colon as a key.
                 default if default.ends_with(':') => text.push_str(&format!("{indent}{leaf}: \"{default}\"\n")),
                 default => text.push_str(&format!("{indent}{leaf}: {default}\n")),
@@ -104,6 +101,12 @@ pub fn example() -> String {
         }
     }
     text
+}
+
+/// Returns whether a copy of the example must not state this key's default. Stating `requireClientId` turns a check off,
+/// and stating `protocol` would hold a cluster back after its next upgrade.
+fn is_commented_out(key: &Key) -> bool {
+    [keys::REQUIRE_CLIENT_ID.name, keys::PROTOCOL.name].contains(&key.name)
 }
 
 fn wrap(text: &str, width: usize) -> Vec<String> {
@@ -138,8 +141,11 @@ mod tests {
         let values = |config: &Config| -> Vec<_> { listing(config).into_iter().map(|line| line.value).collect() };
         assert_eq!(values(&read), values(&bare));
         let from_file = listing(&read).iter().filter(|line| line.origin.starts_with("file ")).count();
-        let is_stated = |key: &&Key| !key.default.is_empty() && key.name != keys::REQUIRE_CLIENT_ID.name;
+        let is_stated = |key: &&Key| !key.default.is_empty() && !is_commented_out(key);
         assert_eq!(from_file, keys::all().filter(is_stated).count());
+
+        let protocol = listing(&read).into_iter().find(|line| line.key == "cluster.protocol").unwrap();
+        assert!(!protocol.origin.starts_with("file "), "a copy of the example would pin the protocol");
     }
 
     #[test]
