@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, JoinGroupRequest, MetadataRequest};
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
 
@@ -74,23 +75,42 @@ async fn a_failover_keeps_producer_sequences_groups_and_waiting_fetches() {
     wait_until("an offline replica", WAIT_TIMEOUT, is_under_replicated).await;
 }
 
+/// Returns the port of each broker id that a node lists for this client software, if there are `count` of them.
+async fn broker_ports(address: &str, software: &str, count: usize) -> Option<BTreeMap<i32, i32>> {
+    let mut kafka = Connection::open(address).await;
+    kafka.try_call(3, &ApiVersionsRequest::default().with_client_software_name(text(software))).await?;
+
+    let brokers = kafka.try_call(12, &metadata_request("orders")).await?.brokers;
+    let ports: BTreeMap<i32, i32> = brokers.iter().map(|broker| (broker.node_id.0, broker.port)).collect();
+    (ports.len() == count).then_some(ports)
+}
+
+#[tokio::test]
+async fn a_restored_cluster_lists_no_broker_of_the_original() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup").display().to_string();
+    let original = KafkaCluster::start(&[]).await;
+    wait_until("three brokers", WAIT_TIMEOUT, async || broker_ports(&original.addresses[0], "tool", 3).await).await;
+    original.cluster.wait_until_healthy().await;
+    original.cluster.nodes[0].manage(&["backup", "save", &file]).await;
+
+    let mut restored = KafkaCluster::prepare(&[]);
+    let data = restored.cluster.nodes[0].data();
+    printed(&kubemq(&["backup", "restore", &file, "--data", data.to_str().unwrap()]).await, 0);
+    restored.cluster.start_all().await;
+
+    // librdkafka is also told of removed brokers, and would connect to them.
+    let list = async || broker_ports(&restored.addresses[0], "librdkafka", 3).await;
+    let ports = wait_until("three brokers", WAIT_TIMEOUT, list).await;
+    for port in ports.values() {
+        assert!(restored.addresses.contains(&format!("127.0.0.1:{port}")), "{port} is not a port of this cluster");
+    }
+}
+
 #[tokio::test]
 async fn brokers_keep_their_ids_when_the_leader_is_removed() {
     let KafkaCluster { cluster, addresses, .. } = &KafkaCluster::start(&[]).await;
-    let list = async |node: usize, software: &str, count: usize| {
-        let mut kafka = Connection::open(&addresses[node]).await;
-        kafka.try_call(3, &ApiVersionsRequest::default().with_client_software_name(text(software))).await?;
-
-        let brokers = kafka.try_call(12, &metadata_request("orders")).await?.brokers;
-        let ports: BTreeMap<i32, i32> = brokers.iter().map(|broker| (broker.node_id.0, broker.port)).collect();
-        (ports.len() == count).then_some(ports)
-    };
-
-    // In a new cluster, the ids can change until the leader has saved them. It commits that before it hands over.
-    wait_until("three brokers", WAIT_TIMEOUT, async || list(0, "tool", 3).await).await;
-    cluster.wait_until_healthy().await;
-    make_leader(cluster, (cluster.leader().await + 1) % 3).await;
-
+    let list = async |node: usize, software: &str, count: usize| broker_ports(&addresses[node], software, count).await;
     let mut before = wait_until("three brokers", WAIT_TIMEOUT, async || list(0, "tool", 3).await).await;
     let first = addresses.iter().position(|address| address.ends_with(&format!(":{}", before[&1]))).unwrap();
     let survivor = (first + 1) % 3;

@@ -58,12 +58,18 @@ struct KafkaCluster {
 
 impl KafkaCluster {
     async fn start(settings: &[&str]) -> Self {
+        let mut prepared = Self::prepare(settings);
+        prepared.cluster.start_all().await;
+        prepared
+    }
+
+    fn prepare(settings: &[&str]) -> Self {
         let ports = [(); 3].map(|()| free_port());
         let options = |node: usize| {
             let port = format!("kafka.port={}", ports[node].1);
             with_kafka(Options::default(), &[settings, &[&port]].concat())
         };
-        let cluster = Cluster::start_each(options).await;
+        let cluster = Cluster::prepare(options);
         let addresses = ports.each_ref().map(|(_, port)| format!("127.0.0.1:{port}"));
         Self { cluster, addresses, _reserved_ports: ports.map(|(socket, _)| socket) }
     }
