@@ -718,21 +718,28 @@ func concurrentReceivers(w *world) {
 	defer second.Close()
 	w.fill(first, w.queue, texts(1, 200)...)
 	bodies := make(chan []string, 2)
-	for _, client := range []*kubemq.Client{first, second} {
-		go func() {
-			var all []string
-			for {
-				response, err := client.NewReceiveQueueMessagesRequest().SetChannel(w.queue).SetMaxNumberOfMessages(7).
-					SetWaitTimeSeconds(1).Send(w.ctx)
-				if err != nil || response.IsError || len(response.Messages) == 0 {
-					bodies <- all
-					return
-				}
-				all = append(all, bodiesOf(response.Messages)...)
+	drain := func(client *kubemq.Client) {
+		var all []string
+		for {
+			response, err := client.NewReceiveQueueMessagesRequest().SetChannel(w.queue).SetMaxNumberOfMessages(7).
+				SetWaitTimeSeconds(1).Send(w.ctx)
+			if err != nil || response.IsError || len(response.Messages) == 0 {
+				bodies <- all
+				return
 			}
-		}()
+			all = append(all, bodiesOf(response.Messages)...)
+		}
 	}
-	together := append(<-bodies, <-bodies...)
+
+	// A receive can come back empty during a failover, so an incomplete round is repeated.
+	var together []string
+	for round := 0; round < 10 && len(together) < 200; round++ {
+		go drain(first)
+		go drain(second)
+		together = append(together, <-bodies...)
+		together = append(together, <-bodies...)
+	}
+
 	expected := texts(1, 200)
 	slices.Sort(together)
 	slices.Sort(expected)

@@ -98,7 +98,11 @@ async function concurrentReceivers(w) {
       found.push(...bodies(messages));
     }
   };
-  const found = (await Promise.all(clients.map(drain))).flat();
+  // A receive can come back empty during a failover, so an incomplete round is repeated.
+  const found = [];
+  for (let round = 0; round < 10 && found.length < 200; round++) {
+    found.push(...(await Promise.all(clients.map(drain))).flat());
+  }
   same(found.sort(), texts(1, 200).sort());
 }
 

@@ -107,7 +107,12 @@ async def concurrent_receivers(w):
 
     async with w.queues("one") as first, w.queues("two") as second:
         await w.fill(first, w.channel, *texts(1, 200))
-        found = sum(await asyncio.gather(drain(first), drain(second)), [])
+        # A receive can come back empty during a failover, so an incomplete round is repeated.
+        found = []
+        for _ in range(10):
+            found += sum(await asyncio.gather(drain(first), drain(second)), [])
+            if len(found) >= 200:
+                break
         check(sorted(found) == sorted(texts(1, 200)), found)
 
 
@@ -269,7 +274,8 @@ async def poll_dead_letter(w):
             message = kubemq.QueueMessage(
                 channel=w.channel, body=body.encode(), max_receive_count=2, max_receive_queue=dead
             )
-            check(not (await call(client.send_queue_message, message)).is_error)
+            result = await call(client.send_queue_message, message)
+            check(not result.is_error, result.error)
         for _ in range(2):
             await call((await w.polls(client, w.channel, *texts(1, 3))).reject_all)
         response = await w.polls(client, dead, *texts(1, 3))

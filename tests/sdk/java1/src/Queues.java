@@ -137,13 +137,13 @@ final class Queues {
 
     private static void concurrentReceivers(World w) throws Exception {
         w.fill(w.queue(), World.texts(1, 200));
-        List<CompletableFuture<List<String>>> receivers = new ArrayList<>();
-        for (String client : List.of("one", "two")) {
-            receivers.add(CompletableFuture.supplyAsync(() -> drain(w, client)));
-        }
+        // A receive can come back empty during a failover, so an incomplete round is repeated.
         List<String> found = new ArrayList<>();
-        for (CompletableFuture<List<String>> receiver : receivers) {
-            found.addAll(receiver.get());
+        for (int round = 0; round < 10 && found.size() < 200; round++) {
+            CompletableFuture<List<String>> first = CompletableFuture.supplyAsync(() -> drain(w, "one"));
+            CompletableFuture<List<String>> second = CompletableFuture.supplyAsync(() -> drain(w, "two"));
+            found.addAll(first.get());
+            found.addAll(second.get());
         }
         World.same(found.stream().sorted().toList(), World.texts(1, 200).stream().sorted().toList());
     }

@@ -141,18 +141,27 @@ async fn duplicate_client_ids(w: World) {
 async fn concurrent_receivers(w: World) {
     let (first, second) = (w.client_named("one").await, w.client_named("two").await);
     w.fill(&first, &w.channel, &texts(1, 200)).await;
-    let drain = async |client: KubemqClient| {
+    let drain = async |client: &KubemqClient| {
         let mut found = Vec::new();
         loop {
-            let messages = w.take(&client, &w.channel, 7, 1).await;
+            let messages = w.take(client, &w.channel, 7, 1).await;
             if messages.is_empty() {
                 return found;
             }
             found.extend(bodies(&messages));
         }
     };
-    let (mut found, other) = tokio::join!(drain(first), drain(second));
-    found.extend(other);
+
+    // A receive can come back empty during a failover, so an incomplete round is repeated.
+    let mut found = Vec::new();
+    for _ in 0..10 {
+        let (of_first, of_second) = tokio::join!(drain(&first), drain(&second));
+        found.extend(of_first.into_iter().chain(of_second));
+        if found.len() >= 200 {
+            break;
+        }
+    }
+
     let mut expected = texts(1, 200);
     expected.sort();
     found.sort();
