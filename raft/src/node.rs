@@ -386,7 +386,7 @@ impl Node {
             return stream::once(std::future::ready(Err(error))).boxed();
         }
         match channel {
-            StreamKind::Append => self.0.engine.append(self.pace_by_disk_space(requests)),
+            StreamKind::Append => self.append_paced(requests),
             StreamKind::Snapshot => self.receive_snapshot(requests),
             StreamKind::Link => {
                 let error = PeerError::Rejected("the consensus layer does not handle client links".to_owned());

@@ -1,36 +1,80 @@
 //! Slows down replication to a follower whose disk is nearly full, so that it reclaims space as fast as it fills it. A
 //! follower that catches up receives in seconds what the leader wrote, and reclaimed, over hours.
 
-use std::sync::Arc;
-
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, stream};
+use kubemq_runtime::sync::{mpsc, watch};
+use kubemq_storage::log::Log;
 
 use super::Node;
-use crate::machine::reclaim::reclaim_now;
-use crate::network::Replies;
+use crate::machine::reclaim::{SnapshotRequest, reclaim_now};
+use crate::network::{PeerFrame, Replies};
+use crate::options::WINDOW_BYTES;
+
+/// With less free space, the entries that were received but not yet written could fill the disk.
+const MIN_UNPACED_FREE_BYTES: u64 = 2 * WINDOW_BYTES as u64;
 
 impl Node {
-    /// On a nearly full disk, reclaims space after each half segment of entries before it passes on more.
-    pub(super) fn pace_by_disk_space(&self, frames: Replies) -> Replies {
-        let shared = Arc::clone(&self.0.shared);
-        let requests = self.0.requests.clone();
-        let mut bytes = 0;
+    /// Appends the leader's entries no faster than the disk has space for them.
+    pub(super) fn append_paced(&self, requests: Replies) -> Replies {
+        let (response_count, responses) = watch::channel(0);
+        let log = self.0.shared.log.clone();
+        let pacer = Pacer { log, maintenance: self.0.requests.clone(), bytes: 0, requests: 0, responses };
 
-        let paced = frames.then(move |frame| {
-            bytes += frame.iter().flat_map(|frame| &frame.bodies).map(|body| body.len() as u64).sum::<u64>();
-            let is_due = bytes >= shared.log.segment_bytes() / 2 && shared.log.is_nearly_full();
-            let requests = is_due.then(|| requests.clone());
-            if is_due {
-                bytes = 0;
+        let paced = stream::unfold((requests, pacer), |(mut requests, mut pacer)| async move {
+            let request = requests.next().await?;
+            if let Ok(frame) = &request {
+                pacer.admit(frame).await;
             }
-
-            async move {
-                if let Some(requests) = requests {
-                    reclaim_now(&requests).await;
-                }
-                frame
-            }
+            Some((request, (requests, pacer)))
         });
-        paced.boxed()
+
+        let mut count = 0;
+        let counted = self.0.engine.append(paced.boxed()).inspect(move |_| {
+            count += 1;
+            response_count.send(count);
+        });
+        counted.boxed()
+    }
+}
+
+/// Holds back the requests of one replication stream.
+struct Pacer {
+    log: Log,
+    maintenance: mpsc::Sender<SnapshotRequest>,
+    /// The size of the entries since the last wait.
+    bytes: u64,
+    /// How many requests were passed on.
+    requests: u64,
+    /// How many of those have a response, and so are on disk.
+    responses: watch::Receiver<u64>,
+}
+
+impl Pacer {
+    /// Returns when this request may be passed on. If space is short, that takes a wait for each half segment of entries.
+    async fn admit(&mut self, frame: &PeerFrame) {
+        if frame.is_progress() {
+            return;
+        }
+
+        self.bytes += frame.bodies.iter().map(|body| body.len() as u64).sum::<u64>();
+        if self.bytes >= self.log.segment_bytes() / 2 && self.is_short_of_space() {
+            self.bytes = 0;
+            self.make_space().await;
+        }
+        self.requests += 1;
+    }
+
+    fn is_short_of_space(&self) -> bool {
+        self.log.is_nearly_full() || self.log.free_bytes().is_some_and(|free| free < MIN_UNPACED_FREE_BYTES)
+    }
+
+    async fn make_space(&mut self) {
+        // The free space does not show the earlier entries until they are written. An error means that the stream has ended.
+        let requests = self.requests;
+        let written = self.responses.wait_for(|responses| *responses >= requests).await;
+
+        if written.is_ok() && self.log.is_nearly_full() {
+            reclaim_now(&self.maintenance).await;
+        }
     }
 }

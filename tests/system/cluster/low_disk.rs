@@ -4,6 +4,7 @@
 use kubemq_tests::api::Api;
 use kubemq_tests::cluster::{Cluster, take_all};
 use kubemq_tests::operator::{kubemq, printed};
+use kubemq_tests::shim::slow_disk;
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, wait_until};
@@ -15,6 +16,7 @@ const MIB: u64 = 1 << 20;
 /// With the reserves and the next segment, this fills 80% of the disk.
 const BACKLOG_MIB: usize = 50;
 const DISK_BYTES: u64 = 80 * MIB;
+const FLUSH_MILLISECONDS: i64 = 20;
 
 /// Sends one MiB to `queue`.
 async fn send(client: &Client, queue: &str) {
@@ -79,6 +81,23 @@ async fn a_returning_node_replays_more_log_than_its_disk_has_space_for() {
     let (mut cluster, kept) = with_outdated_node(&disk).await;
 
     cluster.nodes[2].launch();
+
+    assert_catches_up(&mut cluster, &kept).await;
+}
+
+/// The leader sends more entries ahead than this disk's reserve holds, and slow flushes let them pile up.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_returning_node_with_slow_flushes_accepts_no_more_than_it_has_space_for() {
+    let disk = SmallDisk::new(DISK_BYTES).unwrap();
+    let (mut cluster, kept) = with_outdated_node(&disk).await;
+    let flushes = slow_disk();
+    flushes.set(FLUSH_MILLISECONDS);
+
+    cluster.nodes[2].options().environment = flushes.environment();
+    cluster.nodes[2].launch();
+    cluster.nodes[2].wait_ready().await;
+    flushes.set(0);
 
     assert_catches_up(&mut cluster, &kept).await;
 }
