@@ -35,7 +35,7 @@ impl FailingDisk {
 
     /// Lets the backing file grow, and discards the writes that it did not persist.
     fn heal(&self) {
-        run("umount", [], [self.mounted()]);
+        self.unmount();
         run("mount", ["-o", "remount,size=1G"], [self.memory()]);
         // The journal was aborted, so the file system may mount read-only at first. Mounting it repairs it.
         for _ in 0..10 {
@@ -43,9 +43,17 @@ impl FailingDisk {
             if std::fs::write(self.mounted().join("well"), "").is_ok() {
                 return;
             }
-            run("umount", [], [self.mounted()]);
+            self.unmount();
         }
         panic!("the disk is still read-only");
+    }
+
+    /// A mount namespace that another test has created meanwhile has a copy of the mount, which would keep the failed
+    /// file system alive. Removing the mount point unmounts those copies too.
+    fn unmount(&self) {
+        run("umount", [], [self.mounted()]);
+        std::fs::remove_dir(self.mounted()).expect("to remove the mount point");
+        std::fs::create_dir(self.mounted()).expect("a directory");
     }
 
     fn memory(&self) -> PathBuf {
@@ -65,7 +73,7 @@ impl Drop for FailingDisk {
     fn drop(&mut self) {
         for dir in [self.mounted(), self.memory()] {
             // The directory is not mounted if the test failed early.
-            Command::new("umount").arg(dir).status().ok();
+            Command::new("umount").arg("--lazy").arg(dir).status().ok();
         }
     }
 }

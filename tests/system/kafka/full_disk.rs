@@ -1,6 +1,7 @@
 //! Guarantee: when stored events have filled the disk, new subscribers and groups read them. The overview warns before
 //! that, and its advice frees the space.
 
+use kubemq_runtime::Random;
 use kubemq_tests::api::Api;
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::stored::{from_first, stored};
@@ -17,12 +18,20 @@ const KAFKA_STORAGE_ERROR: i16 = 56;
 test_on_file_systems!(new_consumers_read_a_full_disk_and_the_advice_frees_it);
 test_on_file_systems!(transactions_end_and_producers_are_fenced_on_a_full_disk);
 
+/// Returns a body that packing cannot shrink. A node packs early when its disk runs low, which would free the space again.
+fn incompressible_body(random: &Random) -> Vec<u8> {
+    let mut body = vec![0; 200_000];
+    random.fill(&mut body);
+    body
+}
+
 async fn new_consumers_read_a_full_disk_and_the_advice_frees_it(disk: SmallDisk) {
     let options = Options { data: Some(disk.path().join("data")), errors_expected: true, ..Options::default() };
     let server = Server::start_with(with_kafka(options, &["store.segmentSize=1MiB"])).await;
     let client = Client::connect(&server.grpc()).await;
     let api = Api::of(&server);
-    let store = async || client.store_event(stored("history", vec![7; 200_000])).await.sent;
+    let random = Random::from_seed(1);
+    let store = async || client.store_event(stored("history", incompressible_body(&random))).await.sent;
     assert!(!api.get("/overview").await.to_string().contains("disk_full"));
 
     let reserve = (disk.total_bytes().unwrap() / 20).max(4 * MIB);
@@ -57,7 +66,8 @@ async fn transactions_end_and_producers_are_fenced_on_a_full_disk(disk: SmallDis
     producer.send("t", 0, &["kept"]).await;
 
     let client = Client::connect(&server.grpc()).await;
-    while client.store_event(stored("history", vec![7; 200_000])).await.sent {}
+    let random = Random::from_seed(1);
+    while client.store_event(stored("history", incompressible_body(&random))).await.sent {}
 
     assert_eq!(producer.try_send("t", 0, &["rejected"]).await, Err(KAFKA_STORAGE_ERROR));
     assert_eq!(producer.end(true).await, 0);
