@@ -180,7 +180,7 @@ func queryLarge(w *world) {
 	defer client.Close()
 	i := w.respondToQueries(client, w.queue, "")
 	w.queriesReady(client, i)
-	response, err := w.query(client, large, 10*time.Second)
+	response, err := w.query(client, large, waitTimeout)
 	must(err)
 	check(string(response.Body) == "answer to "+large, "the response body changed")
 	until("the query", func() bool { return len(i.all()) > 0 })
