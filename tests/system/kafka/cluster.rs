@@ -86,7 +86,7 @@ async fn broker_ports(address: &str, software: &str, count: usize) -> Option<BTr
 }
 
 #[tokio::test]
-async fn a_restored_cluster_lists_no_broker_of_the_original() {
+async fn a_restored_cluster_lists_only_its_own_brokers() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup").display().to_string();
     let original = KafkaCluster::start(&[]).await;
