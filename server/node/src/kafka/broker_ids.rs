@@ -55,7 +55,9 @@ impl BrokerIds {
         let taken: BTreeSet<i32> = self.entries.iter().map(|entry| entry.id).collect();
         let free = (1..i32::MAX).filter(|id| !taken.contains(id));
         self.entries.extend(free.zip(addresses).map(|(id, address)| Entry { id, address, removed_at: None }));
-        self.entries.sort_unstable_by_key(|entry| entry.id);
+
+        // The ids depend on the order in which the nodes started, but the list that clients get does not.
+        self.entries.sort_unstable_by(|one, other| one.address.cmp(&other.address));
     }
 
     pub(super) fn current(&self) -> impl Iterator<Item = Broker> {
@@ -126,10 +128,10 @@ mod tests {
         let mut ids = BrokerIds::default();
         assert_eq!(update(&mut ids, "dcb", 0), ["1b", "2c", "3d"]);
         assert_eq!(update(&mut ids, "cd", 1), ["2c", "3d"]);
-        assert_eq!(update(&mut ids, "acd", 60), ["2c", "3d", "4a"]);
+        assert_eq!(update(&mut ids, "acd", 60), ["4a", "2c", "3d"]);
         assert_eq!(ids.removed().count(), 1);
 
-        assert_eq!(update(&mut ids, "acde", 61), ["1e", "2c", "3d", "4a"]);
+        assert_eq!(update(&mut ids, "acde", 61), ["4a", "2c", "3d", "1e"]);
         assert_eq!(ids.removed().count(), 0);
     }
 
