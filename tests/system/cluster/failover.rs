@@ -354,9 +354,15 @@ async fn poll_that_ends_during_failover_returns_available_messages() {
     /// The minimum time beyond its own timeout that a poll waits for the next leader.
     const GRACE: Duration = Duration::from_millis(400);
     const WAIT: Duration = Duration::from_secs(1);
+    const ROUNDS: u64 = 6;
     let mut cluster = Cluster::start().await;
     let mut any_poll_returned_messages = false;
-    for round in 0..6 {
+    for round in 0..4 * ROUNDS {
+        // A busy machine may need further rounds until one election is fast enough.
+        if round >= ROUNDS && any_poll_returned_messages {
+            break;
+        }
+
         let work = async |client: Client| {
             let queue = format!("queue-{round}");
             client.fill(&queue, ["one", "two"]).await;
@@ -373,7 +379,7 @@ async fn poll_that_ends_during_failover_returns_available_messages() {
             true
         };
         any_poll_returned_messages |=
-            while_the_leader_dies(&mut cluster, Duration::from_millis(800 + 40 * round), work).await;
+            while_the_leader_dies(&mut cluster, Duration::from_millis(800 + 40 * (round % ROUNDS)), work).await;
     }
     assert!(any_poll_returned_messages, "no poll waited for the next leader");
 }

@@ -27,12 +27,12 @@ async fn stored_events_are_kept_by_age_number_and_size() {
     let client = Client::connect(&server.grpc()).await;
 
     client.store("kept", 1..=30).await;
-    client.store("few", 1..=30).await;
     for _ in 0..100 {
         assert!(client.store_event(stored("small", vec![7; 2048])).await.sent);
     }
-    client.store("aged.a", 1..=5).await;
-    // This subscriber reads before most events are trimmed, and disconnects before its offset is saved.
+
+    // This subscriber reads while the channel is within its limit, and disconnects before its offset is saved.
+    client.store("few", 1..=10).await;
     let address = server.grpc();
     let gone = run_and_disconnect(async move || {
         let client = Client::connect(&address).await;
@@ -40,6 +40,9 @@ async fn stored_events_are_kept_by_age_number_and_size() {
         (early.sequences(2).await, (early, client))
     });
     assert_eq!(gone.await, [1, 2]);
+    client.store("few", 11..=30).await;
+
+    client.store("aged.a", 1..=5).await;
     // The next events are still within retention at the first trim after fifteen seconds, whenever it runs.
     sleep(Duration::from_secs(13)).await;
     client.store("aged.a", 6..=8).await;

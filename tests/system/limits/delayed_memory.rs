@@ -58,8 +58,11 @@ async fn delayed_messages_beyond_the_memory_limit_arrive_in_order_and_never_earl
     server.restart().await;
     assert!(server.metric("kubemq_index_memory_bytes") < MIB, "startup must stay within the memory limit");
     let client = Client::connect(&server.grpc()).await;
-    let waiting = server.metric("kubemq_timers") + server.metric("kubemq_messages_pending");
-    assert_eq!(waiting, MESSAGES as f64, "every message is either delayed or due");
+
+    // A message that falls due between the two scrapes is counted twice.
+    let waiting = || server.metric("kubemq_timers") + server.metric("kubemq_messages_pending");
+    let has_all = async || (waiting() == MESSAGES as f64).then_some(());
+    wait_until("every message to be either delayed or due", EVICTION_TIMEOUT, has_all).await;
 
     let (mut last, mut seen) = ((0, 0), vec![false; MESSAGES]);
     while !seen.iter().all(|seen| *seen) {
