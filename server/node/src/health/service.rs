@@ -78,7 +78,8 @@ impl ServiceRule {
         if own.is_disk_stalled || (own.are_reads_stalled && has_substitute) {
             ServiceState::OutOfService(Outage::DiskStalled)
         } else if self.leaderless_for > OUT_OF_SERVICE_TIMEOUT + extra_time || (is_removed && !has_leader) {
-            ServiceState::OutOfService(Outage::NoLeader)
+            let is_first_catch_up = !self.has_had_leader && reaches_leader && !is_removed;
+            ServiceState::OutOfService(if is_first_catch_up { Outage::CatchingUp } else { Outage::NoLeader })
         } else if self.failover_for > CATCH_UP_TIMEOUT + extra_time {
             ServiceState::OutOfService(Outage::CatchingUp)
         } else if own.lacks_keys_or_policy && has_substitute {
@@ -183,6 +184,15 @@ mod tests {
 
         assert_eq!(after_a_failover(lagging, CHECK_INTERVAL, OUT_OF_SERVICE_TIMEOUT), out);
         assert_eq!(after_a_failover(healthy, OUT_OF_SERVICE_TIMEOUT + CHECK_INTERVAL, CHECK_INTERVAL), out);
+    }
+
+    #[test]
+    fn a_node_that_catches_up_after_its_start_does_not_report_a_missing_leader() {
+        let health = &cluster(|_| HealthReport::default());
+        let seen = Observation { node: 2, health, has_leader: false, reaches_leader: true, is_removed: false };
+
+        let state = observe(&mut ServiceRule::default(), &seen, OUT_OF_SERVICE_TIMEOUT + CHECK_INTERVAL);
+        assert_eq!(state, ServiceState::OutOfService(Outage::CatchingUp));
     }
 
     #[test]

@@ -29,7 +29,7 @@ pub(crate) struct HealthReport {
     pub(crate) lacks_keys_or_policy: bool,
     /// Whether it takes itself for the leader, but no majority confirms that.
     pub(crate) lacks_quorum: bool,
-    /// Whether it is still catching up, long after a leader change.
+    /// Whether it is still catching up, long after its start or a leader change.
     pub(crate) is_catching_up: bool,
     /// The members with which its connections work both ways.
     pub(crate) connected: Vec<u64>,

@@ -25,7 +25,7 @@ pub(crate) enum ServiceState {
 pub enum Outage {
     /// The cluster has no leader, or this node is cut off from it or was removed.
     NoLeader,
-    /// It has a new leader, but the writes that were in flight are not applied yet.
+    /// It has a leader, but has not yet applied the writes that it missed or that were in flight.
     CatchingUp,
     /// A write or a read of its log does not return.
     DiskStalled,
@@ -43,7 +43,7 @@ impl fmt::Display for Outage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NoLeader => "it has no leader",
-            Self::CatchingUp => "it is catching up after a leader change",
+            Self::CatchingUp => "it is catching up with the leader",
             Self::DiskStalled => HealthProblem::DiskStalled.description(),
             Self::Lagging => HealthProblem::Lagging.description(),
             Self::NoPeerConnection => HealthProblem::NoPeerConnection.description(),
