@@ -10,15 +10,12 @@ use crate::machine::reclaim::{SnapshotRequest, reclaim_now};
 use crate::network::{PeerFrame, Replies};
 use crate::options::WINDOW_BYTES;
 
-/// With less free space, the entries that were received but not yet written could fill the disk.
-const MIN_UNPACED_FREE_BYTES: u64 = 2 * WINDOW_BYTES as u64;
-
 impl Node {
     /// Appends the leader's entries no faster than the disk has space for them.
     pub(super) fn append_paced(&self, requests: Replies) -> Replies {
         let (response_count, responses) = watch::channel(0);
         let log = self.0.shared.log.clone();
-        let pacer = Pacer { log, maintenance: self.0.requests.clone(), bytes: 0, requests: 0, responses };
+        let pacer = Pacer { log, maintenance: self.0.requests.clone(), bytes: 0, largest: 0, requests: 0, responses };
 
         let paced = stream::unfold((requests, pacer), |(mut requests, mut pacer)| async move {
             let request = requests.next().await?;
@@ -43,6 +40,8 @@ struct Pacer {
     maintenance: mpsc::Sender<SnapshotRequest>,
     /// The size of the entries since the last wait.
     bytes: u64,
+    /// The size of the entries of the largest request so far.
+    largest: u64,
     /// How many requests were passed on.
     requests: u64,
     /// How many of those have a response, and so are on disk.
@@ -56,25 +55,40 @@ impl Pacer {
             return;
         }
 
-        self.bytes += frame.bodies.iter().map(|body| body.len() as u64).sum::<u64>();
+        let bytes: u64 = frame.bodies.iter().map(|body| body.len() as u64).sum();
+        self.bytes += bytes;
+        self.largest = self.largest.max(bytes);
+
         if self.bytes >= self.log.segment_bytes() / 2 && self.is_short_of_space() {
             self.bytes = 0;
-            self.make_space().await;
+            self.make_space(bytes).await.ok();
         }
         self.requests += 1;
     }
 
+    /// Returns whether the entries that were received but not yet written could fill the disk.
     fn is_short_of_space(&self) -> bool {
-        self.log.is_nearly_full() || self.log.free_bytes().is_some_and(|free| free < MIN_UNPACED_FREE_BYTES)
+        self.lacks_space_for(2 * (WINDOW_BYTES as u64 + self.largest))
     }
 
-    async fn make_space(&mut self) {
-        // The free space does not show the earlier entries until they are written. An error means that the stream has ended.
-        let requests = self.requests;
-        let written = self.responses.wait_for(|responses| *responses >= requests).await;
+    fn lacks_space_for(&self, bytes: u64) -> bool {
+        self.log.is_nearly_full() || !self.log.has_space_for(bytes)
+    }
 
-        if written.is_ok() && self.log.is_nearly_full() {
-            reclaim_now(&self.maintenance).await;
+    /// Frees space for a request of this size, if necessary. It fails if the log is closed, as the request then does.
+    async fn make_space(&mut self, bytes: u64) -> Result<(), kubemq_storage::Error> {
+        // The free space does not show the earlier entries until they are written.
+        let requests = self.requests;
+        let has_stream_ended = self.responses.wait_for(|responses| *responses >= requests).await.is_err();
+        if has_stream_ended {
+            return Ok(());
         }
+
+        self.log.prepare_write(bytes).await?;
+        if self.lacks_space_for(bytes) {
+            reclaim_now(&self.maintenance).await;
+            self.log.prepare_write(bytes).await?;
+        }
+        Ok(())
     }
 }

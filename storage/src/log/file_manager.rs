@@ -30,6 +30,8 @@ use crate::fs::{File, Inodes};
 pub(crate) enum FileJob {
     /// Check the free disk space, and remove recyclable files that have been unused for too long.
     CheckDisk,
+    /// Check the free disk space, and remove all recyclable files unless a write of this size fits.
+    PrepareWrite { bytes: u64, reply: oneshot::Sender<Result<(), Error>> },
     /// Preallocate a segment as soon as there is disk space and a file descriptor for it.
     Preallocate { reply: oneshot::Sender<Result<SpareSegment, Error>> },
     /// The preallocated segment is needed now. If it cannot be created, report the error instead of waiting.
@@ -100,6 +102,10 @@ impl FileManager {
             // The requester may have stopped waiting; the work is done regardless.
             match job {
                 FileJob::CheckDisk => self.run_periodic_check().await,
+                FileJob::PrepareWrite { bytes, reply } => {
+                    self.prepare_write(bytes).await;
+                    drop(reply.send(Ok(())));
+                }
                 FileJob::EvictFromCache { ranges } => self.evict_from_cache(ranges).await,
                 FileJob::Preallocate { reply } => {
                     self.pending_request = Some(reply);
@@ -255,6 +261,15 @@ impl FileManager {
         }
         self.remove_recyclable(RECYCLE_TIMEOUT).await;
         self.bodies.seal_finished().await;
+    }
+
+    async fn prepare_write(&mut self, bytes: u64) {
+        self.check_free_space().await;
+
+        if !self.shared.has_space_for(bytes) {
+            self.remove_recyclable(Duration::ZERO).await;
+            self.check_free_space().await;
+        }
     }
 
     /// Checks whether the disk is nearly full, and logs when that changes.

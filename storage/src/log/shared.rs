@@ -64,6 +64,11 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    /// Returns whether a write of this size and the segment after it fit, as of the last check.
+    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
+        self.free_bytes.load(Ordering::Relaxed) >= bytes.saturating_add(self.options.segment_bytes)
+    }
+
     /// Returns an unused segment number.
     pub(crate) fn new_number(&self) -> u64 {
         self.next_number.fetch_add(1, Ordering::Relaxed)

@@ -23,9 +23,9 @@ async fn send(client: &Client, queue: &str) {
     client.fill(queue, (0..16).map(|_| vec![7; 64 << 10])).await;
 }
 
-/// Returns a cluster whose third node has stopped with a backlog of which only `kept` remains at the others.
-async fn with_outdated_node(disk: &SmallDisk) -> (Cluster, Vec<String>) {
-    let mut cluster = Cluster::start_each(|node| Options {
+/// Returns a cluster whose first node leads, and whose third is on this disk.
+async fn start(disk: &SmallDisk) -> Cluster {
+    let cluster = Cluster::start_each(|node| Options {
         data: (node == 2).then(|| disk.path().join("data")),
         arguments: ["--set", "store.segmentSize=2MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into(),
         errors_expected: node == 2,
@@ -33,6 +33,12 @@ async fn with_outdated_node(disk: &SmallDisk) -> (Cluster, Vec<String>) {
     })
     .await;
     make_leader(&cluster, 0).await;
+    cluster
+}
+
+/// Returns a cluster whose third node has stopped with a backlog of which only `kept` remains at the others.
+async fn with_outdated_node(disk: &SmallDisk) -> (Cluster, Vec<String>) {
+    let mut cluster = start(disk).await;
     let client = Client::connect(&cluster.nodes[0].grpc()).await;
 
     // Every segment holds something that is still needed.
@@ -100,6 +106,32 @@ async fn a_returning_node_with_slow_flushes_accepts_no_more_than_it_has_space_fo
     flushes.set(0);
 
     assert_catches_up(&mut cluster, &kept).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_returning_node_makes_space_for_messages_that_exceed_its_reserve() {
+    let disk = SmallDisk::new(DISK_BYTES).unwrap();
+    let mut cluster = start(&disk).await;
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+    let body = |number: u8| vec![number; 12 << 20];
+
+    for number in 0..4 {
+        client.fill("backlog", [body(number)]).await;
+    }
+    Client::connect(&cluster.nodes[2].grpc()).await.peek("backlog", 1, 30).await;
+    cluster.nodes[2].stop().await;
+
+    for number in 4..12 {
+        client.take("backlog", 1).await;
+        client.fill("backlog", [body(number)]).await;
+    }
+    cluster.nodes[2].restart().await;
+
+    let client = Client::connect(&cluster.nodes[2].grpc()).await;
+    for number in 8..12 {
+        assert!(client.take("backlog", 1).await[0].body == body(number), "message {number} differs");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -11,13 +11,14 @@ use kubemq_tests::client::{bodies, message};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::Options;
 use kubemq_tests::small_disk::SmallDisk;
-use kubemq_tests::stored::from_first;
+use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, sleep, test_on_file_systems, wait_until};
 
 const MIB: u64 = 1 << 20;
 
 test_on_file_systems!(externally_filled_disk_rejects_sends_and_loses_nothing);
+test_on_file_systems!(a_send_larger_than_the_free_space_is_rejected);
 test_on_file_systems!(each_receive_is_stored_on_a_completely_full_disk);
 test_on_file_systems!(a_log_that_was_copied_on_write_serves_a_full_disk [btrfs: Btrfs]);
 // XFS and btrfs create inodes as they need them.
@@ -56,6 +57,32 @@ async fn externally_filled_disk_rejects_sends_and_loses_nothing(disk: SmallDisk)
     server.restart().await;
     let client = Client::connect(&server.grpc()).await;
     assert_eq!(bodies(&client.take("q", 401).await), (600..=1000).map(body).collect::<Vec<_>>());
+    client.assert_empty("q").await;
+}
+
+async fn a_send_larger_than_the_free_space_is_rejected(disk: SmallDisk) {
+    let data = Some(disk.path().join("data"));
+    let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
+    let server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
+    let client = Client::connect(&server.grpc()).await;
+    client.fill("q", ["first"]).await;
+
+    // The disk is not nearly full, because the reserve is at most 16 MiB.
+    disk.leave_free(20 * MIB).unwrap();
+    let is_measured = async || (server.metric("kubemq_store_free_bytes") <= 20.0 * MIB as f64).then_some(());
+    wait_until("the check of the disk", WAIT_TIMEOUT, is_measured).await;
+
+    let large = vec![7; 24 << 20];
+    let no_space = Rejection::NoSpace.to_string();
+    assert_eq!(client.send(message("q", large.clone())).await.error, no_space);
+    assert_eq!(client.store_event(stored("events", large.clone())).await.error, no_space);
+
+    let results = client.batch(large.chunks(64 << 10).map(|body| message("q", body.to_vec()))).await.results;
+    let accepted = results.iter().take_while(|result| !result.is_error).count();
+    assert!(accepted > 0 && accepted < results.len(), "{accepted} messages were accepted");
+    assert!(results[accepted..].iter().all(|result| result.error == no_space));
+
+    client.take("q", 1 + accepted).await;
     client.assert_empty("q").await;
 }
 

@@ -201,6 +201,9 @@ impl KafkaProducer<'_> {
         let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec, is_transactional, applied };
         let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
         let bytes = self.encode_records(batch, !is_log_append_time, &mut operations)?;
+        if !self.kafka.replica().has_disk_space_for(bytes) {
+            return Err(self.no_space(batch, &Error::NoSpace));
+        }
         parts::insert_heads(&mut operations, head, &batch.records, !is_log_append_time);
 
         self.warn_of_dedup(name);
@@ -219,9 +222,7 @@ impl KafkaProducer<'_> {
         self.check_wire_size(batch, max_bytes)?;
 
         if let Some(error) = self.kafka.gateway().no_space_error() {
-            let rejected = Rejected { channel: &batch.to.topic, client: &self.kafka.client, id: "" };
-            self.kafka.gateway().notices().rejected_send(Kind::EventsStore, &rejected, &error);
-            return Err(ErrorCode::KafkaStorageError.because(error.to_string()));
+            return Err(self.no_space(batch, &error));
         }
 
         // Below this level, the state does not remember enough parts to recognize every retry.
@@ -272,6 +273,13 @@ impl KafkaProducer<'_> {
             return Err(self.too_large(batch, problem));
         }
         Ok(())
+    }
+
+    fn no_space(self, batch: &ProduceBatch, error: &Error) -> KafkaError {
+        let rejected = Rejected { channel: &batch.to.topic, client: &self.kafka.client, id: "" };
+        self.kafka.gateway().notices().rejected_send(Kind::EventsStore, &rejected, error);
+
+        ErrorCode::KafkaStorageError.because(error.to_string())
     }
 
     fn too_large(self, batch: &ProduceBatch, problem: String) -> KafkaError {

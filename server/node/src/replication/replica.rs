@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use super::corruption::CorruptionTracker;
 use super::index_memory::IndexMemory;
 use super::leadership::Leadership;
-use super::outbox::{COMMON, LeaderScope, Outbox, Submitted};
+use super::outbox::{COMMON, LeaderScope, MAX_PENDING_BYTES, MAX_UNCONFIRMED_BYTES, Outbox, Submitted};
 use super::reads::events::EventReader;
 use super::reads::index::IndexLookup;
 use super::reads::packs::PackReader;
@@ -215,6 +215,15 @@ impl Replica {
         self.0.log.is_nearly_full() || self.0.majority_lacks_space.load(Ordering::Relaxed)
     }
 
+    /// Returns whether messages of this size fit on this node's disk, after those in its outbox. They count twice, because
+    /// the last check of the disk may have missed a similar write, or another node may accept one at the same time.
+    pub(crate) fn has_disk_space_for(&self, bytes: usize) -> bool {
+        let fits_after = |earlier: usize| self.0.log.has_space_for((earlier + 2 * bytes) as u64);
+
+        // The first check keeps the outbox's lock off the usual path.
+        fits_after(MAX_PENDING_BYTES + MAX_UNCONFIRMED_BYTES) || fits_after(self.0.outbox.unconfirmed_bytes())
+    }
+
     /// Returns what this node tells the others about its health.
     pub(crate) fn health_report(&self) -> HealthReport {
         let report = self.0.health.lock().reports.get(&self.0.node).cloned().unwrap_or_default();
@@ -331,6 +340,7 @@ impl Replica {
     pub fn why_not_serving(&self) -> Option<Outage> {
         match self.service() {
             ServiceState::Starting | ServiceState::Serving => None,
+            ServiceState::Leaderless if self.reaches_leader() => Some(Outage::CatchingUp),
             ServiceState::Leaderless => Some(Outage::NoLeader),
             ServiceState::CatchingUp => Some(Outage::CatchingUp),
             ServiceState::OutOfService(outage) => Some(outage),

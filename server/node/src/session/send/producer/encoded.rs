@@ -54,7 +54,7 @@ impl Producer<'_> {
 
         stored.prepare(limits);
         let bytes = stored.encoded_len(None);
-        if plan.max_bytes.is_some_and(|max| bytes as u64 > max) {
+        if plan.max_bytes.is_some_and(|max| bytes as u64 > max) || self.check_fits(bytes).is_err() {
             return false;
         }
         let Ok(name) = Name::from_bytes(request.slice_ref(sent.channel.as_bytes())) else { return false };
