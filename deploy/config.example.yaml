@@ -561,9 +561,9 @@ cluster:
   electionTimeoutMilliseconds: 500
 
   # The highest version of the peer protocol that this node uses. A version's features are enabled only once all
-  # members support it, so a lower value on one node holds back the whole cluster. Values: 1 to 7 (a version).
+  # members support it, so a lower value on one node holds back the whole cluster. Values: 1 to 8 (a version).
   # Environment: CLUSTER_PROTOCOL. Since 0.3.
-  # protocol: 7
+  # protocol: 8
 
 metrics:
 

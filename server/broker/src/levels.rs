@@ -17,5 +17,7 @@ pub const PACK_LEVEL: u32 = CLIENT_LEVEL;
 pub const TRANSACTION_LEVEL: u32 = CLIENT_LEVEL;
 /// The level that adds the history of clock offsets, which keeps the timestamps of stored messages from changing.
 pub const CLOCK_LEVEL: u32 = 7;
+/// The level from which the leader decides whether a send fits on the disks.
+pub const ADMISSION_LEVEL: u32 = 8;
 /// The highest level whose operations this program can apply.
-pub const NEWEST_LEVEL: u32 = CLOCK_LEVEL;
+pub const NEWEST_LEVEL: u32 = ADMISSION_LEVEL;
