@@ -177,6 +177,11 @@ pub(crate) fn offset(parts: &Parts) -> ClockOffset {
     parts.get(0).and_then(|envelope| take_offset(&mut &*envelope).ok()).unwrap_or_default()
 }
 
+/// Returns the size of the parts of an entry with this many batches and operations, whose total size is `bytes`.
+pub(crate) const fn encoded_bytes(batches: usize, operations: usize, bytes: usize) -> usize {
+    Parts::encoded_bytes(1 + operations, PREFIX_BYTES + batches * HEADER_BYTES + bytes)
+}
+
 /// Encodes batches as the parts of one entry.
 pub(crate) fn encode<'a>(offset: ClockOffset, batches: impl Iterator<Item = &'a Batch> + Clone) -> Parts {
     let headers = batches.clone().map(|batch| Header {
@@ -218,6 +223,7 @@ mod tests {
         assert_eq!(envelope.batches[1].origin, Origin { node: 7, epoch: 3 });
         assert_eq!(parts.get(2).unwrap(), Bytes::from_static(b"bc"));
         assert_eq!(parts.get(3).unwrap(), Bytes::new());
+        assert_eq!(parts.as_bytes().len(), encoded_bytes(2, 3, 3));
     }
 
     #[test]

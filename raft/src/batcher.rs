@@ -5,20 +5,29 @@
 //! task. Full entries do not wait for that, because the log fsyncs all queued entries together. If the leader rejects
 //! an entry because it has no lease yet, its batches return to their positions in the queue and are proposed again
 //! after 2 ms, until their deadlines. Any other error is reported to the submitter. Batches also stay queued while the
-//! leader's own disk is too far [behind](crate::backlog).
+//! leader's own disk is too far [behind](crate::backlog), and while the next entry is [parked](parking) because it may
+//! not fit on the disks.
+
+mod parking;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kubemq_runtime::sync::Notify;
 use kubemq_runtime::{Instant, OnFailure, Runtime};
+use kubemq_storage::log::Log;
 use kubemq_storage::{LogId, Parts};
 use parking_lot::Mutex;
 
+pub(crate) use self::parking::ParkedEntry;
+use self::parking::Parking;
+use crate::admission::Admit;
 use crate::backlog::Backlog;
 use crate::batch::{self, Batch};
 use crate::error::ProposeError;
+use crate::state_machine::RejectSends;
 use crate::time::ClusterTime;
 use crate::types::Proposal;
 
@@ -77,6 +86,7 @@ struct BatcherState {
     backing_off: bool,
     /// How many callers keep the batches in the queue.
     holds: usize,
+    parking: Parking,
     stopped: bool,
     next_sequence: u64,
     /// When the last entry was proposed.
@@ -86,9 +96,18 @@ struct BatcherState {
 struct BatcherInner {
     state: Mutex<BatcherState>,
     proposer: Box<dyn Proposer>,
-    backlog: Backlog,
+    disk: DiskLimits,
+    /// Notified when a parked entry may be examined.
+    parked: Notify,
     time: ClusterTime,
     runtime: Runtime,
+}
+
+/// What keeps the batcher from proposing more than the disks can take.
+pub(crate) struct DiskLimits {
+    pub(crate) backlog: Backlog,
+    pub(crate) admission: Arc<dyn Admit>,
+    pub(crate) reject_sends: RejectSends,
 }
 
 /// Combines batches into log entries; see the module documentation.
@@ -127,18 +146,19 @@ impl Drop for Hold {
 }
 
 impl Batcher {
-    pub(crate) fn new(proposer: Box<dyn Proposer>, backlog: Backlog, time: ClusterTime, runtime: Runtime) -> Self {
+    pub(crate) fn new(proposer: Box<dyn Proposer>, disk: DiskLimits, time: ClusterTime, runtime: Runtime) -> Self {
         let state = BatcherState {
             queue: VecDeque::new(),
             in_flight: 0,
             proposing: false,
             backing_off: false,
             holds: 0,
+            parking: Parking::None,
             stopped: false,
             next_sequence: 0,
             last_proposed: runtime.clock.now(),
         };
-        Self(Arc::new(BatcherInner { state: Mutex::new(state), proposer, backlog, time, runtime }))
+        Self(Arc::new(BatcherInner { state: Mutex::new(state), proposer, disk, parked: Notify::new(), time, runtime }))
     }
 
     /// Queues a batch after all earlier ones.
@@ -174,9 +194,15 @@ impl Batcher {
         {
             let mut state = self.0.state.lock();
             let due = offset_is_stale || self.0.runtime.clock.now() >= state.last_proposed + idle;
-            if !due || !state.may_propose() || state.in_flight > 0 || self.0.backlog.is_full() {
+            if !due || !state.may_propose() || state.in_flight > 0 || self.0.disk.backlog.is_full() {
                 return;
             }
+            let bytes = entry_bytes(&[]);
+            if !self.0.disk.admission.fits(bytes, &|| false) {
+                return;
+            }
+
+            self.0.disk.admission.reserve(bytes);
             state.proposing = true;
             state.in_flight += 1;
         }
@@ -193,7 +219,7 @@ impl Batcher {
 
     /// Returns the bytes that were appended to the log and are not on disk yet.
     pub(crate) fn unwritten_bytes(&self) -> usize {
-        self.0.backlog.bytes()
+        self.0.disk.backlog.bytes()
     }
 
     /// Returns whether every proposed entry has an outcome.
@@ -224,17 +250,17 @@ impl Batcher {
         loop {
             let entry = {
                 let mut state = self.0.state.lock();
+                if state.may_examine_parked() {
+                    self.0.parked.notify_one();
+                }
                 if !state.may_propose() || state.in_flight >= state.max_in_flight() {
                     return;
                 }
-                if self.0.backlog.is_full() {
+                if self.0.disk.backlog.is_full() {
                     drop(state);
                     return self.hold_until_written();
                 }
-                let entry = state.take_next_entry();
-                if entry.is_empty() {
-                    return;
-                }
+                let Some(entry) = self.take_admitted(&mut state) else { return };
                 state.proposing = true;
                 state.in_flight += 1;
                 entry
@@ -251,7 +277,7 @@ impl Batcher {
         self.0.state.lock().holds += 1;
         let batcher = self.clone();
         self.0.runtime.tasks.spawn("batcher-backlog", OnFailure::StopNode, async move {
-            batcher.0.backlog.wait_for_capacity().await;
+            batcher.0.disk.backlog.wait_for_capacity().await;
             batcher.release_hold();
         });
     }
@@ -282,6 +308,8 @@ impl Batcher {
     }
 
     fn on_outcome(&self, entry: Vec<QueuedBatch>, outcome: Outcome) {
+        self.0.disk.admission.release(entry_bytes(&entry));
+
         let error = match outcome {
             Outcome::Committed(_) => None,
             Outcome::NoLease => return self.requeue(entry),
@@ -340,9 +368,17 @@ fn counted_operations(batch: &Batch) -> usize {
     batch.operations.len().min(batch::MAX_OPERATIONS)
 }
 
+/// Returns the space that an entry with these batches takes in the log.
+fn entry_bytes(entry: &[QueuedBatch]) -> u64 {
+    let operations = entry.iter().map(|queued| queued.batch.operations.len()).sum();
+    let bytes = entry.iter().map(|queued| queued.bytes).sum();
+
+    Log::append_bytes([batch::encoded_bytes(entry.len(), operations, bytes)])
+}
+
 impl BatcherState {
     fn may_propose(&self) -> bool {
-        !self.proposing && !self.backing_off && !self.stopped && self.holds == 0
+        !self.proposing && !self.backing_off && !self.stopped && self.holds == 0 && self.parking != Parking::Parked
     }
 
     /// Returns the number of queued operations and their bytes. The queue is short, because each submitter has few
@@ -362,8 +398,8 @@ impl BatcherState {
         if full && batch::are_small(operations, bytes) { MAX_FULL_IN_FLIGHT } else { MAX_IN_FLIGHT }
     }
 
-    /// Dequeues the batches for the next entry.
-    fn take_next_entry(&mut self) -> Vec<QueuedBatch> {
+    /// Returns the batches for the next entry.
+    fn next_entry(&mut self) -> &[QueuedBatch] {
         let mut operations = 0;
         let mut bytes = 0;
         let mut count = 0;
@@ -375,7 +411,7 @@ impl BatcherState {
             }
             count += 1;
         }
-        self.queue.drain(..count).collect()
+        &self.queue.make_contiguous()[..count]
     }
 }
 

@@ -21,11 +21,13 @@
 //! | `core` | Wraps openraft; times its elections, and checks requests against this node's promises |
 //! | `machine` | Applies entries; writes and transfers snapshots; reclaims disk space |
 //! | `leader_check`, `batcher`, `log_store` | Checks a leader's history; combines batches into entries; stores the log |
+//! | `admission` | Decides whether an entry fits on the disks |
 //! | [`network`], `history`, `elections` | The interface to peers and its frames; which leader wrote each entry; promises, leases and election timers |
 //! | `types`, `options`, `walk`, `body_reader`, `resync` | The types for openraft; the settings; walks over the state and its bodies; the progress of resyncs |
 //! | [`batch`], [`error`] | Batches of operations; errors |
 //! | `state_machine`, `status`, `time`, `backlog` | Interfaces and small parts without dependencies |
 
+mod admission;
 mod backlog;
 pub mod batch;
 mod batcher;
@@ -72,7 +74,8 @@ pub use openraft::impls::TokioRuntime;
 pub use options::{ELECTION_TIMEOUT, Options, scale_timeout};
 pub use resync::ResyncProgress;
 pub use state_machine::{
-    CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Unsupported, WalkStep,
+    CommittedEntry, PartRange, RejectSends, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker,
+    Unsupported, WalkStep,
 };
 pub use status::{Member, Role, Status};
 pub use time::{ClockOffset, ClusterTime, TimeFile};

@@ -3,6 +3,9 @@
 //! Each node decides by itself when a snapshot is due. After a snapshot, the log is purged up to what slow peers and
 //! running transfers still need, and segments with few or no referenced parts are [reclaimed](crate::machine::reclaim). This
 //! happens early when disk space is needed. Failures are logged and retried; they never stop the node.
+//!
+//! A follower whose disk is full would never reach the entries that free it. The leader therefore retains nothing for
+//! it, so that it gets a snapshot instead.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +15,7 @@ use kubemq_runtime::{Backoff, Instant, chain};
 use kubemq_storage::log::Log;
 use kubemq_storage::snapshot::Reserve;
 
+use crate::admission::Admission;
 use crate::batcher::Batcher;
 use crate::core::{Engine, Progress};
 use crate::error::Error;
@@ -45,6 +49,7 @@ pub(crate) struct Maintenance {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) shared: Arc<Shared>,
     pub(crate) batcher: Batcher,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) options: Arc<Options>,
     pub(crate) requests: mpsc::Receiver<SnapshotRequest>,
     /// The segments that the last snapshot made reclaimable.
@@ -196,7 +201,9 @@ impl Maintenance {
         // reclaimable.
         let needs_disk_space = self.needs_new_plan() || (written.has_operations && self.shared.log.is_nearly_full());
         let has_dead_bytes = written.has_operations && self.has_dead_bytes(written.bytes, last_bytes, now);
-        if (needs_disk_space || has_dead_bytes) && now >= self.early_snapshots.next_attempt {
+        if (needs_disk_space || has_dead_bytes || self.has_full_follower_to_skip())
+            && now >= self.early_snapshots.next_attempt
+        {
             return true;
         }
         let last_requested_snapshot =
@@ -220,6 +227,15 @@ impl Maintenance {
             dead.dropped() >= snapshot_bytes.max(segment_bytes / 2) || dead.total(written_bytes) >= min_total;
 
         is_worthwhile && now >= self.last_snapshot + MIN_DEAD_BYTES_INTERVAL
+    }
+
+    /// Returns whether a full follower lacks applied entries that no snapshot covers yet.
+    fn has_full_follower_to_skip(&self) -> bool {
+        let status = self.engine.status();
+        let applied = status.applied.map(|id| id.index);
+        let durable = self.shared.tracker.lock().durable.as_ref().map(DurableSnapshot::index);
+
+        status.matched.iter().any(|(id, matched)| (durable..applied).contains(matched) && self.admission.is_full(*id))
     }
 
     fn needs_new_plan(&self) -> bool {
@@ -301,7 +317,8 @@ impl Maintenance {
             (facts.durable.as_ref().map(DurableSnapshot::index)?, facts.leases.values().min().copied())
         };
         let mut upto = durable.min(status.snapshot.map_or(0, |id| id.index)).min(lease.unwrap_or(u64::MAX));
-        if let Some(slowest) = status.matched.values().map(|matched| matched.unwrap_or(0)).min() {
+        let receiving = status.matched.iter().filter(|(id, _)| !self.admission.is_full(**id));
+        if let Some(slowest) = receiving.map(|(_, matched)| matched.unwrap_or(0)).min() {
             upto = upto.min(slowest.max(retention_start(&self.shared.log, self.options.retention_bytes)));
         }
         (upto > 0).then_some(upto)

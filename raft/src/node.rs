@@ -2,6 +2,7 @@
 //!
 //! A [`Node`] is a handle without type parameters. Behind it, openraft runs on the runtime that it was started on.
 
+mod append_gate;
 mod disk_space;
 mod handover;
 mod reads;
@@ -20,6 +21,7 @@ use kubemq_storage::snapshot::OpenSnapshot;
 use parking_lot::Mutex;
 
 use self::reads::Barrier;
+use crate::admission::Admission;
 use crate::batch::Batch;
 use crate::batcher::Batcher;
 use crate::core::Engine;
@@ -52,12 +54,16 @@ const SNAPSHOT_REPLY_CAPACITY: usize = 4;
 
 /// One node of the group. Cheap to clone.
 #[derive(Clone)]
-pub struct Node(SyncArc<NodeInner>);
+pub struct Node(SyncArc<NodeInner>, NodeTasks);
+
+/// A node's tasks, which end when the last handle with them is dropped.
+type NodeTasks = SyncArc<Mutex<Vec<AbortOnDrop<()>>>>;
 
 struct NodeInner {
     engine: Arc<dyn Engine>,
     shared: Arc<Shared>,
     batcher: Batcher,
+    admission: Arc<Admission>,
     peers: Arc<dyn Peers>,
     time: ClusterTime,
     status: watch::Receiver<Status>,
@@ -70,10 +76,14 @@ struct NodeInner {
     suspended: watch::Sender<bool>,
     elections: ElectionState,
     requests: mpsc::Sender<SnapshotRequest>,
-    tasks: Mutex<Vec<AbortOnDrop<()>>>,
 }
 
 impl Node {
+    /// Returns a handle for this node's own tasks, which does not keep them running.
+    fn without_tasks(&self) -> Self {
+        Self(self.0.clone(), SyncArc::new(Mutex::default()))
+    }
+
     /// Queues a batch to be proposed after all earlier ones.
     ///
     /// The state machine reports the result of a committed batch through its own channels. `on_error` is called at most
@@ -386,7 +396,7 @@ impl Node {
             return stream::once(std::future::ready(Err(error))).boxed();
         }
         match channel {
-            StreamKind::Append => self.append_paced(requests),
+            StreamKind::Append => self.append_within_space(requests),
             StreamKind::Snapshot => self.receive_snapshot(requests),
             StreamKind::Link => {
                 let error = PeerError::Rejected("the consensus layer does not handle client links".to_owned());
@@ -425,7 +435,7 @@ impl Node {
     /// Stops immediately: rejects queued batches and ends every task of this crate. The log stays open.
     pub async fn stop(&self) {
         self.0.batcher.stop();
-        let tasks = std::mem::take(&mut *self.0.tasks.lock());
+        let tasks = std::mem::take(&mut *self.1.lock());
         abort_all(tasks).await;
         self.0.engine.shutdown().await;
     }

@@ -58,6 +58,7 @@ impl StoppedNode {
     /// Fails on an I/O error, or if the metadata is malformed.
     pub async fn continue_from(&self, file: &SnapshotFile) -> Result<(), Error> {
         let last = self.read_meta(file).await?.raft.last_log_id.ok_or_else(|| unreadable(Malformed))?;
+        self.log.allocate(0).await?;
         self.log.save_snapshot_pointer(types::stored_id(&last), &file.name).await?;
         Ok(self.log.purge(types::stored_id(&last)).await?)
     }
@@ -89,10 +90,12 @@ impl StoppedNode {
             payloads.push(EntryPayload::Normal(Proposal { time: stamp.time + number, parts: parts.finish() }));
         }
         let end = id(payloads.len() as u64);
-        let entries = (1..)
+        let entries: Vec<storage::Entry> = (1..)
             .zip(payloads)
             .map(|(after, payload)| types::stored_entry(Entry { log_id: types::raft_id(id(after)), payload }))
             .collect();
+
+        self.log.allocate(Log::append_bytes(entries.iter().map(|entry| entry.parts.as_bytes().len()))).await?;
 
         let committed = [state.committed, state.purged, state.snapshot.map(|(id, _)| id)];
         let committed = committed.iter().flatten().map(|id| id.index).max().unwrap_or(0);

@@ -25,6 +25,10 @@ pub struct CommittedEntry {
     pub parts: Parts,
 }
 
+/// Returns the operations of a batch with a rejection in place of each send, or `None` if there is no send among them. A
+/// send is an operation that stores new data and that its client can repeat later. It must be cheap and take no lock.
+pub type RejectSends = Box<dyn Fn(&[Bytes]) -> Option<Vec<Bytes>> + Send + Sync>;
+
 /// A deterministic state machine: the same entries in the same order produce the same state on every node.
 pub trait StateMachine: Send + Sync + 'static {
     /// Checks that this program can apply the entries, before any of them is applied.
@@ -70,6 +74,11 @@ pub trait StateMachine: Send + Sync + 'static {
     /// about once a second while operations are applied.
     fn live_bytes(&self) -> Option<u64> {
         None
+    }
+
+    /// Returns the function with which a leader rejects sends that do not fit on the disks. Called once, at startup.
+    fn reject_sends(&self) -> RejectSends {
+        Box::new(|_| None)
     }
 
     /// Returns a digest that is equal on nodes with equal state.

@@ -1,10 +1,6 @@
 //! The fixed limits of this crate, by module, for the list of limits in the manual. Each is defined where it is used.
 #![expect(missing_docs, reason = "each constant is documented where it is defined")]
 
-pub mod file_manager {
-    pub use crate::log::file_manager::{MAX_RECYCLABLE_FILES, RECYCLE_TIMEOUT};
-}
-
 pub mod index {
     pub use crate::index::MAX_BLOCK_BYTES;
 }
@@ -32,6 +28,10 @@ pub mod snapshot {
 
 pub mod snapshot_files {
     pub use crate::snapshot::files::KEPT_SNAPSHOTS;
+}
+
+pub mod spares {
+    pub use crate::log::spares::{MAX_RECYCLABLE_FILES, RECYCLE_TIMEOUT, SPARE_SEGMENTS};
 }
 
 pub mod sync_lag {

@@ -23,7 +23,7 @@ use kubemq_runtime::{OnFailure, Runtime};
 use self::files::{Files, Reader, SnapshotFileHandle, Writer};
 pub use self::reserve::Reserve;
 use crate::Error;
-use crate::fs::Disk;
+use crate::fs::{Disk, LentSpace};
 
 pub(crate) mod files;
 mod reserve;
@@ -110,6 +110,12 @@ impl Snapshots {
     pub async fn reserve_space(&self, min: Reserve) -> Result<(), Error> {
         let files = self.files.clone();
         self.thread.run(async move { files.reserve_space(min).await }).await?
+    }
+
+    /// Returns the space that the next [refill](Self::reserve_space) takes back.
+    #[must_use]
+    pub fn lent_space(&self) -> LentSpace {
+        self.files.lent_space()
     }
 
     /// Frees the space of the reserves up to `max` until they are [refilled](Self::reserve_space).
@@ -230,6 +236,20 @@ impl SnapshotWriter {
         };
         self.writer = Some(self.thread.run(push).await??);
         Ok(())
+    }
+
+    /// Puts the chunks on disk, so that [`Self::finish`] needs no more space. Not cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// Fails on an I/O error. The snapshot should then be abandoned.
+    pub async fn flush(&mut self) -> Result<(), Error> {
+        let mut writer = self.writer.take().ok_or(Error::Closed)?;
+        let flush = async move { (writer.flush().await, writer) };
+
+        let (flushed, writer) = self.thread.run(flush).await?;
+        self.writer = Some(writer);
+        flushed
     }
 
     /// Completes the snapshot. It is durable when this returns.

@@ -96,6 +96,20 @@ tests:
           - {value: 1, labels: '{alertname="KubeMQDiskStalled", job="k", instance="a", problem="disk_stalled"}'}
           - {value: 1, labels: '{alertname="KubeMQNodeUnhealthy", job="k", instance="b", problem="lagging"}'}
 
+  - name: a diverged directory until it is deleted
+    interval: 1m
+    input_series:
+      - {series: 'kubemq_diverged_directories{job="k", instance="a"}', values: 0 1 1 0 0}
+      - {series: 'kubemq_diverged_directories{job="k", instance="b"}', values: 0x4}
+    promql_expr_test:
+      - eval_time: 2m
+        expr: *firing
+        exp_samples:
+          - {value: 1, labels: '{alertname="KubeMQDivergedData", job="k", instance="a"}'}
+      - eval_time: 4m
+        expr: *firing
+        exp_samples: []
+
   - name: clocks that differ; not by a fraction of a second, or briefly
     interval: 1m
     input_series:

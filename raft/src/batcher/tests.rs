@@ -1,4 +1,5 @@
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 
 use super::*;
 use crate::backlog::MAX_UNWRITTEN_BYTES;
@@ -28,8 +29,28 @@ impl Proposer for FakeProposer {
     }
 }
 
+/// Disks that have space for sends unless this is set.
+#[derive(Default)]
+struct FakeDisks(Mutex<bool>);
+
+impl Admit for FakeDisks {
+    fn fits(&self, _bytes: u64, has_sends: &dyn Fn() -> bool) -> bool {
+        !*self.0.lock() || !has_sends()
+    }
+
+    fn reserve(&self, _bytes: u64) {}
+
+    fn release(&self, _bytes: u64) {}
+}
+
+/// Takes every operation that is not empty for a send.
+fn reject_sends(operations: &[Bytes]) -> Option<Vec<Bytes>> {
+    operations.iter().any(|operation| !operation.is_empty()).then(|| vec![Bytes::new()])
+}
+
 struct Fixture {
     batcher: Batcher,
+    disks: Arc<FakeDisks>,
     proposed: Proposed,
     errors: Arc<Mutex<Vec<(u64, ProposeError)>>>,
     clock: kubemq_runtime::Clock,
@@ -42,8 +63,14 @@ fn fixture(gate: Option<Arc<tokio::sync::Semaphore>>) -> Fixture {
     let time = ClusterTime::new(runtime.clock.clone(), Box::new(|| None), Stamp::default(), None);
     let clock = runtime.clock.clone();
     let fake = FakeProposer { proposed: Arc::clone(&proposed), gate };
-    let batcher = Batcher::new(Box::new(fake), Backlog::default(), time, runtime);
-    Fixture { batcher, proposed, errors: Arc::default(), clock, next: Mutex::new(1) }
+    let disks = Arc::new(FakeDisks::default());
+    let limits = DiskLimits {
+        backlog: Backlog::default(),
+        admission: Arc::clone(&disks) as _,
+        reject_sends: Box::new(reject_sends),
+    };
+    let batcher = Batcher::new(Box::new(fake), limits, time, runtime);
+    Fixture { batcher, disks, proposed, errors: Arc::default(), clock, next: Mutex::new(1) }
 }
 
 impl Fixture {
@@ -276,7 +303,7 @@ async fn a_time_tick_is_proposed_only_when_idle() {
 #[tokio::test]
 async fn a_leader_proposes_nothing_while_its_disk_is_too_far_behind() {
     let fixture = fixture(None);
-    let backlog = &fixture.batcher.0.backlog;
+    let backlog = &fixture.batcher.0.disk.backlog;
     backlog.add(MAX_UNWRITTEN_BYTES);
     fixture.batcher.propose_tick(Duration::ZERO);
     fixture.submit(1);
@@ -296,4 +323,38 @@ async fn a_hold_keeps_batches_queued_until_it_is_dropped() {
     assert!(fixture.batcher.is_idle());
     drop(hold);
     assert_eq!(fixture.commit(), [1]);
+}
+
+#[tokio::test]
+async fn a_parked_entry_waits_for_earlier_ones_and_is_not_overtaken() {
+    let fixture = fixture(None);
+    fixture.submit(1);
+    *fixture.disks.0.lock() = true;
+    fixture.submit(5);
+    fixture.submit_within(1, 0, Duration::from_secs(60)).unwrap();
+    assert_eq!(fixture.batcher.wait_for_parked().now_or_never(), None);
+    assert_eq!(fixture.commit(), [1]);
+
+    let parked = fixture.batcher.wait_for_parked().await;
+    assert!(parked.has_sends && fixture.in_flight() == 0);
+    fixture.batcher.reject_sends(parked);
+
+    assert_eq!(fixture.proposed.lock()[0].0.parts.count(), 3, "an envelope, a rejection and the other operation");
+    assert_eq!(fixture.commit(), [2, 3]);
+}
+
+#[tokio::test]
+async fn only_the_batches_that_were_examined_are_admitted() {
+    let fixture = fixture(None);
+    *fixture.disks.0.lock() = true;
+    fixture.submit(1);
+    let parked = fixture.batcher.wait_for_parked().await;
+    fixture.submit(1);
+
+    fixture.batcher.admit(parked);
+    assert_eq!(fixture.commit(), [1]);
+
+    fixture.batcher.wait_for_parked().await;
+    fixture.batcher.fail_parked(ProposeError::NotLeader { leader: None });
+    assert_eq!(*fixture.errors.lock(), [(2, ProposeError::NotLeader { leader: None })]);
 }

@@ -17,7 +17,7 @@ use crate::core::Engine;
 use crate::elections::contact::SentAt;
 use crate::error::PeerError;
 use crate::leader_check::Mismatch;
-use crate::network::heartbeat::{self, HeartbeatResponse};
+use crate::network::heartbeat::{self, HeartbeatResponse, LeaseRequest};
 use crate::network::{Call, Peer};
 use crate::options::Options;
 use crate::types::{self, LogId, Types, Vote};
@@ -146,8 +146,9 @@ impl ClientContext {
 
         let sent = SentAt { term: request.vote.leader_id.term, at: self.clock.now() };
         let lease = lease_for(self.round_trips.lock().longest.get(&peer.id).copied(), &self.options);
-        let knows_leases = self.peers.protocol(peer) >= heartbeat::PROTOCOL;
-        let request = heartbeat::encode_request(request, knows_leases.then_some(lease));
+        let protocol = self.peers.protocol(peer);
+        let lease_request = LeaseRequest { lease, wants_disk_report: protocol >= heartbeat::DISK_PROTOCOL };
+        let request = heartbeat::encode_request(request, (protocol >= heartbeat::PROTOCOL).then_some(lease_request));
 
         let reply = self.peers.call(peer, Call::Heartbeat, request, self.options.call_timeout()).await;
         let now = self.clock.now();
@@ -159,6 +160,7 @@ impl ClientContext {
         let granted = match &response {
             HeartbeatResponse::Leased(report) => {
                 self.contact.record_report(peer.id, report.log_ends(), report.is_receiving.then_some(now));
+                self.admission.record(peer.id, report.disk.unwrap_or_default());
                 lease
             }
             HeartbeatResponse::Plain(Ok(_)) => self.options.implied_lease(),

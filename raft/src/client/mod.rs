@@ -25,6 +25,7 @@ use openraft::{AsyncRuntime, OptionalSend, Snapshot};
 use parking_lot::Mutex;
 
 use self::heartbeats::RoundTrips;
+use crate::admission::Admission;
 use crate::elections::candidacy::Candidacy;
 use crate::elections::contact::FollowerContact;
 use crate::elections::election_state::ElectionState;
@@ -50,6 +51,7 @@ pub(crate) struct ClientContext {
     pub(crate) clock: Clock,
     pub(crate) tasks: Tasks,
     pub(crate) contact: Arc<FollowerContact>,
+    pub(crate) admission: Arc<Admission>,
     pub(crate) candidacy: Candidacy,
     pub(crate) elections: ElectionState,
     pub(crate) term_skip: TermSkip,
@@ -286,13 +288,16 @@ mod tests {
     async fn client(mock_peer: MockPeer, runtime: &Runtime) -> Client<TokioRuntime> {
         let disk = Arc::new(MemoryDisk::new());
         let log = Log::open(disk, PathBuf::from("/log"), log::Options::default(), runtime).await.unwrap();
+        let contact = Arc::new(FollowerContact::new(1));
+        let admission = Admission::new(1, log.clone(), Arc::clone(&contact), runtime.clock.clone(), Duration::ZERO);
         let context = ClientContext {
             peers: Arc::new(mock_peer),
             term_skip: TermSkip::default(),
             log,
             clock: runtime.clock.clone(),
             tasks: runtime.tasks.clone(),
-            contact: Arc::new(FollowerContact::new(1)),
+            contact,
+            admission: Arc::new(admission),
             candidacy: Candidacy::default(),
             elections: ElectionState::new(1, Vote::new(0, 0), Duration::ZERO, runtime.clock.clone()),
             options: Arc::new(Options::new(1)),

@@ -11,7 +11,7 @@ use super::{Core, check_history, electing};
 use crate::elections::election_state::NotAccepted;
 use crate::error::PeerError;
 use crate::leader_check::Mismatch;
-use crate::network::heartbeat::{self, FollowerReport};
+use crate::network::heartbeat::{self, DiskReport, FollowerReport};
 use crate::network::{PeerFrame, frame};
 use crate::types::{self, Types};
 
@@ -21,7 +21,7 @@ impl<R: AsyncRuntime> Core<R> {
         self.check_running()?;
         let (request, lease) = heartbeat::decode_request::<R>(request)?;
         check_history(&self.machine.shared, &request)?;
-        match self.elections.accept_leader(request.vote, lease) {
+        match self.elections.accept_leader(request.vote, lease.map(|request| request.lease)) {
             Ok(()) => {}
             Err(NotAccepted::Electing) => return Err(electing()),
             Err(NotAccepted::Deposed(vote)) => {
@@ -30,14 +30,16 @@ impl<R: AsyncRuntime> Core<R> {
         }
         let matched = request.prev_log_id;
         self.forward_heartbeat(request);
-        if lease.is_none() {
-            return Ok(frame::encode_append_response::<R>(&Ok(matched)));
-        }
-        let log = self.machine.shared.log.state();
+        let Some(lease) = lease else { return Ok(frame::encode_append_response::<R>(&Ok(matched))) };
+
+        let shared = &self.machine.shared;
+        let log = shared.log.state();
+        let disk = DiskReport { capacity: shared.log.send_capacity(), is_full: shared.is_disk_full() };
         Ok(heartbeat::encode_report(&FollowerReport {
             is_receiving: self.append_streams.are_open(),
             last: log.last.map(types::raft_id),
             committed: log.committed.map(types::raft_id),
+            disk: lease.wants_disk_report.then_some(disk),
         }))
     }
 

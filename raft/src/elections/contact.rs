@@ -85,6 +85,11 @@ impl FollowerContact {
         *self.voters.lock() = voters;
     }
 
+    /// Calls `read` with the voter sets.
+    pub(crate) fn with_voters<T>(&self, read: impl FnOnce(&[BTreeSet<u64>]) -> T) -> T {
+        read(&self.voters.lock())
+    }
+
     /// Records that a response from `follower` has arrived.
     pub(crate) fn record_reached(&self, follower: u64, now: Instant) {
         self.update(follower, |known| known.reached_at = Some(now));

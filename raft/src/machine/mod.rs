@@ -14,6 +14,7 @@ use std::io;
 use std::marker::PhantomData;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -65,6 +66,8 @@ pub(crate) struct Shared {
     pub(crate) writing: sync::Mutex<()>,
     pub(crate) leaders: LeaderCheck,
     pub(crate) resyncs: Resyncs,
+    /// Whether the last attempt to store entries or a snapshot failed for lack of space.
+    lacks_space: AtomicBool,
 }
 
 #[derive(Default)]
@@ -202,6 +205,7 @@ impl<R: AsyncRuntime> MachineAdapter<R> {
                 writing: sync::Mutex::new(()),
                 leaders: LeaderCheck::default(),
                 resyncs: Resyncs::default(),
+                lacks_space: AtomicBool::new(false),
             }),
             state: Arc::new(Mutex::new(state)),
             runtime: PhantomData,
@@ -328,6 +332,21 @@ impl<R: AsyncRuntime> MachineAdapter<R> {
 }
 
 impl Shared {
+    /// Returns whether this node stores no entries, because its disk has no space for them.
+    pub(crate) fn is_disk_full(&self) -> bool {
+        self.lacks_space.load(Ordering::Relaxed) || self.log.is_waiting_for_space()
+    }
+
+    pub(crate) fn set_disk_full(&self, is_full: bool) {
+        match (self.lacks_space.swap(is_full, Ordering::Relaxed), is_full) {
+            (false, true) => {
+                tracing::error!("the disk is full; this node stores nothing until space is reclaimed or freed")
+            }
+            (true, false) => tracing::info!("this node stores entries again"),
+            _ => {}
+        }
+    }
+
     fn record_writes(&self, written: WritesSinceSnapshot) {
         let mut tracker = self.tracker.lock();
         tracker.written.bytes += written.bytes;

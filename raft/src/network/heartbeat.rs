@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use kubemq_storage::log::SendCapacity;
 use openraft::AsyncRuntime;
 use openraft::raft::{AppendEntriesRequest, AppendResult};
 
@@ -11,6 +12,23 @@ use crate::types::{self, LogId, Malformed, Types};
 
 /// The protocol version from which a heartbeat names its lease, and its response is a [`FollowerReport`].
 pub(crate) const PROTOCOL: u32 = 5;
+/// The protocol version from which a heartbeat also asks for a [`DiskReport`].
+pub(crate) const DISK_PROTOCOL: u32 = 8;
+
+/// What a heartbeat asks of a follower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LeaseRequest {
+    pub(crate) lease: Duration,
+    pub(crate) wants_disk_report: bool,
+}
+
+/// How much a member's disk can take. The default stands for a member that does not say.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct DiskReport {
+    pub(crate) capacity: SendCapacity,
+    /// Whether it rejects entries for lack of space.
+    pub(crate) is_full: bool,
+}
 
 /// What a follower tells the leader when it grants a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +39,7 @@ pub(crate) struct FollowerReport {
     pub(crate) last: Option<LogId>,
     /// The last entry that it knows to be committed.
     pub(crate) committed: Option<LogId>,
+    pub(crate) disk: Option<DiskReport>,
 }
 
 impl FollowerReport {
@@ -40,17 +59,21 @@ pub(crate) enum HeartbeatResponse<R: AsyncRuntime> {
 
 pub(crate) fn encode_request<R: AsyncRuntime>(
     request: AppendEntriesRequest<Types<R>>,
-    lease: Option<Duration>,
+    lease: Option<LeaseRequest>,
 ) -> PeerFrame {
-    let Some(lease) = lease else { return frame::encode_append(request) };
+    let Some(LeaseRequest { lease, wants_disk_report }) = lease else { return frame::encode_append(request) };
     let mut writer = Writer::new(Kind::Heartbeat);
     writer.vote(&request.vote).id(request.prev_log_id.as_ref()).id(request.leader_commit.as_ref());
-    writer.u64(u64::try_from(lease.as_nanos()).unwrap_or(u64::MAX)).finish()
+    writer.u64(u64::try_from(lease.as_nanos()).unwrap_or(u64::MAX));
+    if wants_disk_report {
+        writer.u8(1);
+    }
+    writer.finish()
 }
 
 pub(crate) fn decode_request<R: AsyncRuntime>(
     frame: PeerFrame,
-) -> Result<(AppendEntriesRequest<Types<R>>, Option<Duration>), Malformed> {
+) -> Result<(AppendEntriesRequest<Types<R>>, Option<LeaseRequest>), Malformed> {
     let Ok(mut reader) = Reader::expect_kind(frame.clone(), Kind::Heartbeat) else {
         let request = frame::decode_append::<R>(frame)?;
         return if request.entries.is_empty() { Ok((request, None)) } else { Err(Malformed) };
@@ -59,18 +82,31 @@ pub(crate) fn decode_request<R: AsyncRuntime>(
     let prev_log_id = reader.id()?;
     let leader_commit = reader.id()?;
     let lease = Duration::from_nanos(reader.u64()?);
+    let wants_disk_report = !reader.head.is_empty() && reader.flag()?;
     reader.end()?;
-    Ok((AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit }, Some(lease)))
+
+    let request = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit };
+    Ok((request, Some(LeaseRequest { lease, wants_disk_report })))
 }
 
 pub(crate) fn encode_report(report: &FollowerReport) -> PeerFrame {
     let mut writer = Writer::new(Kind::FollowerReport);
-    writer.u8(u8::from(report.is_receiving)).id(report.last.as_ref()).id(report.committed.as_ref()).finish()
+    writer.u8(u8::from(report.is_receiving)).id(report.last.as_ref()).id(report.committed.as_ref());
+    if let Some(DiskReport { capacity, is_full }) = report.disk {
+        writer.u64(capacity.bytes).u64(capacity.next_index).u8(u8::from(is_full));
+    }
+    writer.finish()
 }
 
 pub(crate) fn decode_report(frame: PeerFrame) -> Result<FollowerReport, Malformed> {
     let mut reader = Reader::expect_kind(frame, Kind::FollowerReport)?;
-    let report = FollowerReport { is_receiving: reader.flag()?, last: reader.id()?, committed: reader.id()? };
+    let mut report =
+        FollowerReport { is_receiving: reader.flag()?, last: reader.id()?, committed: reader.id()?, disk: None };
+    if !reader.head.is_empty() {
+        let capacity = SendCapacity { bytes: reader.u64()?, next_index: reader.u64()? };
+        report.disk = Some(DiskReport { capacity, is_full: reader.flag()? });
+    }
+
     reader.end()?;
     Ok(report)
 }
@@ -99,11 +135,14 @@ mod tests {
             leader_commit: None,
         };
         assert_eq!(encode_request(request.clone(), None), frame::encode_append(request.clone()));
-        for lease in [None, Some(Duration::from_micros(1_200_300))] {
+        let asking = |wants_disk_report| LeaseRequest { lease: Duration::from_micros(1_200_300), wants_disk_report };
+        for lease in [None, Some(asking(false)), Some(asking(true))] {
             let (read, read_lease) = decode_request::<R>(encode_request(request.clone(), lease)).unwrap();
             assert_eq!((read.vote, read.prev_log_id, read.leader_commit, read_lease), (request.vote, id, None, lease));
         }
-        let report = FollowerReport { is_receiving: true, last: id, committed: None };
-        assert_eq!(decode_report(encode_report(&report)), Ok(report));
+        for disk in [None, Some(DiskReport { capacity: SendCapacity { bytes: 9, next_index: 8 }, is_full: true })] {
+            let report = FollowerReport { is_receiving: true, last: id, committed: None, disk };
+            assert_eq!(decode_report(encode_report(&report)), Ok(report));
+        }
     }
 }

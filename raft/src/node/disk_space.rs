@@ -1,94 +1,132 @@
-//! Slows down replication to a follower whose disk is nearly full, so that it reclaims space as fast as it fills it. A
-//! follower that catches up receives in seconds what the leader wrote, and reclaimed, over hours.
+//! What a leader does about an entry that may not fit on the disks, and how any node makes space for one.
 
-use futures_util::{StreamExt as _, stream};
-use kubemq_runtime::sync::{mpsc, watch};
-use kubemq_storage::log::Log;
+use std::time::Duration;
+
+use kubemq_runtime::Instant;
 
 use super::Node;
-use crate::machine::reclaim::{SnapshotRequest, reclaim_now};
-use crate::network::{PeerFrame, Replies};
-use crate::options::WINDOW_BYTES;
+use crate::batcher::ParkedEntry;
+use crate::error::ProposeError;
+use crate::machine::reclaim::reclaim_now;
+use crate::status::Status;
+
+/// How long a node whose disk is full waits before it tries again to store an entry.
+pub(super) const FULL_DISK_BACKOFF: Duration = Duration::from_secs(1);
+/// How long after a failed handover a leader tries again.
+const HANDOVER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Node {
-    /// Appends the leader's entries no faster than the disk has space for them.
-    pub(super) fn append_paced(&self, requests: Replies) -> Replies {
-        let (response_count, responses) = watch::channel(0);
-        let log = self.0.shared.log.clone();
-        let pacer = Pacer { log, maintenance: self.0.requests.clone(), bytes: 0, largest: 0, requests: 0, responses };
+    /// Returns whether this node stores no entries, because its disk has no space for them. It still votes and reclaims.
+    #[must_use]
+    pub fn is_disk_full(&self) -> bool {
+        self.0.shared.is_disk_full()
+    }
 
-        let paced = stream::unfold((requests, pacer), |(mut requests, mut pacer)| async move {
-            let request = requests.next().await?;
-            if let Ok(frame) = &request {
-                pacer.admit(frame).await;
-            }
-            Some((request, (requests, pacer)))
-        });
+    /// Returns whether this node, as the leader, finds no space for sends on its own disk or on those of a quorum.
+    #[must_use]
+    pub fn lacks_space_for_sends(&self) -> bool {
+        !self.0.admission.has_capacity(1)
+    }
 
-        let mut count = 0;
-        let counted = self.0.engine.append(paced.boxed()).inspect(move |_| {
-            count += 1;
-            response_count.send(count);
-        });
-        counted.boxed()
+    /// Allocates space for an append of this size. Returns `false` if the disk is full. After any other error the append
+    /// may go ahead, and fails if the log has to stop.
+    pub(super) async fn allocate(&self, bytes: u64) -> bool {
+        !self.0.shared.log.allocate(bytes).await.is_err_and(|error| error.is_disk_full())
+    }
+
+    /// Like [`Self::allocate`], but reclaims what it can first if necessary, and records whether the disk is full.
+    pub(super) async fn make_space(&self, bytes: u64) -> bool {
+        let mut has_space = self.allocate(bytes).await;
+        if !has_space {
+            reclaim_now(&self.0.requests).await;
+            has_space = self.allocate(bytes).await;
+        }
+
+        self.0.shared.set_disk_full(!has_space);
+        has_space
     }
 }
 
-/// Holds back the requests of one replication stream.
-struct Pacer {
-    log: Log,
-    maintenance: mpsc::Sender<SnapshotRequest>,
-    /// The size of the entries since the last wait.
-    bytes: u64,
-    /// The size of the entries of the largest request so far.
-    largest: u64,
-    /// How many requests were passed on.
-    requests: u64,
-    /// How many of those have a response, and so are on disk.
-    responses: watch::Receiver<u64>,
+/// The task that examines the entries that the batcher parks.
+pub(super) struct ParkedEntries {
+    node: Node,
+    /// The last term in which the members had time to report their disks.
+    reported_term: Option<u64>,
+    next_handover: Instant,
 }
 
-impl Pacer {
-    /// Returns when this request may be passed on. If space is short, that takes a wait for each half segment of entries.
-    async fn admit(&mut self, frame: &PeerFrame) {
-        if frame.is_progress() {
-            return;
-        }
-
-        let bytes: u64 = frame.bodies.iter().map(|body| body.len() as u64).sum();
-        self.bytes += bytes;
-        self.largest = self.largest.max(bytes);
-
-        if self.bytes >= self.log.segment_bytes() / 2 && self.is_short_of_space() {
-            self.bytes = 0;
-            self.make_space(bytes).await.ok();
-        }
-        self.requests += 1;
+impl ParkedEntries {
+    pub(super) fn new(node: Node) -> Self {
+        Self { node, reported_term: None, next_handover: Instant::default() }
     }
 
-    /// Returns whether the entries that were received but not yet written could fill the disk.
-    fn is_short_of_space(&self) -> bool {
-        self.lacks_space_for(2 * (WINDOW_BYTES as u64 + self.largest))
+    /// Runs until the node stops.
+    pub(super) async fn run(mut self) {
+        loop {
+            let entry = self.node.0.batcher.wait_for_parked().await;
+            self.examine(entry).await;
+        }
     }
 
-    fn lacks_space_for(&self, bytes: u64) -> bool {
-        self.log.is_nearly_full() || !self.log.has_space_for(bytes)
+    /// Takes one step toward a decision. An entry that is still parked afterward is examined again.
+    async fn examine(&mut self, entry: ParkedEntry) {
+        let node = self.node.clone();
+        let batcher = &node.0.batcher;
+        let clock = &node.0.runtime.clock;
+
+        let status = node.status();
+        if !status.is_leader() {
+            return batcher.fail_parked(ProposeError::NotLeader { leader: status.leader });
+        }
+        if self.fits(entry).await {
+            return batcher.admit(entry);
+        }
+
+        if status.voters.len() > 1 && self.reported_term.replace(status.term) != Some(status.term) {
+            clock.sleep(2 * node.0.options.heartbeat_interval).await;
+        } else if let Some(successor) = self.choose_successor(entry, &node.status()) {
+            self.hand_over(successor).await;
+        } else if entry.has_sends {
+            batcher.reject_sends(entry);
+        } else {
+            clock.sleep(FULL_DISK_BACKOFF).await;
+        }
     }
 
-    /// Frees space for a request of this size, if necessary. It fails if the log is closed, as the request then does.
-    async fn make_space(&mut self, bytes: u64) -> Result<(), kubemq_storage::Error> {
-        // The free space does not show the earlier entries until they are written.
-        let requests = self.requests;
-        let has_stream_ended = self.responses.wait_for(|responses| *responses >= requests).await.is_err();
-        if has_stream_ended {
-            return Ok(());
+    async fn fits(&self, entry: ParkedEntry) -> bool {
+        let node = &self.node;
+        if !entry.has_sends {
+            return node.make_space(entry.bytes).await;
         }
 
-        self.log.prepare_write(bytes).await?;
-        if self.lacks_space_for(bytes) {
-            reclaim_now(&self.maintenance).await;
-            self.log.prepare_write(bytes).await?;
+        // This measures the disk. Space for the entry itself is not taken until it is known to be admitted.
+        node.allocate(0).await;
+        node.0.admission.refresh();
+
+        let fits = node.0.admission.has_capacity(entry.bytes) && node.allocate(entry.bytes).await;
+        if fits {
+            node.0.shared.set_disk_full(false);
         }
-        Ok(())
+        fits
+    }
+
+    /// Returns a voter that is up to date and under which the entry would fit.
+    fn choose_successor(&self, entry: ParkedEntry, status: &Status) -> Option<u64> {
+        if self.node.0.runtime.clock.now() < self.next_handover {
+            return None;
+        }
+
+        let committed = status.committed.map(|id| id.index);
+        let successors = self.node.0.admission.successors(entry.bytes, entry.has_sends);
+        successors.into_iter().find(|id| status.matched.get(id).is_some_and(|matched| *matched >= committed))
+    }
+
+    async fn hand_over(&mut self, successor: u64) {
+        tracing::warn!("handing over leadership, because this node's disk is too full and the other nodes have space");
+
+        if let Err(error) = self.node.transfer_to(successor).await {
+            tracing::warn!(%error, "the handover of leadership failed");
+            self.next_handover = self.node.0.runtime.clock.now() + HANDOVER_RETRY_INTERVAL;
+        }
     }
 }

@@ -53,10 +53,11 @@ impl Node {
     }
 
     /// Returns whether this node leads a quorum that gets its heartbeats, but to which every transfer of entries has
-    /// broken for `timeout`. A network that drops only large packets does that. A slow transfer does not count.
+    /// broken for `timeout`. A network that drops only large packets does that. A slow transfer does not count, nor
+    /// does a full disk.
     #[must_use]
     pub fn cannot_replicate(&self, timeout: Duration) -> bool {
-        self.0.engine.cannot_replicate(timeout)
+        self.0.engine.cannot_replicate(timeout) && !self.status().voters.keys().any(|id| self.0.admission.is_full(*id))
     }
 
     /// Takes this node out of consensus while its disk hangs, or brings it back. A suspended node rejects the requests

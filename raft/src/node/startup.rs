@@ -14,8 +14,10 @@ use openraft::impls::TokioRuntime;
 use openraft::{AsyncRuntime, Raft, StorageHelper};
 use parking_lot::Mutex;
 
+use super::disk_space::ParkedEntries;
 use super::{Node, NodeInner};
-use crate::batcher::Batcher;
+use crate::admission::Admission;
+use crate::batcher::{Batcher, DiskLimits};
 use crate::client::{ClientContext, ClientFactory};
 use crate::core::{Core, CoreParts, Engine, RaftProposer};
 use crate::elections::candidacy::Candidacy;
@@ -97,7 +99,11 @@ async fn recover<R: AsyncRuntime>(
     let Store { log, snapshots, time: time_file } = store;
     let config = options.config()?;
     let options = Arc::new(options);
+    log.disregard(snapshots.lent_space());
+    make_space_for_votes(&log, &snapshots).await?;
     check_node_id(&log, options.node).await?;
+
+    let reject_sends = machine.reject_sends();
     let mut machine = MachineAdapter::<R>::new(machine, log.clone(), snapshots.clone(), runtime.clone(), &options);
     let reclaim_plan = restore(&machine).await?;
     // Do this before the first message is stored, or a disk that fills up right away could never be reclaimed.
@@ -112,7 +118,9 @@ async fn recover<R: AsyncRuntime>(
 
     let vote = types::raft_vote(log.state().vote);
     let elections = ElectionState::new(options.node, vote, options.election_timeout_max, runtime.clock.clone());
-    let mut store = LogStore::<R>::new(log.clone(), time.clone(), elections.clone(), options.max_append_bytes);
+    // A follower takes a request as a whole, and may have less than a segment left.
+    let append_bytes = options.max_append_bytes.min(log.segment_bytes() / 4);
+    let mut store = LogStore::<R>::new(log.clone(), time.clone(), elections.clone(), append_bytes);
     let corruption = store.corruption();
     let backlog = store.backlog();
     // openraft reports corruption only as text, so recover the typed error.
@@ -128,7 +136,11 @@ async fn recover<R: AsyncRuntime>(
         None => TermSkip::default(),
     };
 
+    let admission =
+        Admission::new(options.node, log.clone(), Arc::clone(&contact), runtime.clock.clone(), options.max_lease());
+    let admission = Arc::new(admission);
     let clients = Arc::new(ClientContext {
+        admission: Arc::clone(&admission),
         peers: Arc::clone(&peers),
         term_skip: term_skip.clone(),
         log,
@@ -152,7 +164,8 @@ async fn recover<R: AsyncRuntime>(
     let core = Arc::new(Core::new(raft, machine, parts));
     core.run().await.map_err(typed_error)?;
 
-    let batcher = Batcher::new(Box::new(RaftProposer(Arc::clone(&core))), backlog, time.clone(), runtime.clone());
+    let limits = DiskLimits { backlog, admission: Arc::clone(&admission) as _, reject_sends };
+    let batcher = Batcher::new(Box::new(RaftProposer(Arc::clone(&core))), limits, time.clone(), runtime.clone());
     let time_saver = save_time_loop(time.clone(), time_file, runtime.clone());
     let time_saver = runtime.tasks.spawn("raft-time", OnFailure::StopNode, time_saver).abort_on_drop();
     let campaign = runtime.tasks.spawn("raft-elections", OnFailure::StopNode, Arc::clone(&core).campaign());
@@ -165,6 +178,7 @@ async fn recover<R: AsyncRuntime>(
         elections,
         shared,
         batcher,
+        admission,
         peers,
         time,
         options,
@@ -198,6 +212,15 @@ async fn required_log_end<R: AsyncRuntime>(
     Ok(peers.compare_logs(LogEnd { node: options.node, last, voters }).await?)
 }
 
+/// Gives the log the space of a snapshot reserve if it has no other. An older version may have used up all of it.
+async fn make_space_for_votes(log: &Log, snapshots: &Snapshots) -> Result<(), Error> {
+    if !log.has_space_for_votes() && log.allocate(0).await.is_err_and(|error| error.is_disk_full()) {
+        snapshots.release(Reserve::Normal).await?;
+        log.allocate(0).await.ok();
+    }
+    Ok(())
+}
+
 /// Checks that the log belongs to this node, or records the node id if the log has none.
 async fn check_node_id(log: &Log, node: u64) -> Result<(), Error> {
     match log.state().node_id {
@@ -228,6 +251,7 @@ struct NodeParts {
     elections: ElectionState,
     shared: Arc<Shared>,
     batcher: Batcher,
+    admission: Arc<Admission>,
     peers: Arc<dyn Peers>,
     time: ClusterTime,
     options: Arc<Options>,
@@ -237,7 +261,8 @@ struct NodeParts {
 }
 
 fn assemble(parts: NodeParts) -> Node {
-    let NodeParts { engine, elections, shared, batcher, peers, time, options, runtime, reclaim_plan, tasks } = parts;
+    let NodeParts { engine, elections, shared, batcher, admission, peers, time, options, runtime, reclaim_plan, tasks } =
+        parts;
     let [time_saver, campaign, announcer] = tasks;
     let (sender, status) = watch::channel(engine.status());
     let (requests, receiver) = mpsc::channel(SNAPSHOT_REQUEST_CAPACITY);
@@ -259,6 +284,7 @@ fn assemble(parts: NodeParts) -> Node {
         engine: Arc::clone(&engine),
         shared: Arc::clone(&shared),
         batcher: batcher.clone(),
+        admission: Arc::clone(&admission),
         options: Arc::clone(&options),
         requests: receiver,
         reclaim_plan,
@@ -279,10 +305,11 @@ fn assemble(parts: NodeParts) -> Node {
         runtime.tasks.spawn("raft-status", OnFailure::StopNode, status_publisher).abort_on_drop(),
         runtime.tasks.spawn("raft-maintenance", OnFailure::StopNode, maintenance.run()).abort_on_drop(),
     ];
-    Node(SyncArc::new(NodeInner {
+    let inner = SyncArc::new(NodeInner {
         engine,
         shared,
         batcher,
+        admission,
         peers,
         time,
         status,
@@ -294,6 +321,11 @@ fn assemble(parts: NodeParts) -> Node {
         suspended: watch::channel(false).0,
         elections,
         requests,
-        tasks: Mutex::new(tasks),
-    }))
+    });
+
+    let node = Node(inner, SyncArc::new(Mutex::new(tasks)));
+    let parked = ParkedEntries::new(node.without_tasks()).run();
+    let parked = node.0.runtime.tasks.spawn("raft-admission", OnFailure::StopNode, parked);
+    node.1.lock().push(parked.abort_on_drop());
+    node
 }

@@ -152,6 +152,8 @@ pub enum FindingCode {
     TopicSettingIgnored,
     /// A source accepts messages from anyone, although the broker authenticates. The subject is the binding.
     UnauthenticatedSource,
+    /// A node has set aside a log that may hold messages that the cluster lacks. The subject is the node.
+    DivergedData,
 }
 
 /// How urgent a problem is.

@@ -80,6 +80,9 @@ pub enum OperationError {
     /// An open transaction has sent an offset of the group.
     #[error("an open Kafka transaction has sent an offset of this group; wait until it ends, or abort it")]
     OffsetPending,
+    /// The leader found no disk space for the message.
+    #[error("the disk is full")]
+    NoSpace,
 }
 
 impl From<DecodeError> for OperationError {

@@ -46,7 +46,7 @@ pub(crate) async fn commit(
 pub(crate) async fn store(session: &Session, record: AuditRecord) {
     let gateway = session.gateway();
     let runtime = session.runtime();
-    let can_store = gateway.catalog().is_enabled() && session.gateway().no_space_error().is_none();
+    let can_store = gateway.catalog().is_enabled() && gateway.full_index_error().is_none();
     if can_store && let Some(publish) = record.to_operation(&runtime.random) {
         let outcomes = runtime.clock.timeout(COMMIT_TIMEOUT, gateway.proposer().submit(vec![publish.to_bytes()])).await;
         if matches!(&outcomes, Ok(Ok(outcomes)) if matches!(outcomes[..], [Outcome::Stored { .. }])) {

@@ -22,6 +22,10 @@ pub mod corruption {
     pub use crate::replication::corruption::MAX_REPORTED;
 }
 
+pub mod disk_space {
+    pub use crate::replication::disk_space::REJECTION_TTL;
+}
+
 pub mod downstream {
     pub use crate::kubemq::downstream::{MAX_OPEN_TRANSACTIONS, MAX_PENDING_GETS, MAX_PENDING_SETTLEMENTS};
 }

@@ -18,7 +18,7 @@ use kubemq_storage::fs::{Anchor, DirLock, Disk, small};
 use kubemq_storage::snapshot::Reserve;
 
 /// The format version that this program writes.
-pub const FORMAT_VERSION: u32 = 7;
+pub const FORMAT_VERSION: u32 = 8;
 /// The oldest supported version. An older directory is upgraded to [`FORMAT_VERSION`] when a node starts on it. Every
 /// component can read the older formats, and the log adds the footers that older body files lack. The marker keeps out
 /// older programs, which would not understand newly written data.
@@ -110,8 +110,6 @@ pub struct DataDir {
     _lock: Box<dyn DirLock>,
     /// The lock file, if a node runs on the directory and the disk is a real one.
     anchor: Option<Anchor>,
-    /// Whether the directory was just initialized.
-    pub is_new: bool,
 }
 
 impl DataDir {
@@ -141,8 +139,7 @@ impl DataDir {
         if let Some(older) = found.filter(|found| *found < FORMAT_VERSION) {
             tracing::info!(from = older, to = FORMAT_VERSION, "upgraded the data directory format");
         }
-        let is_new = found.is_none();
-        Ok(Self { _lock: lock, anchor: Anchor::new(&dir.join(LOCK_FILE_NAME)).ok(), is_new })
+        Ok(Self { _lock: lock, anchor: Anchor::new(&dir.join(LOCK_FILE_NAME)).ok() })
     }
 
     /// Waits until the directory has been deleted, emptied, moved or replaced.
@@ -167,7 +164,7 @@ impl DataDir {
         if read_format(&*disk, &dir).await?.is_none() {
             return Err(DataDirError::Foreign { dir, reason: "it has no FORMAT file".to_owned() });
         }
-        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None, is_new: false })
+        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None })
     }
 
     /// Locks a directory whose `FORMAT` file is unreadable, so that its data can be exported. Nothing in it is changed.
@@ -176,7 +173,7 @@ impl DataDir {
     ///
     /// [`DataDirError::InUse`], or an I/O error.
     pub async fn open_without_format(disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Self, DataDirError> {
-        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None, is_new: false })
+        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None })
     }
 }
 
@@ -389,14 +386,13 @@ mod tests {
         let dir = parent.path().join("a/b");
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         let first = DataDir::open(Arc::clone(&disk), dir.clone()).await.unwrap();
-        assert!(first.is_new);
         let error = DataDir::open(Arc::clone(&disk), dir.clone()).await.err().unwrap();
         assert!(matches!(error, DataDirError::InUse { .. }) && error.to_string().contains(&*dir.to_string_lossy()));
         let error = DataDir::open_existing(Arc::clone(&disk), dir.clone()).await.err().unwrap();
         assert!(matches!(error, DataDirError::InUse { .. }));
         drop(first);
-        assert!(!DataDir::open_existing(Arc::clone(&disk), dir.clone()).await.unwrap().is_new);
-        assert!(!DataDir::open(disk, dir).await.unwrap().is_new);
+        DataDir::open_existing(Arc::clone(&disk), dir.clone()).await.unwrap();
+        DataDir::open(disk, dir).await.unwrap();
     }
 
     #[tokio::test]
@@ -405,8 +401,8 @@ mod tests {
         let rows = [
             (
                 "FORMAT",
-                "kubemq data directory, format 8\n",
-                "has format version 8, but this program supports up to version 7",
+                "kubemq data directory, format 9\n",
+                "has format version 9, but this program supports up to version 7",
             ),
             ("FORMAT", "something\n", "its FORMAT file has unexpected contents"),
             ("FORMAT", "", "its FORMAT file has unexpected contents"),

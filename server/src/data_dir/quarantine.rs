@@ -6,8 +6,10 @@
 
 use std::path::{Path, PathBuf};
 
+use kubemq_node::status::quarantine::Quarantine;
 use kubemq_storage::Error;
-use kubemq_storage::fs::Disk;
+use kubemq_storage::fs::{Disk, small};
+use kubemq_storage::snapshot::Reserve;
 
 use crate::data_dir::write_format;
 
@@ -41,6 +43,11 @@ pub(crate) async fn move_aside(disk: &dyn Disk, data: &Path, keep: Keep) -> Resu
     while has_files(disk, &quarantine_dir(number).join("log")).await? {
         number += 1;
     }
+    // They hold no data, and on a full disk nothing else has space for the new log.
+    for reserve in Reserve::ALL {
+        small::remove(disk, &data.join("snapshots").join(reserve.file_name())).await?;
+    }
+
     let quarantine = quarantine_dir(number);
     disk.create_dir_all(&quarantine).await?;
     write_format(disk, &quarantine).await?;
@@ -54,6 +61,16 @@ pub(crate) async fn move_aside(disk: &dyn Disk, data: &Path, keep: Keep) -> Resu
     disk.sync_dir(&quarantine).await?;
     disk.sync_dir(data).await?;
     Ok(quarantine)
+}
+
+/// Returns the quarantine directories in a data directory.
+pub(crate) async fn list(disk: &dyn Disk, data: &Path) -> Result<Vec<Quarantine>, Error> {
+    let describe = |name: String| {
+        let keep = [Keep::UntilResynced, Keep::Forever].into_iter().find(|keep| name.starts_with(keep.prefix()))?;
+        Some(Quarantine { path: data.join(name).display().to_string(), has_diverged: keep == Keep::Forever })
+    };
+
+    Ok(disk.list_dirs(data).await?.into_iter().filter_map(describe).collect())
 }
 
 /// Deletes the quarantine directories that are kept only until the node has resynced.
@@ -110,7 +127,12 @@ mod tests {
         assert_eq!(move_aside(&RealDisk, data, Keep::UntilResynced).await.unwrap(), data.join("quarantine-2"));
         write(&data.join("log/3.seg"), "three");
         move_aside(&RealDisk, data, Keep::Forever).await.unwrap();
+        let has_diverged =
+            async || list(&RealDisk, data).await.unwrap().iter().map(|it| it.has_diverged).collect::<Vec<_>>();
+        assert_eq!(has_diverged().await, [true, false, false]);
+
         delete_all(data).unwrap();
+        assert_eq!(has_diverged().await, [true]);
         assert_eq!(read("diverged-1/log/3.seg"), "three");
         assert_eq!(read("FORMAT"), "format");
         assert!(!data.join("quarantine-1").exists() && !data.join("quarantine-2").exists());

@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kubemq_cli::output::{self, Failure, Format};
-use kubemq_management::backup::{self, Directory, Summary};
+use kubemq_management::backup::{self, BackupError, Directory, Summary};
 use kubemq_node::membership::ClusterId;
+use kubemq_raft::Error as RaftError;
 use kubemq_storage::fs::small;
 use serde_json::json;
 
@@ -19,6 +20,10 @@ use crate::offline::{self, failure};
 
 /// What an empty directory may contain besides hidden files: our lock file, and what a new file system comes with.
 const IGNORED_NAMES: [&str; 2] = ["lock", "lost+found"];
+/// The restored log's segments are at most this fraction of the free space, because it allocates three of them. The
+/// server uses its own setting for later ones.
+const SEGMENTS_PER_DISK: u64 = 64;
+const MIN_SEGMENT_BYTES: u64 = 1 << 20;
 
 pub(crate) async fn run(file: PathBuf, directory: Directory, format: Format) -> Result<(), Failure> {
     let data = directory.data.clone();
@@ -39,10 +44,14 @@ pub(crate) async fn run(file: PathBuf, directory: Directory, format: Format) -> 
     Ok(())
 }
 
-async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, ClusterId), Failure> {
-    let Directory { disk, data, .. } = &directory;
+async fn restore(file: PathBuf, mut directory: Directory) -> Result<(Summary, ClusterId), Failure> {
     let mut input = open(&file, Meter::new("restoring", &directory.runtime.clock))?;
-    disk.create_dir_all(data).await.map_err(failure)?;
+    directory.disk.create_dir_all(&directory.data).await.map_err(failure)?;
+
+    let free = directory.disk.free_space(&directory.data).await.map_err(failure)?;
+    directory.log.segment_bytes = directory.log.segment_bytes.min((free / SEGMENTS_PER_DISK).max(MIN_SEGMENT_BYTES));
+
+    let Directory { disk, data, .. } = &directory;
     require_empty(data)?;
     let _lock = DataDir::open_without_format(Arc::clone(disk), data.clone()).await.map_err(failure)?;
     // Another process may have written files just before the lock was taken.
@@ -50,7 +59,8 @@ async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, Cluste
     let restoring = async {
         remove_contents(data).map_err(|error| failed(data, &error))?;
         small::write(&**disk, data, RESTORING_FILE, String::new()).await.map_err(failure)?;
-        let restored = backup::restore(&mut input, &directory).await.map_err(|error| failed(&file, &error))?;
+        let restored =
+            backup::restore(&mut input, &directory).await.map_err(|error| restore_failure(&file, data, &error))?;
         data_dir::ignore_in_git(&**disk, data).await;
         data_dir::write_format(&**disk, data).await.map_err(failure)?;
         small::remove(&**disk, &data.join(RESTORING_FILE)).await.map_err(failure)?;
@@ -61,6 +71,20 @@ async fn restore(file: PathBuf, directory: Directory) -> Result<(Summary, Cluste
             output::note(format_args!("could not remove the partial files in {}: {error}", data.display()));
         }
     })
+}
+
+fn restore_failure(file: &Path, data: &Path, error: &BackupError) -> Failure {
+    match error {
+        BackupError::Storage(cause) | BackupError::Scratch(cause) | BackupError::Raft(RaftError::Storage(cause))
+            if cause.is_disk_full() =>
+        {
+            Failure::Failed(format!(
+                "the backup does not fit on the disk of {}: free some space or use a larger disk",
+                data.display()
+            ))
+        }
+        _ => failed(file, error),
+    }
 }
 
 fn contents(data: &Path) -> io::Result<Vec<PathBuf>> {

@@ -14,6 +14,7 @@ mod old_secret;
 mod preflight;
 mod process;
 mod profile;
+mod quarantines;
 mod ready;
 mod routing;
 mod signals;

@@ -15,11 +15,11 @@ use tokio::net::TcpListener;
 
 use super::environment::{NodeEnvironment, OpenedDataDir, open};
 use super::member::{self, Member};
-use super::{ServerError, profile};
+use super::{ServerError, profile, quarantines};
 use crate::cluster::Cluster;
 use crate::config::{Config, memory};
+use crate::data_dir::DataDir;
 use crate::data_dir::power::RunningMarker;
-use crate::data_dir::{DataDir, DataDirError};
 
 /// A temporary broker writes a snapshot, which lets it reclaim disk space, whenever this many segments have filled up.
 const TEMPORARY_SNAPSHOT_SEGMENTS: u64 = 2;
@@ -81,25 +81,16 @@ pub(super) async fn start(
     };
     // A failed task is the root cause, so report it rather than the errors that follow from it.
     let (node, management, member, running) = match runtime.tasks.failure().now_or_never() {
-        Some(_) if data_dir.is_new && lacks_space_for_log(config, environment).await => {
-            let dir = environment.data.clone();
-            let cause = kubemq_storage::Error::DiskFull { operation: "allocate", path: dir.join("log") };
-            Err(DataDirError::Disk { dir, cause }.into())
-        }
         Some(task) => Err(ServerError::Task { task }),
         None => node,
     }?;
+
+    drop(runtime.tasks.spawn(
+        "quarantines",
+        OnFailure::Log,
+        quarantines::report(node.replica().clone(), environment.clone()),
+    ));
     Ok(StartedNode { node, management, member, data_dir, running })
-}
-
-/// Returns whether the disk cannot hold another segment. A failed task does not report its cause.
-async fn lacks_space_for_log(config: &Config, environment: &NodeEnvironment) -> bool {
-    let disk = Arc::clone(&environment.disk);
-    let dir = environment.data.clone();
-    let measuring = async move { disk.free_space(&dir).await };
-    let free = environment.runtime.tasks.spawn_thread("data-directory", OnFailure::Log, measuring).await;
-
-    matches!(free, Ok(Ok(bytes)) if bytes < config.segment_bytes)
 }
 
 fn options(config: &Config, election_timeout: Option<Duration>, data: PathBuf) -> Options {

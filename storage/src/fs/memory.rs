@@ -518,7 +518,8 @@ impl MemoryFile {
                 Write::Bytes(offset, bytes) => offset + bytes.len() as u64,
                 Write::SetLen(len) | Write::Grow(len) => *len,
             };
-            if used.saturating_add(end.saturating_sub(content.visible.len())) > capacity {
+            let growth = end.saturating_sub(content.visible.len());
+            if growth > 0 && used.saturating_add(growth) > capacity {
                 return Err(full());
             }
             write.apply(&mut content.visible);

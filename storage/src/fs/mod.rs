@@ -14,6 +14,7 @@ use crate::Error;
 
 mod anchor;
 pub mod faulty;
+mod lent;
 pub mod memory;
 mod pages;
 pub mod real;
@@ -23,6 +24,7 @@ pub(crate) mod tolerant;
 
 pub use anchor::Anchor;
 pub use faulty::FaultyDisk;
+pub use lent::LentSpace;
 pub use memory::MemoryDisk;
 pub use real::RealDisk;
 pub use spare_inodes::SpareInodes;

@@ -82,6 +82,12 @@ impl Parts {
         Self::builder().finish()
     }
 
+    /// Returns the encoded size of `count` parts that total `bytes` bytes.
+    #[must_use]
+    pub const fn encoded_bytes(count: usize, bytes: usize) -> usize {
+        PARTS_HEADER_BYTES + bytes + count * ROW_BYTES
+    }
+
     /// Decodes untrusted bytes, verifying the table and every part.
     ///
     /// # Errors

@@ -1,41 +1,38 @@
-//! The task that creates and removes files, so that the writer does not have to wait for that. It preallocates the next
-//! segment, removes segments, and writes body files.
-//!
-//! The files of removed segments are kept for a while and recycled. Overwriting blocks that were written before lets a
-//! sync skip the metadata, and the kernel still has the pages cached. A file is recycled only after its last reader has
-//! finished. Its old content is never mistaken for part of the new segment, because every group and header is bound to
-//! its segment number.
+//! The task that creates and removes files, so that the writer does not have to wait for that. It prepares the
+//! [spare segments](super::spares), removes segments, writes body files, and checks the free disk space.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kubemq_runtime::Instant;
 use kubemq_runtime::sync::oneshot;
 
+use super::allocation::Need;
 use super::bodies::file::UnsealedFile;
 use super::bodies::writer::BodyWriter;
-use super::disk_status::DiskStatus;
+use super::disk_status::{DiskStatus, SendCapacity};
+use super::flushed::FlushedWriter;
 use super::page_cache::FileRange;
-use super::segment::{self, FOOTER_RESERVE_BYTES, SegmentKind};
+use super::segment::SegmentKind;
 use super::shared::{Segment, Shared};
+use super::spares::{RECYCLE_TIMEOUT, SpareFiles, SpareSegment};
 use super::types::SegmentInfo;
 use super::{Body, release};
 use crate::Error;
-use crate::fs::{File, Inodes};
+use crate::fs::Inodes;
 
 /// A job for the file manager.
 pub(crate) enum FileJob {
-    /// Check the free disk space, and remove recyclable files that have been unused for too long.
+    /// Check the free disk space, record how far the log is synced, and remove recyclable files that have been unused
+    /// for too long.
     CheckDisk,
-    /// Check the free disk space, and remove all recyclable files unless a write of this size fits.
-    PrepareWrite { bytes: u64, reply: oneshot::Sender<Result<(), Error>> },
-    /// Preallocate a segment as soon as there is disk space and a file descriptor for it.
-    Preallocate { reply: oneshot::Sender<Result<SpareSegment, Error>> },
-    /// The preallocated segment is needed now. If it cannot be created, report the error instead of waiting.
-    PreallocateNow,
+    /// Replace a spare segment that the writer has taken, if the disk allows it.
+    Refill,
+    /// Allocate space now, and check the free disk space.
+    Allocate { need: Need, reply: oneshot::Sender<Result<(), Error>> },
+    /// Record how far the log is synced.
+    RecordFlushed { reply: oneshot::Sender<Result<(), Error>> },
     /// Remove segments that are known to be removable, unless they have changed.
     Remove { segments: Vec<SegmentInfo>, reply: oneshot::Sender<Result<(), Error>> },
     /// Advise the kernel to evict these file ranges from the page cache.
@@ -48,25 +45,11 @@ pub(crate) enum FileJob {
     SetReleaseMark { entry: u64, reply: oneshot::Sender<Result<(), Error>> },
 }
 
-/// Max files kept for recycling.
-pub const MAX_RECYCLABLE_FILES: usize = 8;
-/// A recyclable file is removed if it is not used within this time.
-pub const RECYCLE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// A preallocated segment file whose directory entry is durable.
-pub(crate) struct SpareSegment {
-    pub(crate) number: u64,
-    pub(crate) file: Arc<dyn File>,
-    pub(crate) path: PathBuf,
-    /// The capacity for write groups, in bytes.
-    pub(crate) len: u64,
-    /// The file is recycled from another segment.
-    pub(crate) reused: bool,
-}
-
 /// One measurement of the disk.
 struct Space {
     free: u64,
+    /// The free bytes, plus the second spare segment.
+    available: u64,
     reserve: u64,
     lacks_bytes: bool,
     inodes: Inodes,
@@ -81,44 +64,51 @@ impl Space {
 pub(crate) struct FileManager {
     shared: Arc<Shared>,
     bodies: BodyWriter,
-    /// The pending request for a segment that could not be preallocated yet.
-    pending_request: Option<oneshot::Sender<Result<SpareSegment, Error>>>,
+    spares: SpareFiles,
+    flushed: FlushedWriter,
     /// Removed segments whose files still exist because they are being read.
     removed: Vec<Segment>,
-    /// Files of removed segments that can be recycled, each with the time of its removal, oldest first.
-    recyclable: Vec<(PathBuf, Instant)>,
 }
 
 impl FileManager {
     pub(crate) fn new(shared: Arc<Shared>, unsealed: Vec<UnsealedFile>) -> Self {
-        let bodies = BodyWriter::new(Arc::clone(&shared), unsealed);
-        Self { shared, bodies, pending_request: None, removed: Vec::new(), recyclable: Vec::new() }
+        Self {
+            bodies: BodyWriter::new(Arc::clone(&shared), unsealed),
+            spares: SpareFiles::new(Arc::clone(&shared)),
+            flushed: FlushedWriter::new(Arc::clone(&shared)),
+            removed: Vec::new(),
+            shared,
+        }
     }
 
-    /// Runs jobs until the queue is closed.
-    pub(crate) async fn run(mut self) {
+    /// Runs jobs until the queue is closed. `spares` are the ones that recovery found.
+    pub(crate) async fn run(mut self, spares: Vec<SpareSegment>) {
+        self.spares.adopt(spares).await;
+        self.flushed.update().await;
         self.check_free_space().await;
+
         while let Some(job) = self.shared.file_jobs.pop().await {
             // The requester may have stopped waiting; the work is done regardless.
             match job {
                 FileJob::CheckDisk => self.run_periodic_check().await,
-                FileJob::PrepareWrite { bytes, reply } => {
-                    self.prepare_write(bytes).await;
-                    drop(reply.send(Ok(())));
-                }
-                FileJob::EvictFromCache { ranges } => self.evict_from_cache(ranges).await,
-                FileJob::Preallocate { reply } => {
-                    self.pending_request = Some(reply);
-                    self.serve_pending_request(false).await;
+                FileJob::Refill => {
+                    self.spares.refill().await;
                     // A fast writer can fill the disk between two periodic checks.
                     self.check_free_space().await;
                 }
-                FileJob::PreallocateNow => self.serve_pending_request(true).await,
+                FileJob::Allocate { need, reply } => {
+                    let allocated = self.spares.allocate(need).await;
+                    self.check_free_space().await;
+                    drop(reply.send(allocated));
+                }
+                FileJob::RecordFlushed { reply } => {
+                    self.flushed.update().await;
+                    drop(reply.send(Ok(())));
+                }
+                FileJob::EvictFromCache { ranges } => self.evict_from_cache(ranges).await,
                 FileJob::Remove { segments, reply } => {
                     let removed = self.remove(segments).await;
-                    if !self.recyclable.is_empty() {
-                        self.serve_pending_request(false).await;
-                    }
+                    self.spares.refill().await;
                     self.check_free_space().await;
                     drop(reply.send(removed));
                 }
@@ -134,65 +124,16 @@ impl FileManager {
                 FileJob::SetReleaseMark { entry, reply } => drop(reply.send(release::write(&self.shared, entry).await)),
             }
         }
-        self.remove_recyclable(Duration::ZERO).await;
-    }
-
-    /// Preallocates the requested segment. Unless it is needed now, a lack of disk space or file descriptors leaves the
-    /// request pending.
-    async fn serve_pending_request(&mut self, is_needed: bool) {
-        let Some(reply) = self.pending_request.take() else { return };
-        let mut allocated = self.preallocate().await;
-        if allocated.as_ref().is_err_and(Error::is_out_of_files) {
-            self.shared.files.close_idle();
-            allocated = self.preallocate().await;
-        }
-        match allocated {
-            Err(error) if !is_needed && (error.is_disk_full() || error.is_out_of_files()) => {
-                self.pending_request = Some(reply)
-            }
-            // The writer may have exited.
-            allocated => drop(reply.send(allocated)),
-        }
-    }
-
-    async fn preallocate(&mut self) -> Result<SpareSegment, Error> {
-        let shared = &self.shared;
-        let number = shared.new_number();
-        let path = segment::path(&shared.dir, number);
-        let (len, recycled) = (shared.options.segment_bytes, self.recyclable.pop());
-        let reused = recycled.is_some();
-        let allocated = async {
-            let file = match recycled {
-                Some((recycled, _)) => {
-                    shared.disk.rename(&recycled, &path).await?;
-                    shared.disk.open(&path).await?
-                }
-                None => shared.disk.create(&path).await?,
-            };
-            file.allocate(len + FOOTER_RESERVE_BYTES).await?;
-            file.sync_data().await?;
-            shared.disk.sync_dir(&shared.dir).await?;
-            Ok(file)
-        };
-        match allocated.await {
-            Ok(file) => Ok(SpareSegment { number, file, path, len, reused }),
-            Err(error) => {
-                // The leftover file is harmless, and the next open would remove it too.
-                if let Err(error) = shared.disk.remove(&path).await
-                    && !error.is_missing()
-                {
-                    tracing::warn!(error = %kubemq_runtime::chain(&error), "failed to remove a segment file whose preallocation failed");
-                }
-                Err(error)
-            }
-        }
+        self.spares.remove_recyclable(Duration::ZERO).await;
     }
 
     async fn remove(&mut self, segments: Vec<SegmentInfo>) -> Result<(), Error> {
         let mut body_files = Vec::new();
         for SegmentInfo { number, bytes, bodies_only, .. } in segments {
             let mut index = self.shared.index.lock();
-            if index.segments.get(&number).is_none_or(|segment| segment.end != bytes) {
+            let has_changed = index.segments.get(&number).is_none_or(|segment| segment.end != bytes);
+            // The newest log segment holds the hard state, also while it is sealed and has no successor yet.
+            if has_changed || index.log_segments().next_back().is_some_and(|newest| newest.number == number) {
                 continue;
             }
             self.removed.extend(index.remove_segment(number));
@@ -209,33 +150,12 @@ impl FileManager {
         let before = self.removed.len();
         while let Some(position) = self.removed.iter().position(|segment| Arc::strong_count(&segment.file) == 1) {
             let segment = self.removed.swap_remove(position);
-            // If disk space is low, free it immediately, but keep one file if the next segment could not be
-            // preallocated.
-            let is_scarce = self.shared.nearly_full.load(Ordering::Relaxed);
-            let limit = if is_scarce { usize::from(self.pending_request.is_some()) } else { MAX_RECYCLABLE_FILES };
-            if self.recyclable.len() < limit && self.is_recyclable(&segment).await {
-                let recyclable_path = segment::recyclable_path(&segment.file.path);
-                self.shared.disk.rename(&segment.file.path, &recyclable_path).await?;
-                self.recyclable.push((recyclable_path, self.shared.clock.now()));
-            } else {
-                self.shared.disk.remove(&segment.file.path).await?;
-            }
+            self.spares.recycle(&segment).await?;
         }
         if self.removed.len() == before {
             return Ok(());
         }
         self.shared.disk.sync_dir(&self.shared.dir).await
-    }
-
-    /// Returns whether a file has the size that the next segment will need, and can be overwritten on a full disk.
-    async fn is_recyclable(&self, segment: &Segment) -> bool {
-        if segment.kind != SegmentKind::Log {
-            return false;
-        }
-
-        let Ok(file) = self.shared.files.open(&segment.file).await else { return false };
-        let needed = self.shared.options.segment_bytes + FOOTER_RESERVE_BYTES;
-        !file.is_copied_on_write() && file.len().await.is_ok_and(|length| length == needed)
     }
 
     async fn evict_from_cache(&self, ranges: Vec<FileRange>) {
@@ -256,49 +176,47 @@ impl FileManager {
         if let Err(error) = self.remove_files().await {
             tracing::warn!(error = %kubemq_runtime::chain(&error), "failed to remove segment files after their last reader finished");
         }
-        if !self.shared.nearly_full.load(Ordering::Relaxed) {
-            self.serve_pending_request(false).await;
+        // On a nearly full disk, compaction needs the free space more than a spare that nothing has asked for yet.
+        if !self.shared.nearly_full.load(Ordering::Relaxed) || self.spares.has_recyclable() {
+            self.spares.refill().await;
         }
-        self.remove_recyclable(RECYCLE_TIMEOUT).await;
+        self.spares.remove_recyclable(RECYCLE_TIMEOUT).await;
         self.bodies.seal_finished().await;
-    }
-
-    async fn prepare_write(&mut self, bytes: u64) {
-        self.check_free_space().await;
-
-        if !self.shared.has_space_for(bytes) {
-            self.remove_recyclable(Duration::ZERO).await;
-            self.check_free_space().await;
-        }
+        self.flushed.update().await;
     }
 
     /// Checks whether the disk is nearly full, and logs when that changes.
     async fn check_free_space(&mut self) {
         let was_full = self.shared.nearly_full.load(Ordering::Relaxed);
+        let next_index = self.shared.index.lock().synced_before;
         let mut space = self.measure_space(was_full).await;
 
         // Files that are only kept for recycling must not cause a rejection.
-        if !was_full && !self.recyclable.is_empty() && space.as_ref().is_some_and(Space::is_nearly_full) {
-            self.remove_recyclable(Duration::ZERO).await;
+        if !was_full && self.spares.has_recyclable() && space.as_ref().is_some_and(Space::is_nearly_full) {
+            self.spares.remove_recyclable(Duration::ZERO).await;
             space = self.measure_space(was_full).await;
         }
         let Some(space) = space else { return };
 
         let is_full = space.is_nearly_full();
-        let Space { free, reserve, lacks_bytes, inodes } = space;
+        let Space { free, available, reserve, lacks_bytes, inodes } = space;
+        // A send that starts above the reserve may end in its upper half.
+        let bytes = if is_full { 0 } else { (available + self.spares.recyclable_bytes()).saturating_sub(reserve / 2) };
+        let send_capacity = SendCapacity { bytes, next_index };
+
         self.shared.free_bytes.store(free, Ordering::Relaxed);
-        *self.shared.disk_status.lock() = DiskStatus { reserve, inodes };
+        *self.shared.disk_status.lock() = DiskStatus { reserve, inodes, send_capacity };
         self.shared.nearly_full.store(is_full, Ordering::Relaxed);
 
         match (was_full, is_full) {
             (false, true) if !lacks_bytes => {
-                tracing::error!("the disk has no inodes left; new messages are rejected until files are deleted");
+                tracing::error!("the disk has no inodes left, so it has no space for sends until files are deleted");
             }
             (false, true) => {
                 tracing::error!(
                     free,
                     reserve,
-                    "the disk is nearly full; new messages are rejected until space is freed. The reserve is at least \
+                    "the disk is nearly full, so it has no space for sends until some is freed. The reserve is at least \
                      four segments, so lower store.segmentSize on a small disk"
                 );
             }
@@ -313,6 +231,8 @@ impl FileManager {
         if options.reserve_bytes == 0 {
             return None;
         }
+
+        let lent = self.shared.lent_space.lock().bytes();
         let (free, total) = match (disk.free_space(dir).await, disk.total_space(dir).await) {
             (Ok(free), Ok(total)) => (free, total),
             (Err(error), _) | (_, Err(error)) => {
@@ -322,25 +242,14 @@ impl FileManager {
         };
 
         let reserve = options.reserve_for(total);
+        let available = (free + self.spares.spare_bytes()).saturating_sub(options.segment_bytes);
         // Use hysteresis, or the state would flip with every segment.
-        let lacks_bytes = free < if was_full { reserve + reserve / 8 } else { reserve };
+        let margin = if was_full { reserve / 8 + lent.max(self.shared.lent_space.lock().bytes()) } else { 0 };
+        let lacks_bytes = available < reserve + margin;
 
         // A disk without free bytes may fail to create files too, which says nothing about its inodes.
         let inodes = if lacks_bytes { Inodes::Enough } else { disk.check_inodes(dir).await };
-        Some(Space { free, reserve, lacks_bytes, inodes })
-    }
-
-    /// Removes the recyclable files that have waited for `min_age`. Any that cannot be removed now are removed by the
-    /// next open.
-    async fn remove_recyclable(&mut self, min_age: Duration) {
-        let now = self.shared.clock.now();
-        let expired = self.recyclable.partition_point(|(_, since)| now.since(*since) >= min_age);
-
-        for (path, _) in self.recyclable.drain(..expired) {
-            if let Err(error) = self.shared.disk.remove(&path).await {
-                tracing::warn!(error = %kubemq_runtime::chain(&error), "failed to remove a recyclable segment file");
-            }
-        }
+        Some(Space { free, available, reserve, lacks_bytes, inodes })
     }
 }
 

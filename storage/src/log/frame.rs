@@ -7,6 +7,8 @@
 //! A group header's checksum includes the segment number, the group's offset and the checksums of its frames, so
 //! leftovers of an earlier file in the same blocks are never mistaken for a group.
 
+use std::ops::Range;
+
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use super::entry::{self, Entry, EntryKind, LogId, Parts, Vote, u32_at};
@@ -36,6 +38,8 @@ pub(crate) enum Kind {
     Mark,
     /// One part of an entry whose own frame is in another segment or not stored at all.
     Body,
+    /// Several consecutive parts of such an entry, encoded like an entry's.
+    Bodies,
     /// The summary of a segment, at its end.
     Footer,
     /// A page of the segment's row index, or their directory. They follow the summary.
@@ -59,6 +63,7 @@ impl Kind {
             Self::Body => 24,
             Self::Footer => 25,
             Self::Rows => 26,
+            Self::Bodies => 27,
         }
     }
 
@@ -78,6 +83,7 @@ impl Kind {
             24 => Self::Body,
             25 => Self::Footer,
             26 => Self::Rows,
+            27 => Self::Bodies,
             _ => return None,
         })
     }
@@ -85,7 +91,7 @@ impl Kind {
     /// Returns the prefix of the payload that the frame's own checksum covers.
     fn covered(self, payload: &[u8]) -> &[u8] {
         match self {
-            Self::Entry(_) => payload.get(..entry::PARTS_HEADER_BYTES).unwrap_or(payload),
+            Self::Entry(_) | Self::Bodies => payload.get(..entry::PARTS_HEADER_BYTES).unwrap_or(payload),
             _ => payload,
         }
     }
@@ -188,6 +194,28 @@ impl Frame {
         self.header.checksum
     }
 
+    /// Returns the numbers of the parts in a frame of a body file. Any other frame has none.
+    pub(crate) fn body_parts(&self) -> Range<u16> {
+        self.header.body_parts(&self.payload)
+    }
+
+    /// Returns the payload's parts and the number of the first, if they have checksums of their own. Verifies the part
+    /// table but not the parts.
+    pub(crate) fn to_parts(&self) -> Result<Option<(u16, Parts)>, Error> {
+        if !matches!(self.header.kind, Kind::Entry(_) | Kind::Bodies) {
+            return Ok(None);
+        }
+        Ok(Some((self.body_parts().start, Parts::decode_table(self.payload.clone())?)))
+    }
+
+    /// Verifies and returns some of the [parts](Self::body_parts) in a frame of a body file.
+    pub(crate) fn bodies(&self, wanted: Range<u16>) -> Result<Vec<Bytes>, &'static str> {
+        let Some((first, parts)) = self.to_parts().map_err(|_| "a part table is corrupt")? else {
+            return Ok(vec![self.payload.clone()]);
+        };
+        wanted.map(|part| parts.get_checked(part - first).ok_or("checksum mismatch in a part")).collect()
+    }
+
     /// Decodes the entry in an entry frame. Verifies the part table but not the parts.
     pub(crate) fn to_entry(&self) -> Result<Option<Entry>, Error> {
         let Kind::Entry(kind) = self.header.kind else { return Ok(None) };
@@ -218,9 +246,14 @@ impl FrameHeader {
         frame_checksum(header, self.kind.covered(payload)) == self.checksum
     }
 
-    /// Returns the entry and the part number of a body.
-    pub(crate) fn body_key(&self) -> (u64, u16) {
-        (self.id.index, u16::try_from(self.id.node).unwrap_or(u16::MAX))
+    /// Like [`Frame::body_parts`], given the payload.
+    pub(crate) fn body_parts(&self, payload: &[u8]) -> Range<u16> {
+        let first = u16::try_from(self.id.node).unwrap_or(u16::MAX);
+        match self.kind {
+            Kind::Body => first..first.saturating_add(1),
+            Kind::Bodies => first..first.saturating_add(Parts::count_of(payload)),
+            _ => 0..0,
+        }
     }
 }
 

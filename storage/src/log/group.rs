@@ -13,6 +13,8 @@ const MAX_INLINE_PAYLOAD_BYTES: usize = 256;
 pub(crate) enum Item {
     Entry(Entry, u64),
     Frame(Frame, Option<u64>),
+    /// The end of an append, and the space that was counted for it.
+    AppendEnd(u64),
     Done(WriteCallback),
     Close(WriteCallback),
 }
@@ -27,6 +29,8 @@ pub(crate) struct GroupBuilder {
     pub(crate) callbacks: Vec<WriteCallback>,
     pub(crate) close: Option<WriteCallback>,
     pub(crate) bytes: u64,
+    /// The space that was counted for the appends that end in this group.
+    pub(crate) appended_bytes: u64,
 }
 
 /// A frame and its offset relative to the group's first frame.
@@ -43,7 +47,7 @@ impl Item {
         match self {
             Self::Entry(entry, _) => Some((FRAME_HEADER_BYTES + entry.parts.as_bytes().len()) as u64),
             Self::Frame(frame, _) => Some(frame.size()),
-            Self::Done(_) | Self::Close(_) => None,
+            Self::AppendEnd(_) | Self::Done(_) | Self::Close(_) => None,
         }
     }
 }
@@ -65,6 +69,7 @@ impl GroupBuilder {
             callbacks: Vec::new(),
             close: None,
             bytes: 0,
+            appended_bytes: 0,
         }
     }
 

@@ -42,7 +42,7 @@ impl HardState {
                 let name = std::str::from_utf8(&frame.payload).map_err(|_| "a snapshot name is not valid UTF-8")?;
                 self.snapshot = Some((id, name.to_owned()));
             }
-            Kind::Mark | Kind::Body | Kind::Footer | Kind::Rows => {}
+            Kind::Mark | Kind::Body | Kind::Bodies | Kind::Footer | Kind::Rows => {}
         }
         Ok(())
     }

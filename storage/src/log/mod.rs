@@ -3,8 +3,8 @@
 //! It is an append-only sequence of entries and hard state in segment files. A single task, the writer, takes all
 //! queued commands, writes them as one group and syncs once (group commit). Votes, appends, truncations and purges
 //! therefore have a single order, and none is acknowledged before it is on disk, unless interval syncing is configured
-//! ([`SyncPolicy`]). Bodies are written once and read in place; the newest also stay in memory. A file is never
-//! truncated, except to remove a torn write after a crash.
+//! ([`SyncPolicy`]). Bodies are written once and read in place; the newest also stay in memory. Nothing is
+//! overwritten, except a torn write after a crash.
 //!
 //! Start reading in `frame.rs`, then `writer.rs`, then `recovery.rs`. The log does not decide what may be discarded:
 //! its owner reports which entries are applied and purged, and which segments to remove.
@@ -21,17 +21,18 @@ use kubemq_runtime::sync::{SyncArc, oneshot, watch};
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
 
+mod allocation;
 mod bodies;
 mod cached_entry;
 mod corruption;
 mod disk_status;
 pub mod entry;
-pub(crate) mod file_manager;
+mod file_manager;
 pub(crate) mod files;
+mod flushed;
 mod frame;
 mod group;
 mod hard_state;
-mod next_segment;
 pub(crate) mod page_cache;
 mod part_table;
 mod position;
@@ -46,6 +47,7 @@ mod scan;
 mod scrub;
 mod segment;
 mod shared;
+pub(crate) mod spares;
 mod stall;
 mod stats;
 pub(crate) mod sync_lag;
@@ -57,6 +59,7 @@ mod types;
 mod writer;
 
 pub use cached_entry::CachedEntry;
+pub use disk_status::SendCapacity;
 pub use range_reads::{PartsRead, TimeBracket};
 pub use recovery::has_failed_sync;
 pub use salvage::{Finding, Report, Salvage, check};
@@ -166,7 +169,8 @@ impl Log {
 
     /// Appends `entries`, which must directly follow the last entry. They are readable when this returns. `done` is
     /// called when they are on disk, in append order. This never blocks, so the caller must limit how much it appends
-    /// before `done` is called.
+    /// before `done` is called. Entries for which there is no [allocated space](Self::has_space_for) make all writes
+    /// wait while the disk is full.
     pub fn append(&self, entries: Vec<Entry>, done: WriteCallback) {
         let mut index = self.0.shared.index.lock();
         let mut next = index.next_index();
@@ -183,9 +187,12 @@ impl Log {
             index.state.last = Some(entry.id);
             index.tail.push(entry.clone());
         }
+        let bytes = Self::append_bytes(entries.iter().map(|entry| entry.parts.as_bytes().len()));
+        index.allocation.record_append(bytes);
+
         let epoch = index.epoch;
         // Push under the lock, so that the queue order matches the order in which the entries became readable.
-        let pushed = self.0.shared.inbox.push(Command::Append { entries, epoch, done });
+        let pushed = self.0.shared.inbox.push(Command::Append { entries, bytes, epoch, done });
         drop(index);
         after_push(pushed);
     }
@@ -438,7 +445,7 @@ impl Log {
                 return Err(Error::Rejected { reason });
             }
         }
-        self.manage_files(|reply| FileJob::Remove { segments, reply }).await
+        self.0.shared.manage_files(|reply| FileJob::Remove { segments, reply }).await
     }
 
     /// Writes parts to a body file, for example those received with a snapshot. Returns when they are on disk.
@@ -447,7 +454,7 @@ impl Log {
     ///
     /// Fails on an I/O error. Bodies from earlier calls are unaffected.
     pub async fn insert_bodies(&self, bodies: Vec<Body>) -> Result<(), Error> {
-        self.manage_files(|reply| FileJob::Insert { bodies, reply }).await
+        self.0.shared.manage_files(|reply| FileJob::Insert { bodies, reply }).await
     }
 
     /// Ends the body file that is being written, so that later bodies go to a new one.
@@ -456,11 +463,11 @@ impl Log {
     ///
     /// Fails if the log is closed.
     pub async fn finish_body_file(&self) -> Result<(), Error> {
-        self.manage_files(|reply| FileJob::FinishBodyFile { reply }).await
+        self.0.shared.manage_files(|reply| FileJob::FinishBodyFile { reply }).await
     }
 
-    /// Triggers a check of the free disk space and the removal of recycled files that have been unused for too long.
-    /// Call this about once a second. Returns immediately.
+    /// Triggers a check of the free disk space, and the log's other periodic work. Call this about once a second.
+    /// Returns immediately.
     pub fn check_disk_space(&self) {
         if !self.0.shared.disk_check_queued.swap(true, Ordering::Relaxed) {
             self.0.shared.file_jobs.push(FileJob::CheckDisk);
@@ -556,12 +563,6 @@ impl Log {
         result.await.unwrap_or(Err(Error::Closed))
     }
 
-    async fn manage_files(&self, job: impl FnOnce(oneshot::Sender<Result<(), Error>>) -> FileJob) -> Result<(), Error> {
-        let (reply, result) = oneshot::channel();
-        self.0.shared.file_jobs.push(job(reply));
-        result.await.unwrap_or(Err(Error::Closed))
-    }
-
     async fn read<T>(&self, job: impl FnOnce(oneshot::Sender<Result<T, Error>>) -> ReadJob) -> Result<T, Error> {
         let (reply, result) = oneshot::channel();
         self.0.shared.reads.push(job(reply));
@@ -600,7 +601,7 @@ async fn start(
     runtime: &Runtime,
 ) -> Result<(Log, LogWriter), Error> {
     let files = OpenFiles::new(Arc::clone(&disk));
-    let recovered = recovery::recover(&disk, &files, &dir).await?;
+    let recovered = recovery::recover(&disk, &files, &dir, options.segment_bytes).await?;
     let release_mark = release::read(&*disk, &dir).await?;
     let state = recovered.index.state.clone();
     let inbox = Inbox::new();
@@ -633,12 +634,15 @@ async fn start(
         page_cache: Mutex::new(PageCache::new(options.page_cache_bytes)),
         row_cache: Mutex::default(),
         release_mark: AtomicU64::new(release_mark),
+        flushed_sequence: AtomicU64::new(0),
+        is_waiting_for_space: AtomicBool::new(false),
+        lent_space: Mutex::default(),
     });
     for thread in 0..READER_THREADS {
         drop(runtime.tasks.spawn_thread("log-reader", OnFailure::StopNode, reader::run(Arc::clone(&shared), thread)));
     }
     let file_manager = FileManager::new(Arc::clone(&shared), recovered.unsealed);
-    drop(runtime.tasks.spawn_thread("log-keeper", OnFailure::StopNode, file_manager.run()));
+    drop(runtime.tasks.spawn_thread("log-keeper", OnFailure::StopNode, file_manager.run(recovered.spares)));
     let writer = LogWriter::new(Arc::clone(&shared), (state, recovered.sequence, recovered.active, recovered.newest));
     Ok((Log(SyncArc::new(Handle { shared })), writer))
 }

@@ -59,7 +59,7 @@ impl<T> Queue<T> {
 
 /// A command for the writer. Every change to the log goes through these, in a single order.
 pub(crate) enum Command {
-    Append { entries: Vec<Entry>, epoch: u64, done: WriteCallback },
+    Append { entries: Vec<Entry>, bytes: u64, epoch: u64, done: WriteCallback },
     Frame { frame: Frame, epoch: Option<u64>, done: WriteCallback },
     Close { done: WriteCallback },
 }
@@ -128,6 +128,10 @@ impl Inbox {
         let mut state = self.0.lock();
         state.closed.get_or_insert(error);
         std::mem::take(&mut state.commands)
+    }
+
+    pub(crate) fn is_abandoned(&self) -> bool {
+        self.0.lock().abandoned
     }
 
     /// Lets the writer exit once it has finished the queued commands.

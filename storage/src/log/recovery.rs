@@ -4,15 +4,17 @@
 //! Recovery repairs nothing and never drops synced data. When it returns, everything that it reports is durable,
 //! including data that was written but not yet synced at the time of a crash.
 
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::{Buf as _, BufMut as _, BytesMut};
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use super::bodies::Extents;
 use super::bodies::file::UnsealedFile;
 use super::entry::{LogId, Parts};
 use super::files::{OpenFiles, SegmentFile};
+use super::flushed::{self, LOST_END};
 use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
 use super::hard_state::HardState;
 use super::position::{Positions, Sampler};
@@ -22,11 +24,14 @@ use super::segment::{
     self, FOOTER_RESERVE_BYTES, Header, HeaderStatus, SEGMENT_HEADER_BYTES, SegmentKind, StoredFooter,
 };
 use super::shared::{LogIndex, Segment};
+use super::spares::{self, SPARE_SEGMENTS, SpareSegment};
 use crate::Error;
 use crate::fs::{Disk, File};
 
 /// The marker file that a log writes when a sync fails.
 pub(crate) const SYNC_FAILURE_FILE: &str = "sync-failed";
+/// Max bytes per write when a torn tail is erased.
+const ERASE_BYTES: usize = 1 << 20;
 
 /// The recovered state from which the log continues.
 pub(crate) struct Recovered {
@@ -39,6 +44,8 @@ pub(crate) struct Recovered {
     pub(crate) next_number: u64,
     /// Body files whose footer could not be written.
     pub(crate) unsealed: Vec<UnsealedFile>,
+    /// Unused segments, oldest first.
+    pub(crate) spares: Vec<SpareSegment>,
 }
 
 /// The segment that is being written.
@@ -60,7 +67,7 @@ pub(crate) struct ActiveSegment {
 /// What follows the last group of a segment.
 #[derive(Clone, Copy)]
 struct SegmentEnd {
-    /// Data that was written but never acknowledged, which must be truncated.
+    /// Any data there was written but never acknowledged, and must be erased.
     truncate: bool,
     /// A trailer.
     sealed: bool,
@@ -88,11 +95,19 @@ impl FoundSegment {
 }
 
 /// Recovers the log in `dir`.
-pub(crate) async fn recover(disk: &Arc<dyn Disk>, files: &OpenFiles, dir: &Path) -> Result<Recovered, Error> {
+pub(crate) async fn recover(
+    disk: &Arc<dyn Disk>,
+    files: &OpenFiles,
+    dir: &Path,
+    segment_bytes: u64,
+) -> Result<Recovered, Error> {
+    disk.create_dir_all(dir).await?;
     let mut recovery = Recovery {
         disk,
         files,
         dir,
+        segment_bytes,
+        flushed_sequence: flushed::read(&**disk, dir).await?,
         index: LogIndex::default(),
         active: None,
         newest: 0,
@@ -102,8 +117,9 @@ pub(crate) async fn recover(disk: &Arc<dyn Disk>, files: &OpenFiles, dir: &Path)
         gaps: Vec::new(),
         body_files: Vec::new(),
         unsealed: Vec::new(),
+        spares: Vec::new(),
     };
-    disk.create_dir_all(dir).await?;
+
     let marker = read_marker(disk, dir).await?;
     let found = recovery.find(marker).await?;
     recovery.read_log(&found, marker).await?;
@@ -119,17 +135,21 @@ struct Recovery<'a> {
     disk: &'a Arc<dyn Disk>,
     files: &'a OpenFiles,
     dir: &'a Path,
+    segment_bytes: u64,
+    /// The log must reach the group with this sequence number.
+    flushed_sequence: u64,
     index: LogIndex,
     active: Option<ActiveSegment>,
     newest: u64,
     sequence: u64,
     next_number: u64,
-    /// Preallocated and recyclable files, and segments whose first write was torn.
+    /// Recyclable files, surplus spares, and segments whose first write was torn.
     unusable: Vec<PathBuf>,
     /// Segments whose predecessor is missing, each with the last entry before it.
     gaps: Vec<(PathBuf, Option<LogId>)>,
     body_files: Vec<(Segment, Extents)>,
     unsealed: Vec<UnsealedFile>,
+    spares: Vec<SpareSegment>,
 }
 
 impl Recovery<'_> {
@@ -173,13 +193,19 @@ impl Recovery<'_> {
                     let mut window = BufferedFile::open(&file, &path).await?;
                     let trailing =
                         scan::scan_trailing_data(&mut window, number, SEGMENT_HEADER_BYTES as u64, 0).await?;
-                    if trailing.group.is_some() || (later_log && trailing.dirty && !reused) {
+                    if trailing.group.is_some() || (later_log && trailing.is_dirty() && !reused) {
                         let reason = "the segment header is corrupt".to_owned();
                         return Err(Error::Corrupt { path, offset: 0, reason });
                     }
                     // The file was preallocated and never used, or its first write was torn. If it held more than that,
-                    // the next segment would show that its predecessor is missing.
-                    self.unusable.push(path);
+                    // the next segment or the file `flushed` would show that it is missing.
+                    let is_blank = reused || (matches!(status, HeaderStatus::Zero) && !trailing.is_dirty());
+                    let is_wanted = !later_log && self.spares.len() < SPARE_SEGMENTS;
+                    if is_blank && is_wanted && spares::is_reusable(&*file, self.segment_bytes).await {
+                        self.spares.insert(0, SpareSegment { number, file, path, len: self.segment_bytes, reused });
+                    } else {
+                        self.unusable.push(path);
+                    }
                 }
             }
         }
@@ -231,7 +257,15 @@ impl Recovery<'_> {
             }
             self.newest = segment.number;
         }
-        Ok(())
+        if log.is_empty() { self.check_end(self.dir, 0) } else { Ok(()) }
+    }
+
+    /// Fails if the log, which ends at this position, lacks groups that were synced.
+    fn check_end(&self, path: &Path, offset: u64) -> Result<(), Error> {
+        if self.sequence > self.flushed_sequence {
+            return Ok(());
+        }
+        Err(Error::Corrupt { path: path.to_owned(), offset, reason: LOST_END.to_owned() })
     }
 
     /// Returns the last entry before a segment, according to the hard state at its start.
@@ -313,8 +347,10 @@ impl Recovery<'_> {
             return Ok(());
         }
         self.sequence = scan.sequence;
+        self.check_end(path, end)?;
+
         // A segment with a footer is never appended to again.
-        let truncate = scan.dirty && !sealed && (marker.is_some() || !found.header.reused);
+        let truncate = !sealed && (marker.is_some() || !found.header.reused);
         self.make_durable(found, &scan, len, SegmentEnd { truncate, sealed }).await?;
         self.insert(found, &sampler, end, sealed);
         if !sealed {
@@ -332,10 +368,13 @@ impl Recovery<'_> {
     async fn make_durable(&self, found: &FoundSegment, scan: &Scan, len: u64, rest: SegmentEnd) -> Result<(), Error> {
         let SegmentEnd { truncate, sealed } = rest;
         let file = self.files.open(&found.file).await?;
-        if truncate {
+        if let Some(dirty_end) = scan.dirty_end.filter(|_| truncate) {
             tracing::warn!(path = %found.file.path.display(), offset = scan.end, "truncating a torn write left by a crash");
-            file.set_len(scan.end).await?;
-            file.allocate(len).await?;
+            match found.header.kind {
+                // Space that the file gave up might not be allocated again.
+                SegmentKind::Log => erase(&*file, scan.end..dirty_end).await?,
+                SegmentKind::Bodies => file.set_len(scan.end).await?,
+            }
         }
         if let Some(last) = scan.last_group {
             // The first group was written together with the header.
@@ -371,7 +410,7 @@ impl Recovery<'_> {
 
         // Bodies that were written but not synced before the crash are served from now on, so they must be made
         // durable.
-        self.make_durable(found, &scan, len, SegmentEnd { truncate: scan.dirty, sealed: false }).await?;
+        self.make_durable(found, &scan, len, SegmentEnd { truncate: true, sealed: false }).await?;
         self.body_files.push((unsealed.segment.clone(), unsealed.extents.clone()));
 
         match unsealed.seal(&*file).await {
@@ -427,9 +466,18 @@ impl Recovery<'_> {
         index.segments.extend(self.body_files.iter().map(|(segment, _)| (segment.number, segment.clone())));
         index.body_files = Arc::new(index.body_files.changed(&[], self.body_files));
 
-        let Self { index, active, newest, sequence, next_number, unsealed, .. } = self;
-        Recovered { index, active, newest, sequence, next_number, unsealed }
+        let Self { index, active, newest, sequence, next_number, unsealed, spares, .. } = self;
+        Recovered { index, active, newest, sequence, next_number, unsealed, spares }
     }
+}
+
+async fn erase(file: &dyn File, range: Range<u64>) -> Result<(), Error> {
+    let zeros = Bytes::from(vec![0; ERASE_BYTES]);
+    for offset in range.clone().step_by(ERASE_BYTES) {
+        let length = usize::try_from(range.end - offset).map_or(ERASE_BYTES, |rest| rest.min(ERASE_BYTES));
+        file.write_at(offset, &[zeros.slice(..length)]).await?;
+    }
+    Ok(())
 }
 
 /// Applies the frame at `offset` in segment `number` to the state and the sparse index. Returns the index from which it
@@ -479,7 +527,7 @@ pub(crate) struct SyncFailureMarker {
 }
 
 impl SyncFailureMarker {
-    pub(crate) fn encode(self) -> bytes::Bytes {
+    pub(crate) fn encode(self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64_le(self.number);
         out.put_u64_le(self.offset);

@@ -26,7 +26,7 @@ impl Log {
     ///
     /// Fails on an I/O error.
     pub async fn set_release_mark(&self, entry: u64) -> Result<(), Error> {
-        self.manage_files(|reply| FileJob::SetReleaseMark { entry, reply }).await
+        self.0.shared.manage_files(|reply| FileJob::SetReleaseMark { entry, reply }).await
     }
 }
 

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::entry::Entry;
+use super::flushed::{self, LOST_END};
 use super::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader, Kind};
 use super::hard_state::HardState;
 use super::recovery::truncation_point;
@@ -134,11 +135,37 @@ impl Salvage {
             }
         }
         // Only the newest log segment can have a torn tail.
-        let newest = segment::path(dir, log.map_or(0, |log| log.number));
+        let newest = segment::path(dir, log.as_ref().map_or(0, |log| log.number));
         for finding in &mut salvage.report.findings {
             finding.torn &= finding.path >= newest;
         }
+
+        let flushed_sequence = flushed::read(&*salvage.disk, dir).await?;
+        salvage.check_end(log.as_ref(), flushed_sequence);
         Ok(salvage)
+    }
+
+    /// Checks that the newest log segment reaches the group that is recorded as synced.
+    fn check_end(&mut self, newest: Option<&ScannedSegment>, flushed_sequence: u64) {
+        let path = newest.map_or_else(|| self.dir.clone(), |newest| segment::path(&self.dir, newest.number));
+        let end = newest.map_or(GroupBoundary { offset: 0, sequence: Some(1) }, |newest| newest.end);
+        let Some(next_sequence) = end.sequence else { return };
+
+        let findings = &mut self.report.findings;
+        if next_sequence <= flushed_sequence + 1 {
+            let in_last_group =
+                findings.iter_mut().filter(|finding| finding.path == path && finding.offset < end.offset);
+            in_last_group.for_each(|finding| finding.torn = false);
+        }
+        if next_sequence <= flushed_sequence {
+            findings.push(Finding {
+                path,
+                offset: end.offset,
+                reason: LOST_END.to_owned(),
+                torn: false,
+                harmless: false,
+            });
+        }
     }
 
     /// Returns whether an unfinished resync has removed a part, because the cluster no longer needed it.
@@ -202,7 +229,8 @@ impl Salvage {
     pub async fn part(&mut self, entry: u64, part: u16) -> Result<PartRead, Error> {
         if let Some(position) = self.bodies.get(&(entry, part)).copied() {
             let frame = self.frame(position).await?;
-            return Ok(PartRead { time: frame.header.time, bytes: frame.payload });
+            let mut bodies = frame.bodies(part..part + 1).map_err(|reason| self.corruption_error(position, reason))?;
+            return Ok(PartRead { time: frame.header.time, bytes: bodies.pop().unwrap_or_default() });
         }
         let missing = Error::NotFound { entry, part };
         let Some(position) = self.entries.get(&entry).copied() else { return Err(missing) };
@@ -210,15 +238,15 @@ impl Salvage {
         match read.parts.get_checked(part) {
             Some(bytes) => Ok(PartRead { time: read.time, bytes }),
             None if part < read.parts.count() => {
-                let reason = format!("checksum mismatch in part {part} of entry {entry}");
-                Err(Error::Corrupt {
-                    path: segment::path(&self.dir, position.segment),
-                    offset: position.offset,
-                    reason,
-                })
+                Err(self.corruption_error(position, &format!("checksum mismatch in part {part} of entry {entry}")))
             }
             None => Err(missing),
         }
+    }
+
+    fn corruption_error(&self, position: FramePosition, reason: &str) -> Error {
+        let path = segment::path(&self.dir, position.segment);
+        Error::Corrupt { path, offset: position.offset, reason: reason.to_owned() }
     }
 
     async fn frame(&mut self, position: FramePosition) -> Result<Frame, Error> {
@@ -228,8 +256,7 @@ impl Salvage {
             _ => Arc::new(TolerantFile::new(self.disk.open(&path).await?)),
         };
         self.file = Some((position.segment, Arc::clone(&file)));
-        let corrupt =
-            |reason: &str| Error::Corrupt { path: path.clone(), offset: position.offset, reason: reason.to_owned() };
+        let corrupt = |reason: &str| self.corruption_error(position, reason);
         let header = file.read_at(position.offset, FRAME_HEADER_BYTES).await?;
         let header = FrameHeader::decode(&header).map_err(corrupt)?;
         let bytes = file.read_at(position.offset, FRAME_HEADER_BYTES + header.length).await?;
@@ -320,7 +347,7 @@ impl Salvage {
     ) -> Result<Option<Header>, Error> {
         let trailing = scan_trailing_data(window, number, SEGMENT_HEADER_BYTES as u64 - 1, 0).await?;
         let blank = match status {
-            HeaderStatus::Zero => !trailing.dirty,
+            HeaderStatus::Zero => !trailing.is_dirty(),
             _ => matches!(status, HeaderStatus::Stale) && trailing.group.is_none(),
         };
         if blank {
@@ -383,9 +410,13 @@ impl SegmentCollector<'_> {
                 salvage.report.entries += 1;
                 salvage.entries.insert(frame.header.id.index, position);
             }
-            Kind::Body => {
-                salvage.report.bodies += 1;
-                salvage.bodies.insert(frame.header.body_key(), position);
+            Kind::Body | Kind::Bodies => {
+                // A corrupt part must not hide an older copy.
+                let is_intact = frame.bodies(frame.body_parts()).is_ok();
+                for part in frame.body_parts().filter(|part| is_intact || frame.bodies(*part..part + 1).is_ok()) {
+                    salvage.report.bodies += 1;
+                    salvage.bodies.insert((frame.header.id.index, part), position);
+                }
             }
             Kind::Footer => self.sealed = true,
             _ => {}

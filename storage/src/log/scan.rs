@@ -1,8 +1,8 @@
 //! Reads a segment group by group, and distinguishes a torn tail from corruption.
 //!
 //! Each group records how far the file was synced when it was written. A torn last group is normal. A bad group that a
-//! later valid group shows to have been synced is corruption. One gap remains: bit rot in the very last group, before
-//! an idle mark follows it, looks like a torn write.
+//! later valid group shows to have been synced is corruption. A lost or corrupt end looks like a torn write here; only
+//! the file [`flushed`](super::flushed) tells them apart.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -98,8 +98,8 @@ fn read_frames(header: &GroupHeader, body: &Bytes, start: u64) -> Result<Vec<(u6
     while at < body.len() {
         let frame = Frame::decode(&body.slice(at..))?;
         checksums = crc32c::crc32c_append(checksums, &frame.checksum().to_le_bytes());
-        if let Some(entry) = frame.to_entry().map_err(|_| "a part table is corrupt")?
-            && entry.parts.check().is_err()
+        if let Some((_, parts)) = frame.to_parts().map_err(|_| "a part table is corrupt")?
+            && parts.check().is_err()
         {
             return Err("checksum mismatch in a part");
         }
@@ -121,8 +121,8 @@ pub(crate) struct Scan {
     pub(crate) sequence: u64,
     /// The offset of the last valid group.
     pub(crate) last_group: Option<u64>,
-    /// Whether there are non-zero bytes after the end.
-    pub(crate) dirty: bool,
+    /// If there are non-zero bytes after the end, the offset at which they stop.
+    pub(crate) dirty_end: Option<u64>,
 }
 
 /// Reads the groups of segment `number` up to `limit` and passes them to `visit`. The first group must have the number
@@ -138,7 +138,7 @@ pub(crate) async fn scan(
     limit: u64,
     mut visit: impl FnMut(DecodedGroup) -> Result<(), &'static str>,
 ) -> Result<Scan, Error> {
-    let mut found = Scan { end: SEGMENT_HEADER_BYTES as u64, sequence, last_group: None, dirty: false };
+    let mut found = Scan { end: SEGMENT_HEADER_BYTES as u64, sequence, last_group: None, dirty_end: None };
     let corrupt = |path: &Path, offset, reason: String| Error::Corrupt { path: path.to_owned(), offset, reason };
     while found.end < limit {
         let group = match read_group(reader, number, found.end).await? {
@@ -155,7 +155,7 @@ pub(crate) async fn scan(
                     );
                     return Err(corrupt(reader.path, found.end, reason));
                 }
-                found.dirty = trailing.dirty;
+                found.dirty_end = trailing.dirty_end;
                 return Ok(found);
             }
         };
@@ -166,7 +166,7 @@ pub(crate) async fn scan(
         found.sequence += 1;
     }
     // The caller specified the end, so whatever follows it must be truncated.
-    found.dirty = found.end < reader.len;
+    found.dirty_end = Some(reader.len).filter(|len| found.end < *len);
     Ok(found)
 }
 
@@ -174,7 +174,14 @@ pub(crate) async fn scan(
 pub(crate) struct TrailingData {
     /// The offset of a later group, if there is one.
     pub(crate) group: Option<u64>,
-    pub(crate) dirty: bool,
+    /// The offset after the last non-zero bytes that were found.
+    pub(crate) dirty_end: Option<u64>,
+}
+
+impl TrailingData {
+    pub(crate) const fn is_dirty(&self) -> bool {
+        self.dirty_end.is_some()
+    }
 }
 
 /// Searches the file after `end` for non-zero bytes, and for a group that was written after data at `end` had been
@@ -185,7 +192,7 @@ pub(crate) async fn scan_trailing_data(
     end: u64,
     sequence: u64,
 ) -> Result<TrailingData, Error> {
-    let mut trailing = TrailingData { group: None, dirty: false };
+    let mut trailing = TrailingData { group: None, dirty_end: None };
     let mut at = end;
     loop {
         // Most preallocated space has never been written. Evict it first, because pages that the kernel has read ahead
@@ -201,7 +208,7 @@ pub(crate) async fn scan_trailing_data(
             if bytes.iter().fold(0, |all, byte| all | byte) == 0 {
                 continue;
             }
-            trailing.dirty = true;
+            trailing.dirty_end = Some(at + (page * 4096 + bytes.len()) as u64);
             for (position, _) in bytes.iter().enumerate().filter(|(_, byte)| **byte == GROUP_FIRST_BYTE) {
                 let position = page * 4096 + position;
                 let offset = at + position as u64;

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use kubemq_runtime::sync::watch;
+use kubemq_runtime::sync::{oneshot, watch};
 use kubemq_runtime::{Clock, Tasks};
 use parking_lot::Mutex;
 
+use super::allocation::Allocation;
 use super::bodies::BodyFiles;
 use super::entry::LogId;
 use super::file_manager::FileJob;
@@ -28,7 +29,7 @@ use super::stats::LogCounters;
 use super::tail::Tail;
 use super::{Options, SegmentInfo};
 use crate::Error;
-use crate::fs::Disk;
+use crate::fs::{Disk, LentSpace};
 
 pub(crate) struct Shared {
     pub(crate) disk: Arc<dyn Disk>,
@@ -61,12 +62,22 @@ pub(crate) struct Shared {
     pub(crate) page_cache: Mutex<PageCache>,
     pub(crate) row_cache: Mutex<RowCache>,
     pub(crate) release_mark: AtomicU64,
+    /// The sequence number of the last synced group that holds more than a mark.
+    pub(crate) flushed_sequence: AtomicU64,
+    pub(crate) is_waiting_for_space: AtomicBool,
+    /// Free space that does not end the nearly full state.
+    pub(crate) lent_space: Mutex<LentSpace>,
 }
 
 impl Shared {
-    /// Returns whether a write of this size and the segment after it fit, as of the last check.
-    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
-        self.free_bytes.load(Ordering::Relaxed) >= bytes.saturating_add(self.options.segment_bytes)
+    /// Runs a job of the file manager and waits for its result.
+    pub(crate) async fn manage_files(
+        &self,
+        job: impl FnOnce(oneshot::Sender<Result<(), Error>>) -> FileJob,
+    ) -> Result<(), Error> {
+        let (reply, result) = oneshot::channel();
+        self.file_jobs.push(job(reply));
+        result.await.unwrap_or(Err(Error::Closed))
     }
 
     /// Returns an unused segment number.
@@ -160,6 +171,7 @@ pub(crate) struct LogIndex {
     pub(crate) segments: BTreeMap<u64, Segment>,
     pub(crate) body_files: Arc<BodyFiles>,
     pub(crate) read_ahead: ReadAhead,
+    pub(crate) allocation: Allocation,
 }
 
 impl LogIndex {
@@ -180,6 +192,11 @@ impl LogIndex {
     pub(crate) fn invalidate_read_ahead(&mut self, index: u64) {
         self.generation += 1;
         self.read_ahead.retain(|chunk| chunk.end() <= index);
+    }
+
+    /// Returns the segments that are not body files, oldest first.
+    pub(crate) fn log_segments(&self) -> impl DoubleEndedIterator<Item = &Segment> {
+        self.segments.values().filter(|segment| segment.kind == SegmentKind::Log)
     }
 
     /// Returns the log segment that holds the frame of `entry`.

@@ -23,6 +23,8 @@ use crate::{EntryKind, Parts};
 mod corruption;
 mod crashes;
 mod faults;
+mod full_disk;
+mod lost_end;
 mod old_data;
 mod open_files;
 mod reads;
@@ -263,6 +265,18 @@ impl Fixture {
     pub(super) fn has_part(&self, entry: u64, part: u16) -> bool {
         let locations = self.run(self.log.locate(vec![PartSpan { entry, parts: part..part + 1 }])).unwrap();
         locations[0].holder != Holder::None
+    }
+
+    /// Runs the log's periodic work.
+    pub(super) fn tick(&self) {
+        self.log.check_disk_space();
+        self.executor.run_until_idle();
+    }
+
+    /// Returns the numbers of the segment files, including the spares.
+    pub(super) fn segment_files(&self) -> Vec<u64> {
+        let names = self.run(Disk::list(&self.disk, &dir())).unwrap();
+        names.iter().filter_map(|name| segment::number(name)).collect()
     }
 
     /// Simulates a process crash and reopens the log.

@@ -103,7 +103,7 @@ async fn find_next(
         ),
         // The groups are known to continue up to the limit.
         None if limit < reader.len => (limit, "no valid write group starts at this offset".to_owned()),
-        None => return Ok(Err(trailing.dirty)),
+        None => return Ok(Err(trailing.is_dirty())),
     };
     visit(ScanEvent::Corrupt { offset: at.offset, reason, lost: None });
     frames_between(reader, at.offset, next, visit).await?;
@@ -147,11 +147,11 @@ fn emit_frames(body: &Bytes, start: u64, visit: &mut impl FnMut(ScanEvent)) {
 
 fn emit_frame(offset: u64, frame: Frame, visit: &mut impl FnMut(ScanEvent)) {
     let index = frame.header.id.index;
-    match frame.to_entry() {
+    match frame.to_parts() {
         Ok(None) => {}
-        Ok(Some(entry)) => {
-            let bad = (0..entry.parts.count()).filter(|part| entry.parts.get_checked(*part).is_none());
-            for part in bad {
+        Ok(Some((first, parts))) => {
+            let bad = (0..parts.count()).filter(|part| parts.get_checked(*part).is_none());
+            for part in bad.map(|part| first.saturating_add(part)) {
                 let reason = format!("checksum mismatch in part {part} of entry {index}");
                 visit(ScanEvent::Corrupt { offset, reason, lost: Some((index, Some(part))) });
             }

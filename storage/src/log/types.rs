@@ -104,7 +104,7 @@ pub struct Body {
 }
 
 impl Body {
-    /// What a body takes in its file in addition to its bytes.
+    /// The most that a body takes in its file in addition to its bytes.
     pub const OVERHEAD_BYTES: u64 = FRAME_HEADER_BYTES as u64;
 }
 

@@ -3,7 +3,8 @@
 //!
 //! It never continues after a failed write or sync, because the disk's content is then uncertain. Every pending and
 //! later request gets the error. If a sync of the active segment has failed, the next open truncates that segment at its
-//! last synced position. After any other failure, the writer still syncs what it has acknowledged.
+//! last synced position. After any other failure, the writer still syncs what it has acknowledged. A full disk is not
+//! a failure: the writer uses only [allocated space](super::allocation), and waits if there is none.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -16,24 +17,25 @@ use std::time::Duration;
 use bytes::Bytes;
 use kubemq_runtime::{Instant, OnFailure};
 
-use super::file_manager::SpareSegment;
+use super::allocation::{Need, SegmentSpace};
+use super::file_manager::FileJob;
 use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
 use super::group::{GroupBuilder, GroupFrame, Item, mark};
 use super::hard_state::HardState;
-use super::next_segment::NextSegment;
 use super::position::Sampler;
 use super::queue::Command;
 use super::recovery::{ActiveSegment, SYNC_FAILURE_FILE, SyncFailureMarker, apply_frame};
 use super::segment::{self, FOOTER_RESERVE_BYTES, Footer, Header, SEGMENT_HEADER_BYTES, SegmentKind};
 use super::shared::{Segment, Shared};
+use super::spares::SpareSegment;
 use super::stats::LogCounters;
 use super::sync_lag::{SegmentOffset, SyncLag};
 use crate::Error;
 
 /// After this long without writes, the writer appends a mark that records that everything is synced.
 const IDLE_MARK_DELAY: Duration = Duration::from_millis(100);
-/// How long the writer waits at its start for a segment to replace one that is copied on write.
-const SPARE_SEGMENT_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the writer asks for a segment while the disk is full.
+const ALLOCATION_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// While groups average at most this size, the space ahead of them is filled with zeros first. The first sync of space
 /// that was only preallocated also updates file system metadata, which takes longer than writing a small group.
@@ -51,9 +53,12 @@ pub(crate) struct LogWriter {
     /// The hard state as of the last written group.
     state: HardState,
     sequence: u64,
+    /// The sequence number of the last written group that holds more than a mark.
+    written_sequence: u64,
+    /// The value of `written_sequence` when the last background sync started.
+    syncing_sequence: u64,
     active: Option<ActiveSegment>,
     newest: u64,
-    next: Option<NextSegment>,
     items: VecDeque<Item>,
     /// The moving average of the group size.
     average_group_bytes: u64,
@@ -84,17 +89,19 @@ impl LogWriter {
             shared.options.sync_policy,
             active.as_ref().map_or(SEGMENT_HEADER_BYTES as u64, |active| active.offset),
         );
-        let (items, unmarked_since) = (VecDeque::new(), None);
+        shared.index.lock().allocation.active = active.as_ref().map(ActiveSegment::space).unwrap_or_default();
+
         Self {
             shared,
             state,
             sequence,
+            written_sequence: 0,
+            syncing_sequence: 0,
             active,
             newest,
-            next: None,
-            items,
+            items: VecDeque::new(),
             average_group_bytes: 0,
-            unmarked_since,
+            unmarked_since: None,
             sync_lag,
             timer: None,
         }
@@ -103,7 +110,7 @@ impl LogWriter {
     /// Serves the queue until all handles to the log are dropped, the log is closed, or the disk fails.
     pub(crate) async fn run(mut self) {
         let _guard = ShutdownGuard(Arc::clone(&self.shared));
-        self.next = Some(NextSegment::request(&self.shared));
+        self.shared.file_jobs.push(FileJob::Refill);
         self.leave_copy_on_write_segment().await;
 
         let mut commands = Vec::new();
@@ -136,12 +143,13 @@ impl LogWriter {
 
     /// Ends a recovered segment that could not be written on a full disk, so that the next group starts a new one.
     async fn leave_copy_on_write_segment(&mut self) {
+        let need = Need::Segment(self.shared.options.segment_bytes);
         if let Some(active) = &mut self.active
-            && let Some(next) = &mut self.next
             && active.file.is_copied_on_write()
-            && next.is_ready_within(&self.shared, SPARE_SEGMENT_TIMEOUT).await
+            && self.shared.manage_files(|reply| FileJob::Allocate { need, reply }).await.is_ok()
         {
             active.len = active.offset;
+            self.shared.index.lock().allocation.active = active.space();
         }
     }
 
@@ -152,8 +160,9 @@ impl LogWriter {
     fn enqueue(&mut self, commands: &mut Vec<Command>) {
         for command in commands.drain(..) {
             match command {
-                Command::Append { entries, epoch, done } => {
+                Command::Append { entries, bytes, epoch, done } => {
                     self.items.extend(entries.into_iter().map(|entry| Item::Entry(entry, epoch)));
+                    self.items.push_back(Item::AppendEnd(bytes));
                     self.items.push_back(Item::Done(done));
                 }
                 Command::Frame { frame, epoch, done } => {
@@ -234,6 +243,7 @@ impl LogWriter {
             shared.background_sync_timer.stop();
             synced.map(|()| shared.clock.now().since(started))
         });
+        self.syncing_sequence = self.written_sequence;
         self.sync_lag.sync_started((active.number, active.offset), sync);
     }
 
@@ -242,9 +252,14 @@ impl LogWriter {
         self.shared.counters.record_sync(duration);
         if let Some(active) = self.active.as_ref().filter(|active| active.number == number) {
             self.sync_lag.synced_up_to(upto);
+            self.record_flushed(self.syncing_sequence);
             self.shared.counters.unsynced.store(self.sync_lag.bytes(active.offset), Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    fn record_flushed(&self, sequence: u64) {
+        self.shared.flushed_sequence.fetch_max(sequence, Ordering::Release);
     }
 
     /// Writes one group of queued items. Returns whether the log is now closed.
@@ -262,6 +277,7 @@ impl LogWriter {
             }
             return Err(error);
         }
+        self.shared.index.lock().allocation.record_written(group.appended_bytes);
         for done in group.callbacks {
             done(Ok(()));
         }
@@ -271,6 +287,7 @@ impl LogWriter {
         }
         let Some(close) = group.close else { return Ok(false) };
         self.reject_all(&Error::Closed);
+        self.shared.manage_files(|reply| FileJob::RecordFlushed { reply }).await.ok();
         close(Ok(()));
         Ok(true)
     }
@@ -292,7 +309,7 @@ impl LogWriter {
     /// Takes as many queued items as the segment and the group size limit allow.
     fn build_group(&mut self) -> GroupBuilder {
         let mut group = GroupBuilder::new();
-        let free = |active: &ActiveSegment| active.capacity().saturating_sub(active.offset + GROUP_HEADER_BYTES as u64);
+        let free = |active: &ActiveSegment| active.space().unused.saturating_sub(GROUP_HEADER_BYTES as u64);
         let capacity = self.active.as_ref().map_or(0, free);
         if self.active.as_ref().is_some_and(|active| active.offset == SEGMENT_HEADER_BYTES as u64) {
             // Every segment starts with a copy of the hard state.
@@ -308,6 +325,7 @@ impl LogWriter {
             match self.items.pop_front() {
                 Some(Item::Entry(entry, epoch)) => group.push(Frame::entry(&entry), Some(epoch)),
                 Some(Item::Frame(frame, epoch)) => group.push(frame, epoch),
+                Some(Item::AppendEnd(bytes)) => group.appended_bytes += bytes,
                 Some(Item::Done(done)) => group.callbacks.push(done),
                 Some(Item::Close(done)) => {
                     group.close = Some(done);
@@ -384,6 +402,7 @@ impl LogWriter {
         self.shared.counters.record_sync(duration);
         self.sync_lag.fully_synced(end);
         self.publish(group, self.shared.clock.now());
+        self.record_flushed(self.written_sequence);
         Ok(())
     }
 
@@ -395,8 +414,11 @@ impl LogWriter {
         }
         let start = active.offset + GROUP_HEADER_BYTES as u64;
         active.offset = start + group.length;
-        self.sequence += 1;
         let only_mark = group.is_only_mark();
+        if !only_mark {
+            self.written_sequence = self.sequence;
+        }
+        self.sequence += 1;
         self.unmarked_since = (!only_mark).then_some(now);
         let counters = &self.shared.counters;
         LogCounters::add(&counters.groups, 1);
@@ -449,6 +471,7 @@ impl LogWriter {
             rows: active.sampler.rows.clone(),
         });
         (segment.end, segment.range, segment.parts) = (end, range, parts);
+        index.allocation.active = active.space();
         let synced = index.synced_before;
         index.tail.evict(synced, self.shared.options.tail_cache_bytes);
         drop(index);
@@ -457,26 +480,51 @@ impl LogWriter {
 
     /// Ensures that a group with a frame of `size` bytes fits in the active segment.
     async fn ensure_capacity(&mut self, size: u64) -> Result<(), Error> {
-        let needed = |offset: u64| offset + GROUP_HEADER_BYTES as u64 + size;
-        let fits = |active: &ActiveSegment| {
-            let first = active.offset == SEGMENT_HEADER_BYTES as u64;
-            needed(active.offset) <= active.capacity() || first
-        };
-        if !self.active.as_ref().is_some_and(fits) {
-            self.seal().await?;
-            self.restart_write_timer();
-            self.activate().await?;
-            self.restart_write_timer();
+        let group_bytes = GROUP_HEADER_BYTES as u64 + size;
+        if self.active.as_ref().is_some_and(|active| group_bytes <= active.space().unused) {
+            return Ok(());
         }
-        let Some(active) = &mut self.active else { return Err(Error::Closed) };
-        let is_first = active.offset == SEGMENT_HEADER_BYTES as u64;
-        let needed = needed(active.offset) + if is_first { self.state.to_frame().size() } else { 0 };
-        if needed > active.len {
-            // A frame that is larger than a segment gets its own, larger segment.
-            active.file.allocate(needed).await?;
-            active.len = needed;
-        }
+
+        self.seal().await?;
+        self.restart_write_timer();
+
+        let len = SEGMENT_HEADER_BYTES as u64 + self.state.to_frame().size() + group_bytes;
+        let spare = self.wait_for_spare(len).await;
+        self.shared.is_waiting_for_space.store(false, Ordering::Relaxed);
+        self.activate(spare?);
+
+        self.restart_write_timer();
         Ok(())
+    }
+
+    /// Takes the next segment, with a capacity of at least `len`. Waits while the disk is full, unless the log is being
+    /// closed.
+    async fn wait_for_spare(&mut self, len: u64) -> Result<SpareSegment, Error> {
+        let mut commands = Vec::new();
+        loop {
+            if let Some(spare) = self.shared.index.lock().allocation.take_spare(len) {
+                return Ok(spare);
+            }
+
+            let need = Need::Segment(len);
+            let Err(error) = self.shared.manage_files(|reply| FileJob::Allocate { need, reply }).await else {
+                continue;
+            };
+
+            self.shared.inbox.take(&mut commands);
+            self.enqueue(&mut commands);
+            let is_closing = self.items.iter().any(|item| matches!(item, Item::Close(_)));
+            if !error.is_disk_full() || is_closing || self.shared.inbox.is_abandoned() {
+                return Err(error);
+            }
+
+            if !self.shared.is_waiting_for_space.swap(true, Ordering::Relaxed) {
+                tracing::error!(%error, "the log has no space left; all writes wait until some is freed");
+            }
+            self.shared.write_timer.stop();
+            self.shared.clock.sleep(ALLOCATION_RETRY_INTERVAL).await;
+            self.restart_write_timer();
+        }
     }
 
     /// Seals the active segment by writing its footer.
@@ -505,16 +553,19 @@ impl LogWriter {
         self.sequence += 1;
         self.active = None;
         self.sync_lag = SyncLag::new(self.shared.options.sync_policy, SEGMENT_HEADER_BYTES as u64);
-        if let Some(segment) = self.shared.index.lock().segments.get_mut(&number) {
+        self.record_flushed(self.written_sequence);
+
+        let mut index = self.shared.index.lock();
+        index.allocation.active = SegmentSpace::default();
+        if let Some(segment) = index.segments.get_mut(&number) {
             segment.sealed = true;
         }
         Ok(())
     }
 
     /// Switches to the next, preallocated segment.
-    async fn activate(&mut self) -> Result<(), Error> {
-        let Some(next) = self.next.take() else { return Err(Error::Closed) };
-        let SpareSegment { number, file, path, len, reused } = next.take(&self.shared).await?;
+    fn activate(&mut self, spare: SpareSegment) {
+        let SpareSegment { number, file, path, len, reused } = spare;
         let sampler = Sampler::default();
         self.active = Some(ActiveSegment {
             number,
@@ -526,8 +577,7 @@ impl LogWriter {
             zero_filled: 0,
             sampler,
         });
-        self.next = Some(NextSegment::request(&self.shared));
-        Ok(())
+        self.shared.file_jobs.push(FileJob::Refill);
     }
 
     /// Fails all queued and future commands with `error`.
@@ -574,6 +624,10 @@ impl ActiveSegment {
     /// Half of the footer's reserve is left for what the last group adds to it.
     fn capacity(&self) -> u64 {
         self.len.saturating_sub(self.sampler.footer_bytes().saturating_sub(FOOTER_RESERVE_BYTES / 2))
+    }
+
+    fn space(&self) -> SegmentSpace {
+        SegmentSpace { len: self.len, unused: self.capacity().saturating_sub(self.offset) }
     }
 
     /// Zero-fills the space after a group that ends at `end`, unless that has already been done.

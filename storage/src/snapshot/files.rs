@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::reserve::{Reserve, Reserves, TakenReserve};
 use super::{MAX_CHUNK_BYTES, MAX_META_BYTES, SnapshotFile};
 use crate::Error;
-use crate::fs::{Disk, File};
+use crate::fs::{Disk, File, LentSpace};
 
 /// The format version that this program writes.
 const FORMAT_VERSION: u32 = 1;
@@ -157,6 +157,10 @@ impl Files {
         self.0.reserves.refill(min, newest_bytes).await
     }
 
+    pub(super) fn lent_space(&self) -> LentSpace {
+        self.0.reserves.lent.clone()
+    }
+
     /// Frees the space of the reserves up to `max`.
     pub(super) async fn release(&self, max: Reserve) -> Result<(), Error> {
         self.0.reserves.release(max).await
@@ -240,6 +244,13 @@ impl Writer {
             self.write().await?;
         }
         Ok(())
+    }
+
+    /// Writes what is buffered and takes the space for the trailer, so that [`Self::finish`] needs no more.
+    pub(super) async fn flush(&mut self) -> Result<(), Error> {
+        self.write().await?;
+        self.file.write_at(self.offset, &[Bytes::from_static(&[0; TRAILER_BYTES])]).await?;
+        self.file.sync_data().await
     }
 
     /// Completes the snapshot. It is durable when this returns.

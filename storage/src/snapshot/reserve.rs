@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::Error;
-use crate::fs::{Disk, File, small};
+use crate::fs::{Disk, File, LentSpace, small};
 
 /// The name of a reserve while it is being created.
 const TEMPORARY_FILE: &str = "room.temporary";
@@ -32,8 +32,8 @@ pub enum Reserve {
 }
 
 impl Reserve {
-    /// In the order in which they are filled.
-    const ALL: [Self; 3] = [Self::LastResort, Self::Compaction, Self::Normal];
+    /// All reserves, in the order in which they are filled.
+    pub const ALL: [Self; 3] = [Self::LastResort, Self::Compaction, Self::Normal];
 
     /// Returns the name of its file among the snapshots.
     #[must_use]
@@ -59,11 +59,13 @@ pub(super) struct Reserves {
     dir: PathBuf,
     /// The size of each reserve, in the order of the variants.
     sizes: [AtomicU64; Reserve::ALL.len()],
+    /// What the reserves have given up since their last refill.
+    pub(super) lent: LentSpace,
 }
 
 impl Reserves {
     pub(super) fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> Self {
-        Self { disk, dir, sizes: Default::default() }
+        Self { disk, dir, sizes: Default::default(), lent: LentSpace::default() }
     }
 
     /// Reads the sizes of the reserves among the directory's files.
@@ -86,8 +88,8 @@ impl Reserves {
     /// Frees the space of the reserves up to `max` until the next refill.
     pub(super) async fn release(&self, max: Reserve) -> Result<(), Error> {
         for reserve in Reserve::ALL.into_iter().filter(|reserve| *reserve <= max) {
+            self.lend(reserve);
             small::remove(&*self.disk, &self.path(reserve)).await?;
-            self.size(reserve).store(0, Ordering::Relaxed);
         }
         Ok(())
     }
@@ -98,7 +100,7 @@ impl Reserves {
         reserve: Reserve,
         path: &Path,
     ) -> Result<(Arc<dyn File>, Option<TakenReserve>), Error> {
-        let bytes = self.size(reserve).swap(0, Ordering::Relaxed);
+        let bytes = self.lend(reserve);
         match self.disk.rename(&self.path(reserve), path).await {
             Ok(()) => {
                 // Sync the rename, or a power loss could leave the file with both names.
@@ -133,7 +135,18 @@ impl Reserves {
         for reserve in Reserve::ALL.into_iter().filter(|reserve| *reserve >= min) {
             self.grow(reserve, EXTRA_BYTES + snapshot_bytes + snapshot_bytes / 4).await?;
         }
+
+        if min == Reserve::Normal {
+            self.lent.clear();
+        }
         Ok(())
+    }
+
+    /// Counts a reserve as empty, and returns the size that it had.
+    fn lend(&self, reserve: Reserve) -> u64 {
+        let bytes = self.size(reserve).swap(0, Ordering::Relaxed);
+        self.lent.add(bytes);
+        bytes
     }
 
     async fn grow(&self, reserve: Reserve, mut wanted: u64) -> Result<(), Error> {

@@ -112,6 +112,11 @@ impl<P: Program> Member<P> {
             synced: 0,
         }
     }
+
+    /// Returns whether the node has not completed a start with any entries.
+    fn is_new(&self) -> bool {
+        self.synced == 0 && self.process.as_ref().is_none_or(|process| process.running.is_none())
+    }
 }
 
 /// The history needed to check the invariants, such as values that must never decrease.
@@ -318,9 +323,7 @@ impl<P: Program> Cluster<P> {
 
     /// Returns a copy of a node's disk at this instant, like a snapshot of its volume.
     pub(crate) fn copy_disk(&self, node: usize) -> MemoryDisk {
-        let members = self.0.members.lock();
-        let Some(member) = members.get(&node) else { return MemoryDisk::new() };
-        member.process.as_ref().map_or(&member.memory, |process| process.disk.memory()).copy()
+        self.with_disk(node, MemoryDisk::copy).unwrap_or_default()
     }
 
     /// Replaces the disk of a [stopped](Self::stop) node, which thereby forgets its term and the cluster time.
@@ -363,7 +366,7 @@ impl<P: Program> Cluster<P> {
             let random = inner.world.random(&format!("disk {node} {}", incarnation.number));
             let disk = SimDisk::new(inner.world.clone(), node, member.memory.clone(), random, member.faults);
             member.process = Some(Process { incarnation: Arc::clone(&incarnation), disk: disk.clone(), running: None });
-            member.may_stop = member.disk_limited;
+            member.may_stop = member.disk_limited && member.is_new();
             (disk, member.joins)
         };
         inner.leak_probes.lock().push((Arc::clone(&incarnation), disk.leak_probe()));
@@ -579,12 +582,12 @@ impl<P: Program> Cluster<P> {
         }
     }
 
-    /// Limits the free space on a node's disk, across restarts, until it is called with `None`. The node may stop as a
-    /// result.
+    /// Limits the free space on a node's disk, across restarts, until it is called with `None`. Only a node that has no
+    /// log yet may stop as a result.
     pub fn limit_disk(&self, node: usize, free_bytes: Option<u64>) {
         let mut members = self.0.members.lock();
         let Some(member) = members.get_mut(&node) else { return };
-        member.may_stop |= free_bytes.is_some();
+        member.may_stop |= free_bytes.is_some() && member.is_new();
         member.disk_limited = free_bytes.is_some();
         let memory = member.process.as_ref().map_or(&member.memory, |process| process.disk.memory());
         memory.set_capacity(u64::MAX);
@@ -593,6 +596,13 @@ impl<P: Program> Cluster<P> {
         {
             memory.set_capacity((u64::MAX - free).saturating_add(free_bytes));
         }
+    }
+
+    /// Calls `use_disk` with the contents of a node's disk.
+    pub(crate) fn with_disk<T>(&self, node: usize, use_disk: impl FnOnce(&MemoryDisk) -> T) -> Option<T> {
+        let members = self.0.members.lock();
+        let member = members.get(&node)?;
+        Some(use_disk(member.process.as_ref().map_or(&member.memory, |process| process.disk.memory())))
     }
 
     /// Changes how a node's disk behaves, across restarts. The node must not stop as a result.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use kubemq_runtime::Random;
 use kubemq_storage::fs::{Disk, MemoryDisk};
+use kubemq_storage::limits::spares::SPARE_SEGMENTS;
 
 use crate::cluster::{Cluster, KillMode, Program};
 use crate::cuts::cut_links;
@@ -67,7 +68,7 @@ pub enum FaultKind {
     CrashTwice,
     /// The leader transfers leadership.
     TransferLeader,
-    /// A disk is almost full for a while, which may stop the process repeatedly.
+    /// A disk is almost full for a while.
     FullDisk,
     /// A machine is lost permanently and replaced by one with an empty disk.
     Replace,
@@ -363,7 +364,7 @@ fn flip_bit<P: Program>(cluster: &Cluster<P>, node: usize, disk: &MemoryDisk, rn
     };
     let mut written = files("data/log", ".seg");
     written.sort();
-    written.pop();
+    written.truncate(written.len().saturating_sub(SPARE_SEGMENTS));
     written.extend(files("data/snapshots", ".snapshot"));
     let Some(path) = usize::try_from(rng.below(written.len() as u64)).ok().and_then(|at| written.get(at)) else {
         return false;

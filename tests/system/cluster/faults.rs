@@ -268,9 +268,10 @@ async fn node_with_a_full_disk_blocks_no_writes_and_catches_up_later() {
     for body in &bodies {
         client.fill("queue", [body.clone()]).await;
     }
-    assert_eq!(cluster.nodes[2].wait_exit(WAIT_TIMEOUT).await.code(), Some(70));
+    cluster.nodes[2].wait_for_log("this node stores nothing").await;
     disk.remove_filler().expect("to free disk space");
-    cluster.nodes[2].restart().await;
+    cluster.nodes[2].wait_for_log("this node stores entries again").await;
+    cluster.wait_until_healthy().await;
     cluster.nodes[0].kill();
     take_all(&Client::connect(&cluster.nodes[2].grpc()).await, "queue", &bodies).await;
 }

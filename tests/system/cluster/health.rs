@@ -181,7 +181,7 @@ async fn a_node_with_space_does_not_fill_the_disks_of_the_majority() {
     let client = Client::connect(&cluster.nodes[2].grpc()).await;
     client.fill("work", ["before"]).await;
     for disk in &disks {
-        disk.leave_free(3 * MIB).unwrap();
+        disk.leave_free(2 * MIB).unwrap();
     }
     let rejection = wait_until("a rejected send", WAIT_TIMEOUT, async || {
         let response = client.send(message("probes", "x")).await;

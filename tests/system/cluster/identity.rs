@@ -145,6 +145,17 @@ async fn copies_of_different_ages_do_not_lose_what_is_sent_after_the_restore() {
     let kept = cluster.nodes[2].data().join("diverged-1");
     let exported = kubemq_tests::operator::kubemq(&["doctor", "export", "--data", kept.to_str().unwrap()]).await;
     assert_eq!(kubemq_tests::shell::lines(&exported).len(), 2, "{exported:?}");
+
+    // Every node reports it, also after a restart, until an operator has deleted it.
+    cluster.nodes[2].stop().await;
+    cluster.nodes[2].restart().await;
+    let api = kubemq_tests::api::Api::of(&cluster.nodes[0]);
+    let overview = api.get_when("/overview", |overview| overview.to_string().contains("diverged_data")).await;
+    assert!(overview.to_string().contains(&format!("kubemq doctor export --data {}", kept.display())), "{overview}");
+    assert!(cluster.nodes[2].metric("kubemq_diverged_directories") > 0.0);
+
+    std::fs::remove_dir_all(&kept).unwrap();
+    api.get_when("/overview", |overview| !overview.to_string().contains("diverged_data")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

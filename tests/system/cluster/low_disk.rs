@@ -67,7 +67,7 @@ async fn require_snapshot(cluster: &Cluster) {
 }
 
 /// Checks that the third node catches up, and has every message in its own files.
-async fn assert_catches_up(cluster: &mut Cluster, kept: &[String]) {
+async fn assert_has_messages(cluster: &mut Cluster, kept: &[String]) {
     cluster.nodes[2].wait_ready().await;
     let client = Client::connect(&cluster.nodes[2].grpc()).await;
 
@@ -75,6 +75,11 @@ async fn assert_catches_up(cluster: &mut Cluster, kept: &[String]) {
     for _ in 0..BACKLOG_MIB {
         client.take("backlog", 16).await;
     }
+}
+
+/// Also checks that its disk was never completely full.
+async fn assert_catches_up(cluster: &mut Cluster, kept: &[String]) {
+    assert_has_messages(cluster, kept).await;
 
     let errors = cluster.nodes[2].error_lines();
     assert!(errors.iter().all(|line| line.contains("nearly full")), "{errors:?}");
@@ -202,5 +207,7 @@ async fn a_node_that_crashes_after_making_space_still_votes() {
     cluster.nodes[1].kill();
     cluster.nodes[2].launch();
 
-    assert_catches_up(&mut cluster, &kept).await;
+    assert_has_messages(&mut cluster, &kept).await;
+    let errors = cluster.nodes[2].error_lines();
+    assert!(errors.iter().all(|line| line.contains("nearly full") || line.contains("the disk is full")), "{errors:?}");
 }

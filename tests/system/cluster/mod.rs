@@ -3,6 +3,7 @@
 mod corruption;
 #[cfg(target_os = "linux")]
 mod dev;
+mod disks;
 mod elections;
 mod failover;
 mod faults;

@@ -36,8 +36,8 @@ async fn externally_filled_disk_rejects_sends_and_loses_nothing(disk: SmallDisk)
     let body = |number: usize| format!("{number:01000}");
     client.fill("q", (0..1000).map(body)).await;
 
-    // The server keeps at least four segments' worth of space free.
-    disk.leave_free(3 * MIB).unwrap();
+    // The server keeps at least four segments' worth of space in reserve, one of them as a spare.
+    disk.leave_free(2 * MIB).unwrap();
     let rejection = wait_until("a rejected send", WAIT_TIMEOUT, async || {
         let response = client.send(message("refused", "x")).await;
         response.is_error.then_some(response.error)
@@ -208,7 +208,7 @@ async fn binding_waits_for_free_disk_space(disk: SmallDisk) {
     let server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
     let client = Client::connect(&server.grpc()).await;
     client.fill("in", (0..20).map(|number| number.to_string())).await;
-    disk.leave_free(3 * MIB).unwrap();
+    disk.leave_free(2 * MIB).unwrap();
     let is_rejected = async || client.send(message("refused", "x")).await.is_error.then_some(());
     wait_until("a rejected send", WAIT_TIMEOUT, is_rejected).await;
 

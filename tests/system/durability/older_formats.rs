@@ -9,6 +9,7 @@ use std::process::Command;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{attributes, bodies, get};
 use kubemq_tests::cluster::{Cluster, NAMES};
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::process::Options;
 use kubemq_tests::stored::from_first;
 use kubemq_tests::{Client, Server};
@@ -50,7 +51,7 @@ async fn assert_contents(server: &Server, is_restart: bool) {
         assert_eq!(known.sequences(1).await, [4]);
     }
     let format = std::fs::read_to_string(server.data().join("FORMAT")).unwrap();
-    assert_eq!(format, "kubemq data directory, format 7\n");
+    assert_eq!(format, "kubemq data directory, format 8\n");
 }
 
 #[tokio::test]
@@ -113,4 +114,26 @@ async fn dead_letters_in_format_4_are_shown_and_redriven() {
     let mut stream = client.downstream().await;
     let held = stream.get(get("orders", 10, 60_000)).await;
     assert_eq!(bodies(&held.messages), ["create"], "the others wait for their key");
+}
+
+/// Version 0.6.0 wrote this directory and its backup. The queue `kept` has the numbers up to 300. Log compaction has moved
+/// the first 200 into a body file, one frame each.
+#[tokio::test]
+async fn a_directory_and_a_backup_of_format_7_are_served() {
+    let directory = unpack("format-7");
+    let backup = directory.path().join("backup");
+    let restored = directory.path().join("restored");
+    printed(&kubemq(&["backup", "restore", backup.to_str().unwrap(), "--data", restored.to_str().unwrap()]).await, 0);
+
+    let numbers: Vec<String> = (0..300).map(|number| number.to_string()).collect();
+    for data in [directory.path().join("data"), restored] {
+        let mut server = Server::start_with(options(&data)).await;
+        assert_eq!(bodies(&Client::connect(&server.grpc()).await.take("kept", 50).await), numbers[..50]);
+
+        server.stop().await;
+        printed(&kubemq(&["doctor", "--files-only", "--data", data.to_str().unwrap()]).await, 0);
+
+        server.restart().await;
+        assert_eq!(bodies(&Client::connect(&server.grpc()).await.take("kept", 250).await), numbers[50..]);
+    }
 }

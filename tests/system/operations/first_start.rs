@@ -106,7 +106,7 @@ fn only_variables_that_cause_an_error_and_may_be_foreign_get_advice() {
 #[tokio::test]
 #[ignore = "needs to mount a file system: tests/run all"]
 async fn a_small_disk_gets_advice_that_works() {
-    // The first disk cannot hold a segment. On the second the server starts, but rejects sends.
+    // The first disk cannot hold a segment, and the second cannot hold the reserve.
     for megabytes in [64, 300] {
         let disk = kubemq_tests::small_disk::SmallDisk::new(megabytes * 1_000_000).unwrap();
         let options = on(&disk.path().join("data"));

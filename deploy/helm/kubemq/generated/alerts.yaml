@@ -39,7 +39,7 @@ groups:
           summary: A follower does not keep up with the leader
           description: "The node with id {{ $labels.peer }} is {{ $value }} log entries behind."
       - alert: KubeMQNodeUnhealthy
-        expr: kubemq_node_problem{job=~".+", problem=~"lagging|unreachable|no_leader_connection|no_peer_connection|no_keys_or_policy"} == 1
+        expr: kubemq_node_problem{job=~".+", problem=~"disk_full|lagging|unreachable|no_leader_connection|no_peer_connection|no_keys_or_policy"} == 1
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -83,7 +83,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: A node rejects sends because its disk is nearly full
+          summary: A node's disk has no space for sends
           description: "Consume or purge messages, or grow the disk of {{ $labels.instance }}."
       - alert: KubeMQDiskLow
         expr: |
@@ -123,6 +123,12 @@ groups:
         annotations:
           summary: A node found corrupt data
           description: "The log of {{ $labels.instance }} names the files and messages. Check its disk."
+      - alert: KubeMQDivergedData
+        expr: kubemq_diverged_directories{job=~".+"} > 0
+        labels: {severity: critical}
+        annotations:
+          summary: A node has set aside messages that the cluster may lack
+          description: "On {{ $labels.instance }}, run `kubemq doctor export --data DIR/diverged-N`, then delete it."
       - alert: KubeMQSnapshotsFailing
         expr: increase(kubemq_snapshot_failures_total{job=~".+"}[15m]) > 0
         labels: {severity: warning}

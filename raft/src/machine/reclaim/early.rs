@@ -40,6 +40,11 @@ impl EarlyReclaim {
         self.sweep.add(ranges, locations)
     }
 
+    /// Records that all ranges have been added.
+    pub(crate) fn end(&mut self) {
+        self.sweep.advance_to(u64::MAX);
+    }
+
     /// Reclaims the segments that end before the last added range, if their space may be needed.
     pub(crate) async fn free_space(&mut self, shared: &Shared) -> Result<(), Error> {
         let log = &shared.log;

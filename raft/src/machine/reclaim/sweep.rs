@@ -128,7 +128,7 @@ impl Sweep {
         }
     }
 
-    fn advance_to(&mut self, entry: u64) {
+    pub(super) fn advance_to(&mut self, entry: u64) {
         self.entry = entry;
 
         while self.ends.first().is_some_and(|(last, _)| *last < entry) {

@@ -9,7 +9,9 @@ use futures_util::future::BoxFuture;
 use kubemq_runtime::clock::Elapsed;
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Clock, chain};
+use kubemq_storage::Error as StorageError;
 use kubemq_storage::log::{Body, Holder, Location};
+use kubemq_storage::snapshot::SnapshotWriter;
 use parking_lot::Mutex;
 
 use super::Incoming;
@@ -66,7 +68,7 @@ impl Receiver {
         // From here on, only the transfer itself reclaims segments.
         let _lease = self.shared.lease(0);
 
-        let writer = self.shared.snapshots.begin(meta.encode()).await.map_err(|error| rejected(&error))?;
+        let writer = self.shared.snapshots.begin(meta.encode()).await.map_err(|error| self.rejected(&error))?;
         let writer = Arc::new(Mutex::new(Some(writer)));
         let incoming = Incoming { meta, writer: Arc::clone(&writer) };
         let result = self.fill_and_install(vote, incoming, &mut requests).await;
@@ -84,6 +86,7 @@ impl Receiver {
         let Self { shared, clock, stall_timeout, replies, install, .. } = self;
         let vote = with_keepalives(install(vote, incoming), &clock, stall_timeout, &replies).await??;
         shared.tracker.lock().is_plan_outdated |= had_files;
+        shared.set_disk_full(false);
 
         send(&replies, Writer::new(Kind::SnapshotEnd).vote(&vote).finish()).await
     }
@@ -99,6 +102,7 @@ impl Receiver {
         self.reply(Writer::new(Kind::SnapshotKeepalive).u8(1).finish()).await?;
         let mut last_keepalive = self.clock.now();
         let mut reclaim = EarlyReclaim::new(&self.shared, incoming.meta.index());
+        let mut is_in_order = true;
 
         loop {
             let frame = self.next(requests).await?;
@@ -118,6 +122,7 @@ impl Receiver {
                 }
                 reader.end()?;
             } else if kind == Kind::SnapshotReferenced as u8 {
+                is_in_order = false;
                 self.request_missing(&read_ranges(reader, false)?).await?;
             } else if kind == Kind::SnapshotReferencedInOrder as u8 {
                 let ranges = read_ranges(reader, true)?;
@@ -128,7 +133,9 @@ impl Receiver {
                 self.free_space(&mut reclaim).await?;
                 self.store(read_bodies(reader)?).await?;
             } else if kind == Kind::SnapshotEnd as u8 {
-                return Ok(reader.end()?);
+                reader.end()?;
+                self.flush(incoming).await?;
+                return if is_in_order { self.require_space(reclaim).await } else { Ok(()) };
             } else {
                 return Err(PeerError::Malformed);
             }
@@ -143,29 +150,59 @@ impl Receiver {
         Ok(())
     }
 
-    async fn store(&self, bodies: Vec<Body>) -> Result<(), PeerError> {
+    /// Fails unless this node has space for the entries after the snapshot. Otherwise the leader would send one snapshot
+    /// after another, without a backoff.
+    async fn require_space(&self, mut reclaim: EarlyReclaim) -> Result<(), PeerError> {
         let log = &self.shared.log;
-        // The node would stop without space for its next segment, and could not compact anything either.
-        if log.free_bytes().is_some_and(|free| free < log.segment_bytes()) {
-            let path = log.dir().to_owned();
-            return Err(rejected(&kubemq_storage::Error::DiskFull { operation: "store more messages in", path }));
+        if log.has_space_for(0) && !self.shared.is_disk_full() {
+            return Ok(());
         }
 
-        log.insert_bodies(bodies).await.map_err(|error| rejected(&error))
+        reclaim.end();
+        self.free_space(&mut reclaim).await?;
+
+        let allocated =
+            with_keepalives(log.allocate(log.segment_bytes() / 4), &self.clock, self.stall_timeout, &self.replies);
+        allocated.await?.map_err(|error| self.rejected(&error))
+    }
+
+    async fn store(&self, bodies: Vec<Body>) -> Result<(), PeerError> {
+        let log = &self.shared.log;
+        // Without any free space, the node could not compact anything.
+        if log.free_bytes().is_some_and(|free| free < log.segment_bytes()) {
+            let path = log.dir().to_owned();
+            return Err(self.rejected(&StorageError::DiskFull { operation: "store more messages in", path }));
+        }
+
+        log.insert_bodies(bodies).await.map_err(|error| self.rejected(&error))
     }
 
     async fn write(&self, incoming: &Incoming, chunk: Bytes) -> Result<(), PeerError> {
-        let writer = incoming.writer.lock().take();
-        let mut writer = writer.ok_or_else(|| PeerError::Rejected("the snapshot is being installed".to_owned()))?;
+        let mut writer = take_writer(incoming)?;
         let pushed = writer.push(chunk).await;
         *incoming.writer.lock() = Some(writer);
-        pushed.map_err(|error| rejected(&error))
+        pushed.map_err(|error| self.rejected(&error))
+    }
+
+    /// Puts the state on disk. A full disk during the installation would stop the node.
+    async fn flush(&self, incoming: &Incoming) -> Result<(), PeerError> {
+        let mut writer = take_writer(incoming)?;
+        let flushed = with_keepalives(writer.flush(), &self.clock, self.stall_timeout, &self.replies).await;
+        *incoming.writer.lock() = Some(writer);
+        flushed?.map_err(|error| self.rejected(&error))
+    }
+
+    fn rejected(&self, error: &StorageError) -> PeerError {
+        if error.is_disk_full() {
+            self.shared.set_disk_full(true);
+        }
+        PeerError::Rejected(chain(error).to_string())
     }
 
     /// Responds with the parts of `ranges` that this node lacks, and returns the locations of all of them.
     async fn request_missing(&self, ranges: &[PartRange]) -> Result<Vec<Location>, PeerError> {
         let spans = ranges.iter().map(PartRange::span).collect();
-        let locations = self.shared.log.locate(spans).await.map_err(|error| rejected(&error))?;
+        let locations = self.shared.log.locate(spans).await.map_err(|error| self.rejected(&error))?;
 
         let mut missing = Vec::new();
         for Location { span, holder, .. } in &locations {
@@ -218,6 +255,6 @@ async fn send(replies: &mpsc::Sender<Result<PeerFrame, PeerError>>, frame: PeerF
     replies.send(Ok(frame)).await.map_err(|_| PeerError::Network("the sender ended the transfer".to_owned()))
 }
 
-fn rejected(error: &kubemq_storage::Error) -> PeerError {
-    PeerError::Rejected(chain(error).to_string())
+fn take_writer(incoming: &Incoming) -> Result<SnapshotWriter, PeerError> {
+    incoming.writer.lock().take().ok_or_else(|| PeerError::Rejected("the snapshot is being installed".to_owned()))
 }

@@ -68,8 +68,9 @@ pub(super) const END_TRANSACTION: u8 = 43;
 pub(super) const ABORT_TRANSACTION: u8 = 44;
 pub(super) const FORGET_IDLE_TRANSACTIONS: u8 = 45;
 pub(super) const FORGET_TRANSACTIONS: u8 = 46;
+pub(super) const REJECT: u8 = 47;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = FORGET_TRANSACTIONS;
+pub(super) const LAST_CODE: u8 = REJECT;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

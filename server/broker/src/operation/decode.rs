@@ -8,8 +8,9 @@ use super::codes::{
     ACK, ADD_PACK, ALL_OR_NONE, APPEND, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, DROP_VERSION,
     END_DELAYS, FAIL_DELIVERY, FORGET_KEYS, FORGET_TRANSACTIONS, INIT_TRANSACTIONS, LAST_CODE, LIMIT_CHANNELS, MOVE,
     MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION, OPEN_CURSOR, PACK_PART, PUBLISH,
-    PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS,
-    RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_TOPIC, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
+    PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS,
+    REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_TOPIC, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT,
+    latest_version,
 };
 use super::{Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, TransactionOperation};
 use crate::codec::{DecodeError, take_byte, take_bytes, take_count, take_number, take_number_u16, take_number_u32};
@@ -168,6 +169,7 @@ impl Operation {
                 count @ ..=MAX_ATOMIC_PUBLISHES => Self::AllOrNone { count },
                 _ => return Err(DecodeError::TooMany),
             },
+            REJECT => Self::Reject { count: take_number_u16(&mut rest)?.try_into().map_err(|_| DecodeError::Number)? },
             APPEND..=SET_GROUP | TRIM_AFTER_SPLIT => KafkaOperation::decode(code, version, &mut rest)?.into(),
             ADD_PACK..=SPLIT_SPAN => PackOperation::decode(code, &mut rest)?.into(),
             INIT_TRANSACTIONS..=FORGET_TRANSACTIONS => TransactionOperation::decode(code, &mut rest)?.into(),

@@ -6,7 +6,7 @@ use super::chain;
 use super::codes::{
     ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, END_DELAYS, FAIL_DELIVERY,
     FORGET_KEYS, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION,
-    OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, RELEASE, REMOVE_STALE_CURSORS,
+    OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT, RELEASE, REMOVE_STALE_CURSORS,
     RESET_CURSOR, RESUME_CURSOR, TICK, TRIM, VERSION, latest_version,
 };
 use super::{MoveItem, Operation};
@@ -185,6 +185,10 @@ impl Operation {
             Self::AllOrNone { count } => {
                 put_header(out, ALL_OR_NONE);
                 put_number(out, u64::from(*count));
+            }
+            Self::Reject { count } => {
+                put_header(out, REJECT);
+                put_number(out, u64::from(count.get()));
             }
         }
     }

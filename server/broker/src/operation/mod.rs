@@ -6,9 +6,12 @@ mod decode;
 mod encode;
 mod kafka;
 mod pack;
+mod reject;
 #[cfg(test)]
 mod tests;
 mod transaction;
+
+use std::num::NonZeroU16;
 
 use bytes::Bytes;
 
@@ -334,6 +337,12 @@ pub enum Operation {
     Kafka(Box<KafkaOperation>),
     /// An operation that stores or replaces packs. Needs level 6.
     Pack(Box<PackOperation>),
+    /// Stands in for consecutive operations of a batch that the leader found no disk space for. Each of them gets the
+    /// outcome [`NoSpace`](crate::OperationError::NoSpace). Needs level 8.
+    Reject {
+        /// The number of those operations.
+        count: NonZeroU16,
+    },
 }
 
 impl From<PackOperation> for Operation {

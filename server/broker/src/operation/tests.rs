@@ -136,6 +136,7 @@ fn examples() -> Vec<Operation> {
         Operation::ForgetKeys,
         Operation::Move { from: ChannelId(1), to: (Kind::Queue, name("q")), mode: MoveMode::Redrive, items: arriving },
         Operation::AllOrNone { count: 3 },
+        Operation::Reject { count: 300.try_into().unwrap() },
         KafkaOperation::Append(Append {
             topic: ChannelId(9),
             partition: 1_023,

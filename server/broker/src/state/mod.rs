@@ -38,7 +38,7 @@ use crate::catalog::Documents;
 use crate::channel::Channel;
 use crate::effect::{Applied, BatchOutcome, BatchResponse, Effect, OperationError, Outcome};
 use crate::keys::Keys;
-use crate::levels::RULES_LEVEL;
+use crate::levels::{ADMISSION_LEVEL, RULES_LEVEL};
 use crate::limits::{ENTRY_BOUND, Limits};
 use crate::name::{ChannelId, Kind, Names};
 use crate::operation::Operation;
@@ -135,8 +135,14 @@ impl State {
 
     fn apply_batch(&mut self, entry: u64, batch: &BatchView<'_>, context: &mut ApplyContext) -> BatchOutcome {
         let mut results = Vec::with_capacity(batch.operations.len());
-        while let Some((bytes, following)) = batch.operations.get(results.len()..).and_then(<[Bytes]>::split_first) {
-            let part = u16::try_from(results.len()).ok().and_then(|index| batch.first_part.checked_add(index));
+        // A rejection has more outcomes than parts.
+        let mut extra_outcomes = 0;
+        while let Some((bytes, following)) =
+            batch.operations.get(results.len() - extra_outcomes..).and_then(<[Bytes]>::split_first)
+        {
+            let part = u16::try_from(results.len() - extra_outcomes)
+                .ok()
+                .and_then(|index| batch.first_part.checked_add(index));
             let Some(part) = part.filter(|_| entry < ENTRY_BOUND) else {
                 results.push(Outcome::Rejected(OperationError::Exhausted));
                 continue;
@@ -155,6 +161,10 @@ impl State {
                 Ok(Operation::Pack(operation)) => {
                     self.apply_pack(Reference::new(entry, part), &operation, following, &mut results, context);
                 }
+                Ok(Operation::Reject { count }) if self.may_reject(results.len() + usize::from(count.get())) => {
+                    results.extend(std::iter::repeat_n(Outcome::Rejected(OperationError::NoSpace), count.get().into()));
+                    extra_outcomes += usize::from(count.get()) - 1;
+                }
                 Ok(operation) => {
                     let outcome = self.run(Reference::new(entry, part), operation, context);
                     results.push(outcome.unwrap_or_else(Outcome::Rejected));
@@ -165,6 +175,11 @@ impl State {
         let results: Arc<[Outcome]> = results.into();
         self.origins.record(batch, Arc::clone(&results), entry, self.limits.origins);
         BatchOutcome::Results(results)
+    }
+
+    /// Returns whether a rejection is valid if it brings its batch to this many outcomes.
+    fn may_reject(&self, outcomes: usize) -> bool {
+        self.documents.level() >= ADMISSION_LEVEL && u16::try_from(outcomes).is_ok()
     }
 
     /// Runs the operation that is stored at `at`, or a step of it.
@@ -232,8 +247,8 @@ impl State {
             }
             Operation::Kafka(operation) => self.run_kafka(at, *operation, &[], context),
             Operation::Pack(operation) => self.run_pack(at, &operation, &[], context),
-            // It applies to the parts of a batch, so it cannot be a step of a chain.
-            Operation::AllOrNone { .. } => Err(OperationError::Malformed),
+            // These apply to the parts of a batch, so they cannot be steps of a chain.
+            Operation::AllOrNone { .. } | Operation::Reject { .. } => Err(OperationError::Malformed),
         }
     }
 

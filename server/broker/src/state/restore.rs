@@ -773,6 +773,7 @@ fn read_outcome(record: &mut Bytes) -> Option<Outcome> {
             21 => OperationError::TransactionLimit,
             22 => OperationError::OlderConnection,
             23 => OperationError::OffsetPending,
+            24 => OperationError::NoSpace,
             _ => return None,
         }),
         12 => Outcome::Trimmed { count: first },

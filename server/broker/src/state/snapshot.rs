@@ -708,6 +708,7 @@ fn error_number(error: OperationError) -> u64 {
         OperationError::TransactionLimit => 21,
         OperationError::OlderConnection => 22,
         OperationError::OffsetPending => 23,
+        OperationError::NoSpace => 24,
     }
 }
 

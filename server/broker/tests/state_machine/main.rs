@@ -14,5 +14,6 @@ mod model;
 mod operations;
 mod packs;
 mod random_operations;
+mod rejections;
 mod resume;
 mod transactions;

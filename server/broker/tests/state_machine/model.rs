@@ -412,7 +412,7 @@ impl Model {
                 self.level = self.level.max(*level);
                 Outcome::Recorded
             }
-            Operation::AllOrNone { .. } => unreachable!("it applies to a batch"),
+            Operation::AllOrNone { .. } | Operation::Reject { .. } => unreachable!("it applies to a batch"),
             Operation::Put { .. }
             | Operation::Chain { .. }
             | Operation::ResetCursor { .. }

@@ -95,7 +95,8 @@ impl Monitor {
         self.replica.set_health(health.clone());
         // A single voter checks its own disk with each send, and a report of it would only be older.
         let voters: Vec<u64> = status.voters.keys().copied().collect();
-        self.replica.set_majority_lacks_space(voters != [status.node] && health.majority_lacks_space(&voters));
+        let majority_lacks_space = voters != [status.node] && health.majority_lacks_space(&voters);
+        self.replica.disk_space().set_majority_lacks_space(majority_lacks_space);
 
         // The only voter has no node to leave its work to.
         let must_withdraw = self.replica.is_disk_stalled() && voters.len() > 1;
@@ -115,7 +116,8 @@ impl Monitor {
             is_disk_stalled: self.overdue_writes >= DISK_CHECKS,
             are_reads_stalled: self.overdue_reads >= DISK_CHECKS,
             is_corrupt: self.replica.corruption().repairs().is_corrupt,
-            is_disk_nearly_full: log.is_nearly_full(),
+            is_disk_nearly_full: log.is_nearly_full() && !self.replica.disk_space().leader_admits(),
+            is_disk_full: self.replica.raft().is_disk_full(),
             lacks_keys_or_policy: self.replica.protections().report().is_incomplete,
             lacks_quorum: status.is_leader() && !status.quorum_contact,
             is_catching_up: self.replica.why_not_serving() == Some(Outage::CatchingUp),
@@ -147,7 +149,7 @@ impl Monitor {
         self.replica.leadership().set_service(service);
         match service {
             ServiceState::CatchingUp => self.replica.outbox().restart_timeouts(),
-            ServiceState::OutOfService(Outage::NoLeader | Outage::CatchingUp) if has_changed => {
+            ServiceState::OutOfService(Outage::NoLeader | Outage::CatchingUp | Outage::DiskFull) if has_changed => {
                 self.replica.outbox().give_up()
             }
             _ => {}

@@ -77,6 +77,8 @@ impl ServiceRule {
         let has_substitute = health.has_healthy_member_besides(node);
         if own.is_disk_stalled || (own.are_reads_stalled && has_substitute) {
             ServiceState::OutOfService(Outage::DiskStalled)
+        } else if own.is_disk_full && has_substitute && health.leader != Some(node) {
+            ServiceState::OutOfService(Outage::DiskFull)
         } else if self.leaderless_for > OUT_OF_SERVICE_TIMEOUT + extra_time || (is_removed && !has_leader) {
             let is_first_catch_up = !self.has_had_leader && reaches_leader && !is_removed;
             ServiceState::OutOfService(if is_first_catch_up { Outage::CatchingUp } else { Outage::NoLeader })
@@ -257,6 +259,17 @@ mod tests {
             ServiceState::OutOfService(Outage::Corrupt),
         ];
         assert_eq!(after_a_minute(&health), expected);
+    }
+
+    #[test]
+    fn a_full_follower_sends_its_clients_away_while_another_node_is_healthy() {
+        let with_full = |full: &[u64]| {
+            cluster(|node| HealthReport { is_disk_full: full.contains(&node), ..HealthReport::default() })
+        };
+        let out = ServiceState::OutOfService(Outage::DiskFull);
+
+        assert_eq!(after_a_minute(&with_full(&[1, 2])), [ServiceState::Serving, out, ServiceState::Serving]);
+        assert_eq!(after_a_minute(&with_full(&[1, 2, 3])), [ServiceState::Serving; 3]);
     }
 
     #[test]

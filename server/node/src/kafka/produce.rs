@@ -201,8 +201,8 @@ impl KafkaProducer<'_> {
         let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec, is_transactional, applied };
         let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
         let bytes = self.encode_records(batch, !is_log_append_time, &mut operations)?;
-        if !self.kafka.replica().has_disk_space_for(bytes) {
-            return Err(self.no_space(batch, &Error::NoSpace));
+        if !self.kafka.replica().may_submit(bytes) {
+            return Err(no_space(self.kafka.gateway(), &batch.to.topic, &self.kafka.client, &Error::NoSpace));
         }
         parts::insert_heads(&mut operations, head, &batch.records, !is_log_append_time);
 
@@ -222,7 +222,7 @@ impl KafkaProducer<'_> {
         self.check_wire_size(batch, max_bytes)?;
 
         if let Some(error) = self.kafka.gateway().no_space_error() {
-            return Err(self.no_space(batch, &error));
+            return Err(no_space(self.kafka.gateway(), &batch.to.topic, &self.kafka.client, &error));
         }
 
         // Below this level, the state does not remember enough parts to recognize every retry.
@@ -273,13 +273,6 @@ impl KafkaProducer<'_> {
             return Err(self.too_large(batch, problem));
         }
         Ok(())
-    }
-
-    fn no_space(self, batch: &ProduceBatch, error: &Error) -> KafkaError {
-        let rejected = Rejected { channel: &batch.to.topic, client: &self.kafka.client, id: "" };
-        self.kafka.gateway().notices().rejected_send(Kind::EventsStore, &rejected, error);
-
-        ErrorCode::KafkaStorageError.because(error.to_string())
     }
 
     fn too_large(self, batch: &ProduceBatch, problem: String) -> KafkaError {
@@ -333,6 +326,12 @@ fn batch_id(ProducerSequence { id, epoch, sequence }: ProducerSequence) -> Kafka
     convert().ok_or_else(|| ErrorCode::InvalidRecord.because("the producer id, epoch or sequence is negative"))
 }
 
+fn no_space(gateway: &Gateway, topic: &str, client: &str, error: &Error) -> KafkaError {
+    gateway.notices().rejected_send(Kind::EventsStore, &Rejected { channel: topic, client, id: "" }, error);
+
+    ErrorCode::KafkaStorageError.because(error.to_string())
+}
+
 fn count_rejected(gateway: &Gateway, records: usize) {
     gateway.counters().count_rejected(Kind::EventsStore, Side::Send, records);
 }
@@ -354,9 +353,23 @@ impl SubmittedBatch {
         Err(RETRY.because(reason))
     }
 
+    /// Fails if the leader found no disk space for a part of the batch.
+    fn check_space(&self, gateway: &Gateway, outcomes: &[Outcome]) -> KafkaResult<()> {
+        if !outcomes.contains(&Outcome::Rejected(OperationError::NoSpace)) {
+            return Ok(());
+        }
+
+        if let Some((connection, key)) = &self.origin {
+            connection.expect_retry(gateway, *key);
+        }
+        let (channel, client) = self.row.names();
+        Err(no_space(gateway, channel, client, &Error::NoSpace))
+    }
+
     fn finish(&self, gateway: &Gateway, outcomes: Result<Vec<Outcome>, Unavailable>) -> KafkaResult<Appended> {
         let parts::Stored { base_offset, time, is_new } = match outcomes {
             Ok(outcomes) => {
+                self.check_space(gateway, &outcomes)?;
                 self.check_retry(gateway, &outcomes)?;
                 parts::combine(&outcomes)?
             }

@@ -2,7 +2,6 @@
 //!
 //! The order in which tasks are spawned and random streams are branched decides what a simulation seed does.
 
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -46,6 +45,7 @@ use crate::membership::{Identity, Membership, Standing, level, new_node_id, prof
 use crate::policy::rules::Rules;
 use crate::pubsub::PubSub;
 use crate::replication::corruption::CorruptionTracker;
+use crate::replication::disk_space::{DiskSpace, LeaderAdmits};
 use crate::replication::index_feed::IndexFeed;
 use crate::replication::index_memory::IndexMemory;
 use crate::replication::leader::{LeaderConnection, Local};
@@ -57,6 +57,7 @@ use crate::replication::replica::{Replica, ReplicaParts};
 use crate::session::settle::timeouts::enforce_processing_timeouts;
 use crate::session::{Gateway, Settings};
 use crate::status::packing::PackingStatus;
+use crate::status::quarantine::Quarantines;
 
 /// How long a standalone node may take to replay its log.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -139,6 +140,8 @@ impl Files {
         let known = log.state().node_id;
         let id = known.or(options.id).unwrap_or_else(|| new_node_id(runtime));
         if known.is_none() {
+            // Fail instead of waiting for space that nothing will free.
+            log.allocate(0).await?;
             log.save_node_id(id).await?;
         }
         let snapshots = Snapshots::open(Arc::clone(disk), options.data.join("snapshots"), runtime).await?;
@@ -203,7 +206,9 @@ impl GatewayParts {
         let rules = Rules::default();
         rules.set_file_rules(options.rules.clone());
         let (publisher, documents) = watch::channel(Documents::default());
+        let leader_admits = LeaderAdmits::default();
         let machine = Machine {
+            leader_admits: leader_admits.clone(),
             shared_state: shared_state.clone(),
             node: id,
             outbox: Arc::clone(&outbox_cell),
@@ -258,9 +263,10 @@ impl GatewayParts {
             documents,
             rules,
             health: Mutex::default(),
-            majority_lacks_space: AtomicBool::new(false),
+            disk_space: DiskSpace::new(leader_admits),
             certificates: options.certificates.clone(),
             protections: options.protections.clone(),
+            quarantines: Quarantines::default(),
             local_hold: watch::channel(false).0,
         });
         Ok(Server { gateway: Gateway::new(replica, pubsub, options.of_gateway()), leader: local, followers })

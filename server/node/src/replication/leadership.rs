@@ -18,7 +18,7 @@ use crate::links::message::{Claims, Notification};
 use crate::links::request::Transport as _;
 use crate::links::requests::Register;
 use crate::links::{FollowerRegistry, Link, Links};
-use crate::status::service::ServiceState;
+use crate::status::service::{Outage, ServiceState};
 
 /// How long a call waits for a leader before it fails.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -235,9 +235,12 @@ impl Leadership {
     pub(crate) async fn follow_leadership(&self) {
         let mut status = self.raft.watch();
         let mut suspension = self.raft.suspension();
+        let mut service = self.service.subscribe();
+        let is_full = |service: &ServiceState| *service == ServiceState::OutOfService(Outage::DiskFull);
         loop {
-            // A suspended node applies no entries, so its calls would never end.
+            // A suspended or full node applies no entries, so its calls would never end.
             suspension.wait_for(|is_suspended| !is_suspended).await.ok();
+            service.wait_for(|service| !is_full(service)).await.ok();
             let (leader, term) = leadership(&status.borrow_and_update());
             let serving = async {
                 match leader {
@@ -248,7 +251,11 @@ impl Leadership {
             };
             let moved = status.wait_for(|status| leadership(status) != (leader, term));
             let suspended = async {
-                suspension.wait_for(|is_suspended| *is_suspended).await.ok();
+                tokio::select! {
+                    biased;
+                    _ = suspension.wait_for(|is_suspended| *is_suspended) => {}
+                    _ = service.wait_for(is_full) => {}
+                }
                 self.withdraw_claims(term);
             };
             tokio::select! {

@@ -8,12 +8,14 @@ use bytes::Bytes;
 use kubemq_broker::{BatchOutcome, Channel, Documents, Kind, Operation, ReferencedRange, State};
 use kubemq_raft::batch::{Envelope, EnvelopeError};
 use kubemq_raft::{
-    CommittedEntry, PartRange, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker, Unsupported, WalkStep,
+    CommittedEntry, PartRange, RejectSends, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker,
+    Unsupported, WalkStep,
 };
 use kubemq_runtime::sync::watch;
 
 use crate::dispatch::SharedState;
 use crate::policy::rules::Rules;
+use crate::replication::disk_space::LeaderAdmits;
 use crate::replication::index_feed::IndexFeed;
 use crate::replication::index_memory::IndexMemory;
 use crate::replication::outbox::Outbox;
@@ -28,6 +30,7 @@ pub(crate) struct Machine {
     pub(crate) feed: IndexFeed,
     pub(crate) memory: IndexMemory,
     pub(crate) rules: Rules,
+    pub(crate) leader_admits: LeaderAdmits,
     /// Publishes the catalog, so that it can be read and watched without the dispatcher's lock.
     pub(crate) documents: watch::Sender<Documents>,
 }
@@ -35,6 +38,7 @@ pub(crate) struct Machine {
 impl Machine {
     fn observe(&self, state: &State) {
         self.memory.update(state);
+        self.leader_admits.set_level(state.documents().level());
         if !state.documents().is_unchanged_since(&self.documents.borrow()) {
             self.rules.update(state.documents());
             self.documents.send(state.documents().clone());
@@ -132,6 +136,10 @@ impl StateMachine for Machine {
             self.shared_state
                 .read(|state| Kind::ALL.into_iter().flat_map(|kind| state.channels(kind)).map(of_channel).sum()),
         )
+    }
+
+    fn reject_sends(&self) -> RejectSends {
+        self.leader_admits.reject_sends()
     }
 
     fn digest(&self) -> u64 {

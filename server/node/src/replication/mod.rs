@@ -1,6 +1,7 @@
 //! This node's replica of the broker: the outbox, the state machine, the index, and the local or remote leader.
 
 pub mod corruption;
+pub(crate) mod disk_space;
 pub(crate) mod index_feed;
 pub mod index_memory;
 pub mod interface;

@@ -2,7 +2,6 @@
 //! gateway and the maintenance tasks are built on it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,9 +13,10 @@ use kubemq_storage::log::{Log, PartRead};
 use parking_lot::Mutex;
 
 use super::corruption::CorruptionTracker;
+use super::disk_space::DiskSpace;
 use super::index_memory::IndexMemory;
 use super::leadership::Leadership;
-use super::outbox::{COMMON, LeaderScope, MAX_PENDING_BYTES, MAX_UNCONFIRMED_BYTES, Outbox, Submitted};
+use super::outbox::{COMMON, LeaderScope, Outbox, Submitted};
 use super::reads::events::EventReader;
 use super::reads::index::IndexLookup;
 use super::reads::packs::PackReader;
@@ -29,6 +29,7 @@ use crate::status::certificates::CertificateExpiries;
 use crate::status::health::{ClusterHealth, HealthReport};
 use crate::status::packing::PackingStatus;
 use crate::status::protections::ProtectionStatus;
+use crate::status::quarantine::Quarantines;
 use crate::status::service::{Outage, ServiceState};
 use crate::types::wall_clock::{WallClock, past_wall_time};
 
@@ -46,7 +47,7 @@ pub enum Unavailable {
     /// Nothing was done: this node has stopped serving because its disk hangs. The cluster may well have a leader.
     #[error("this node's disk hangs, so nothing was done")]
     DiskStalled,
-    /// Nothing was done: this node is far behind the leader, or repairs its files.
+    /// Nothing was done: this node is far behind the leader, has a full disk, or repairs its files.
     #[error("this node is catching up with the cluster, so nothing was done")]
     CatchingUp,
     /// The call may or may not have been executed: the leader changed before this node learned the outcome.
@@ -66,6 +67,7 @@ impl From<Outage> for Unavailable {
             Outage::NoLeader => Self::NotLeader,
             Outage::DiskStalled => Self::DiskStalled,
             Outage::CatchingUp
+            | Outage::DiskFull
             | Outage::Lagging
             | Outage::Corrupt
             | Outage::NoPeerConnection
@@ -102,10 +104,10 @@ pub(crate) struct ReplicaParts {
     pub(crate) documents: watch::Receiver<Documents>,
     pub(crate) rules: Rules,
     pub(crate) health: Mutex<ClusterHealth>,
-    /// Follows from `health`. It is kept separately because every send reads it.
-    pub(crate) majority_lacks_space: AtomicBool,
+    pub(crate) disk_space: DiskSpace,
     pub(crate) certificates: CertificateExpiries,
     pub(crate) protections: ProtectionStatus,
+    pub(crate) quarantines: Quarantines,
     /// Whether this node is on hold although the catalog does not say so yet.
     pub(crate) local_hold: watch::Sender<bool>,
 }
@@ -206,22 +208,8 @@ impl Replica {
         *self.0.health.lock() = health;
     }
 
-    pub(crate) fn set_majority_lacks_space(&self, lacks_space: bool) {
-        self.0.majority_lacks_space.store(lacks_space, Ordering::Relaxed);
-    }
-
-    /// Returns whether this node's disk is nearly full, or the disks of so many voters that the rest are no majority.
-    pub(crate) fn lacks_disk_space(&self) -> bool {
-        self.0.log.is_nearly_full() || self.0.majority_lacks_space.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether messages of this size fit on this node's disk, after those in its outbox. They count twice, because
-    /// the last check of the disk may have missed a similar write, or another node may accept one at the same time.
-    pub(crate) fn has_disk_space_for(&self, bytes: usize) -> bool {
-        let fits_after = |earlier: usize| self.0.log.has_space_for((earlier + 2 * bytes) as u64);
-
-        // The first check keeps the outbox's lock off the usual path.
-        fits_after(MAX_PENDING_BYTES + MAX_UNCONFIRMED_BYTES) || fits_after(self.0.outbox.unconfirmed_bytes())
+    pub(crate) fn disk_space(&self) -> &DiskSpace {
+        &self.0.disk_space
     }
 
     /// Returns what this node tells the others about its health.
@@ -246,6 +234,12 @@ impl Replica {
     #[must_use]
     pub fn protections(&self) -> &ProtectionStatus {
         &self.0.protections
+    }
+
+    /// Returns the directories with files that a resync has replaced.
+    #[must_use]
+    pub fn quarantines(&self) -> &Quarantines {
+        &self.0.quarantines
     }
 
     /// Returns the channel rules that are in force on this node.

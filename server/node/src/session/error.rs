@@ -196,7 +196,9 @@ impl From<broker::OperationError> for Error {
             broker::OperationError::TooManyChannels => Self::TooManyChannels,
             broker::OperationError::TooManyCursors => Self::TooManySubscriptions,
             broker::OperationError::QueueFull => Self::QueueFull,
-            broker::OperationError::Exhausted | broker::OperationError::CatalogFull => Self::NoSpace,
+            broker::OperationError::NoSpace
+            | broker::OperationError::Exhausted
+            | broker::OperationError::CatalogFull => Self::NoSpace,
             broker::OperationError::HasKafkaMembers => Self::GroupHasKafkaMembers,
             broker::OperationError::OffsetPending => Self::OffsetPending,
             broker::OperationError::IsPartition => Self::IsPartition,

@@ -24,7 +24,11 @@ pub(crate) struct HealthReport {
     /// Such a node still stores entries and votes.
     pub(crate) are_reads_stalled: bool,
     pub(crate) is_corrupt: bool,
+    /// Whether it rejects sends because of its own disk. From protocol version 8 on, only the leader rejects sends.
     pub(crate) is_disk_nearly_full: bool,
+    /// Whether it stores no entries for lack of space.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_disk_full: bool,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) lacks_keys_or_policy: bool,
     /// Whether it takes itself for the leader, but no majority confirms that.
@@ -47,6 +51,8 @@ pub(crate) struct HealthReport {
 pub enum HealthProblem {
     /// A read, write or sync of its log does not return.
     DiskStalled,
+    /// Its disk has no space for any entry.
+    DiskFull,
     /// It is repairing corrupt files.
     Corrupt,
     /// No other member can connect to it.
@@ -63,8 +69,9 @@ pub enum HealthProblem {
 
 impl HealthProblem {
     /// All problems.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::DiskStalled,
+        Self::DiskFull,
         Self::Corrupt,
         Self::Unreachable,
         Self::NoLeaderConnection,
@@ -78,6 +85,7 @@ impl HealthProblem {
     pub const fn name(self) -> &'static str {
         match self {
             Self::DiskStalled => "disk_stalled",
+            Self::DiskFull => "disk_full",
             Self::Corrupt => "corrupt",
             Self::Unreachable => "unreachable",
             Self::NoLeaderConnection => "no_leader_connection",
@@ -92,6 +100,7 @@ impl HealthProblem {
     pub const fn description(self) -> &'static str {
         match self {
             Self::DiskStalled => "its disk hangs",
+            Self::DiskFull => "its disk is full",
             Self::Corrupt => "its files are corrupt",
             Self::Unreachable => "the other nodes cannot connect to it",
             Self::NoLeaderConnection => "it cannot connect to the leader",
@@ -144,6 +153,9 @@ impl ClusterHealth {
         let report = self.reports.get(&member);
         if report.is_some_and(|report| report.is_disk_stalled || report.are_reads_stalled) {
             return Some(HealthProblem::DiskStalled);
+        }
+        if report.is_some_and(|report| report.is_disk_full) {
+            return Some(HealthProblem::DiskFull);
         }
         if report.is_some_and(|report| report.is_corrupt) {
             return Some(HealthProblem::Corrupt);
@@ -225,8 +237,8 @@ impl ClusterHealth {
         self.reports.keys().filter(|id| self.cannot_connect(**id, leader) || self.cannot_connect(leader, **id)).count()
     }
 
-    /// Returns whether storing more would fill the disk of a voter without which there is no majority. That voter would
-    /// exit, and no consumer could free space afterwards.
+    /// Returns whether storing more would fill the disk of a voter without which there is no majority. No consumer could
+    /// free space afterward.
     pub(crate) fn majority_lacks_space(&self, voters: &[u64]) -> bool {
         let reports = || voters.iter().filter_map(|voter| self.reports.get(voter));
         let with_space = reports().filter(|report| !report.is_disk_nearly_full).count();

@@ -8,6 +8,7 @@ pub(crate) mod clients;
 pub mod health;
 pub mod packing;
 pub mod protections;
+pub mod quarantine;
 pub mod report;
 pub mod resync;
 pub mod service;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::certificates::CertificateExpiry;
 use super::channel_counters::ChannelCounters;
 use super::protections::ProtectionReport;
+use super::quarantine::Quarantine;
 
 /// One node's report. It travels as JSON, so that later versions can add to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,7 +19,7 @@ pub struct NodeReport {
     pub version: String,
     /// The free space on the disk in bytes, if it is known.
     pub disk_free: Option<u64>,
-    /// Whether the disk is so full that sends are rejected.
+    /// Whether the disk has no space for sends.
     pub is_disk_full: bool,
     /// Whether the disk will soon be that full. Nodes of version 0.4.0 do not say.
     pub is_disk_low: Option<bool>,
@@ -32,6 +33,9 @@ pub struct NodeReport {
     pub certificates: Vec<CertificateExpiry>,
     /// Whether its keys and its policy are in force.
     pub protections: ProtectionReport,
+    /// The directories with files that a resync has replaced.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub quarantines: Vec<Quarantine>,
     /// The channels that have consumers or pub/sub traffic on the node.
     pub channels: Vec<ChannelReport>,
     /// The recent rejections and losses of messages.

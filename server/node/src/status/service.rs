@@ -29,6 +29,8 @@ pub enum Outage {
     CatchingUp,
     /// A write or a read of its log does not return.
     DiskStalled,
+    /// Its disk has no space for the leader's entries.
+    DiskFull,
     /// It is far behind the leader.
     Lagging,
     /// The repair of its files takes long.
@@ -45,6 +47,7 @@ impl fmt::Display for Outage {
             Self::NoLeader => "it has no leader",
             Self::CatchingUp => "it is catching up with the leader",
             Self::DiskStalled => HealthProblem::DiskStalled.description(),
+            Self::DiskFull => HealthProblem::DiskFull.description(),
             Self::Lagging => HealthProblem::Lagging.description(),
             Self::NoPeerConnection => HealthProblem::NoPeerConnection.description(),
             Self::NoKeysOrPolicy => HealthProblem::NoKeysOrPolicy.description(),

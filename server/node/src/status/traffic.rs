@@ -97,6 +97,12 @@ pub struct TrafficRow {
 }
 
 impl TrafficRow {
+    /// Returns the channel and the client. One that shares the row with others has an empty name.
+    #[must_use]
+    pub fn names(&self) -> (&str, &str) {
+        [&*self.channel, &*self.client].map(|name| if name == OTHERS { "" } else { name }).into()
+    }
+
     fn new(channel: &str, client: &str, covers_all_clients: bool) -> Arc<Self> {
         Arc::new(Self {
             channel: channel.into(),
@@ -257,6 +263,13 @@ impl PendingSends {
             }
             None => self.0.push(Run { kind, row: traffic.row(kind, Side::Send, channel, client), messages: 1, bytes }),
         }
+    }
+
+    /// Returns the [names](TrafficRow::names) for the message at this position.
+    #[must_use]
+    pub fn sender_of(&self, mut position: usize) -> Option<(&str, &str)> {
+        let run = self.0.iter().find(|run| position.checked_sub(run.messages).map(|rest| position = rest).is_none())?;
+        Some(run.row.names())
     }
 
     /// Counts the messages that were stored according to `outcomes`. If only part of a run was stored, its bytes are

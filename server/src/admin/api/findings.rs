@@ -9,6 +9,7 @@ use kubemq_connectors::engine::DROPPED_EVENT;
 use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_management::schedules::ScheduleState;
 use kubemq_node::coordinator::{GroupUsage, Usage};
+use kubemq_node::status::quarantine::Quarantine;
 use kubemq_node::status::report::NodeReport;
 use kubemq_node::status::resync::RESYNCING;
 use kubemq_runtime::UnixNanos;
@@ -80,6 +81,7 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
     }
     for (node, report) in reports.latest() {
         findings.extend(of_capacity(names.of(*node), report));
+        findings.extend(of_diverged_data(&names.of(*node), report));
     }
     if cluster.on_hold {
         let summary = "The broker is on hold, so bindings, schedules, jobs, retention and expiry are suspended.";
@@ -112,9 +114,17 @@ fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
 
     let (severity, problem, advice) = match report.disk_free {
         _ if report.is_disk_full && report.lacks_inodes => {
-            (Severity::Error, "rejects sends: its disk has no inodes left".to_owned(), free_inodes)
+            (Severity::Error, "has no space for sends: its disk has no inodes left".to_owned(), free_inodes)
         }
-        _ if report.is_disk_full => (Severity::Error, "rejects sends: its disk is full".to_owned(), free_space),
+        _ if report.is_disk_full && !report.quarantines.is_empty() => {
+            let paths: Vec<&str> = report.quarantines.iter().map(|quarantine| quarantine.path.as_str()).collect();
+            let problem =
+                format!("has no space for sends: its disk is full, and holds old files in {}", paths.join(" and "));
+            (Severity::Error, problem, "Move those files to another disk, or grow this one.")
+        }
+        _ if report.is_disk_full => {
+            (Severity::Error, "has no space for sends: its disk is full".to_owned(), free_space)
+        }
         _ if report.is_index_full => (
             Severity::Error,
             "rejects sends: its index has reached the memory limit".to_owned(),
@@ -135,6 +145,30 @@ fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
 
     let summary = format!("Node {name} {problem}.");
     Some(Finding { subject: Some(name), ..finding(FindingCode::DiskFull, severity, summary, advice) })
+}
+
+/// Reports each directory in which a node has set aside a log that differs from the cluster's.
+fn of_diverged_data(name: &str, report: &NodeReport) -> Vec<Finding> {
+    let describe = |Quarantine { path, .. }: &Quarantine| {
+        let summary =
+            format!("Node {name} has set aside {path}, which may hold acknowledged messages that the cluster lacks.");
+        let advice = format!(
+            "On that node, save them with `kubemq doctor export --data {} > messages.jsonl`. Then delete the directory.",
+            shell_word(path)
+        );
+        Finding {
+            subject: Some(name.to_owned()),
+            ..finding(FindingCode::DivergedData, Severity::Error, summary, &advice)
+        }
+    };
+
+    report.quarantines.iter().filter(|quarantine| quarantine.has_diverged).map(describe).collect()
+}
+
+/// Quotes text for a shell, if it needs that.
+fn shell_word(text: &str) -> String {
+    let is_plain = text.chars().all(|character| character.is_ascii_alphanumeric() || "/._-".contains(character));
+    if is_plain { text.to_owned() } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 /// Reports the two nodes whose clocks differ most, if they differ too much.

@@ -5,7 +5,7 @@ use kubemq_node::status::health::HealthProblem;
 use kubemq_node::status::resync::Resync;
 use prometheus::proto::{MetricFamily, MetricType};
 
-use super::families::{family, metric, seconds};
+use super::families::{family, gauge, metric, seconds};
 
 /// Returns the families that are not empty.
 pub(super) fn families(gateway: &Gateway) -> Vec<MetricFamily> {
@@ -23,6 +23,12 @@ pub(super) fn families(gateway: &Gateway) -> Vec<MetricFamily> {
             "1 for the most serious problem that keeps this node from doing its work",
             MetricType::GAUGE,
             problems.into(),
+        ),
+        gauge(
+            "kubemq_diverged_directories",
+            "directories that this node has set aside, which may hold messages that the cluster lacks",
+            &[],
+            gateway.status().quarantines().all().iter().filter(|quarantine| quarantine.has_diverged).count() as u64,
         ),
         seconds(
             "kubemq_clock_skew_seconds",

@@ -237,7 +237,7 @@ impl MetricSources {
             ),
             gauge(
                 "kubemq_store_nearly_full",
-                "1 while sends are rejected because the disk is nearly full",
+                "1 while this node's disk has no space for sends",
                 &[],
                 u64::from(self.log.is_nearly_full()),
             ),

@@ -6,7 +6,7 @@ use super::Extents;
 use crate::Error;
 use crate::fs::File;
 use crate::log::files::SegmentFile;
-use crate::log::frame::{Frame, Kind};
+use crate::log::frame::Frame;
 use crate::log::group::GroupBuilder;
 use crate::log::rows::{self, Rows};
 use crate::log::segment::{self, Footer, SEGMENT_HEADER_BYTES, SegmentKind};
@@ -46,9 +46,9 @@ impl UnsealedFile {
     /// Records the next group of the file, given its frames with their offsets. A footer is ignored.
     pub(crate) fn record_group(&mut self, frames: &[(u64, Frame)]) {
         let mut new = Vec::new();
-        for (offset, frame) in frames.iter().filter(|(_, frame)| frame.header.kind == Kind::Body) {
-            rows::push_body(&mut new, *offset, frame);
-            self.segment.parts += 1;
+        for (offset, frame) in frames.iter().filter(|(_, frame)| !frame.body_parts().is_empty()) {
+            rows::push_bodies(&mut new, *offset, frame);
+            self.segment.parts += frame.body_parts().len() as u64;
             self.segment.end = offset + frame.size();
         }
         let entries = new.iter().map(|row| row.entry);

@@ -7,11 +7,16 @@ use kubemq_runtime::chain;
 use super::file::UnsealedFile;
 use crate::fs::small;
 use crate::log::Body;
+use crate::log::entry::ROW_BYTES;
 use crate::log::frame::{Frame, Kind};
 use crate::log::group::GroupBuilder;
 use crate::log::segment::{self, Header, SegmentKind};
 use crate::log::shared::Shared;
-use crate::{Error, LogId};
+use crate::{Error, LogId, Parts};
+
+/// Consecutive parts of an entry share a frame of up to this size, so that a copy is hardly larger than the entry. A
+/// read takes whole frames.
+const MAX_SHARED_FRAME_BYTES: usize = 2 << 10;
 
 pub(crate) struct BodyWriter {
     shared: Arc<Shared>,
@@ -30,7 +35,7 @@ impl BodyWriter {
         bodies.sort_by_key(|body| (body.entry, body.part));
         let max_bytes = self.shared.options.group_bytes;
 
-        let mut frames = bodies.into_iter().map(body_frame).peekable();
+        let mut frames = frames_of(&bodies).peekable();
         while frames.peek().is_some() {
             let mut group = GroupBuilder::new();
             while let Some(frame) = frames.next_if(|frame| group.is_empty() || group.length + frame.size() <= max_bytes)
@@ -125,7 +130,31 @@ impl BodyWriter {
     }
 }
 
-fn body_frame(body: Body) -> Frame {
-    let id = LogId { term: 0, node: u64::from(body.part), index: body.entry };
-    Frame::new(Kind::Body, id, body.bytes).with_time(body.time)
+/// Returns the frames for bodies that are in log order.
+fn frames_of(mut bodies: &[Body]) -> impl Iterator<Item = Frame> {
+    std::iter::from_fn(move || {
+        let first = bodies.first()?;
+        let mut bytes = 0;
+        let shares_frame = |(body, position): &(&Body, usize)| {
+            bytes += body.bytes.len() + ROW_BYTES;
+            let is_next = body.entry == first.entry && usize::from(body.part) == usize::from(first.part) + position;
+            is_next && bytes <= MAX_SHARED_FRAME_BYTES
+        };
+        let count = bodies.iter().zip(0..).take_while(shares_frame).count().max(1);
+
+        let id = LogId { term: 0, node: u64::from(first.part), index: first.entry };
+        let frame = match bodies.split_off(..count)? {
+            [only] => Frame::new(Kind::Body, id, only.bytes.clone()),
+            several => Frame::new(Kind::Bodies, id, encode(several).as_bytes().clone()),
+        };
+        Some(frame.with_time(first.time))
+    })
+}
+
+fn encode(bodies: &[Body]) -> Parts {
+    let mut parts = Parts::builder();
+    parts.reserve(bodies.len(), bodies.iter().map(|body| body.bytes.len()).sum());
+
+    bodies.iter().for_each(|body| parts.push(&body.bytes));
+    parts.finish()
 }

@@ -11,7 +11,7 @@ use super::window::Window;
 use super::{Caches, SpanResults, copy_if_small};
 use crate::Error;
 use crate::log::bodies::BodyFiles;
-use crate::log::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader, Kind};
+use crate::log::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader};
 use crate::log::shared::{Segment, Shared};
 use crate::log::{PartSpan, PartsRead};
 
@@ -107,10 +107,12 @@ fn decode_bodies(row: &Bytes, piece: &Piece<'_>) -> Result<PartsRead, &'static s
 
     while part < piece.parts.end {
         let header = FrameHeader::decode(row.get(offset..).unwrap_or_default())?;
-        if header.kind == Kind::Body && header.body_key() == (piece.entry, part) {
-            read.bytes.push(Frame::decode(&row.slice(offset..))?.payload);
+        let stored = header.body_parts(&row[offset + FRAME_HEADER_BYTES..]);
+        if header.id.index == piece.entry && stored.contains(&part) {
+            let end = stored.end.min(piece.parts.end);
+            read.bytes.extend(Frame::decode(&row.slice(offset..))?.bodies(part..end)?);
             read.time = header.time;
-            part += 1;
+            part = end;
         }
         offset += FRAME_HEADER_BYTES + header.length;
     }

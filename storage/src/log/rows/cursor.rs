@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use kubemq_runtime::chain;
 
-use super::{Key, Row, Storage, page, push_body};
+use super::{Key, Row, Storage, page, push_bodies};
 use crate::Error;
-use crate::log::frame::Kind;
 use crate::log::scan::BufferedFile;
 use crate::log::segment::{self, SEGMENT_HEADER_BYTES, SegmentKind};
 use crate::log::shared::{Segment, Shared};
@@ -126,7 +125,7 @@ pub(crate) async fn rebuild(shared: &Shared, segment: &Segment) -> Result<Vec<Ro
     let start = GroupBoundary { offset: SEGMENT_HEADER_BYTES as u64, sequence: None };
 
     scan_tolerantly(&mut reader, segment.number, start, end, u64::MAX, |event| match event {
-        ScanEvent::Frame(offset, frame) if frame.header.kind == Kind::Body => push_body(&mut rows, offset, &frame),
+        ScanEvent::Frame(offset, frame) if !frame.body_parts().is_empty() => push_bodies(&mut rows, offset, &frame),
         ScanEvent::Corrupt { .. } => shared.report_corruption(segment.number),
         ScanEvent::Frame(..) | ScanEvent::Group(_) => {}
     })

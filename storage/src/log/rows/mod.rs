@@ -16,7 +16,7 @@ pub(crate) mod cache;
 pub(super) mod cursor;
 pub(super) mod page;
 
-/// A row of bodies covers at most this many bytes, unless it has only one.
+/// A row of bodies covers at most this many bytes, unless it has only one frame.
 const MAX_BODY_ROW_BYTES: u64 = 1 << 10;
 
 /// An entry's index and a part number.
@@ -48,22 +48,24 @@ impl Row {
     }
 }
 
-/// Adds the body in `frame`, which is at `offset`, to the rows of the bodies before it in the file.
-pub(crate) fn push_body(rows: &mut Vec<Row>, offset: u64, frame: &Frame) {
-    let (entry, part) = frame.header.body_key();
+/// Adds the bodies in `frame`, which is at `offset`, to the rows of the bodies before them in the file.
+pub(crate) fn push_bodies(rows: &mut Vec<Row>, offset: u64, frame: &Frame) {
+    let entry = frame.header.id.index;
+    let Range { start: first, end } = frame.body_parts();
+    let count = end - first;
     let length = u32::try_from(frame.size()).unwrap_or(u32::MAX);
 
     match rows.last_mut() {
         Some(last)
             if last.entry == entry
-                && last.end() == part
+                && last.end() == first
                 && last.bytes().end == offset
                 && u64::from(last.length) + frame.size() <= MAX_BODY_ROW_BYTES =>
         {
-            last.count += 1;
+            last.count += count;
             last.length += length;
         }
-        _ => rows.push(Row { entry, first: part, count: 1, length, offset }),
+        _ => rows.push(Row { entry, first, count, length, offset }),
     }
 }
 

@@ -6,6 +6,8 @@ use super::*;
 /// Every Nth bit is flipped.
 const BIT_STRIDE: usize = 61;
 const ENTRIES: u64 = 40;
+/// The entries and parts in the body file. Consecutive parts share a frame.
+const BODIES: [(u64, u16); 7] = [(900, 1), (901, 1), (902, 3), (902, 4), (902, 5), (903, 0), (903, 1)];
 
 /// Returns a log with several sealed segments and one body segment.
 fn fixture() -> Fixture {
@@ -13,14 +15,14 @@ fn fixture() -> Fixture {
     for from in (1..=ENTRIES).step_by(4) {
         fixture.run(fixture.log.append_synced(entries(1, from..from + 4, 120))).unwrap();
     }
-    let bodies = (900..906).map(|entry| Body { entry, part: 1, time: 1, bytes: vec![7; 100].into() }).collect();
+    let bodies = BODIES.map(|(entry, part)| Body { entry, part, time: 1, bytes: vec![7; 100].into() }).to_vec();
     fixture.run(fixture.log.insert_bodies(bodies)).unwrap();
     fixture.run(fixture.log.finish_body_file()).unwrap();
     fixture.log.applied(ENTRIES);
     fixture
 }
 
-/// Returns how many entries and bodies cannot be read in full. Panics if wrong data is returned.
+/// Returns how many entries cannot be read in full. Panics if wrong data is returned.
 async fn lost(salvage: &mut Salvage) -> u64 {
     let mut lost = 0;
     for index in 1..=ENTRIES {
@@ -35,14 +37,16 @@ async fn lost(salvage: &mut Salvage) -> u64 {
         }
         lost += u64::from(!intact);
     }
-    for body in 900..906 {
-        match salvage.part(body, 1).await {
+
+    let mut incomplete = BTreeSet::new();
+    for (entry, part) in BODIES {
+        match salvage.part(entry, part).await {
             Ok(read) => assert_eq!(read.bytes, vec![7; 100]),
-            Err(Error::Corrupt { .. } | Error::NotFound { .. }) => lost += 1,
+            Err(Error::Corrupt { .. } | Error::NotFound { .. }) => drop(incomplete.insert(entry)),
             Err(error) => panic!("{error}"),
         }
     }
-    lost
+    lost + incomplete.len() as u64
 }
 
 /// Scrubs a sealed segment in small steps and returns the corruption found.
@@ -141,4 +145,26 @@ fn scrubbing_skips_missing_and_active_segments() {
         let result = fixture.run(fixture.log.scrub(ScrubCursor::start_of(segment), 600)).unwrap();
         assert!(result.bytes == 0 && result.corruptions.is_empty() && result.next.is_none());
     }
+}
+
+#[test]
+fn a_corrupt_body_does_not_hide_the_others_in_its_frame() {
+    let fixture = Fixture::new(small());
+    let body = |part: u16| Body { entry: 9, part, time: 1, bytes: format!("the body {part}").into() };
+    fixture.run(fixture.log.insert_bodies((3..8).map(body).collect())).unwrap();
+
+    let number = fixture.log.segments()[0].number;
+    let path = segment::path(&dir(), number);
+    let bytes = fixture.run(async { Disk::open(&fixture.disk, &path).await?.read_at(0, 2000).await }).unwrap();
+    let offset = bytes.windows(10).position(|window| window == b"the body 5").unwrap();
+    assert!(fixture.disk.flip_bit(&path, 8 * offset as u64));
+
+    for part in 3..8 {
+        match fixture.run(fixture.log.read_part(9, part)) {
+            Ok(read) => assert_eq!(read.bytes, body(part).bytes),
+            Err(error) => assert!(part == 5 && error.is_corruption(), "{part}: {error}"),
+        }
+    }
+    let lost: Vec<_> = scrub(&fixture, number).iter().map(|corruption| corruption.lost).collect();
+    assert_eq!(lost, [Some((9, Some(5)))]);
 }

@@ -317,6 +317,7 @@ impl Run {
                 self.fixture.run(clock.sleep(std::time::Duration::from_millis(150)));
             }
             34 => self.restart(),
+            35..37 => self.fixture.log.check_disk_space(),
             _ => self.fixture.executor.run_until_idle(),
         }
         self.track_acknowledgment();

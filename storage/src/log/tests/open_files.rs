@@ -7,8 +7,8 @@ use crate::fs::FaultyDisk;
 use crate::fs::faulty::{Fault, Operation};
 use crate::log::files::MAX_OPEN_FILES;
 
-/// Files that are open in addition to the cache: the active segment, the next one, and one that is being read.
-const EXTRA_OPEN_FILES: usize = 3;
+/// Files that are open in addition to the cache: the active segment, the spares, `flushed`, and one that is being read.
+const EXTRA_OPEN_FILES: usize = 3 + spares::SPARE_SEGMENTS;
 
 /// This many entries fill more segments than may be open.
 const ENTRY_COUNT: u64 = 1000;

@@ -92,7 +92,7 @@ fn only_sealed_and_purged_segments_are_removed() {
 }
 
 #[test]
-fn a_drained_log_has_two_files() {
+fn a_drained_log_has_one_segment_and_its_spares() {
     let fixture = Fixture::new(small());
     for from in (1..200).step_by(8) {
         fixture.run(fixture.log.append_synced(entries(1, from..from + 8, 100))).unwrap();
@@ -105,7 +105,7 @@ fn a_drained_log_has_two_files() {
     fixture.log.check_disk_space();
     fixture.executor.run_until_idle();
     let names = fixture.run(Disk::list(&fixture.disk, &dir())).unwrap();
-    assert!(names.len() <= 2, "{names:?}");
+    assert_eq!(names.len(), 4, "three segments and the file `flushed`: {names:?}");
 }
 
 #[test]
@@ -142,17 +142,18 @@ fn recyclable_files_are_limited_in_number_and_age() {
         let names = fixture.run(Disk::list(&fixture.disk, &dir())).unwrap();
         names.iter().filter(|name| segment::is_recyclable(name)).count()
     };
+    fixture.tick();
     let before = fixture.log.segments().len();
     purge_and_remove(&fixture, 199);
-    assert!(before > file_manager::MAX_RECYCLABLE_FILES + 4, "{before}");
-    assert_eq!(free(), file_manager::MAX_RECYCLABLE_FILES);
+    assert!(before > spares::MAX_RECYCLABLE_FILES + 4, "{before}");
+    assert_eq!(free(), spares::MAX_RECYCLABLE_FILES);
     let run_disk_check = || {
         fixture.log.check_disk_space();
         fixture.executor.run_until_idle();
     };
     run_disk_check();
-    assert_eq!(free(), file_manager::MAX_RECYCLABLE_FILES, "the files are kept for recycling");
-    fixture.run(fixture.executor.runtime().clock.sleep(file_manager::RECYCLE_TIMEOUT));
+    assert_eq!(free(), spares::MAX_RECYCLABLE_FILES, "the files are kept for recycling");
+    fixture.run(fixture.executor.runtime().clock.sleep(spares::RECYCLE_TIMEOUT));
     run_disk_check();
     assert_eq!(free(), 0);
 }
@@ -222,6 +223,32 @@ fn reinserted_parts_do_not_hide_their_neighbors() {
 }
 
 #[test]
+fn a_copy_of_small_parts_is_hardly_larger_than_their_entry() {
+    let fixture = Fixture::new(Options::default());
+    for size in [0, 40, 700, 1500, 5000] {
+        let mut parts = Parts::builder();
+        (0..500_u16).for_each(|part| parts.push(&part.to_le_bytes().repeat(size / 2)));
+        let parts = parts.finish();
+        let entry = size as u64;
+
+        let body = |part: u16| Body { entry, part, time: 7, bytes: parts.get(part).unwrap() };
+        fixture.run(fixture.log.insert_bodies((0..500).map(body).collect())).unwrap();
+        fixture.run(fixture.log.finish_body_file()).unwrap();
+
+        let path = segment::path(&dir(), fixture.log.segments().pop().unwrap().number);
+        let len = fixture.run(async { Disk::open(&fixture.disk, &path).await?.len().await }).unwrap();
+        assert!(len < parts.as_bytes().len() as u64 * 21 / 20 + 700, "{len} bytes for parts of {size}");
+
+        let reopened = Fixture::on(fixture.disk.process_crash(), Options::default());
+        for wanted in [0..500, 41..44, 499..500] {
+            let read = reopened.run(reopened.log.read_parts(entry, wanted.clone())).unwrap();
+            assert_eq!(read.bytes, wanted.map(|part| parts.get(part).unwrap()).collect::<Vec<_>>());
+            assert_eq!(read.time, 7);
+        }
+    }
+}
+
+#[test]
 fn a_missing_segment_above_the_purge_point_is_corruption() {
     let fixture = Fixture::new(small());
     fixture.run(fixture.log.append_synced(entries(1, 1..60, 200))).unwrap();
@@ -255,15 +282,6 @@ fn an_unknown_version_has_its_own_error() {
 }
 
 #[test]
-fn the_next_segment_is_preallocated() {
-    let fixture = Fixture::new(small());
-    fixture.run(fixture.log.append_synced(entries(1, 1..2, 10))).unwrap();
-    fixture.executor.run_until_idle();
-    let names = fixture.run(Disk::list(&fixture.disk, &dir())).unwrap();
-    assert_eq!(names.len(), 2, "the active segment and the next one: {names:?}");
-}
-
-#[test]
 fn a_quickly_filling_disk_is_detected_without_periodic_checks() {
     let disk = MemoryDisk::new();
     disk.set_capacity(4 << 20);
@@ -287,7 +305,8 @@ fn recyclable_files_do_not_make_the_disk_nearly_full() {
 
     let free = fixture.run(Disk::free_space(&fixture.disk, &dir())).unwrap();
     let other = fixture.run(Disk::create(&fixture.disk, &PathBuf::from("other"))).unwrap();
-    fixture.run(other.allocate(free - reserve_bytes + 1)).unwrap();
+    // The second spare counts toward the reserve.
+    fixture.run(other.allocate(free + small().segment_bytes - reserve_bytes + 1)).unwrap();
     fixture.log.check_disk_space();
     fixture.executor.run_until_idle();
 

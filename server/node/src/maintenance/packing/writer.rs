@@ -13,7 +13,7 @@ use crate::replication::replica::Replica;
 
 /// On a nearly full disk, new packs may take this fraction of a segment from the reserve until space is reclaimed.
 const FULL_DISK_SEGMENT_FRACTION: u64 = 4;
-/// No pack is written unless this many segments still fit after it. A node that cannot create a segment exits.
+/// No pack is written unless this many segments still fit after it, for settlements and for log compaction.
 const MIN_FREE_SEGMENTS: u64 = 2;
 
 /// See the module documentation.

@@ -10,6 +10,7 @@ use crate::replication::replica::Replica;
 use crate::status::certificates::CertificateExpiries;
 use crate::status::health::ClusterHealth;
 use crate::status::protections::ProtectionStatus;
+use crate::status::quarantine::Quarantines;
 use crate::status::service::Outage;
 
 /// The status of this node.
@@ -82,6 +83,12 @@ impl<'a> NodeStatus<'a> {
     #[must_use]
     pub fn protections(self) -> &'a ProtectionStatus {
         self.0.protections()
+    }
+
+    /// Returns the directories with files that a resync has replaced.
+    #[must_use]
+    pub fn quarantines(self) -> &'a Quarantines {
+        self.0.quarantines()
     }
 
     /// Returns this node's term, its leader and the members.

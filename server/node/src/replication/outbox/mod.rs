@@ -34,6 +34,7 @@ use parking_lot::Mutex;
 pub(crate) use self::lanes::COMMON;
 use self::lanes::Lanes;
 pub use self::submit::Submitted;
+use crate::replication::disk_space::RecentRejection;
 use crate::replication::leader::LeaderConnection;
 use crate::replication::replica::Unavailable;
 
@@ -93,6 +94,7 @@ pub(crate) struct Outbox {
     confirmed: AtomicU64,
     /// The id of the newest lane.
     lane: AtomicU64,
+    recent_rejection: RecentRejection,
 }
 
 #[derive(Default)]
@@ -179,6 +181,7 @@ impl Outbox {
             latency: Arc::default(),
             confirmed: AtomicU64::new(0),
             lane: AtomicU64::new(COMMON),
+            recent_rejection: RecentRejection::default(),
         })
     }
 
@@ -203,6 +206,10 @@ impl Outbox {
     /// Returns how long batches took from being formed to being confirmed.
     pub(crate) fn latency(&self) -> &Arc<Latency> {
         &self.latency
+    }
+
+    pub(crate) fn recent_rejection(&self) -> &RecentRejection {
+        &self.recent_rejection
     }
 
     /// Returns how many operations were confirmed.

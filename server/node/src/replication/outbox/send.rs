@@ -96,6 +96,7 @@ impl Outbox {
             confirmed
         };
         if let Some(confirmed) = &confirmed {
+            self.recent_rejection.observe(confirmed.bytes, outcomes, now);
             self.latency.observe(now.since(confirmed.sent));
             self.confirmed.fetch_add(u64::try_from(confirmed.operations()).unwrap_or(u64::MAX), Ordering::Relaxed);
         }

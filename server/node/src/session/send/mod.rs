@@ -79,16 +79,17 @@ impl Sender<'_> {
 }
 
 impl Gateway {
-    /// Returns an error if the disk or the index memory is nearly full. The remaining space is reserved for
-    /// settlements, which free space.
+    /// Returns an error if the disks are known to be nearly full, or the index memory is. The remaining space is reserved
+    /// for settlements, which free space.
     #[must_use]
     pub fn no_space_error(&self) -> Option<Error> {
-        if self.replica().lacks_disk_space() { Some(Error::NoSpace) } else { self.full_index_error() }
+        if self.replica().rejects_sends() { Some(Error::NoSpace) } else { self.full_index_error() }
     }
 
     /// Returns an error if the index has no memory for anything new, such as a subscriber's first offset. A full disk
     /// still takes offsets, so that its events can be read before they are deleted.
-    pub(crate) fn full_index_error(&self) -> Option<Error> {
+    #[must_use]
+    pub fn full_index_error(&self) -> Option<Error> {
         self.replica().index_memory().is_full().then_some(Error::IndexFull)
     }
 }

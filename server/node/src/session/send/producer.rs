@@ -198,9 +198,9 @@ impl<'a> Producer<'a> {
         Ok(())
     }
 
-    /// Checks that the disk has space for this batch with a further message of this size.
+    /// Checks that this batch may be submitted with a further message of this size.
     fn check_fits(&self, bytes: usize) -> Result<(), Error> {
-        if self.session.gateway.replica().has_disk_space_for(self.bytes + bytes) { Ok(()) } else { Err(Error::NoSpace) }
+        if self.session.gateway.replica().may_submit(self.bytes + bytes) { Ok(()) } else { Err(Error::NoSpace) }
     }
 
     /// Validates a queue message, and applies its queue's rules.
@@ -396,7 +396,6 @@ impl PendingResults {
         };
         let outcomes = outcomes.unwrap_or_default();
         let clock = gateway.replica().wall_clock();
-        self.sent.count_stored(&outcomes, gateway.replica().offset());
         gateway.counters().count_rejected(Kind::Queue, Side::Send, self.rejected);
         for (position, waiting) in self.waiting.iter().enumerate() {
             let Some(published) = self.results.get_mut(waiting.result) else { continue };
@@ -408,12 +407,15 @@ impl PendingResults {
                 gateway.counters().count_duplicate(waiting.kind);
             }
             if let Err(error) = &published.result {
-                let channel = waiting.channel.as_deref().unwrap_or_default();
-                let rejected = Rejected { channel, id: &published.id, ..Rejected::default() };
+                let (channel, client) = self.sent.sender_of(position).unwrap_or_default();
+                let rejected =
+                    Rejected { channel: waiting.channel.as_deref().unwrap_or(channel), client, id: &published.id };
                 gateway.0.notices.rejected_send(waiting.kind, &rejected, error);
                 gateway.counters().count_rejected(waiting.kind, Side::Send, 1);
             }
         }
+        self.sent.count_stored(&outcomes, gateway.replica().offset());
+
         for (result, span) in self.spans {
             if let Some(published) = self.results.get(result) {
                 span.published(published);

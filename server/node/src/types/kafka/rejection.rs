@@ -18,7 +18,7 @@ pub(crate) fn rejected(error: OperationError) -> KafkaError {
         OperationError::NoTransaction => ErrorCode::InvalidTxnState,
         OperationError::TransactionLimit => ErrorCode::PolicyViolation,
         OperationError::OlderConnection => ErrorCode::CoordinatorLoadInProgress,
-        OperationError::Exhausted => ErrorCode::KafkaStorageError,
+        OperationError::NoSpace | OperationError::Exhausted => ErrorCode::KafkaStorageError,
         OperationError::Conflict => ErrorCode::RequestTimedOut,
         OperationError::Name | OperationError::IsPartition => {
             return ErrorCode::InvalidTopic
