@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::excuses::Excuses;
 use crate::faults::FaultPlan;
-use crate::nodes_scenario::{bindings, kafka, management, operators, rules, streams, transactions};
+use crate::nodes_scenario::{bindings, disks, kafka, management, operators, rules, streams, transactions};
 use crate::world::Failure;
 
 /// A bug that is planted on purpose, to check that the simulation detects it.
@@ -140,6 +140,8 @@ pub enum Scenario {
     Streams,
     /// Whole nodes, with Kafka transactions whose requests are delayed and repeated.
     Transactions,
+    /// Whole nodes on small disks of unequal sizes, and a log that loses its end.
+    Disks,
 }
 
 impl Scenario {
@@ -156,6 +158,7 @@ impl Scenario {
             Self::Bindings,
             Self::Streams,
             Self::Transactions,
+            Self::Disks,
         ]
         .into_iter()
         .find(|scenario| scenario.to_string() == name)
@@ -174,6 +177,7 @@ impl fmt::Display for Scenario {
             Self::Bindings => "bindings",
             Self::Streams => "streams",
             Self::Transactions => "transactions",
+            Self::Disks => "disks",
         })
     }
 }
@@ -212,6 +216,7 @@ impl RunConfig {
             Scenario::Management | Scenario::Kafka => management::fault_plan(self.seed, self.seconds),
             Scenario::Rules => rules::fault_plan(self.seed, self.seconds),
             Scenario::Streams | Scenario::Transactions => streams::fault_plan(self.seed, self.seconds),
+            Scenario::Disks => disks::fault_plan(self.seed, self.seconds),
             Scenario::Bindings => bindings::fault_plan(self.seed, self.seconds),
         })
     }
@@ -264,6 +269,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Bindings => bindings::run(config),
         Scenario::Streams => streams::run(config),
         Scenario::Transactions => transactions::run(config),
+        Scenario::Disks => disks::run(config),
     };
     // With tracing on, the nodes also log, and each log line reads the system clock.
     if let Err(reason) = crate::tripwire::check()

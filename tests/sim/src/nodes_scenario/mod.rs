@@ -10,6 +10,7 @@ pub mod bindings;
 mod claims;
 mod clients;
 mod consumers;
+pub mod disks;
 #[cfg(test)]
 mod elections;
 mod events;
@@ -125,13 +126,15 @@ struct Nodes {
     rules: Vec<Rule>,
     /// The age from which stored events are packed.
     pack_after: Duration,
+    /// The disk space that sends must leave free, or 0.
+    reserve_bytes: u64,
     /// How the operator starts each node. A node without an entry is bootstrapped with fixed ids.
     launches: Mutex<BTreeMap<usize, Launch>>,
 }
 
 impl Nodes {
     fn new(sizes: Sizes) -> Self {
-        Self { sizes, rules: Vec::new(), pack_after: DEFAULT_PACK_AFTER, launches: Mutex::default() }
+        Self { sizes, rules: Vec::new(), pack_after: DEFAULT_PACK_AFTER, reserve_bytes: 0, launches: Mutex::default() }
     }
 }
 
@@ -158,6 +161,7 @@ impl Program for Nodes {
     fn boot(&self, boot: Boot) -> BoxFuture<'static, Result<Running, String>> {
         let (sizes, rules, launch) = (self.sizes, self.rules.clone(), self.launches.lock().get(&boot.node).cloned());
         let pack_after = Some(self.pack_after);
+        let reserve_bytes = self.reserve_bytes;
         Box::pin(async move {
             let (node, joins) = (boot.node, boot.joins);
             let member = |node| (node as u64, Member { address: address(node) });
@@ -168,6 +172,7 @@ impl Program for Nodes {
             let log = kubemq_storage::log::Options {
                 segment_bytes: sizes.segment,
                 tail_cache_bytes: sizes.tail,
+                reserve_bytes,
                 ..Default::default()
             };
             let mut options = Options {
