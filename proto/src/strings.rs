@@ -212,6 +212,11 @@ pub enum Rejection {
     /// The limit of requests that are waiting for a response has been reached.
     #[error("too many requests wait for an answer")]
     TooManyRequests,
+    /// A request or a response reached no client, and can be sent again.
+    #[error(
+        "the message was not passed on, because its receiver or the connection to that node is not keeping up; send it again"
+    )]
+    NotPassedOn,
     /// The channel limit has been reached.
     #[error("too many channels")]
     TooManyChannels,
@@ -355,6 +360,7 @@ impl Rejection {
             | Self::DiskStalled
             | Self::CatchingUp
             | Self::Shutdown
+            | Self::NotPassedOn
             | Self::OffsetReset => Code::Unavailable,
             Self::DeadlineExceeded | Self::UploadStalled => Code::DeadlineExceeded,
             Self::StreamClosedForShutdown | Self::StreamClosedForOutage(_) => Code::Aborted,

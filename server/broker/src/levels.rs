@@ -19,5 +19,7 @@ pub const TRANSACTION_LEVEL: u32 = CLIENT_LEVEL;
 pub const CLOCK_LEVEL: u32 = 7;
 /// The level from which the leader decides whether a send fits on the disks.
 pub const ADMISSION_LEVEL: u32 = 8;
+/// The level at which a link announces each member of a pub/sub group, and reports the requests that were dropped.
+pub const GROUP_MEMBER_LEVEL: u32 = ADMISSION_LEVEL;
 /// The highest level whose operations this program can apply.
 pub const NEWEST_LEVEL: u32 = ADMISSION_LEVEL;

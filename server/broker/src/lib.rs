@@ -62,8 +62,8 @@ pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
 pub use levels::{
-    ADMISSION_LEVEL, CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, NEWEST_LEVEL, PACK_LEVEL,
-    RULES_LEVEL, TRANSACTION_LEVEL,
+    ADMISSION_LEVEL, CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, GROUP_MEMBER_LEVEL,
+    NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL, TRANSACTION_LEVEL,
 };
 pub use limits::Limits;
 pub use name::{ChannelId, Kind, Name, NameError};

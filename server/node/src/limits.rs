@@ -89,7 +89,7 @@ pub mod outbox {
 }
 
 pub mod outgoing {
-    pub use crate::links::outgoing::{MAX_BEST_EFFORT_BYTES, MAX_QUEUED_BYTES};
+    pub use crate::links::outgoing::{MAX_OFFERED_BYTES, MAX_QUEUED_BYTES, MAX_WAITING_BYTES};
 }
 
 pub mod publishing {

@@ -32,6 +32,7 @@ use crate::maintenance::queues::drops::log_drops;
 use crate::maintenance::repair::scrub::{ScrubOptions, Scrubber};
 use crate::maintenance::retention::Retention;
 use crate::membership::{ClusterSetup, Membership, Profile};
+use crate::policy::access::Access;
 use crate::policy::routing::Routing;
 use crate::policy::rules::Rule;
 use crate::pubsub;
@@ -64,6 +65,8 @@ pub struct Options {
     pub queue: QueueLimits,
     /// Limits of pub/sub.
     pub pubsub: pubsub::Limits,
+    /// The access policy, for the subscribers of other nodes. A local caller brings its own.
+    pub access: Access,
     /// How long stored events are kept.
     pub retention: Retention,
     /// The age from which stored events are packed. Without one, only those of compacted channels are.
@@ -111,6 +114,7 @@ impl Options {
             raft: kubemq_raft::Options::new(0),
             queue: QueueLimits::default(),
             pubsub: pubsub::Limits::default(),
+            access: Access::default(),
             retention: Retention::default(),
             pack_after: Some(DEFAULT_PACK_AFTER),
             subscriptions: CompatibilityMode::default(),

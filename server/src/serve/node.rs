@@ -53,8 +53,14 @@ pub(super) async fn start(
     let certificates = environment.certificates.clone();
     let protections = security.status().clone();
     let election_timeout = cluster.as_ref().map(|(cluster, _)| cluster.election_timeout);
-    let options =
-        Options { routing, certificates, protections, ..options(config, election_timeout, environment.data.clone()) };
+    let access = security.access().clone();
+    let options = Options {
+        routing,
+        certificates,
+        protections,
+        access,
+        ..options(config, election_timeout, environment.data.clone())
+    };
     let management = kubemq_management::Options {
         access: security.access().clone(),
         schedules: config.schedules.items.clone(),

@@ -14,6 +14,7 @@ mod membership;
 mod network;
 pub(crate) mod out_of_service;
 mod pods;
+mod pubsub;
 mod resync;
 mod runbooks;
 mod upgrade;

@@ -235,7 +235,9 @@ mod tests {
         let event = Message { client: "c".into(), channel: "busy".into(), body: "x".into(), ..Message::default() };
         let sent = 2 * MAX_TAIL_LAG;
         let mut tails = vec![open(Kind::Events).await.unwrap(), open(Kind::EventsStore).await.unwrap()];
-        (0..sent).for_each(|_| drop(session.events().send_event(event.clone()).unwrap()));
+        for _ in 0..sent {
+            session.events().send_event(event.clone()).await.unwrap();
+        }
         session.events().store_events((0..sent).map(|_| event.clone()).collect()).await;
         for tail in &mut tails {
             let mut shown = 0;

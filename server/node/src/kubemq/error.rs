@@ -40,6 +40,7 @@ impl From<Error> for Rejection {
             Error::TooManyChannels => Self::TooManyChannels,
             Error::TooManySubscriptions => Self::TooManySubscriptions,
             Error::TooManyRequests => Self::TooManyRequests,
+            Error::NotPassedOn => Self::NotPassedOn,
             Error::NoSpace => Self::NoSpace,
             Error::IndexFull => Self::IndexFull,
             Error::QueueFull => Self::QueueFull,

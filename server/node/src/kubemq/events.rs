@@ -42,7 +42,7 @@ impl Api<'_> {
         } else if event.store {
             self.0.events().store_event(event.into()).await?
         } else {
-            self.0.events().send_event(event.into())?
+            self.0.events().send_event(event.into()).await?
         };
         require_leader(&published)?;
         Ok(Sent::new([published], |[published]| event_result(published)))

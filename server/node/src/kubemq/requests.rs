@@ -38,8 +38,8 @@ impl Api<'_> {
     ///
     /// # Errors
     ///
-    /// If the response is invalid or names another client.
-    pub fn respond(self, response: Response) -> Result<(), Rejection> {
-        Ok(self.0.requests().respond(response.into())?)
+    /// If the response is invalid, names another client or cannot be passed on.
+    pub async fn respond(self, response: Response) -> Result<(), Rejection> {
+        Ok(self.0.requests().respond(response.into()).await?)
     }
 }

@@ -14,7 +14,7 @@ use kubemq_runtime::{FixedHashMap, Instant};
 use parking_lot::Mutex;
 
 use super::message::{EventHeader, LinkMessage, Messages, Notification, PollResponse, Reply, ServerMessage};
-use super::outgoing::Outgoing;
+use super::outgoing::{Offer, Outgoing};
 use super::request::{Request as _, RequestError, Transport};
 use super::requests::{EncodedRequest, Flush};
 use crate::dispatch::StoredEvent;
@@ -28,6 +28,7 @@ pub(crate) struct Link(Arc<LinkInner>);
 
 struct LinkInner {
     peer: u64,
+    level: u32,
     outgoing: Outgoing<LinkMessage>,
     last_id: AtomicU64,
     /// The calls that wait for the peer. `None` once the link has ended.
@@ -58,9 +59,10 @@ pub(crate) struct PollInbox {
 }
 
 impl Link {
-    pub(crate) fn new(peer: u64, outgoing: Outgoing<LinkMessage>) -> Self {
+    pub(crate) fn new(peer: u64, level: u32, outgoing: Outgoing<LinkMessage>) -> Self {
         Self(Arc::new(LinkInner {
             peer,
+            level,
             outgoing,
             last_id: AtomicU64::new(0),
             waiting: Mutex::new(Some(WaitingCalls::default())),
@@ -74,6 +76,21 @@ impl Link {
     /// Returns the id of the other node.
     pub(crate) fn peer(&self) -> u64 {
         self.0.peer
+    }
+
+    /// Returns the protocol level that the two nodes agreed on when they connected.
+    pub(crate) fn level(&self) -> u32 {
+        self.0.level
+    }
+
+    /// See [`Outgoing::offer`].
+    pub(crate) fn offer(&self, notification: Notification, payloads: Vec<Bytes>) -> Offer<LinkMessage> {
+        self.0.outgoing.offer(notification.into(), payloads)
+    }
+
+    /// See [`Outgoing::set_stalled`].
+    pub(super) fn set_stalled(&self, is_stalled: bool) {
+        self.0.outgoing.set_stalled(is_stalled);
     }
 
     /// Sends a notification, which has no response.
@@ -360,7 +377,7 @@ mod tests {
 
     #[tokio::test]
     async fn pending_calls_fail_when_the_link_ends() {
-        let link = Link::new(2, Outgoing::new());
+        let link = Link::new(2, kubemq_broker::NEWEST_LEVEL, Outgoing::new());
         let mut peek = link.call(PeekQueue { queue: "q".to_owned(), from: 1, max: 1 });
         let mut other = link.call(Flush);
         assert!((&mut peek).now_or_never().is_none());
@@ -379,7 +396,7 @@ mod tests {
 
     #[test]
     fn a_poll_waits_only_for_the_polls_that_were_canceled_before_it_opened() {
-        let link = Link::new(2, Outgoing::new());
+        let link = Link::new(2, kubemq_broker::NEWEST_LEVEL, Outgoing::new());
         let (earlier, _) = link.open_poll();
         link.flush_canceled_poll();
         let (later, inbox) = link.open_poll();
@@ -397,7 +414,7 @@ mod tests {
 
         let outgoing = Outgoing::new();
         let mut frames = outgoing.frames();
-        let link = Link::new(2, outgoing);
+        let link = Link::new(2, kubemq_broker::NEWEST_LEVEL, outgoing);
         let (poll_id, inbox) = link.open_poll();
         let found = |sequence| WireReserved { channel: 5, sequence, ..WireReserved::default() };
         let served = |sequence| PollResponse { poll_id, messages: vec![found(sequence)], ..PollResponse::default() };

@@ -32,7 +32,7 @@ pub(crate) enum LinkMessage {
 /// A [`LinkMessage`] on the wire. The two fields share one range of tags, and exactly one of them is set.
 #[derive(Clone, PartialEq, Message)]
 struct WireMessage {
-    #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26")]
+    #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26, 28")]
     notification: Option<Notification>,
     #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 60, 71")]
     request: Option<WireRequest>,
@@ -171,6 +171,9 @@ pub(crate) enum Notification {
     /// A channel was deleted, so the receiver drops its counters.
     #[prost(message, tag = "26")]
     ForgetCounters(Interest),
+    /// No responder at the sender had buffer space for a command or query from a client of the receiver.
+    #[prost(message, tag = "28")]
+    RequestDropped(ResponseToken),
 }
 
 /// What the node that serves a link sends on it.
@@ -475,6 +478,26 @@ pub(crate) struct Interest {
     /// Whether the subscription ends rather than starts.
     #[prost(bool, tag = "4")]
     pub(crate) ends: bool,
+    /// The one member of the group that this is about. Without it, the interest stands for all members at the node.
+    #[prost(message, optional, tag = "5")]
+    pub(crate) member: Option<GroupMember>,
+}
+
+/// A member of a pub/sub group. It is announced again whenever `is_behind` changes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Message)]
+pub(crate) struct GroupMember {
+    /// Unique within the node's process, and never 0.
+    #[prost(uint64, tag = "1")]
+    pub(crate) id: u64,
+    /// Whether its buffer is so full that the other members should be preferred.
+    #[prost(bool, tag = "2")]
+    pub(crate) is_behind: bool,
+    /// Its client id, if the policy may allow it only some of the channels that its pattern matches.
+    #[prost(string, optional, tag = "3")]
+    pub(crate) client: Option<String>,
+    /// The groups that the identity provider gives that client.
+    #[prost(string, repeated, tag = "4")]
+    pub(crate) client_groups: Vec<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -55,8 +55,11 @@ const EXIT_TIMEOUT: Duration = Duration::from_millis(50);
 const LEAVE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The time between the response to a ping and the next ping on a link.
 const PING_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a ping waits for its response, which may be behind a large message. The peer closes a silent link.
-const PING_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a ping waits for its response, which may be behind a large message. The peer takes a longer gap between
+/// pings for a stall.
+const PING_TIMEOUT: Duration = Duration::from_millis(400);
+/// A link is stalled after this many pings in a row during which no data moved on it.
+const MAX_SILENT_PINGS: u32 = 3;
 /// How long other nodes may take to return a part that this node cannot read, while no data moves on their links.
 const READ_PART_TIMEOUT: Duration = Duration::from_secs(5);
 /// The limit while data does move, which may be other traffic. It is enough for the largest message at 1 Mbit/s.
@@ -71,7 +74,7 @@ pub(crate) trait LinkObserver: Send + Sync {
     fn closed(&self, link: &Link);
 
     /// Pub/sub messages arrived for subscribers of this node.
-    fn received(&self, batch: &PubSubBatch, payloads: Vec<Bytes>);
+    fn received(&self, link: &Link, batch: &PubSubBatch, payloads: Vec<Bytes>);
 }
 
 /// The links that this node has opened. Clones share them.
@@ -138,6 +141,11 @@ impl Links {
     /// Returns whether the process of `node` has exited, as far as this node knows.
     pub(crate) fn has_exited(&self, node: u64) -> bool {
         self.0.exited.lock().contains(&node)
+    }
+
+    /// Returns whether `node` is another member of the cluster whose process may be running.
+    pub(crate) fn may_be_running(&self, node: u64) -> bool {
+        others(&self.0.raft.status()).contains_key(&node) && !self.has_exited(node)
     }
 
     /// Returns the link to `node`, if one is open.
@@ -361,7 +369,7 @@ impl Links {
         };
         self.0.exited.lock().remove(&peer.id);
 
-        let link = Link::new(peer.id, sender);
+        let link = Link::new(peer.id, peers.protocol(peer), sender);
         link.record_received(runtime.clock.now());
         let observer = observer.as_ref();
         let _guard = LinkGuard { link: &link, observer, open };
@@ -401,12 +409,17 @@ impl Drop for LinkGuard<'_> {
     }
 }
 
-/// Keeps responses arriving on an idle link; see [`Links::received_within`]. Never completes.
+/// Keeps responses arriving on an idle link, and notices a stall; see [`Links::received_within`]. Never completes.
 async fn ping_loop(link: &Link, clock: &Clock) {
+    let mut silent_pings = 0_u32;
     loop {
+        let received_before = link.last_received();
         clock.sleep(PING_INTERVAL).await;
         // `receive_loop` records the response, and notices a broken link.
         clock.timeout(PING_TIMEOUT, link.call(Flush)).await.ok();
+
+        silent_pings = if link.last_received() == received_before { silent_pings.saturating_add(1) } else { 0 };
+        link.set_stalled(silent_pings >= MAX_SILENT_PINGS);
     }
 }
 
@@ -431,7 +444,7 @@ async fn receive_loop(
         link.record_received(clock.now());
         for (message, payloads) in messages {
             match message {
-                ServerMessage::PubSub(sent) => observer.received(&sent, payloads),
+                ServerMessage::PubSub(sent) => observer.received(link, &sent, payloads),
                 message => link.handle(message, payloads),
             }
         }

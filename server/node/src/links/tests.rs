@@ -117,7 +117,7 @@ fn responses() {
 fn notifications() {
     let check = |notification, hex| check(LinkMessage::Notification(notification), hex);
     let messages = || Messages { channel: 1, sequences: vec![2, 3] };
-    let interest = || Interest { pattern: 1, channel: "c".to_owned(), group: "g".to_owned(), ends: true };
+    let interest = || Interest { pattern: 1, channel: "c".to_owned(), group: "g".to_owned(), ends: true, member: None };
     let received = vec![GroupClaim { channel: 1, group: "g".to_owned(), ranges: vec![2, 3], generation: 0 }];
     check(Notification::Hello(Hello { node: 1, incarnation: 2 }), "0a060a0408011002");
     check(Notification::Batch(Operations { epoch: 1, number: 2, count: 3, timeout_ms: 4 }), "0a0a1a080801100218032004");

@@ -226,6 +226,7 @@ impl GatewayParts {
         let outbox = Outbox::new(leader.clone(), runtime.clock.clone(), runtime.random.branch("epochs"), id);
         outbox_cell.set(Arc::downgrade(&outbox)).ok();
         let pubsub = PubSub::new(&runtime, options.pubsub.clone(), rules.clone());
+        pubsub.set_policy(&options.access);
         if !options.is_standalone() {
             pubsub.set_clustered(id);
         }

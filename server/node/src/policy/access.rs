@@ -103,6 +103,11 @@ impl Access {
         self.shared.as_ref().map(|shared| Arc::clone(&shared.policy.read()))
     }
 
+    /// Returns the groups that were given to [`Self::for_groups`].
+    pub(crate) fn group_names(&self) -> &[String] {
+        self.groups.as_ref().map_or(&[], |groups| &groups.names)
+    }
+
     /// Replaces the current policy. Does nothing if there is none.
     pub fn replace(&self, policy: Policy) {
         if let Some(shared) = &self.shared {

@@ -17,6 +17,7 @@ use kubemq_broker::Kind;
 use kubemq_proto::frame::Frame;
 use parking_lot::Mutex;
 
+use super::interests::MemberStatus;
 use crate::policy::access::{Access, Action};
 
 /// The bytes charged for each queued frame in addition to its size.
@@ -103,6 +104,8 @@ pub(super) struct Inbox {
     max_bytes: usize,
     budget: Arc<Budget>,
     queue: Mutex<InboxQueue>,
+    /// `None` outside a cluster.
+    status: Option<MemberStatus>,
 }
 
 #[derive(Debug, Default)]
@@ -114,6 +117,8 @@ struct InboxQueue {
     closed: bool,
     /// The number of frames dropped in the current episode.
     dropped: u64,
+    /// Whether the other nodes were told that the subscriber is behind.
+    is_announced_behind: bool,
 }
 
 /// How many frames an inbox accepted and dropped.
@@ -124,9 +129,9 @@ pub(super) struct PushOutcome {
 }
 
 impl Inbox {
-    pub(super) fn new(owner: Owner, max_bytes: usize, budget: Arc<Budget>) -> Self {
+    pub(super) fn new(owner: Owner, max_bytes: usize, budget: Arc<Budget>, status: Option<MemberStatus>) -> Self {
         budget.inboxes.fetch_add(1, Ordering::Relaxed);
-        Self { owner, max_bytes, budget, queue: Mutex::default() }
+        Self { owner, max_bytes, budget, queue: Mutex::default(), status }
     }
 
     /// Returns whether the subscriber may read a channel. With a wildcard subscription it may be allowed only some of
@@ -158,6 +163,7 @@ impl Inbox {
                     outcome.dropped += 1;
                 }
             }
+            self.announce_backlog(&mut queue);
             let starts_episode = queue.dropped == 0 && outcome.dropped > 0;
             queue.dropped += outcome.dropped;
             (if outcome.taken > 0 { queue.waker.take() } else { None }, starts_episode)
@@ -194,10 +200,22 @@ impl Inbox {
         queue.closed || queue.bytes > self.max_bytes / 2
     }
 
+    /// Tells the other nodes when the subscriber falls behind, and when it has worked off half of that backlog.
+    fn announce_backlog(&self, queue: &mut InboxQueue) {
+        let Some(status) = &self.status else { return };
+        let threshold = if queue.is_announced_behind { self.max_bytes / 4 } else { self.max_bytes / 2 };
+        let is_behind = queue.bytes > threshold;
+
+        if std::mem::replace(&mut queue.is_announced_behind, is_behind) != is_behind {
+            status.set_behind(is_behind);
+        }
+    }
+
     /// Takes a batch of queued frames. Returns `None` if the inbox is closed and empty.
     fn poll_take(&self, batch: &mut TakenFrames, cx: &mut Context<'_>) -> Poll<Option<()>> {
         let mut queue = self.queue.lock();
         queue.bytes -= std::mem::take(&mut batch.bytes);
+        self.announce_backlog(&mut queue);
         if queue.frames.is_empty() {
             if queue.closed {
                 return Poll::Ready(None);
@@ -320,7 +338,7 @@ mod tests {
     fn inbox(max_bytes: usize, budget: &Arc<Budget>) -> InboxReader {
         let access = Access::default();
         let owner = Owner { client: "c".into(), channel: "a".into(), group: "".into(), access };
-        InboxReader::new(Arc::new(Inbox::new(owner, max_bytes, Arc::clone(budget))))
+        InboxReader::new(Arc::new(Inbox::new(owner, max_bytes, Arc::clone(budget), None)))
     }
 
     fn next(reader: &mut InboxReader) -> Poll<Option<Frame>> {

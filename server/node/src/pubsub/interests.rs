@@ -1,23 +1,22 @@
-//! Propagates subscriptions between nodes, and forwards messages to remote subscribers.
+//! Announces this node's subscriptions to the other nodes.
 //!
-//! Each node announces its subscribers' subjects to every other node, and receives each matching message once, however
-//! many subscribers it has. If a group has members on several nodes, one node receives each message and delivers it to
-//! one member. The sender's node prefers a local member.
+//! Subscribers without a group are announced once for each subject, however many there are. Each member of a group is
+//! announced by itself, so that a sender's node can give all members equal shares. A node of an earlier protocol level
+//! learns only that the group has members here.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
-use kubemq_proto::frame::Frame;
-use kubemq_runtime::{Clock, Random};
+use kubemq_broker::GROUP_MEMBER_LEVEL;
+use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 
-use super::filters::{Filters, Selection, selected};
-use crate::links::message::{Interest, Notification, PubSubBatch, ResponseToken, ServerMessage};
+use crate::links::Link;
+use crate::links::message::{GroupMember, Interest, Notification};
 use crate::links::request::Broadcast;
 use crate::links::requests::Flush;
-use crate::links::{Link, Outgoing};
 
 /// How long a new subscription waits for the other nodes to confirm it. A node that does not respond is unreachable,
 /// and learns of the subscription when it reconnects.
@@ -36,9 +35,26 @@ struct InterestsInner {
 
 #[derive(Default)]
 struct InterestState {
-    /// The number of subscribers with each interest.
+    /// The number of subscribers with each interest, which names no member.
     counts: BTreeMap<Interest, usize>,
+    /// The interest of each member of a group, by its id.
+    members: BTreeMap<u64, Interest>,
+    last_id: u64,
     links: BTreeMap<u64, Link>,
+}
+
+/// Tells the other node about `interest`, unless that node expects the other form of it.
+fn announce(link: &Link, interest: &Interest) {
+    let expects_member = !interest.group.is_empty() && link.level() >= GROUP_MEMBER_LEVEL;
+    if interest.member.is_some() == expects_member {
+        link.notify(Notification::Interest(interest.clone()));
+    }
+}
+
+impl InterestState {
+    fn announce(&self, interest: &Interest) {
+        self.links.values().for_each(|link| announce(link, interest));
+    }
 }
 
 impl Interests {
@@ -52,18 +68,26 @@ impl Interests {
         self.0.node.get().copied()
     }
 
-    /// Registers a subscriber, and notifies the other nodes if it is the first with this interest.
-    pub(super) fn register(&self, interest: Interest) -> Option<InterestGuard> {
+    /// Registers a subscriber, and notifies the other nodes. `member` describes it if it has a group, except for its id.
+    pub(super) fn register(&self, interest: Interest, member: GroupMember) -> Option<InterestGuard> {
         self.node()?;
         let mut state = self.0.state.lock();
-        let InterestState { counts, links } = &mut *state;
-        let count = counts.entry(interest.clone()).or_default();
+
+        let count = state.counts.entry(interest.clone()).or_default();
         *count += 1;
         if *count == 1 {
-            links.values().for_each(|link| link.notify(Notification::Interest(interest.clone())));
+            state.announce(&interest);
         }
-        drop(state);
-        Some(InterestGuard { interests: self.clone(), interest })
+
+        state.last_id += 1;
+        let id = state.last_id;
+        if !interest.group.is_empty() {
+            let own = Interest { member: Some(GroupMember { id, ..member }), ..interest.clone() };
+            state.announce(&own);
+            state.members.insert(id, own);
+        }
+
+        Some(InterestGuard { status: MemberStatus { interests: self.clone(), id }, interest })
     }
 
     /// Waits until the other nodes have processed all interests announced so far.
@@ -82,125 +106,57 @@ impl Interests {
     /// Sends all current interests to another node, and all changes from now on.
     pub(super) fn join(&self, link: &Link) {
         let mut state = self.0.state.lock();
-        state.counts.keys().for_each(|interest| link.notify(Notification::Interest(interest.clone())));
+        state.counts.keys().chain(state.members.values()).for_each(|interest| announce(link, interest));
         state.links.insert(link.peer(), link.clone());
     }
 
     pub(super) fn leave(&self, link: &Link) {
         self.0.state.lock().links.remove(&link.peer());
     }
+}
 
-    /// Sends a response to the requester's node. Returns whether there is a link to it.
-    pub(super) fn send_response(&self, node: u64, token: String, response: Bytes) -> bool {
-        let link = self.0.state.lock().links.get(&node).cloned();
-        link.is_some_and(|link| {
-            link.notify_with(Notification::Response(ResponseToken { token }), vec![response]);
-            true
-        })
+/// Tells the other nodes whether a subscriber keeps up. It does nothing for one without a group, or after its end.
+#[derive(Clone)]
+pub(super) struct MemberStatus {
+    interests: Interests,
+    id: u64,
+}
+
+impl MemberStatus {
+    pub(super) fn set_behind(&self, is_behind: bool) {
+        let mut state = self.interests.0.state.lock();
+        let InterestState { members, links, .. } = &mut *state;
+        let Some(interest) = members.get_mut(&self.id) else { return };
+
+        interest.member.get_or_insert_default().is_behind = is_behind;
+        links.values().for_each(|link| announce(link, interest));
+    }
+}
+
+impl fmt::Debug for MemberStatus {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemberStatus").field("id", &self.id).finish_non_exhaustive()
     }
 }
 
 /// Keeps an interest registered until it is dropped.
 pub(super) struct InterestGuard {
-    interests: Interests,
+    pub(super) status: MemberStatus,
     interest: Interest,
 }
 
 impl Drop for InterestGuard {
     fn drop(&mut self) {
-        let mut state = self.interests.0.state.lock();
-        let InterestState { counts, links } = &mut *state;
-        let Some(count) = counts.get_mut(&self.interest) else { return };
+        let mut state = self.status.interests.0.state.lock();
+        if let Some(own) = state.members.remove(&self.status.id) {
+            state.announce(&Interest { ends: true, ..own });
+        }
+
+        let Some(count) = state.counts.get_mut(&self.interest) else { return };
         *count -= 1;
         if *count == 0 {
-            counts.remove(&self.interest);
-            let ended = Interest { ends: true, ..self.interest.clone() };
-            links.values().for_each(|link| link.notify(Notification::Interest(ended.clone())));
+            state.counts.remove(&self.interest);
+            state.announce(&Interest { ends: true, ..self.interest.clone() });
         }
-    }
-}
-
-/// Another node, whose subscribers receive messages from this one.
-pub(crate) struct RemoteNode {
-    node: u64,
-    sender: Outgoing<ServerMessage>,
-}
-
-impl RemoteNode {
-    pub(crate) fn new(node: u64, sender: Outgoing<ServerMessage>) -> Arc<Self> {
-        Arc::new(Self { node, sender })
-    }
-}
-
-/// One interest of another node: for each of its subscribers, or for one member of a group.
-pub(super) struct RemoteInterest {
-    pub(super) node: Arc<RemoteNode>,
-    pub(super) group: Box<str>,
-}
-
-/// The route to subscribers at other nodes.
-pub(super) struct RemoteRoute {
-    pattern: u32,
-    subject: Box<str>,
-    /// Nodes that have subscribers without a group.
-    for_each: Vec<Arc<RemoteNode>>,
-    /// For each group without a local member, the nodes that have members.
-    groups: BTreeMap<Box<str>, Vec<Arc<RemoteNode>>>,
-}
-
-impl RemoteRoute {
-    pub(super) fn new(pattern: u32, subject: &str) -> Self {
-        Self { pattern, subject: subject.into(), for_each: Vec::new(), groups: BTreeMap::new() }
-    }
-
-    pub(super) fn add(&mut self, interest: &RemoteInterest) {
-        let nodes = if interest.group.is_empty() {
-            &mut self.for_each
-        } else {
-            self.groups.entry(interest.group.clone()).or_default()
-        };
-        if nodes.iter().all(|other| other.node != interest.node.node) {
-            nodes.push(Arc::clone(&interest.node));
-        }
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.for_each.is_empty() && self.groups.is_empty()
-    }
-
-    /// Forwards `frames`. Returns how many were dropped because a node does not keep up.
-    pub(super) fn deliver(&self, frames: &[Frame], filters: Option<&Filters>, random: &Random) -> u64 {
-        // The recipients at one node share a batch if they get the same frames.
-        let mut to = BTreeMap::<(u64, Selection), (&Arc<RemoteNode>, bool, Vec<String>)>::new();
-        for node in &self.for_each {
-            to.insert((node.node, None), (node, true, Vec::new()));
-        }
-        for (group, nodes) in &self.groups {
-            let selection = filters.and_then(|filters| filters.select(group));
-            if selection.as_ref().is_some_and(|selection| !selection.contains(&true)) {
-                continue;
-            }
-            let chosen = usize::try_from(random.below(nodes.len() as u64)).unwrap_or(0);
-            if let Some(node) = nodes.get(chosen) {
-                to.entry((node.node, selection)).or_insert((node, false, Vec::new())).2.push(group.to_string());
-            }
-        }
-        let mut dropped = 0;
-        for ((_, selection), (node, for_each, groups)) in to {
-            let payloads: Vec<Bytes> =
-                selected(frames, selection.as_deref()).cloned().flat_map(Frame::into_parts).collect();
-            let count = selected(frames, selection.as_deref()).count();
-            let batch = PubSubBatch {
-                pattern: self.pattern,
-                subject: self.subject.to_string(),
-                for_each,
-                groups,
-                count: u32::try_from(count).unwrap_or(u32::MAX),
-            };
-            if !node.sender.offer(ServerMessage::PubSub(batch), payloads) {
-                dropped += count as u64;
-            }
-        }
-        dropped
     }
 }

@@ -2,25 +2,27 @@
 //! subscribers, and over [links](crate::links) to the subscribers of other nodes.
 //!
 //! Nothing here uses the log or Raft, and a sender never waits for a subscriber. A message that does not fit into a
-//! subscriber's queue is dropped for that subscriber only. The [`session`](crate::session) layer validates requests and
-//! responds to clients.
+//! subscriber's queue is dropped for that subscriber only. A sender does wait for a full link, as long as the node at
+//! its other end responds. The [`session`](crate::session) layer validates requests and responds to clients.
 //!
-//! Start reading in [`routes`], then [`inbox`].
+//! Start reading in [`routes`], then [`inbox`] and [`forwarding`].
 
 mod cache;
 pub(crate) mod counters;
 mod filters;
+mod forwarding;
 mod inbox;
 mod interests;
 mod pending;
 mod remote;
+mod remote_subscriptions;
 pub(crate) mod routes;
 mod subjects;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures_util::FutureExt as _;
 use kubemq_broker::Kind;
 use kubemq_proto::frame::Frame;
 use kubemq_proto::kubemq::{Event, Request, Response, Subscribe};
@@ -32,18 +34,23 @@ use self::cache::Cache;
 use self::filters::Filters;
 use self::inbox::{Budget, Owner};
 use self::interests::Interests;
-pub(crate) use self::interests::RemoteNode;
-use self::pending::Pending;
 pub(crate) use self::pending::request_channel;
-use self::routes::{Route, Routes};
+use self::pending::{Pending, PendingRequest};
+pub(crate) use self::remote_subscriptions::RemoteSubscriptions;
+use self::routes::{Delivered, Route, Routes};
+use self::subjects::has_wildcard;
 
 pub use self::counters::OTHERS;
 pub use self::routes::Subscription;
-use crate::links::message::Interest;
+use crate::links::message::{GroupMember, Interest, ServerMessage};
+use crate::links::outgoing::Turn;
 use crate::policy::access::Access;
 use crate::policy::rules::Rules;
 pub use crate::status::channel_counters::ChannelCounters;
 use crate::status::traffic::{Side, Traffic, TrafficKind, TrafficRow};
+
+/// The size at which a batch of events is full. Each stream adds about one batch to those that wait for a full link.
+const MAX_BATCH_BYTES: u64 = 1024 * 1024;
 
 /// The limits of pub/sub messages, responses and counters.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +85,7 @@ impl Default for Limits {
 }
 
 /// A messaging pattern whose messages are not stored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Pattern {
     /// Events.
     Events,
@@ -196,18 +203,9 @@ impl PubSub {
         self.0.interests.node().is_some()
     }
 
-    /// Starts forwarding matching messages to the subscribers of another node.
-    pub(crate) fn add_remote_interest(&self, interest: &Interest, node: &Arc<RemoteNode>) {
-        if let Some(pattern) = Pattern::from_index(interest.pattern) {
-            self.routes(pattern).add_remote(&interest.channel, &interest.group, node);
-        }
-    }
-
-    /// Stops forwarding matching messages to another node.
-    pub(crate) fn remove_remote_interest(&self, interest: &Interest, node: &Arc<RemoteNode>) {
-        if let Some(pattern) = Pattern::from_index(interest.pattern) {
-            self.routes(pattern).remove_remote(&interest.channel, &interest.group, node);
-        }
+    /// Sets the policy by which this node skips the remote members of a group that may not read a channel.
+    pub(crate) fn set_policy(&self, access: &Access) {
+        Pattern::ALL.into_iter().for_each(|pattern| self.routes(pattern).set_policy(access));
     }
 
     /// Waits until the other nodes know this node's subscriptions, so that messages sent there from then on are
@@ -226,16 +224,24 @@ impl PubSub {
             channel: subscribe.channel.as_str().into(),
             group: subscribe.group.as_str().into(),
         };
+
+        let mut member = GroupMember::default();
+        if access.is_limited() && has_wildcard(&subscribe.channel) {
+            member.client = Some(subscribe.client_id.clone());
+            member.client_groups = access.group_names().to_vec();
+        }
+
         let channel = subscribe.channel.clone();
         let group = subscribe.group.clone();
-        let interest = self.0.interests.register(Interest { pattern: pattern.index(), channel, group, ends: false });
+        let interest = Interest { pattern: pattern.index(), channel, group, ..Interest::default() };
+        let interest = self.0.interests.register(interest, member);
         self.routes(pattern).subscribe(owner, self.0.limits.subscriber_bytes, interest)
     }
 
     /// Returns a publisher for the events of one stream.
     #[must_use]
     pub fn publisher(&self) -> Publisher {
-        Publisher { pubsub: self.clone(), last: None, sender: None, frames: Vec::new(), bytes: 0 }
+        Publisher { pubsub: self.clone(), last: None, sender: None, frames: Vec::new(), bytes: 0, turns: Vec::new() }
     }
 
     /// Delivers a validated `request` to its responders and waits for the first response, at most until `deadline`. The
@@ -259,11 +265,11 @@ impl PubSub {
         let route = self.routes(pattern).route(&request.channel);
         let (sent, bytes) = self.count(pattern, &request);
         waiting.token().clone_into(&mut request.reply_channel);
-        route.deliver(&mut vec![Frame::request(request)], bytes, None, runtime);
-        let Ok(Some(response)) = runtime.clock.timeout_at(deadline, waiting.response()).await else {
-            sent.count_error();
-            return Err(NoResponse::TimedOut);
-        };
+
+        let delivered = route.deliver(&mut vec![Frame::request(request)], bytes, None, runtime);
+        let response = self.wait_for_response(&mut waiting, &route, delivered, deadline).await;
+        let response = response.inspect_err(|_| sent.count_error())?;
+
         // A response does not name its channel.
         let traffic = self.traffic().row(TrafficKind::Responses, Side::Send, "", &response.client_id);
         traffic.add(1, u64::try_from(response.encoded_len()).unwrap_or(u64::MAX), runtime.clock.wall());
@@ -274,25 +280,43 @@ impl PubSub {
         Ok(response)
     }
 
-    /// Routes a validated response to its requester, on this node or another. Discards it if no request is waiting.
-    pub fn respond(&self, mut response: Response) {
-        let token = std::mem::take(&mut response.reply_channel);
-        let node = pending::node_of(&token).filter(|node| Some(*node) != self.0.interests.node());
-        let has_receiver = match node {
-            Some(node) => self.0.interests.send_response(node, token, response.encode_to_vec().into()),
-            None => self.0.pending.complete(&token, response),
-        };
-        if !has_receiver {
-            tracing::debug!("discarding a response that no request is waiting for");
+    /// Waits for the first response to a request that was just delivered, unless every copy of it is dropped.
+    async fn wait_for_response(
+        &self,
+        waiting: &mut PendingRequest,
+        route: &Route,
+        Delivered { local, remote }: Delivered,
+        deadline: Instant,
+    ) -> Result<Response, NoResponse> {
+        let has_recipients = remote.batches > 0 || local.dropped + remote.dropped > 0;
+        if local.taken == 0 && has_recipients {
+            waiting.set_copies(remote.batches);
         }
+
+        let clock = &self.0.runtime.clock;
+        for mut turn in remote.turns {
+            tokio::select! {
+                biased;
+                response = waiting.response() => return response.ok_or(NoResponse::NotPassedOn),
+                _ = clock.timeout_at(deadline, turn.wait()) => {}
+            }
+            if turn.withdraw() {
+                route.counters.delivered(0, 0, 1);
+                self.0.pending.record_drop(waiting.token());
+            }
+        }
+
+        let response = match clock.timeout_at(deadline, waiting.response()).await {
+            Ok(response) => Some(response),
+            Err(_) => waiting.response().now_or_never(),
+        };
+        response.ok_or(NoResponse::TimedOut)?.ok_or(NoResponse::NotPassedOn)
     }
 
-    /// Delivers a response that another node forwarded.
-    pub(crate) fn deliver_remote_response(&self, token: &str, response: Bytes) {
-        if let Ok(response) = Response::decode(response)
-            && !self.0.pending.complete(token, response)
-        {
-            tracing::debug!("discarding a forwarded response that no request is waiting for");
+    /// Passes a response to its requester on this node.
+    fn complete(&self, token: &str, response: Response) {
+        if !self.0.pending.complete(token, response) {
+            tracing::debug!("discarding a response that no request is waiting for");
         }
     }
 
@@ -379,6 +403,8 @@ pub enum NoResponse {
     TimedOut,
     /// Too many requests are pending, so this one was not delivered.
     TooMany,
+    /// It reached no responder, because their buffers or the links to their nodes were full.
+    NotPassedOn,
 }
 
 /// Sends events in order, and caches the route of the last one. Consecutive events to the same channel are delivered as
@@ -390,6 +416,8 @@ pub struct Publisher {
     frames: Vec<Frame>,
     /// The size of the events in `frames`, as the client sent them.
     bytes: u64,
+    /// The batches that wait for a full link.
+    turns: Vec<Turn<ServerMessage>>,
 }
 
 struct CachedRoute {
@@ -451,10 +479,35 @@ impl Publisher {
         let last = if is_current { last } else { self.look_up(last.channel) };
         let PubSubInner { runtime, rules, .. } = &*self.pubsub.0;
         let filters = Filters::for_batch(rules, &last.channel, &self.frames);
-        last.route.deliver(&mut self.frames, std::mem::take(&mut self.bytes), filters.as_ref(), runtime);
+        let bytes = std::mem::take(&mut self.bytes);
+        let delivered = last.route.deliver(&mut self.frames, bytes, filters.as_ref(), runtime);
+        self.turns.extend(delivered.remote.turns);
         self.last = Some(last);
     }
+
+    /// Returns whether the sender should flush and wait before it sends more.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.bytes >= MAX_BATCH_BYTES || self.is_blocked()
+    }
+
+    /// Returns whether flushed events wait for a full link, so that the sender should not go on.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        !self.turns.is_empty()
+    }
+
+    /// Waits until the links have taken the flushed events, or have stalled. Cancel safe.
+    pub async fn wait_for_links(&mut self) {
+        while let Some(turn) = self.turns.last_mut() {
+            turn.wait().await;
+            self.turns.pop();
+        }
+    }
 }
+
+#[cfg(test)]
+mod cluster_tests;
 
 #[cfg(test)]
 mod tests {
@@ -519,9 +572,9 @@ mod tests {
             let frame = std::future::poll_fn(|cx| responder.poll_next(cx)).await.unwrap();
             let received_request = Request::decode(frame.encode_to_vec().as_slice()).unwrap();
             assert_eq!(pubsub.totals().pending_requests, 1);
-            let reply_channel = received_request.reply_channel;
-            pubsub.respond(Response { reply_channel: "_INBOX.forged".to_owned(), ..Response::default() });
-            pubsub.respond(Response { reply_channel, request_id: "yes".to_owned(), ..Response::default() });
+            pubsub.complete("_INBOX.forged", Response::default());
+            let response = Response { request_id: "yes".to_owned(), ..Response::default() };
+            pubsub.complete(&received_request.reply_channel, response);
         };
         let (response, ()) = tokio::join!(pubsub.request(Pattern::Commands, request, deadline, &access), responding);
         assert_eq!(response.unwrap().request_id, "yes");

@@ -35,7 +35,16 @@ pub(crate) fn request_channel(token: &str) -> Option<(Pattern, &str)> {
 #[derive(Debug)]
 pub(super) struct Pending {
     max_requests: usize,
-    waiting: Mutex<FixedHashMap<Arc<str>, oneshot::Sender<Response>>>,
+    waiting: Mutex<FixedHashMap<Arc<str>, Waiting>>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    response: oneshot::Sender<Response>,
+    /// How many other nodes the request was forwarded to, once it is known that no local responder has it.
+    copies: Option<usize>,
+    /// How many of those copies were dropped.
+    dropped: usize,
 }
 
 impl Pending {
@@ -59,15 +68,31 @@ impl Pending {
         if waiting.len() >= self.max_requests {
             return None;
         }
-        waiting.insert(Arc::clone(&token), sender);
+        waiting.insert(Arc::clone(&token), Waiting { response: sender, copies: None, dropped: 0 });
         drop(waiting);
         Some(PendingRequest { pending: Arc::clone(self), token, response })
     }
 
     /// Delivers `response` to the request with this `token`. Returns whether one was waiting.
     pub(super) fn complete(&self, token: &str, response: Response) -> bool {
-        let sender = self.waiting.lock().remove(token);
-        sender.is_some_and(|sender| sender.send(response).is_ok())
+        let waiting = self.waiting.lock().remove(token);
+        waiting.is_some_and(|waiting| waiting.response.send(response).is_ok())
+    }
+
+    /// Records that the copy of a request for another node was dropped.
+    pub(super) fn record_drop(&self, token: &str) {
+        self.update(token, |waiting| waiting.dropped += 1);
+    }
+
+    /// Changes a request, and ends it if all its copies are dropped.
+    fn update(&self, token: &str, change: impl FnOnce(&mut Waiting)) {
+        let mut all = self.waiting.lock();
+        let Some(waiting) = all.get_mut(token) else { return };
+
+        change(waiting);
+        if waiting.copies.is_some_and(|copies| waiting.dropped >= copies) {
+            all.remove(token);
+        }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -88,9 +113,13 @@ impl PendingRequest {
         &self.token
     }
 
-    /// Waits for the first response. Cancel safe.
+    /// Records that only this many copies for other nodes can still reach a responder.
+    pub(super) fn set_copies(&self, copies: usize) {
+        self.pending.update(&self.token, |waiting| waiting.copies = Some(copies));
+    }
+
+    /// Waits for the first response. Returns `None` if all copies were dropped. Cancel safe.
     pub(super) async fn response(&mut self) -> Option<Response> {
-        // The sender is only ever consumed by a response.
         (&mut self.response).await.ok()
     }
 }
@@ -149,6 +178,18 @@ mod tests {
         drop(waiting);
         assert_eq!(pending.len(), 0);
         assert!(!pending.complete(&token, response("late")));
+    }
+
+    #[test]
+    fn a_request_ends_once_all_its_copies_are_dropped() {
+        let pending = Pending::new(10);
+        let mut request = pending.register(&Random::from_seed(1), None, None).unwrap();
+        pending.record_drop(request.token());
+        request.set_copies(2);
+        assert_eq!(request.response().now_or_never(), None);
+
+        pending.record_drop(request.token());
+        assert_eq!(request.response().now_or_never(), Some(None));
     }
 
     #[test]

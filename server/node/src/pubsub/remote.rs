@@ -1,15 +1,19 @@
-//! Pub/sub across nodes: messages that arrive on links, and the channel counters of other nodes.
+//! Pub/sub across nodes: messages that arrive on links, responses to other nodes, and the channel counters of other nodes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
+use kubemq_broker::GROUP_MEMBER_LEVEL;
 use kubemq_proto::frame::Frame;
+use kubemq_proto::kubemq::{Request, Response};
+use prost::Message as _;
 
 use super::filters::Filters;
 use super::routes::Recipients;
-use super::{ChannelCounters, Pattern, PubSub};
-use crate::links::message::{Interest, Notification, PubSubBatch};
+use super::{ChannelCounters, Pattern, PubSub, pending};
+use crate::links::message::{Interest, Notification, PubSubBatch, ResponseToken};
+use crate::links::outgoing::Offer;
 use crate::links::requests::ReadCounters;
 use crate::links::{Link, LinkObserver, Links};
 
@@ -25,7 +29,7 @@ impl LinkObserver for PubSub {
         self.0.interests.leave(link);
     }
 
-    fn received(&self, batch: &PubSubBatch, payloads: Vec<Bytes>) {
+    fn received(&self, link: &Link, batch: &PubSubBatch, payloads: Vec<Bytes>) {
         let Some(pattern) = Pattern::from_index(batch.pattern) else { return };
         let mut payloads = payloads.into_iter();
         let pair = || Some([payloads.next()?, payloads.next()?]);
@@ -33,12 +37,66 @@ impl LinkObserver for PubSub {
         // The sender's node has applied the filters already, unless it is older or has not caught up after a start.
         let may_have_filters = pattern == Pattern::Events && !batch.groups.is_empty();
         let filters = may_have_filters.then(|| Filters::for_batch(&self.0.rules, &batch.subject, &frames)).flatten();
-        let to = Recipients { each: batch.for_each, groups: Some(&batch.groups), filters: filters.as_ref() };
-        self.routes(pattern).route(&batch.subject).deliver_locally(&mut frames, to, self.0.runtime.clock.wall());
+        let request = frames.first().filter(|_| pattern != Pattern::Events).cloned();
+
+        let to =
+            Recipients { each: batch.for_each, groups: Some(&batch.groups), parts: None, filters: filters.as_ref() };
+        let route = self.routes(pattern).route(&batch.subject);
+        let outcome = route.deliver_locally(&mut frames, to, self.0.runtime.clock.wall());
+
+        if let Some(request) = request.filter(|_| outcome.taken == 0 && outcome.dropped > 0) {
+            report_drop(link, request);
+        }
+    }
+}
+
+/// Tells the requester's node that no responder here had buffer space for a request.
+fn report_drop(link: &Link, request: Frame) {
+    let [head, body] = request.into_parts();
+
+    if link.level() >= GROUP_MEMBER_LEVEL
+        && let Ok(request) = Request::decode(head.chain(body))
+    {
+        link.notify(Notification::RequestDropped(ResponseToken { token: request.reply_channel }));
     }
 }
 
 impl PubSub {
+    /// Routes a validated response to its requester, on this node or another, and waits while the link to that node is
+    /// full. Discards it if no request is waiting. Returns `false` if it could not be passed on.
+    pub(crate) async fn respond(&self, links: &Links, mut response: Response) -> bool {
+        let token = std::mem::take(&mut response.reply_channel);
+        let Some(node) = pending::node_of(&token).filter(|node| Some(*node) != self.0.interests.node()) else {
+            self.complete(&token, response);
+            return true;
+        };
+        let Some(link) = links.get(node) else { return !links.may_be_running(node) };
+
+        let payload = response.encode_to_vec().into();
+        drop(response);
+
+        match link.offer(Notification::Response(ResponseToken { token }), vec![payload]) {
+            Offer::Queued => true,
+            Offer::Waiting(mut turn) => {
+                turn.wait().await;
+                !turn.withdraw()
+            }
+            Offer::Rejected => false,
+        }
+    }
+
+    /// Delivers a response that another node forwarded.
+    pub(crate) fn deliver_remote_response(&self, token: &str, response: Bytes) {
+        if let Ok(response) = Response::decode(response) {
+            self.complete(token, response);
+        }
+    }
+
+    /// Records that another node dropped a request of this node's client.
+    pub(crate) fn record_remote_drop(&self, token: &str) {
+        self.0.pending.record_drop(token);
+    }
+
     /// Adds the counters of the other nodes to `sum`. Nodes that do not respond in time are left out.
     pub(crate) async fn add_remote_counters(
         &self,

@@ -1,8 +1,8 @@
 //! Routes a subject to its subscribers: wildcard subscriptions, groups and the route cache.
 //!
 //! A subscription without a group receives every matching message. Among the matching subscriptions with the same
-//! group, whatever their patterns, one receives each message. The routes of recently used subjects are cached. A
-//! subscription that starts or ends invalidates them before the next send.
+//! group, whatever their patterns and nodes, one receives each message. The routes of recently used subjects are cached.
+//! A subscription that starts or ends invalidates them before the next send.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,8 +18,10 @@ use parking_lot::RwLock;
 use super::Pattern;
 use super::counters::{AtomicCounters, CountedChannels};
 use super::filters::{Filters, selected};
+use super::forwarding::{Forwarded, LocalParts, RemoteRoute, draw};
 use super::inbox::{Budget, Inbox, InboxReader, Owner, PushOutcome, QueuedFrame};
-use super::interests::{InterestGuard, RemoteInterest, RemoteNode, RemoteRoute};
+use super::interests::InterestGuard;
+use super::remote_subscriptions::RemoteInterest;
 use super::subjects::{Subjects, has_wildcard};
 use crate::policy::access::Access;
 use crate::status::traffic::{Side, Traffic, TrafficRow};
@@ -36,7 +38,7 @@ pub(super) struct Routes {
     subscriptions: RwLock<Subscriptions>,
     /// Incremented on every change, so that the holder of a route can detect that it is stale.
     version: AtomicU64,
-    /// The authorization policy, set by the first subscriber that has one. It is the same for the whole node.
+    /// The authorization policy, if there is one. It is the same for the whole node.
     access: OnceLock<Access>,
     pub(super) counters: CountedChannels,
     traffic: (Traffic, Kind),
@@ -48,7 +50,7 @@ pub(super) struct Routes {
 struct Subscriptions {
     subjects: Subjects<Arc<Inbox>>,
     /// The interests of subscribers at other nodes.
-    remote: Subjects<RemoteInterest>,
+    remote: Subjects<Arc<RemoteInterest>>,
     /// The routes used in the current generation.
     young: FixedHashMap<Box<str>, Arc<Route>>,
     /// The routes of the previous generation. One that is used again moves to the current generation.
@@ -107,10 +109,9 @@ impl Routes {
         interest: Option<InterestGuard>,
     ) -> Subscription {
         let channel = owner.channel.clone();
-        if owner.access.is_limited() {
-            self.access.get_or_init(|| owner.access.clone());
-        }
-        let inbox = Arc::new(Inbox::new(owner, max_bytes, Arc::clone(&self.budget)));
+        self.set_policy(&owner.access);
+        let status = interest.as_ref().map(|interest| interest.status.clone());
+        let inbox = Arc::new(Inbox::new(owner, max_bytes, Arc::clone(&self.budget), status));
         let counters = self.counters.for_channel(&channel);
         counters.subscribed();
         {
@@ -121,17 +122,24 @@ impl Routes {
         Subscription { routes: Arc::clone(self), channel, counters, reader: InboxReader::new(inbox), interest }
     }
 
+    /// Makes the routes follow the policy of `access`, if it has one.
+    pub(super) fn set_policy(&self, access: &Access) {
+        if access.is_limited() {
+            self.access.get_or_init(|| access.clone());
+        }
+    }
+
     /// Adds another node's interest in `channel`.
-    pub(super) fn add_remote(&self, channel: &str, group: &str, node: &Arc<RemoteNode>) {
+    pub(super) fn add_remote(&self, channel: &str, interest: Arc<RemoteInterest>) {
         let mut subscriptions = self.subscriptions.write();
-        subscriptions.remote.insert(channel, RemoteInterest { node: Arc::clone(node), group: group.into() });
+        subscriptions.remote.insert(channel, interest);
         self.changed(&mut subscriptions, channel);
     }
 
     /// Removes another node's interest in `channel`.
-    pub(super) fn remove_remote(&self, channel: &str, group: &str, node: &Arc<RemoteNode>) {
+    pub(super) fn remove_remote(&self, channel: &str, interest: &Arc<RemoteInterest>) {
         let mut subscriptions = self.subscriptions.write();
-        subscriptions.remote.remove(channel, |other| Arc::ptr_eq(&other.node, node) && *other.group == *group);
+        subscriptions.remote.remove(channel, |other| Arc::ptr_eq(other, interest));
         self.changed(&mut subscriptions, channel);
     }
 
@@ -183,7 +191,7 @@ impl Routes {
         route
     }
 
-    fn look_up(&self, subjects: &Subjects<Arc<Inbox>>, others: &Subjects<RemoteInterest>, subject: &str) -> Route {
+    fn look_up(&self, subjects: &Subjects<Arc<Inbox>>, others: &Subjects<Arc<RemoteInterest>>, subject: &str) -> Route {
         let mut remote = RemoteRoute::new(self.pattern, subject);
         let mut single = Vec::new();
         let mut groups: BTreeMap<&str, Vec<Receiver>> = BTreeMap::new();
@@ -200,10 +208,11 @@ impl Routes {
                 members.push(Receiver { inbox: Arc::clone(inbox), row });
             });
             others.matching(subject, |interest| {
-                if !groups.contains_key(&*interest.group) {
+                if interest.may_read(self.access.get(), *kind, subject) {
                     remote.add(interest);
                 }
             });
+            groups.values().flatten().for_each(|member| remote.add_local(&member.inbox));
         }
         Route {
             single,
@@ -232,30 +241,33 @@ impl Routes {
 }
 
 impl Route {
-    /// Drains `frames` to all recipients of this route. Returns how many copies were delivered on this node.
+    /// Drains `frames` to all recipients of this route.
     pub(super) fn deliver(
         &self,
         frames: &mut Vec<Frame>,
         sent_bytes: u64,
         filters: Option<&Filters>,
         runtime: &Runtime,
-    ) -> u64 {
-        let messages = count(frames.len());
+    ) -> Delivered {
         let time = runtime.clock.wall();
-        self.counters.sent(messages, sent_bytes, time);
-        if let Some(remote) = &self.remote {
-            let dropped = remote.deliver(frames, filters, &self.random);
-            self.counters.delivered(0, 0, dropped);
+        self.counters.sent(count(frames.len()), sent_bytes, time);
+
+        let mut remote = Forwarded::default();
+        let parts = self.remote.as_ref().map(|route| route.deliver(frames, filters, &self.random, &mut remote));
+        if remote.dropped > 0 {
+            self.counters.delivered(0, 0, remote.dropped);
         }
-        self.deliver_locally(frames, Recipients { each: true, groups: None, filters }, time)
+
+        let to = Recipients { each: true, groups: None, parts: parts.as_ref(), filters };
+        Delivered { local: self.deliver_locally(frames, to, time), remote }
     }
 
-    /// Drains `frames` to the local subscribers that `to` selects. Returns how many copies were delivered.
-    pub(super) fn deliver_locally(&self, frames: &mut Vec<Frame>, to: Recipients<'_>, time: UnixNanos) -> u64 {
+    /// Drains `frames` to the local subscribers that `to` selects.
+    pub(super) fn deliver_locally(&self, frames: &mut Vec<Frame>, to: Recipients<'_>, time: UnixNanos) -> PushOutcome {
         let messages = count(frames.len());
         if self.single.is_empty() && self.groups.is_empty() {
             frames.clear();
-            return 0;
+            return PushOutcome::default();
         }
         let bytes = count(frames.iter().map(Frame::len).sum::<usize>());
         let batch = DeliveryBatch { messages, bytes, time };
@@ -268,8 +280,10 @@ impl Route {
         };
         let groups = self.groups.iter().filter(|(name, _)| to.includes(name));
         for (name, group) in groups {
+            let part = to.parts.and_then(|parts| parts.get(&**name)).cloned().unwrap_or(0..held.len());
             let selection = to.filters.and_then(|filters| filters.select(name));
-            let frames = selected(&held, selection.as_deref()).cloned();
+            let selection = selection.as_ref().map(|selection| &selection[part.clone()]);
+            let frames = selected(&held[part], selection).cloned();
             match group.as_slice() {
                 [only] => add(only.push(frames, batch)),
                 members => frames.for_each(|frame| add(self.deliver_to_one(members, frame, batch))),
@@ -281,16 +295,20 @@ impl Route {
             add(last.push(held.drain(..), batch));
         }
         self.counters.delivered(outcome.taken, batch.bytes_of(outcome.taken), outcome.dropped);
-        outcome.taken
+        outcome
     }
 
     /// Delivers `frame` to a random one of `members`, preferring those that are not behind.
     fn deliver_to_one(&self, members: &[Receiver], frame: Arc<QueuedFrame>, batch: DeliveryBatch) -> PushOutcome {
-        let first = usize::try_from(self.random.below(count(members.len()))).unwrap_or(0);
-        let turns = members.iter().cycle().skip(first).take(members.len());
-        let chosen = turns.clone().find(|member| !member.inbox.is_behind()).or_else(|| turns.clone().next());
+        let chosen = draw(members, &self.random, |member| member.inbox.is_behind());
         chosen.map(|member| member.push(std::iter::once(frame), batch)).unwrap_or_default()
     }
+}
+
+/// The outcome of a send.
+pub(super) struct Delivered {
+    pub(super) local: PushOutcome,
+    pub(super) remote: Forwarded,
 }
 
 /// Selects the recipients of a delivery.
@@ -300,6 +318,8 @@ pub(super) struct Recipients<'a> {
     pub(super) each: bool,
     /// The groups in which one member is included. `None` means all groups.
     pub(super) groups: Option<&'a [String]>,
+    /// The groups that get only a part of the frames.
+    pub(super) parts: Option<&'a LocalParts<'a>>,
     /// The filters of the groups, if any has one.
     pub(super) filters: Option<&'a Filters>,
 }
@@ -402,7 +422,7 @@ mod tests {
 
         fn send(&self, channel: &str) -> u64 {
             let event = Event { channel: channel.to_owned(), ..Event::default() };
-            self.routes.route(channel).deliver(&mut vec![Frame::event(event)], 1, None, &self.runtime)
+            self.routes.route(channel).deliver(&mut vec![Frame::event(event)], 1, None, &self.runtime).local.taken
         }
 
         fn counted(&self, channel: &str) -> crate::status::channel_counters::ChannelCounters {

@@ -116,6 +116,9 @@ pub enum Error {
     /// The node has reached its limit of pending requests.
     #[error("the node has reached its limit of pending requests")]
     TooManyRequests,
+    /// A request or a response reached no client, because a buffer or a link was full or the link was down.
+    #[error("the message could not be passed on to its receiver; send it again")]
+    NotPassedOn,
     /// The node has no space left to store messages.
     #[error("the node has no space left to store messages")]
     NoSpace,

@@ -111,6 +111,7 @@ impl Requests<'_> {
         };
         let mut response = result.map_err(|unanswered| match unanswered {
             NoResponse::TimedOut => Error::RequestTimedOut,
+            NoResponse::NotPassedOn => Error::NotPassedOn,
             NoResponse::TooMany => {
                 self.session.gateway.counters().count_rejected(pattern.kind(), Side::Send, 1);
                 Error::TooManyRequests
@@ -135,8 +136,9 @@ impl Requests<'_> {
     ///
     /// # Errors
     ///
-    /// If the response is invalid, names another client, or its client may not read the request's channel.
-    pub fn respond(self, response: Response) -> Result<(), Error> {
+    /// If the response is invalid, names another client or cannot be passed on, or its client may not read the request's
+    /// channel.
+    pub async fn respond(self, response: Response) -> Result<(), Error> {
         validate::response(&response)?;
         let Message { client, channel: token, .. } = &response.message;
         match request_channel(token) {
@@ -146,8 +148,10 @@ impl Requests<'_> {
                 self.session.check_credentials().and_then(|()| self.session.effective_client_id(client).map(drop))?
             }
         }
-        self.session.gateway.pubsub().respond(response.into());
-        Ok(())
+
+        let gateway = &self.session.gateway;
+        let is_passed_on = gateway.pubsub().respond(gateway.replica().links(), response.into()).await;
+        if is_passed_on { Ok(()) } else { Err(Error::NotPassedOn) }
     }
 }
 

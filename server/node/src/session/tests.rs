@@ -76,12 +76,12 @@ async fn every_other_operation_is_denied_without_permission() {
     let sent = || message("reader", "q");
     let request = || Request { message: sent(), timeout: Duration::from_secs(1), ..Request::default() };
     assert_eq!(reader.sender().send(sent().into()).await.result.err(), denied);
-    assert_eq!(reader.events().send_event(sent()).err(), denied);
+    assert_eq!(reader.events().send_event(sent()).await.err(), denied);
     assert_eq!(reader.events().store_event(sent()).await.err(), denied);
     assert_eq!(reader.requests().request(request()).await.err(), denied);
     let relay = reader.sender().relay();
     assert_eq!(relay.send(sent().into()).await.err(), denied);
-    assert_eq!(relay.send_event(sent()).err(), denied);
+    assert_eq!(relay.send_event(sent()).await.err(), denied);
     assert_eq!(relay.store_event(sent()).await.err(), denied);
     assert_eq!(relay.request(request()).await.err(), denied);
 
@@ -170,7 +170,7 @@ async fn every_wait_ends_when_the_credentials_expire() {
     let credentials_expire_at = Some(node.session().after(Duration::from_secs(3)));
     let session = node.gateway().session(Caller { credentials_expire_at, ..Caller::default() });
     assert_eq!(errors_of_all_waits(&session, async {}).await, [const { Some(Error::CredentialsExpired) }; 6]);
-    assert_eq!(session.events().send_event(message("c", "q")).err(), Some(Error::CredentialsExpired));
+    assert_eq!(session.events().send_event(message("c", "q")).await.err(), Some(Error::CredentialsExpired));
     node.stop().await;
 }
 
@@ -206,14 +206,14 @@ async fn only_a_reader_of_the_channel_may_respond() {
     let mut queries = own.requests().subscribe_requests(RequestKind::Query, &subscriber).await.unwrap();
     let responding = async {
         let request = poll_fn(|cx| queries.poll_next(cx)).await.unwrap().into_request().unwrap();
-        let respond = |client: &str, token: &str| {
+        let respond = async |client: &str, token: &str| {
             let message = Message { id: request.message.id.clone(), ..message(client, token) };
-            session(client).requests().respond(Response { message, ..Response::default() })
+            session(client).requests().respond(Response { message, ..Response::default() }).await
         };
-        assert_eq!(respond("other", &request.reply_to), Err(Error::AccessDenied));
+        assert_eq!(respond("other", &request.reply_to).await, Err(Error::AccessDenied));
         // Without the channel, the token belongs to no request.
-        assert_eq!(respond("other", request.reply_to.split('-').next().unwrap()), Ok(()));
-        assert_eq!(respond("c", &request.reply_to), Ok(()));
+        assert_eq!(respond("other", request.reply_to.split('-').next().unwrap()).await, Ok(()));
+        assert_eq!(respond("c", &request.reply_to).await, Ok(()));
     };
     let relay = own.sender().relay();
     let (response, ()) = Box::pin(async { tokio::join!(relay.request(query("origin")), responding) }).await;

@@ -60,7 +60,7 @@ async fn send_message(
             call.require_leader().await?;
             call.session.events().store_event(message).await?
         }
-        ChannelKind::Events => call.session.events().send_event(message)?,
+        ChannelKind::Events => call.session.events().send_event(message).await?,
         ChannelKind::Commands | ChannelKind::Queries => {
             return Err(Problem::invalid(
                 "kind",

@@ -218,8 +218,8 @@ impl Broker for Client {
             }
             Pattern::EventsStore if is_relayed => self.relay.store_event(message).await.map_err(classify)?,
             Pattern::EventsStore => session.events().store_event(message).await.map_err(classify)?,
-            Pattern::Events if is_relayed => self.relay.send_event(message).map_err(classify)?,
-            Pattern::Events => self.session.events().send_event(message).map_err(classify)?,
+            Pattern::Events if is_relayed => self.relay.send_event(message).await.map_err(classify)?,
+            Pattern::Events => self.session.events().send_event(message).await.map_err(classify)?,
             Pattern::Commands | Pattern::Queries => {
                 return Err(Failure::permanent(
                     "commands and queries must be sent as requests, not as one-way messages",
@@ -364,6 +364,7 @@ impl Broker for Client {
         self.session
             .requests()
             .respond(Response { message, executed, reason: error, ..Response::default() })
+            .await
             .map_err(classify)
     }
 

@@ -28,6 +28,7 @@ pub(super) fn classify(error: Error) -> Failure {
         | Error::Unconfirmed
         | Error::ShuttingDown
         | Error::TooManyRequests
+        | Error::NotPassedOn
         | Error::GroupHasKafkaMembers
         | Error::OffsetPending
         | Error::TooManyChannels => Failure::unavailable(error_text(error)),

@@ -88,7 +88,7 @@ impl Kubemq for Service {
     }
 
     async fn send_response(&self, request: Request<KubemqResponse>) -> RpcResult<Empty> {
-        requests::respond(request)
+        requests::respond(request).await
     }
 
     async fn send_queue_message(&self, request: Request<QueueMessage>) -> RpcResult<SendQueueMessageResult> {

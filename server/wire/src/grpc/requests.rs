@@ -24,7 +24,7 @@ pub(crate) async fn subscribe_to_requests(session: &Session, subscribe: &Subscri
     Ok(Frames::pubsub(session.kubemq().subscribe_requests(subscribe).await?, session.caller.stop.clone()))
 }
 
-pub(crate) fn respond(mut request: Request<KubemqResponse>) -> RpcResult<Empty> {
-    session(&mut request)?.kubemq().respond(request.into_inner())?;
+pub(crate) async fn respond(mut request: Request<KubemqResponse>) -> RpcResult<Empty> {
+    session(&mut request)?.kubemq().respond(request.into_inner()).await?;
     Ok(Response::new(Empty {}))
 }

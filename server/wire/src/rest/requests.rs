@@ -18,7 +18,7 @@ pub(super) async fn send(Traced(session, trace): Traced, Json(mut request): Json
 }
 
 pub(super) async fn respond(Admitted(session): Admitted, Json(response): Json<Response>) -> RestResult {
-    session.kubemq().respond(response)?;
+    session.kubemq().respond(response).await?;
     Ok(ok_empty())
 }
 

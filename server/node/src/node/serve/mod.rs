@@ -7,7 +7,7 @@ mod events;
 mod polls;
 mod requests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,12 +26,12 @@ use prost::Message as _;
 use self::polls::{Credit, ServedPoll};
 use crate::dispatch::PollRequest;
 use crate::links::message::{
-    Claims, GroupClaim, Hello, Interest, JoinFields, LinkMessage, MemberCredit, Messages, Notification, Operations,
-    Oversized, ServerMessage,
+    Claims, GroupClaim, Hello, JoinFields, LinkMessage, MemberCredit, Messages, Notification, Operations, Oversized,
+    ServerMessage,
 };
 use crate::links::requests::Incoming;
 use crate::links::{FollowerRegistry, Outgoing, outgoing};
-use crate::pubsub::{Pattern, RemoteNode};
+use crate::pubsub::{Pattern, RemoteSubscriptions};
 use crate::replication::leader::{Leader, Local};
 use crate::replication::replica::Replica;
 use crate::session::Gateway;
@@ -46,6 +46,8 @@ const MAX_RECONNECT_CHECKS: u32 = 300;
 pub const LINK_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of checks within that time. If this node was frozen itself, only one of them fails.
 const SILENCE_CHECKS: u32 = 10;
+/// After this many of those checks, pub/sub messages avoid the other node and no longer wait for it.
+const STALL_CHECKS: u32 = 2;
 /// How long an early request waits for this node to become the leader.
 const LEADERSHIP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of polls and requests that wait on one link. Further requests are rejected, and further polls are
@@ -97,7 +99,6 @@ impl Server {
             calls: BTreeMap::new(),
             members: BTreeMap::new(),
             waiting: FuturesUnordered::new(),
-            interests: BTreeSet::new(),
         };
         drop(self.gateway.runtime().tasks.spawn("link", OnFailure::Log, link.run(requests)));
         frames
@@ -107,7 +108,7 @@ impl Server {
 /// The other node, known after its handshake.
 struct Peer {
     node: u64,
-    remote: Arc<RemoteNode>,
+    subscriptions: RemoteSubscriptions,
 }
 
 struct ServedLink {
@@ -120,7 +121,6 @@ struct ServedLink {
     /// The group members.
     members: BTreeMap<u64, mpsc::UnboundedSender<MemberCredit>>,
     waiting: FuturesUnordered<BoxFuture<'static, Option<u64>>>,
-    interests: BTreeSet<Interest>,
 }
 
 impl ServedLink {
@@ -141,11 +141,14 @@ impl ServedLink {
                 () = &mut check => {
                     check.set(next_check());
                     silent_checks += 1;
+                    self.sender.set_stalled(silent_checks >= STALL_CHECKS);
                     continue;
                 }
             };
             let Some(Ok(frame)) = frame else { break };
-            silent_checks = 0;
+            if std::mem::take(&mut silent_checks) >= STALL_CHECKS {
+                self.sender.set_stalled(false);
+            }
             if frame.is_progress() {
                 continue;
             }
@@ -177,7 +180,8 @@ impl ServedLink {
             if self.peer.is_none() {
                 self.server.replica().links().on_peer_handshake(hello);
                 self.server.followers.connected(node);
-                self.peer = Some(Peer { node, remote: RemoteNode::new(node, self.sender.clone()) });
+                let subscriptions = self.server.gateway.pubsub().remote_subscriptions(node, self.sender.clone());
+                self.peer = Some(Peer { node, subscriptions });
             }
             return;
         }
@@ -238,7 +242,12 @@ impl ServedLink {
                 }
             }
             Notification::Quit(member) => drop(self.members.remove(&member)),
-            Notification::Interest(interest) => self.update_interest(interest),
+            Notification::Interest(interest) => {
+                if let Some(peer) = &mut self.peer {
+                    peer.subscriptions.update(interest);
+                }
+            }
+            Notification::RequestDropped(request) => self.server.gateway.pubsub().record_remote_drop(&request.token),
             Notification::Response(reply) => {
                 if let Some(response) = payloads.pop() {
                     self.server.gateway.pubsub().deliver_remote_response(&reply.token, response);
@@ -299,29 +308,15 @@ impl ServedLink {
         );
     }
 
-    fn update_interest(&mut self, interest: Interest) {
-        let Some(remote) = self.peer.as_ref().map(|peer| Arc::clone(&peer.remote)) else { return };
-        let begins = !interest.ends;
-        let interest = Interest { ends: false, ..interest };
-        if begins {
-            self.server.gateway.pubsub().add_remote_interest(&interest, &remote);
-            self.interests.insert(interest);
-        } else if self.interests.remove(&interest) {
-            self.server.gateway.pubsub().remove_remote_interest(&interest, &remote);
-        }
-    }
-
     /// Cleans up after the link has ended. The messages that the peer's clients hold stay in flight for a moment, in
     /// case it reconnects.
     fn end(self) {
         self.sender.close();
         self.polls.values().for_each(|credit| credit.close());
-        let Self { server, peer, interests, waiting, .. } = self;
+        let Self { server, peer, waiting, .. } = self;
         drop(waiting);
         let Some(peer) = peer else { return };
-        for interest in interests {
-            server.gateway.pubsub().remove_remote_interest(&interest, &peer.remote);
-        }
+        drop(peer.subscriptions);
         if !server.followers.disconnected(peer.node) {
             return;
         }
@@ -368,7 +363,7 @@ mod tests {
         let node = start(&MemoryDisk::default()).await;
         let sender = Outgoing::new();
         sender.send(LinkMessage::from(Notification::Hello(Hello { node: 2, incarnation: 1 })));
-        let link = Link::new(1, sender.clone());
+        let link = Link::new(1, kubemq_broker::NEWEST_LEVEL, sender.clone());
         let arrival = || link.call(AwaitArrival { queue: "q".to_owned() });
         let mut calls: Vec<_> = std::iter::repeat_with(arrival).take(MAX_WAITING + 1).collect();
         // Keep the request stream open, or the link would end.

@@ -39,12 +39,12 @@ impl Session {
 }
 
 impl Events<'_> {
-    /// Sends one event that is not to be stored.
+    /// Sends one event that is not to be stored, and waits while the link to a node with subscribers is full.
     ///
     /// # Errors
     ///
     /// If the event is invalid or not allowed. That it is too large is reported in the result.
-    pub fn send_event(self, event: Message) -> Result<Published, Error> {
+    pub async fn send_event(self, event: Message) -> Result<Published, Error> {
         self.check_event(&event, Kind::Events)?;
         let record = self.event_record(event);
         let is_deliverable = self.is_deliverable(record.encoded_len());
@@ -57,6 +57,7 @@ impl Events<'_> {
         let mut publisher = self.session.gateway.pubsub().publisher();
         publisher.send(record);
         publisher.flush();
+        publisher.wait_for_links().await;
         Ok(published)
     }
 

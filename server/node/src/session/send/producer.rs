@@ -339,6 +339,23 @@ impl<'a> Producer<'a> {
         }
     }
 
+    /// Returns whether those events should be flushed before more are read.
+    pub(super) fn has_full_event_batch(&self) -> bool {
+        self.publisher.as_ref().is_some_and(Publisher::is_full)
+    }
+
+    /// Returns whether those events wait for a full link to another node.
+    pub(super) fn is_blocked(&self) -> bool {
+        self.publisher.as_ref().is_some_and(Publisher::is_blocked)
+    }
+
+    /// Waits until they no longer do. Cancel safe.
+    pub(super) async fn wait_for_links(&mut self) {
+        if let Some(publisher) = &mut self.publisher {
+            publisher.wait_for_links().await;
+        }
+    }
+
     /// Returns the number of operations in the batch.
     pub(in crate::session) fn operations(&self) -> usize {
         self.operations.len()

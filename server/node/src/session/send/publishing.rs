@@ -2,8 +2,8 @@
 //! order.
 //!
 //! The stream is read while earlier batches commit. Pending requests are bounded: at the limit the node stops reading.
-//! One task does all the work, so the responses to a commit need only one wake-up.
-//!
+//! It also stops while events that are not stored wait for a full link. One task does all the work, so the responses to
+//! a commit need only one wake-up.
 
 use std::collections::VecDeque;
 use std::future::Future as _;
@@ -110,6 +110,7 @@ where
         {
             return end;
         }
+        let may_read = end.is_none() && pipeline.may_read();
         let responses = tokio::select! {
             biased;
             ended = response_sender.ended() => match ended {
@@ -124,12 +125,13 @@ where
                     return Ok(ended);
                 }
             },
-            outcomes = pipeline.oldest_outcomes(), if !pipeline.groups.is_empty() => pipeline.complete(outcomes),
+            outcomes = oldest_outcomes(&mut pipeline.groups), if !pipeline.groups.is_empty() => pipeline.complete(outcomes),
+            () = pipeline.producer.wait_for_links(), if pipeline.producer.is_blocked() => continue,
             () = gateway.wait_for_capacity(), if !pipeline.staged.is_empty() => {
                 pipeline.submit();
                 continue;
             }
-            request = requests.next(), if end.is_none() && pipeline.may_read() => {
+            request = requests.next(), if may_read => {
                 let stores = matches!(&request, Some(Ok(request)) if P::stores(request));
                 if stores && gateway.arrivals().require_rules().is_err() {
                     tokio::select! {
@@ -206,7 +208,7 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
     }
 
     fn may_read(&self) -> bool {
-        self.staged.is_empty() && !self.is_full()
+        self.staged.is_empty() && !self.is_full() && !self.producer.is_blocked()
     }
 
     fn is_full(&self) -> bool {
@@ -245,7 +247,8 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
                 None => end = Some(Ok(Ended::Finished)),
             }
             taken += 1;
-            if end.is_some() || taken == P::REQUESTS_PER_YIELD || self.is_batch_full() || self.is_full() {
+            let is_full = self.is_batch_full() || self.is_full() || self.producer.has_full_event_batch();
+            if end.is_some() || taken == P::REQUESTS_PER_YIELD || is_full {
                 break;
             }
             next = requests.next().now_or_never();
@@ -276,15 +279,6 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
         self.groups.push_back(InFlight { pending, batch, requests, bytes, submitted, began: self.staged_at });
     }
 
-    /// Waits for the outcomes of the oldest group. Cancel safe.
-    async fn oldest_outcomes(&mut self) -> Result<Vec<Outcome>, Unavailable> {
-        std::future::poll_fn(|cx| match self.groups.front_mut() {
-            Some(group) => Pin::new(&mut group.submitted).poll(cx),
-            None => Poll::Pending,
-        })
-        .await
-    }
-
     /// Returns the responses to the oldest group.
     fn complete(&mut self, outcomes: Result<Vec<Outcome>, Unavailable>) -> Vec<P::Response> {
         let Some(InFlight { pending, batch, requests, bytes, began, .. }) = self.groups.pop_front() else {
@@ -296,6 +290,15 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
         self.gateway.counters().remove_pending(requests, bytes);
         P::responses(self.session, pending, batch.finish(self.gateway, outcomes))
     }
+}
+
+/// Waits for the outcomes of the oldest group. Cancel safe.
+async fn oldest_outcomes<K>(groups: &mut VecDeque<InFlight<K>>) -> Result<Vec<Outcome>, Unavailable> {
+    std::future::poll_fn(|cx| match groups.front_mut() {
+        Some(group) => Pin::new(&mut group.submitted).poll(cx),
+        None => Poll::Pending,
+    })
+    .await
 }
 
 impl<P: Publishing> Drop for Pipeline<'_, P> {

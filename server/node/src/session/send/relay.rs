@@ -42,9 +42,9 @@ impl Relay {
     /// # Errors
     ///
     /// The same.
-    pub fn send_event(&self, event: Message) -> Result<Published, Error> {
+    pub async fn send_event(&self, event: Message) -> Result<Published, Error> {
         self.check(Kind::Events, &event.channel)?;
-        self.unrestricted.events().send_event(event)
+        self.unrestricted.events().send_event(event).await
     }
 
     /// Like `Events::store_event`.

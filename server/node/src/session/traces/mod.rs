@@ -200,7 +200,7 @@ fn error_class(error: &Error) -> &'static str {
         Error::TooManyChannels | Error::TooManyRequests => "limit_reached",
         Error::RequestTimedOut => "timeout",
         Error::Unconfirmed | Error::Interrupted => "unconfirmed",
-        Error::Unavailable(_) | Error::ShuttingDown => "unavailable",
+        Error::Unavailable(_) | Error::ShuttingDown | Error::NotPassedOn => "unavailable",
         _ => "rejected",
     }
 }

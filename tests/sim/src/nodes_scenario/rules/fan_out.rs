@@ -103,7 +103,7 @@ async fn send(stage: &Stage, client: Client, observed: &Mutex<Observed>) {
 async fn send_batch(stage: Stage, session: Session, messages: Vec<Message>) -> Vec<Published> {
     for routed in &messages {
         if stage.has_bug(EARLY_EVENT) {
-            session.events().send_event(message(EVENTS, &routed.id)).ok();
+            session.events().send_event(message(EVENTS, &routed.id)).await.ok();
         } else if stage.has_bug(ONE_BY_ONE) {
             session.sender().send_all([FIRST, BOUNDED].map(|queue| message(queue, &routed.id).into())).await;
             session.events().store_event(message(STORED, &routed.id)).await.ok();

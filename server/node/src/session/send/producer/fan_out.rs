@@ -79,6 +79,7 @@ impl<'a> Sender<'a> {
         let mut producer = Producer::new(self.session);
         producer.fan_out(kind, event.into());
         producer.flush_events();
+        producer.wait_for_links().await;
         let is_submitted = producer.operations() > 0;
         match Published::only(producer.commit().await) {
             Published { result: Err(error), .. } if !is_submitted => Err(error),
