@@ -21,5 +21,7 @@ pub const CLOCK_LEVEL: u32 = 7;
 pub const ADMISSION_LEVEL: u32 = 8;
 /// The level at which a link announces each member of a pub/sub group, and reports the requests that were dropped.
 pub const GROUP_MEMBER_LEVEL: u32 = ADMISSION_LEVEL;
+/// The level that adds the count of leader changes to the epoch that Kafka clients see.
+pub const LEADER_CHANGE_LEVEL: u32 = ADMISSION_LEVEL;
 /// The highest level whose operations this program can apply.
 pub const NEWEST_LEVEL: u32 = ADMISSION_LEVEL;

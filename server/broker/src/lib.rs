@@ -63,7 +63,7 @@ pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, Operati
 pub use groups::{Group, Groups};
 pub use levels::{
     ADMISSION_LEVEL, CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, GROUP_MEMBER_LEVEL,
-    NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL, TRANSACTION_LEVEL,
+    LEADER_CHANGE_LEVEL, NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL, TRANSACTION_LEVEL,
 };
 pub use limits::Limits;
 pub use name::{ChannelId, Kind, Name, NameError};

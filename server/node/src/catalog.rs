@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `cluster/id` | The cluster's id |
 //! | `cluster/epochs/ID` | The time of a restore or a recovery, which starts a leader epoch for Kafka clients |
+//! | `cluster/leader-changes` | How often Kafka clients had to look for the leader within that epoch |
 //! | `cluster/brokers/LISTENER` | The Kafka broker id of each advertised address |
 //! | `cluster/hold` | Exists while the cluster is on hold |
 //! | `jobs/…` | Running and ended jobs |

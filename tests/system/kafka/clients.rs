@@ -1,17 +1,19 @@
 //! Guarantee: unmodified Kafka clients work. Their programs are in `tests/sdk/kafka`.
 
 use std::collections::BTreeMap;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command};
+use std::process::{Child, Command, Stdio};
 
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::records::Record;
 use kubemq_tests::api::Api;
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::sdk::{directory, install, skips_without};
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::settings::kill_rounds_and_seed;
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
-use kubemq_tests::{Server, wait_until};
+use kubemq_tests::{Options, Server, wait_until};
 use serde_json::Value;
 
 use super::connection::{Connection, text};
@@ -254,4 +256,60 @@ async fn verifiable_clients_lose_and_repeat_nothing_through_leader_kills() {
     consumed.sort_unstable();
     assert!(consumed == acknowledged, "{} consumed, {} acknowledged", consumed.len(), acknowledged.len());
     assert_eq!(consumer.events("partitions_assigned").len(), 1, "no failover causes a rebalance");
+}
+
+/// Runs `keeps_running.py` through a failover and a restore, with the packages in this folder of its installation.
+async fn confluent_kafka_survives_a_failover_and_a_restore(packages: &str) {
+    let installed = install("kafka/python");
+    let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&[]).await;
+    let leader = cluster.leader().await;
+    Connection::open(&addresses[leader]).await.create("orders", 1).await;
+
+    let mut command = with_timeout(installed.join("bin/python"));
+    command.arg("-B").arg(directory().join("kafka/python/keeps_running.py")).args([&addresses.join(","), "orders"]);
+    command.env("PYTHONPATH", installed.join(packages)).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut client = command.spawn().unwrap();
+    let mut input = client.stdin.take().unwrap();
+    let mut output = BufReader::new(client.stdout.take().unwrap()).lines();
+    let mut round_trip = |value: &str| {
+        writeln!(input, "{value}").unwrap();
+        output.next().expect("the client to go on").unwrap()
+    };
+
+    assert_eq!(round_trip("first"), "0:first");
+    cluster.nodes[leader].kill();
+    assert_eq!(round_trip("saved"), "1:saved");
+
+    let folder = tempfile::tempdir().unwrap();
+    let backup = folder.path().join("backup").display().to_string();
+    let survivor = cluster.leader().await;
+    cluster.nodes[survivor].manage(&["backup", "save", &backup]).await;
+    assert_eq!(round_trip("lost"), "2:lost");
+    cluster.nodes.iter_mut().filter(|node| node.is_running()).for_each(Server::kill);
+
+    let port = format!("kafka.port={}", addresses[survivor].rsplit(':').next().unwrap());
+    let mut restored = Server::prepare(with_kafka(Options::default(), &[&port]));
+    printed(&kubemq(&["backup", "restore", &backup, "--data", restored.data().to_str().unwrap()]).await, 0);
+    restored.restart().await;
+    assert_eq!(round_trip("new"), "2:new");
+
+    drop(input);
+    assert!(client.wait().unwrap().success());
+}
+
+#[tokio::test]
+#[ignore = "needs a Kafka client: run `tests/run sdk`"]
+async fn confluent_kafka_follows_a_new_leader() {
+    if !skips_without("python3") {
+        confluent_kafka_survives_a_failover_and_a_restore("").await;
+    }
+}
+
+/// librdkafka 2.4.0 to 2.6.1 moves a partition only when its leader epoch rises.
+#[tokio::test]
+#[ignore = "needs a Kafka client: run `tests/run sdk`"]
+async fn confluent_kafka_2_6_follows_a_new_leader() {
+    if !skips_without("python3") {
+        confluent_kafka_survives_a_failover_and_a_restore("old-confluent").await;
+    }
 }

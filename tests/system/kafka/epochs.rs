@@ -1,16 +1,17 @@
-//! Guarantee: leader epochs show a consumer where a restore has cut each partition.
+//! Guarantee: leader epochs show a consumer where a restore has cut each partition, and when to follow a new leader.
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
 use kafka_protocol::messages::{CreatePartitionsRequest, OffsetForLeaderEpochRequest};
 use kubemq_tests::operator::{kubemq, printed};
-use kubemq_tests::{Options, Server};
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Options, Server, wait_until};
 
 use super::connection::{Connection, text};
 use super::raw::{
     LATEST, Member, batch_of, fetch_request, fetched, list_offsets_request, metadata_request, offset_fetch_request,
 };
-use super::{address, start, with_kafka};
+use super::{KafkaCluster, address, start, with_kafka};
 
 const TOPIC: &str = "orders";
 const FENCED_LEADER_EPOCH: i16 = 74;
@@ -64,7 +65,7 @@ async fn check_epochs_of_commits(kafka: &mut Connection, epoch: i32, end: i64) {
 }
 
 #[tokio::test]
-async fn a_restore_starts_an_epoch_and_a_new_leader_does_not() {
+async fn a_restore_starts_an_epoch_and_a_restart_does_not() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup").display().to_string();
     let server = start(&[]).await;
@@ -108,4 +109,50 @@ async fn a_restore_starts_an_epoch_and_a_new_leader_does_not() {
     assert_eq!(end_of(&mut kafka, 0, epoch).await, (epoch, 7));
     assert_eq!(end_of(&mut kafka, 0, 0).await, (0, 2));
     assert_eq!(end_of(&mut kafka, 1, 0).await, (0, 0));
+}
+
+/// Waits until Metadata has this many replicas in sync and an epoch above `earlier`. Returns the leader and the epoch.
+async fn leader_in_later_epoch(kafka: &mut Connection, in_sync: usize, earlier: i32) -> (i32, i32) {
+    wait_until("a later epoch", WAIT_TIMEOUT, async || {
+        let metadata = kafka.call(12, &metadata_request(TOPIC)).await;
+        let partition = metadata.topics[0].partitions.first()?;
+
+        let is_later = partition.isr_nodes.len() == in_sync && partition.leader_epoch > earlier;
+        is_later.then_some((partition.leader_id.0, partition.leader_epoch))
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_failover_raises_the_epoch_in_metadata_and_keeps_every_position_valid() {
+    let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&[]).await;
+    let leader = cluster.leader().await;
+    let mut kafka = Connection::open(&addresses[(leader + 1) % 3]).await;
+    kafka.create(TOPIC, 1).await;
+    kafka.produce(TOPIC, 0, batch_of(&["before"; 2])).await.unwrap();
+    let (old_leader, old_epoch) = leader_in_later_epoch(&mut kafka, 3, 0).await;
+
+    cluster.nodes[leader].kill();
+    let (new_leader, epoch) = leader_in_later_epoch(&mut kafka, 2, old_epoch).await;
+    assert_ne!(new_leader, old_leader);
+
+    for known in [0, old_epoch, epoch] {
+        assert_eq!(fetch_in(&mut kafka, known, 1).await, Ok(0));
+        assert_eq!(end_of(&mut kafka, 0, known).await, (0, 2));
+    }
+    check_epochs_of_commits(&mut kafka, 0, 2).await;
+
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup").display().to_string();
+    cluster.nodes[cluster.leader().await].manage(&["backup", "save", &file]).await;
+    let mut restored = Server::prepare(with_kafka(Options::default(), &[]));
+    printed(&kubemq(&["backup", "restore", &file, "--data", restored.data().to_str().unwrap()]).await, 0);
+    restored.restart().await;
+
+    let mut kafka = Connection::open(&address(&restored)).await;
+    kafka.produce(TOPIC, 0, batch_of(&["new"])).await.unwrap();
+    let restored_epoch = current_epoch(&mut kafka).await;
+    assert_eq!(fetch_in(&mut kafka, epoch, 2).await, Err(FENCED_LEADER_EPOCH));
+    assert_eq!(fetch_in(&mut kafka, restored_epoch, 2).await, Ok(restored_epoch), "the count starts again");
+    assert_eq!(end_of(&mut kafka, 0, epoch).await, (0, 2));
 }

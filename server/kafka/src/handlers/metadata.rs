@@ -34,9 +34,10 @@ pub(super) async fn metadata(
         }
     };
 
+    // The epoch is read first. A client that got a new one with the previous leader would stay with that leader.
+    let leader_epoch = context.kafka.reader().announced_epoch();
     let cluster = context.cluster();
     let extra = extra_brokers::list(context, &cluster, found.len(), are_named);
-    let leader_epoch = context.kafka.reader().leader_epoch();
     let topics = found.into_iter().map(|(requested, found)| match found {
         Ok(topic) => describe(topic, &cluster, leader_epoch),
         Err(error) => MetadataTopic {

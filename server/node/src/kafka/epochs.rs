@@ -2,7 +2,7 @@
 
 use super::fetch::KafkaReader;
 use super::{locate, signed, storage_error};
-use crate::types::kafka::epochs::{EpochEnd, LeaderEpochs};
+use crate::types::kafka::epochs::{EpochEnd, LeaderChanges, LeaderEpochs};
 use crate::types::kafka::{CommittedOffset, ErrorCode, KafkaResult, TopicPartition};
 
 impl KafkaReader<'_> {
@@ -13,6 +13,14 @@ impl KafkaReader<'_> {
     #[must_use]
     pub fn leader_epoch(self) -> i32 {
         self.epochs().current.unwrap_or(-1)
+    }
+
+    /// Returns the leader epoch for Metadata, which also rises when clients may have to move to another broker.
+    #[must_use]
+    pub fn announced_epoch(self) -> i32 {
+        let epochs = self.epochs();
+
+        epochs.current.map_or(-1, |_| self.leader_changes(&epochs).announced())
     }
 
     /// Returns the epoch with which a consumer that starts at a committed offset notices a later restore.
@@ -52,6 +60,10 @@ impl KafkaReader<'_> {
         self.kafka.read(|state| LeaderEpochs::read(state.documents()))
     }
 
+    fn leader_changes(self, epochs: &LeaderEpochs) -> LeaderChanges {
+        self.kafka.read(|state| LeaderChanges::read(state.documents(), epochs))
+    }
+
     async fn epoch_end(self, epochs: &LeaderEpochs, at: &TopicPartition, wanted: i32) -> KafkaResult<EpochEnd> {
         let (next, extents) = self.kafka.read(|state| {
             locate(state, at).map(|located| {
@@ -60,7 +72,9 @@ impl KafkaReader<'_> {
             })
         })?;
 
-        let Some((epoch, ended_at)) = epochs.find(wanted) else { return Ok(EpochEnd { epoch: -1, offset: -1 }) };
+        let Some((epoch, ended_at)) = epochs.find(wanted, self.leader_changes(epochs)) else {
+            return Ok(EpochEnd { epoch: -1, offset: -1 });
+        };
         let Some(entry) = ended_at else { return Ok(EpochEnd { epoch, offset: next }) };
 
         for (channel, end) in extents {

@@ -13,7 +13,7 @@
 //! | Batches | An `Append` operation precedes the publishes of a batch. The state machine checks the producer's sequence, so a retry may use any node. A batch is never split, and a large one gets its own log entry | `server/broker/src/state/kafka` |
 //! | Partitions | With several partitions, an event is stored once and indexed twice: in the channel `T`, and in its partition's channel `T~p`. Lists leave those out, and rules and the policy use the name `T` | `server/broker/src/topic.rs` |
 //! | Growth | Records from before a topic grew are indexed only in `T`. While partition 0 holds them, `retention.bytes` trims `T` after them | `server/broker/src/state/kafka/split.rs` |
-//! | Leader epochs | A restore or a recovery writes a catalog document. Its log entry is where the epoch starts in every partition | `types/kafka/epochs.rs` |
+//! | Leader epochs | A restore or a recovery writes a catalog document. Its log entry is where the epoch starts in every partition. Metadata adds the number of leader changes since then | `types/kafka/epochs.rs` |
 //! | Search by time | A channel keeps the greatest timestamp of each span of about 1 MiB, and a search reads only the spans that can match | `server/broker/src/time_index.rs` |
 //! | Stored times | An entry has cluster time, and the offset to the time that clients see. The state remembers each change of that offset, so a message keeps its timestamp in the log and in packs | `types/wall_clock.rs` |
 //! | Offsets | A committed offset is the group's cursor in the partition's channel, with the commit's metadata beside it | `server/broker/src/state/kafka/commits.rs` |
@@ -32,6 +32,7 @@ mod disk;
 mod epochs;
 mod fetch;
 mod groups;
+pub(crate) mod leader_changes;
 mod max_timestamp;
 mod offsets;
 mod overview;

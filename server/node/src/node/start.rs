@@ -23,6 +23,7 @@ use super::{Endpoint, Formation, Node, NodeResources, Options, StartError};
 use crate::catalog::Catalog;
 use crate::dispatch::SharedState;
 use crate::health;
+use crate::kafka::leader_changes::count_leader_changes;
 use crate::links::message::Hello;
 use crate::links::{FollowerRegistry, Links};
 use crate::maintenance::channel_limit::enforce_channel_limit;
@@ -373,6 +374,7 @@ impl OpenedNode {
             tasks.extend([
                 critical("shared-retention", Box::pin(retention.clone().publish(replica()))),
                 critical("former-members", Box::pin(Catalog::new(node.replica()).remove_former_members())),
+                critical("leader-changes", Box::pin(count_leader_changes(replica()))),
             ]);
         }
         let monitor = health::monitor(replica(), node.membership().cloned(), options.stall_timeout);

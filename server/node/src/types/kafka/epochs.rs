@@ -2,13 +2,19 @@
 //!
 //! Only a restore or a recovery loses applied entries, so only they start an epoch, for all partitions at once. Each
 //! writes a document, whose revision is the log entry at which the epoch starts. Before the first, the epoch is 0.
+//!
+//! Some clients follow a new leader only if the epoch rises. So Metadata announces the epoch plus the number of
+//! [`LeaderChanges`] in it. All of those numbers stand for the same epoch: none fences a client, or ends at an offset.
 
 use kubemq_broker::{CLIENT_LEVEL, Document, Documents};
+use serde::{Deserialize, Serialize};
 
 use super::{ErrorCode, KafkaResult};
 
 /// The prefix of the documents. Each is named by its cluster id, and holds its time in seconds since 1970.
 pub const EPOCH_PREFIX: &str = "cluster/epochs/";
+/// The document that holds the [`LeaderChanges`].
+pub(crate) const LEADER_CHANGES: &str = "cluster/leader-changes";
 /// The start of 2025. Epochs count the seconds since then, because a backup does not know how often it was restored.
 const TIME_ORIGIN_SECONDS: i64 = 1_735_689_600;
 
@@ -19,6 +25,33 @@ pub struct EpochEnd {
     pub epoch: i32,
     /// The offset after its last record.
     pub offset: i64,
+}
+
+/// How often the leader or the reachable brokers have changed within an epoch. The count rises at most once a second, so
+/// it does not reach the epoch of a later restore.
+#[derive(Clone, Copy, Default, Serialize, Deserialize)]
+pub(crate) struct LeaderChanges {
+    epoch: i32,
+    count: i32,
+}
+
+impl LeaderChanges {
+    /// Returns the changes in the current epoch.
+    pub(crate) fn read(documents: &Documents, epochs: &LeaderEpochs) -> Self {
+        let epoch = epochs.current.unwrap_or(0);
+        let saved = documents.get(LEADER_CHANGES).and_then(|document| serde_json::from_slice(&document.value).ok());
+
+        saved.filter(|saved: &Self| saved.epoch == epoch).unwrap_or(Self { epoch, count: 0 })
+    }
+
+    pub(crate) fn incremented(self) -> Self {
+        Self { count: self.count.saturating_add(1), ..self }
+    }
+
+    /// Returns the number that Metadata announces as the leader epoch.
+    pub(crate) fn announced(self) -> i32 {
+        self.epoch.saturating_add(self.count)
+    }
 }
 
 /// The epochs of a cluster.
@@ -64,13 +97,14 @@ impl LeaderEpochs {
         self.starts.iter().rfind(|(start, _)| *start <= entry).map_or(0, |(_, epoch)| *epoch)
     }
 
-    /// Returns the latest epoch up to `wanted`, and the entry at which it ended, if it has.
-    pub(crate) fn find(&self, wanted: i32) -> Option<(i32, Option<u64>)> {
+    /// Returns the latest epoch up to `wanted`, and the entry at which it ended, if it has. Returns `None` if no such
+    /// number was announced.
+    pub(crate) fn find(&self, wanted: i32, changes: LeaderChanges) -> Option<(i32, Option<u64>)> {
         let (earlier, later) = self.starts.split_at(self.starts.partition_point(|(_, epoch)| *epoch <= wanted));
         let epoch = earlier.last().map_or(0, |(_, epoch)| *epoch);
         let end = later.first().map(|(entry, _)| *entry);
 
-        (0..=self.current.unwrap_or(0)).contains(&wanted).then_some((epoch, end))
+        (0..=changes.announced()).contains(&wanted).then_some((epoch, end))
     }
 }
 
@@ -89,7 +123,7 @@ mod tests {
         for (level, current) in [(CLIENT_LEVEL - 1, None), (CLIENT_LEVEL, Some(0))] {
             let epochs = LeaderEpochs::new(Vec::new(), level);
 
-            assert_eq!((epochs.current, epochs.find(0)), (current, Some((0, None))));
+            assert_eq!((epochs.current, epochs.find(0, LeaderChanges::default())), (current, Some((0, None))));
             assert!([None, Some(0), Some(7)].into_iter().all(|known| epochs.check(known).is_ok()));
         }
     }
@@ -102,8 +136,8 @@ mod tests {
         assert_eq!([9, 10, 19, 20].map(|entry| epochs.of_entry(entry)), [0, 100, 100, 101]);
         assert!(epochs.check(Some(100)).is_err());
         assert_eq!(
-            [-1, 99, 100, 101, 102].map(|wanted| epochs.find(wanted)),
-            [None, Some((0, Some(10))), Some((100, Some(20))), Some((101, None)), None]
+            [-1, 99, 100, 101, 103, 104].map(|wanted| epochs.find(wanted, LeaderChanges { epoch: 101, count: 2 })),
+            [None, Some((0, Some(10))), Some((100, Some(20))), Some((101, None)), Some((101, None)), None]
         );
     }
 }
