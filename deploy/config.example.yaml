@@ -633,8 +633,9 @@ queue:
   # seconds. Environment: QUEUE_MAX_DELAY_SECONDS. Since 0.1.
   maxDelaySeconds: 366d
 
-  # The maximum receive count that a message may specify, and the default for messages that specify none. Values:
-  # 0 to 2147483647 deliveries. Environment: QUEUE_MAX_RECEIVE_COUNT. Since 0.1.
+  # The maximum receive count that a message may specify, and the default for messages that specify none. At this
+  # limit, a message without a dead-letter queue is moved to `QUEUE.dead`, or dropped with `compatibility:
+  # strict`. Values: 0 to 2147483647 deliveries. Environment: QUEUE_MAX_RECEIVE_COUNT. Since 0.1.
   maxReceiveCount: 1024
 
   # The maximum visibility timeout that a stream may request. Values: 0 to 2147483647 seconds. Environment:

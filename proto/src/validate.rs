@@ -43,6 +43,8 @@ pub struct QueueLimits {
     pub response_budget_bytes: u64,
 }
 
+/// The default of [`QueueLimits::max_receive_count`].
+pub const DEFAULT_MAX_RECEIVE_COUNT: i32 = 1024;
 /// How many messages a receive returns at most if the client sets no limit.
 pub const DEFAULT_MAX_ITEMS: usize = 200_000;
 
@@ -54,7 +56,7 @@ impl Default for QueueLimits {
             default_wait_timeout_seconds: 1,
             max_expiration_seconds: 366 * 24 * 3600,
             max_delay_seconds: 366 * 24 * 3600,
-            max_receive_count: 1024,
+            max_receive_count: DEFAULT_MAX_RECEIVE_COUNT,
             max_visibility_seconds: 43_200,
             default_visibility_seconds: 60,
             default_max_items: DEFAULT_MAX_ITEMS,

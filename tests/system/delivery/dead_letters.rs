@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use kubemq_proto::kubemq::{QueueMessagePolicy, QueuesDownstreamRequestType as Kind};
+use kubemq_tests::api::Api;
 use kubemq_tests::client::{Downstream, attributes, message_with, settle};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::Options;
@@ -42,6 +43,33 @@ async fn dead_letters_do_not_expire() {
         assert_eq!(found.len(), letters);
         assert!(found.iter().all(|letter| attributes(letter).expiration_at == 0));
     }
+}
+
+#[tokio::test]
+async fn the_default_receive_limit_keeps_a_dead_letter_unless_a_rule_or_strict_mode_drops_it() {
+    let start = async |compatibility: &[&str]| {
+        let arguments = [&["--set", "queue.maxReceiveCount=2"], compatibility].concat();
+        Server::start_with(Options { arguments: arguments.into_iter().map(Into::into).collect(), ..Options::default() })
+            .await
+    };
+    let assert_dropped = async |server: &Server, queue: &str| {
+        let client = Client::connect(&server.grpc()).await;
+        let _stream = send_and_nack(&client, queue, QueueMessagePolicy::default(), 2).await;
+        let is_dropped = async || (server.metric("kubemq_messages_dropped_total") == 1.0).then_some(());
+        wait_until("the message to be dropped", WAIT_TIMEOUT, is_dropped).await;
+    };
+
+    let server = start(&[]).await;
+    let client = Client::connect(&server.grpc()).await;
+    let _stream = send_and_nack(&client, "orders", QueueMessagePolicy::default(), 2).await;
+    let is_listed = |overview: &serde_json::Value| overview.to_string().contains("orders.dead holds 1 dead letter");
+    Api::of(&server).get_when("/overview", is_listed).await;
+    server.manage(&["queues", "redrive", "orders.dead"]).await;
+    server.wait_for_queue("orders", &["job"]).await;
+
+    server.manage(&["rules", "set", "queues", "ruled", "maxReceiveCount=2"]).await;
+    assert_dropped(&server, "ruled").await;
+    assert_dropped(&start(&["--set", "compatibility=strict"]).await, "orders").await;
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Names that the broker derives from the names of bindings.
+//! Names that the broker derives from the names of bindings and queues.
 
 use std::fmt::Write as _;
 
@@ -26,6 +26,12 @@ pub fn return_queue(binding: &str) -> String {
 #[must_use]
 pub fn is_return_queue(queue: &str) -> bool {
     queue.ends_with(RETURN_QUEUE_SUFFIX)
+}
+
+/// Returns the queue that keeps the messages of `queue` that have reached the default receive limit.
+pub(crate) fn default_dead_letter_queue(queue: &str) -> String {
+    // Clients could not use the name if it had the empty segment of a return queue.
+    shortened("", &queue.replace("..", "."), ".dead")
 }
 
 /// Joins the parts to the name of a channel or document. If that is too long, `text` is cut and ends with its digest.

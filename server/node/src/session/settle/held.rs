@@ -406,7 +406,8 @@ impl Held {
         let mut discarded = Vec::new();
         let mut dead: BTreeMap<Arc<str>, Vec<MoveItem>> = BTreeMap::new();
         for message in settled {
-            let action = match judge_failure(&self.gateway, &message, self.policies.of(&message), settings, now) {
+            let policy = self.policies.of(&message);
+            let action = match judge_failure(&self.gateway, &self.channel, &message, policy, settings, now) {
                 Verdict::Retry => {
                     retry.push(message);
                     continue;

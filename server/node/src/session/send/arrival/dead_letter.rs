@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kubemq_broker::{Arrival, Cause, Death, Kind, MoveItem, PublishOptions};
+use kubemq_proto::validate::DEFAULT_MAX_RECEIVE_COUNT;
 
 use super::{Arrivals, PublishPlan};
 use crate::policy::access::Action;
@@ -14,6 +15,7 @@ use crate::policy::rules::Settings;
 use crate::session::send::Sender;
 use crate::session::settle::unsettled::{ReturnPolicy, Unsettled};
 use crate::session::{Delivery, Enqueue, Gateway, Message, Policy, Producer, Published, validate};
+use crate::types::names::default_dead_letter_queue;
 
 const REASON_TAG: &str = "x-error";
 const ATTEMPTS_TAG: &str = "x-attempts";
@@ -56,13 +58,14 @@ pub(in crate::session) enum Verdict {
     Expired(MoveItem),
     /// It reached its receive limit, and goes to this queue.
     DeadLetter(Arc<str>, MoveItem),
-    /// It reached its receive limit, and has no dead-letter queue.
+    /// It reached a receive limit that its sender or a rule set without a dead-letter queue.
     Discard,
 }
 
-/// Applies a message's policy and its queue's `settings` after a failed delivery at `now`.
+/// Applies the policy of a message of `queue` and that queue's `settings` after a failed delivery at `now`.
 pub(in crate::session) fn judge_failure(
     gateway: &Gateway,
+    queue: &str,
     message: &Unsettled,
     policy: &ReturnPolicy,
     settings: Option<&Settings>,
@@ -83,15 +86,29 @@ pub(in crate::session) fn judge_failure(
     if message.expires_at != 0 && message.expires_at < now {
         return Verdict::Expired(item(Cause::Expired, 0));
     }
-    let Some(queue) = policy.max_receive_queue.as_ref().or(settings.and_then(|it| it.dead_letter_queue.as_ref()))
-    else {
-        return Verdict::Discard;
+
+    let named = policy.max_receive_queue.as_ref().or(settings.and_then(|it| it.dead_letter_queue.as_ref()));
+    let to = match named {
+        Some(named) => Arc::clone(named),
+        None if is_default_limit(gateway, limit, settings) && !gateway.is_strict() => {
+            default_dead_letter_queue(queue).into()
+        }
+        None => return Verdict::Discard,
     };
+
     // In KubeMQ a dead letter keeps the expiration that its sender asked for.
     let keeps_expiration =
         gateway.is_strict() && policy.expiration_seconds > 0 && settings.is_none_or(|it| it.max_age.is_none());
     let cause = if attempts == limit { Cause::ReceiveLimit } else { Cause::OverLimit };
-    Verdict::DeadLetter(Arc::clone(queue), item(cause, if keeps_expiration { message.expires_at } else { 0 }))
+    Verdict::DeadLetter(to, item(cause, if keeps_expiration { message.expires_at } else { 0 }))
+}
+
+/// Returns whether neither a sender nor a rule asked for a receive limit. A message is stored with the default filled in,
+/// so a sender's limit that equals it counts as the default. So does the built-in one, in case the setting has changed.
+fn is_default_limit(gateway: &Gateway, limit: u32, settings: Option<&Settings>) -> bool {
+    let defaults = [gateway.limits().max_receive_count, DEFAULT_MAX_RECEIVE_COUNT].map(i32::unsigned_abs);
+
+    defaults.contains(&limit) && settings.is_none_or(|settings| settings.max_receive_count != Some(limit))
 }
 
 /// Returns whether a message is or was the dead letter of a binding that may have taken it from `queue`.
