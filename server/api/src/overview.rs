@@ -154,6 +154,8 @@ pub enum FindingCode {
     UnauthenticatedSource,
     /// A node has set aside a log that may hold messages that the cluster lacks. The subject is the node.
     DivergedData,
+    /// A rule for a dead-letter queue has settings that dead letters are exempt from. The subject is the queue.
+    RuleCannotAct,
 }
 
 /// How urgent a problem is.

@@ -37,6 +37,9 @@ pub struct RuleStatus {
     pub state: String,
     /// Why it is not `active`.
     pub error: Option<String>,
+    /// Which settings of this rule, or of the rule for its dead-letter queue, cannot act on dead letters.
+    #[serde(default)]
+    pub warnings: Vec<String>,
 }
 
 /// Creates or replaces a rule.

@@ -192,6 +192,10 @@ impl Scope {
         } else {
             self.of(broker).put(&NewRule { spec }, mode).await?
         };
+        for warning in rule.status.warnings.iter().filter(|_| change != "deleted") {
+            output::note(format_args!("warning: {warning}"));
+        }
+
         let view = json!({"change": change, "dryRun": is_dry_run, "rule": rule});
         let remark = if is_dry_run { " (dry run)" } else { "" };
         Ok(output::result(broker.output(), &view, format_args!("{self} {change}{remark}: {settings}"))?)

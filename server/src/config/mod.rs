@@ -245,6 +245,7 @@ impl Config {
         let mut config = check::check(raw, &host_name(sources), sources.available_memory)?;
         config.is_temporary = sources.temporary_dir.is_some();
         config.rules = rules?;
+        config.warnings.extend(self::rules::warnings(&config.rules.items));
         config.schedules = schedules?;
         config.warnings.extend(config.schedules.items.iter().filter_map(schedules::warning));
         config.bindings = Bindings::read(&config, &sources.environment)?;

@@ -1,6 +1,6 @@
 //! The rules in the `channels` list of the configuration.
 
-use kubemq_node::policy::rules::{Rule, RuleError, SETTINGS, check_file_rules};
+use kubemq_node::policy::rules::{Rule, RuleError, RuleSet, SETTINGS, check_file_rules};
 use serde_json::{Map, Value};
 
 use super::key::Key;
@@ -44,6 +44,11 @@ impl ListItem for Rule {
     fn check_all(rules: &[Self]) -> Result<(), (usize, String)> {
         check_file_rules(rules)
     }
+}
+
+/// Returns a warning for each rule of a file that cannot act on the dead letters that another one sends to its queue.
+pub(super) fn warnings(rules: &[Rule]) -> Vec<String> {
+    RuleSet::default().with_file_rules(rules.to_vec()).exemptions().iter().map(ToString::to_string).collect()
 }
 
 /// Undoes what reading a file does to a filter: TOML turns `tags.NAME` into a table, and `exists` has become a string.

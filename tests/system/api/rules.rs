@@ -176,3 +176,32 @@ async fn every_node_applies_a_rule_at_once_and_reports_files_that_differ() {
     apis[2].get_when("/rules/queues/q", |rule| rule["status"]["state"] == "active").await;
     assert!(!has_problem(&apis[2].get("/overview").await, "`channels`"));
 }
+
+#[tokio::test]
+async fn a_rule_that_cannot_act_on_dead_letters_is_reported_whichever_rule_comes_last() {
+    const WARNING: &str = "rule for queues standby cannot act on the dead letters that the rule for jobs sends";
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let set = async |rule: [&str; 2]| server.manage(&[&["rules", "set", "queues"][..], &rule].concat()).await;
+    let jobs = ["jobs", "deadLetterQueue=standby"];
+    let standby = ["standby", "maxAge=2s"];
+
+    for [first, last] in [[jobs, standby], [standby, jobs]] {
+        assert!(!set(first).await.contains("warning"));
+        assert!(!has_problem(&api.get("/overview").await, WARNING));
+
+        let output = set(last).await;
+        assert!(output.contains(WARNING) && output.contains("`backoff`"), "{output}");
+        assert!(has_problem(&api.get("/overview").await, WARNING));
+
+        for [queue, _] in [first, last] {
+            api.ok("DELETE", &format!("/rules/queues/{queue}"), NO_BODY).await;
+        }
+    }
+
+    let file = tempfile::NamedTempFile::with_suffix(".yaml").unwrap();
+    let rules =
+        "[{kind: queues, pattern: standby, maxAge: 2s}, {kind: queues, pattern: jobs, deadLetterQueue: standby}]";
+    std::fs::write(&file, format!("channels: {rules}")).unwrap();
+    assert!(printed(&kubemq(&["config", "check", file.path().to_str().unwrap()]).await, 0).contains(WARNING));
+}

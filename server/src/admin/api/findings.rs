@@ -9,6 +9,7 @@ use kubemq_connectors::engine::DROPPED_EVENT;
 use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_management::schedules::ScheduleState;
 use kubemq_node::coordinator::{GroupUsage, Usage};
+use kubemq_node::policy::rules::Exemption;
 use kubemq_node::status::quarantine::Quarantine;
 use kubemq_node::status::report::NodeReport;
 use kubemq_node::status::resync::RESYNCING;
@@ -237,6 +238,21 @@ pub(super) fn of_files(call: &Call, names: &NodeNames) -> Vec<Finding> {
         }
     }
     findings
+}
+
+/// Reports the rules that cannot act on the dead letters in their queues.
+pub(super) fn of_rules(call: &Call) -> Vec<Finding> {
+    let all = call.gateway.state().rules().current();
+    let report = |exemption: &Exemption| {
+        let summary = format!("The {}.", exemption.problem());
+        let advice = format!("Instead, {}.", exemption.advice());
+        let subject = Some(exemption.queue.clone()).filter(|queue| !queue.contains(['*', '>']));
+
+        let found = finding(FindingCode::RuleCannotAct, Severity::Warning, summary, &advice);
+        Finding { subject, kind: Some(ChannelKind::Queues), ..found }
+    };
+
+    all.exemptions().iter().filter(|exemption| super::rules::may_see(call, exemption)).map(report).collect()
 }
 
 /// Reports the schedules that cannot fire, or may not fire as their authors expect.

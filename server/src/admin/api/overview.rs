@@ -46,6 +46,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(findings::of_certificates(reports, &names, call.gateway.runtime().clock.wall()));
     problems.extend(protections::findings(&call, reports, &names));
     problems.extend(findings::of_files(&call, &names));
+    problems.extend(findings::of_rules(&call));
     problems.extend(findings::of_schedules(&call));
     problems.extend(findings::of_kafka_groups(call.gateway.coordinator().usage()));
     problems.extend(transactions::findings(&call, &mut suspects.omitted));

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use kubemq_api::{ChannelKind, DryRunQuery, NewRule, Page, Rule, RuleQuery, RuleStatus};
+use kubemq_broker::Kind as BrokerKind;
 use kubemq_management::definitions::{Definitions, Kind, Origin};
 use kubemq_management::rules::{RULES, RuleView, list};
 use kubemq_management::state::require_level;
-use kubemq_node::policy::rules::{self, RuleError};
+use kubemq_node::policy::rules::{self, Exemption, RuleError, RuleSet};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -54,7 +55,8 @@ impl RulePath {
 async fn list_rules(call: Call, Query(query): Query<RuleQuery>) -> Result<Json<Page<Rule>>, Problem> {
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let (views, stale) = list(&call.management.rules, &call.session).await;
-    for rule in views.values().map(|view| describe(&call, view)) {
+    let all = call.gateway.state().rules().current();
+    for rule in views.values().map(|view| describe(&call, view, &all)) {
         if query.kind.is_none_or(|kind| kind == rule.kind) {
             pager.offer((rule.kind, rule.pattern.clone()), rule);
         }
@@ -133,7 +135,8 @@ impl Resource for Rule {
 
     async fn find(call: &Call, name: &str) -> Result<Self, Problem> {
         let (views, _) = list(&call.management.rules, &call.session).await;
-        Ok(describe(call, views.get(name).ok_or_else(|| RULES.not_found(name))?))
+        let view = views.get(name).ok_or_else(|| RULES.not_found(name))?;
+        Ok(describe(call, view, &call.gateway.state().rules().current()))
     }
 
     async fn validate(call: &Call, name: &str, spec: Self::Spec, origin: Origin) -> Result<(Value, Self), Problem> {
@@ -149,11 +152,26 @@ impl Resource for Rule {
             }
         })?;
         require_level(&call.session, rule.level()).await?;
-        Ok((json!(rule.spec()), describe(call, &RuleView { rule, origin, differs: false })))
+
+        let all = call.gateway.state().rules().current().with_stored_rule(&rule);
+        Ok((json!(rule.spec()), describe(call, &RuleView { rule, origin, differs: false }, &all)))
     }
 }
 
-fn describe(call: &Call, view: &RuleView) -> Rule {
+/// Returns whether the caller may see both rules of an exemption.
+pub(super) fn may_see(call: &Call, exemption: &Exemption) -> bool {
+    [&exemption.pattern, &exemption.source_pattern]
+        .iter()
+        .all(|pattern| call.session.may_see(BrokerKind::Queue, pattern))
+}
+
+fn warnings(call: &Call, rule: &rules::Rule, all: &RuleSet) -> Vec<String> {
+    let own = all.exemptions().iter().filter(|exemption| exemption.involves(rule));
+
+    own.filter(|exemption| may_see(call, exemption)).map(Exemption::to_string).collect()
+}
+
+fn describe(call: &Call, view: &RuleView, all: &RuleSet) -> Rule {
     let RuleView { rule, origin, differs } = view;
     let (state, error) = if !call.gateway.state().rules().are_supported() {
         ("waiting", Some("not all nodes are upgraded, so sends that need the rule are rejected"))
@@ -169,6 +187,10 @@ fn describe(call: &Call, view: &RuleView) -> Rule {
         source: definitions::source(*origin),
         revision: origin.revision(),
         shadowed: origin.is_shadowed(),
-        status: RuleStatus { state: state.to_owned(), error: error.map(str::to_owned) },
+        status: RuleStatus {
+            state: state.to_owned(),
+            error: error.map(str::to_owned),
+            warnings: warnings(call, rule, all),
+        },
     }
 }

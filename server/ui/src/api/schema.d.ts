@@ -1479,7 +1479,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "packing_behind" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "unauthenticated_source" | "diverged_data";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "packing_behind" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act";
         /** @description What became of the messages of an import. After a dry run the counts are 0. */
         ImportResult: {
             /**
@@ -2419,6 +2419,8 @@ export interface components {
             error?: string | null;
             /** @description `active`; `waiting` until all nodes are upgraded; or `differs` if the nodes' files disagree about it. */
             state: string;
+            /** @description Which settings of this rule, or of the rule for its dead-letter queue, cannot act on dead letters. */
+            warnings?: string[];
         };
         /** @description Rates and backlog during ten seconds. */
         Sample: {

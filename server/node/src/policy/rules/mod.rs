@@ -15,6 +15,7 @@
 //! releases a batch that is too late for its client (`session/receive/batching.rs`).
 
 mod dead_letter_queues;
+mod exemptions;
 mod rule;
 mod set;
 mod settings;
@@ -29,6 +30,7 @@ use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
 pub use self::dead_letter_queues::DeadLetterQueues;
+pub use self::exemptions::Exemption;
 pub use self::rule::{KINDS, MAX_PATTERN_BYTES, Rule, RuleError, Spec, kind_named};
 pub use self::set::{MAX_CACHED_CHANNELS, MAX_FILE_RULES_BYTES, RuleSet, check_file_rules};
 pub use self::settings::{

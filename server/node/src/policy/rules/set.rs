@@ -1,13 +1,14 @@
 //! All rules at one moment, and how they merge into the settings of a channel.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kubemq_broker::{Documents, Kind};
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::DOCUMENT_PREFIX;
+use super::exemptions::{self, Exemption};
 use super::rule::{Rule, precedence};
 use super::settings::{Settings, WITHOUT};
 
@@ -30,6 +31,7 @@ pub struct RuleSet {
     /// The file's rules and the stored ones that they do not shadow. A rule wins over those after it.
     in_force: Vec<Rule>,
     cache: Mutex<BTreeMap<Kind, Cache>>,
+    exemptions: OnceLock<Vec<Exemption>>,
 }
 
 /// Checks the rules of a file as a whole.
@@ -61,12 +63,21 @@ impl RuleSet {
         // The sort is stable, so a file's rule stays ahead of the stored one that it shadows.
         in_force.sort_by(|a, b| (a.kind(), precedence(a.pattern())).cmp(&(b.kind(), precedence(b.pattern()))));
         in_force.dedup_by(|later, earlier| later.has_same_scope(earlier));
-        Self { file, stored, revisions, in_force, cache: Mutex::default() }
+        Self { file, stored, revisions, in_force, cache: Mutex::default(), exemptions: OnceLock::new() }
     }
 
     /// Returns the set that a node with another file has.
-    pub(crate) fn with_file_rules(&self, file: Vec<Rule>) -> Self {
+    #[must_use]
+    pub fn with_file_rules(&self, file: Vec<Rule>) -> Self {
         Self::new(file, self.stored.clone(), self.revisions.clone())
+    }
+
+    /// Returns the set as it will be once `rule` is stored.
+    #[must_use]
+    pub fn with_stored_rule(&self, rule: &Rule) -> Self {
+        let others = self.stored.iter().filter(|other| !other.has_same_scope(rule));
+
+        Self::new(self.file.clone(), others.chain([rule]).cloned().collect(), Vec::new())
     }
 
     /// Returns this set with the stored rules of `documents`, or `None` if they have not changed.
@@ -103,6 +114,12 @@ impl RuleSet {
     #[must_use]
     pub fn stored_rules(&self) -> &[Rule] {
         &self.stored
+    }
+
+    /// Returns the rules that cannot act on the dead letters in their queues.
+    #[must_use]
+    pub fn exemptions(&self) -> &[Exemption] {
+        self.exemptions.get_or_init(|| exemptions::find(self, &self.in_force))
     }
 
     /// Returns whether any rule in force has this setting.

@@ -175,3 +175,52 @@ fn more_channels_than_the_cache_holds_are_resolved() {
         assert_eq!(settings.dead_letter_queue.as_deref(), Some(&*format!("dead.a.{number}")));
     }
 }
+
+/// Returns the queue of each exemption among these rules.
+fn exempt_queues(all: &[(&str, Value)]) -> Vec<String> {
+    queues(all).current().exemptions().iter().map(|exemption| exemption.queue.clone()).collect()
+}
+
+#[test]
+fn every_setting_that_spares_dead_letters_is_reported_for_their_queue() {
+    let source = ("jobs", json!({"deadLetterQueue": "standby"}));
+    let exempt = json!({
+        "maxReceiveCount": 1, "deadLetterQueue": "other", "maxAge": "1s", "onExpiry": "drop", "maxMessages": 1,
+        "maxBytes": 1, "overflow": "drop_oldest", "maxDelay": "1s", "dedupBy": "tags.k", "dedupWindow": "1s",
+        "orderBy": "tags.k", "priorityBy": "tags.p", "deliverAt": "tags.t", "delayKey": "tags.k",
+    });
+    for (name, value) in exempt.as_object().unwrap() {
+        let rules = queues(&[source.clone(), ("standby", json!({name: value}))]).current();
+        let [exemption] = rules.exemptions() else { panic!("{name} is not reported") };
+        assert!(exemption.problem().ends_with(&format!("exempt from {name}")), "{exemption}");
+    }
+
+    let applying = json!({"backoff": {}, "processingTimeout": "1s", "batchWait": 0, "without": ["maxAge"]});
+    assert_eq!(exempt_queues(&[source, ("standby", applying)]), [""; 0]);
+}
+
+#[test]
+fn an_exemption_is_found_through_patterns_unless_the_rule_also_covers_the_origin() {
+    let rows: [(&str, &str, &str, &[&str]); 8] = [
+        ("jobs", "retry.1", "retry.*", &["retry.1"]),
+        ("orders.*", "{channel}.dead", "orders.eu.dead", &["orders.eu.dead"]),
+        ("orders.*", "{channel}.dead", "*.eu.dead", &["orders.eu.dead"]),
+        (">", "dead.{channel}", "dead.>", &["dead.>"]),
+        ("orders.>", "{channel}-dead", "orders.eu.de-dead", &["orders.eu.de-dead"]),
+        ("orders.*", "{channel}.dead", "mails.eu.dead", &[]),
+        ("orders.*", "{channel}.dead", "orders.>", &[]),
+        ("jobs", "standby", ">", &[]),
+    ];
+    for (source, queue, target, expected) in rows {
+        let rules = [(source, json!({"deadLetterQueue": queue})), (target, json!({"maxAge": "1s"}))];
+        assert_eq!(exempt_queues(&rules), expected, "{rules:?}");
+    }
+
+    assert_eq!(exempt_queues(&[(">", json!({"deadLetterQueue": "{channel}.dead", "maxReceiveCount": 5}))]), [""; 0]);
+    let overridden = [
+        ("*", json!({"deadLetterQueue": "{channel}.dead"})),
+        ("jobs", json!({"deadLetterQueue": "all.failed"})),
+        ("jobs.dead", json!({"maxAge": "1s"})),
+    ];
+    assert_eq!(exempt_queues(&overridden), [""; 0]);
+}

@@ -1,0 +1,143 @@
+//! Finds the rules for dead-letter queues that cannot act, because dead letters are exempt from their settings.
+//!
+//! A rule that also matches the queue that the dead letters come from is not reported. It is meant for that queue, and
+//! covers the dead-letter queue only because its pattern is wide.
+
+use std::fmt;
+
+use kubemq_broker::Kind;
+
+use super::settings::{CHANNEL_PLACEHOLDER, WITHOUT};
+use super::{Rule, RuleSet};
+
+/// The settings of a queue that also apply to its dead letters.
+const NOT_EXEMPT: [&str; 4] = ["backoff", "processingTimeout", "batchWait", WITHOUT];
+const DEAD_LETTER_QUEUE: &str = "deadLetterQueue";
+
+/// Settings of a rule that do not apply to the dead letters that another rule sends to its queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Exemption {
+    /// The pattern of the rule that cannot act.
+    pub pattern: String,
+    /// The pattern of the rule that names the dead-letter queue.
+    pub source_pattern: String,
+    /// The dead-letter queue. Its name has wildcards if the two rules meet in many queues.
+    pub queue: String,
+    settings: Vec<String>,
+}
+
+impl Exemption {
+    /// Returns whether `rule` is one of its two rules.
+    #[must_use]
+    pub fn involves(&self, rule: &Rule) -> bool {
+        rule.kind() == Kind::Queue && (rule.pattern() == self.pattern || rule.pattern() == self.source_pattern)
+    }
+
+    /// Returns what cannot act, and why.
+    #[must_use]
+    pub fn problem(&self) -> String {
+        let Self { pattern, source_pattern, queue, settings } = self;
+        format!(
+            "rule for queues {pattern} cannot act on the dead letters that the rule for {source_pattern} sends to {queue}, \
+             because dead letters are exempt from {}",
+            settings.join(", ")
+        )
+    }
+
+    /// Returns what to do instead.
+    #[must_use]
+    pub fn advice(&self) -> String {
+        format!(
+            "retry with `backoff` in the rule for {}, or send the message with a delay; dead letters stay until they \
+             are received, redriven or purged",
+            self.source_pattern
+        )
+    }
+}
+
+impl fmt::Display for Exemption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the {}. Instead, {}", self.problem(), self.advice())
+    }
+}
+
+/// A rule that names a dead-letter queue.
+struct Source<'a> {
+    rule: &'a Rule,
+    template: String,
+    /// The template with the rule's pattern filled in.
+    queue: String,
+}
+
+impl<'a> Source<'a> {
+    fn of(rule: &'a Rule) -> Option<Self> {
+        let value = rule.spec().get(DEAD_LETTER_QUEUE)?;
+        let template = value.as_str().map_or_else(|| value.to_string(), |name| name.trim().to_owned());
+
+        Some(Self { rule, queue: template.replace(CHANNEL_PLACEHOLDER, rule.pattern()), template })
+    }
+
+    /// Returns a name that this rule matches, and whose dead-letter queue `target` matches. A wildcard in it stands for
+    /// any segment that no rule names.
+    fn origin_for(&self, target: &Rule) -> Option<String> {
+        if target.matches(Kind::Queue, &self.queue) {
+            return Some(self.rule.pattern().to_owned());
+        }
+
+        let (before, after) = self.template.split_once(CHANNEL_PLACEHOLDER)?;
+        overlap(self.rule.pattern(), target.pattern().strip_prefix(before)?.strip_suffix(after)?)
+    }
+}
+
+/// Returns the pattern of the names that both patterns match, if there are any.
+fn overlap(one: &str, other: &str) -> Option<String> {
+    let mut ones = one.split('.');
+    let mut others = other.split('.');
+    let mut segments = Vec::new();
+    loop {
+        match (ones.next(), others.next()) {
+            (None, None) => break,
+            (Some(">"), Some(next)) => {
+                segments.extend([next].into_iter().chain(others));
+                break;
+            }
+            (Some(next), Some(">")) => {
+                segments.extend([next].into_iter().chain(ones));
+                break;
+            }
+            (Some("*"), Some(name)) | (Some(name), Some("*")) => segments.push(name),
+            (Some(name), Some(same)) if name == same => segments.push(name),
+            _ => return None,
+        }
+    }
+    Some(segments.join("."))
+}
+
+/// Returns the exemptions among the rules in force: for each rule that cannot act, one for each rule that is the cause.
+pub(super) fn find(rules: &RuleSet, in_force: &[Rule]) -> Vec<Exemption> {
+    let sources: Vec<Source<'_>> = in_force.iter().filter_map(Source::of).collect();
+    let has_exempt_setting = |rule: &&Rule| rule.spec().keys().any(|name| !NOT_EXEMPT.contains(&name.as_str()));
+
+    let mut found = Vec::new();
+    for target in in_force.iter().filter(|rule| rule.kind() == Kind::Queue).filter(has_exempt_setting) {
+        found.extend(sources.iter().filter_map(|source| between(rules, source, target)));
+    }
+    found
+}
+
+fn between(rules: &RuleSet, source: &Source<'_>, target: &Rule) -> Option<Exemption> {
+    let origin = source.origin_for(target).filter(|origin| !target.matches(Kind::Queue, origin))?;
+    let queue = source.template.replace(CHANNEL_PLACEHOLDER, &origin);
+
+    // More specific rules may override either of the two.
+    let settings_from = |rule: &Rule, channel: &str| -> Vec<String> {
+        let own = rules.explain(Kind::Queue, channel).into_iter().filter(|(.., by)| by.has_same_scope(rule));
+        own.map(|(name, ..)| name.to_owned()).filter(|name| !NOT_EXEMPT.contains(&name.as_str())).collect()
+    };
+    let settings = settings_from(target, &queue);
+    if settings.is_empty() || !settings_from(source.rule, &origin).iter().any(|name| name == DEAD_LETTER_QUEUE) {
+        return None;
+    }
+
+    Some(Exemption { pattern: target.pattern().into(), source_pattern: source.rule.pattern().into(), queue, settings })
+}
