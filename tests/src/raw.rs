@@ -1,8 +1,9 @@
 //! gRPC calls with raw bytes as messages, for input that no well-behaved client sends, and calls that bypass the client
 //! library's own behavior.
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kubemq_runtime::OnFailure;
+use kubemq_runtime::task::AbortOnDrop;
 use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::codegen::http::{self, uri::PathAndQuery};
 use tonic::transport::Channel;
@@ -121,58 +122,107 @@ pub async fn unary_with_deadline(address: &str, method: &str, body: &[u8], deadl
     Status::from_header_map(response.headers()).expect("a status instead of a message")
 }
 
-/// Sends one request on a stream of `method` the way the Python SDK does: it sends Python's user agent, and resets the
-/// stream after reading a response of more than `limit` bytes. Returns the response, or `None` if it was too large.
-///
-/// # Panics
-///
-/// Panics if no response arrives.
-#[expect(clippy::disallowed_types, reason = "a raw connection that bypasses the client library")]
+/// Sends one request on a stream of `method` the way the Python SDK does, and resets the stream after reading a response
+/// of more than `limit` bytes. Returns the response, or `None` if it was too large.
 pub async fn stream_like_python(address: &str, method: &str, body: &[u8], limit: usize) -> Option<Bytes> {
-    let socket = tokio::net::TcpStream::connect(address).await.expect("a connection");
-    let (mut client, connection) = h2::client::handshake(socket).await.expect("an HTTP/2 handshake");
-    let connection = runtime().tasks.spawn("connection", OnFailure::Log, async move { connection.await.ok() });
-    let _connection = connection.abort_on_drop();
-    let request = |method: &str| {
-        let request = http::Request::post(format!("http://{address}{method}"))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .header("user-agent", "an-application/1.0 grpc-python/1.85.1 grpc-c/54.0.0 (linux; chttp2)");
-        request.body(()).expect("a request")
-    };
-    let framed = |body: &[u8]| {
-        let mut message = vec![0];
-        message.put_u32(u32::try_from(body.len()).expect("a small message"));
-        message.put_slice(body);
-        Bytes::from(message)
-    };
-    let (response, mut sending) = client.send_request(request(method), false).expect("a stream");
-    sending.send_data(framed(body), false).expect("to send the message");
-    let mut response =
-        timeout(WAIT_TIMEOUT, response).await.expect("a response before the timeout").expect("a response").into_body();
-    let mut read = Vec::new();
-    let payload = loop {
-        let data = timeout(WAIT_TIMEOUT, response.data())
-            .await
-            .expect("response data before the timeout")
-            .expect("more")
-            .expect("response data");
-        response.flow_control().release_capacity(data.len()).expect("to release flow control capacity");
-        read.extend_from_slice(&data);
-        let length = read.get(1..5).map(|mut length| length.get_u32() as usize + 5);
-        if length.is_some_and(|length| read.len() >= length) {
-            break Bytes::from(read).slice(5..);
-        }
-    };
-    if payload.len() <= limit {
-        return Some(payload);
+    let mut stream = PythonStream::open(address, method, body).await;
+    let response = stream.next().await;
+    if response.len() <= limit {
+        return Some(response);
     }
-    sending.send_reset(h2::Reason::ENHANCE_YOUR_CALM);
-    // A response to a call sent after the reset proves that the server has received the reset.
-    let (ping, mut sending) = client.send_request(request("/kubemq.kubemq/Ping"), false).expect("a stream");
-    sending.send_data(framed(&[]), true).expect("to send the message");
-    timeout(WAIT_TIMEOUT, ping).await.expect("a response before the timeout").expect("a response");
+
+    stream.reject().await;
     None
+}
+
+/// A stream that behaves like one of Python's library. It takes in large responses and acknowledges pings by itself,
+/// long before the application accepts or rejects them.
+pub struct PythonStream {
+    address: String,
+    client: h2::client::SendRequest<Bytes>,
+    sending: h2::SendStream<Bytes>,
+    responses: h2::RecvStream,
+    buffer: BytesMut,
+    _connection: AbortOnDrop<Option<()>>,
+}
+
+impl PythonStream {
+    const WINDOW_BYTES: u32 = 8 << 20;
+
+    /// Opens a stream of `method` on a new connection, and sends one request.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the server does not respond.
+    #[expect(clippy::disallowed_types, reason = "a raw connection that bypasses the client library")]
+    pub async fn open(address: &str, method: &str, body: &[u8]) -> Self {
+        let socket = tokio::net::TcpStream::connect(address).await.expect("a connection");
+        let mut builder = h2::client::Builder::new();
+        builder.initial_window_size(Self::WINDOW_BYTES).initial_connection_window_size(2 * Self::WINDOW_BYTES);
+        let (mut client, connection) = builder.handshake(socket).await.expect("an HTTP/2 handshake");
+        let connection = runtime().tasks.spawn("connection", OnFailure::Log, async move { connection.await.ok() });
+
+        // Only a subscription has a single request.
+        let (sending, responses) = python_call(&mut client, address, method, body, method.contains("Subscribe")).await;
+        let address = address.to_owned();
+        Self { address, client, sending, responses, buffer: BytesMut::new(), _connection: connection.abort_on_drop() }
+    }
+
+    /// Waits until the next response has arrived.
+    ///
+    /// # Panics
+    ///
+    /// Panics if none arrives.
+    pub async fn next(&mut self) -> Bytes {
+        loop {
+            let length = self.buffer.get(1..5).map(|mut length| length.get_u32() as usize + 5);
+            if let Some(length) = length.filter(|length| self.buffer.len() >= *length) {
+                return self.buffer.split_to(length).freeze().slice(5..);
+            }
+
+            let data = timeout(WAIT_TIMEOUT, self.responses.data()).await.expect("response data before the timeout");
+            self.buffer.extend_from_slice(&data.expect("more").expect("response data"));
+        }
+    }
+
+    /// Lets the application read all that has arrived.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the stream has failed.
+    pub fn accept(&mut self) {
+        let flow_control = self.responses.flow_control();
+        flow_control.release_capacity(flow_control.used_capacity()).expect("to release flow control capacity");
+    }
+
+    /// Resets the stream because a response is too large, and waits until the server has received that.
+    pub async fn reject(mut self) {
+        self.sending.send_reset(h2::Reason::ENHANCE_YOUR_CALM);
+        drop(python_call(&mut self.client, &self.address, "/kubemq.kubemq/Ping", &[], true).await);
+    }
+}
+
+/// Starts a call with Python's user agent, and waits for the headers of its response.
+async fn python_call(
+    client: &mut h2::client::SendRequest<Bytes>,
+    address: &str,
+    method: &str,
+    body: &[u8],
+    is_last: bool,
+) -> (h2::SendStream<Bytes>, h2::RecvStream) {
+    let request = http::Request::post(format!("http://{address}{method}"))
+        .header("content-type", "application/grpc")
+        .header("te", "trailers")
+        .header("user-agent", "an-application/1.0 grpc-python/1.85.1 grpc-c/54.0.0 (linux; chttp2)");
+    let (response, mut sending) = client.send_request(request.body(()).expect("a request"), false).expect("a stream");
+
+    let mut message = vec![0];
+    message.put_u32(u32::try_from(body.len()).expect("a small message"));
+    message.put_slice(body);
+    sending.send_data(message.into(), is_last).expect("to send the message");
+
+    let response = timeout(WAIT_TIMEOUT, response).await.expect("a response before the timeout");
+    (sending, response.expect("a response").into_body())
 }
 
 fn path(method: &str) -> PathAndQuery {

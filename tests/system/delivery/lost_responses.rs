@@ -1,12 +1,15 @@
-//! Auto-acknowledged messages either reach the client or stay in their queue.
+//! Auto-acknowledged messages either reach the client or stay in their queue, and an offset never passes a rejected event.
 
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
-use kubemq_proto::kubemq::{QueuesDownstreamRequest, QueuesDownstreamResponse as Response};
+use kubemq_proto::kubemq::{QueuesDownstreamRequest, QueuesDownstreamResponse as Response, Subscribe};
+use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, get, receive_request};
-use kubemq_tests::{Client, Server, connected, raw};
+use kubemq_tests::raw::PythonStream;
+use kubemq_tests::stored::{from_first, stored};
+use kubemq_tests::{Client, Server, connected, raw, sleep};
 use prost::Message as _;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -147,4 +150,51 @@ async fn disconnect_after_reading_a_large_response_is_not_a_rejection() {
         assert_eq!(request_once(raised.clone(), request).await.unwrap().messages[0].body.len(), expected);
     }
     client.assert_empty("read").await;
+}
+
+#[tokio::test]
+async fn a_slow_rejection_loses_no_auto_acked_message() {
+    let (server, client) = connected().await;
+    client.fill("slow", [vec![7; LARGE]]).await;
+    let request = QueuesDownstreamRequest { auto_ack: true, ..get("slow", 1, 60_000) }.encode_to_vec();
+    let mut stream = PythonStream::open(&server.grpc(), "/kubemq.kubemq/QueuesDownstream", &request).await;
+    assert!(stream.next().await.len() > LARGE);
+
+    // The application is busy for longer than a broker that trusts a timer would wait.
+    sleep(Duration::from_secs(2)).await;
+    stream.reject().await;
+
+    assert_eq!(client.take("slow", 1).await[0].body.len(), LARGE);
+}
+
+#[tokio::test]
+async fn an_offset_passes_a_large_event_only_once_its_client_has_accepted_it() {
+    let (server, client) = connected().await;
+    for bytes in [10, LARGE, 10, 10] {
+        assert!(client.store_event(stored("orders", vec![7; bytes])).await.sent);
+    }
+    let api = Api::of(&server);
+    let wait_for = async |sequence: u64, members: u64| {
+        let has_offset = |list: &serde_json::Value| {
+            list["items"][0]["sequence"] == sequence && list["items"][0]["members"] == members
+        };
+        api.get_when("/channels/events_store/orders/subscribers", has_offset).await;
+    };
+    let subscribe = async |events: usize| {
+        let request = Subscribe { group: "billing".into(), ..from_first("orders", "c") }.encode_to_vec();
+        let mut stream = PythonStream::open(&server.grpc(), "/kubemq.kubemq/SubscribeToEvents", &request).await;
+        for _ in 0..events {
+            stream.next().await;
+        }
+        stream
+    };
+
+    let rejecting = subscribe(4).await;
+    wait_for(1, 1).await;
+    rejecting.reject().await;
+    wait_for(1, 0).await;
+
+    let mut accepting = subscribe(3).await;
+    accepting.accept();
+    wait_for(4, 1).await;
 }

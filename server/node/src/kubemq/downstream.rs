@@ -4,8 +4,8 @@
 //! can find those messages. Its response is sent once all earlier settlements are applied: a successful settlement has
 //! no response of its own, so this is how the client learns of it. A waiting Get does not block other requests.
 //!
-//! If a message may exceed the client's size limit, it is auto-acked only after the response was sent: see
-//! [`ResponseLimit`](crate::session::ResponseLimit).
+//! If a message may exceed the client's size limit, it is auto-acked only after the client has accepted it: see
+//! [`DeferredAck`].
 //!
 //! When the stream ends, all unsettled messages return to their queue. If it ends because the connection broke, that
 //! counts as a delivery, because the message may have crashed the client. Auto-acked messages are already gone from
@@ -159,8 +159,8 @@ where
                 stream.on_taken(get, taken);
                 None
             },
-            is_read = deferred_ack(&mut stream.deferred_acks), if !stream.deferred_acks.is_empty() => {
-                stream.resolve_deferred_ack(is_read);
+            is_accepted = deferred_ack(&mut stream.deferred_acks), if !stream.deferred_acks.is_empty() => {
+                stream.resolve_deferred_ack(is_accepted);
                 None
             },
             request = requests.next(), if end.is_none() && stream.settling.len() < MAX_PENDING_SETTLEMENTS => match request {
@@ -589,11 +589,11 @@ impl Downstream {
         }
     }
 
-    /// Resolves the oldest deferred ack, once the client has had time to reject the response. The messages are
-    /// acknowledged if the client read it; otherwise they return to their queue.
-    fn resolve_deferred_ack(&mut self, is_read: bool) {
+    /// Resolves the oldest deferred ack. The messages are acknowledged if the client has accepted the response;
+    /// otherwise they return to their queue.
+    fn resolve_deferred_ack(&mut self, is_accepted: bool) {
         if let Some(deferred_ack) = self.deferred_acks.pop_front()
-            && is_read
+            && is_accepted
             && let Some(settled) = deferred_ack.settle()
         {
             settled.forget();
@@ -601,11 +601,13 @@ impl Downstream {
     }
 
     /// Resolves all deferred acks at the end of the stream. The messages stay in their queue if the client rejected a
-    /// response, and are acknowledged otherwise.
+    /// response, or may have.
     async fn resolve_all_deferred_acks(&mut self) {
         let is_rejected = self.session.receiver().was_response_rejected(self.oversize_watch.take()).await;
-        while !self.deferred_acks.is_empty() {
-            self.resolve_deferred_ack(!is_rejected);
+        let deferred_acks = std::mem::take(&mut self.deferred_acks);
+
+        if !is_rejected {
+            deferred_acks.into_iter().filter_map(DeferredAck::settle_at_end).for_each(|settled| settled.forget());
         }
     }
 
@@ -644,8 +646,9 @@ impl Downstream {
             && let Some(held) = get.held.take()
         {
             let clock = &self.session.runtime().clock;
-            let deferred_ack =
-                DeferredAck::begin(&self.session.caller.response_limit, get.bytes, &mut get.memory, clock);
+            let limit = &self.session.caller.response_limit;
+            let encoded_bytes = get.encoded.as_ref().map_or(0, Framed::largest) as u64;
+            let deferred_ack = DeferredAck::on_stream(limit, get.bytes, encoded_bytes, &mut get.memory, clock);
             self.deferred_acks.extend(deferred_ack.map(|deferred_ack| deferred_ack.with_messages(held)));
         }
         if !get.response.is_error {
@@ -673,11 +676,10 @@ async fn oldest_settlement(settling: &mut VecDeque<(PendingSettlement, Response,
     .await
 }
 
-/// Waits until the client has had time to reject the response of the oldest deferred ack, and returns whether the
-/// client read it. Stays pending if there is none. Cancel safe.
+/// Returns whether the client accepts the response of the oldest deferred ack. Stays pending if there is none. Cancel safe.
 async fn deferred_ack(deferred_acks: &mut VecDeque<DeferredAck>) -> bool {
     match deferred_acks.front_mut() {
-        Some(deferred_ack) => deferred_ack.is_read().await,
+        Some(deferred_ack) => deferred_ack.is_accepted().await,
         None => std::future::pending().await,
     }
 }

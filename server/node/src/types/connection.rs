@@ -3,8 +3,10 @@
 //! Data written to a socket may still be in a buffer on this machine, in the network or on the client's machine, and
 //! can be lost there. The node therefore writes a ping after the data. The client's library acknowledges the ping when
 //! it reads it, which proves that the data arrived. If a proxy terminates the connection, the proxy acknowledges the
-//! ping, and data that reached the proxy counts as delivered.
+//! ping, and data that reached the proxy counts as delivered. A large event also needs
+//! [evidence](super::acceptance) that the client has accepted it.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker, ready};
@@ -16,6 +18,7 @@ use kubemq_runtime::sync::Notify;
 use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
+use super::acceptance::{AcceptedSizes, LargeResponse};
 use super::fence::Fence;
 use crate::status::clients::Registration;
 
@@ -46,6 +49,7 @@ struct ConnectionState {
     fence: Option<Box<Fence>>,
     registration: Registration,
     timed_jobs: AtomicU64,
+    accepted: AcceptedSizes,
 }
 
 /// A delivery under `processingTimeout`. Until it is dropped, its connection may ignore keepalive pings.
@@ -169,6 +173,12 @@ impl Connection {
         &self.0.registration
     }
 
+    /// Returns the sizes of the responses that the client is known to accept.
+    #[must_use]
+    pub fn accepted_sizes(&self) -> &AcceptedSizes {
+        &self.0.accepted
+    }
+
     pub(crate) fn begin_timed_job(&self) -> TimedJob {
         self.0.timed_jobs.fetch_add(1, Ordering::Relaxed);
         TimedJob(self.clone())
@@ -287,6 +297,8 @@ impl Connection {
 pub(crate) struct DeliveryTracker {
     connection: Connection,
     marks: Mutex<Marks>,
+    /// The events that the client may still reject, each with the number of events before it. Their sizes increase.
+    large_events: Mutex<VecDeque<(u64, LargeResponse)>>,
 }
 
 /// Records which events were written before which ping. Only one ping is in flight at a time, so two marks are enough.
@@ -306,7 +318,7 @@ struct Mark {
 
 impl DeliveryTracker {
     pub(crate) fn new(connection: Connection) -> Self {
-        Self { connection, marks: Mutex::default() }
+        Self { connection, ..Self::default() }
     }
 
     /// Records that the first `events` events were written.
@@ -343,9 +355,29 @@ impl DeliveryTracker {
         self.connection.0.confirms
     }
 
-    /// Returns how many events are confirmed as delivered. Returns `None` for an in-process caller that does not
-    /// confirm them, because it has every event that it took.
+    /// Records that the client may reject the event that follows the first `events` ones.
+    pub(crate) fn record_large_event(&self, events: u64, event: LargeResponse) {
+        let mut large_events = self.large_events.lock();
+
+        // Evidence for an earlier event that is as large also covers this one.
+        if large_events.back().is_none_or(|(_, last)| last.bytes < event.bytes) {
+            large_events.push_back((events, event));
+        }
+    }
+
+    /// Returns how many events are confirmed as delivered: those that have arrived, up to the first that the client may
+    /// still reject. Returns `None` for an in-process caller that does not confirm them, because it has every event
+    /// that it took.
     pub(crate) fn delivered(&self) -> Option<u64> {
+        let arrived = self.arrived()?;
+
+        let mut large_events = self.large_events.lock();
+        while large_events.pop_front_if(|(_, event)| self.connection.accepted_sizes().includes(*event)).is_some() {}
+        Some(large_events.front().map_or(arrived, |(before, _)| arrived.min(*before)))
+    }
+
+    /// Like [`Self::delivered`], but includes the events that the client may still reject.
+    pub(crate) fn arrived(&self) -> Option<u64> {
         if self.connection.0.confirms {
             return Some(self.marks.lock().delivered);
         }
@@ -370,6 +402,7 @@ mod tests {
     use futures_util::FutureExt as _;
 
     use super::*;
+    use crate::types::acceptance::SizeCheck;
 
     fn connected() -> (Connection, DeliveryTracker) {
         let connection = Connection::over_network(Clock::real());
@@ -398,6 +431,23 @@ mod tests {
         assert_eq!(connection.ping(), Some(3));
         connection.record_ping_ack(3);
         assert_eq!((tracker.delivered(), connection.ping()), (Some(10), None));
+    }
+
+    #[test]
+    fn nothing_from_a_large_event_on_is_delivered_until_the_client_has_accepted_it() {
+        let (connection, tracker) = connected();
+        for (events, bytes) in [(3, 50), (5, 40), (7, 60)] {
+            tracker.record_large_event(events, LargeResponse { bytes, check: SizeCheck::AtEnd });
+        }
+        tracker.record_written(10);
+        connection.record_ping_ack(connection.ping().unwrap());
+        connection.accepted_sizes().record(SizeCheck::AtPrefix, 60);
+        assert_eq!((tracker.arrived(), tracker.delivered()), (Some(10), Some(3)));
+
+        connection.accepted_sizes().record(SizeCheck::AtEnd, 50);
+        assert_eq!(tracker.delivered(), Some(7));
+        connection.accepted_sizes().record(SizeCheck::AtEnd, 60);
+        assert_eq!(tracker.delivered(), Some(10));
     }
 
     #[test]

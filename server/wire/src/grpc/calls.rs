@@ -8,10 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kubemq_listener::ingest::MAX_UNRESERVED_BYTES;
-use kubemq_node::session::ResponseLimit;
 use kubemq_node::session::events::subscription::WriteProgress;
 use kubemq_proto::strings::Rejection;
-use kubemq_runtime::Clock;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response};
@@ -85,7 +83,6 @@ impl Calls {
         };
         let clock = &admission.runtime.clock;
         let _call = (admission.calls.enter(), method.and_then(|method| admission.durations.begin(method, clock)));
-        let response_limit = session.as_ref().map(|session| session.caller.response_limit.clone()).unwrap_or_default();
 
         let is_api_stream = method.is_some_and(|method| CLIENT_STREAMING_METHODS.contains(&method));
         let fields = method.and_then(RepeatedFields::of);
@@ -137,7 +134,7 @@ impl Calls {
             Rejection::Crashed
         })?;
         let response = send_framed(with_expected_code(response), max_message_bytes);
-        Ok(track_writes(hold_reservations(response, (response_limit, clock.clone()))))
+        Ok(track_writes(hold_reservations(response)))
     }
 }
 
@@ -161,13 +158,13 @@ fn send_framed(mut response: Response<Body>, max_message_bytes: usize) -> Respon
 }
 
 /// Makes responses that carry messages hold their memory reservation until they are written to the connection.
-fn hold_reservations(mut response: Response<Body>, client: (ResponseLimit, Clock)) -> Response<Body> {
+fn hold_reservations(mut response: Response<Body>) -> Response<Body> {
     let Some(unwritten) = response.extensions_mut().remove::<UnwrittenResponses>() else { return response };
     let response = match response.extensions_mut().remove::<PendingAck>() {
         Some(deferred_ack) => response.map(|body| Body::new(deferred_ack.attach_to(body))),
         None => response,
     };
-    response.map(|body| Body::new(SendingBody::new(body, unwritten, client)))
+    response.map(|body| Body::new(SendingBody::new(body, unwritten)))
 }
 
 /// Makes a stream of stored events report when the events are written to the connection.

@@ -23,6 +23,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use kubemq_node::session::ObservedSizes;
 use kubemq_node::types::connection::{Connection, Pinger};
 
+use super::acceptance::AcceptanceTracker;
 use super::dead_clients::{DeadClientDetector, Endpoints};
 use super::frames::{self, ClientFrame, Scanner};
 use crate::admission::{Connections, OpenConnection};
@@ -38,6 +39,7 @@ pub(crate) struct MonitoredConnection<T> {
     connection: Connection,
     _counted: OpenConnection,
     scanner: Scanner,
+    acceptance: AcceptanceTracker,
     received_goaway: bool,
     ping: Ping,
     pinger: Pinger,
@@ -80,6 +82,7 @@ impl<T> MonitoredConnection<T> {
         Self {
             io,
             clock,
+            acceptance: AcceptanceTracker::new(connection.clone()),
             connection,
             _counted: connections.track(),
             scanner: Scanner::default(),
@@ -133,7 +136,8 @@ impl<T> MonitoredConnection<T> {
     }
 
     fn scan(&mut self, read: &[u8]) {
-        let Self { scanner, connection, received_goaway, .. } = self;
+        let Self { scanner, acceptance, connection, received_goaway, .. } = self;
+        acceptance.scan_received(read);
         scanner.scan(read, |event| match event {
             ClientFrame::Reset => connection.record_reset(),
             ClientFrame::GoAway => *received_goaway = true,
@@ -147,6 +151,7 @@ impl<T> MonitoredConnection<T> {
         if self.ping.remaining == 0
             && let Poll::Ready(number) = self.pinger.poll(&self.connection, cx)
         {
+            self.acceptance.record_ping(number);
             let frame = frames::ping(number);
             self.ping = Ping { frame, remaining: frame.len() };
             if let (None, Some((dead_client_detector, endpoints))) =
@@ -247,6 +252,13 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
             }
             _ => ready!(Pin::new(&mut this.io).poll_write_vectored(cx, bufs)),
         };
+
+        let mut written = *result.as_ref().unwrap_or(&0);
+        for buf in bufs {
+            let bytes = &buf[..written.min(buf.len())];
+            self.acceptance.scan_sent(bytes);
+            written -= bytes.len();
+        }
         if result.is_err() && self.delay_close(cx) { Poll::Pending } else { Poll::Ready(result) }
     }
 

@@ -10,6 +10,7 @@ use kubemq_proto::strings::Rejection;
 use kubemq_proto::subscribe::MAX_EVENTS_KEY;
 use tonic::{Request, Response, Streaming};
 
+use super::queues::consumer_session;
 use super::subscription::Frames;
 use super::{Outgoing, RpcResult, Session, duplicates, incoming, session};
 use crate::admission::Admission;
@@ -37,7 +38,7 @@ pub(crate) fn open(
 }
 
 pub(crate) async fn subscribe(mut request: Request<Subscribe>) -> RpcResult<Frames> {
-    let session = session(&mut request)?;
+    let session = consumer_session(&mut request)?;
     let max_events =
         request.metadata().get(MAX_EVENTS_KEY).map(|max_events| max_events.to_str().ok()?.parse::<NonZeroU64>().ok());
     let max_events = max_events.map(|max_events| max_events.ok_or(Rejection::MaxEvents));

@@ -13,14 +13,14 @@ pub enum ClientFrame {
 }
 
 pub(super) const PREFACE_BYTES: usize = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".len();
-const HEADER_BYTES: usize = 9;
+pub(super) const HEADER_BYTES: usize = 9;
 /// The length of a frame header plus a whole ping payload, or plus the relevant part of a GOAWAY: the last stream id
 /// and the error code.
 pub(super) const HEAD_BYTES: usize = HEADER_BYTES + 8;
-const RST_STREAM: u8 = 3;
+pub(super) const RST_STREAM: u8 = 3;
 pub(super) const PING: u8 = 6;
 pub(super) const GOAWAY: u8 = 7;
-const ACK_FLAG: u8 = 1;
+pub(super) const ACK_FLAG: u8 = 1;
 const NO_ERROR: [u8; 4] = [0; 4];
 
 /// Encodes a ping frame with the given number as its payload.

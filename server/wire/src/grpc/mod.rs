@@ -5,6 +5,7 @@
 //!
 //! Start reading at [`server`], then `calls`.
 
+mod acceptance;
 mod calls;
 mod connection;
 mod dead_clients;

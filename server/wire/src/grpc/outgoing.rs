@@ -10,11 +10,11 @@ use futures_util::future::BoxFuture;
 use futures_util::{Stream, TryStreamExt as _};
 use http_body::Frame;
 use kubemq_node::session::stream::{Ended, Stop};
-use kubemq_node::session::{Caller, DeferredAck, Error, MemoryReservation, ResponseLimit, Transfer};
+use kubemq_node::session::{Caller, DeferredAck, Error, MemoryReservation, Transfer};
 use kubemq_proto::strings::Rejection;
+use kubemq_runtime::OnFailure;
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::task::Task;
-use kubemq_runtime::{Clock, OnFailure};
 use parking_lot::Mutex;
 use tonic::body::Body;
 use tonic::{Code, Response, Status};
@@ -124,8 +124,7 @@ impl UnwrittenResponses {
 /// A body of responses that carry messages. They hold their memory reservation until they are written to the
 /// connection.
 ///
-/// A response whose transfer is tracked is sent in chunks. The first chunk contains its size, so a client that rejects
-/// that size has time to do so before the rest is sent. The transport polls for the last chunk only when nearly all
+/// A response whose transfer is tracked is sent in chunks. The transport polls for the last chunk only when nearly all
 /// others are written, which never happens if the client stops reading.
 pub(crate) struct SendingBody {
     body: Body,
@@ -133,14 +132,11 @@ pub(crate) struct SendingBody {
     /// The unsent part of a tracked response.
     rest: Bytes,
     transfers: Vec<Transfer>,
-    client: (ResponseLimit, Clock),
-    /// Pending while the client may still reject the rest.
-    rejection_window: Option<BoxFuture<'static, ()>>,
 }
 
 impl SendingBody {
-    pub(crate) fn new(body: Body, unwritten: UnwrittenResponses, client: (ResponseLimit, Clock)) -> Self {
-        Self { body, unwritten, rest: Bytes::new(), transfers: Vec::new(), client, rejection_window: None }
+    pub(crate) fn new(body: Body, unwritten: UnwrittenResponses) -> Self {
+        Self { body, unwritten, rest: Bytes::new(), transfers: Vec::new() }
     }
 }
 
@@ -149,11 +145,7 @@ impl http_body::Body for SendingBody {
     type Error = Status;
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Self { body, unwritten, rest, transfers, client: (response_limit, clock), rejection_window } = &mut *self;
-        if let Some(running) = rejection_window {
-            ready!(running.as_mut().poll(cx));
-            *rejection_window = None;
-        }
+        let Self { body, unwritten, rest, transfers } = &mut *self;
         if !rest.is_empty() {
             let chunk = rest.split_to(rest.len().min(CHUNK_BYTES));
             if rest.is_empty() {
@@ -169,8 +161,6 @@ impl http_body::Body for SendingBody {
                     let mut bytes = unwritten.attach_to(bytes);
                     if !transfers.is_empty() {
                         *rest = bytes.split_off(bytes.len().min(CHUNK_BYTES));
-                        *rejection_window =
-                            Some(Box::pin(response_limit.clone().wait_for_prefix_rejection(clock.clone())));
                     }
                     bytes
                 })

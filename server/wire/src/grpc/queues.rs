@@ -3,6 +3,7 @@
 use kubemq_connectors::Pattern;
 use kubemq_connectors::remote::{ENQUEUE_IN_ORDER, STORE_EVENTS_IN_ORDER};
 use kubemq_node::session::{ResponseLimit, Session};
+use kubemq_node::types::acceptance::SizeCheck;
 use kubemq_proto::kubemq::{
     AckAllQueueMessagesRequest, AckAllQueueMessagesResponse, QueueMessage, QueueMessagesBatchRequest,
     QueueMessagesBatchResponse, ReceiveQueueMessagesRequest, ReceiveQueueMessagesResponse, SendQueueMessageResult,
@@ -19,16 +20,25 @@ use crate::auth::ConnectionInfo;
 /// The header in which a client can declare the largest response that it accepts, in bytes.
 const MAX_RESPONSE_HEADER: &str = "kubemq-largest-answer";
 
-/// The user agents of gRPC libraries, and the setting that lets each one receive more than 4 MB. Libraries without a
-/// setting here have the same default, but their SDKs raise it and send the same user agent.
-const LIBRARIES: [(&str, Option<&str>); 6] = [
-    ("grpc-python", Some("max_receive_size in its configuration (grpc.max_receive_message_length)")),
-    ("tonic/", Some("max_receive_message_size in its configuration (max_decoding_message_size)")),
+/// The user agents of gRPC libraries, the setting that lets each one receive more than 4 MB, and when it checks the
+/// size. Libraries without a setting here have the same default, but their SDKs raise it and send the same user agent.
+const LIBRARIES: [(&str, Option<(&str, SizeCheck)>); 6] = [
+    (
+        "grpc-python",
+        Some(("max_receive_size in its configuration (grpc.max_receive_message_length)", SizeCheck::AtEnd)),
+    ),
+    (
+        "tonic/",
+        Some(("max_receive_message_size in its configuration (max_decoding_message_size)", SizeCheck::AtPrefix)),
+    ),
     ("grpc-go", None),
     ("grpc-java", None),
     ("grpc-node", None),
     ("grpc-dotnet", None),
 ];
+
+/// The headers by which a proxy that terminates HTTP/2 shows itself.
+const PROXY_HEADERS: [&str; 4] = ["x-forwarded-for", "x-forwarded-proto", "forwarded", "via"];
 
 /// Marks a batch that a bridge sends in strict order, with the pattern of its messages.
 #[derive(Clone, Copy)]
@@ -106,7 +116,10 @@ fn response_limit<T>(request: &Request<T>) -> ResponseLimit {
     let mut products = text("user-agent").unwrap_or_default().split(' ');
     let library = products.find_map(|product| LIBRARIES.iter().find(|(name, _)| product.starts_with(name)));
     match library {
-        Some((_, Some(setting))) => ResponseLimit::unless_raised(setting, seen()),
+        Some((_, Some((setting, check)))) => {
+            let is_direct = !PROXY_HEADERS.iter().any(|name| request.metadata().contains_key(*name));
+            ResponseLimit::unless_raised(setting, is_direct.then_some(*check), seen())
+        }
         _ => ResponseLimit::default(),
     }
 }

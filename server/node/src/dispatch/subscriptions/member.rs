@@ -160,7 +160,7 @@ impl Member {
 
     /// Records whether a network client has confirmed events since the last check.
     pub(super) fn check_silence(&self) {
-        let Some(confirmed) = self.arrivals.delivered() else { return };
+        let Some(confirmed) = self.arrivals.arrived() else { return };
         if !self.arrivals.is_over_network() {
             return;
         }

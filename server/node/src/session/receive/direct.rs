@@ -57,7 +57,7 @@ impl Consumer {
                 (!batch.held.is_settled()).then(|| DeferredAck::until_written(batch.held))
             } else if caller.response_limit.may_reject(batch.bytes) {
                 batch.record_traffic(self.client());
-                DeferredAck::begin(&caller.response_limit, batch.bytes, &mut batch.memory, clock)
+                DeferredAck::of_call(&caller.response_limit, batch.bytes, &mut batch.memory, clock)
                     .map(|deferred_ack| deferred_ack.with_messages(batch.held))
             } else {
                 match batch.auto_ack(self.client(), caller.deadline).await {
@@ -79,7 +79,7 @@ impl Consumer {
         let limit = &self.session.caller.response_limit;
         let mut peeked = self.unless_stopped(session.receiver().peek_as(self.client(), self.take_for(fetch))).await?;
         let bytes = peeked.deliveries.iter().map(|delivery| delivery.message.len() as u64).sum();
-        let begin = || DeferredAck::begin(limit, bytes, &mut peeked.memory, &session.runtime().clock);
+        let begin = || DeferredAck::of_call(limit, bytes, &mut peeked.memory, &session.runtime().clock);
         let deferred_ack = limit.may_reject(bytes).then(begin).flatten();
         let messages = decode(self.channel(), peeked.deliveries, &session.gateway.replica().wall_clock())?;
         Ok(Received { messages, expired: peeked.expired, memory: peeked.memory, deferred_ack })

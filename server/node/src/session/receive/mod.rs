@@ -7,6 +7,7 @@
 
 pub(crate) mod batching;
 pub(super) mod consumer;
+pub(super) mod deferred_ack;
 pub(super) mod delivery;
 pub(super) mod direct;
 pub(super) mod entry_reader;

@@ -2,7 +2,7 @@
 //!
 //! gRPC libraries reject responses above a limit that they do not tell the server. Most default to 4 MB. A client may
 //! declare its limit. If it does not and uses such a library, the node probes for the limit: it delivers messages over
-//! 4 MB one at a time, and auto-acks each only after the client has had time to reject it. A rejected message stays in
+//! 4 MB one at a time, and [defers](super::deferred_ack) the auto-ack of each. A rejected message stays in
 //! the queue. From then on the connection receives only smaller messages, and a periodic error about the large one.
 //!
 //! Some libraries read the whole response and then end the stream with a reason. Others cancel the stream as soon as
@@ -16,22 +16,20 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
-use kubemq_runtime::{Clock, Instant};
+use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
 use super::Receiver;
 use super::direct::RESPONSE_OVERHEAD_BYTES;
-use crate::session::{Error, Gateway, Held, MemoryReservation, Submitted};
+use crate::session::{Error, Gateway, MemoryReservation};
+use crate::types::acceptance::{LargeResponse, SizeCheck};
 use crate::types::connection::Connection;
 use crate::types::response_budget::TransferWatcher;
 
 /// The response size that every library accepts.
 pub const SAFE_RESPONSE_BYTES: u64 = 4 * 1024 * 1024;
-/// How long a client may take to reject a response after reading it.
-const REJECTION_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a client may take to reject a response after reading its length prefix.
-const PREFIX_REJECTION_TIMEOUT: Duration = Duration::from_millis(20);
+/// How long the transfer of a response may take to end after its stream has ended.
+const TRANSFER_END_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a connection gets an error about oversized messages in one queue.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The maximum number of queues that are reported to a connection per interval.
@@ -54,6 +52,8 @@ struct Limit {
     declared: Option<u64>,
     /// The client setting that raises the limit.
     setting: &'static str,
+    /// When the client's library checks the size. `None` behind a proxy, whose flow control is all that the node sees.
+    check: Option<SizeCheck>,
 }
 
 /// The sizes of the responses that a client accepted and rejected on one connection. Clones share the state.
@@ -98,7 +98,15 @@ impl ObservedSizes {
         should_report
     }
 
-    fn record_rejection(&self, bytes: u64) {
+    pub(super) fn connection(&self) -> &Connection {
+        &self.0.connection
+    }
+
+    pub(super) fn record_acceptance(&self, bytes: u64) {
+        self.0.max_accepted.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    pub(super) fn record_rejection(&self, bytes: u64) {
         self.0.inherited_until.store(0, Ordering::Relaxed);
         let if_smaller = |known: u64| (known == 0 || bytes < known).then_some(bytes);
         self.0.min_rejected.fetch_update(Ordering::Relaxed, Ordering::Relaxed, if_smaller).ok();
@@ -132,13 +140,15 @@ impl ResponseLimit {
             observed,
             declared: Some(bytes.saturating_sub(RESPONSE_OVERHEAD_BYTES)),
             setting: "the limit that the client declares",
+            check: Some(SizeCheck::AtEnd),
         }))
     }
 
     /// Returns the limit of a client whose library rejects responses over 4 MB unless the given setting is raised.
+    /// `check` is `None` if a proxy stands between the library and the node.
     #[must_use]
-    pub fn unless_raised(setting: &'static str, observed: ObservedSizes) -> Self {
-        Self(Some(Limit { observed, declared: None, setting }))
+    pub fn unless_raised(setting: &'static str, check: Option<SizeCheck>, observed: ObservedSizes) -> Self {
+        Self(Some(Limit { observed, declared: None, setting, check }))
     }
 
     /// Returns whether the client has a limit.
@@ -154,12 +164,19 @@ impl ResponseLimit {
         }
     }
 
-    /// Waits until the client, which was sent the beginning of a response, has had time to reject the rest.
-    pub async fn wait_for_prefix_rejection(self, clock: Clock) {
-        let Some(Limit { observed, .. }) = self.0 else { return };
-        // If the client is this slow, send the rest anyway.
-        clock.timeout(REJECTION_TIMEOUT, observed.0.connection.wait_until_read()).await.ok();
-        clock.sleep(PREFIX_REJECTION_TIMEOUT).await;
+    /// Returns what is known about the responses on the client's connection, if the client has a limit.
+    pub(super) fn observed(&self) -> Option<&ObservedSizes> {
+        self.0.as_ref().map(|limit| &limit.observed)
+    }
+
+    /// Returns the evidence to wait for before an encoded response of this size counts as received. Returns `None` if
+    /// the client accepts that size anyway, or if a proxy hides the evidence.
+    #[inline]
+    pub(in crate::session) fn needs_evidence(&self, bytes: u64) -> Option<LargeResponse> {
+        let Limit { declared, check, .. } = self.0.as_ref()?;
+        let max = declared.map_or(SAFE_RESPONSE_BYTES, |declared| declared + RESPONSE_OVERHEAD_BYTES);
+
+        Some(LargeResponse { bytes, check: (*check)? }).filter(|_| bytes > max)
     }
 
     /// Returns how many bytes of messages the client is known to accept in one response.
@@ -196,87 +213,6 @@ impl OversizeWatch {
     pub fn start(limit: &ResponseLimit, client: &str, bytes: u64, memory: &mut MemoryReservation) -> Option<Self> {
         let watch = || Self { client: client.to_owned(), bytes, transferred: memory.watch() };
         limit.may_reject(bytes).then(watch)
-    }
-}
-
-/// An auto-ack that is deferred because the client may reject the response as too large.
-///
-/// If it is dropped before the ack, the response counts as rejected and the messages return to their queue.
-pub struct DeferredAck {
-    observed: ObservedSizes,
-    bytes: u64,
-    held: Option<Held>,
-    /// Completes once the client has had time to reject the response. Yields whether the client read all of it.
-    read_by_client: BoxFuture<'static, bool>,
-}
-
-impl DeferredAck {
-    /// Starts a deferred ack for a response with `bytes` of messages. The memory reservation must stay with the
-    /// response until it is written. Returns `None` for a client without a limit.
-    pub fn begin(limit: &ResponseLimit, bytes: u64, memory: &mut MemoryReservation, clock: &Clock) -> Option<Self> {
-        let observed = limit.0.as_ref()?.observed.clone();
-        let mut transferred = memory.watch();
-        let clock = clock.clone();
-        let sizes = observed.clone();
-        let read_by_client = Box::pin(async move {
-            let is_complete = transferred.is_complete().await;
-            if is_complete {
-                transferred.end().await;
-                sizes.0.connection.wait_until_read().await;
-                clock.sleep(REJECTION_TIMEOUT).await;
-            }
-            is_complete
-        });
-        Some(Self { observed, bytes, held: None, read_by_client })
-    }
-
-    /// Returns a deferred ack for a transport that reports when the response is written, and then calls
-    /// [`DeferredAck::settle`].
-    pub(super) fn until_written(held: Held) -> Self {
-        Self {
-            observed: ObservedSizes::default(),
-            bytes: 0,
-            held: Some(held),
-            read_by_client: Box::pin(std::future::ready(true)),
-        }
-    }
-
-    /// Sets the messages to acknowledge unless the client rejects the response.
-    #[must_use]
-    pub fn with_messages(mut self, held: Held) -> Self {
-        self.held = Some(held);
-        self
-    }
-
-    /// Waits until the client has had time to reject the response, and returns whether it read all of it. Cancel safe.
-    pub async fn is_read(&mut self) -> bool {
-        (&mut self.read_by_client).await
-    }
-
-    /// Acknowledges the messages, because the client has the response.
-    pub fn settle(mut self) -> Option<Submitted> {
-        self.observed.0.max_accepted.fetch_max(std::mem::take(&mut self.bytes), Ordering::Relaxed);
-        let mut held = self.held.take()?;
-        let sequences: Vec<u64> = held.unsettled().collect();
-        Some(held.ack(&sequences))
-    }
-
-    /// Gives the client time to reject the response, and acknowledges the messages if it does not.
-    pub async fn resolve(mut self) {
-        if self.is_read().await
-            && let Some(settled) = self.settle()
-        {
-            // If the ack fails, the messages are redelivered.
-            settled.await.ok();
-        }
-    }
-}
-
-impl Drop for DeferredAck {
-    fn drop(&mut self) {
-        if self.bytes > 0 {
-            self.observed.record_rejection(self.bytes);
-        }
     }
 }
 
@@ -326,7 +262,7 @@ impl Receiver<'_> {
             return false;
         };
         let clock = &self.session.runtime().clock;
-        let is_complete = clock.timeout(REJECTION_TIMEOUT, watch.transferred.is_complete()).await.unwrap_or(true);
+        let is_complete = clock.timeout(TRANSFER_END_TIMEOUT, watch.transferred.is_complete()).await.unwrap_or(true);
         let is_explicit = observed.take_reset();
         if is_complete && !is_explicit {
             return false;

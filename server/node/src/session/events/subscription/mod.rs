@@ -26,7 +26,7 @@ use crate::policy::filter::{Fields, Filter};
 use crate::replication::reads::events::ReadPlan;
 use crate::session::permit::Permit;
 use crate::session::traces::SubscriptionTracer;
-use crate::session::{Encoded, Error, Gateway, Unavailable};
+use crate::session::{Encoded, Error, Gateway, ResponseLimit, Unavailable};
 use crate::status::traffic::TrafficRow;
 use crate::types::connection::Connection;
 use crate::types::response_budget::SMALL_RESPONSE_BYTES;
@@ -57,6 +57,7 @@ pub struct StoredSubscription {
     key: SubscriptionKey,
     member: Arc<Member>,
     connection: Connection,
+    response_limit: ResponseLimit,
     reading: Option<BoxFuture<'static, ReadOutcome>>,
     /// Packed events that are assigned to the member, but were more than the last read had estimated.
     unread: Option<Box<Assignment>>,
@@ -113,6 +114,10 @@ impl StoredSubscription {
         let StoredEvent { sequence, time, wall_time, event } = event?;
         let time = wall_time.map_or_else(|| self.gateway.replica().past_wall_time(time), NonZeroU64::get);
         let frame = Frame::stored_event(&self.key.channel, time, sequence, event.unwrap_or_default());
+        if let Some(large) = self.response_limit.needs_evidence(frame.len() as u64) {
+            self.member.arrivals.record_large_event(self.member.taken().0 - 1, large);
+        }
+
         self.uncounted = (self.uncounted.0 + 1, self.uncounted.1 + frame.len() as u64);
         if let Some(tracer) = &self.tracer {
             tracer.delivered(&frame);

@@ -286,6 +286,7 @@ impl<'a> StoredEvents<'a> {
                     key,
                     member,
                     connection,
+                    response_limit: self.session.caller.response_limit.clone(),
                     reading: None,
                     unread: None,
                     read_error: None,
