@@ -349,7 +349,12 @@ impl Server {
         self.signal("-TERM");
     }
 
-    fn signal(&self, name: &str) {
+    /// Sends a signal, given as an option of `kill`.
+    ///
+    /// # Panics
+    ///
+    /// Panics if no process is running.
+    pub fn signal(&self, name: &str) {
         let sent = Command::new("kill").args([name, &self.id().to_string()]).status();
         assert!(sent.is_ok_and(|status| status.success()), "could not send {name}");
     }

@@ -2,7 +2,10 @@
 //! connections and lets new ones fail, so that clients try their next address. Operators still reach it, and it recovers by itself. `kafka/cluster.rs` tests the Kafka port.
 
 use std::io::ErrorKind;
+use std::pin::pin;
+use std::time::Duration;
 
+use kubemq_proto::kubemq::QueuesUpstreamRequest;
 use kubemq_proto::strings::Rejection;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{get, message, receive_request};
@@ -282,4 +285,41 @@ async fn a_node_without_its_policy_leaves_its_clients_and_the_leadership_to_anot
     cluster.nodes[0].wait_for_log("this node is out of service").await;
     wait_for_finding(&cluster.nodes[2], "unhealthy_node", "its token keys or its policy").await;
     cluster.nodes[2].wait_for_queue("work", &["stored"]).await;
+}
+
+#[tokio::test]
+async fn a_followers_own_stall_does_not_count_against_a_send_that_waits_for_the_leader() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let follower = &cluster.nodes[(leader + 1) % 3];
+    let client = Client::connect(&follower.grpc()).await;
+    let mut stream = client.upstream().await;
+    client.fill("q", ["before"]).await;
+
+    // The follower notices its stall, and then waits for a leader that does not respond.
+    let stall = async || {
+        follower.freeze(Duration::from_secs(2)).await;
+        follower.wait_for_log("this node stalled").await;
+    };
+    let mut sends = pin!(async {
+        let request = QueuesUpstreamRequest { request_id: "r".into(), messages: vec![message("q", "on a stream")] };
+        stream.send(request).await;
+        tokio::join!(client.send(message("q", "unary")), stream.next())
+    });
+    let is_waiting = async || (follower.metric("kubemq_stream_unanswered_requests") == 1.0).then_some(());
+    let without_leader = async {
+        stall().await;
+        tokio::select! {
+            early = &mut sends => panic!("a send ended without a leader: {early:?}"),
+            () = wait_until("the sends to wait", WAIT_TIMEOUT, is_waiting) => {}
+        }
+        follower.signal("-STOP");
+    };
+    let other = &cluster.nodes[(leader + 2) % 3];
+    other.freeze_during(cluster.nodes[leader].freeze_during(without_leader)).await;
+
+    // This stall outlasts the ten seconds for which a call waits for a leader.
+    follower.freeze(Duration::from_secs(11)).await;
+    let (unary, streamed) = sends.await;
+    assert_eq!([unary.error.as_str(), streamed.results[0].error.as_str()], ["", ""]);
 }

@@ -23,6 +23,7 @@ use self::service::{Observation, ServiceRule};
 use self::warnings::Warnings;
 use crate::membership::Membership;
 use crate::replication::replica::Replica;
+use crate::replication::stalls::STALL_THRESHOLD;
 use crate::status::health::{ClusterHealth, HealthReport};
 use crate::status::service::{Outage, ServiceState};
 
@@ -54,7 +55,9 @@ pub(crate) async fn monitor(replica: Replica, membership: Option<Membership>, st
         handover: None,
     };
     loop {
+        let started_at = monitor.replica.runtime().clock.now();
         monitor.peers.run_for(CHECK_INTERVAL).await;
+        monitor.service.has_stalled = monitor.replica.runtime().clock.now().since(started_at) >= STALL_THRESHOLD;
         monitor.check();
     }
 }

@@ -36,6 +36,8 @@ pub(super) struct Observation<'a> {
 /// Tracks for how long each fault has lasted without interruption.
 #[derive(Default)]
 pub(super) struct ServiceRule {
+    /// Whether this process stalled just before the check. It cannot have heard from a leader then.
+    pub(super) has_stalled: bool,
     has_had_leader: bool,
     /// The time since the node last worked with a leader.
     failover_for: Duration,
@@ -57,7 +59,7 @@ impl ServiceRule {
         // A node that lags would make its clients wait for what the other nodes already have.
         let lags = health.leader_report().is_some_and(|leader| leader.lagging.contains(&node));
         let is_catching_up = self.has_had_leader && reaches_leader && !has_leader && !lags;
-        if !is_catching_up {
+        if !is_catching_up && (has_leader || !self.has_stalled) {
             self.leaderless_for = extend(self.leaderless_for, !has_leader);
         }
 
@@ -155,6 +157,17 @@ mod tests {
         assert_eq!(after(false, OUT_OF_SERVICE_TIMEOUT - FAILOVER_TIMEOUT - CHECK_INTERVAL), ServiceState::Leaderless);
         assert_eq!(after(false, CHECK_INTERVAL), ServiceState::OutOfService(Outage::NoLeader));
         assert_eq!(after(true, CHECK_INTERVAL), ServiceState::Serving);
+    }
+
+    #[test]
+    fn checks_that_follow_a_stall_do_not_take_a_node_out_of_service() {
+        let health = &cluster(|_| HealthReport::default());
+        let seen =
+            |has_leader| Observation { node: 2, health, has_leader, reaches_leader: has_leader, is_removed: false };
+        let mut rule = ServiceRule { has_stalled: true, ..ServiceRule::default() };
+
+        observe(&mut rule, &seen(true), CHECK_INTERVAL);
+        assert_eq!(observe(&mut rule, &seen(false), 2 * OUT_OF_SERVICE_TIMEOUT), ServiceState::CatchingUp);
     }
 
     fn after_a_failover(health: &ClusterHealth, election: Duration, catch_up: Duration) -> ServiceState {

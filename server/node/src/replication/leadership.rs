@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::leader::{Leader, LeaderConnection, Local, Remote};
 use super::outbox::Outbox;
 use super::replica::Unavailable;
+use super::stalls::run_without_stall;
 use crate::dispatch::SharedState;
 use crate::links::followers::CLAIM_TIMEOUT;
 use crate::links::message::{Claims, Notification};
@@ -20,7 +21,7 @@ use crate::links::requests::Register;
 use crate::links::{FollowerRegistry, Link, Links};
 use crate::status::service::{Outage, ServiceState};
 
-/// How long a call waits for a leader before it fails.
+/// How long a call waits for a leader before it fails. The time starts again after a stall of this process.
 pub const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The backoff before leadership is checked again.
 pub(crate) const LEADER_RETRY_BACKOFF: Duration = Duration::from_millis(2);
@@ -141,7 +142,7 @@ impl Leadership {
         // come from this process, and wait so that their retries do not spin.
         let was_in_service = !matches!(self.service(), ServiceState::OutOfService(_));
         let timeout = async {
-            self.clock.sleep(LEADER_TIMEOUT).await;
+            run_without_stall(&self.clock, LEADER_TIMEOUT).await;
             self.service.subscribe().wait_for(|service| *service != ServiceState::CatchingUp).await.ok();
         };
 
@@ -216,18 +217,20 @@ impl Leadership {
     pub async fn barrier(&self) -> Result<(), Unavailable> {
         self.available().await?;
 
-        let clock = &self.clock;
-        let deadline = clock.now() + LEADER_TIMEOUT;
-        loop {
-            let passed = clock.timeout_at(deadline, self.raft.read_barrier()).await;
-            let Err(error) = passed.map_err(|_| self.why_unavailable())? else { return Ok(()) };
-            tracing::debug!(%error, "read barrier failed");
-            if clock.now() >= deadline {
-                return Err(self.why_unavailable());
+        let confirming = async {
+            while let Err(error) = self.raft.read_barrier().await {
+                tracing::debug!(%error, "read barrier failed");
+                // The leader is lost, but this node has not noticed yet.
+                self.clock.sleep(LEADER_RETRY_BACKOFF).await;
+                self.available().await?;
             }
-            // The leader is lost, but this node has not noticed yet.
-            clock.sleep(LEADER_RETRY_BACKOFF).await;
-            self.available().await?;
+            Ok(())
+        };
+
+        tokio::select! {
+            biased;
+            confirmed = confirming => confirmed,
+            () = run_without_stall(&self.clock, LEADER_TIMEOUT) => Err(self.why_unavailable()),
         }
     }
 
@@ -344,6 +347,8 @@ impl Leadership {
             biased;
             () = remote.wait_for_stall() => {
                 tracing::info!(leader = routing.links.name_of(leader), "this node stalled; reconnecting to the leader");
+                // Otherwise the next batch would go to this node itself, and its rejection would cause another reconnect.
+                outbox.close();
             }
             () = following => {}
         }

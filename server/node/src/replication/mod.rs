@@ -11,3 +11,4 @@ pub(crate) mod machine;
 pub(crate) mod outbox;
 pub mod reads;
 pub mod replica;
+pub(crate) mod stalls;

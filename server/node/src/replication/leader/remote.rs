@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{ChannelId, Operation, State};
@@ -24,11 +23,7 @@ use crate::links::requests::{AwaitArrival, Flush, PeekQueue, PreparePurge};
 use crate::links::{Link, PollInbox};
 use crate::replication::leadership::LEADER_RETRY_BACKOFF;
 use crate::replication::replica::Unavailable;
-
-/// The stall detector: how often this node records that it is running, and the gap that counts as a stall. After such a
-/// gap the cluster may have continued without it and redelivered the messages reserved for its consumers.
-const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-const STALL_THRESHOLD: Duration = Duration::from_millis(1500);
+use crate::replication::stalls::{STALL_CHECK_INTERVAL, STALL_THRESHOLD};
 
 /// See the module documentation.
 pub(crate) struct Remote {
@@ -48,8 +43,8 @@ impl Remote {
         Self { last_tick: Mutex::new(clock.now()), link, shared_state, clock, node, is_deposed: Arc::default() }
     }
 
-    /// Completes when this process has stalled, because it was stopped or its machine was suspended. Nothing is
-    /// delivered after that.
+    /// Completes when this process has stalled. Nothing is delivered after that, because the cluster may have continued
+    /// without it and redelivered the messages reserved for its consumers.
     pub(crate) async fn wait_for_stall(&self) {
         while !self.has_stalled() {
             *self.last_tick.lock() = self.clock.now();

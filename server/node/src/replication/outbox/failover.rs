@@ -11,6 +11,7 @@ use kubemq_runtime::sync::oneshot;
 use super::{LeaderScope, Outbox, OutboxInner, Submission, SubmitResult, Unconfirmed};
 use crate::replication::leadership::LEADER_TIMEOUT;
 use crate::replication::replica::Unavailable;
+use crate::replication::stalls::{STALL_CHECK_INTERVAL, STALL_THRESHOLD};
 
 /// The maximum random increase from one epoch to the next. A `u64` holds as many such steps.
 const MAX_EPOCH_STEP: u64 = 1 << 32;
@@ -70,15 +71,11 @@ impl Outbox {
 
     /// Restarts the timeouts for finding a leader, because there is one and this node is catching up with it.
     pub(crate) fn restart_timeouts(&self) {
-        let deadline = Some(self.clock.now() + LEADER_TIMEOUT);
-        let mut inner = self.inner.lock();
-
-        inner.unconfirmed.iter_mut().for_each(|batch| batch.deadline = batch.deadline.and(deadline));
-        inner.pending.iter_mut().for_each(|waiting| waiting.deadline = waiting.deadline.and(deadline));
+        self.inner.lock().restart_timeouts(self.clock.now());
     }
 
-    /// Fails the submissions that timed out waiting for a leader. Returns the next deadline, or `None` if there is a
-    /// leader or nothing is waiting.
+    /// Fails the submissions that timed out waiting for a leader. Returns when to call this again, or `None` if there is
+    /// a leader or nothing is waiting.
     pub(super) fn expire_waiting(&self) -> Option<Instant> {
         let now = self.clock.now();
         let (not_done, unknown, next) = {
@@ -86,6 +83,10 @@ impl Outbox {
             if inner.is_open {
                 return None;
             }
+            if now.since(std::mem::replace(&mut inner.checked_at, now)) >= STALL_THRESHOLD {
+                inner.restart_timeouts(now);
+            }
+
             let not_done = inner.take_pending(|waiting| waiting.deadline.is_some_and(|deadline| deadline <= now));
             let is_expired = inner.unconfirmed.front().is_some_and(|batch| batch.deadline.is_some_and(|it| it <= now));
             // Abandon all of them. They have the same deadline, and a batch that follows an abandoned one would not be
@@ -99,7 +100,7 @@ impl Outbox {
         fail_all(not_done, &Unavailable::NotLeader);
         fail_all(unknown.into_iter().flat_map(|batch| batch.waiting), &Unavailable::Unknown);
         self.notify_capacity();
-        next
+        next.map(|next| next.min(now + STALL_CHECK_INTERVAL))
     }
 
     /// Fails the submissions that are waiting, because their clients are being sent to other nodes. They would otherwise
@@ -188,6 +189,13 @@ fn fail_all(waiting: impl IntoIterator<Item = (usize, oneshot::Sender<SubmitResu
 }
 
 impl OutboxInner {
+    fn restart_timeouts(&mut self, now: Instant) {
+        let deadline = Some(now + LEADER_TIMEOUT);
+
+        self.unconfirmed.iter_mut().for_each(|batch| batch.deadline = batch.deadline.and(deadline));
+        self.pending.iter_mut().for_each(|waiting| waiting.deadline = waiting.deadline.and(deadline));
+    }
+
     /// Returns whether this epoch can continue after the state's last batch, whose epoch and number are `known`.
     fn can_continue(&self, known: Option<(u64, u64)>) -> bool {
         let Some(epoch) = self.epoch.filter(|_| !self.needs_new_epoch) else { return false };

@@ -118,6 +118,8 @@ struct OutboxInner {
     sent: usize,
     /// Messages whose settlements were abandoned since the list was last taken.
     unsettled: Vec<(ChannelId, Sequences)>,
+    /// When the timeouts for finding a leader were last checked.
+    checked_at: Instant,
     /// The commit latency: that of the fastest recent small batch.
     commit_latency: Duration,
     /// The number of consecutive single-operation batches; see [`SINGLE_SENDER_BATCHES`].
