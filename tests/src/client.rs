@@ -1,6 +1,7 @@
 //! A gRPC client for tests: short helper calls that fail the test on a transport error, and streams that wait for
 //! responses with a timeout.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status, Streaming};
 
+use crate::across_nodes::Receivers;
 use crate::wait::{WAIT_TIMEOUT, now, timeout};
 
 /// The client id that tests use to send and receive.
@@ -35,6 +37,8 @@ pub struct Client {
     channel: Channel,
     /// The generated client, for calls that have no helper here.
     pub api: KubemqClient<Channel>,
+    /// Set if the client receives through other nodes than it sends through.
+    pub(crate) receivers: Option<Arc<Receivers>>,
 }
 
 impl Client {
@@ -70,7 +74,12 @@ impl Client {
     pub fn from_channel(channel: Channel) -> Self {
         let api = KubemqClient::new(channel.clone());
         let api = api.max_decoding_message_size(MAX_MESSAGE_BYTES).max_encoding_message_size(MAX_MESSAGE_BYTES);
-        Self { channel, api }
+        Self { channel, api, receivers: None }
+    }
+
+    /// Returns the generated client for a call that receives, as a member of `group` unless that is empty.
+    pub(crate) fn receiver(&self, group: &str) -> KubemqClient<Channel> {
+        self.receivers.as_ref().map_or_else(|| self.api.clone(), |receivers| receivers.connection(group))
     }
 
     /// Returns the connection, for raw calls.
@@ -122,7 +131,7 @@ impl Client {
 
     /// Sends the given receive request.
     pub async fn receive_with(&self, request: ReceiveQueueMessagesRequest) -> ReceiveQueueMessagesResponse {
-        expect_ok("ReceiveQueueMessages", Box::pin(self.api.clone().receive_queue_messages(request))).await
+        expect_ok("ReceiveQueueMessages", Box::pin(self.receiver("").receive_queue_messages(request))).await
     }
 
     /// Receives exactly `count` messages in one call.
@@ -156,7 +165,7 @@ impl Client {
             channel: channel.into(),
             wait_time_seconds: wait,
         };
-        expect_ok("AckAllQueueMessages", Box::pin(self.api.clone().ack_all_queue_messages(request))).await
+        expect_ok("AckAllQueueMessages", Box::pin(self.receiver("").ack_all_queue_messages(request))).await
     }
 
     /// Returns the statistics of the queues in `names`.
@@ -220,7 +229,7 @@ impl Client {
     /// Returns the server's error status.
     pub async fn try_stream(&self) -> Result<LegacyStream, Status> {
         let (requests, receiver) = mpsc::channel(64);
-        let mut api = self.api.clone();
+        let mut api = self.receiver("");
         let responses = Box::pin(api.stream_queue_message(ReceiverStream::new(receiver))).await?.into_inner();
         Ok(Duplex::new(requests, responses))
     }
@@ -262,7 +271,7 @@ impl Client {
     /// Returns the server's error status.
     pub async fn try_downstream(&self) -> Result<Downstream, Status> {
         let (requests, receiver) = mpsc::channel(64);
-        let mut api = self.api.clone();
+        let mut api = self.receiver("");
         let responses = Box::pin(api.queues_downstream(ReceiverStream::new(receiver))).await?.into_inner();
         Ok(Duplex::new(requests, responses))
     }

@@ -11,6 +11,7 @@
     reason = "the harness fails the calling test by panicking with a description of the failure"
 )]
 
+pub mod across_nodes;
 pub mod api;
 pub mod checker;
 pub mod client;
@@ -48,8 +49,12 @@ pub use client::{Client, Duplex, get, message, settle};
 pub use process::{Options, Server};
 pub use wait::{now, sleep, wait_until};
 
-/// Starts a server with default options, and connects to it.
+/// Starts a server with default options, and connects to it. See [`across_nodes`] for running a test on a cluster instead.
 pub async fn connected() -> (Server, Client) {
+    if across_nodes::is_requested() {
+        return Box::pin(across_nodes::connected()).await;
+    }
+
     let server = Server::start().await;
     let client = Client::connect(&server.grpc()).await;
     (server, client)

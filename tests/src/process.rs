@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
+use crate::cluster::Cluster;
 use crate::http::http_get;
 use crate::wait::{WAIT_TIMEOUT, now, sleep, wait_until};
 
@@ -58,6 +59,8 @@ pub struct Server {
     /// Sockets that reserve the ports while no process is running.
     _reserved_ports: [TcpSocket; 3],
     starts: usize,
+    /// The rest of its cluster, if the test knows only this node.
+    pub(crate) other_nodes: Option<Box<Cluster>>,
 }
 
 /// Returns the path of the binary under test: `KUBEMQ_BIN`, or the one built next to the tests.
@@ -155,6 +158,7 @@ impl Server {
             rest_port,
             _reserved_ports: [grpc, http, rest],
             starts: 0,
+            other_nodes: None,
         }
     }
 

@@ -196,7 +196,7 @@ impl Client {
     ///
     /// Panics if the call times out.
     pub async fn try_events(&self, subscribe: Subscribe) -> Result<PubSubSubscription<EventReceive>, Status> {
-        let mut api = self.api.clone();
+        let mut api = self.receiver(&subscribe.group);
         let response = timeout(WAIT_TIMEOUT, Box::pin(api.subscribe_to_events(subscribe)))
             .await
             .expect("a response before the timeout");
@@ -223,7 +223,7 @@ impl Client {
     ///
     /// Panics if the call times out.
     pub async fn try_requests(&self, subscribe: Subscribe) -> Result<PubSubSubscription<Request>, Status> {
-        let mut api = self.api.clone();
+        let mut api = self.receiver(&subscribe.group);
         let response = timeout(WAIT_TIMEOUT, Box::pin(api.subscribe_to_requests(subscribe)))
             .await
             .expect("a response before the timeout");
@@ -256,7 +256,7 @@ impl Client {
     ///
     /// Panics if the call times out.
     pub async fn send_response(&self, response: Response) -> Result<(), Status> {
-        let mut api = self.api.clone();
+        let mut api = self.receiver("");
         let result =
             timeout(WAIT_TIMEOUT, Box::pin(api.send_response(response))).await.expect("a response before the timeout");
         result.map(|_| ())
@@ -280,7 +280,7 @@ impl Client {
         let responder = tasks.spawn("responder", OnFailure::Log, async move {
             while let Ok(Some(request)) = subscription.0.message().await {
                 // Ignore errors: the requester notices a missing response.
-                client.api.clone().send_response(handler(request)).await.ok();
+                client.receiver("").send_response(handler(request)).await.ok();
             }
         });
         responder.abort_on_drop()

@@ -113,7 +113,7 @@ impl Client {
     ///
     /// Panics if the call times out.
     pub async fn try_read(&self, subscribe: Subscribe) -> Result<StoreSubscription, Status> {
-        let mut api = self.api.clone();
+        let mut api = self.receiver(&subscribe.group);
         let events = timeout(WAIT_TIMEOUT, Box::pin(api.subscribe_to_events(subscribe)))
             .await
             .expect("a response before the timeout")?;

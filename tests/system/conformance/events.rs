@@ -173,6 +173,10 @@ async fn e_14_every_subscriber_gets_every_event_in_order() {
     }
 }
 
+async fn three_members(client: &Client, channel: &str, group: &str) -> [PubSubSubscription<EventReceive>; 3] {
+    [client.events(channel, group).await, client.events(channel, group).await, client.events(channel, group).await]
+}
+
 /// Waits until all events have arrived and returns those that each group member received.
 async fn collect_group_events(members: &mut [PubSubSubscription<EventReceive>], count: usize) -> Vec<Vec<String>> {
     let mut all = Vec::new();
@@ -190,7 +194,7 @@ async fn collect_group_events(members: &mut [PubSubSubscription<EventReceive>], 
 #[tokio::test]
 async fn e_15_group_members_share_events() {
     let (_server, client) = connected().await;
-    let mut members = [client.events("e-15", "g").await, client.events("e-15", "g").await];
+    let mut members = three_members(&client, "e-15", "g").await;
     let stream = client.events_stream().await;
     for number in numbers(1000) {
         stream.send(event("e-15", number)).await;
@@ -202,8 +206,8 @@ async fn e_15_group_members_share_events() {
 #[tokio::test]
 async fn e_16_each_group_and_each_ungrouped_subscriber_gets_a_copy() {
     let (_server, client) = connected().await;
-    let mut first = [client.events("e-16", "g1").await, client.events("e-16", "g1").await];
-    let mut second = [client.events("e-16", "g2").await, client.events("e-16", "g2").await];
+    let mut first = three_members(&client, "e-16", "g1").await;
+    let mut second = three_members(&client, "e-16", "g2").await;
     let mut single = client.events("e-16", "").await;
     client.publish("e-16", numbers(50)).await;
     assert_eq!(texts(&single.take(50).await), numbers(50));

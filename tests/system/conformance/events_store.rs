@@ -286,12 +286,12 @@ async fn s_22_group_resumes_at_its_offset_with_different_members() {
 
 /// Stores `count` events and returns those that each member received. Any duplicate would arrive soon after the last
 /// event.
-async fn store_and_collect(
+async fn store_and_collect<const MEMBERS: usize>(
     client: &Client,
     channel: &str,
-    members: [StoreSubscription; 2],
+    mut members: [StoreSubscription; MEMBERS],
     count: u64,
-) -> [Vec<EventReceive>; 2] {
+) -> [Vec<EventReceive>; MEMBERS] {
     let left = Cell::new(count);
     let take = async |subscription: &mut StoreSubscription| {
         let mut events = Vec::new();
@@ -304,11 +304,11 @@ async fn store_and_collect(
             }
         }
     };
-    // Both members stay until the end, because events in flight to a member that leaves go to the other one.
-    let [mut one, mut two] = members;
-    let sharing = async { tokio::join!(client.store(channel, 1..=count), take(&mut one), take(&mut two)) };
-    let ((), one, two) = timeout(WAIT_TIMEOUT, sharing).await.unwrap();
-    [one, two]
+    // All members stay until the end, because events in flight to a member that leaves go to the others.
+    let taking = futures_util::future::join_all(members.iter_mut().map(&take));
+    let sharing = async { tokio::join!(client.store(channel, 1..=count), taking) };
+    let ((), shares) = timeout(WAIT_TIMEOUT, sharing).await.unwrap();
+    shares.try_into().unwrap()
 }
 
 fn assert_shared(taken: &[Vec<EventReceive>], count: u64) {
@@ -325,10 +325,10 @@ fn assert_shared(taken: &[Vec<EventReceive>], count: u64) {
 async fn s_23_each_event_goes_to_one_member_of_a_group() {
     let (_server, client) = connected().await;
     let member = |client: &str| in_group(from_first("s-23", client), "g");
-    let members = [client.read(member("c1")).await, client.read(member("c2")).await];
-    let [one, two] = store_and_collect(&client, "s-23", members, 100).await;
-    assert!(!one.is_empty() && !two.is_empty(), "{} and {}", one.len(), two.len());
-    assert_shared(&[one, two], 100);
+    let members = [client.read(member("c1")).await, client.read(member("c2")).await, client.read(member("c3")).await];
+    let shares = store_and_collect(&client, "s-23", members, 100).await;
+    assert!(shares.iter().all(|share| !share.is_empty()), "{:?}", shares.each_ref().map(Vec::len));
+    assert_shared(&shares, 100);
 }
 
 #[tokio::test]

@@ -251,13 +251,17 @@ fn counting(name: &'static str) -> (Arc<AtomicU32>, impl FnMut(Request) -> Respo
 #[tokio::test]
 async fn c_18_group_members_share_requests() {
     let (_server, client) = connected().await;
-    let ((one, first), (two, second)) = (counting("1"), counting("2"));
-    let _members =
-        [client.respond(Queries, "c-18", "g", first).await, client.respond(Queries, "c-18", "g", second).await];
+    let mut counters = Vec::new();
+    let mut members = Vec::new();
+    for name in ["1", "2", "3"] {
+        let (count, handler) = counting(name);
+        counters.push(count);
+        members.push(client.respond(Queries, "c-18", "g", handler).await);
+    }
     for _ in 0..200 {
         assert!(client.send_request(request(Query, "c-18", "b", LONG_TIMEOUT_MS)).await.unwrap().executed);
     }
-    let counts = [one.load(Ordering::Relaxed), two.load(Ordering::Relaxed)];
+    let counts: Vec<u32> = counters.iter().map(|count| count.load(Ordering::Relaxed)).collect();
     assert_eq!(counts.iter().sum::<u32>(), 200);
     assert!(counts.iter().all(|count| *count > 0), "{counts:?}");
 }
