@@ -1,6 +1,7 @@
 //! Wraps openraft in an interface that hides its type parameters.
 
 mod campaign;
+mod cut_off;
 mod heartbeats;
 mod voting;
 

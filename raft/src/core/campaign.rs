@@ -16,10 +16,10 @@ use super::Core;
 use crate::elections::election_state::Schedule;
 use crate::types::{NO_NODE, Types, Vote};
 
-/// After the leader's exit, the voters start this far apart, the highest id first. Two candidates in one term do not
+/// After the leader's loss, the voters start this far apart, the highest id first. Two candidates in one term do not
 /// split the vote, because the higher id wins, but they cost one more flush.
 const TURN_INTERVAL: Duration = Duration::from_millis(5);
-/// After the leader's exit, the min time between two rounds. A round fails if the others have not seen the exit yet.
+/// After the leader's loss, the min time between two rounds. A round fails if the others have not noticed it yet.
 const MIN_ROUND_INTERVAL: Duration = Duration::from_millis(8);
 
 impl<R: AsyncRuntime> Core<R> {
@@ -58,10 +58,10 @@ impl<R: AsyncRuntime> Core<R> {
             Schedule::Wait => None,
             Schedule::Now => Some(Instant::default()),
             Schedule::At(due) => Some(due.max(after_last(timeout))),
-            Schedule::AfterExit(exited_at) => {
-                let waited = last_round.unwrap_or_default().since(exited_at);
+            Schedule::AfterLoss(lost_at) => {
+                let waited = last_round.unwrap_or_default().since(lost_at);
                 let interval = (waited / 4).min(timeout).max(MIN_ROUND_INTERVAL);
-                Some((exited_at + TURN_INTERVAL * self.turn()).max(after_last(interval)))
+                Some((lost_at + TURN_INTERVAL * self.turn()).max(after_last(interval)))
             }
         }
     }

@@ -6,7 +6,8 @@
 //! - A node that accepts a leader's request promises to vote for nobody else during a lease. A leader that holds such
 //!   promises from a majority knows that there is no other leader.
 //! - A node campaigns an election timeout after its promise has ended. The time that it spends saving a vote does not
-//!   count, and the timeout doubles with each election that produces no leader.
+//!   count, and the timeout doubles with each election that produces no leader. There is no timeout if the leader
+//!   has exited or is cut off.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,6 +54,8 @@ struct State {
     revoked_until: Instant,
     /// When this node saw the leader of `vote` exit.
     exited_at: Option<Instant>,
+    /// Whether the network has cut the leader of `vote` off since it last renewed the promise.
+    is_leader_cut_off: bool,
     /// When this node won the election for `vote`, unless it has resigned since.
     won_at: Option<Instant>,
     /// The votes that candidates have requested and openraft has not decided yet.
@@ -83,8 +86,9 @@ pub(crate) enum Schedule {
     Wait,
     /// At once, on request.
     Now,
-    /// Without a timeout, because the leader's process exited at that time.
-    AfterExit(Instant),
+    /// Without a timeout, because the leader's process exited at that time, or the lease of a leader that is cut off
+    /// ends then.
+    AfterLoss(Instant),
     /// When the election timeout ends.
     At(Instant),
 }
@@ -114,6 +118,7 @@ impl State {
             }
             self.revoked_until = Instant::default();
             self.exited_at = None;
+            self.is_leader_cut_off = false;
             self.won_at = None;
             let is_election = !vote.committed && vote.leader_id.node_id != NO_NODE;
             self.elections = self.elections.saturating_add(u32::from(is_election));
@@ -152,6 +157,7 @@ impl ElectionState {
             lease: min_lease,
             revoked_until: Instant::default(),
             exited_at: None,
+            is_leader_cut_off: false,
             won_at: None,
             undecided: Vec::new(),
             is_saving: false,
@@ -255,6 +261,7 @@ impl ElectionState {
         state.promised_until = state.promised_until.max(now + state.lease);
         state.promised_before_start = None;
         state.exited_at = None;
+        state.is_leader_cut_off = false;
         state.elections = 0;
         drop(state);
 
@@ -280,6 +287,7 @@ impl ElectionState {
             if state.vote == vote {
                 state.promised_until = Instant::default();
                 state.revoked_until = now + state.lease;
+                state.is_leader_cut_off = false;
                 state.quiet_from = now + state.lease + SUCCESSOR_VOTE_SAVE;
             }
         });
@@ -293,6 +301,13 @@ impl ElectionState {
                 state.revoked_until = now + self.0.min_lease;
                 state.exited_at = Some(now);
             }
+        });
+    }
+
+    /// Records that the leader is cut off, unless it has renewed the promise that ends at `promised_until`.
+    pub(crate) fn on_cut_off(&self, promised_until: Instant) {
+        self.update(|state, _| {
+            state.is_leader_cut_off = state.vote.committed && state.promised_until == promised_until
         });
     }
 
@@ -349,7 +364,10 @@ impl ElectionState {
             return Schedule::Now;
         }
         if let Some(exited_at) = state.exited_at {
-            return Schedule::AfterExit(exited_at);
+            return Schedule::AfterLoss(exited_at);
+        }
+        if state.is_leader_cut_off {
+            return Schedule::AfterLoss(state.promised_until);
         }
         let doublings = state.elections.saturating_sub(1).min(MAX_TIMEOUT_DOUBLINGS);
         Schedule::At(state.quiet_from.max(state.promised_until) + timeout * (1 << doublings))

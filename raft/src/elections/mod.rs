@@ -20,6 +20,9 @@
 //! | Terms are skipped after a cold start (`term_skip.rs`) | A restored directory has forgotten the terms in which it led | `nodes_on_old_copies_do_not_lead_a_term_again` |
 //! | Probes are sent without their entries (`client/append.rs`) | Large messages would cross a slow link twice | `a_follower_that_returns_to_a_new_leader_gets_only_what_it_lacks` |
 //!
+//! A follower also campaigns without a timeout once the lease of a leader that is cut off has ended (`core/cut_off.rs`).
+//! The reason is TCP's backoff, which only the system tests in `cluster::network` have.
+//!
 //! # Upgrading openraft
 //!
 //! Check at each upgrade of openraft that these still hold. The first two are requests that no peer sent.

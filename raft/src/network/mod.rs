@@ -174,6 +174,12 @@ pub trait Peers: Send + Sync + 'static {
         u32::MAX
     }
 
+    /// Returns whether the machine of `peer` fails to respond to a new connection within `timeout`. That tells a network
+    /// fault from a stalled process, whose kernel still responds. By default the transport cannot tell.
+    async fn is_cut_off(&self, _peer: &Peer, _timeout: Duration) -> bool {
+        false
+    }
+
     /// Returns the current time of the earliest wall clock among the peers that this node has connected to, if any.
     fn earliest_wall_time(&self) -> Option<UnixNanos> {
         None

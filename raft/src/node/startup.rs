@@ -168,7 +168,15 @@ async fn recover<R: AsyncRuntime>(
     let batcher = Batcher::new(Box::new(RaftProposer(Arc::clone(&core))), limits, time.clone(), runtime.clone());
     let time_saver = save_time_loop(time.clone(), time_file, runtime.clone());
     let time_saver = runtime.tasks.spawn("raft-time", OnFailure::StopNode, time_saver).abort_on_drop();
-    let campaign = runtime.tasks.spawn("raft-elections", OnFailure::StopNode, Arc::clone(&core).campaign());
+    let campaign = Arc::clone(&core).campaign();
+    let watch = Arc::clone(&core).watch_for_cut_off_leader(Arc::clone(&peers));
+    let campaign = runtime.tasks.spawn("raft-elections", OnFailure::StopNode, async move {
+        tokio::select! {
+            biased;
+            () = campaign => {}
+            () = watch => {}
+        }
+    });
     let announcer = clients.announce_wins::<R>(Arc::clone(&core) as Arc<dyn Engine>);
     let announcer = runtime.tasks.spawn("raft-wins", OnFailure::StopNode, announcer);
     let tasks = [time_saver, campaign.abort_on_drop(), announcer.abort_on_drop()];

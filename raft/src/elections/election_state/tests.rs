@@ -77,7 +77,7 @@ fn late_requests_from_an_exited_leader_do_not_delay_the_election() {
     assert!(matches!(elections.schedule(TIMEOUT), Schedule::At(_)), "another node exited");
     elections.on_exit(2);
     assert_eq!(elections.accept_leader(leader, None), Err(NotAccepted::Electing));
-    assert!(matches!(elections.schedule(TIMEOUT), Schedule::AfterExit(_)));
+    assert!(matches!(elections.schedule(TIMEOUT), Schedule::AfterLoss(_)));
     assert!(elections.grants_pre_vote(Vote::new(2, 3), false, TIMEOUT));
 }
 
@@ -108,4 +108,23 @@ fn the_timeout_doubles_with_each_failed_election_up_to_a_limit() {
     assert_eq!(seen, [1, 2, 4, 8, 8, 8]);
     assert_eq!(elections.accept_leader(Vote::new_committed(7, 2), None), Ok(()));
     assert_eq!(timeouts(&elections), 1);
+}
+
+#[test]
+fn a_leader_that_is_cut_off_gets_no_time_beyond_its_lease_unless_it_renews_it() {
+    let timeout = Duration::from_secs(7);
+    let leader = Vote::new_committed(1, 2);
+    let elections = ElectionState::new(1, Vote::new(0, 0), Duration::from_secs(60), Clock::real());
+    elections.accept_leader(leader, None).unwrap();
+    let first = elections.promised_until();
+
+    elections.on_cut_off(first);
+    assert_eq!(elections.schedule(timeout), Schedule::AfterLoss(first));
+    assert_eq!(elections.vote_if_free(), None, "the promise still holds");
+
+    elections.accept_leader(leader, Some(Duration::from_secs(120))).unwrap();
+    let renewed = Schedule::At(elections.promised_until() + timeout);
+    assert_eq!(elections.schedule(timeout), renewed);
+    elections.on_cut_off(first);
+    assert_eq!(elections.schedule(timeout), renewed, "that probe is outdated");
 }

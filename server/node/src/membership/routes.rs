@@ -138,6 +138,11 @@ impl Peers for Routes {
         self.route(peer).map_or(0, |peer| self.transport.protocol(&peer))
     }
 
+    async fn is_cut_off(&self, peer: &Peer, timeout: Duration) -> bool {
+        let Ok(peer) = self.route(peer) else { return false };
+        self.transport.is_cut_off(&peer, timeout).await
+    }
+
     fn earliest_wall_time(&self) -> Option<UnixNanos> {
         self.transport.earliest_wall_time()
     }

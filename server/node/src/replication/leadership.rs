@@ -38,6 +38,8 @@ pub struct Leadership {
     leading: watch::Sender<bool>,
     /// Whether this node is connected to a leader, and can therefore serve calls.
     serving: watch::Sender<bool>,
+    /// Whether the outbox has a leader. That starts before `serving`, which also waits for claims and settlements.
+    storing: watch::Sender<bool>,
     /// The conclusion of the last health check.
     service: watch::Sender<ServiceState>,
     /// Whether this node has caught up with a leader since it started.
@@ -80,6 +82,7 @@ impl Leadership {
             outbox,
             leading: watch::channel(false).0,
             serving: watch::channel(false).0,
+            storing: watch::channel(false).0,
             service: watch::channel(ServiceState::Starting).0,
             has_caught_up: AtomicBool::new(false),
             leaderships: AtomicU64::new(0),
@@ -129,15 +132,28 @@ impl Leadership {
     /// [`Unavailable::NotLeader`] or [`Unavailable::DiskStalled`] when it has no leader within ten seconds, or goes
     /// out of service meanwhile.
     pub async fn available(&self) -> Result<(), Unavailable> {
-        if self.is_serving() {
+        self.wait_for(&self.serving).await
+    }
+
+    /// Like [`Self::available`], for a send. It need not wait until a new leader may deliver messages.
+    pub(crate) async fn available_for_sends(&self) -> Result<(), Unavailable> {
+        self.wait_for(&self.storing).await
+    }
+
+    async fn wait_for(&self, stage: &watch::Sender<bool>) -> Result<(), Unavailable> {
+        if *stage.borrow() {
             return Ok(());
         }
 
         // Boxed, because every send has this future, and few get here.
-        if Box::pin(self.serves_soon()).await { Ok(()) } else { Err(self.why_unavailable()) }
+        if Box::pin(self.reaches_soon(stage)).await { Ok(()) } else { Err(self.why_unavailable()) }
     }
 
-    async fn serves_soon(&self) -> bool {
+    async fn reaches_soon(&self, stage: &watch::Sender<bool>) -> bool {
+        let reached = async {
+            stage.subscribe().wait_for(|is_reached| *is_reached).await.ok();
+        };
+
         // A client must learn that nothing was done before its connection is closed. Calls that start during an outage
         // come from this process, and wait so that their retries do not spin.
         let was_in_service = !matches!(self.service(), ServiceState::OutOfService(_));
@@ -148,7 +164,7 @@ impl Leadership {
 
         tokio::select! {
             biased;
-            () = self.wait_until_serving() => true,
+            () = reached => true,
             () = timeout => false,
             () = self.wait_for_outage(), if was_in_service => false,
         }
@@ -366,6 +382,7 @@ impl Leadership {
     /// Lets the outbox send, continuing after this node's last applied batch.
     fn open_outbox(&self) {
         self.outbox.open(self.shared_state.read(|state| state.last_batch(self.node)));
+        self.storing.send(true);
     }
 
     /// Starts delivering messages and serving reads.
@@ -389,6 +406,7 @@ impl Leadership {
         self.lost.notify_waiters();
         self.leading.send(false);
         self.serving.send(false);
+        self.storing.send(false);
         self.routing.followers.end();
         self.outbox.close();
         self.shared_state.failover().stop_delivering();

@@ -335,6 +335,15 @@ impl Peers for Sockets {
         self.versions.of(&peer.address)
     }
 
+    async fn is_cut_off(&self, peer: &Peer, timeout: Duration) -> bool {
+        // A slow name server says nothing about the peer.
+        let lookup = self.resolver.resolve(&peer.address, OnLookupFailure::UsePrevious);
+        let Ok(addresses) = self.step("the name lookup", lookup).await else { return false };
+
+        let connecting = connect_to_any(addresses, self.clock(), TcpStream::connect);
+        self.clock().timeout(timeout, connecting).await.is_err()
+    }
+
     fn earliest_wall_time(&self) -> Option<UnixNanos> {
         let now = self.clock().now();
         self.wall_times.lock().values().map(|(wall_time, at)| *wall_time + now.since(*at)).min()

@@ -382,7 +382,7 @@ impl<'a> Producer<'a> {
         let gateway = &self.session.gateway;
         gateway.wait_for_capacity().await;
         // Wait for a leader before submitting, so that a caller that cancels meanwhile has sent nothing.
-        gateway.replica().leadership().available().await?;
+        gateway.replica().leadership().available_for_sends().await?;
 
         self.copy_memory.clear();
         submit(std::mem::take(&mut self.operations)).await
