@@ -402,7 +402,7 @@ mod tests {
             (
                 "FORMAT",
                 "kubemq data directory, format 9\n",
-                "has format version 9, but this program supports up to version 7",
+                "has format version 9, but this program supports up to version 8",
             ),
             ("FORMAT", "something\n", "its FORMAT file has unexpected contents"),
             ("FORMAT", "", "its FORMAT file has unexpected contents"),
