@@ -13,8 +13,8 @@ const START: u64 = 1_700_000_000 * SECOND;
 /// A state with one origin, and one second between entries.
 pub(crate) struct Broker {
     pub(crate) state: State,
-    entry: u64,
-    time: u64,
+    pub(crate) entry: u64,
+    pub(crate) time: u64,
 }
 
 impl Broker {
