@@ -52,6 +52,15 @@ impl Network {
     ///
     /// Panics if network namespaces cannot be created.
     pub async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    /// Like [`Self::start`], with further arguments for each node.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the network cannot be set up.
+    pub async fn start_with(arguments: &[&str]) -> Self {
         run("ip", "link set lo up");
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/network/switch.py");
         let mut switch = Command::new("setpriv")
@@ -92,7 +101,11 @@ impl Network {
                 run("nsenter", &format!("--net={namespace} ip {command}"));
             }
             network.nodes.push(Server::start_without_waiting(Options {
-                arguments: ["--name", name, "--peers", &peers.join(",")].map(str::to_owned).into(),
+                arguments: ["--name", name, "--peers", &peers.join(",")]
+                    .iter()
+                    .chain(arguments)
+                    .map(ToString::to_string)
+                    .collect(),
                 environment: [("CLUSTER_SECRET".to_owned(), "7".repeat(64))].into(),
                 shell: Some(format!("exec nsenter --net={namespace} \"$@\"")),
                 ..Options::default()

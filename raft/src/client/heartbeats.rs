@@ -39,13 +39,23 @@ pub(super) fn empty_request<R: AsyncRuntime>(vote: Vote, prev_log_id: Option<Log
 pub(crate) struct RoundTrips {
     term: u64,
     longest: BTreeMap<u64, Duration>,
+    /// When the newest heartbeat that each member has responded to was sent.
+    newest_sent: BTreeMap<u64, Instant>,
     next_decay: Instant,
 }
 
 impl RoundTrips {
-    fn record(&mut self, member: u64, round_trip: Duration) {
+    /// Ignores a heartbeat that a later one has overtaken. It waited for a retransmission, so its time is the length of a
+    /// fault. A lease of four times that would delay the failover if the fault returns.
+    fn record(&mut self, member: u64, sent_at: Instant, now: Instant) {
+        let newest_sent = self.newest_sent.entry(member).or_default();
+        if sent_at < *newest_sent {
+            return;
+        }
+        *newest_sent = sent_at;
+
         let longest = self.longest.entry(member).or_default();
-        *longest = round_trip.max(*longest);
+        *longest = now.since(sent_at).max(*longest);
     }
 
     /// Lets old measurements fade, and returns the longest round trip to any member.
@@ -169,7 +179,25 @@ impl ClientContext {
 
         self.contact.record_response(peer.id, sent, granted);
         self.contact.record_reached(peer.id, now);
-        self.round_trips.lock().record(peer.id, now.since(sent.at));
+        self.round_trips.lock().record(peer.id, sent.at, now);
         Ok(response)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_heartbeat_that_was_overtaken_is_not_a_round_trip() {
+        let at = |millis: u64| Instant::default() + Duration::from_millis(millis);
+        let mut round_trips = RoundTrips::default();
+
+        round_trips.record(2, at(500), at(510));
+        round_trips.record(2, at(100), at(1100));
+        round_trips.record(3, at(100), at(400));
+
+        let longest: Vec<u128> = round_trips.longest.values().map(Duration::as_millis).collect();
+        assert_eq!(longest, [10, 300]);
     }
 }

@@ -106,22 +106,16 @@ async fn messages_in_flight_to_a_partitioned_node_are_redelivered() {
     take_all(&client, "queue", &["held"]).await;
 }
 
-/// TCP retransmits about 0.2, 0.6 and 1.4 s after a loss, so the cuts between the last two times are the critical ones.
+/// With this setting the lease ends at most 10 s after the cut, and the election timeout after it no sooner than 14 s.
 #[tokio::test]
 #[ignore = "needs root and a private network namespace: tests/run all"]
 async fn a_leader_that_is_cut_off_for_longer_than_its_lease_is_replaced_although_the_cut_heals() {
-    let mut network = Network::start().await;
-    let before = wait_for_agreement(&network).await;
-    let client = network.client((before.leader + 1) % 3).await;
-    let fault = async {
-        sleep(Duration::from_millis(300)).await;
-        network.set(&format!("cut {}", before.leader));
-        sleep(Duration::from_millis(700)).await;
-        network.set("heal");
-    };
+    let mut network = Network::start_with(&["--set", "cluster.electionTimeoutMilliseconds=10000"]).await;
+    let old = wait_for_agreement(&network).await.leader;
 
-    let (count, max_latency) = send_until(&client, fault).await;
-    eprintln!("leader cut off for 0.7 s: {count} sends, the slowest took {max_latency:?}");
-    assert_ne!(wait_for_agreement(&network).await.leader, before.leader);
-    take_sent(&client, count).await;
+    network.set(&format!("cut {old}"));
+    sleep(Duration::from_millis(13_500)).await;
+    network.set("heal");
+
+    assert_ne!(wait_for_agreement(&network).await.leader, old);
 }

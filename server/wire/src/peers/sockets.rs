@@ -341,7 +341,11 @@ impl Peers for Sockets {
         let Ok(addresses) = self.step("the name lookup", lookup).await else { return false };
 
         let connecting = connect_to_any(addresses, self.clock(), TcpStream::connect);
-        self.clock().timeout(timeout, connecting).await.is_err()
+        let Ok(connected) = self.clock().timeout(timeout, connecting).await else { return true };
+
+        connected.is_err_and(|error| {
+            matches!(error.kind(), io::ErrorKind::HostUnreachable | io::ErrorKind::NetworkUnreachable)
+        })
     }
 
     fn earliest_wall_time(&self) -> Option<UnixNanos> {
