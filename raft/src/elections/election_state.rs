@@ -255,6 +255,12 @@ impl ElectionState {
             return if state.exited_at.is_some() { Err(NotAccepted::Electing) } else { Ok(()) };
         }
 
+        // The election has begun. If the cut heals now, a new promise would make it fail after it has deposed the leader.
+        let election = state.promised_until..state.promised_until + self.0.min_lease / 2;
+        if state.is_leader_cut_off && election.contains(&now) {
+            return Err(NotAccepted::Electing);
+        }
+
         if let Some(lease) = lease {
             state.lease = lease.max(self.0.min_lease);
         }

@@ -128,3 +128,17 @@ fn a_leader_that_is_cut_off_gets_no_time_beyond_its_lease_unless_it_renews_it() 
     elections.on_cut_off(first);
     assert_eq!(elections.schedule(timeout), renewed, "that probe is outdated");
 }
+
+#[test]
+fn a_cut_that_heals_during_the_election_renews_no_promise() {
+    let leader = Vote::new_committed(1, 2);
+    let lease = Duration::from_secs(600);
+    let elections = ElectionState::new(1, Vote::new(0, 0), lease, Clock::real());
+    elections.accept_leader(leader, None).unwrap();
+
+    let ended = elections.0.clock.now();
+    elections.0.state.lock().promised_until = ended;
+    elections.on_cut_off(ended);
+    assert_eq!(elections.accept_leader(leader, None), Err(NotAccepted::Electing));
+    assert_eq!(elections.accept_leader(Vote::new_committed(2, 3), None), Ok(()));
+}
