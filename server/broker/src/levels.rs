@@ -23,5 +23,7 @@ pub const ADMISSION_LEVEL: u32 = 8;
 pub const GROUP_MEMBER_LEVEL: u32 = ADMISSION_LEVEL;
 /// The level that adds the count of leader changes to the epoch that Kafka clients see.
 pub const LEADER_CHANGE_LEVEL: u32 = ADMISSION_LEVEL;
+/// The level from which each node records its default receive limit.
+pub const DEFAULT_LIMIT_LEVEL: u32 = ADMISSION_LEVEL;
 /// The highest level whose operations this program can apply.
 pub const NEWEST_LEVEL: u32 = ADMISSION_LEVEL;

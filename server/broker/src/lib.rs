@@ -62,11 +62,11 @@ pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
 pub use levels::{
-    ADMISSION_LEVEL, CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, CONTROL_LEVEL, FIRST_LEVEL, GROUP_MEMBER_LEVEL,
-    LEADER_CHANGE_LEVEL, NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL, TRANSACTION_LEVEL,
+    ADMISSION_LEVEL, CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, CONTROL_LEVEL, DEFAULT_LIMIT_LEVEL, FIRST_LEVEL,
+    GROUP_MEMBER_LEVEL, LEADER_CHANGE_LEVEL, NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL, TRANSACTION_LEVEL,
 };
 pub use limits::Limits;
-pub use name::{ChannelId, Kind, Name, NameError};
+pub use name::{AUDIT_CHANNEL, ChannelId, Kind, Name, NameError};
 pub use operation::{
     AddPack, Append, BatchCodec, BatchId, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode, NewPack,
     OffsetSender, Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks, RequestOrigin,
@@ -79,7 +79,7 @@ pub use reference::{Reference, Stored};
 pub use runs::{Run, decode_run_block};
 pub use sequences::Sequences;
 pub use state::State;
-pub use state::audit::{AUDIT_CHANNEL, AUDIT_ID};
+pub use state::audit::AUDIT_ID;
 pub use state::expiries::ExpiryKey;
 pub use state::kafka::partition::Partition;
 pub use state::memory::EvictionCursor;

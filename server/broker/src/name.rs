@@ -9,6 +9,9 @@ use bytes::Bytes;
 
 use crate::limits::MAX_NAME_BYTES;
 
+/// The name of the audit trail. Clients cannot send to it, because it starts with a dot.
+pub const AUDIT_CHANNEL: &str = ".audit";
+
 /// Identifies one incarnation of a channel: if it is deleted and created again, the same name gets a new id.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChannelId(pub u64);

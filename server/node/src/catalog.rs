@@ -6,6 +6,7 @@
 //! | `cluster/epochs/ID` | The time of a restore or a recovery, which starts a leader epoch for Kafka clients |
 //! | `cluster/leader-changes` | How often Kafka clients had to look for the leader within that epoch |
 //! | `cluster/brokers/LISTENER` | The Kafka broker id of each advertised address |
+//! | `cluster/receive-limits/COUNT` | Exists if a node has had this default receive limit |
 //! | `cluster/hold` | Exists while the cluster is on hold |
 //! | `jobs/…` | Running and ended jobs |
 //! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |
@@ -39,6 +40,8 @@ pub const CLUSTER_ID: &str = "cluster/id";
 pub const HOLD: &str = "cluster/hold";
 /// The prefix of the documents with the ids of the Kafka brokers.
 pub(crate) const KAFKA_BROKERS: &str = "cluster/brokers/";
+/// The prefix of the documents that record the default receive limits.
+pub(crate) const DEFAULT_RECEIVE_LIMITS: &str = "cluster/receive-limits/";
 /// The prefix of the members' own documents.
 pub(crate) const MEMBERS: &str = "members/";
 

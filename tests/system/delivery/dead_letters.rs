@@ -72,6 +72,48 @@ async fn the_default_receive_limit_keeps_a_dead_letter_unless_a_rule_or_strict_m
     assert_dropped(&start(&["--set", "compatibility=strict"]).await, "orders").await;
 }
 
+fn with_settings(settings: &[&str]) -> Vec<String> {
+    settings.iter().flat_map(|setting| ["--set".to_owned(), (*setting).to_owned()]).collect()
+}
+
+#[tokio::test]
+async fn a_message_that_was_sent_under_an_earlier_default_limit_is_kept() {
+    let arguments = with_settings(&["queue.maxReceiveCount=2"]);
+    let mut server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    // The node records its default as soon as it serves, so before these round trips are complete.
+    let stream = send_and_nack(&Client::connect(&server.grpc()).await, "first", QueueMessagePolicy::default(), 2).await;
+    server.wait_for_queue("first.dead", &["job"]).await;
+    drop(stream);
+    server.fill("orders", &["job"]).await;
+
+    server.stop().await;
+    server.options().arguments = with_settings(&["queue.maxReceiveCount=5"]);
+    server.restart().await;
+
+    let mut stream = Client::connect(&server.grpc()).await.downstream().await;
+    for _ in 0..2 {
+        let (transaction, _) = stream.hold("orders", 1).await;
+        stream.send(settle(Kind::NAckAll, &transaction)).await;
+    }
+    server.wait_for_queue("orders.dead", &["job"]).await;
+}
+
+#[tokio::test]
+async fn a_message_is_retried_until_its_dead_letter_queue_can_be_created() {
+    let arguments = with_settings(&["queue.maxReceiveCount=1", "store.maxQueues=2"]);
+    let server = Server::start_with(Options { arguments, errors_expected: true, ..Options::default() }).await;
+    let client = Client::connect(&server.grpc()).await;
+    client.fill("other", ["x"]).await;
+
+    let mut stream = send_and_nack(&client, "orders", QueueMessagePolicy::default(), 3).await;
+    server.wait_for_log("its dead-letter queue cannot be created").await;
+
+    let (transaction, _) = stream.hold("orders", 1).await;
+    Api::of(&server).ok("DELETE", "/channels/queues/other", &serde_json::Value::Null).await;
+    stream.send(settle(Kind::NAckAll, &transaction)).await;
+    server.wait_for_queue("orders.dead", &["job"]).await;
+}
+
 #[tokio::test]
 async fn dropped_messages_are_counted_and_logged_once() {
     let (server, client) = connected().await;

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::codes::{ALL_OR_NONE, APPEND, CHAIN, PUBLISH};
 use super::{KafkaOperation, Operation};
-use crate::state::audit::AUDIT_CHANNEL;
+use crate::name::AUDIT_CHANNEL;
 
 impl Operation {
     /// Returns the operations of a batch with an [`Operation::Reject`] in place of each run of sends, or `None` if there

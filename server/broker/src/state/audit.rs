@@ -7,10 +7,7 @@
 use super::State;
 use crate::channel::Channel;
 use crate::levels::CATALOG_LEVEL;
-use crate::name::{ChannelId, Kind, Name};
-
-/// The name of the audit trail. Clients cannot send to it, because it starts with a dot.
-pub const AUDIT_CHANNEL: &str = ".audit";
+use crate::name::{AUDIT_CHANNEL, ChannelId, Kind, Name};
 
 /// The id of the audit trail. It lies in entry 0, which holds no operations.
 pub const AUDIT_ID: ChannelId = ChannelId(1);

@@ -3,12 +3,20 @@
 use kubemq_broker::{Channel, Kind, State};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{CLUSTER_ID, KAFKA_BROKERS, MEMBERS};
+use crate::catalog::{CLUSTER_ID, DEFAULT_RECEIVE_LIMITS, KAFKA_BROKERS, MEMBERS};
 use crate::types::kafka::epochs::{EPOCH_PREFIX, LEADER_CHANGES};
 
 /// The documents that a broker writes by itself. All others count as data, so that a new kind is safe by default.
-const BOOKKEEPING: [&str; 7] =
-    [CLUSTER_ID, EPOCH_PREFIX, LEADER_CHANGES, KAFKA_BROKERS, MEMBERS, "schedule-progress/", "jobs/ended/"];
+const BOOKKEEPING: [&str; 8] = [
+    CLUSTER_ID,
+    DEFAULT_RECEIVE_LIMITS,
+    EPOCH_PREFIX,
+    LEADER_CHANGES,
+    KAFKA_BROKERS,
+    MEMBERS,
+    "schedule-progress/",
+    "jobs/ended/",
+];
 
 /// What a formerly standalone node has stored. The node that holds the most founds the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{CATALOG_LEVEL, Documents, State};
+use kubemq_proto::validate::DEFAULT_MAX_RECEIVE_COUNT;
 use kubemq_raft::network::Peers;
 use kubemq_raft::{Start as StartRaft, Store, TimeFile};
 use kubemq_runtime::sync::watch;
@@ -35,6 +36,7 @@ use crate::maintenance::queues::drops::log_drops_periodically;
 use crate::maintenance::queues::expiry::{drop_expired_messages, free_bounded_queues};
 use crate::maintenance::queues::overflow::drop_overflow;
 use crate::maintenance::queues::timers::{release_when_due, wake_queues};
+use crate::maintenance::receive_limits::record_default_limit;
 use crate::maintenance::repair::repair_from_peers;
 use crate::maintenance::repair::scrub::scrub_periodically;
 use crate::maintenance::repair::scrub_progress::ScrubProgress;
@@ -381,6 +383,12 @@ impl OpenedNode {
         tasks.push(critical("health", Box::pin(monitor)));
         tasks.push(critical("timeouts", Box::pin(enforce_processing_timeouts(node.gateway().clone()))));
         tasks.push(critical("kafka-groups", Box::pin(node.gateway().coordinator().clone().run())));
+
+        let receive_limit = options.queue.max_receive_count.unsigned_abs();
+        if receive_limit != DEFAULT_MAX_RECEIVE_COUNT.unsigned_abs() {
+            tasks.push(critical("receive-limit", Box::pin(record_default_limit(replica(), receive_limit))));
+        }
+
         tasks.extend(Packer::new(replica(), options.pack_after, retention).spawn());
         tasks.into_iter().map(|task| task.abort_on_drop()).collect()
     }

@@ -28,10 +28,13 @@ pub fn is_return_queue(queue: &str) -> bool {
     queue.ends_with(RETURN_QUEUE_SUFFIX)
 }
 
+/// What the name of a queue's default dead-letter queue adds to it.
+pub(crate) const DEAD_LETTER_SUFFIX: &str = ".dead";
+
 /// Returns the queue that keeps the messages of `queue` that have reached the default receive limit.
 pub(crate) fn default_dead_letter_queue(queue: &str) -> String {
     // Clients could not use the name if it had the empty segment of a return queue.
-    shortened("", &queue.replace("..", "."), ".dead")
+    shortened("", &queue.replace("..", "."), DEAD_LETTER_SUFFIX)
 }
 
 /// Joins the parts to the name of a channel or document. If that is too long, `text` is cut and ends with its digest.

@@ -9,6 +9,7 @@ use kubemq_broker::Kind;
 
 use super::settings::{CHANNEL_PLACEHOLDER, WITHOUT};
 use super::{Rule, RuleSet};
+use crate::types::names::DEAD_LETTER_SUFFIX;
 
 /// The settings of a queue that also apply to its dead letters.
 const NOT_EXEMPT: [&str; 4] = ["backoff", "processingTimeout", "batchWait", WITHOUT];
@@ -19,11 +20,12 @@ const DEAD_LETTER_QUEUE: &str = "deadLetterQueue";
 pub struct Exemption {
     /// The pattern of the rule that cannot act.
     pub pattern: String,
-    /// The pattern of the rule that names the dead-letter queue.
+    /// The pattern of the rule that names the dead-letter queue, or of the queues that have it by default.
     pub source_pattern: String,
     /// The dead-letter queue. Its name has wildcards if the two rules meet in many queues.
     pub queue: String,
     settings: Vec<String>,
+    is_default_queue: bool,
 }
 
 impl Exemption {
@@ -36,9 +38,11 @@ impl Exemption {
     /// Returns what cannot act, and why.
     #[must_use]
     pub fn problem(&self) -> String {
-        let Self { pattern, source_pattern, queue, settings } = self;
+        let Self { pattern, source_pattern, queue, settings, is_default_queue } = self;
+        let cause = if *is_default_queue { "the default receive limit of" } else { "the rule for" };
+
         format!(
-            "rule for queues {pattern} cannot act on the dead letters that the rule for {source_pattern} sends to {queue}, \
+            "rule for queues {pattern} cannot act on the dead letters that {cause} {source_pattern} sends to {queue}, \
              because dead letters are exempt from {}",
             settings.join(", ")
         )
@@ -120,7 +124,12 @@ pub(super) fn find(rules: &RuleSet, in_force: &[Rule]) -> Vec<Exemption> {
 
     let mut found = Vec::new();
     for target in in_force.iter().filter(|rule| rule.kind() == Kind::Queue).filter(has_exempt_setting) {
+        let earlier = found.len();
         found.extend(sources.iter().filter_map(|source| between(rules, source, target)));
+
+        if found.len() == earlier {
+            found.extend(of_default_queue(rules, target));
+        }
     }
     found
 }
@@ -129,15 +138,32 @@ fn between(rules: &RuleSet, source: &Source<'_>, target: &Rule) -> Option<Exempt
     let origin = source.origin_for(target).filter(|origin| !target.matches(Kind::Queue, origin))?;
     let queue = source.template.replace(CHANNEL_PLACEHOLDER, &origin);
 
-    // More specific rules may override either of the two.
-    let settings_from = |rule: &Rule, channel: &str| -> Vec<String> {
-        let own = rules.explain(Kind::Queue, channel).into_iter().filter(|(.., by)| by.has_same_scope(rule));
-        own.map(|(name, ..)| name.to_owned()).filter(|name| !NOT_EXEMPT.contains(&name.as_str())).collect()
-    };
-    let settings = settings_from(target, &queue);
-    if settings.is_empty() || !settings_from(source.rule, &origin).iter().any(|name| name == DEAD_LETTER_QUEUE) {
+    let settings = settings_from(rules, target, &queue);
+    if settings.is_empty() || !settings_from(rules, source.rule, &origin).iter().any(|name| name == DEAD_LETTER_QUEUE) {
         return None;
     }
 
-    Some(Exemption { pattern: target.pattern().into(), source_pattern: source.rule.pattern().into(), queue, settings })
+    let source_pattern = source.rule.pattern().into();
+    Some(Exemption { pattern: target.pattern().into(), source_pattern, queue, settings, is_default_queue: false })
+}
+
+/// Reports a rule for `QUEUE.dead`, unless a rule gives that queue's dead letters another destination.
+fn of_default_queue(rules: &RuleSet, target: &Rule) -> Option<Exemption> {
+    let queue = target.pattern();
+    let origin = queue.strip_suffix(DEAD_LETTER_SUFFIX)?;
+
+    let has_other_queue = rules.explain(Kind::Queue, origin).into_iter().any(|(name, ..)| name == DEAD_LETTER_QUEUE);
+    let settings = settings_from(rules, target, queue);
+    if has_other_queue || settings.is_empty() {
+        return None;
+    }
+
+    let source_pattern = origin.into();
+    Some(Exemption { pattern: queue.into(), source_pattern, queue: queue.into(), settings, is_default_queue: true })
+}
+
+/// Returns the exempt settings that a channel gets from `rule`. More specific rules may override some.
+fn settings_from(rules: &RuleSet, rule: &Rule, channel: &str) -> Vec<String> {
+    let own = rules.explain(Kind::Queue, channel).into_iter().filter(|(.., by)| by.has_same_scope(rule));
+    own.map(|(name, ..)| name.to_owned()).filter(|name| !NOT_EXEMPT.contains(&name.as_str())).collect()
 }

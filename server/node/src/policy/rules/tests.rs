@@ -207,7 +207,7 @@ fn an_exemption_is_found_through_patterns_unless_the_rule_also_covers_the_origin
         ("orders.*", "{channel}.dead", "*.eu.dead", &["orders.eu.dead"]),
         (">", "dead.{channel}", "dead.>", &["dead.>"]),
         ("orders.>", "{channel}-dead", "orders.eu.de-dead", &["orders.eu.de-dead"]),
-        ("orders.*", "{channel}.dead", "mails.eu.dead", &[]),
+        ("orders.*", "{channel}.failed", "mails.eu.failed", &[]),
         ("orders.*", "{channel}.dead", "orders.>", &[]),
         ("jobs", "standby", ">", &[]),
     ];
@@ -223,4 +223,12 @@ fn an_exemption_is_found_through_patterns_unless_the_rule_also_covers_the_origin
         ("jobs.dead", json!({"maxAge": "1s"})),
     ];
     assert_eq!(exempt_queues(&overridden), [""; 0]);
+}
+
+#[test]
+fn a_rule_for_a_default_dead_letter_queue_is_reported() {
+    for pattern in ["orders.dead", "*.dead"] {
+        assert_eq!(exempt_queues(&[(pattern, json!({"maxAge": "1s"}))]), [pattern]);
+    }
+    assert_eq!(exempt_queues(&[("orders.dead", json!({"processingTimeout": "1s"}))]), [""; 0]);
 }

@@ -7,9 +7,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kubemq_broker::{Arrival, Cause, Death, Kind, MoveItem, PublishOptions};
-use kubemq_proto::validate::DEFAULT_MAX_RECEIVE_COUNT;
 
 use super::{Arrivals, PublishPlan};
+use crate::maintenance::receive_limits::was_default;
 use crate::policy::access::Action;
 use crate::policy::rules::Settings;
 use crate::session::send::Sender;
@@ -96,6 +96,19 @@ pub(in crate::session) fn judge_failure(
         None => return Verdict::Discard,
     };
 
+    // A rejected move would leave the message with a consumer that has already settled it.
+    if !can_store_in(gateway, &to) {
+        if attempts == limit {
+            tracing::warn!(
+                queue,
+                dead_letter_queue = &*to,
+                "a message is delivered beyond its receive limit, because its dead-letter queue cannot be created; \
+                 delete unused channels, or raise store.maxQueues"
+            );
+        }
+        return Verdict::Retry;
+    }
+
     // In KubeMQ a dead letter keeps the expiration that its sender asked for.
     let keeps_expiration =
         gateway.is_strict() && policy.expiration_seconds > 0 && settings.is_none_or(|it| it.max_age.is_none());
@@ -104,11 +117,20 @@ pub(in crate::session) fn judge_failure(
 }
 
 /// Returns whether neither a sender nor a rule asked for a receive limit. A message is stored with the default filled in,
-/// so a sender's limit that equals it counts as the default. So does the built-in one, in case the setting has changed.
+/// so a sender's limit that equals the default, or an earlier one, counts as the default.
 fn is_default_limit(gateway: &Gateway, limit: u32, settings: Option<&Settings>) -> bool {
-    let defaults = [gateway.limits().max_receive_count, DEFAULT_MAX_RECEIVE_COUNT].map(i32::unsigned_abs);
+    let is_default = limit == gateway.limits().max_receive_count.unsigned_abs()
+        || was_default(&gateway.replica().documents().borrow(), limit);
 
-    defaults.contains(&limit) && settings.is_none_or(|settings| settings.max_receive_count != Some(limit))
+    is_default && settings.is_none_or(|settings| settings.max_receive_count != Some(limit))
+}
+
+/// Returns whether the queue exists, or the limit on channels allows it to be created.
+fn can_store_in(gateway: &Gateway, queue: &str) -> bool {
+    gateway
+        .replica()
+        .shared_state()
+        .read(|state| state.channel(Kind::Queue, queue).is_some() || state.channel_count() < state.limits().channels)
 }
 
 /// Returns whether a message is or was the dead letter of a binding that may have taken it from `queue`.
