@@ -91,10 +91,11 @@ impl Admission {
         })
     }
 
-    /// Returns the other voters that would take an entry of this size, if they are a quorum. For sends they need some
-    /// space to spare, or leadership would move just before equal disks are all full.
+    /// Returns the other voters that would take an entry of this size, if they are a quorum. For sends they need an
+    /// eighth of the reserve to spare, or leadership would move just before equal disks are all full.
     pub(crate) fn successors(&self, bytes: u64, has_sends: bool) -> Vec<u64> {
-        let needed = if has_sends { self.cost(bytes) + self.log.reserve_bytes() } else { 0 };
+        // A capacity includes half of the reserve.
+        let needed = if has_sends { self.cost(bytes) + self.log.reserve_bytes() / 8 * 5 } else { 0 };
         let state = self.state.lock();
         let now = self.clock.now();
 
@@ -105,6 +106,15 @@ impl Admission {
             let candidates = voters.last().filter(|_| is_quorum(voters, qualifies));
             candidates.into_iter().flatten().copied().filter(|id| qualifies(*id)).collect()
         })
+    }
+
+    /// Returns whether the followers that reject entries for lack of space are a quorum.
+    pub(crate) fn is_quorum_full(&self) -> bool {
+        let state = self.state.lock();
+        let now = self.clock.now();
+        let is_full = |id: u64| self.current(&state, id, now).is_some_and(|member| member.report.is_full);
+
+        self.contact.with_voters(|voters| !voters.is_empty() && is_quorum(voters, is_full))
     }
 
     /// Returns whether a follower reports that it rejects entries for lack of space.
@@ -230,9 +240,9 @@ mod tests {
 
     #[tokio::test]
     async fn a_successor_needs_a_quorum_with_space_to_spare() {
-        assert_eq!(leader(4 * MIB, &[(2, 9 * MIB), (3, 9 * MIB)]).await.successors(1000, true), [2, 3]);
+        assert_eq!(leader(4 * MIB, &[(2, 9 * MIB), (3, 3 * MIB)]).await.successors(1000, true), [2, 3]);
 
-        let admission = leader(4 * MIB, &[(2, 9 * MIB), (3, 3 * MIB)]).await;
+        let admission = leader(4 * MIB, &[(2, 9 * MIB), (3, 2 * MIB)]).await;
         assert!(admission.successors(1000, true).is_empty());
         assert_eq!(admission.successors(1000, false), [2, 3]);
     }

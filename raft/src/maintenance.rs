@@ -138,6 +138,10 @@ impl Maintenance {
                     .sleep(if has_peers { CHECK_INTERVAL.min(tick_interval / 2) } else { CHECK_INTERVAL })
                     .await;
                 shared.log.check_disk_space();
+                if shared.log.is_waiting_for_space() {
+                    // Nothing can be reclaimed without a write to the log.
+                    shared.snapshots.release(Reserve::Compaction).await.ok();
+                }
                 if engine.status().is_leader() {
                     // A single node has no peers that need to learn the time.
                     batcher.propose_tick(if has_peers { tick_interval } else { Duration::MAX });
@@ -294,19 +298,13 @@ impl Maintenance {
         if self.reclaim_plan.is_empty() || !self.shared.tracker.lock().leases.is_empty() {
             return Ok(false);
         }
-        let Shared { log, snapshots, .. } = &*self.shared;
+        let log = &self.shared.log;
         // openraft reports a purge before it is on disk.
         log.purge(purged).await?;
         let removed = self.reclaim_plan.remove_unreferenced(log, purged.index).await?;
         // Compaction may use up all free space and still not finish.
         reserve_space(&self.shared, Reserve::LastResort).await;
-        let compacted = match self.reclaim_plan.compact(log, purged.index).await {
-            Err(error) if error.is_disk_full() => {
-                snapshots.release(Reserve::Compaction).await?;
-                self.reclaim_plan.compact(log, purged.index).await
-            }
-            compacted => compacted,
-        };
+        let compacted = self.reclaim_plan.compact_with_reserves(&self.shared, purged.index).await;
         Ok(compacted? || removed)
     }
 
@@ -326,7 +324,12 @@ impl Maintenance {
 }
 
 /// Refills the reserves of disk space from `min` on. A failure is only logged, because this is repeated every second.
+/// A log that waits for space gets it first.
 pub(crate) async fn reserve_space(shared: &Shared, min: Reserve) {
+    if shared.log.is_waiting_for_space() {
+        return;
+    }
+
     if let Err(error) = shared.snapshots.reserve_space(min).await {
         tracing::debug!(error = %chain(&error), "cannot reserve disk space for the next snapshot");
     }

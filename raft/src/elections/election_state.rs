@@ -351,6 +351,11 @@ impl ElectionState {
         self.0.state.lock().promised_until
     }
 
+    /// Lets the other voters campaign first for this long.
+    pub(crate) fn postpone_campaign(&self, delay: Duration) {
+        self.update(|state, now| state.quiet_from = state.quiet_from.max(now + delay));
+    }
+
     /// Requests a campaign ahead of the timeout. It is skipped while a promise lasts.
     pub(crate) fn request_campaign(&self) {
         self.update(|state, now| state.is_requested = now >= state.promised_until && state.won_at.is_none());

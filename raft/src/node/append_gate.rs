@@ -60,6 +60,12 @@ struct AppendGate {
 impl AppendGate {
     /// Returns when this request may be passed on.
     async fn admit(&mut self, frame: &PeerFrame) -> Result<(), PeerError> {
+        // The leader purges no entry that is on its way, so the request must not wait for the log.
+        if self.node.0.shared.log.is_waiting_for_space() {
+            self.node.0.runtime.clock.sleep(FULL_DISK_BACKOFF).await;
+            return Err(disk_full());
+        }
+
         let in_progress = self.requests.saturating_sub(*self.responses.borrow());
         self.unanswered.drain(..self.unanswered.len().saturating_sub(in_progress));
 
@@ -103,6 +109,10 @@ impl AppendGate {
         if was_full {
             node.0.runtime.clock.sleep(FULL_DISK_BACKOFF).await;
         }
-        Err(PeerError::Rejected("its disk is full".to_owned()))
+        Err(disk_full())
     }
+}
+
+fn disk_full() -> PeerError {
+    PeerError::Rejected("its disk is full".to_owned())
 }

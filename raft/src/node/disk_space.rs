@@ -14,6 +14,10 @@ use crate::status::Status;
 pub(super) const FULL_DISK_BACKOFF: Duration = Duration::from_secs(1);
 /// How long after a failed handover a leader tries again.
 const HANDOVER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
+/// How often a leader checks whether a full quorum keeps its entries from being committed.
+const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long such a leader waits after its resignation before it campaigns.
+const CAMPAIGN_DELAY: Duration = Duration::from_secs(10);
 
 impl Node {
     /// Returns whether this node stores no entries, because its disk has no space for them. It still votes and reclaims.
@@ -44,6 +48,32 @@ impl Node {
 
         self.0.shared.set_disk_full(!has_space);
         has_space
+    }
+
+    /// Resigns whenever this node leads, and has entries that do not fit on a quorum. That happens if another program
+    /// fills their disks, and blocks every later entry. That quorum then elects a leader without those entries, which
+    /// rejects their sends when they are sent again. Runs until the node stops.
+    pub(super) async fn resign_while_blocked(self) {
+        let mut blocked_at = None;
+        loop {
+            self.0.runtime.clock.sleep(BLOCKED_CHECK_INTERVAL).await;
+
+            let status = self.status();
+            let committed = status.committed.map(|id| id.index);
+            let is_blocked = status.is_leader() && committed < status.last && self.0.admission.is_quorum_full();
+            let earlier = std::mem::replace(&mut blocked_at, is_blocked.then_some((status.term, committed)));
+            if !is_blocked || earlier != blocked_at {
+                continue;
+            }
+
+            let Some(other) = status.voters.keys().find(|id| **id != status.node) else { continue };
+            tracing::warn!("giving up leadership, because the last entries do not fit on the disks of the other nodes");
+            *self.0.handed_over_term.lock() = Some(status.term);
+
+            if self.transfer_leader(*other).await.is_ok() {
+                self.0.elections.postpone_campaign(CAMPAIGN_DELAY);
+            }
+        }
     }
 }
 

@@ -334,6 +334,8 @@ fn assemble(parts: NodeParts) -> Node {
     let node = Node(inner, SyncArc::new(Mutex::new(tasks)));
     let parked = ParkedEntries::new(node.without_tasks()).run();
     let parked = node.0.runtime.tasks.spawn("raft-admission", OnFailure::StopNode, parked);
-    node.1.lock().push(parked.abort_on_drop());
+    let blocked = node.without_tasks().resign_while_blocked();
+    let blocked = node.0.runtime.tasks.spawn("raft-blocked", OnFailure::StopNode, blocked);
+    node.1.lock().extend([parked.abort_on_drop(), blocked.abort_on_drop()]);
     node
 }

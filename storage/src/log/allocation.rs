@@ -90,7 +90,8 @@ impl Allocation {
     /// Returns the capacity with which the next spare would meet the need.
     pub(crate) fn required_len(&self, need: Need, segment_bytes: u64) -> u64 {
         match need {
-            Need::Entries(bytes) if self.spares.len() > 1 => SEGMENT_START_BYTES + bytes,
+            // A vote or a truncation may start the segment before the entries arrive.
+            Need::Entries(bytes) if self.spares.len() > 1 => SEGMENT_START_BYTES + VOTES_BYTES + bytes,
             Need::Entries(bytes) => SEGMENT_START_BYTES + bytes + segment_bytes / 2,
             Need::Segment(len) => len,
         }
@@ -144,6 +145,16 @@ impl Log {
         written.await.unwrap_or(Err(Error::Closed))?;
 
         self.0.shared.manage_files(|reply| FileJob::Allocate { need: Need::Entries(bytes), reply }).await
+    }
+
+    /// Frees the space of the second spare segment, for a compaction whose source then replaces it. Does nothing if there
+    /// is no such spare, or if queued appends may count on it.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log is closed.
+    pub async fn release_spare(&self) -> Result<(), Error> {
+        self.0.shared.manage_files(|reply| FileJob::ReleaseSpare { reply }).await
     }
 
     /// Returns whether all writes wait, because even the space for votes is used up and the disk is full.

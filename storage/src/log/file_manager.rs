@@ -31,6 +31,8 @@ pub(crate) enum FileJob {
     Refill,
     /// Allocate space now, and check the free disk space.
     Allocate { need: Need, reply: oneshot::Sender<Result<(), Error>> },
+    /// Remove the second spare segment, unless queued appends may need it.
+    ReleaseSpare { reply: oneshot::Sender<Result<(), Error>> },
     /// Record how far the log is synced.
     RecordFlushed { reply: oneshot::Sender<Result<(), Error>> },
     /// Remove segments that are known to be removable, unless they have changed.
@@ -100,6 +102,12 @@ impl FileManager {
                     let allocated = self.spares.allocate(need).await;
                     self.check_free_space().await;
                     drop(reply.send(allocated));
+                }
+                FileJob::ReleaseSpare { reply } => {
+                    if self.shared.index.lock().allocation.unwritten_bytes() == 0 {
+                        self.spares.release_last().await;
+                    }
+                    drop(reply.send(Ok(())));
                 }
                 FileJob::RecordFlushed { reply } => {
                     self.flushed.update().await;

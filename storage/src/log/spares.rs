@@ -99,7 +99,28 @@ impl SpareFiles {
                 self.remove_recyclable(Duration::ZERO).await;
                 self.extend_next(need).await
             }
+            // No write can reach the second spare while the writer waits for the first.
+            Err(error) if error.is_disk_full() && matches!(need, Need::Segment(_)) => {
+                self.release_last().await;
+                self.extend_next(need).await
+            }
             extended => extended,
+        }
+    }
+
+    /// Removes the last spare, unless it is the only one.
+    pub(crate) async fn release_last(&mut self) {
+        let released = {
+            let spares = &mut self.shared.index.lock().allocation.spares;
+            if spares.len() > 1 { spares.pop_back() } else { None }
+        };
+
+        if let Some(SpareSegment { file, path, .. }) = released {
+            // An open file keeps its space.
+            drop(file);
+            self.remove(&path).await;
+            // Some file systems free the space only with their next commit.
+            self.shared.disk.sync_dir(&self.shared.dir).await.ok();
         }
     }
 

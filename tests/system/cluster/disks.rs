@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_proto::strings::Rejection;
+use kubemq_tests::api::Api;
 use kubemq_tests::client::message;
 use kubemq_tests::cluster::{Cluster, take_all};
+use kubemq_tests::http::http_get;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -98,9 +100,9 @@ async fn a_leader_with_a_smaller_disk_hands_over_fills_up_and_returns_after_the_
     let stored = fill(&cluster.nodes[1], 4, 100_000).await;
     assert!(stored as u64 * 100_000 > 45 * MIB, "only {stored} messages fit on the larger disks");
 
-    let is_reported = async || cluster.member(1, 0)?["health"].as_str()?.contains("disk is full").then_some(());
+    let is_reported = async || cluster.member(1, 0)?["ails"].as_str()?.contains("disk is full").then_some(());
     wait_until("the full node to be reported", WAIT_TIMEOUT, is_reported).await;
-    let is_unready = async || cluster.nodes[0].ready().is_none().then_some(());
+    let is_unready = async || (http_get(&cluster.nodes[0].http(), "/ready").ok()?.0 != 200).then_some(());
     wait_until("the full node to fail its readiness check", WAIT_TIMEOUT, is_unready).await;
 
     // It also starts, and votes, on its full disk.
@@ -111,6 +113,45 @@ async fn a_leader_with_a_smaller_disk_hands_over_fills_up_and_returns_after_the_
 
     drain(&cluster.nodes[1], stored).await;
     assert_all_return(&cluster).await;
+}
+
+/// The followers report their space once a second, so the leader usually admits the message.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn an_admitted_message_that_fits_on_no_follower_does_not_block_the_drain() {
+    let (cluster, disks) = start([96; 3]).await;
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+    client.fill("work", (0..20).map(|_| vec![7; 100_000])).await;
+    let large = message("work", vec![7; 12 << 20]);
+
+    disks[1..].iter().for_each(|disk| disk.leave_free(0).unwrap());
+    assert!(client.send(large).await.is_error);
+
+    drain(&cluster.nodes[0], 20).await;
+    disks[1..].iter().for_each(|disk| disk.remove_filler().unwrap());
+    assert_all_return(&cluster).await;
+}
+
+/// Half a segment is more than the reserve for compaction.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn large_segments_are_compacted_on_a_disk_without_free_space() {
+    let disk = SmallDisk::new(400 * MIB).unwrap();
+    let arguments = ["--set", "store.segmentSize=32MiB"].map(str::to_owned).into();
+    let server = Server::start_with(Options { arguments, ..on(&disk) }).await;
+    let client = Client::connect(&server.grpc()).await;
+    for _ in 0..60 {
+        client.fill("work", [vec![7; 1 << 20]]).await;
+        client.fill("kept", [vec![7; 1 << 20]]).await;
+    }
+
+    disk.leave_free(0).unwrap();
+    let free = || server.metric("kubemq_store_free_bytes");
+    wait_until("the check of the disk", WAIT_TIMEOUT, async || (free() < MIB as f64).then_some(())).await;
+    Api::of(&server).ok("DELETE", "/channels/queues/work", &serde_json::Value::Null).await;
+
+    wait_until("free space", WAIT_TIMEOUT, async || (free() > 20.0 * MIB as f64).then_some(())).await;
+    assert_eq!(client.queue_info("kept").await.waiting, 60);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -146,10 +187,10 @@ async fn a_backlog_of_small_messages_is_copied_and_restored_to_an_equal_disk() {
 }
 
 /// Returns the log file that holds `text`, and its offset there.
-fn find_in_log(server: &Server, text: &str) -> (PathBuf, u64) {
+fn find_in_log(server: &Server, text: &str) -> (PathBuf, usize) {
     let locate = |path: PathBuf| {
         let offset = std::fs::read(&path).unwrap().windows(text.len()).position(|window| window == text.as_bytes())?;
-        Some((path, offset as u64))
+        Some((path, offset))
     };
 
     std::fs::read_dir(server.data().join("log")).unwrap().find_map(|file| locate(file.unwrap().path())).unwrap()
@@ -178,7 +219,7 @@ async fn a_node_whose_log_has_lost_its_end_elects_no_leader() {
         if is_deleted {
             std::fs::remove_file(path).unwrap();
         } else {
-            std::fs::File::options().write(true).open(path).unwrap().set_len(offset).unwrap();
+            std::fs::write(&path, &std::fs::read(&path).unwrap()[..offset]).unwrap();
         }
 
         cluster.nodes[1].launch();

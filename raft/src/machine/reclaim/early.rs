@@ -69,7 +69,7 @@ impl EarlyReclaim {
         }
         let purged = purged.map_or(0, |purged| purged.index);
         plan.remove_unreferenced(log, purged).await?;
-        while plan.compact(log, purged).await? {}
+        while plan.compact_with_reserves(shared, purged).await? {}
         Ok(())
     }
 }

@@ -204,6 +204,28 @@ impl ReclaimPlan {
         }
         first_failure
     }
+
+    /// Like [`Self::compact`], but frees space for the copies if the disk is full: first the reserve for compaction, and
+    /// then a spare segment, which is enough for the copies of any segment.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub(crate) async fn compact_with_reserves(&mut self, shared: &Shared, purged: u64) -> Result<bool, Error> {
+        let Shared { log, snapshots, .. } = shared;
+        let lacks_space = |result: &Result<bool, Error>| result.as_ref().is_err_and(Error::is_disk_full);
+
+        let mut compacted = self.compact(log, purged).await;
+        if lacks_space(&compacted) {
+            snapshots.release(Reserve::Compaction).await?;
+            compacted = self.compact(log, purged).await;
+        }
+        if lacks_space(&compacted) {
+            log.release_spare().await?;
+            compacted = self.compact(log, purged).await;
+        }
+        compacted
+    }
 }
 
 impl SegmentUsage {
