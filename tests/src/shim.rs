@@ -62,7 +62,7 @@ int fdatasync(int file) {
   char name[17] = "";
   prctl(PR_GET_NAME, name);
   if (!number() || !strstr(name, "THREAD")) return real(file);
-  errno = ENOSPC;
+  errno = ERROR_CODE;
   return -1;
 }
 "#;
@@ -152,9 +152,10 @@ pub fn hung_disk() -> Shim {
 }
 
 /// Returns a shim under which the flushes of the named thread fail while the number given to [`Shim::set`] is not zero.
+/// `error` is a name such as `EIO`.
 #[must_use]
-pub fn failing_flush(thread: &str) -> Shim {
-    Shim::build(&FAILING_FLUSH.replace("THREAD", thread), 0)
+pub fn failing_flush(thread: &str, error: &str) -> Shim {
+    Shim::build(&FAILING_FLUSH.replace("THREAD", thread).replace("ERROR_CODE", error), 0)
 }
 
 /// Returns a shim under which no read of a stored file returns while the number given to [`Shim::set`] is not zero.

@@ -163,6 +163,8 @@ impl SmallDisk {
     /// Extends the file `name` until only `bytes` are free, or the file system takes no more.
     fn fill(&self, name: &str, bytes: u64) -> anyhow::Result<()> {
         let path = self.path.join(name);
+        // btrfs counts preallocated space only after its next commit.
+        Command::new("sync").arg("--file-system").arg(&self.path).output()?;
         let mut max_step = self.free_bytes()?;
 
         // A running server may allocate a file between measuring and filling, and so may the file system.

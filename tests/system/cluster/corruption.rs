@@ -174,7 +174,7 @@ async fn interval_sync_node_rejoins_with_a_new_id_after_power_loss() {
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn interval_sync_node_rejoins_with_a_new_id_after_a_failed_flush() {
-    let disk = kubemq_tests::shim::failing_flush("log-flush");
+    let disk = kubemq_tests::shim::failing_flush("log-flush", "ENOSPC");
     let mut cluster = Cluster::prepare(|_| Options { errors_expected: true, ..interval_sync_options() });
     let environment = &mut cluster.nodes[2].options().environment;
     environment.extend(disk.environment());

@@ -41,7 +41,7 @@ async fn messages_are_acknowledged_before_the_fsync_and_survive_a_kill() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_failed_flush_of_the_next_segment_loses_no_acknowledged_message() {
-    let disk = kubemq_tests::shim::failing_flush("log-keeper");
+    let disk = kubemq_tests::shim::failing_flush("log-keeper", "EIO");
     let mut environment = disk.environment();
     environment.insert("KUBEMQ_DURABILITY".to_owned(), "interval".to_owned());
     environment.insert("STORE_FLUSH_INTERVAL_MILLISECONDS".to_owned(), "60000".to_owned());
