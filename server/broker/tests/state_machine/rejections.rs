@@ -27,7 +27,8 @@ fn without_sends(operations: &[Operation]) -> Option<Vec<Operation>> {
 }
 
 fn audit_record() -> Operation {
-    let (channel, message) = (name(AUDIT_CHANNEL), "record".into());
+    let channel = name(AUDIT_CHANNEL);
+    let message = "record".into();
     Operation::Publish { kind: Kind::EventsStore, channel, delay_ms: 0, expiration_ms: 0, options: None, message }
 }
 
