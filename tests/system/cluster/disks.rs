@@ -1,5 +1,5 @@
 //! Guarantee: a full disk stops sends and nothing else, and every node returns by itself once the backlog is consumed. A
-//! copy fits where the original did. A log that has lost its end costs no acknowledged message.
+//! copy fits where the original did. No acknowledged message is lost when a log loses its end.
 
 use std::path::PathBuf;
 use std::time::Duration;
