@@ -1,14 +1,12 @@
 //! Carries openraft's heartbeats, as unary calls that never wait behind entries. Each one requests a lease that fits the
 //! measured round trips to its member.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use kubemq_runtime::OnFailure;
 use kubemq_runtime::task::Task;
-use kubemq_runtime::{Instant, OnFailure};
 use openraft::AsyncRuntime;
 use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult};
 
@@ -19,61 +17,13 @@ use crate::error::PeerError;
 use crate::leader_check::Mismatch;
 use crate::network::heartbeat::{self, HeartbeatResponse, LeaseRequest};
 use crate::network::{Call, Peer};
-use crate::options::Options;
 use crate::types::{self, LogId, Types, Vote};
-
-/// The lease that a leader requests, in round trips.
-const LEASE_ROUND_TRIPS: u32 = 4;
-/// The longest round trip that was measured fades by one part in this many with each heartbeat interval.
-const ROUND_TRIP_DECAY: u32 = 16;
 
 type Request<R> = AppendEntriesRequest<Types<R>>;
 
 /// Returns a request without entries or a commit index.
 pub(super) fn empty_request<R: AsyncRuntime>(vote: Vote, prev_log_id: Option<LogId>) -> Request<R> {
     Request::<R> { vote, prev_log_id, entries: Vec::new(), leader_commit: None }
-}
-
-/// The longest recent round trip to each member, in one term.
-#[derive(Default)]
-pub(crate) struct RoundTrips {
-    term: u64,
-    longest: BTreeMap<u64, Duration>,
-    /// When the newest heartbeat that each member has responded to was sent.
-    newest_sent: BTreeMap<u64, Instant>,
-    next_decay: Instant,
-}
-
-impl RoundTrips {
-    /// Ignores a heartbeat that a later one has overtaken. It waited for a retransmission, so its time is the length of a
-    /// fault. A lease of four times that would delay the failover if the fault returns.
-    fn record(&mut self, member: u64, sent_at: Instant, now: Instant) {
-        let newest_sent = self.newest_sent.entry(member).or_default();
-        if sent_at < *newest_sent {
-            return;
-        }
-        *newest_sent = sent_at;
-
-        let longest = self.longest.entry(member).or_default();
-        *longest = now.since(sent_at).max(*longest);
-    }
-
-    /// Lets old measurements fade, and returns the longest round trip to any member.
-    fn decay(&mut self, term: u64, now: Instant, interval: Duration) -> Option<Duration> {
-        if self.term != term {
-            *self = Self { term, ..Self::default() };
-        }
-
-        if now >= self.next_decay {
-            self.next_decay = now.max(self.next_decay + interval);
-            self.longest.values_mut().for_each(|longest| *longest -= *longest / ROUND_TRIP_DECAY);
-        }
-        self.longest.values().copied().max()
-    }
-}
-
-fn lease_for(round_trip: Option<Duration>, options: &Options) -> Duration {
-    (round_trip.unwrap_or_default() * LEASE_ROUND_TRIPS).clamp(options.election_timeout_max, options.max_lease())
 }
 
 impl ClientContext {
@@ -120,8 +70,10 @@ impl ClientContext {
         request: Request<R>,
     ) -> Task<Result<AppendResult<Types<R>>, PeerError>> {
         let term = request.vote.leader_id.term;
-        let longest = self.round_trips.lock().decay(term, self.clock.now(), self.options.heartbeat_interval);
-        self.elections.set_lease(lease_for(longest, &self.options));
+        self.round_trips.lock().decay(term, self.clock.now(), self.options.heartbeat_interval);
+
+        let longest_lease = self.round_trips.lock().longest_lease(&self.options);
+        self.elections.set_lease(longest_lease);
 
         let context = Arc::clone(self);
         self.tasks.spawn("raft-heartbeat", OnFailure::Log, async move { context.send_heartbeat(&peer, request).await })
@@ -155,7 +107,7 @@ impl ClientContext {
         self.regain_quorum(peer).await?;
 
         let sent = SentAt { term: request.vote.leader_id.term, at: self.clock.now() };
-        let lease = lease_for(self.round_trips.lock().longest.get(&peer.id).copied(), &self.options);
+        let lease = self.round_trips.lock().lease(peer.id, &self.options);
         let protocol = self.peers.protocol(peer);
         let lease_request = LeaseRequest { lease, wants_disk_report: protocol >= heartbeat::DISK_PROTOCOL };
         let request = heartbeat::encode_request(request, (protocol >= heartbeat::PROTOCOL).then_some(lease_request));
@@ -181,23 +133,5 @@ impl ClientContext {
         self.contact.record_reached(peer.id, now);
         self.round_trips.lock().record(peer.id, sent.at, now);
         Ok(response)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_heartbeat_that_was_overtaken_is_not_a_round_trip() {
-        let at = |millis: u64| Instant::default() + Duration::from_millis(millis);
-        let mut round_trips = RoundTrips::default();
-
-        round_trips.record(2, at(500), at(510));
-        round_trips.record(2, at(100), at(1100));
-        round_trips.record(3, at(100), at(400));
-
-        let longest: Vec<u128> = round_trips.longest.values().map(Duration::as_millis).collect();
-        assert_eq!(longest, [10, 300]);
     }
 }

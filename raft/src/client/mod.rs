@@ -6,6 +6,7 @@ mod append;
 mod commit_notices;
 mod heartbeats;
 mod quorum_loss;
+mod round_trips;
 mod window;
 
 use std::future::Future;
@@ -24,7 +25,7 @@ use openraft::raft::{SnapshotResponse, TransferLeaderRequest, TransferLeaderResp
 use openraft::{AsyncRuntime, OptionalSend, Snapshot};
 use parking_lot::Mutex;
 
-use self::heartbeats::RoundTrips;
+use self::round_trips::RoundTrips;
 use crate::admission::Admission;
 use crate::elections::candidacy::Candidacy;
 use crate::elections::contact::FollowerContact;

@@ -1,6 +1,7 @@
 //! Guarantee: under any network fault between nodes, clients of the unaffected nodes wait only briefly, nothing is
 //! lost, and leadership does not flap.
 
+mod cuts;
 mod distant;
 
 use std::time::Duration;

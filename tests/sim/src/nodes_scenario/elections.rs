@@ -179,6 +179,28 @@ fn the_lease_grows_with_the_round_trip() {
 }
 
 #[test]
+fn a_brief_stall_does_not_lengthen_the_lease() {
+    let failure = scripted(|scenario, leader| {
+        Box::pin(async move {
+            let world = scenario.cluster.world();
+            let follower = scenario.others(leader)[0];
+            world.sleep(SECOND).await;
+
+            world.freeze(follower);
+            world.sleep(Duration::from_millis(450)).await;
+            world.thaw(follower);
+            world.sleep(Duration::from_millis(300)).await;
+
+            for node in [leader, follower] {
+                assert_eq!(scenario.cluster.inspect(node, |running| running.node.raft().stretch(SECOND)), Some(SECOND));
+            }
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
 fn a_leader_behind_a_rejecting_firewall_delivers_no_settled_message() {
     let failure = scripted(|scenario, _| {
         Box::pin(async move {
