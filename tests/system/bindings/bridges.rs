@@ -467,3 +467,20 @@ async fn broker_that_was_set_up_again_is_read_from_its_start() {
         servers.push(next);
     }
 }
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn another_loopback_address_with_the_same_port_is_another_broker() {
+    let listening_on = |ip: &str| vec!["--set".to_owned(), format!("grpc.bindAddress={ip}")];
+    let home = Server::start_with(Options { arguments: listening_on("127.0.0.1"), ..Options::default() }).await;
+    let port = home.grpc_port();
+    let options = Options { arguments: listening_on("127.0.0.2"), grpc_port: Some(port), ..Options::default() };
+    let away = Server::start_with(options).await;
+
+    let mut target = super::endpoint("queue", "orders");
+    target["properties"]["address"] = format!("127.0.0.2:{port}").into();
+    super::bind(&Api::of(&home), "b", json!({"source": super::endpoint("queue", "outbox"), "target": target})).await;
+
+    home.fill("outbox", &["a"]).await;
+    wait_for_bodies(&Api::of(&away), "orders", &["a"]).await;
+}

@@ -1,7 +1,7 @@
 //! The in-process implementation of the broker interface that bindings use.
 
 use std::borrow::Cow;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -28,6 +28,7 @@ use kubemq_raft::Status;
 use kubemq_runtime::sync::watch;
 
 use super::failure::{classify, classify_stored};
+use super::own_address;
 use super::ownership::Tenure;
 use super::saved_value::ReplicatedValue;
 use super::stored::{QueueConsumer, StoredEvents};
@@ -100,11 +101,7 @@ impl LocalBroker for NodeBroker {
     }
 
     fn is_own_address(&self, address: &str) -> bool {
-        let Some((host, port)) = address.rsplit_once(':') else { return false };
-        let host = host.trim_matches(['[', ']']);
-        let is_local = |ip: IpAddr| ip.is_loopback() || ip.is_unspecified() || ip == self.address.ip();
-        port.parse() == Ok(self.address.port())
-            && (host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(is_local))
+        own_address::matches(self.address, address)
     }
 
     fn port_settings(&self) -> PortSettings {

@@ -3,6 +3,7 @@
 mod broker;
 mod driver;
 mod failure;
+mod own_address;
 pub mod ownership;
 mod saved_value;
 pub(crate) mod stored;
