@@ -12,7 +12,7 @@ pub use kubemq_schema::{Entry, Resolver as ValueResolver, Tree};
 pub use self::file::{File, read_file};
 use self::problem::{Location, Problem};
 use self::secrets::Secrets;
-use crate::binding::{self, Binding, BindingEndpoint, Order, SourceType, TargetType};
+use crate::binding::{self, Binding, BindingEndpoint, OnUnclearError, Order, SourceType, TargetType};
 use crate::describe::Placement;
 use crate::engine::PROPERTY_FIELDS;
 use crate::transform::{self, Transform};
@@ -161,6 +161,10 @@ impl<'a> ConfigReader<'a> {
             has_own_dead_letter_queue: own.has("dead_letter_queue"),
             has_own_receive_limit: own.has("max_receive_count"),
             on_error: on_error.unwrap_or_default(),
+            on_unclear_error: match own.text(binding::ON_UNCLEAR_ERROR.name) {
+                "wait" => OnUnclearError::Wait,
+                _ => OnUnclearError::LookAhead,
+            },
             max_receive_count: u32::try_from(own.number("max_receive_count")).unwrap_or(1),
             name: name.into(),
             sources,

@@ -5,7 +5,7 @@
 //! | The message | [`Failure::permanent`], [`Failure::retryable`] | Is given up, at once or at its retry limit |
 //! | The set-up | [`Failure::setup`] | Waits |
 //! | Availability | [`Failure::unavailable`] | Waits |
-//! | Unknown | [`Failure::ambiguous`] | Waits, unless the target accepts other messages |
+//! | Unknown | [`Failure::ambiguous`] | Waits; with `on_unclear_error: look_ahead`, only until the target accepts others |
 //!
 //! A target's response blames the message only by a specific code in the driver's table, never by a range of codes.
 
@@ -136,8 +136,8 @@ impl Failure {
         Self { fault: Fault::Setup, ..Self::unavailable(text) }
     }
 
-    /// A failure that either an outage or this request can cause, such as status 404 or a statement that timed out. It
-    /// counts as an outage unless the target accepts other requests in the meantime.
+    /// A failure that either an outage or this request can cause, such as status 404 or a statement that timed out. The
+    /// binding's `on_unclear_error` decides whether it can count against the message.
     pub fn ambiguous(text: impl fmt::Display) -> Self {
         Self { fault: Fault::Unknown, ..Self::unavailable(text) }
     }

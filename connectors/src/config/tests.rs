@@ -172,3 +172,12 @@ fn transform_is_compiled_and_a_changed_one_restarts_its_binding() {
         assert!(errors.len() == 1 && errors[0].contains(error), "{errors:?}");
     }
 }
+
+#[test]
+fn a_source_that_cannot_wait_gets_a_warning() {
+    for (kind, expected) in [("queue", 0), ("events-store", 0), ("events", 1), ("command", 1), ("query", 1)] {
+        let text = format!("{ECHO}  on_unclear_error: Wait\n").replace("kubemq.queue", kind);
+        let warnings = crate::check::warnings(&read_text(&text).unwrap()[0]);
+        assert_eq!(warnings.concat().matches("`on_unclear_error: wait` has no effect").count(), expected, "{kind}");
+    }
+}

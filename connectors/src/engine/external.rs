@@ -213,9 +213,17 @@ impl Intake {
         }
         let calls_in_order = self.is_target_local && order == Order::Unordered;
         let transform = binding.transform.clone();
-        let schedule = Schedule { batching, order, concurrency, resumes_in_order, transform, calls_in_order };
+        let schedule = Schedule {
+            batching,
+            order,
+            concurrency,
+            resumes_in_order,
+            transform,
+            calls_in_order,
+            on_unclear_error: binding.on_unclear_error,
+        };
         let mut scheduler = Scheduler::new(&binding.name, &self.chain, &self.state, schedule);
-        scheduler.may_look_ahead = binding.on_error != OnError::Block;
+        scheduler.may_look_ahead &= binding.on_error != OnError::Block;
         let mut arrived = Vec::<PendingItem>::new();
         let mut is_stopping = false;
         let mut stopped = std::pin::pin!(self.stop.cancelled());

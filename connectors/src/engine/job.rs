@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
+use super::held::{Blocker, Hold};
 use super::lookahead::EarlyConfirmation;
 use crate::binding::Order;
 use crate::broker::QueueRule;
@@ -63,6 +64,10 @@ pub(super) struct Job<P> {
     pub(super) arrived_at: Instant,
     /// How many attempts of this delivery count against its retry limit.
     pub(super) failures: u32,
+    /// Whether the target has rejected it outside a long run of rejections.
+    pub(super) is_at_fault: bool,
+    /// Set while `on_unclear_error: wait` retries it without a limit.
+    pub(super) hold: Option<Hold>,
     /// How many attempts found the target unavailable.
     pub(super) stalls: u32,
     /// How many of those were ambiguous failures of this message alone.
@@ -97,6 +102,8 @@ impl<P: Payload> Job<P> {
             position,
             arrived_at: Instant::now(),
             failures: 0,
+            is_at_fault: false,
+            hold: None,
             stalls: 0,
             ambiguous_failures: 0,
             failing_since: None,
@@ -120,6 +127,10 @@ impl<P: Payload> Job<P> {
         self.payload.has_stable_id().then_some(&message.id).hash(&mut hasher);
         message.body.hash(&mut hasher);
         hasher.finish()
+    }
+
+    pub(super) fn to_blocker(&self, failure: &Failure) -> Blocker {
+        Blocker { id: self.payload.message().id.clone(), failure: failure.clone(), fingerprint: self.fingerprint() }
     }
 
     /// Returns the value by which waiting messages are sorted.

@@ -7,6 +7,12 @@
 //!
 //! When the accepted message has its turn, it is confirmed without another request, unless an earlier message may have
 //! overwritten it meanwhile. Then it is sent again, so that the target ends with the newest value.
+//!
+//! A repeat that the target rejects as a duplicate counts as delivered. After a restart or a pause the acceptance is
+//! forgotten, and such a repeat becomes a dead letter.
+//!
+//! All of this assumes that a target which accepts one message is healthy. No recheck can make that true in a partial
+//! outage, so add none: `on_unclear_error: wait` is the remedy.
 
 use std::time::Duration;
 

@@ -9,6 +9,7 @@ mod breaker;
 mod context;
 mod dead_letters;
 mod external;
+mod held;
 mod job;
 mod lease;
 mod lookahead;
@@ -30,6 +31,7 @@ mod turns;
 mod worker;
 
 use std::collections::BTreeSet;
+use std::num::NonZeroU32;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -43,12 +45,12 @@ use crate::middleware::{log, metadata, rate_limit, retry};
 use crate::{Binding, Field, channel_target, runtime};
 
 pub use self::breaker::MAX_RETRY_AFTER;
+pub use self::held::{Blocker, HELD_MESSAGE};
 pub use self::lease::Lease;
 pub use self::lookahead::MAX_LOOKAHEAD_MESSAGES;
 pub(crate) use self::placeholders::{colliding_placeholder, unfilled_placeholders};
 pub use self::rejections::REJECTIONS_OF_A_FAULT;
 pub use self::report::{Status, error_response};
-pub use self::skip::Blocker;
 pub use self::state::{DROPPED_EVENT, Phase};
 pub use self::stored::MAX_PENDING_MESSAGES;
 pub(crate) use self::worker::{EndpointProblem, Role, dry_run};
@@ -184,11 +186,12 @@ impl Engine {
         *paused = names;
     }
 
-    /// Has the message that blocks a binding dead-lettered, and returns it. A message that is in flight or back with its
-    /// source becomes a dead letter when it fails next. Returns `None` if no failed message waits for a retry here.
+    /// Has up to `count` messages that block a binding dead-lettered, and returns the first. A message that is in flight,
+    /// back with its source or not tried yet becomes a dead letter only if it fails. Returns `None` if no failed message
+    /// waits for a retry here.
     #[must_use]
-    pub fn skip(&self, name: &str) -> Option<Blocker> {
-        self.find(name)?.state.skips.skip()
+    pub fn skip(&self, name: &str, count: NonZeroU32) -> Option<Blocker> {
+        self.find(name)?.state.skip(count)
     }
 
     fn find(&self, name: &str) -> Option<Arc<Worker>> {

@@ -169,7 +169,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
 
         if self.scope == Scope::Unordered {
             let results = results.collect();
-            return (confirmed_first(self.jobs, results), is_accepted);
+            return (confirmed_first(self.jobs, results, is_accepted), is_accepted);
         }
 
         outcome.confirmed = results.flatten().collect();

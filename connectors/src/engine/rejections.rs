@@ -17,6 +17,8 @@ pub(super) struct Rejection<'a> {
     pub(super) fingerprint: Option<u64>,
     /// Whether it will not be retried.
     pub(super) is_final: bool,
+    /// Whether the message is already known to be at fault, so that this says nothing about the set-up.
+    pub(super) is_expected: bool,
     pub(super) failure: &'a Failure,
 }
 
@@ -32,6 +34,7 @@ impl Rejections {
     pub(super) fn record(&mut self, rejection: &Rejection<'_>) {
         match self.retried.iter().position(|other| Some(*other) == rejection.fingerprint) {
             Some(index) => drop(self.retried.remove(index)),
+            None if rejection.is_expected => {}
             None => self.count += 1,
         }
         if let Some(fingerprint) = rejection.fingerprint.filter(|_| !rejection.is_final) {
@@ -39,6 +42,11 @@ impl Rejections {
             self.retried.push_front(fingerprint);
         }
         self.last_error = rejection.failure.to_string();
+    }
+
+    /// Returns whether a rejection of this message would come after [`REJECTIONS_OF_A_FAULT`] others.
+    pub(super) fn is_doubtful(&self, fingerprint: u64) -> bool {
+        self.count >= REJECTIONS_OF_A_FAULT + u64::from(self.retried.contains(&fingerprint))
     }
 
     /// Returns why the binding is failing, if it is.

@@ -1,9 +1,13 @@
 //! Sends the messages of one source to the target, and decides whose fault a failure is.
 //!
-//! A failure counts against a message only if the message was sent alone, and either the error is about that message or
-//! the target demonstrably accepts others. A failed batch is halved until that is the case. Any other failure is an
-//! outage: the circuit breaker opens and the messages wait. If the order lets no other message go first, a
-//! [`Lookahead`] supplies the evidence.
+//! A failure counts against a message only if the message was sent alone and the error is about that message. A failed
+//! batch is halved until that is the case. Any other failure is an outage: the circuit breaker opens and the messages
+//! wait.
+//!
+//! With `on_unclear_error: look_ahead`, an ambiguous failure counts too if the target accepts other messages. If the
+//! order lets no other message go first, a [`Lookahead`] supplies that evidence.
+
+mod rejected;
 
 use std::future::{pending, ready};
 use std::sync::Arc;
@@ -21,11 +25,10 @@ use super::breaker::{Breaker, OUTAGE_BACKOFF};
 use super::job::{Job, Payload, RetryRule};
 use super::lookahead::{self, Lookahead};
 use super::outputs;
-use super::rejections::Rejection;
-use super::skip::Blocker;
+use super::skip::SKIPPED;
 use super::state::State;
 use super::turns::Turns;
-use crate::binding::Order;
+use crate::binding::{OnUnclearError, Order};
 use crate::middleware::Chain;
 use crate::runtime::{self, Instant};
 use crate::source::OnError;
@@ -48,6 +51,7 @@ pub(super) struct Schedule {
     pub(super) transform: Option<Arc<Transform>>,
     /// Whether the order of the messages depends only on the order in which concurrent calls of the target start.
     pub(super) calls_in_order: bool,
+    pub(super) on_unclear_error: OnUnclearError,
 }
 
 /// The batches that the target gets from a source.
@@ -84,6 +88,7 @@ pub(super) struct Scheduler<P> {
     pub(super) verdicts: Vec<(Job<P>, Verdict)>,
     next_position: u64,
     next_request: u64,
+    on_unclear_error: OnUnclearError,
     evidence: Evidence,
     pub(super) may_look_ahead: bool,
     lookahead: Lookahead,
@@ -121,8 +126,9 @@ impl<P: Payload> Scheduler<P> {
             verdicts: Vec::new(),
             next_position: 0,
             next_request: 0,
+            on_unclear_error: schedule.on_unclear_error,
             evidence: Evidence::default(),
-            may_look_ahead: true,
+            may_look_ahead: schedule.on_unclear_error == OnUnclearError::LookAhead,
             lookahead: Lookahead::default(),
             last_request_was_retry: false,
             wake_at: None,
@@ -267,7 +273,11 @@ impl<P: Payload> Scheduler<P> {
     /// Retries take turns with new messages, and an open breaker is tested with a new one. Otherwise messages that keep
     /// failing, such as those for one unavailable partition, would hold up all others.
     fn next_batch(&mut self, now: Instant) -> Option<Vec<Job<P>>> {
-        let prefers_retry = self.breaker.is_closed() && !self.last_request_was_retry;
+        // A held message is no new one, and may depend on an earlier one that is backing off.
+        let takes_turns =
+            self.breaker.is_closed() || self.backlog.unblocked().next().is_some_and(|job| job.hold.is_some());
+        let prefers_retry = takes_turns && !self.last_request_was_retry;
+
         if !prefers_retry && let Some(jobs) = self.backlog.take_waiting(now) {
             self.last_request_was_retry = false;
             return Some(jobs);
@@ -302,7 +312,7 @@ impl<P: Payload> Scheduler<P> {
         for mark in self.state.skips.marks() {
             if let Some(job) = self.backlog.take_one(|job| job.has_failed() && job.fingerprint() == mark) {
                 let failure = self.state.skips.forget(mark);
-                self.give_up_skipped(job, failure.unwrap_or_else(|| Failure::retryable("skipped by an operator")));
+                self.give_up_skipped(job, failure.unwrap_or_else(|| Failure::retryable(SKIPPED)));
             }
         }
     }
@@ -311,14 +321,8 @@ impl<P: Payload> Scheduler<P> {
     fn give_up_skipped(&mut self, mut job: Job<P>, failure: Failure) {
         self.lookahead.forget_outage();
         job.rule.on_error = OnError::DeadLetter;
-        let id = &job.payload.message().id;
-        self.state.set_target_healthy(format!("gave up on the last message (id {id}): {failure}"));
+        self.report_given_up(&job, &failure);
         self.verdicts.push((job, Verdict::GivenUp(failure)));
-    }
-
-    fn set_blocker(&self, job: &Job<P>, failure: &Failure) {
-        let id = job.payload.message().id.clone();
-        self.state.skips.set_blocker(Blocker { id, failure: failure.clone(), fingerprint: job.fingerprint() });
     }
 
     fn finish(&mut self, Attempt { number, jobs, outcome, is_accepted, may_have_written }: Attempt<P>) {
@@ -343,24 +347,60 @@ impl<P: Payload> Scheduler<P> {
         for (response, job) in outcome.confirmed.into_iter().zip(&mut jobs) {
             self.conclude(job, Verdict::Confirmed(response));
         }
-        let mut jobs: Vec<Job<P>> = jobs.collect();
+        let jobs: Vec<Job<P>> = jobs.collect();
         let Some(failure) = outcome.failure else {
             self.backlog.put_back(jobs);
             return self.end_idle_outage();
         };
 
-        let is_blamed = is_alone && failure.is_ambiguous() && jobs.iter_mut().all(|job| self.judge(job));
-        if failure.class() == FailureClass::Unavailable && !is_blamed {
-            return self.stall(jobs, &failure);
+        let failure = self.reclassify(failure);
+        if is_alone {
+            jobs.into_iter().for_each(|job| self.fail_alone(job, failure.clone()));
+        } else {
+            self.fail_batch(jobs, &failure, outcome.blames_first);
         }
+    }
+
+    /// A command or query times out if its responder is down, so a binding that waits must not count that.
+    fn reclassify(&self, failure: Failure) -> Failure {
+        let is_counted_timeout = failure.is_timeout() && failure.class() == FailureClass::Retryable;
+
+        if self.waits() && is_counted_timeout { Failure::ambiguous(failure) } else { failure }
+    }
+
+    fn waits(&self) -> bool {
+        self.on_unclear_error == OnUnclearError::Wait
+    }
+
+    fn fail_alone(&mut self, mut job: Job<P>, failure: Failure) {
+        let is_blamed = failure.class() != FailureClass::Unavailable || failure.is_ambiguous() && self.judge(&mut job);
+        if !is_blamed && !self.state.skips.covers(&failure) {
+            return self.stall(vec![job], &failure);
+        }
+
         self.breaker.record_rejection();
-        if !is_alone && outcome.blames_first {
+        if let Some(reason) = self.state.skips.claim(job.fingerprint(), &failure) {
+            job.failures = job.failures.saturating_add(1);
+            self.backlog.release(&job);
+            self.give_up_skipped(job, reason);
+        } else if is_blamed {
+            self.reject(job, failure);
+        } else {
+            self.stall(vec![job], &failure);
+        }
+    }
+
+    fn fail_batch(&mut self, mut jobs: Vec<Job<P>>, failure: &Failure, blames_first: bool) {
+        if failure.class() == FailureClass::Unavailable && !self.state.skips.covers(failure) {
+            return self.stall(jobs, failure);
+        }
+
+        self.breaker.record_rejection();
+        if blames_first {
             jobs.iter_mut().take(1).for_each(|job| job.max_batch = 1);
             self.backlog.put_back(jobs);
-        } else if !is_alone {
+        } else {
             self.split(jobs);
-        } else if let Some(job) = jobs.pop() {
-            self.reject(job, failure);
         }
     }
 
@@ -375,7 +415,7 @@ impl<P: Payload> Scheduler<P> {
 
     /// Decides whether an ambiguous failure counts against its message.
     fn judge(&self, job: &mut Job<P>) -> bool {
-        if !self.evidence.blames(job.suspect_since) {
+        if self.waits() || !self.evidence.blames(job.suspect_since) {
             return false;
         }
         if self.may_look_ahead && lookahead::needs_recheck(job, &self.backlog) {
@@ -413,7 +453,7 @@ impl<P: Payload> Scheduler<P> {
         let stall = Stall { is_ambiguous, is_trial, next_request: self.next_request };
         self.breaker.record_outage(failure);
         if let Some(first) = jobs.first() {
-            self.set_blocker(first, failure);
+            self.state.skips.set_blocker(first.to_blocker(failure));
         }
         match jobs.as_mut_slice() {
             [job] => job.suspect_since = Some(self.evidence.record_stall(job.suspect_since, &stall)),
@@ -421,7 +461,9 @@ impl<P: Payload> Scheduler<P> {
         }
         jobs.iter_mut().for_each(|job| job.stalls = job.stalls.saturating_add(1));
 
-        if is_ambiguous && let [job] = jobs.as_mut_slice() {
+        if self.waits() {
+            self.hold_first(&mut jobs, failure);
+        } else if is_ambiguous && let [job] = jobs.as_mut_slice() {
             job.ambiguous_failures = job.ambiguous_failures.saturating_add(1);
             job.failing_since.get_or_insert_with(Instant::now);
             // A target that fails its probe is down, which needs no further evidence.
@@ -438,6 +480,21 @@ impl<P: Payload> Scheduler<P> {
             let stalls = jobs.first().map_or(1, |job| job.stalls);
             self.backlog.back_off(jobs, Instant::now() + OUTAGE_BACKOFF.delay_after(stalls));
         }
+    }
+
+    /// Shows operators the first of these stalled messages, unless their batch must be halved to find the one that fails.
+    fn hold_first(&self, jobs: &mut [Job<P>], failure: &Failure) {
+        let Some((job, others)) = jobs.split_first_mut() else { return };
+        if !lookahead::is_outage(failure) {
+            if !others.is_empty() {
+                return;
+            }
+            job.max_batch = 1;
+        }
+
+        let blocker = job.to_blocker(failure);
+        let hold = job.hold.get_or_insert_with(|| self.state.held.new_hold());
+        hold.record(&self.binding, blocker);
     }
 
     /// Returns whether the messages behind one that has just failed are tried now.
@@ -485,74 +542,6 @@ impl<P: Payload> Scheduler<P> {
             }
         }
     }
-
-    /// Confirms a message that the target accepted in a lookahead and now rejects as a duplicate.
-    fn confirm_duplicate(&mut self, job: Job<P>, response: Response, failure: &Failure) {
-        tracing::warn!(
-            binding = &*self.binding,
-            id = job.payload.message().id,
-            failure = %failure.one_line(),
-            "target accepted the message before its turn and rejects the repeat as a duplicate; it counts as delivered"
-        );
-        if self.breaker.is_closed() {
-            self.state.set_target_healthy(String::new());
-        }
-
-        self.conclude(job, Verdict::Confirmed(response));
-    }
-
-    /// Counts a failure against a message.
-    fn reject(&mut self, mut job: Job<P>, failure: Failure) {
-        job.failures = job.failures.saturating_add(1);
-        let fingerprint = job.fingerprint();
-        if let Some(skipped) = self.state.skips.forget(fingerprint) {
-            self.backlog.release(&job);
-            return self.give_up_skipped(job, skipped);
-        }
-
-        let is_final = failure.class() == FailureClass::Permanent || job.is_limit(job.attempts());
-        if (is_final || job.rule.on_error == OnError::Requeue)
-            && let Some(early) = job.early_confirmation.take_if(|early| early.stands_despite(&failure))
-        {
-            return self.confirm_duplicate(job, early.response, &failure);
-        }
-
-        let queue_rule = job.payload.queue_rule(job.attempts());
-        let binding = &*self.binding;
-        let id = &job.payload.message().id;
-        let gives_up = is_final && matches!(job.rule.on_error, OnError::Skip | OnError::DeadLetter);
-        let rejection = Rejection { fingerprint: Some(fingerprint), is_final: gives_up, failure: &failure };
-        if gives_up {
-            if self.breaker.is_closed() {
-                self.state.set_target_healthy(format!("gave up on the last message (id {id}): {failure}"));
-            }
-            self.state.record_rejection(&rejection);
-            return self.conclude(job, Verdict::GivenUp(failure));
-        }
-        if is_final {
-            tracing::warn!(
-                binding,
-                id,
-                failure = %failure.one_line(),
-                "target keeps rejecting the message; retrying with backoff"
-            );
-        }
-        // The queue removes a message that is returned at its limit, and then nothing waits.
-        let is_removed = job.rule.on_error == OnError::Requeue
-            && queue_rule.max_receive_count.is_some_and(|limit| job.attempts() >= limit);
-        if is_removed && self.breaker.is_closed() {
-            self.state.set_target_healthy(format!("gave up on the last message (id {id}): {failure}"));
-        } else {
-            self.state.set_target_failure(format!("the target rejected a message (id {id}): {failure}"));
-        }
-        self.state.record_rejection(&rejection);
-        self.set_blocker(&job, &failure);
-        if job.rule.on_error == OnError::Requeue {
-            return self.conclude(job, Verdict::Returned(failure));
-        }
-        let backoff = queue_rule.backoff.unwrap_or_else(|| RETRY_BACKOFF.delay_after(job.failures));
-        self.backlog.back_off(vec![job], Instant::now() + backoff);
-    }
 }
 
 /// Sends messages that have no transform.
@@ -565,7 +554,11 @@ async fn send<P: Payload>(chain: &Chain, batches: Batches, jobs: &mut Vec<Job<P>
     } else {
         let requests: Result<Vec<_>, _> = jobs.iter().map(|job| job.payload.request()).collect();
         match requests {
-            Ok(requests) if batches.are_unordered => confirmed_first(jobs, chain.execute_unordered(requests).await),
+            Ok(requests) if batches.are_unordered => {
+                let results = chain.execute_unordered(requests).await;
+                let is_accepted = results.iter().any(Result::is_ok);
+                confirmed_first(jobs, results, is_accepted)
+            }
             Ok(requests) => chain.execute_batch(requests).await,
             Err(failure) => BatchOutcome::failed(failure),
         }
@@ -573,7 +566,11 @@ async fn send<P: Payload>(chain: &Chain, batches: Batches, jobs: &mut Vec<Job<P>
 }
 
 /// Moves the failed messages of an unordered batch to its end, so that no confirmed one is sent again.
-pub(super) fn confirmed_first<P>(jobs: &mut Vec<Job<P>>, results: Vec<Result<Response, Failure>>) -> BatchOutcome {
+pub(super) fn confirmed_first<P>(
+    jobs: &mut Vec<Job<P>>,
+    results: Vec<Result<Response, Failure>>,
+    accepts_others: bool,
+) -> BatchOutcome {
     let mut outcome = BatchOutcome::confirmed(Vec::with_capacity(jobs.len()));
     let mut results = results.into_iter();
     let has_failed = |job: &mut Job<P>| match results.next() {
@@ -587,6 +584,8 @@ pub(super) fn confirmed_first<P>(jobs: &mut Vec<Job<P>>, results: Vec<Result<Res
         }
         Some(Err(failure)) => {
             job.max_batch = 1;
+            // The rejected messages are retried one after another, which must not look like a run of rejections.
+            job.is_at_fault |= accepts_others;
             outcome.blames_first = true;
             outcome.failure.get_or_insert(failure);
             true

@@ -1,10 +1,12 @@
 //! A binding's current state, as reported to operators.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use super::held::{Blocker, HeldMessages};
 use super::rejections::{Rejection, Rejections};
 use super::skip::Skips;
 use crate::runtime::Instant;
@@ -24,7 +26,7 @@ pub enum Phase {
     Running,
     /// A source or the target is unavailable, or the target rejected a message, and the binding keeps retrying.
     Waiting,
-    /// The target has rejected many different messages in a row. The binding goes on, and `on_error` applies to each.
+    /// The target has rejected many different messages in a row, and the binding holds none of them.
     Failing,
     /// Paused by an operator.
     Paused,
@@ -55,6 +57,7 @@ impl Phase {
 pub(super) struct State {
     inner: Mutex<Inner>,
     pub(super) skips: Skips,
+    pub(super) held: HeldMessages,
 }
 
 #[derive(Debug, Default)]
@@ -134,6 +137,16 @@ impl State {
     /// Records that the target accepted a message.
     pub(super) fn record_acceptance(&self) {
         self.inner.lock().rejections = Rejections::default();
+        self.skips.record_acceptance();
+    }
+
+    pub(super) fn skip(&self, count: NonZeroU32) -> Option<Blocker> {
+        self.skips.skip(count, &self.held)
+    }
+
+    /// Returns whether the target has rejected so many other messages in a row that this one may not be at fault.
+    pub(super) fn doubts_rejection(&self, fingerprint: u64) -> bool {
+        self.inner.lock().rejections.is_doubtful(fingerprint)
     }
 
     /// Counts a rejection. Call it after setting the target's health.
@@ -148,7 +161,9 @@ impl State {
         match result {
             Ok(_) => self.record_acceptance(),
             Err(failure) if failure.class() == FailureClass::Unavailable => {}
-            Err(failure) => self.record_rejection(&Rejection { fingerprint: None, is_final: true, failure }),
+            Err(failure) => {
+                self.record_rejection(&Rejection { fingerprint: None, is_final: true, is_expected: false, failure })
+            }
         }
     }
 
@@ -202,8 +217,17 @@ impl State {
             if let Some(reason) = inner.source_failures.values().next().or(inner.store_failure.as_ref()) {
                 return (Phase::Waiting, reason.clone());
             }
-            let is_outage = matches!(inner.target, Some(Err(_))) && !inner.was_rejected;
-            if let Some(reason) = inner.rejections.reason().filter(|_| !is_outage) {
+
+            let outage = match &inner.target {
+                Some(Err(reason)) if !inner.was_rejected => Some(reason.as_str()),
+                _ => None,
+            };
+            if let Some(reason) = self.held.reason(outage) {
+                return (Phase::Waiting, reason);
+            }
+            if outage.is_none()
+                && let Some(reason) = inner.rejections.reason()
+            {
                 return (Phase::Failing, reason);
             }
             if let (Some(Ok(_)), Some((time, reason))) = (&inner.target, &inner.last_drop)

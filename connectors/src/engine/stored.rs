@@ -73,8 +73,15 @@ pub(super) async fn forward(
 
     let concurrency = context.concurrency;
     let transform = context.binding.transform.clone();
-    let schedule =
-        Schedule { order, concurrency, batching, resumes_in_order: concurrency == 1, transform, calls_in_order: false };
+    let schedule = Schedule {
+        order,
+        concurrency,
+        batching,
+        resumes_in_order: concurrency == 1,
+        transform,
+        calls_in_order: false,
+        on_unclear_error: context.binding.on_unclear_error,
+    };
     let mut pipeline = Pipeline {
         context: Arc::clone(context),
         scheduler: Scheduler::new(&context.binding.name, &context.chain, &context.state, schedule),

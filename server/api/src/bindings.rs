@@ -143,7 +143,17 @@ pub struct BindingRows {
     pub stats: Vec<Value>,
 }
 
-/// The message that blocked a binding, and that becomes a dead letter.
+/// How many messages to skip.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct SkipQuery {
+    /// The max number of messages; 1 by default. A message is skipped only if it has failed, and the rest of the count
+    /// is discarded once the target accepts one.
+    pub count: Option<u32>,
+}
+
+/// The first message that blocked a binding, and that becomes a dead letter.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]

@@ -1,5 +1,6 @@
 //! Requests about bindings that go to the other members, and this node's responses to theirs.
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,7 +12,7 @@ use kubemq_wire::peers::{CHANGE_TIMEOUT, HANDSHAKE_TIMEOUT};
 use serde_json::{Value, json};
 
 use super::assignment::published_names;
-use super::{LocalBindings, TryError};
+use super::{LocalBindings, TryError, standby};
 use crate::cluster::control::{ListBindings, NodeBindings, PauseBinding, SkipMessage, TryBinding};
 use crate::cluster::members::{BindingHost, Members};
 
@@ -32,7 +33,7 @@ impl BindingHost for LocalBindings {
     }
 
     fn skip_message(&self, request: &SkipMessage) -> Option<SkippedMessage> {
-        self.skip_here(&request.binding)
+        self.skip_here(&request.binding, request.count.unwrap_or(NonZeroU32::MIN))
     }
 
     async fn execute(&self, request: &TryBinding) -> Value {
@@ -75,6 +76,8 @@ pub(super) async fn all_bindings(members: &Members, local: &LocalBindings) -> No
         all.list.extend(list.into_iter().map(with_node));
         all.stats.extend(stats.into_iter().map(with_node));
     }
+    standby::mark(&mut all.list, &members.membership().topology().nodes);
+
     let mut published = published_names(local.catalog());
     for (node, error) in responses.missing {
         let name = name_of(node);

@@ -13,9 +13,13 @@ const HIDDEN: &str = "the details can quote a message, so they need permission t
 const CAUSES: [&str; 4] = ["connection refused", "connection reset", "timed out", "access denied"];
 
 impl LocalBindings {
-    /// Redacts the errors in a report. An invalid binding, or one whose row has no configuration, has not started.
+    /// Redacts the errors in a report. An invalid or idle binding, or one whose row has no configuration, has not started.
     pub(crate) fn redact_report(&self, mut report: NodeBindings, viewer: &Viewer) -> NodeBindings {
-        for row in report.list.iter_mut().filter(|row| !row["source_config"].is_null() && row["state"] != "invalid") {
+        for row in &mut report.list {
+            if row["source_config"].is_null() || row["state"] == "invalid" || row["state"] == "idle" {
+                continue;
+            }
+
             let name = row["binding"].as_str().unwrap_or_default();
             let error = self.redact(name, row["error"].as_str().unwrap_or_default(), viewer);
             row["error"] = error.into();

@@ -162,6 +162,8 @@ pub struct TryBinding {
 pub struct SkipMessage {
     /// The binding's name.
     pub binding: String,
+    /// The max number of messages; 1 by default. Nodes before protocol version 8 ignore it.
+    pub count: Option<std::num::NonZeroU32>,
 }
 
 /// The rows of `GET /bindings` and `GET /bindings/stats`.

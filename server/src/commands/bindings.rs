@@ -35,6 +35,7 @@ const NOT_TRIED: [u16; 4] = [404, 409, 413, 504];
   kubemq bindings try prices '{\"metadata\": {\"method\": \"get\", \"key\": \"a\"}}'
   kubemq bindings transform --program '.body |= {id}' '{\"id\": 5, \"total\": 120}'
   kubemq bindings pause prices
+  kubemq bindings skip shipping --count 20
 
 Exit codes: 0 success, 1 rejected or invalid, 2 usage error.")]
 pub struct BindingsArguments {
@@ -100,6 +101,9 @@ enum BindingsCommand {
     Skip {
         /// Name of the binding
         name: String,
+        /// Skip up to this many messages that fail in a row; it ends at the first that the target accepts
+        #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
+        count: u32,
     },
     /// List the available sources and targets, or describe one of them
     #[command(visible_alias = "k", args = help::hidden_connection_flags())]
@@ -152,7 +156,7 @@ impl BindingsCommand {
             Self::Try { name, request } => try_request(name, request, broker).await,
             Self::Pause { name } => control(name, "pause", broker).await,
             Self::Resume { name } => control(name, "resume", broker).await,
-            Self::Skip { name } => skip(name, broker).await,
+            Self::Skip { name, count } => skip(name, *count, broker).await,
             Self::List | Self::Check { .. } | Self::Transform(_) | Self::Kinds { .. } => {
                 Ok(list(&rows(broker).await?, broker.output())?)
             }
@@ -185,10 +189,17 @@ async fn control(name: &str, action: &str, broker: &Management) -> Result<(), Fa
     Ok(output::result(broker.output(), &view, format_args!("{name} is {action}d"))?)
 }
 
-async fn skip(name: &str, broker: &Management) -> Result<(), Failure> {
-    let skipped: kubemq_api::SkippedMessage = named(name, broker).post("skip", &json!({})).await?;
-    let text =
+async fn skip(name: &str, count: u32, broker: &Management) -> Result<(), Failure> {
+    // Version 0.6.0 rejects the parameter.
+    let action = if count == 1 { "skip".to_owned() } else { format!("skip?count={count}") };
+    let skipped: kubemq_api::SkippedMessage = named(name, broker).post(&action, &json!({})).await?;
+
+    let mut text =
         format!("the message {:?} becomes a dead letter; it failed with: {:?}", skipped.message_id, skipped.error);
+    if count > 1 {
+        text.push_str(&format!("\nup to {} more are skipped if they fail too", count - 1));
+    }
+
     Ok(output::result(broker.output(), &skipped, format_args!("{text}"))?)
 }
 

@@ -18,6 +18,7 @@ mod single_node;
 mod starts;
 mod strict;
 mod transform;
+mod waiting;
 
 use kubemq_tests::api::Api;
 use kubemq_tests::wait::WAIT_TIMEOUT;

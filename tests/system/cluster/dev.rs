@@ -5,10 +5,11 @@ use std::process::{Child, Command};
 
 use kubemq_tests::cluster::take_all;
 use kubemq_tests::http::http_get;
-use kubemq_tests::process::{binary, consecutive_ports};
+use kubemq_tests::process::{binary, consecutive_ports, free_port};
+use kubemq_tests::rest::Rest;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, wait_until};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// The running command. Dropping it stops the nodes.
 struct DevCluster {
@@ -112,4 +113,31 @@ async fn a_killed_node_is_restarted_and_loses_nothing() {
     assert!(after.iter().all(|id| !PathBuf::from("/proc").join(id).exists()), "all nodes have stopped");
     let log = std::fs::read_to_string(directory.path().join("log")).unwrap();
     assert!(!log.contains("leader transfer failed"), "the leader does not wait for a successor: {log}");
+}
+
+#[tokio::test]
+async fn a_webhook_that_one_node_serves_is_no_problem() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_reserved_ports, peer_port) = consecutive_ports();
+    let (_reserved_port, port) = free_port();
+    let listen = format!("127.0.0.1:{port}");
+    let config = json!({"bindings": [{
+        "name": "webhook",
+        "source": {"kind": "http", "properties": {"listen": listen, "methods": "post", "path": "/orders"}},
+        "target": {"kind": "kubemq.queue", "properties": {"channel": "orders"}},
+    }]});
+    std::fs::write(directory.path().join("config.yaml"), config.to_string()).unwrap();
+    let cluster = start(directory.path(), peer_port);
+    let management = Rest::new(cluster.address("a", 1, "http").await);
+
+    wait_until("one node to serve the port, and no problem", WAIT_TIMEOUT, async || {
+        let rows = management.get("/api/v1/binding-rows").await.json();
+        let mut states: Vec<&str> = rows["list"].as_array()?.iter().filter_map(|row| row["state"].as_str()).collect();
+        states.sort_unstable();
+
+        let problems = management.get("/api/v1/overview").await.json().get("problems")?.to_string();
+        (states == ["idle", "idle", "running"] && !problems.contains("webhook")).then_some(())
+    })
+    .await;
+    assert_eq!(Rest::new(listen).post("/orders", &json!({"id": 1})).await.status, 200);
 }

@@ -1,5 +1,6 @@
 //! The catalog of all kinds, generated from their descriptions as Markdown and as JSON.
 
+use kubemq_connectors::binding::SourceType;
 use kubemq_connectors::broker::Pattern;
 use kubemq_connectors::describe::{Kind, KindInfo};
 use kubemq_connectors::{Field, Operation, channels};
@@ -49,6 +50,15 @@ impl Entry<'_> {
         found.map_or(&[], |kind| kind.operations)
     }
 
+    fn source(self) -> Option<SourceType> {
+        if self.end != "source" {
+            return None;
+        }
+
+        let external = REGISTRY.sources.built.iter().copied().find(|kind| kind.about.name == self.about.name);
+        external.map(SourceType::External).or_else(|| channels::pattern(self.about.name).map(SourceType::Channel))
+    }
+
     /// Returns the heading, the summary with `notes`, and the example.
     fn introduction(self, notes: &str) -> String {
         let Self { end, about } = self;
@@ -56,7 +66,11 @@ impl Entry<'_> {
         if !notes.is_empty() {
             text.push_str(&format!(" {notes}"));
         }
-        text.push_str(&format!(" Tested with {}.\n\n```yaml\n{end}:\n  kind: {}\n", about.tested_with, about.name));
+        text.push_str(&format!(" Tested with {}.\n\n```yaml\n", about.tested_with));
+        if self.source().is_some_and(|source| source.can_wait()) {
+            text.push_str("on_unclear_error: wait\n");
+        }
+        text.push_str(&format!("{end}:\n  kind: {}\n", about.name));
         let example = about.example.trim();
         if !example.is_empty() && example != "{}" {
             text.push_str("  properties:\n");
@@ -69,10 +83,8 @@ impl Entry<'_> {
 
     /// Returns the paragraph on `on_error`, if the kind is a source that supports it.
     fn on_error(self) -> String {
-        let found = REGISTRY.sources.built.iter().find(|kind| kind.about.name == self.about.name);
-        let channel = || channels::pattern(self.about.name).map_or(&[][..], channels::on_error);
-        let values = found.map_or_else(channel, |kind| kind.on_error);
-        let Some((first, others)) = values.split_first().filter(|_| self.end == "source") else { return String::new() };
+        let values = self.source().map_or(&[][..], |source| source.on_error());
+        let Some((first, others)) = values.split_first() else { return String::new() };
         format!(
             "\nThe binding's `on_error` defaults to `{}`. Other supported values: {}.\n",
             first.name(),

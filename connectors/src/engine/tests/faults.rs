@@ -48,7 +48,7 @@ async fn skip_dead_letters_only_the_blocking_message() {
         let harness = start(&numbers(3), &[("on_error", on_error)], script);
         tokio::time::sleep(600 * SECOND).await;
         assert_eq!(phase(&harness), Phase::Waiting, "{on_error}");
-        assert!(harness.worker.state.skips.skip().is_some(), "{on_error}");
+        assert!(harness.worker.state.skip(NonZeroU32::MIN).is_some(), "{on_error}");
         tokio::time::sleep(600 * SECOND).await;
         assert_eq!(
             (harness.memory.stored("in").len(), harness.dead_letters()),
@@ -57,7 +57,7 @@ async fn skip_dead_letters_only_the_blocking_message() {
         );
         assert!(harness.memory.stored("b.dead-letters")[0].tags[REASON_TAG].starts_with("skipped by an operator"));
         assert_eq!(phase(&harness), Phase::Running, "{on_error}");
-        assert!(harness.worker.state.skips.skip().is_none(), "{on_error}");
+        assert!(harness.worker.state.skip(NonZeroU32::MIN).is_none(), "{on_error}");
     }
 }
 
@@ -67,7 +67,7 @@ async fn message_that_has_recovered_cannot_be_skipped() {
         |_, attempt| if attempt == 1 { Err(Failure::unavailable("gone")) } else { always_ok("", 0) };
     let harness = start(&numbers(1), &[], script);
     tokio::time::sleep(600 * SECOND).await;
-    assert!(harness.worker.state.skips.skip().is_none());
+    assert!(harness.worker.state.skip(NonZeroU32::MIN).is_none());
 }
 
 #[tokio::test(start_paused = true)]
@@ -110,4 +110,38 @@ async fn ordered_binding_acknowledges_nothing_ahead_of_an_unstored_dead_letter()
         harness.memory.wait_for_count("in", 0).await;
         assert_eq!(harness.dead_letters(), numbers(1));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn on_error_skip_drops_only_ten_messages_in_a_row() {
+    let permanent: ResponseScript =
+        |body, _| if body == "good" { always_ok("", 0) } else { Err(Failure::permanent("400")) };
+    let retryable: ResponseScript =
+        |body, _| if body == "good" { always_ok("", 0) } else { Err(Failure::retryable("409")) };
+
+    for (order, script) in [("strict", permanent), ("none", permanent), ("strict", retryable), ("none", retryable)] {
+        let harness = start(&numbers(25), &[("on_error", "skip"), ("order", order)], script);
+        tokio::time::sleep(600 * SECOND).await;
+        assert_eq!(harness.dead_letters().len(), 15, "{order}");
+        assert!(harness.memory.stored("b.dead-letters")[0].tags[REASON_TAG].contains("despite `on_error: skip`"));
+
+        for body in ["good", "dropped"] {
+            harness.memory.put("in", body, &[]);
+            harness.memory.wait_for_count("in", 0).await;
+        }
+        assert_eq!(harness.dead_letters().len(), 15, "{order}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_dead_letter_from_a_guess_names_the_setting() {
+    let harness = start(&numbers(3), &[], |body, _| match body {
+        "0" => Err(Failure::permanent("400")),
+        "1" => Err(Failure::ambiguous("é".repeat(2000))),
+        _ => always_ok("", 0),
+    });
+
+    let dead = harness.memory.wait_for_count("b.dead-letters", 2).await;
+    assert!(!dead[0].tags[REASON_TAG].contains("on_unclear_error"));
+    assert!(dead[1].tags[REASON_TAG].contains("`on_unclear_error: wait`"));
 }

@@ -8,8 +8,10 @@ mod redriven;
 mod strict;
 mod transform;
 mod unordered;
+mod waiting;
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};

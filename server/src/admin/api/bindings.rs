@@ -3,13 +3,16 @@
 //! Only an admin defines a binding, but the binding does not get that admin's rights. Like one from a file, it acts as
 //! the client `bindings-NAME` under the policy, so the policy alone tells what an `http` source lets its callers do.
 
+use std::num::NonZeroU32;
+
 use axum::http::StatusCode;
 use axum::response::Response;
 use kubemq_api::{
     Binding, BindingOrigin, BindingRows, BindingStatus, BindingTest, DryRunQuery, NewBinding, Page, PageQuery,
-    SkippedMessage,
+    SkipQuery, SkippedMessage,
 };
 use kubemq_broker::CONTROL_LEVEL;
+use kubemq_connectors::binding::ON_UNCLEAR_ERROR;
 use kubemq_connectors::config::api::{InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_management::definitions::{Definitions, Kind, Origin};
@@ -25,7 +28,7 @@ use super::routes::{Routes, routes};
 use super::{Call, Problem};
 use crate::admin::access;
 use crate::bindings::definitions::{BINDINGS, Document};
-use crate::bindings::{LocalBindings, PauseError, SkipError, TryError, text};
+use crate::bindings::{LocalBindings, PauseError, SkipError, TryError, WAITING_LEVEL, text};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -180,23 +183,25 @@ async fn resume_binding(call: Call, Path(BindingPath { name }): Path<BindingPath
     set_paused(&call, &name, false).await.map(Json)
 }
 
-/// Dead-letters the message that blocks a binding, whatever its `on_error` says. If there is none: 409.
+/// Dead-letters the messages that block a binding, whatever its `on_error` says. If there is none: 409.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/bindings/{name}/skip",
     tag = "bindings",
-    params(BindingPath),
+    params(BindingPath, SkipQuery),
     security(("token" = ["control"])),
     responses((status = OK, body = SkippedMessage)),
 ))]
 async fn skip_binding_message(
     call: Call,
     Path(BindingPath { name }): Path<BindingPath>,
+    Query(SkipQuery { count }): Query<SkipQuery>,
 ) -> Result<Json<SkippedMessage>, Problem> {
     access::require_binding_right(&call.shared, &call.parts, &name)?;
+    let count = NonZeroU32::new(count.unwrap_or(1)).ok_or_else(|| Problem::invalid("count", "must be at least 1"))?;
 
     let local = local(&call)?;
-    let skipped = local.skip(&call.session, &name, call.shared.handles.members.get()).await?;
+    let skipped = local.skip(&call.session, &name, count, call.shared.handles.members.get()).await?;
 
     let error = local.redact(&name, &skipped.error, &access::viewer(&call.shared, &call.parts));
     Ok(Json(SkippedMessage { error, ..skipped }))
@@ -287,11 +292,14 @@ impl Resource for Binding {
 /// Checks a definition, and returns the status with which it would start on this node. Its error also has the warnings.
 async fn check(call: &Call, name: String, spec: Spec) -> Result<BindingStatus, Problem> {
     let local = local(call)?.clone();
+    let sets_on_unclear_error = spec.keys().any(|key| ON_UNCLEAR_ERROR.has_name(key));
     let read = call.blocking("binding-check", move || local.validate(&name, &spec)).await?.map_err(|fields| {
         Problem::all_invalid(fields.into_iter().map(|InvalidField { pointer, text }| (format!("/spec{pointer}"), text)))
     })?;
     // A node of an older version could be assigned the binding, and would find it invalid.
-    if read.binding.transform.is_some() {
+    if sets_on_unclear_error {
+        require_level(&call.session, WAITING_LEVEL).await?;
+    } else if read.binding.transform.is_some() {
         require_level(&call.session, CONTROL_LEVEL).await?;
     }
     let phase = if read.missing_secrets.is_empty() { Phase::Starting } else { Phase::Waiting };

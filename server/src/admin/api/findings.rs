@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kubemq_api::{BindingStatus, ChannelKind, Cluster, Finding, FindingCode, Severity};
 use kubemq_broker::Kind;
-use kubemq_connectors::engine::DROPPED_EVENT;
+use kubemq_connectors::engine::{DROPPED_EVENT, HELD_MESSAGE};
 use kubemq_management::inventory::{ChannelFigures, Reports};
 use kubemq_management::schedules::ScheduleState;
 use kubemq_node::coordinator::{GroupUsage, Usage};
@@ -320,10 +320,15 @@ fn of_binding(name: &str, status: &BindingStatus) -> Option<Finding> {
         "waiting" if error.contains(BEHIND_TRANSACTION) => {
             (FindingCode::BindingWaiting, format!("Binding {name} is not moving messages: {error}."), BLOCKER_ADVICE)
         }
+        "waiting" if error.contains(HELD_MESSAGE) => (
+            FindingCode::BindingWaiting,
+            format!("Binding {name} is waiting: {error}."),
+            "Fix the cause, and the binding resumes by itself. If the message is at fault, skip it.",
+        ),
         "failing" => (
             FindingCode::BindingWaiting,
             format!("Binding {name} is failing: {error}."),
-            "It goes on, and `on_error` may drop or dead-letter each message. Pause it until the cause is fixed.",
+            "Without `on_unclear_error: wait`, it may give up on every message. Pause it until the cause is fixed.",
         ),
         _ => (
             FindingCode::BindingWaiting,

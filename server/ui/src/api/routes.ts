@@ -86,7 +86,8 @@ export const api = {
     headers: precondition(revision),
   }),
   controlBinding: (name: string, action: "pause" | "resume") => post(`bindings/${encode(name)}/${action}`),
-  skipBindingMessage: (name: string) => post(`bindings/${encode(name)}/skip`),
+  skipBindingMessage: (name: string, count: number) =>
+    post(`bindings/${encode(name)}/skip`, undefined, count === 1 ? {} : { count }),
   tryBinding: (name: string, payload: unknown) => post(`bindings/${encode(name)}/try`, { payload }),
   transformSample: (name: string, message: T.TransformMessage, transform?: string) =>
     post<T.TransformResult>(`bindings/${encode(name)}/transform`, { message, transform }),

@@ -147,7 +147,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Dead-letters the message that blocks a binding, whatever its `on_error` says. If there is none: 409. */
+        /** Dead-letters the messages that block a binding, whatever its `on_error` says. If there is none: 409. */
         post: operations["skip_binding_message"];
         delete?: never;
         options?: never;
@@ -2544,7 +2544,7 @@ export interface components {
          * @enum {string}
          */
         Severity: "error" | "warning";
-        /** @description The message that blocked a binding, and that becomes a dead letter. */
+        /** @description The first message that blocked a binding, and that becomes a dead letter. */
         SkippedMessage: {
             /** @description Why its last attempt failed. */
             error: string;
@@ -3139,7 +3139,13 @@ export interface operations {
     };
     skip_binding_message: {
         parameters: {
-            query?: never;
+            query?: {
+                /**
+                 * @description The max number of messages; 1 by default. A message is skipped only if it has failed, and the rest of the count
+                 *     is discarded once the target accepts one.
+                 */
+                count?: number;
+            };
             header?: never;
             path: {
                 /** @description The name of the binding, percent-encoded. */

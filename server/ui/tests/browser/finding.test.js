@@ -159,3 +159,25 @@ test("a live tail shows the events of another node, in the chosen time zone", as
   assert.equal(await rows(page, "Events").count(), 1);
   await inspect(page, "finding-tail-stored");
 });
+
+test("a new binding waits for its target, and several of its messages are skipped at once", async (t) => {
+  const missing = createServer((_, response) => response.writeHead(404).end());
+  await once(missing.listen(0, "127.0.0.1"), "listening");
+  missing.unref();
+  const page = await open(t, `${node.url}#/bindings`);
+  await button(page, "New binding").click();
+  await page.getByLabel("Name").fill("parcels");
+  const definition = page.getByRole("textbox", { name: "Definition" });
+  const example = await definition.inputValue();
+  await definition.fill(example.replace("8000", missing.address().port).replace("orders", "parcels"));
+  await button(page, "Save").click();
+  await see(page, "Saved parcels.");
+
+  await node.send(times(3, (index) => ({ channel: "parcels", ...order(index) })));
+  await see(page, "Retrying a message");
+  await button(page, "Skip message").click();
+  await page.getByLabel("Number of messages").fill("3");
+  await page.getByRole("dialog").getByRole("button", { name: "Skip" }).click();
+  await until("the dead letters", async () => (await node.queue("parcels.dead-letters")).ready === 3);
+  await node.api("DELETE", "bindings/parcels");
+});

@@ -141,14 +141,24 @@ function TryDialog({ name, onClose }: { name: string; onClose: () => void }) {
 }
 
 function SkipDialog({ name, onClose }: { name: string; onClose: () => void }) {
+  const [typed, setTyped] = useState("1");
   async function skip() {
-    await send(api.skipBindingMessage(name));
-    toast("The message becomes a dead letter.");
+    const max = Number(typed);
+    await send(api.skipBindingMessage(name, max));
+    toast(max === 1 ? "The message becomes a dead letter." : `Up to ${count(max)} messages become dead letters.`);
     onClose();
   }
   return (
     <FormDialog title="Skip the blocking message" submitLabel="Skip" onSubmit={skip} onClose={onClose}>
-      <p>The message that failed last moves to the dead-letter queue, from where you can redrive it.</p>
+      <p>The message moves to the dead-letter queue, from where you can redrive it.</p>
+      <Field
+        label="Number of messages"
+        type="number"
+        required
+        value={typed}
+        onInput={setTyped}
+        hint="Further messages are skipped only if they fail too, and only until the target accepts one."
+      />
     </FormDialog>
   );
 }
