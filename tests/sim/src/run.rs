@@ -53,6 +53,8 @@ pub enum PlantedBug {
     UnguardedEnd,
     /// A binding ignores the end of its node's lease.
     NoFence,
+    /// A binding that should wait looks ahead.
+    Lookahead,
     /// One of the [bugs](rules::planted_bugs) that the workloads of the `rules` scenario plant.
     Named(&'static str),
 }
@@ -83,6 +85,7 @@ impl PlantedBug {
             Self::IgnoredPendingOffset,
             Self::UnguardedEnd,
             Self::NoFence,
+            Self::Lookahead,
         ];
         let named = rules::planted_bugs().map(|(name, _)| Self::Named(name));
         all.into_iter().chain(named).find(|planted_bug| planted_bug.to_string() == name)
@@ -113,6 +116,7 @@ impl fmt::Display for PlantedBug {
             Self::IgnoredPendingOffset => "ignored-pending-offset",
             Self::UnguardedEnd => "unguarded-end",
             Self::NoFence => "no-fence",
+            Self::Lookahead => "lookahead",
             Self::Named(name) => name,
         })
     }

@@ -160,6 +160,16 @@ fn bindings_replay() {
 }
 
 #[test]
+fn a_lookahead_in_a_partial_outage_is_detected() {
+    let config =
+        |seed| RunConfig { planted_bug: PlantedBug::Lookahead, ..RunConfig::new(Scenario::Bindings, seed, 30) };
+    let mut seeds = (1..=30).filter(|seed| crate::nodes_scenario::bindings::waits(*seed));
+
+    let reason = seeds.find_map(|seed| failure_of(config(seed))).unwrap();
+    assert!(reason.contains("are dead letters") || reason.contains("overtook"), "{reason}");
+}
+
+#[test]
 fn a_binding_without_its_fence_is_detected() {
     let (seed, reason) = first_failure(PlantedBug::NoFence, Scenario::Bindings, 40, 30).unwrap();
     assert!(reason.contains("ends with an old value") || reason.contains("overtook"), "{seed}: {reason}");

@@ -16,11 +16,25 @@ pub(super) struct Sent {
     pub(super) is_acknowledged: bool,
 }
 
+/// A fault in which some good messages get an ambiguous error, while the target accepts the others.
+#[derive(Clone, Copy)]
+pub(super) enum PartialOutage {
+    /// It affects the keys with this remainder, as when one of three shards is gone.
+    Keys(u64),
+    /// It affects all but every nth request, as when only one server behind a load balancer works.
+    Requests(u64),
+}
+
 #[derive(Default)]
 pub(super) struct Model {
     pub(super) sent: Vec<Sent>,
     /// Whether the order holds only within each key.
     is_keyed: bool,
+    /// Whether the binding has `on_unclear_error: wait`, so that no outage excuses overtaking.
+    pub(super) waits: bool,
+    pub(super) partial_outage: Option<PartialOutage>,
+    requests: u64,
+    partial_failures: u64,
     /// The response to every request, while the target is down.
     outage: Option<Failure>,
     /// How many more requests fail, if that ends the outage.
@@ -59,8 +73,19 @@ impl Model {
             Some(remaining) => *remaining -= 1,
             None => {}
         }
-        if self.outage.as_ref().is_some_and(Failure::is_ambiguous) {
+        if !self.waits && self.outage.as_ref().is_some_and(Failure::is_ambiguous) {
             self.suspects.insert(number);
+        }
+
+        self.requests += 1;
+        let is_affected = match self.partial_outage {
+            Some(PartialOutage::Keys(remainder)) => self.sent[number].key % 3 == remainder,
+            Some(PartialOutage::Requests(period)) => !self.requests.is_multiple_of(period),
+            None => false,
+        };
+        if is_affected {
+            self.partial_failures += 1;
+            return Err(Failure::ambiguous("status 404"));
         }
 
         self.outage.as_ref().or(self.sent[number].poison.as_ref()).cloned().map_or(Ok(()), Err)
@@ -115,7 +140,11 @@ impl Model {
 
     pub(super) fn summary(&self) -> String {
         let repeated = self.writes.values().map(Vec::len).sum::<usize>() - self.written.len();
-        format!("{} written, {repeated} repeated", self.written.len())
+        format!(
+            "{} written, {repeated} repeated, {} failures in partial outages",
+            self.written.len(),
+            self.partial_failures
+        )
     }
 }
 

@@ -13,8 +13,9 @@ use parking_lot::Mutex;
 
 use super::super::Scenario;
 use super::super::clients::{CLIENT, Client};
-use super::model::{Model, Sent};
+use super::model::{Model, PartialOutage, Sent};
 use super::target;
+use crate::run::PlantedBug;
 
 /// How many keys are in use at a time.
 const LIVE_KEYS: u64 = 3;
@@ -35,15 +36,18 @@ pub(super) struct Pipeline {
     name: &'static str,
     kind: Kind,
     order: &'static str,
+    /// Whether the binding has `on_unclear_error: wait`.
+    waits: bool,
     model: Arc<Mutex<Model>>,
 }
 
 impl Pipeline {
-    pub(super) fn new(scenario: &Scenario, name: &'static str, kind: Kind, order: &'static str) -> Self {
+    pub(super) fn new(scenario: &Scenario, name: &'static str, kind: Kind, order: &'static str, waits: bool) -> Self {
         let model = Arc::new(Mutex::new(Model::new(order != "strict")));
+        model.lock().waits = waits;
         target::register(name, Arc::clone(&model), scenario.cluster.world().random(name));
 
-        Self { scenario: scenario.clone(), name, kind, order, model }
+        Self { scenario: scenario.clone(), name, kind, order, waits, model }
     }
 
     pub(super) fn binding(&self) -> Result<Binding, String> {
@@ -52,10 +56,12 @@ impl Pipeline {
             Kind::Queue => ("kubemq.queue", section([channel])),
             _ => ("kubemq.events-store", section([channel, ("start_from", value("first"))])),
         };
+        let looks_ahead = !self.waits || self.scenario.planted_bug == PlantedBug::Lookahead;
         let binding = section([
             ("name", value(self.name)),
             ("order", value(self.order)),
             ("on_error", value("dead_letter")),
+            ("on_unclear_error", value(if looks_ahead { "look_ahead" } else { "wait" })),
             ("max_receive_count", value("3")),
             ("source", section([("kind", value(kind)), ("properties", properties)])),
             ("target", section([("kind", value("model"))])),
@@ -79,7 +85,8 @@ impl Pipeline {
                 _ if number % POISON_INTERVAL >= 2 => None,
                 0 => Some(Failure::permanent("malformed")),
                 1 => Some(Failure::retryable("rejected")),
-                2 => Some(Failure::ambiguous("status 404")),
+                // Only an operator would get a binding that waits past this one.
+                2 if !self.waits => Some(Failure::ambiguous("status 404")),
                 _ => None,
             };
 
@@ -124,7 +131,14 @@ impl Pipeline {
                 _ => None,
             };
 
+            let partial_outage = match choice {
+                3..=5 if self.waits => Some(PartialOutage::Keys(client.rng.below(3))),
+                6 | 7 if self.waits => Some(PartialOutage::Requests(2 + client.rng.below(4))),
+                _ => None,
+            };
+
             self.model.lock().set_outage(outage);
+            self.model.lock().partial_outage = partial_outage;
             if choice == 2 {
                 self.model.lock().end_outage_after(1 + client.rng.below(MAX_SHORT_OUTAGE_REQUESTS));
             }
@@ -132,6 +146,7 @@ impl Pipeline {
         }
 
         self.model.lock().set_outage(None);
+        self.model.lock().partial_outage = None;
     }
 
     /// Waits until the binding has drained its channel, and checks the target. Returns a summary.
