@@ -1,5 +1,6 @@
 bindings:
   - name: to-office
+    on_unclear_error: wait
     source:
       kind: kubemq.queue
       properties: {channel: orders}

@@ -1,5 +1,6 @@
 bindings:
   - name: orders-to-postgres
+    on_unclear_error: wait
     source:
       kind: kubemq.queue
       properties:

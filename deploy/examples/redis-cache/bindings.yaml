@@ -1,6 +1,7 @@
 bindings:
   # The binding chooses the operation: each message is written under its item's key.
   - name: price-updates
+    on_unclear_error: wait
     source:
       kind: kubemq.queue
       properties: {channel: price-updates}
