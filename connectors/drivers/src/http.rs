@@ -4,7 +4,6 @@ use std::io::Read as _;
 use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
-use hyper_util::client::legacy::connect::{Connection, HttpInfo};
 use kubemq_connectors::{Failure, FailureClass, Request};
 use kubemq_listener::tls::crypto_provider;
 use kubemq_runtime::chain;
@@ -14,8 +13,6 @@ use reqwest::header::{
 };
 use reqwest::redirect::Policy;
 use reqwest::{Certificate, Client, ClientBuilder, Method, RequestBuilder, StatusCode, Url};
-use tonic::codegen::http::Extensions;
-use tower::util::MapResponseLayer;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of idle connections kept open to one host.
@@ -34,7 +31,6 @@ pub(crate) fn client(timeout: Duration) -> ClientBuilder {
     with_system_roots(Client::builder())
         .timeout(timeout)
         .connect_timeout(CONNECT_TIMEOUT.min(timeout))
-        .connector_layer(MapResponseLayer::new(with_zero_linger))
         .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)
         .pool_idle_timeout(IDLE_TIMEOUT)
         .http2_keep_alive_interval(IDLE_TIMEOUT)
@@ -42,17 +38,6 @@ pub(crate) fn client(timeout: Duration) -> ClientBuilder {
         .redirect(Policy::none())
         .referer(false)
         .user_agent("kubemq")
-}
-
-/// Makes a connection discard an abandoned request when it is closed.
-fn with_zero_linger<C: Connection>(connection: C) -> C {
-    let mut extras = Extensions::new();
-    connection.connected().get_extras(&mut extras);
-
-    if let Some(info) = extras.get::<HttpInfo>() {
-        crate::linger::set_zero_for_connection(info.local_addr().port(), info.remote_addr().port());
-    }
-    connection
 }
 
 /// Keeps the library from reading the system's certificates for each client. Systems other than Linux verify

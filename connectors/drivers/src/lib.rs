@@ -17,7 +17,7 @@
 //! | `messaging`, `oauth` | What the kinds for other message brokers share; OAuth 2.0 access tokens |
 //! | `chosen_by` | Whether the binding or the message names a destination |
 //! | `http` | The HTTP client |
-//! | `linger`, `system_roots` | A socket option for libraries that lack it; the system's CA certificates |
+//! | `socket`, `system_roots` | The options of our own TCP connections; the system's CA certificates |
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,
@@ -37,8 +37,6 @@ mod folder;
 pub mod fuzzing;
 #[cfg(feature = "http")]
 mod http;
-#[cfg(any(feature = "amqp", feature = "http", feature = "mongodb", feature = "sql"))]
-mod linger;
 #[cfg(feature = "messaging")]
 mod messaging;
 #[cfg(feature = "http")]
@@ -46,6 +44,7 @@ mod oauth;
 mod registry;
 #[cfg(feature = "s3")]
 mod s3;
+mod socket;
 pub mod sources;
 #[cfg(any(feature = "http", feature = "messaging"))]
 mod system_roots;

@@ -27,9 +27,7 @@ pub(crate) async fn connect(
     kubemq_connectors::check::before_connecting()?;
     let connecting = async {
         let plain = TcpStream::connect((host, port)).await.map_err(Failure::unavailable)?;
-        plain.set_nodelay(true).map_err(Failure::unavailable)?;
-        // Otherwise the kernel would still deliver an abandoned write after the close.
-        plain.set_zero_linger().map_err(Failure::unavailable)?;
+        let plain = crate::socket::configure(plain).map_err(Failure::unavailable)?;
         let Some(config) = tls else { return Ok(Box::new(plain) as Box<dyn Stream>) };
         let name = ServerName::try_from(host.to_owned())
             .map_err(|_| Failure::permanent("this host name cannot be used for certificate verification"))?;

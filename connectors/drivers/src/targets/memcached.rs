@@ -179,8 +179,7 @@ impl Host {
             return Ok(BufStream::new(Box::new(stream::connect(&host, port, self.tls.as_ref()).await?)));
         }
         let connection = TcpStream::connect(&self.address).await.map_err(|error| self.unavailable(&error))?;
-        connection.set_nodelay(true).map_err(|error| self.unavailable(&error))?;
-        connection.set_zero_linger().map_err(|error| self.unavailable(&error))?;
+        let connection = crate::socket::configure(connection).map_err(|error| self.unavailable(&error))?;
         Ok(BufStream::new(Box::new(connection)))
     }
 

@@ -13,6 +13,7 @@ use axum::response::{AppendHeaders, IntoResponse as _, Redirect};
 use axum::routing::any;
 use kubemq_connectors::{FailureClass, InputFormat, Message, Request};
 use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::compliance::binding::{self, Store};
 use crate::kinds::{message, request, target};
@@ -371,4 +372,31 @@ async fn content_type_and_encoding_are_those_of_the_message_unless_configured() 
 
         assert_eq!(target.execute(Request::raw(message)).await.unwrap().data.unwrap(), expected);
     }
+}
+
+#[tokio::test]
+async fn receiver_that_responds_before_it_reads_gets_the_whole_body() {
+    const BODY_BYTES: usize = 100_000;
+    // Most of the body has to wait in the sender's kernel.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(8192).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let url = format!("http://{}/", socket.local_addr().unwrap());
+    let listener = socket.listen(1).unwrap();
+
+    let respond = async {
+        let (mut connection, _) = listener.accept().await.unwrap();
+        connection.read_u8().await.unwrap();
+        connection.write_all(b"HTTP/1.0 200 OK\r\nContent-Length: 0\r\n\r\n").await.unwrap();
+        connection
+    };
+    let send = async {
+        let target = target("http", &[("url", &url)]).await.unwrap();
+        target.execute(crate::compliance::message("m", &vec![b'x'; BODY_BYTES])).await.unwrap();
+    };
+    let (mut connection, ()) = tokio::join!(respond, send);
+
+    let mut received = String::new();
+    connection.read_to_string(&mut received).await.unwrap();
+    assert_eq!(received.split_once("\r\n\r\n").unwrap().1.len(), BODY_BYTES);
 }

@@ -5,18 +5,21 @@ pub(crate) mod publisher;
 mod repair;
 mod transport;
 
+use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_connectors::{Failure, Field, Settings};
 use lapin::protocol::{AMQPErrorKind, AMQPSoftError};
-use lapin::tcp::{AMQPUriTcpExt as _, RustlsConnector, TLSConfig};
 use lapin::types::ShortString;
 use lapin::uri::{AMQPScheme, AMQPUri};
 use lapin::{AsyncTcpStream, Channel, Connection, ConnectionProperties, ErrorKind};
+use parking_lot::Mutex;
+use tokio_util::compat::TokioAsyncReadCompatExt as _;
 
 use self::transport::RepairedStream;
 use crate::chosen_by::ChosenBy;
-use crate::messaging::{DISCONNECT_TIMEOUT, tls};
+use crate::messaging::{DISCONNECT_TIMEOUT, stream, tls};
 
 /// The connection and authentication setting. Use it together with [`tls::FIELDS`].
 pub(crate) const URL: Field =
@@ -48,26 +51,22 @@ pub(crate) fn url(settings: &Settings) -> Result<AMQPUri, Failure> {
 /// Connects, and returns once the server has accepted the connection.
 pub(crate) async fn connect(settings: &Settings) -> Result<Connection, Failure> {
     let url = url(settings)?;
-    let connector = match url.scheme {
+    let tls = match url.scheme {
         AMQPScheme::AMQP => None,
-        AMQPScheme::AMQPS => Some(RustlsConnector::from(tls::config(&settings.values)?)),
+        AMQPScheme::AMQPS => Some(tls::config(&settings.values)?),
     };
-    kubemq_connectors::check::before_connecting()?;
+    let host = url.authority.host.trim_matches(['[', ']']);
+    let stream = stream::connect(host, url.authority.port, tls.as_ref()).await?;
+
+    // The library would ask for a second stream only to recover a connection, which is not enabled.
+    let stream = Arc::new(Mutex::new(Some(RepairedStream::new(stream.compat()))));
     let name = format!("kubemq/{}", settings.binding);
-    let sockets = lapin::runtime::default_runtime().map_err(Failure::unavailable)?;
     let connecting = Connection::connector(
         url,
         transport::runtime(),
-        async move |url: AMQPUri, _| {
-            let host = url.authority.host.clone();
-            let plain = AMQPUri { scheme: AMQPScheme::AMQP, ..url };
-            let stream = plain.connect_with_config_async(TLSConfig::default(), &sockets).await?;
-            crate::linger::set_zero_for_server(plain.authority.port);
-            let stream = match &connector {
-                Some(connector) => stream.into_rustls(connector, &host).await?,
-                None => stream,
-            };
-            Ok(AsyncTcpStream::Plain(RepairedStream::new(stream)))
+        async move |_: AMQPUri, _| {
+            let stream = stream.lock().take().ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?;
+            Ok(AsyncTcpStream::Plain(stream))
         },
         ConnectionProperties::default().with_connection_name(name.into()),
     );

@@ -18,9 +18,6 @@ use kubemq_connectors::{
 };
 use mongodb::bson::{Bson, Document, doc};
 use mongodb::error::{Error, ErrorKind};
-use mongodb::event::EventHandler;
-use mongodb::event::cmap::CmapEvent;
-use mongodb::options::ServerAddress;
 use mongodb::{Client, ClientSession, Collection};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -137,22 +134,10 @@ struct Mongodb {
     used_at: Mutex<Instant>,
 }
 
-/// Makes each new connection discard an abandoned write when it is closed.
-fn set_zero_linger(event: CmapEvent) {
-    const DEFAULT_PORT: u16 = 27017;
-
-    if let CmapEvent::ConnectionReady(ready) = event
-        && let ServerAddress::Tcp { port, .. } = ready.address
-    {
-        crate::linger::set_zero_for_server(port.unwrap_or(DEFAULT_PORT));
-    }
-}
-
 impl Mongodb {
     async fn new(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
-        let (mut client, collection, _certificates) = options::read(values).await?;
-        client.cmap_event_handler = Some(EventHandler::callback(set_zero_linger));
+        let (client, collection, _certificates) = options::read(values).await?;
         kubemq_connectors::check::before_connecting()?;
         let client = Client::with_options(client).map_err(|error| Failure::permanent(&error.kind))?;
         Ok(Self {

@@ -9,16 +9,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{RECOVERY_TIMEOUT, Subject, connected};
 
-/// One kind for each library or client of our own that opens the sockets of a store.
-pub const KINDS: &[&str] = &[
-    "cache.memcached",
-    "cache.redis",
-    "gcp.firestore",
-    "stores.mongodb",
-    "stores.mssql",
-    "stores.mysql",
-    "stores.postgres",
-];
+/// The stores whose sockets we open, or whose library has an option for this.
+pub const KINDS: &[&str] = &["cache.memcached", "cache.redis", "stores.mssql"];
 
 const WRITE_BYTES: usize = 200_000;
 /// A connection stalls after this many bytes, which only the large write reaches.

@@ -12,6 +12,7 @@ use tokio_util::compat::{Compat, TokioAsyncWriteCompatExt as _};
 use super::errors::{ServerError, convert};
 use super::options::Login;
 use super::{schema, values};
+use crate::socket::{self, Socket};
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::{Cause, lock_timeout};
 use crate::targets::sql::driver::{Connection, Prepared, TableSchema};
@@ -33,7 +34,7 @@ const BEGIN: &str = "BEGIN TRANSACTION";
 /// The column in which a statement that may return rows reports its count, which the driver would drop.
 const COUNT_COLUMN: &str = "kubemq_rows_affected";
 
-type Client = tiberius::Client<Compat<TcpStream>>;
+type Client = tiberius::Client<Compat<Socket>>;
 type RowHandler<'a> = &'a mut (dyn FnMut(Row) -> Result<(), sqlx::Error> + Send);
 
 /// Returns the statement that begins a transaction.
@@ -52,9 +53,7 @@ pub(super) async fn connect(login: &Login, timeout: Duration) -> Result<Box<dyn 
         config.authentication(AuthMethod::aad_token(tokens.get().await.map_err(std::io::Error::other)?));
     }
     for _ in 0..=MAX_REDIRECTS {
-        let socket = connect_to_any(&host, port).await?;
-        socket.set_nodelay(true)?;
-        socket.set_zero_linger()?;
+        let socket = socket::configure(connect_to_any(&host, port).await?)?;
         match Box::pin(Client::connect(config.clone(), socket.compat_write())).await {
             Err(tiberius::error::Error::Routing { host: server, port: new_port }) => {
                 // The login needs the name of the instance as well.

@@ -32,15 +32,10 @@ impl Login {
     }
 
     pub(super) async fn connect(&self) -> Result<MySqlConnection, sqlx::Error> {
-        let connection = match &self.passwords {
-            Some(passwords) => {
-                MySqlConnection::connect_with(&self.options.clone().password(&passwords().await?)).await?
-            }
-            None => MySqlConnection::connect_with(&self.options).await.map_err(|error| self.explain(error))?,
-        };
-
-        crate::linger::set_zero_for_server(self.options.get_port());
-        Ok(connection)
+        match &self.passwords {
+            Some(passwords) => MySqlConnection::connect_with(&self.options.clone().password(&passwords().await?)).await,
+            None => MySqlConnection::connect_with(&self.options).await.map_err(|error| self.explain(error)),
+        }
     }
 
     /// On a Unix socket, the server takes the driver's request for its RSA key as the password, and denies access.

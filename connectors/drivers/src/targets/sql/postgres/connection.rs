@@ -92,7 +92,6 @@ impl Connector {
                 (connection, Some(limits))
             }
         };
-        crate::linger::set_zero_for_server(server.get_port());
 
         // Unlike other settings, a pooler keeps this one apart for each client.
         if let Some(zone) = &self.options.time_zone {
