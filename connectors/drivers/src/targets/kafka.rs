@@ -1,6 +1,7 @@
 //! Produces records to Kafka topics.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
@@ -101,10 +102,14 @@ fn strict_batching(settings: &Settings) -> Batching {
     if settings.values.flag("idempotent") { STRICT_BATCHING } else { Batching::NONE }
 }
 
+/// Kafka drops a delayed request only if the same producer has sent a later one. So the target does not change between
+/// its two producers while the outcome of a request is unknown.
 struct Kafka {
     settings: Settings,
     producer: Mutex<Arc<Producer>>,
-    /// For strict batches. A batch takes it out, and puts it back only if it succeeds.
+    /// Whether Kafka has not confirmed the last single record of `producer`.
+    has_unconfirmed_record: AtomicBool,
+    /// For strict batches. A call takes it out, so that a cancellation drops it.
     ordered: Mutex<Option<OrderedProducer>>,
     chosen_by: ChosenBy,
     topic: Template,
@@ -126,6 +131,7 @@ impl Kafka {
         Ok(Self {
             settings: settings.clone(),
             producer,
+            has_unconfirmed_record: AtomicBool::new(false),
             ordered: Mutex::default(),
             chosen_by: ChosenBy::of(values, &["topic"]),
             topic,
@@ -142,6 +148,21 @@ impl Kafka {
         Ok(Arc::clone(&producer))
     }
 
+    /// Waits for a run that has timed out earlier, and adds the positions of the records that it has stored to `stored`.
+    /// The caller may send more only if there are none.
+    async fn settle_last_run(&self, records: &[(String, Record)], stored: &mut Vec<Position>) -> Result<(), Failure> {
+        let mut slot = self.ordered.lock().await;
+        let Some(mut producer) = slot.take() else { return Ok(()) };
+
+        let result = match producer.settle(records, stored).await {
+            Err(Stopped::Rejected) => return Ok(()),
+            Err(Stopped::Outage(failure)) if stored.is_empty() => Err(failure),
+            Ok(()) | Err(Stopped::Outage(_)) => Ok(()),
+        };
+        *slot = Some(producer);
+        result
+    }
+
     /// Produces runs of records for a while, and adds the positions of the stored ones to `stored`.
     async fn send_runs(&self, records: &[(String, Record)], stored: &mut Vec<Position>) -> Result<(), Stopped> {
         let mut slot = self.ordered.lock().await;
@@ -153,22 +174,52 @@ impl Kafka {
         };
 
         let started = Instant::now();
-        loop {
-            producer.send_run(&records[stored.len()..], stored).await?;
-            if stored.len() == records.len() || started.elapsed() >= STRICT_BATCH_DURATION {
-                *slot = Some(producer);
-                return Ok(());
-            }
+        let mut result = producer.send_run(records, stored).await;
+        while result.is_ok() && stored.len() < records.len() && started.elapsed() < STRICT_BATCH_DURATION {
+            result = producer.send_run(&records[stored.len()..], stored).await;
         }
+
+        if !matches!(result, Err(Stopped::Rejected)) {
+            *slot = Some(producer);
+        }
+        result
+    }
+
+    /// Produces some of the first records in order. The outcome has only the failure.
+    async fn send_prefix(&self, records: &[(String, Record)], stored: &mut Vec<Position>) -> BatchOutcome {
+        if let Err(failure) = self.settle_last_run(records, stored).await {
+            return BatchOutcome::failed(failure);
+        }
+        if !stored.is_empty() {
+            return BatchOutcome::default();
+        }
+
+        let singles = if self.has_unconfirmed_record.load(Ordering::Relaxed) {
+            &records[..records.len().min(1)]
+        } else {
+            match self.send_runs(records, stored).await {
+                Ok(()) => return BatchOutcome::default(),
+                Err(Stopped::Outage(failure)) => return BatchOutcome::failed(failure),
+                Err(Stopped::Rejected) => records,
+            }
+        };
+        self.send_singly(singles, stored).await.err().map(BatchOutcome::first_failed).unwrap_or_default()
+    }
+
+    async fn send_one(&self, (topic, record): &(String, Record)) -> Result<Position, Failure> {
+        let producer = self.producer().await?;
+
+        self.has_unconfirmed_record.store(true, Ordering::Relaxed);
+        let result = producer.send(topic, record, self.chosen_by).await;
+        self.has_unconfirmed_record.store(result.is_err(), Ordering::Relaxed);
+        result
     }
 
     /// Produces the records behind those in `stored` for a while, one at a time.
     async fn send_singly(&self, records: &[(String, Record)], stored: &mut Vec<Position>) -> Result<(), Failure> {
-        let producer = self.producer().await?;
-
         let started = Instant::now();
-        for (topic, record) in &records[stored.len()..] {
-            stored.push(producer.send(topic, record, self.chosen_by).await?);
+        for record in &records[stored.len()..] {
+            stored.push(self.send_one(record).await?);
             if started.elapsed() >= STRICT_BATCH_DURATION {
                 break;
             }
@@ -234,8 +285,14 @@ impl Target for Kafka {
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        let (topic, record) = self.prepare(request)?;
-        self.producer().await?.send(&topic, &record, self.chosen_by).await.map(response)
+        let record = self.prepare(request)?;
+
+        let mut stored = Vec::new();
+        self.settle_last_run(std::slice::from_ref(&record), &mut stored).await?;
+        match stored.pop() {
+            Some(position) => Ok(response(position)),
+            None => self.send_one(&record).await.map(response),
+        }
     }
 
     fn strict_batching(&self) -> Batching {
@@ -249,13 +306,7 @@ impl Target for Kafka {
         };
 
         let mut stored = Vec::with_capacity(records.len());
-        let rest = match self.send_runs(&records, &mut stored).await {
-            Ok(()) => BatchOutcome::default(),
-            Err(Stopped::Outage(failure)) => BatchOutcome::failed(failure),
-            Err(Stopped::Rejected) => {
-                self.send_singly(&records, &mut stored).await.err().map(BatchOutcome::first_failed).unwrap_or_default()
-            }
-        };
+        let rest = self.send_prefix(&records, &mut stored).await;
         BatchOutcome { confirmed: stored.into_iter().map(response).collect(), ..rest }
     }
 

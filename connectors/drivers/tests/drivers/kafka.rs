@@ -5,15 +5,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use bytes::Bytes;
 use futures_util::future::join_all;
-use kubemq_connectors::{Failure, FailureClass, Item, isolation};
+use kubemq_connectors::{Failure, FailureClass, Item, Request, Target, isolation};
 use kubemq_drivers::{sources, targets};
 use rdkafka::ClientConfig;
 use rdkafka::admin::{AdminClient, AdminOptions, NewPartitions, NewTopic, TopicReplication};
 use rdkafka::client::DefaultClientContext;
 use rdkafka::producer::{FutureProducer, FutureRecord};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
 use crate::brokers;
@@ -144,6 +145,65 @@ async fn passes_the_binding_suite() {
     assert!(failure.to_string().contains("does not respond like Kafka"), "{failure}");
     proxy.redirect(server.proxied_port);
     retry_while_unavailable(async || target.execute(tagged(b"after", &[])).await).await;
+}
+
+/// Sends requests as a binding in strict order does, and removes the confirmed ones.
+async fn send_in_order(target: &dyn Target, requests: &mut Vec<Request>, batch_size: usize) -> Result<(), Failure> {
+    while !requests.is_empty() {
+        let outcome = match &requests[..requests.len().min(batch_size)] {
+            [only] => target.execute(only.clone()).await.into(),
+            batch => target.execute_batch(batch).await,
+        };
+
+        requests.drain(..outcome.confirmed.len());
+        if let Some(failure) = outcome.failure {
+            return Err(failure);
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a real server: tests/services"]
+async fn delayed_request_does_not_overtake_a_later_one() {
+    let proxy = FaultProxy::to(0).await;
+    let server = Kafka::behind_proxy(proxy.port).await;
+    proxy.switch_to(server.proxied_port);
+    let admin = Admin::of(server.process.port);
+    admin.create("prices", 1, &[]).await;
+
+    let mut source =
+        RunningSource::open(&sources::kafka::KIND, &source_properties(server.process.port, "prices", &[])).await;
+    let to = properties(proxy.port, &[("topic", "prices"), ("key", "coffee"), ("timeout_seconds", "3")]);
+    let target = connected(&targets::kafka::KIND, &to).await;
+
+    // Single records and batches have a producer each, and a retry may be of the other sort.
+    for (first_size, retry_size) in [(1, 1), (1, 2), (2, 1), (2, 2)] {
+        let mut requests = vec![tagged(b"old price", &[]), tagged(b"new price", &[])];
+        let mut delayed = proxy.intercept(b"old price");
+        let request = retry_while_unavailable(async || {
+            let failure = send_in_order(&*target, &mut requests, first_size).await.unwrap_err();
+            delayed.try_recv().map_err(|_| failure)
+        })
+        .await;
+        retry_while_unavailable(async || send_in_order(&*target, &mut requests, retry_size).await).await;
+
+        let mut connection = TcpStream::connect(("127.0.0.1", server.proxied_port)).await.unwrap();
+        connection.write_all(&request).await.unwrap();
+        connection.read_u32().await.expect("Kafka responds to the delayed request");
+        retry_while_unavailable(async || target.execute(tagged(b"end", &[])).await).await;
+
+        let mut values = Vec::new();
+        while values.len() < 3 {
+            let value = source.next().await.data;
+            // A slow server can cause further timeouts, after which a record repeats.
+            if value != values.last().cloned().unwrap_or(Bytes::from("end")) {
+                values.push(value);
+            }
+        }
+        assert_eq!(values, ["old price", "new price", "end"], "batches of {first_size}, then of {retry_size}");
+    }
+    source.stop().await;
 }
 
 async fn logs_in_again_when_its_token_expires(server: &Kafka) {
@@ -332,7 +392,7 @@ async fn a_record_survives_a_channel() {
     for item in &first {
         mirror.execute(item_to_request(item)).await.unwrap();
     }
-    let contents = |items: &[Item]| -> Vec<(bytes::Bytes, BTreeMap<String, String>)> {
+    let contents = |items: &[Item]| -> Vec<(Bytes, BTreeMap<String, String>)> {
         let is_position = |name: &str| ["kafka.topic", "kafka.partition", "kafka.offset"].contains(&name);
         let tags = |item: &Item| item.tags.iter().filter(|(name, _)| !is_position(name)).cloned().collect();
         items.iter().map(|item| (item.data.clone(), tags(item))).collect()

@@ -3,13 +3,17 @@
 //! Only a partition can promise that, by the sequence numbers of an idempotent producer. So records are sent in runs that
 //! share a partition. The first record of a run goes alone. Its report names the partition, and from then on Kafka knows
 //! this producer there; until then it would accept any sequence number.
+//!
+//! The same numbers make Kafka drop a request that the network has delayed, but only if the same producer has repeated
+//! it. So a timeout does not end the producer, and nothing else may be sent until its records are reported.
 
-use std::collections::HashSet;
+use std::collections::{HashSet, VecDeque};
 
 use kubemq_connectors::{Failure, Settings};
-use rdkafka::error::RDKafkaErrorCode as Code;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, timeout_at};
 
-use super::producer::{Mode, Position, Producer};
+use super::producer::{Mode, Position, Producer, Report};
 use super::record::Record;
 use crate::chosen_by::ChosenBy;
 
@@ -21,22 +25,73 @@ pub(crate) enum Stopped {
     Rejected,
 }
 
-/// A producer that must be dropped once a run has stopped or was canceled.
+/// A record with its topic, and the receiver of its report.
+struct InFlight {
+    record: (String, Record),
+    report: oneshot::Receiver<Report>,
+}
+
+/// A producer that must be dropped once a run was rejected or canceled.
 pub(crate) struct OrderedProducer {
     producer: Producer,
     chosen_by: ChosenBy,
     /// The topics that are known to have several partitions. The producer is replaced before it has seen too many.
     partitioned_topics: HashSet<String>,
+    /// The newest comes first. A record is not sent once its receiver is dropped, so the opposite order could leave a gap.
+    in_flight: Vec<InFlight>,
+    /// The records of the last run that are stored, but not yet confirmed to the binding.
+    unconfirmed: VecDeque<((String, Record), Position)>,
 }
 
 impl OrderedProducer {
     pub(crate) async fn connect(settings: &Settings, chosen_by: ChosenBy) -> Result<Self, Failure> {
         let producer = Producer::connect(settings, Mode::Gapless).await?;
-        Ok(Self { producer, chosen_by, partitioned_topics: HashSet::new() })
+        Ok(Self {
+            producer,
+            chosen_by,
+            partitioned_topics: HashSet::new(),
+            in_flight: Vec::new(),
+            unconfirmed: VecDeque::new(),
+        })
     }
 
     pub(crate) fn is_usable(&self) -> bool {
         self.producer.is_usable()
+    }
+
+    /// Waits for the records in flight. Adds their positions to `stored` as far as `records` starts with them, so that
+    /// the retry after a timeout does not store them again.
+    pub(crate) async fn settle(
+        &mut self,
+        records: &[(String, Record)],
+        stored: &mut Vec<Position>,
+    ) -> Result<(), Stopped> {
+        let result = self.wait_for_reports().await;
+
+        for record in records {
+            let Some((sent, position)) = self.unconfirmed.pop_front() else { break };
+            if sent != *record {
+                self.unconfirmed.clear();
+                break;
+            }
+            stored.push(position);
+        }
+        result
+    }
+
+    async fn wait_for_reports(&mut self) -> Result<(), Stopped> {
+        let deadline = Instant::now() + self.producer.timeout();
+
+        while let Some(oldest) = self.in_flight.last_mut() {
+            let Ok(report) = timeout_at(deadline, &mut oldest.report).await else {
+                let (topic, _) = &oldest.record;
+                return Err(Stopped::Outage(self.producer.timeout_failure(topic)));
+            };
+            let Ok(Ok(position)) = report else { return Err(Stopped::Rejected) };
+
+            self.unconfirmed.extend(self.in_flight.pop().map(|oldest| (oldest.record, position)));
+        }
+        Ok(())
     }
 
     /// Produces the first record, and the following ones that may go to its partition. Adds the positions of the stored
@@ -60,16 +115,21 @@ impl OrderedProducer {
     }
 
     async fn send(
-        &self,
+        &mut self,
         records: &[(String, Record)],
         partition: Option<i32>,
         stored: &mut Vec<Position>,
     ) -> Result<(), Stopped> {
-        let Some((topic, _)) = records.first() else { return Ok(()) };
-        self.producer.send_prefix(records, partition, stored).await.map_err(|code| match code {
-            Code::MessageTimedOut => Stopped::Outage(self.producer.timeout_failure(topic)),
-            _ => Stopped::Rejected,
-        })
+        debug_assert!(self.in_flight.is_empty() && self.unconfirmed.is_empty(), "the last run is not settled");
+        if records.is_empty() {
+            return Ok(());
+        }
+
+        let reports = self.producer.submit(records.iter().map(|(topic, record)| (topic.as_str(), record)), partition);
+        let sent = records.iter().cloned().zip(reports);
+        self.in_flight = sent.rev().map(|(record, report)| InFlight { record, report }).collect();
+
+        self.settle(records, stored).await
     }
 
     /// Only "no" is remembered. After a topic has grown, an outdated "yes" would alternate a key between two partitions.

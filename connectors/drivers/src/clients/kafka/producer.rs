@@ -45,8 +45,8 @@ pub(crate) struct Position {
 pub(crate) enum Mode {
     /// They are still sent.
     Independent,
-    /// None is stored in the same partition. The producer must be dropped after any failure, because it retries without
-    /// a timeout: the library would let each record expire by itself, and send the next one.
+    /// None is stored in the same partition. The producer is useless after a rejection. It retries without a timeout,
+    /// because the library would let each record expire by itself, and send the next one.
     Gapless,
 }
 
@@ -223,24 +223,9 @@ impl Producer {
         Ok(outcomes)
     }
 
-    /// Produces records of one topic with a [gapless](Mode::Gapless) producer. Adds the positions of the stored ones to
-    /// `stored`, up to the first that fails.
-    pub(super) async fn send_prefix(
-        &self,
-        records: &[(String, Record)],
-        partition: Option<i32>,
-        stored: &mut Vec<Position>,
-    ) -> Result<(), Code> {
-        let mut pending = self.submit(records.iter().map(|(topic, record)| (topic.as_str(), record)), partition);
-        // A record is not sent once its receiver is dropped. The last must go first, or a cancellation could leave a gap.
-        pending.reverse();
-
-        let deadline = Instant::now() + self.timeout;
-        while let Some(report) = pending.last_mut() {
-            stored.push(report_by(deadline, report).await?);
-            pending.pop();
-        }
-        Ok(())
+    /// Returns how long a sender waits for Kafka.
+    pub(super) fn timeout(&self) -> Duration {
+        self.timeout
     }
 
     /// Returns the outage for records of a gapless producer that Kafka has not confirmed in time.
@@ -255,7 +240,7 @@ impl Producer {
     }
 
     /// Adds records to the next round of their topics, and returns the receivers of their reports.
-    fn submit<'a>(
+    pub(super) fn submit<'a>(
         &self,
         records: impl Iterator<Item = (&'a str, &'a Record)>,
         partition: Option<i32>,

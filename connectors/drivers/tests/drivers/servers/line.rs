@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 /// The proxy's behavior.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,7 +17,6 @@ enum Mode {
     Broken,
 }
 
-#[derive(Clone, Copy)]
 struct State {
     mode: Mode,
     server: u16,
@@ -27,6 +26,13 @@ struct State {
     closed: u64,
     /// The connections below this number stay open and carry nothing.
     stranded: u64,
+    interception: Option<Interception>,
+}
+
+/// Takes the next request that contains `text` out of its connection.
+struct Interception {
+    text: &'static [u8],
+    requests: mpsc::Sender<Vec<u8>>,
 }
 
 /// A proxy to a local server.
@@ -41,7 +47,8 @@ impl FaultProxy {
     pub async fn to(server: u16) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let port = listener.local_addr().expect("the listener has an address").port();
-        let state = Arc::new(watch::channel(State { mode: Mode::Open, server, accepted: 0, closed: 0, stranded: 0 }).0);
+        let state = State { mode: Mode::Open, server, accepted: 0, closed: 0, stranded: 0, interception: None };
+        let state = Arc::new(watch::Sender::new(state));
         let states = state.clone();
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
@@ -50,8 +57,8 @@ impl FaultProxy {
                 let Ok(server) = TcpStream::connect(("127.0.0.1", server)).await else { continue };
                 let (from_client, to_client) = client.into_split();
                 let (from_server, to_server) = server.into_split();
-                tokio::spawn(forward(from_client, to_server, states.subscribe(), number, false));
-                tokio::spawn(forward(from_server, to_client, states.subscribe(), number, true));
+                tokio::spawn(forward(from_client, to_server, states.clone(), number, false));
+                tokio::spawn(forward(from_server, to_client, states.clone(), number, true));
             }
         });
         Self { state, port }
@@ -87,6 +94,13 @@ impl FaultProxy {
         self.state.send_modify(|state| state.stranded = 0);
     }
 
+    /// Diverts the next small request that contains a text to the returned receiver. Its connection goes silent.
+    pub fn intercept(&self, text: &'static [u8]) -> mpsc::Receiver<Vec<u8>> {
+        let (requests, receiver) = mpsc::channel(1);
+        self.state.send_modify(|state| state.interception = Some(Interception { text, requests }));
+        receiver
+    }
+
     /// Leads new connections to another server, as a DNS name does after a failover. Existing connections stay.
     pub fn switch_to(&self, server: u16) {
         self.state.send_modify(|state| state.server = server);
@@ -99,13 +113,21 @@ impl FaultProxy {
     }
 }
 
+fn try_intercept(state: &mut State, request: &[u8]) -> bool {
+    let is_match = |wanted: &mut Interception| request.windows(wanted.text.len()).any(|part| part == wanted.text);
+    let Some(interception) = state.interception.take_if(is_match) else { return false };
+
+    interception.requests.try_send(request.to_vec()).is_ok()
+}
+
 async fn forward(
     mut from: OwnedReadHalf,
     mut to: OwnedWriteHalf,
-    mut state: watch::Receiver<State>,
+    states: Arc<watch::Sender<State>>,
     number: u64,
     can_hold_back: bool,
 ) {
+    let mut state = states.subscribe();
     let is_broken = |state: &State| state.mode == Mode::Broken || number < state.closed;
     let mut bytes = vec![0; 64 << 10];
     loop {
@@ -113,6 +135,11 @@ async fn forward(
             read = from.read(&mut bytes) => read.unwrap_or(0),
             _ = state.wait_for(is_broken) => return,
         };
+        if !can_hold_back && states.send_if_modified(|state| try_intercept(state, &bytes[..read])) {
+            tokio::io::copy(&mut from, &mut tokio::io::sink()).await.ok();
+            return;
+        }
+
         let may_pass = |state: &State| number >= state.stranded && (state.mode == Mode::Open || !can_hold_back);
         let waited = state.wait_for(|state| is_broken(state) || may_pass(state)).await;
         let has_broken = waited.map_or(true, |state| is_broken(&state));
