@@ -284,6 +284,8 @@ fn classify(path: &Path, error: &io::Error) -> Failure {
         | ErrorKind::QuotaExceeded
         | ErrorKind::ReadOnlyFilesystem
         | ErrorKind::StaleNetworkFileHandle => Failure::unavailable(text),
+        // On a network share, another program may have locked the file.
+        ErrorKind::ResourceBusy | ErrorKind::WouldBlock => Failure::unavailable(text),
         _ => Failure::retryable(text),
     }
 }

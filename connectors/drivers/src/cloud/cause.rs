@@ -36,6 +36,8 @@ pub(crate) enum Cause {
     Duplicate,
     /// The request does not fit the present state of the item that it names.
     Conflict,
+    /// Another client has locked the item, or is writing it.
+    Locked,
     /// A parameter is invalid, and the code does not say which.
     Parameter,
     /// The destination does not exist, or its name is invalid.
@@ -73,7 +75,7 @@ impl Cause {
         match (self, scope) {
             (Self::Login, _) => Failure::setup(text).with_advice("check the credentials and this machine's clock"),
             (Self::Setting(advice), _) => Failure::setup(text).with_advice(advice),
-            (Self::Busy, _) => Failure::unavailable(text),
+            (Self::Busy | Self::Locked, _) => Failure::unavailable(text),
             (Self::Unknown(status), _) if scope != Scope::Probe || !is_about_the_request(status) => {
                 unknown_error(status, text)
             }
@@ -128,6 +130,7 @@ mod tests {
             (Cause::Denied, [Setup, Unknown, Unknown], true),
             (Cause::Login, [Setup; 3], false),
             (Cause::Setting(""), [Setup; 3], false),
+            (Cause::Locked, [Availability; 3], false),
             (Cause::Busy, [Availability; 3], false),
             (Cause::Unknown(StatusCode::BAD_REQUEST), [Unknown; 3], true),
             (Cause::Unknown(StatusCode::UNAUTHORIZED), [Setup; 3], false),

@@ -152,22 +152,30 @@ async fn values_keep_their_types_and_a_timeout_cancels() {
 
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
-async fn row_lock_is_never_the_fault_of_a_message() {
+async fn locks_and_missing_partitions_are_never_the_fault_of_a_message() {
     let server = Mysql::start().await;
     let port = server.process.port;
     let login = MySqlConnectOptions::new().host("127.0.0.1").port(port).username("tester").password(Mysql::PASSWORD);
     let mut holder = login.database("store").connect().await.unwrap();
-    let lock = "create table t (n int) engine = InnoDB; insert into t values (0); begin; select * from t for update";
-    holder.execute(sqlx::raw_sql(lock)).await.unwrap();
+    let tables = "create table t (n int) engine = InnoDB; insert into t values (0);
+        create table parted (id int) partition by range (id) (partition low values less than (10))";
+    holder.execute(sqlx::raw_sql(tables)).await.unwrap();
 
     let settings = [("statement", "update t set n = n + 1"), ("timeout_seconds", "11")];
     let target = connected(&MYSQL, &extended(properties(port), &settings)).await;
-    let failure = target.execute(message("m", b"")).await.unwrap_err();
-    assert_eq!(failure.fault(), Fault::Availability, "{failure}");
-    assert!(failure.to_string().contains("holds the lock"), "{failure}");
+    for (lock, unlock) in [("begin; select * from t for update", "commit"), ("lock tables t read", "unlock tables")] {
+        holder.execute(sqlx::raw_sql(lock)).await.unwrap();
+        let failure = target.execute(message("m", b"")).await.unwrap_err();
+        assert_eq!(failure.fault(), Fault::Availability, "{lock}: {failure}");
+        assert!(failure.to_string().contains("holds the lock"), "{lock}: {failure}");
 
-    holder.execute(sqlx::raw_sql("commit")).await.unwrap();
-    target.execute(message("m", b"")).await.unwrap();
+        holder.execute(sqlx::raw_sql(unlock)).await.unwrap();
+        target.execute(message("m", b"")).await.unwrap();
+    }
+
+    let parted = connected(&MYSQL, &extended(properties(port), &[("table", "parted")])).await;
+    let add_partition = sqlx::raw_sql("alter table parted add partition (partition high values less than (20))");
+    crate::sql::waits_at_the_row_without_a_partition(&*parted, holder.execute(add_partition)).await;
 }
 
 #[tokio::test]

@@ -17,11 +17,9 @@ pub(super) fn of_record(code: Code, topic: &str, chosen_by: ChosenBy) -> Failure
         Code::ClusterAuthorizationFailed | Code::SaslAuthenticationFailed | Code::Authentication => {
             Failure::setup(text).with_advice("check the login and its ACLs")
         }
-        Code::UnknownTopic
-        | Code::UnknownTopicOrPartition
-        | Code::UnknownPartition
-        | Code::InvalidTopic
-        | Code::TopicAuthorizationFailed => chosen_by.failure(text),
+        Code::UnknownTopic | Code::UnknownTopicOrPartition | Code::InvalidTopic | Code::TopicAuthorizationFailed => {
+            chosen_by.failure(text)
+        }
         _ => Failure::unavailable(text),
     }
 }
@@ -65,6 +63,7 @@ mod tests {
             (Code::Unknown, Unavailable, Unavailable),
             (Code::UnknownTopicOrPartition, Retryable, Unavailable),
             (Code::TopicAuthorizationFailed, Retryable, Unavailable),
+            (Code::UnknownPartition, Unavailable, Unavailable),
             (Code::NotEnoughReplicas, Unavailable, Unavailable),
             (Code::NotEnoughReplicasAfterAppend, Unavailable, Unavailable),
             (Code::LeaderNotAvailable, Unavailable, Unavailable),

@@ -94,20 +94,11 @@ const CODES: &[(Cause, &[&str])] = &[
             "SnapStartRegenerationFailure",
         ],
     ),
+    (Cause::Locked, &["ConcurrentAccess", "ConcurrentModification", "ReplicatedWriteConflict", "TransactionConflict"]),
     (Cause::Duplicate, &["ConditionalCheckFailed", "ResourceAlreadyExists"]),
     (
         Cause::Conflict,
-        &[
-            "ConcurrentAccess",
-            "ConcurrentModification",
-            "InvalidClusterState",
-            "ItemCollectionSizeLimitExceeded",
-            "ManagedRule",
-            "ReplicatedWriteConflict",
-            "StaleTag",
-            "TagLimitExceeded",
-            "TransactionConflict",
-        ],
+        &["InvalidClusterState", "ItemCollectionSizeLimitExceeded", "ManagedRule", "StaleTag", "TagLimitExceeded"],
     ),
     (
         Cause::Invalid,

@@ -169,12 +169,15 @@ impl Couchbase {
             }
             Action::Set { value, ttl } => {
                 let extras = [self.flags.to_be_bytes(), expiry(*ttl)?.to_be_bytes()].concat();
-                self.bucket.send(Command { opcode: opcode::SET, extras: &extras, value, ..command }).await?.check()?;
+                self.bucket
+                    .send(Command { opcode: opcode::SET, extras: &extras, value, ..command })
+                    .await?
+                    .check_write(cas)?;
             }
             Action::Delete => {
                 let reply = self.bucket.send(Command { opcode: opcode::DELETE, ..command }).await?;
                 if reply.status != protocol::NOT_FOUND || self.mapping.is_none() {
-                    reply.check()?;
+                    reply.check_write(cas)?;
                 }
             }
         }

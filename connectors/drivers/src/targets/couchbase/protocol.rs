@@ -21,6 +21,8 @@ pub(super) mod opcode {
 
 pub(super) const SUCCESS: u16 = 0x00;
 pub(super) const NOT_FOUND: u16 = 0x01;
+const EXISTS: u16 = 0x02;
+const LOCKED: u16 = 0x09;
 pub(super) const NOT_MY_VBUCKET: u16 = 0x07;
 pub(super) const AUTH_CONTINUE: u16 = 0x21;
 
@@ -100,6 +102,11 @@ impl Reply {
         self.check().map_err(|failure| if failure.is_setup() { failure } else { Failure::unavailable(failure) })
     }
 
+    /// Checks the reply to a write. Without a CAS value, only a lock can cause a mismatch.
+    pub(super) fn check_write(self, cas: u64) -> Result<Self, Failure> {
+        if self.status == EXISTS && cas == 0 { Err(failure(LOCKED)) } else { self.check() }
+    }
+
     /// Returns the reply if it is a success.
     pub(super) fn check(self) -> Result<Self, Failure> {
         if self.status == SUCCESS { Ok(self) } else { Err(failure(self.status)) }
@@ -111,8 +118,8 @@ fn failure(status: u16) -> Failure {
     let text = |meaning: &str| format!("{meaning} (Couchbase status {status:#04x})");
     match status {
         NOT_FOUND => Failure::retryable("document not found"),
-        0x02 => Failure::retryable(text("cas mismatch, or the document is locked")),
-        0x09 | 0xa2 | 0xa4 => Failure::retryable(text("the document is locked by another writer")),
+        EXISTS => Failure::retryable(text("cas mismatch, or the document is locked")),
+        LOCKED | 0xa2 | 0xa4 => Failure::unavailable(text("the document is locked by another writer")),
         0x03 => Failure::permanent(text("the document is too large")),
         0x1f | 0x20 => Failure::setup(text("the login failed")).with_advice("check `username` and `password`"),
         0x08 | 0x24 => Failure::setup(text("access is denied, or the bucket does not exist"))
@@ -136,7 +143,8 @@ mod tests {
     #[test]
     fn errors_are_classified() {
         let fault = |status| failure(status).fault();
-        assert_eq!([0x01, 0x02, 0x03, 0x09].map(fault), [Message; 4]);
+        assert_eq!([0x01, 0x02, 0x03].map(fault), [Message; 3]);
+        assert_eq!([0x09, 0xa2, 0xa4].map(fault), [Availability; 3]);
         assert_eq!([0x08, 0x20, 0x24, 0x88].map(fault), [Setup; 4]);
         assert_eq!([0x07, 0x30, 0x35, 0x38, 0x50, 0x82, 0x86].map(fault), [Availability; 7]);
         assert_eq!([0x04, 0x84, 0x7fff].map(fault), [Unknown; 3]);

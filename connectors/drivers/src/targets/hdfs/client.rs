@@ -178,6 +178,8 @@ fn failure(reply: &Reply, chosen_by: ChosenBy) -> Failure {
             | "StandbyException",
             _,
         ) => Failure::unavailable(text),
+        // Another client holds the lease of the file.
+        ("AlreadyBeingCreatedException" | "RecoveryInProgressException", _) => Failure::unavailable(text),
         ("FileAlreadyExistsException", ChosenBy::Message) => Failure::duplicate(text),
         (
             "AccessControlException"

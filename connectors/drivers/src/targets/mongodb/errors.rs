@@ -76,6 +76,8 @@ pub(super) fn of_code(code: i32, text: &str, scope: Scope) -> Failure {
         79 | 100 => of_write_concern(code, text),
         // The network, a timeout, or a server that is stopping, starting or no longer the primary.
         6 | 7 | 50 | 64 | 89 | 91 | 133 | 134 | 189 | 262 | 9001 | 10107 | 11600 | 11602 | 13435 | 13436
+        // LockTimeout, LockBusy, WriteConflict.
+        | 24 | 46 | 112
         // A server that is full, overloaded or closed for writes.
         | 365 | 371 | 462 | 12501 | 14031 | 16500 => Failure::unavailable(text),
         _ => Failure::ambiguous(text),
@@ -94,7 +96,8 @@ mod tests {
             ([2, 14, 121, 11000], Fault::Message),
             ([18, 73, 100, 166], Fault::Setup),
             ([91, 371, 10107, 14031], Fault::Availability),
-            ([13, 61, 112, 8000], Fault::Unknown),
+            ([24, 46, 50, 112], Fault::Availability),
+            ([1, 13, 61, 8000], Fault::Unknown),
         ] {
             assert_eq!(codes.map(|code| of_code(code, "", Scope::Message).fault()), [expected; 4]);
         }

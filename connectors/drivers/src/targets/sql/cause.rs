@@ -22,13 +22,16 @@ pub(super) enum Cause {
     Statement,
     /// A table, column, index or routine is missing, or its definition rules out the statement.
     Schema,
+    /// The table has no partition for a row. Other rows may still be accepted, which says nothing about this one.
+    NoPartition,
     /// The user lacks a privilege.
     Denied,
     /// The server does not let the user log in.
     Login,
     /// The statement ran too long.
     TimedOut,
-    /// Another transaction holds a lock that the statement needs. However long that lasts, the message is not at fault.
+    /// Another transaction holds a lock that the statement needs, or has won a conflict with it. However long that lasts,
+    /// the message is not at fault.
     Locked,
     /// The server is down, full or read-only.
     Outage,
@@ -61,6 +64,7 @@ impl Cause {
             (Self::Statement | Self::Schema, true) => {
                 Failure::setup(text).with_advice("change the schema or the binding so that they fit")
             }
+            (Self::NoPartition, _) => Failure::setup(text).with_advice("create the partition, or skip the message"),
             (Self::Denied, true) => Failure::setup(text).with_advice(GRANT),
             // The user may lack the privilege for this request only, or for all of them.
             (Self::Denied, false) => Failure::ambiguous(text).with_advice(GRANT),
@@ -95,6 +99,7 @@ mod tests {
             (Cause::Statement, Message, Setup),
             (Cause::Schema, Message, Setup),
             (Cause::Denied, Unknown, Setup),
+            (Cause::NoPartition, Setup, Setup),
             (Cause::Login, Setup, Setup),
             (Cause::Unknown, Unknown, Unknown),
             (Cause::Locked, Availability, Availability),

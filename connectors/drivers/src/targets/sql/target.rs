@@ -265,13 +265,16 @@ impl Sql {
             Err(failure) => return BatchOutcome::failed(failure),
         };
         let mut written = 0;
+        let mut max_rows = rows.len();
         let mut rejection = None;
         let mut result = lease.session.expire_schema_for(|schema| Table::unknown_fields(schema, rows)).await;
         let started_at = tokio::time::Instant::now();
         // Rows that do not fit in the time of one statement wait for the next batch.
         while result.is_ok() && written < rows.len() && started_at.elapsed() < self.timeout {
             let rest = &requests[written..rows.len()];
-            let change = match rest.iter().take_while(|request| !table.is_deletion(&request.message)).count() {
+            let insert_count =
+                rest.iter().take(max_rows).take_while(|request| !table.is_deletion(&request.message)).count();
+            let change = match insert_count {
                 0 => Change::Delete(&rows[written]),
                 count => Change::Insert(&rows[written..written + count]),
             };
@@ -281,6 +284,13 @@ impl Sql {
                     continue;
                 }
                 Ok(Err(failure)) => rejection = Some(failure),
+                // The binding must wait at the row that lacks its partition, so that an operator can skip just that one.
+                Err(failed)
+                    if insert_count > 1 && driver::cause(&*self.pool.database, &failed.error) == Cause::NoPartition =>
+                {
+                    max_rows = insert_count / 2;
+                    continue;
+                }
                 Err(error) => result = Err(error),
             }
             break;

@@ -78,7 +78,8 @@ async fn message_is_blamed_only_if_it_could_have_been_right() {
     assert_eq!(fault(&[("table", "t"), ("columns", r#"{"id":"body.id"}"#)], id).await, Fault::Unknown);
     assert_eq!(fault(&[("statement", "insert into t (id) values (:body.id)")], id).await, Fault::Unknown);
     assert_eq!(fault(&[("statement", "insert into t values (:body.id, 'x')")], id).await, Fault::Setup);
-    assert_eq!(fault(&[("table", "parted")], id).await, Fault::Unknown);
+    assert_eq!(fault(&[("table", "parted")], id).await, Fault::Setup);
+    assert_eq!(fault(&[("table", "parted")], r#"{"id":null}"#).await, Fault::Unknown);
     let wrong = vec![("connection", format!("{}2", Postgres::url(server.process.port)))];
     assert_eq!(connect(&POSTGRES, &wrong).await.unwrap().probe().await.unwrap_err().fault(), Fault::Setup);
 }
@@ -98,4 +99,17 @@ async fn first_writable_server_of_a_list_is_used() {
     let target = connected(&POSTGRES, &vec![("connection", connection), ("table", "t".to_owned())]).await;
     target.execute(message("m", br#"{"id":1}"#)).await.unwrap();
     assert_eq!(query(&*admin, "select * from t").await, json!([{"id": 1}]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn missing_partition_is_never_the_fault_of_a_message() {
+    let tables = "create table t (id int) partition by range (id);
+        create table low partition of t for values from (0) to (10)";
+    let (server, admin) = prepared(tables).await;
+    let target = connected(&POSTGRES, &extended(properties(server.process.port), &[("table", "t")])).await;
+
+    let add_partition = exec(&*admin, "create table high partition of t default");
+    crate::sql::waits_at_the_row_without_a_partition(&*target, add_partition).await;
+    assert_eq!(query(&*admin, "select count(*) as n from t").await, json!([{"n": 5}]));
 }

@@ -8,6 +8,9 @@ use sqlx::error::{DatabaseError, ErrorKind};
 
 use crate::targets::sql::cause::Cause;
 
+/// A deadlock, or a conflict between snapshots or in a memory-optimized table.
+const CONFLICTS: [u32; 6] = [1205, 3960, 41301, 41302, 41305, 41325];
+
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub(super) struct ServerError {
@@ -65,6 +68,7 @@ fn cause(number: u32, severity: u8) -> Cause {
         // From 17 on, the server lacks a resource such as memory or log space. From 20 on, it closes the connection.
         _ if severity >= 17 => Cause::Outage,
         1222 => Cause::Locked,
+        _ if CONFLICTS.contains(&number) => Cause::Locked,
         // 1088 is also the response to `SET IDENTITY_INSERT` without the privilege ALTER.
         229 | 230 | 262 | 297 | 300 | 916 | 1088 | 8104 => Cause::Denied,
         // A missing or existing object, a parameter, or types that never convert.
@@ -79,7 +83,7 @@ fn cause(number: u32, severity: u8) -> Cause {
         | 8169 | 9400..=9465 | 13609 => Cause::Invalid,
         // Constraints, several rows where one is needed, and errors that a trigger or procedure raises.
         512 | 515 | 547 | 548 | 550 | 3609 | 8672 | 50000.. => Cause::Rejected,
-2601 | 2627 => Cause::Duplicate,
+        2601 | 2627 => Cause::Duplicate,
         _ => Cause::Unknown,
     }
 }
@@ -92,8 +96,7 @@ impl DatabaseError for ServerError {
     /// The protocol has no SQLSTATE. These are the ones that a session acts on.
     fn code(&self) -> Option<Cow<'_, str>> {
         match self.number {
-            // A deadlock, or a conflict between snapshots or in a memory-optimized table.
-            1205 | 3960 | 41301 | 41302 | 41305 | 41325 => Some("40001".into()),
+            number if CONFLICTS.contains(&number) => Some("40001".into()),
             // The columns or their types are not those that were described.
             206 | 207 | 213 | 257 => Some("42000".into()),
             _ => None,
@@ -128,12 +131,12 @@ mod tests {
             (Cause::Invalid, &[(245, 16), (2628, 16), (8115, 16)]),
             (Cause::Duplicate, &[(2627, 14)]),
             (Cause::Rejected, &[(547, 16), (515, 16), (50000, 16)]),
-            (Cause::Locked, &[(1222, 16)]),
+            (Cause::Locked, &[(1222, 16), (1205, 13)]),
             (Cause::Login, &[(18456, 14), (40615, 14)]),
             (Cause::Statement, &[(102, 15)]),
             (Cause::Schema, &[(208, 16), (2812, 16), (8655, 16), (11728, 16)]),
             (Cause::Denied, &[(229, 14), (1088, 16)]),
-            (Cause::Unknown, &[(1205, 13), (33504, 16), (7391, 16)]),
+            (Cause::Unknown, &[(33504, 16), (7391, 16)]),
         ] {
             for (number, severity) in errors {
                 assert_eq!(cause(*number, *severity), expected, "{number}");

@@ -22,8 +22,11 @@ use crate::targets::sql::text::Placeholders;
 
 /// What a packet needs for each value, besides the value itself.
 const VALUE_OVERHEAD_BYTES: usize = 16;
+/// The shortest lock timeout is one second, and must end before that of its statement.
+const MIN_STATEMENT_TIMEOUT: Duration = Duration::from_millis(1500);
 
 pub(super) async fn connect(login: &Arc<Login>, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
+    let timeout = timeout.max(MIN_STATEMENT_TIMEOUT);
     let mut connection = login.connect().await?;
     login.set_variables(&mut connection).await?;
     limit_lock_waits(&mut connection, timeout).await?;
@@ -43,17 +46,20 @@ pub(super) async fn connect(login: &Arc<Login>, timeout: Duration) -> Result<Box
     Ok(Box::new(MysqlConnection { connection, watchdog, max_packet_bytes }))
 }
 
-/// Ends a wait for a row lock before the watchdog would. A shorter timeout of the server or the session stays.
+/// Ends a wait for a lock before the watchdog would. A shorter timeout of the server or the session stays.
 async fn limit_lock_waits(connection: &mut MySqlConnection, timeout: Duration) -> Result<(), sqlx::Error> {
-    let seconds = lock_timeout(timeout).as_secs().max(1);
-    let limit =
-        format!("SET innodb_lock_wait_timeout = CAST(LEAST(@@innodb_lock_wait_timeout, {seconds}) AS UNSIGNED)");
+    let seconds = lock_timeout(timeout).as_secs();
 
-    match connection.execute(sqlx::raw_sql(AssertSqlSafe(limit))).await {
-        // Another database with this protocol may lack the variable.
-        Ok(_) | Err(sqlx::Error::Database(_)) => Ok(()),
-        Err(error) => Err(error),
+    // The first is for rows; the second is for tables, their definitions and backups.
+    for variable in ["innodb_lock_wait_timeout", "lock_wait_timeout"] {
+        let limit = format!("SET {variable} = CAST(LEAST(@@{variable}, {seconds}) AS UNSIGNED)");
+        match connection.execute(sqlx::raw_sql(AssertSqlSafe(limit))).await {
+            // Another database with this protocol may lack the variable.
+            Ok(_) | Err(sqlx::Error::Database(_)) => {}
+            Err(error) => return Err(error),
+        }
     }
+    Ok(())
 }
 
 struct MysqlConnection {

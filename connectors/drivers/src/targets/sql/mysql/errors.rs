@@ -32,7 +32,9 @@ fn cause(number: u16, code: &str) -> Cause {
         | 1047 | 1053 | 1077 | 1290 | 1792 | 1836 | 1874 | 1927 | 3032 | 3100 | 3169 => Cause::Outage,
         // A wrong or expired password, a locked account, a host that is not allowed, or a login without TLS.
         ACCESS_DENIED | 1130 | 1251 | 1698 | 1820 | 1862 | 3118 | 3159 | 3955 | 4151 => Cause::Login,
-        1205 => Cause::Locked,
+        // A lock that was not granted in time or at once, a deadlock, or a conflict with another transaction.
+        1020 | 1205 | 1213 | 1614 | 1689 | 3058 | 3572 => Cause::Locked,
+        1526 | 1591 => Cause::NoPartition,
         // A statement that timed out or was canceled.
         1317 | 1969 | 3024 => Cause::TimedOut,
         1044 | 1142 | 1143 | 1227 | 1345 | 1370 => Cause::Denied,
@@ -48,7 +50,7 @@ fn cause(number: u16, code: &str) -> Cause {
         | 1977 | 3854 | 3988
         // Invalid JSON, or MariaDB's check constraint, which is also how it validates JSON.
         | 3140 | 3141 | 3143 | 3146 | 3156 | 3157 | 3903 | 4025 | 4037 | 4038 => Cause::Invalid,
-1022 | 1062 | 1169 | 1586 | 1859 => Cause::Duplicate,
+        1022 | 1062 | 1169 | 1586 | 1859 => Cause::Duplicate,
         // Other constraints, several rows where one is needed, and errors that a trigger or procedure signals.
         1048 | 1172 | 1216 | 1217 | SUBQUERY_HAS_SEVERAL_ROWS | 1263 | FIELD_HAS_NO_DEFAULT | 1369
         | 1423 | 1451 | 1452 | 1643 | 1644 | 1761 | 1762 | 3819 => Cause::Rejected,
@@ -71,12 +73,13 @@ mod tests {
             (Cause::Invalid, &[(1406, "22001"), (1366, "HY000"), (1690, "22003")]),
             (Cause::Duplicate, &[(1062, "23000")]),
             (Cause::Rejected, &[(1364, "HY000"), (3819, "HY000"), (5001, "45000")]),
-            (Cause::Locked, &[(1205, "HY000")]),
+            (Cause::Locked, &[(1205, "HY000"), (1213, "40001"), (3572, "HY000")]),
+            (Cause::NoPartition, &[(1526, "HY000")]),
             (Cause::TimedOut, &[(1317, "70100"), (1969, "70100"), (3024, "HY000")]),
             (Cause::Denied, &[(1142, "42000"), (1143, "42000"), (1370, "42000")]),
             (Cause::Statement, &[(1064, "42000"), (1136, "21S01")]),
             (Cause::Schema, &[(1146, "42S02"), (1305, "42000"), (1449, "HY000"), (167, "22003")]),
-            (Cause::Unknown, &[(1213, "40001"), (1526, "HY000"), (1105, "HY000")]),
+            (Cause::Unknown, &[(1105, "HY000")]),
         ] {
             for (number, code) in errors {
                 assert_eq!(cause(*number, code), expected, "{number}");

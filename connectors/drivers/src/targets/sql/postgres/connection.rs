@@ -78,6 +78,8 @@ impl Connector {
                 }
                 if self.is_postgres {
                     ask(&mut connection, LIMIT_LOCK_WAITS.to_owned()).await?;
+                } else if ask(&mut connection, "SHOW lock_timeout".to_owned()).await?.as_deref() == Some("0") {
+                    ask(&mut connection, format!("SET lock_timeout = {}", lock_timeout(timeout).as_millis())).await?;
                 }
                 (connection, None)
             }

@@ -27,8 +27,18 @@ const VALUE_PARSERS: &[&str] = &[
 ];
 
 pub(super) fn classify(error: &dyn DatabaseError) -> Cause {
-    let routine = error.try_downcast_ref::<PgDatabaseError>().and_then(PgDatabaseError::routine);
-    cause(error.code().as_deref().unwrap_or_default(), routine.unwrap_or_default())
+    let Some(error) = error.try_downcast_ref::<PgDatabaseError>() else { return Cause::Unknown };
+
+    match cause(error.code(), error.routine().unwrap_or_default()) {
+        // The server looks for the partition before it checks `NOT NULL`, so the message may just lack a field.
+        Cause::NoPartition if error.detail().is_some_and(has_null_key) => Cause::Unknown,
+        cause => cause,
+    }
+}
+
+/// Reads "Partition key of the failing row contains (shop, day) = (1, null)."
+fn has_null_key(detail: &str) -> bool {
+    detail.split_once(" = (").is_some_and(|(_, values)| values.split([',', ')']).any(|value| value.trim() == "null"))
 }
 
 pub(super) fn required_column(error: &dyn DatabaseError) -> Option<&str> {
@@ -38,8 +48,9 @@ pub(super) fn required_column(error: &dyn DatabaseError) -> Option<&str> {
 /// `routine` is the server's function that raised the error. It tells apart conditions that share a code.
 fn cause(code: &str, routine: &str) -> Cause {
     match (code, routine) {
-        // A partition or a row security policy may be missing for one row, or for all of them.
-        ("23514", "ExecFindPartition") | ("42501", "ExecWithCheckOptions") => Cause::Unknown,
+        ("23514", "ExecFindPartition") => Cause::NoPartition,
+        // A row security policy may be missing for one row, or for all of them.
+        ("42501", "ExecWithCheckOptions") => Cause::Unknown,
         // A `bigint`, such as the next number of a sequence, does not fit a narrower column.
         ("22003", "int84" | "int82") => Cause::Unknown,
         // The server has run out of transaction ids.
@@ -68,7 +79,8 @@ fn cause_of_code(code: &str) -> Cause {
         | "42P01" | "42P04" | "42P06" | "42P07" | "42P10" | "42P17" | "55000" => Cause::Schema,
         "42501" => Cause::Denied,
         "28000" | "28P01" => Cause::Login,
-        "55P03" => Cause::Locked,
+        // A serialization failure, a deadlock, or a lock that was not granted in time.
+        "40001" | "40P01" | "55P03" => Cause::Locked,
         "57014" => Cause::TimedOut,
         // The server is a read-only standby, as after a failover.
         "25006" => Cause::Outage,
@@ -93,9 +105,9 @@ mod tests {
             ("42601 42804 42883 0A000", Cause::Statement),
             ("42P01 42P10 3D000 2200H 428C9 55000", Cause::Schema),
             ("42501", Cause::Denied),
-            ("55P03", Cause::Locked),
+            ("55P03 40001 40P01", Cause::Locked),
             ("57014", Cause::TimedOut),
-            ("40001 40P01 XX000 XX001 22ZZZ", Cause::Unknown),
+            ("XX000 XX001 22ZZZ", Cause::Unknown),
         ] {
             for code in codes.split(' ') {
                 assert_eq!(cause(code, ""), expected, "{code}");
