@@ -4,6 +4,7 @@ use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use kubemq_connectors::{Failure, Values};
+use kubemq_schema::file::bytes_without_bom;
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use serde_json::Value;
@@ -85,7 +86,7 @@ impl Signatures {
             return None;
         }
 
-        let body: Value = serde_json::from_slice(body).ok()?;
+        let body: Value = serde_json::from_slice(bytes_without_bom(body)).ok()?;
         body["challenge"].as_str().filter(|_| body["type"] == "url_verification").map(str::to_owned)
     }
 

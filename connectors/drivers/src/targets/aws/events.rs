@@ -1,6 +1,7 @@
 //! Amazon EventBridge, formerly CloudWatch Events.
 
 use kubemq_connectors::{Failure, Field, Operation, TargetKind};
+use kubemq_schema::file::without_bom;
 use serde_json::{Value, json};
 
 use super::{Action, Batch, Table, about, connect, respond, results_in_order};
@@ -88,7 +89,7 @@ fn action(call: &Call) -> Result<Action, Failure> {
 
 fn entry(call: &Call) -> Result<Value, Failure> {
     let (detail, resources) = match call.message {
-        Some(_) => (call.utf8()?, None),
+        Some(_) => (without_bom(call.utf8()?), None),
         None => ("{}", call.json::<Option<Vec<String>>>("a JSON array of ARNs")?),
     };
     let detail = call.given("detail").unwrap_or(detail);

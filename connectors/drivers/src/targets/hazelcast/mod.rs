@@ -15,6 +15,7 @@ use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target,
     TargetKind, field_list,
 };
+use kubemq_schema::file::bytes_without_bom;
 use serde_json::value::RawValue;
 
 use self::client::{Client, only};
@@ -105,6 +106,8 @@ impl Hazelcast {
             Action::Delete => return Ok(Command::delete(map, key)),
             Action::Set { value, ttl } => (value, *ttl),
         };
+        let value = if self.serializer == protocol::JSON { bytes_without_bom(value) } else { &value[..] };
+
         // The cluster stores a value unchecked, and its readers would fail.
         match self.serializer {
             protocol::STRING if std::str::from_utf8(value).is_err() => {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kubemq_connectors::template::{Extracted, MessagePart, unpaired_surrogate};
 use kubemq_connectors::{Failure, Message};
+use kubemq_schema::file::{bytes_without_bom, without_bom};
 use serde_json::value::RawValue;
 
 use super::form::ParameterForm;
@@ -85,6 +86,7 @@ impl Argument {
             Self::Text(text) => text,
             Self::Column(_) => return Err(sqlx::Error::Encode("several values cannot be sent as one".into())),
         };
+        let text = if *form == ParameterForm::Json { without_bom(text) } else { text };
         checked(text.into(), form).map(Some)
     }
 }
@@ -110,6 +112,7 @@ fn checked<'a>(text: Cow<'a, str>, form: &ParameterForm) -> Result<Cow<'a, str>,
 
 /// Returns the members of a JSON object, or why the text is not one.
 pub(in crate::targets) fn members(json: &[u8]) -> Result<BTreeMap<String, &RawValue>, String> {
+    let json = bytes_without_bom(json);
     serde_json::from_slice(json).map_err(|error| match json.trim_ascii_start().first() {
         Some(b'[') if error.is_data() => "it is an array".to_owned(),
         None => "it is empty".to_owned(),
@@ -173,6 +176,16 @@ mod tests {
             text(&format!("{}{}", "[".repeat(100_000), "]".repeat(100_000)), array_of(ParameterForm::Scalar)).is_err()
         );
         assert!(text("[200115]", array_of(ParameterForm::Date)).is_err());
+    }
+
+    #[test]
+    fn byte_order_mark_is_dropped_only_from_json() {
+        let marked = "\u{feff}{\"a\":1}";
+        assert_eq!(members(marked.as_bytes()).unwrap()["a"].get(), "1");
+
+        let body = Argument::Bytes(marked.into());
+        assert_eq!(body.text(&ParameterForm::Json).unwrap().unwrap(), r#"{"a":1}"#);
+        assert_eq!(body.text(&ParameterForm::Text).unwrap().unwrap(), marked);
     }
 
     #[test]
