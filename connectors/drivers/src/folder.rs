@@ -147,15 +147,20 @@ impl Folder {
     }
 
     /// Lists everything under a path, sorted by name with each folder before its contents, up to [`MAX_LISTED_FILES`]
-    /// entries. Files that are still being written are omitted.
-    pub(crate) async fn list(&self, path: PathBuf) -> Result<Vec<FolderEntry>, Failure> {
-        self.run_blocking(path, |dir, path| {
+    /// entries. Files that are still being written are omitted, and so are excluded paths with all that is in them.
+    pub(crate) async fn list(
+        &self,
+        path: PathBuf,
+        is_excluded: impl Fn(&Path) -> bool + Send + 'static,
+    ) -> Result<Vec<FolderEntry>, Failure> {
+        self.run_blocking(path, move |dir, path| {
             let mut found = Vec::new();
             let start = if path.as_os_str().is_empty() { Path::new(".") } else { path };
             let metadata = dir.metadata(start)?;
             list(
                 &dir.open_dir(start)?,
                 FolderEntry { path: path.to_owned(), metadata, is_unreadable: false },
+                &is_excluded,
                 &mut found,
             )?;
             Ok(found)
@@ -228,7 +233,12 @@ fn write(folder: &Dir, name: &str, data: &[u8], mode: Option<u32>) -> io::Result
     file.sync_all()
 }
 
-fn list(dir: &Dir, root: FolderEntry, found: &mut Vec<FolderEntry>) -> io::Result<()> {
+fn list(
+    dir: &Dir,
+    root: FolderEntry,
+    is_excluded: &dyn Fn(&Path) -> bool,
+    found: &mut Vec<FolderEntry>,
+) -> io::Result<()> {
     let path = root.path.clone();
     found.push(root);
     let mut entries = dir.entries()?.collect::<io::Result<Vec<_>>>()?;
@@ -238,7 +248,7 @@ fn list(dir: &Dir, root: FolderEntry, found: &mut Vec<FolderEntry>) -> io::Resul
             break;
         }
         let name = entry.file_name();
-        if name.to_string_lossy().starts_with(TEMP_FILE_PREFIX) {
+        if name.to_string_lossy().starts_with(TEMP_FILE_PREFIX) || is_excluded(&path.join(&name)) {
             continue;
         }
         // Skip entries that were deleted after the folder was read.
@@ -249,7 +259,7 @@ fn list(dir: &Dir, root: FolderEntry, found: &mut Vec<FolderEntry>) -> io::Resul
             continue;
         }
         let length = found.len();
-        match entry.open_dir().and_then(|inner| list(&inner, child.clone(), found)) {
+        match entry.open_dir().and_then(|inner| list(&inner, child.clone(), is_excluded, found)) {
             Err(error) if error.kind() == ErrorKind::NotFound => found.truncate(length),
             // Such as `lost+found` in the root of a volume.
             Err(error) if error.kind() == ErrorKind::PermissionDenied => {

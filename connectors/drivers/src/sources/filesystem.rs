@@ -13,6 +13,7 @@ use kubemq_connectors::{Failure, Field, KindInfo, OnError, Settings, Sink, Sourc
 use kubemq_runtime::Clock;
 use tokio_util::sync::CancellationToken;
 
+use super::exclusions::{EXCLUDE, EXCLUDE_TOOL_FILES, Exclusions};
 use super::file;
 use crate::folder::{Folder, FolderEntry};
 
@@ -23,6 +24,8 @@ pub const KIND: SourceKind = SourceKind {
         about: "Ingests the files that appear in local folders.",
         fields: &[
             Field::list("folders", "the folders to watch, including their subfolders").required().example("/tmp"),
+            EXCLUDE,
+            EXCLUDE_TOOL_FILES,
             file::BUCKET_TYPE_FIELD,
             Field::text(
                 "bucket_name",
@@ -67,6 +70,7 @@ pub const KIND: SourceKind = SourceKind {
 
 struct FilesystemSource {
     folders: Vec<(String, Folder)>,
+    exclusions: Exclusions,
     backup: Option<Folder>,
     form: String,
     bucket: String,
@@ -94,6 +98,7 @@ struct SeenFile {
 impl FilesystemSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
+        let exclusions = Exclusions::read(values)?;
         let backup = values.optional("backup_folder");
         let mut folders = Vec::new();
         for path in values.list("folders") {
@@ -107,6 +112,7 @@ impl FilesystemSource {
         }
         Ok(Self {
             folders,
+            exclusions,
             backup: match backup {
                 Some(path) => Some(Folder::open(path).await?),
                 None => None,
@@ -128,7 +134,8 @@ impl FilesystemSource {
         let mut ready = Vec::new();
         let mut unreadable = BTreeSet::new();
         for (index, (name, folder)) in self.folders.iter().enumerate() {
-            let files = folder.list(PathBuf::new()).await?;
+            let exclusions = self.exclusions.clone();
+            let files = folder.list(PathBuf::new(), move |path| exclusions.matches(path)).await?;
             unreadable
                 .extend(files.iter().filter(|file| file.is_unreadable).map(|file| Path::new(name).join(&file.path)));
             for FolderEntry { path, metadata, .. } in files.into_iter().filter(|file| file.metadata.is_file()) {

@@ -6,6 +6,8 @@ pub mod activemq;
 pub mod amqp;
 #[cfg(feature = "amqp1")]
 pub mod eventhubs;
+#[cfg(feature = "filesystem")]
+mod exclusions;
 #[cfg(any(feature = "filesystem", feature = "s3"))]
 mod file;
 #[cfg(feature = "filesystem")]

@@ -89,7 +89,7 @@ impl Filesystem {
     }
 
     async fn list(&self, path: PathBuf) -> Result<Response, Failure> {
-        let found = self.folder.list(path).await?;
+        let found = self.folder.list(path, |_| false).await?;
         if found.len() == MAX_LISTED_FILES {
             return Err(Failure::permanent(format_args!(
                 "the folder has {MAX_LISTED_FILES} files or more: use a `path` with fewer"

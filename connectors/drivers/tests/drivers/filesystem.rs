@@ -132,6 +132,38 @@ async fn files_are_ingested_when_complete_and_moved_when_stored() {
 }
 
 #[tokio::test]
+async fn excluded_files_and_those_of_tools_stay_in_place() {
+    let of_tools = [".gitkeep", ".git/HEAD", "a/.DS_Store", "._a.csv", ".a.csv.swp", "a.csv~", "#a.csv#", "~$a.xlsx"];
+    let excluded = ["a/b.tmp", "a/old/c.csv", "drafts/d.csv"];
+    let others = [".env", "a/drafts/d.csv", "drafts/e/f.csv", "z.csv"];
+
+    for (excludes_tools, expected) in [("", [&of_tools[..], &excluded].concat()), ("false", excluded.to_vec())] {
+        let (folder, path) = folder();
+        let mut names = [&of_tools[..], &excluded, &others].concat();
+        for name in &names {
+            let file = folder.path().join(name);
+            std::fs::create_dir_all(file.parent().unwrap()).unwrap();
+            std::fs::write(file, name).unwrap();
+        }
+
+        // The newest file goes last.
+        let is_done = || !folder.path().join("z.csv").exists();
+        let settings =
+            [("folders", &*path), ("exclude", "*.tmp, old/, drafts/*.csv"), ("exclude_tool_files", excludes_tools)];
+        run(&settings, &Channel::default(), wait_until(is_done)).await.unwrap();
+
+        names.retain(|name| folder.path().join(name).exists());
+        assert_eq!(names, expected);
+    }
+
+    let (_folder, path) = folder();
+    for pattern in ["[a", "*.{tmp,bak}", "!a"] {
+        let failure = source("storage.filesystem", &[("folders", &path), ("exclude", pattern)]).await.err().unwrap();
+        assert!(failure.to_string().contains("invalid pattern"), "{failure}");
+    }
+}
+
+#[tokio::test]
 async fn files_that_are_not_stored_stay_in_place() {
     let (folder, path) = folder();
     std::fs::write(folder.path().join("one"), "1").unwrap();
@@ -193,6 +225,16 @@ async fn messages_with_the_same_name_are_collected_as_lines() {
     };
     assert_eq!(contents("a"), ["[\"a\", 1]\n[\"a\",3]\n[\"a\",4]\n[\"a\",5]\n"]);
     assert_eq!(contents("b"), ["[\"b\",2]\n"]);
+}
+
+#[tokio::test]
+async fn line_has_no_byte_order_mark() {
+    let (folder, path) = folder();
+    let settings = [("filename", "all.jsonl"), ("format", "jsonl"), ("batch_max_age_seconds", "0")];
+    let properties = crate::compliance::extended(vec![("base_path", path)], &settings);
+
+    RunningBinding::start(&KIND, &properties, &["\u{feff}[1]".to_owned()]).await.drained().await;
+    assert_eq!(sorted_lines(folder.path()), ["[1]"]);
 }
 
 #[tokio::test]

@@ -53,7 +53,7 @@ pub(crate) async fn connect(settings: &Settings) -> Result<Connection, Failure> 
     let url = url(settings)?;
     let tls = match url.scheme {
         AMQPScheme::AMQP => None,
-        AMQPScheme::AMQPS => Some(tls::config(&settings.values)?),
+        AMQPScheme::AMQPS => Some(Arc::new(tls::config(&settings.values)?)),
     };
     let host = url.authority.host.trim_matches(['[', ']']);
     let stream = stream::connect(host, url.authority.port, tls.as_ref()).await?;
