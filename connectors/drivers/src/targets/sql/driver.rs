@@ -87,14 +87,44 @@ pub(super) trait Connection: Send + 'static {
 pub(super) struct Prepared {
     pub(super) sql: Arc<str>,
     pub(super) parameter_forms: Arc<[ParameterForm]>,
+    /// What an error calls the parameters. If the statement has several rows, these are the labels of one.
+    pub(super) parameter_labels: Arc<[String]>,
     /// Whether it is reused, so that keeping it prepared pays off.
     pub(super) is_persistent: bool,
 }
 
 impl Prepared {
     pub(super) fn plain(sql: &str) -> Self {
-        Self { sql: sql.into(), parameter_forms: Arc::default(), is_persistent: false }
+        Self {
+            sql: sql.into(),
+            parameter_forms: Arc::default(),
+            parameter_labels: Arc::default(),
+            is_persistent: false,
+        }
     }
+
+    /// Calls `add` for each argument, and names the one that cannot be converted.
+    pub(super) fn bind<'a>(
+        &self,
+        arguments: &'a [Argument],
+        mut add: impl FnMut(&'a Argument, &ParameterForm) -> Result<(), sqlx::Error>,
+    ) -> Result<(), sqlx::Error> {
+        let parameters = self.parameter_forms.iter().zip(self.parameter_labels.iter().cycle());
+
+        for (argument, (form, label)) in arguments.iter().zip(parameters) {
+            add(argument, form)
+                .map_err(|error| sqlx::Error::Encode(format!("{label}: {}", describe_error(&error)).into()))?;
+        }
+        Ok(())
+    }
+}
+
+pub(super) fn column_labels(columns: &[&Column]) -> Arc<[String]> {
+    columns.iter().map(|column| format!("column `{}`", column.name)).collect()
+}
+
+pub(super) fn placeholder_labels(statement: &Placeholders) -> Arc<[String]> {
+    statement.names.iter().map(|name| format!("placeholder `:{name}`")).collect()
 }
 
 /// What the database says about a table.
@@ -150,6 +180,7 @@ pub(super) fn delete(table: &str, key: &[&Column], condition: impl Fn(usize, &Co
     Prepared {
         sql: format!("DELETE FROM {table} WHERE {}", conditions.join(" AND ")).into(),
         parameter_forms: key.iter().map(|column| column.form.clone()).collect(),
+        parameter_labels: column_labels(key),
         is_persistent: true,
     }
 }

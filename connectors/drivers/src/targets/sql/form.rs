@@ -25,6 +25,13 @@ pub(in crate::targets) enum ParameterForm {
     /// A range of dates and times without a zone.
     LocalRange,
     Year,
+    /// A duration, in a database that reads any number as seconds.
+    Interval,
+    /// Text that the database cuts after this many bytes.
+    ShortText(usize),
+    /// A UUID, in a database that ignores what follows it.
+    #[cfg(feature = "mssql")]
+    Uuid,
     /// An integer or a bit, in a database that rounds a fraction or reads an empty string as 0.
     Integer,
     /// A decimal or a float, in a database that compares any text with it as a number.
@@ -37,6 +44,10 @@ pub(in crate::targets) enum ParameterForm {
 impl ParameterForm {
     /// Rejects a value that the database would change without an error.
     pub(in crate::targets) fn check(&self, value: &str) -> Result<(), &'static str> {
+        if matches!(self, Self::ShortText(max_bytes) if value.len() > *max_bytes) {
+            return Err("the text is too long for its type");
+        }
+
         let value = value.trim();
         match self {
             // A count of days or seconds can look like a date with a short year.
@@ -50,6 +61,11 @@ impl ParameterForm {
             Self::LocalRange if value.split(',').any(has_offset) => {
                 Err("a time in a range has an offset, which its column cannot store")
             }
+            Self::Interval if is_number(value) && value.contains(|digit| matches!(digit, '1'..='9')) => {
+                Err("a number is not an interval; send text with a unit, such as `90 seconds`")
+            }
+            #[cfg(feature = "mssql")]
+            Self::Uuid if value.trim_matches(['{', '}']).len() > 36 => Err("a UUID has more than 36 characters"),
             Self::Year if !has_digits(value, 4) => Err("a year does not have four digits"),
             Self::Integer if is_number(value) && has_fraction(value) => Err("a value for an integer has a fraction"),
             Self::Label(labels) if is_number(value) && !labels.iter().any(|label| label == value) => {
@@ -92,6 +108,8 @@ mod tests {
             (ParameterForm::Date, "2025-01-27 20250127 infinity", "20115 200115 -1 1999.008"),
             (ParameterForm::UtcTime, "2025-01-27T01:02:03+09:00 20250127010203", "1717200000 1.7e12"),
             (ParameterForm::Time, "12:00:00 -100:00:01 12:00:00Z 12:00+00:00", "120000 12:00:00+09:00 12:00-0330"),
+            (ParameterForm::Interval, "0 90s PT1H 01:00:00", "3600000000 -1.5"),
+            (ParameterForm::ShortText(1), "a", "ab é"),
             (ParameterForm::Year, "2025", "25 0 true"),
             (ParameterForm::Integer, "5 -5.00 1.5e1 100e-2 true", "1.5 -0.1 15e-1 1e-400"),
             (labels, "0 a b", "1 +1"),

@@ -28,6 +28,9 @@ async fn offsets_and_json_elements_keep_their_meaning() {
             let failure = target.execute(message("m", changed.as_bytes())).await.unwrap_err();
             assert_eq!(failure.class(), FailureClass::Permanent, "{failure}");
         }
+        let failure = target.execute(message("m", br#"{"day":1}"#)).await.unwrap_err();
+        assert!(failure.to_string().contains("day`: a number is not a date"), "{failure}");
+
         let stored = query(&*admin, "select at, own, ats, docs from t").await;
         assert_eq!(stored, json!([{"at": utc, "own": utc, "ats": [utc, utc], "docs": docs}]));
     }
@@ -54,4 +57,41 @@ async fn identity_is_written_only_as_the_key_and_ignored_fields_are_counted() {
     }
     let stored = query(&*admin, "select id >= 50 as own, n from t order by n").await;
     assert_eq!(stored, json!([{"own": false, "n": 2}, {"own": true, "n": 4}, {"own": false, "n": 5}]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn no_cast_cuts_or_pads_a_value() {
+    let types = "create domain country as char(2); create domain member as country; create domain mask as bit(3);
+        create domain codes as varchar(2)[]; create type pair as (a country, b int);
+        create type shift as range (subtype = timestamp)";
+    let (server, admin) = prepared(types).await;
+
+    for (column_type, fitting, changed) in [
+        ("country", "AT", "AUT"),
+        ("member", "AT", "AUT"),
+        ("country[]", "{AT}", "{AUT}"),
+        ("codes", "{AT}", "{AUT}"),
+        ("pair", "(AT,1)", "(AUT,1)"),
+        ("mask", "101", "1"),
+        ("name", "a", &"a".repeat(64)),
+        (r#""char""#, "a", "ab"),
+        ("shift", "empty", "[2026-01-01T10:00+02:00,)"),
+    ] {
+        exec(&*admin, &format!("drop table if exists t; create table t (v {column_type})")).await;
+        for mode in [("table", "t"), ("statement", "insert into t values (:body.v)")] {
+            let target = connected(&POSTGRES, &extended(properties(server.process.port), &[mode])).await;
+            let write =
+                async |value: &str| target.execute(message("m", json!({"v": value}).to_string().as_bytes())).await;
+
+            write(fitting).await.expect(column_type);
+            assert_eq!(write(changed).await.expect_err(column_type).class(), FailureClass::Permanent, "{column_type}");
+        }
+        assert_eq!(query(&*admin, "select distinct v::text from t").await, json!([{"v": fitting}]));
+    }
+
+    exec(&*admin, "create table waits (wait interval)").await;
+    let target = connected(&POSTGRES, &extended(properties(server.process.port), &[("table", "waits")])).await;
+    let failure = target.execute(message("m", br#"{"wait":3600000000}"#)).await.unwrap_err();
+    assert!(failure.to_string().starts_with("column `wait`: a number is not an interval"), "{failure}");
 }

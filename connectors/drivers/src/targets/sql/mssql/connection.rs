@@ -15,7 +15,7 @@ use super::{schema, values};
 use crate::socket::{self, Socket};
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::{Cause, lock_timeout};
-use crate::targets::sql::driver::{Connection, Prepared, TableSchema};
+use crate::targets::sql::driver::{Connection, Prepared, TableSchema, placeholder_labels};
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::rows::Rows;
 use crate::targets::sql::session::no_response;
@@ -224,7 +224,12 @@ impl Connection for MssqlConnection {
                 return Err(error);
             }
         }
-        Ok(Prepared { sql: sql.into(), parameter_forms: forms.into(), is_persistent: false })
+        Ok(Prepared {
+            sql: sql.into(),
+            parameter_forms: forms.into(),
+            parameter_labels: placeholder_labels(statement),
+            is_persistent: false,
+        })
     }
 
     async fn describe_table(&mut self, table: &str) -> Result<TableSchema, sqlx::Error> {
@@ -239,9 +244,10 @@ impl Connection for MssqlConnection {
     ) -> Result<u64, sqlx::Error> {
         let sql = &*statement.sql;
         let mut parameters = Vec::with_capacity(arguments.len());
-        for (argument, form) in arguments.iter().zip(statement.parameter_forms.iter()) {
+        statement.bind(arguments, |argument, form| {
             parameters.push(values::parameter(argument, form)?);
-        }
+            Ok(())
+        })?;
         self.has_isolation_level |= sql.starts_with(SET_ISOLATION_LEVEL) && sql.ends_with(BEGIN);
         let result = match sql {
             "COMMIT" => self.end_transaction(sql).await,

@@ -17,7 +17,7 @@ use self::errors::ServerError;
 use self::options::Login;
 use super::argument::Argument;
 use super::cause::Cause;
-use super::driver::{Column, Connection, Database, Insert, Prepared, list};
+use super::driver::{Column, Connection, Database, Insert, Prepared, column_labels, list};
 use super::target::Sql;
 use super::text::Quotes;
 use super::{IGNORED, OPERATIONS, fields};
@@ -147,7 +147,13 @@ impl Database for Mssql {
             sql = format!("SET IDENTITY_INSERT {table} ON; {sql}");
         }
         let parameter_forms = rows.iter().flat_map(|_| columns.iter().map(|column| column.form.clone())).collect();
-        (Prepared { sql: sql.into(), parameter_forms, is_persistent: false }, rows.into_iter().flatten().collect())
+        let prepared = Prepared {
+            sql: sql.into(),
+            parameter_forms,
+            parameter_labels: column_labels(&columns),
+            is_persistent: false,
+        };
+        (prepared, rows.into_iter().flatten().collect())
     }
 
     fn required_column<'a>(&self, error: &'a dyn DatabaseError) -> Option<&'a str> {

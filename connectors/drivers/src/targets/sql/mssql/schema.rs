@@ -64,6 +64,7 @@ fn form(type_name: &str) -> ParameterForm {
         "date" => ParameterForm::Date,
         "time" => ParameterForm::Time,
         "decimal" | "float" | "money" | "numeric" | "real" | "smallmoney" => ParameterForm::NonEmpty,
+        "uniqueidentifier" => ParameterForm::Uuid,
         "json" => ParameterForm::Json,
         _ => ParameterForm::Scalar,
     }

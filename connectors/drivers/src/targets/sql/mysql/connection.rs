@@ -15,7 +15,7 @@ use super::login::Login;
 use super::{schema, values};
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::lock_timeout;
-use crate::targets::sql::driver::{Connection, Prepared, TableSchema};
+use crate::targets::sql::driver::{Connection, Prepared, TableSchema, placeholder_labels};
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::rows::Rows;
 use crate::targets::sql::text::Placeholders;
@@ -130,7 +130,12 @@ impl Connection for MysqlConnection {
         self.prepare(sql.clone()).await?;
         let mut forms = vec![ParameterForm::Scalar; statement.names.len()];
         self.watchdog.guard(schema::read_parameters(&mut self.connection, &sql, &mut forms)).await?;
-        Ok(Prepared { sql: sql.into(), parameter_forms: forms.into(), is_persistent: true })
+        Ok(Prepared {
+            sql: sql.into(),
+            parameter_forms: forms.into(),
+            parameter_labels: placeholder_labels(statement),
+            is_persistent: true,
+        })
     }
 
     async fn describe_table(&mut self, table: &str) -> Result<TableSchema, sqlx::Error> {
@@ -166,9 +171,7 @@ async fn run(
         return Ok(connection.execute(sqlx::raw_sql(sql)).await?.rows_affected());
     }
     let mut encoded = MySqlArguments::default();
-    for (argument, form) in arguments.iter().zip(statement.parameter_forms.iter()) {
-        add(&mut encoded, argument, form)?;
-    }
+    statement.bind(arguments, |argument, form| add(&mut encoded, argument, form))?;
     let mut results = connection.fetch_many(sqlx::query_with(sql, encoded).persistent(statement.is_persistent));
     let mut affected = 0_u64;
     while let Some(item) = results.try_next().await? {

@@ -18,7 +18,7 @@ use sqlx::error::DatabaseError;
 use self::login::Login;
 use super::argument::Argument;
 use super::cause::Cause;
-use super::driver::{Column, Connection, Database, Insert, Prepared, list};
+use super::driver::{Column, Connection, Database, Insert, Prepared, column_labels, list};
 use super::target::Sql;
 use super::text::Quotes;
 use super::{IGNORED, NOTES, OPERATIONS, fields};
@@ -144,7 +144,12 @@ impl Database for Mysql {
         }
         let parameter_forms = rows.iter().flat_map(|_| columns.iter().map(|column| column.form.clone())).collect();
         // The server limits the prepared statements of all clients, and each number of rows would be another one.
-        let prepared = Prepared { sql: sql.into(), parameter_forms, is_persistent: rows.len() == 1 };
+        let prepared = Prepared {
+            sql: sql.into(),
+            parameter_forms,
+            parameter_labels: column_labels(&columns),
+            is_persistent: rows.len() == 1,
+        };
         (prepared, rows.into_iter().flatten().collect())
     }
 

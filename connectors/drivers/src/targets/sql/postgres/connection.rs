@@ -9,15 +9,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::TryStreamExt as _;
-use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgStatement, PgTypeInfo, PgTypeKind};
+use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgStatement};
 use sqlx::{Arguments as _, AssertSqlSafe, Column as _, Connection as _, Either, Executor as _, Row as _};
-use sqlx::{SqlSafeStr as _, Statement as _, TypeInfo as _};
+use sqlx::{SqlSafeStr as _, Statement as _};
 
 use super::options::Options;
+use super::types::{cast, column_form, form};
 use super::values;
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::lock_timeout;
-use crate::targets::sql::driver::{Column, Connection, PasswordSource, Prepared, TableSchema};
+use crate::targets::sql::driver::{Column, Connection, PasswordSource, Prepared, TableSchema, placeholder_labels};
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::pool::CONNECT_TIMEOUT;
 use crate::targets::sql::rows::Rows;
@@ -201,8 +202,7 @@ impl PostgresConnection {
         arguments: &[Argument],
         mut rows: Option<&mut Rows>,
     ) -> Result<u64, sqlx::Error> {
-        let query =
-            sqlx::query_with(AssertSqlSafe(statement.sql.clone()), encode(arguments, &statement.parameter_forms)?);
+        let query = sqlx::query_with(AssertSqlSafe(statement.sql.clone()), encode(statement, arguments)?);
         let is_persistent = statement.is_persistent && self.local_timeout.is_none();
         let mut results = self.connection.fetch_many(query.persistent(is_persistent));
         let mut affected = 0_u64;
@@ -246,6 +246,7 @@ impl Connection for PostgresConnection {
         Ok(Prepared {
             sql: statement.render(|index| format!("${}::{}", index + 1, cast(&types[index]))).into(),
             parameter_forms: types.iter().map(form).collect(),
+            parameter_labels: placeholder_labels(statement),
             is_persistent: true,
         })
     }
@@ -256,7 +257,7 @@ impl Connection for PostgresConnection {
         let identities = self.columns_where(table, "attidentity = 'a'").await?;
         let columns = described.columns().iter().map(|column| Column {
             name: column.name().to_owned(),
-            form: form(column.type_info()),
+            form: column_form(column.type_info()),
             cast: cast(column.type_info()),
             is_generated: generated.iter().any(|name| name == column.name()),
             is_identity: identities.iter().any(|name| name == column.name()),
@@ -291,9 +292,9 @@ impl Connection for PostgresConnection {
     }
 }
 
-fn encode(arguments: &[Argument], forms: &[ParameterForm]) -> Result<PgArguments, sqlx::Error> {
+fn encode(statement: &Prepared, arguments: &[Argument]) -> Result<PgArguments, sqlx::Error> {
     let mut encoded = PgArguments::default();
-    for (argument, form) in arguments.iter().zip(forms) {
+    statement.bind(arguments, |argument, form| {
         match (argument, form) {
             (Argument::Column(values), ParameterForm::Bytes) => {
                 encoded.add(values.iter().map(Argument::bytes).collect::<Result<Vec<_>, _>>()?)
@@ -305,46 +306,7 @@ fn encode(arguments: &[Argument], forms: &[ParameterForm]) -> Result<PgArguments
             (_, ParameterForm::Bytes) => encoded.add(argument.bytes()?),
             _ => encoded.add(argument.text(form)?.as_deref()),
         }
-        .map_err(sqlx::Error::Encode)?;
-    }
+        .map_err(sqlx::Error::Encode)
+    })?;
     Ok(encoded)
-}
-
-fn form(kind: &PgTypeInfo) -> ParameterForm {
-    match (kind.name(), kind.kind()) {
-        (_, PgTypeKind::Domain(base)) => form(base),
-        ("BYTEA", _) => ParameterForm::Bytes,
-        ("JSON" | "JSONB", _) => ParameterForm::Json,
-        ("DATE", _) => ParameterForm::Date,
-        ("TIME", _) => ParameterForm::Time,
-        ("TSRANGE", _) => ParameterForm::LocalRange,
-        ("INT2" | "INT4" | "INT8", _) => ParameterForm::Integer,
-        ("TIMESTAMP" | "TIMESTAMPTZ", _) => ParameterForm::DateTime,
-        (_, PgTypeKind::Array(element)) => ParameterForm::Array(form(element).into()),
-        _ => ParameterForm::Scalar,
-    }
-}
-
-/// Returns the cast from text or bytes to a type. Some type names without a length would mean a single character or
-/// bit.
-fn cast(kind: &PgTypeInfo) -> String {
-    match kind.name() {
-        _ if form(kind) == ParameterForm::Bytes => "bytea".into(),
-        "CHAR" => "text::bpchar".into(),
-        "CHAR[]" => "text::bpchar[]".into(),
-        "BIT" => "text::varbit".into(),
-        "BIT[]" => "text::varbit[]".into(),
-        name => format!("text::{}{name}", zoned_type(kind).map(|zoned| format!("{zoned}::")).unwrap_or_default()),
-    }
-}
-
-/// Returns the type through which text gets to a `timestamp`. Parsing it directly would drop its offset, whereas this
-/// converts it to the session's time zone.
-fn zoned_type(kind: &PgTypeInfo) -> Option<String> {
-    match (kind.name(), kind.kind()) {
-        (_, PgTypeKind::Domain(base)) => zoned_type(base),
-        (_, PgTypeKind::Array(element)) => zoned_type(element).map(|zoned| zoned + "[]"),
-        ("TIMESTAMP", _) => Some("timestamptz".to_owned()),
-        _ => None,
-    }
 }

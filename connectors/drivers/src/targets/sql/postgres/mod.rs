@@ -3,6 +3,7 @@
 mod connection;
 mod errors;
 mod options;
+mod types;
 mod values;
 
 use std::time::Duration;
@@ -16,7 +17,7 @@ use sqlx::postgres::PgConnectOptions;
 use self::connection::Connector;
 use super::argument::Argument;
 use super::cause::Cause;
-use super::driver::{Column, Connection, Database, Insert, Prepared, describe_error, list};
+use super::driver::{Column, Connection, Database, Insert, Prepared, column_labels, describe_error, list};
 use super::form::ParameterForm;
 use super::target::Sql;
 use super::text::Quotes;
@@ -183,7 +184,12 @@ impl Database for Postgres {
             slice.zip(row).for_each(|(array, value)| array.push(value));
         }
         let parameter_forms = columns.iter().map(|column| column.form.clone()).cycle().take(arrays.len()).collect();
-        let prepared = Prepared { sql: sql.into(), parameter_forms, is_persistent: true };
+        let prepared = Prepared {
+            sql: sql.into(),
+            parameter_forms,
+            parameter_labels: column_labels(&columns),
+            is_persistent: true,
+        };
         (prepared, arrays.into_iter().map(Argument::Column).collect())
     }
 
