@@ -9,7 +9,7 @@ use super::number::Number;
 use super::strictness::is_strict;
 use super::tree::Native;
 use super::value::{Error, Outcome, Value, character_starts};
-use super::{budget, deletions, json, time};
+use super::{budget, debezium, deletions, json, time};
 
 const LENIENT_BASE64: GeneralPurpose =
     GeneralPurpose::new(&base64::alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
@@ -80,6 +80,7 @@ pub(super) fn find(name: &str, arity: usize) -> Option<Native> {
         "strftime"(input, format) => time::format(input, format),
         "strptime"(input, format) => time::parse(input, format),
         "fromdateiso8601"(input) => time::parse_iso(input),
+        "_debezium"(input, connector) => debezium::convert_payload(input, connector),
     };
 
     all.iter().find(|known| known.0 == name && known.1 == arity).map(|known| known.2)

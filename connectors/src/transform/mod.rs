@@ -9,6 +9,7 @@
 mod access;
 mod budget;
 mod compiler;
+mod debezium;
 mod defaults;
 mod deletions;
 mod functions;
@@ -25,6 +26,7 @@ mod tests;
 mod time;
 mod tokens;
 mod tree;
+pub mod typed;
 mod value;
 
 use std::fmt;

@@ -142,3 +142,21 @@ def @html: tostring | _replace("&"; "&amp;") | _replace("<"; "&lt;") | _replace(
 def @csv: _cells("\"" + _replace("\""; "\"\"") + "\"") | join(",");
 def @tsv: _cells(_replace("\\"; "\\\\") | _replace("\t"; "\\t") | _replace("\n"; "\\n") | _replace("\r"; "\\r"))
   | join("\t");
+
+def debezium:
+  def has_schema: type == "object" and has("schema") and has("payload");
+  def key: (fromjson? // null) as $key | if $key | has_schema then $key | _debezium(null) | tojson end;
+  def row: .payload.source.connector as $connector
+    | {schema: first((.schema.fields[] | select(.field == "after")), null), payload: .payload.after}
+    | _debezium($connector);
+  # Heartbeats, changes of a schema and the boundaries of transactions have such names.
+  def is_notice: .payload.op == "m" or (.payload.op == null and (.schema.name // "" | startswith("io.debezium.")));
+  if .tags["kafka.key"] then .tags["kafka.key"] |= key end
+  | if .body == "" then .
+    elif .body | has_schema | not then error("the event has no schema; give Debezium's JSON converters `schemas.enable: true`")
+    elif .body | is_notice then empty
+    elif .body.payload.op == "d" then .body = "" | .tags["kafka.tombstone"] = "true"
+    elif .body.payload.op == "t" then error("the source table was truncated, which a binding cannot mirror")
+    elif .body.payload.after == null then error("the event has no row in `after`; send Debezium's whole envelope")
+    else .body |= row
+    end;

@@ -40,6 +40,8 @@ mod config;
 mod consul;
 #[cfg(feature = "couchbase")]
 mod couchbase;
+#[cfg(feature = "sql")]
+mod debezium;
 #[cfg(feature = "http")]
 mod elasticsearch;
 #[cfg(feature = "full")]

@@ -3,8 +3,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kubemq_connectors::template::{Extracted, MessagePart, unpaired_surrogate};
+use kubemq_connectors::transform::typed;
 use kubemq_connectors::{Failure, Message};
 use kubemq_schema::file::{bytes_without_bom, without_bom};
 use serde_json::value::RawValue;
@@ -15,8 +18,12 @@ use super::form::ParameterForm;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::targets) enum Argument {
     Null,
-    /// Arbitrary bytes: the body of a message.
+    /// Arbitrary bytes, such as the body of a message.
     Bytes(Bytes),
+    /// The digits of a bit string.
+    Bits(String),
+    /// A [`typed`] value with this key, whose content is invalid.
+    Malformed(&'static str),
     /// Text for the database to parse as the type that it needs, even if that is JSON.
     Text(String),
     /// A JSON value other than `null`, as it was written.
@@ -34,7 +41,7 @@ impl Argument {
         let argument = match part.extract(message)? {
             Extracted::Missing => Self::Null,
             Extracted::Text(text) => Self::Text(text.to_owned()),
-            Extracted::Json(json) => Self::Json(json.into_owned()),
+            Extracted::Json(json) => Self::from_typed(&json).unwrap_or_else(|| Self::Json(json.into_owned())),
         };
         argument.check_unicode(part)?;
         Ok(argument)
@@ -49,7 +56,28 @@ impl Argument {
     }
 
     pub(in crate::targets) fn from_json(json: &str) -> Self {
-        if json == "null" { Self::Null } else { Self::Json(json.to_owned()) }
+        if json == "null" { Self::Null } else { Self::from_typed(json).unwrap_or_else(|| Self::Json(json.to_owned())) }
+    }
+
+    /// Returns `None` unless the JSON is one of the [`typed`] values.
+    fn from_typed(json: &str) -> Option<Self> {
+        // Ordinary documents are not parsed again.
+        if !json.strip_prefix('{')?.trim_start().starts_with("\"$") {
+            return None;
+        }
+
+        let mut fields: BTreeMap<String, String> = serde_json::from_str(json).ok()?;
+        let (key, text) = fields.pop_first()?;
+        match key.as_str() {
+            _ if !fields.is_empty() => None,
+            typed::BYTES => {
+                Some(STANDARD.decode(text).map_or(Self::Malformed(typed::BYTES), |bytes| Self::Bytes(bytes.into())))
+            }
+            typed::BITS if text.bytes().all(|digit| matches!(digit, b'0' | b'1')) => Some(Self::Bits(text)),
+            typed::BITS => Some(Self::Malformed(typed::BITS)),
+            typed::JSON => Some(Self::Text(text)),
+            _ => None,
+        }
     }
 
     /// Converts one of a request's parameters. Its sender may pass a JSON document as a string.
@@ -60,9 +88,9 @@ impl Argument {
     /// Returns about how many bytes are sent for the value.
     pub(super) fn size(&self) -> usize {
         match self {
-            Self::Null => 0,
+            Self::Null | Self::Malformed(_) => 0,
             Self::Bytes(bytes) => bytes.len(),
-            Self::Text(text) | Self::Json(text) => text.len(),
+            Self::Bits(text) | Self::Text(text) | Self::Json(text) => text.len(),
             Self::Column(values) => values.iter().map(Self::size).sum(),
         }
     }
@@ -71,6 +99,7 @@ impl Argument {
     pub(in crate::targets) fn bytes(&self) -> Result<Option<Vec<u8>>, sqlx::Error> {
         match self {
             Self::Bytes(bytes) => Ok(Some(bytes.to_vec())),
+            Self::Bits(_) => Err(sqlx::Error::Encode("a bit string needs a column of bits, integers or text".into())),
             other => Ok(other.text(&ParameterForm::Scalar)?.map(|text| text.into_owned().into_bytes())),
         }
     }
@@ -80,10 +109,13 @@ impl Argument {
         let text = match self {
             Self::Null => return Ok(None),
             Self::Json(json) => return json_text(json, form).map(Some),
-            Self::Bytes(bytes) => std::str::from_utf8(bytes).map_err(|_| {
-                sqlx::Error::Encode("the body is not valid UTF-8, but its placeholder needs text".into())
-            })?,
+            Self::Bytes(bytes) => std::str::from_utf8(bytes)
+                .map_err(|_| sqlx::Error::Encode("text is needed, but the bytes are not valid UTF-8".into()))?,
             Self::Text(text) => text,
+            Self::Bits(digits) => return bits(digits, form).map(Some),
+            Self::Malformed(key) => {
+                return Err(sqlx::Error::Encode(format!("the content of `{key}` is invalid").into()));
+            }
             Self::Column(_) => return Err(sqlx::Error::Encode("several values cannot be sent as one".into())),
         };
         let text = if *form == ParameterForm::Json { without_bom(text) } else { text };
@@ -95,8 +127,34 @@ fn json_text<'a>(json: &'a str, form: &ParameterForm) -> Result<Cow<'a, str>, sq
     match form {
         ParameterForm::Json => Ok(json.into()),
         ParameterForm::Array(element) if json.starts_with('[') => Ok(array(json, element, 1)?.into()),
+        ParameterForm::Hstore if json.starts_with('{') => Ok(hstore(json)?.into()),
         _ => checked(unquote(json)?, form),
     }
+}
+
+fn bits<'a>(digits: &'a str, form: &ParameterForm) -> Result<Cow<'a, str>, sqlx::Error> {
+    match form {
+        ParameterForm::Integer | ParameterForm::Number => match u64::from_str_radix(digits, 2) {
+            Ok(number) => Ok(number.to_string().into()),
+            Err(_) => Err(sqlx::Error::Encode("a bit string for a number must have 1 to 64 bits".into())),
+        },
+        ParameterForm::VaryingBits if digits.starts_with('0') => Err(sqlx::Error::Encode(
+            "the leading zeros of the bit string may be padding; use `bit(N)`, not `varbit`".into(),
+        )),
+        _ => checked(digits.into(), form),
+    }
+}
+
+/// Converts a JSON object to the text of an `hstore`.
+fn hstore(json: &str) -> Result<String, sqlx::Error> {
+    let fields = members(json.as_bytes()).map_err(|reason| sqlx::Error::Encode(reason.into()))?;
+
+    let mut pairs = Vec::with_capacity(fields.len());
+    for (key, value) in fields {
+        let value = if value.get() == "null" { "NULL".to_owned() } else { quote(&unquote(value.get())?) };
+        pairs.push(format!("{}=>{value}", quote(&key)));
+    }
+    Ok(pairs.join(","))
 }
 
 fn checked<'a>(text: Cow<'a, str>, form: &ParameterForm) -> Result<Cow<'a, str>, sqlx::Error> {
@@ -143,9 +201,22 @@ fn array(json: &str, element: &ParameterForm, dimension: usize) -> Result<String
     let items = items.into_iter().map(|item| match item.get() {
         "null" => Ok("NULL".to_owned()),
         inner if inner.starts_with('[') && *element != ParameterForm::Json => array(inner, element, dimension + 1),
-        other => Ok(format!("\"{}\"", json_text(other, element)?.replace('\\', "\\\\").replace('"', "\\\""))),
+        other => element_text(other, element).map(|text| quote(&text)),
     });
     Ok(format!("{{{}}}", items.collect::<Result<Vec<_>, _>>()?.join(",")))
+}
+
+fn element_text<'a>(json: &'a str, form: &ParameterForm) -> Result<Cow<'a, str>, sqlx::Error> {
+    match Argument::from_typed(json) {
+        Some(Argument::Bytes(bytes)) if *form == ParameterForm::Bytes => Ok(format!("\\x{bytes:x}").into()),
+        Some(other) => Ok(other.text(form)?.unwrap_or_default().into_owned().into()),
+        None => json_text(json, form),
+    }
+}
+
+/// Quotes a part of an array or an `hstore`.
+fn quote(text: &str) -> String {
+    format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 #[cfg(test)]
@@ -167,6 +238,8 @@ mod tests {
                 array_of(ParameterForm::Scalar),
                 r#"{{"1.10",NULL},{"a\"","NULL"}}"#,
             ),
+            (r#"[{"$kubemq.bytes": "AP8="}]"#, array_of(ParameterForm::Bytes), r#"{"\\x00ff"}"#),
+            (r#"{"$kubemq.json":"1","a":"b"}"#, ParameterForm::Json, r#"{"$kubemq.json":"1","a":"b"}"#),
             (r#"["5", 5, [1]]"#, array_of(ParameterForm::Json), r#"{"\"5\"","5","[1]"}"#),
         ] {
             assert_eq!(text(json, form).unwrap().as_deref(), Some(expected));
@@ -175,6 +248,7 @@ mod tests {
         assert!(
             text(&format!("{}{}", "[".repeat(100_000), "]".repeat(100_000)), array_of(ParameterForm::Scalar)).is_err()
         );
+        assert!(text(r#"{"$kubemq.bytes":"?"}"#, ParameterForm::Scalar).is_err());
         assert!(text("[200115]", array_of(ParameterForm::Date)).is_err());
     }
 

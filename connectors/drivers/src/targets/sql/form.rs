@@ -11,6 +11,10 @@ pub(in crate::targets) enum ParameterForm {
     Text,
     Bytes,
     Json,
+    /// PostgreSQL's pairs of keys and values.
+    Hstore,
+    /// A bit string whose length is part of its value.
+    VaryingBits,
     /// An array in PostgreSQL's text format, with the form of its elements.
     Array(Arc<ParameterForm>),
     /// One of these labels, in a database that reads any other number as a position among them.

@@ -302,7 +302,7 @@ impl Table {
         all: &[Column],
         key: &[usize],
         cells: &BTreeMap<usize, &Argument>,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<Vec<u8>>, Failure> {
         if cells.is_empty() {
             return Err(Failure::permanent(format_args!(
                 "no field of the body is a column of the table {}",
@@ -314,8 +314,8 @@ impl Table {
             None | Some(Argument::Null) => {
                 Err(Failure::permanent(format_args!("the message has no value for the key `{}`", all[*index].name)))
             }
-            // A value that is not text only ends its statement early.
-            Some(value) => Ok(value.text(&ParameterForm::Scalar).ok().flatten().unwrap_or_default().into_owned()),
+            // A value that has no bytes only ends its statement early.
+            Some(value) => Ok(value.bytes().ok().flatten().unwrap_or_default()),
         };
         let is_generated =
             |index: usize| all[index].is_generated || all[index].is_identity && !cells.contains_key(&index);

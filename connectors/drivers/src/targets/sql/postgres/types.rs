@@ -23,6 +23,8 @@ pub(super) fn form(kind: &PgTypeInfo) -> ParameterForm {
         (_, PgTypeKind::Domain(base)) => form(base),
         ("BYTEA", _) => ParameterForm::Bytes,
         ("JSON" | "JSONB", _) => ParameterForm::Json,
+        (name, _) if name.rsplit('.').next() == Some("hstore") => ParameterForm::Hstore,
+        ("VARBIT", _) => ParameterForm::VaryingBits,
         ("DATE", _) => ParameterForm::Date,
         ("TIME", _) => ParameterForm::Time,
         (_, PgTypeKind::Range(bound)) if zoned_type(bound).is_some() => ParameterForm::LocalRange,
