@@ -24,8 +24,6 @@ pub const KIND: SourceKind = SourceKind {
         about: "Ingests the files that appear in local folders.",
         fields: &[
             Field::list("folders", "the folders to watch, including their subfolders").required().example("/tmp"),
-            EXCLUDE,
-            EXCLUDE_TOOL_FILES,
             file::BUCKET_TYPE_FIELD,
             Field::text(
                 "bucket_name",
@@ -47,6 +45,8 @@ pub const KIND: SourceKind = SourceKind {
             .default("1"),
             Field::number("max_file_bytes", 1, 104_857_600, "maximum file size; larger files are left in place")
                 .default("67108864"),
+            EXCLUDE,
+            EXCLUDE_TOOL_FILES,
         ],
         tested_with: "local folders",
         notes: "A file is ingested once two consecutive scans find it unchanged. It is deleted or moved only after \

@@ -92,9 +92,9 @@ impl Client {
                 // A member closes a connection that has been silent for some minutes.
                 Ok(Err(_)) if is_reused => continue,
                 Ok(Err(error)) => Failure::unavailable(format_args!("the connection to Hazelcast broke: {error}")),
-                // The key may be locked.
+                // A write waits without a response while its key is locked, which is no fault of the message.
                 Err(_) => {
-                    Failure::ambiguous(format_args!("no response from Hazelcast within {} s", self.timeout.as_secs()))
+                    Failure::unavailable(format_args!("no response from Hazelcast within {} s", self.timeout.as_secs()))
                 }
             };
             self.close();
