@@ -127,6 +127,8 @@ fn json_text<'a>(json: &'a str, form: &ParameterForm) -> Result<Cow<'a, str>, sq
     match form {
         ParameterForm::Json => Ok(json.into()),
         ParameterForm::Array(element) if json.starts_with('[') => Ok(array(json, element, 1)?.into()),
+        ParameterForm::Bits | ParameterForm::VaryingBits if json == "true" => Ok("1".into()),
+        ParameterForm::Bits | ParameterForm::VaryingBits if json == "false" => Ok("0".into()),
         ParameterForm::Hstore if json.starts_with('{') => Ok(hstore(json)?.into()),
         _ => checked(unquote(json)?, form),
     }

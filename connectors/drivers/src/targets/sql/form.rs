@@ -13,6 +13,8 @@ pub(in crate::targets) enum ParameterForm {
     Json,
     /// PostgreSQL's pairs of keys and values.
     Hstore,
+    /// A bit string of a fixed length, in a database that does not read `true` as a bit.
+    Bits,
     /// A bit string whose length is part of its value.
     VaryingBits,
     /// An array in PostgreSQL's text format, with the form of its elements.

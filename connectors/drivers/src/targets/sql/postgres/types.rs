@@ -24,6 +24,7 @@ pub(super) fn form(kind: &PgTypeInfo) -> ParameterForm {
         ("BYTEA", _) => ParameterForm::Bytes,
         ("JSON" | "JSONB", _) => ParameterForm::Json,
         (name, _) if name.rsplit('.').next() == Some("hstore") => ParameterForm::Hstore,
+        ("BIT", _) => ParameterForm::Bits,
         ("VARBIT", _) => ParameterForm::VaryingBits,
         ("DATE", _) => ParameterForm::Date,
         ("TIME", _) => ParameterForm::Time,
