@@ -63,12 +63,12 @@ store:
   # The idle time after the last write before a snapshot of the index is written. A snapshot shortens the log
   # replay at the next start and allows disk space to be reclaimed. Under load, a snapshot is written whenever the
   # log has grown enough. Values: 1 to 3600 seconds. Environment: STORE_SNAPSHOT_IDLE. Since 0.1.
-  snapshotIdle: 60
+  snapshotIdle: 60s
 
   # The time between two scrubs, each of which reads and verifies the whole log. The first scrub starts five
   # minutes after startup, or after this interval if it is shorter. A scrub that a restart has interrupted
   # continues then. Values: 1 to 31622400 seconds. Environment: STORE_SCRUB_INTERVAL. Since 0.1.
-  scrubInterval: 86400
+  scrubInterval: 86400s
 
   # With durability interval, the maximum time before an acknowledged message is fsynced. It has no effect with
   # durability group. Values: 10 to 60000 milliseconds. Environment: STORE_FLUSH_INTERVAL_MILLISECONDS. Since 0.1.
@@ -76,7 +76,7 @@ store:
 
   # How long stored events are kept; 0 means forever. It does not apply to queues, which keep their messages until
   # they are consumed. Values: 0 to 52704000 minutes. Environment: STORE_MAX_RETENTION. Since 0.1.
-  maxRetention: 10080
+  maxRetention: 10080m
 
   # The maximum number of stored events per channel; 0 means no limit. Above it, the oldest events are deleted
   # within ten seconds. It does not apply to queues. Values: 0 to 9223372036854775807 events. Environment:
@@ -98,7 +98,7 @@ store:
   # means forever. An offset from which the subscriber can still resume without a gap is kept regardless of its
   # age. A channel keeps at most 100000 offsets; above that, new clients and groups are rejected. Values: 0 to
   # 52704000 minutes. Environment: STORE_READER_RETENTION. Since 0.1.
-  readerRetention: 43200
+  readerRetention: 43200m
 
   # The maximum number of queues and events store channels. 0 means one for every 2 KiB of `limits.index`, which
   # follows the memory limit, and at least 100000. In a cluster the leader's value applies, once all nodes are
@@ -110,7 +110,7 @@ store:
   # if it was created explicitly, holds messages or has a subscriber's offset. The next message recreates a
   # removed channel. Once 90% of `store.maxQueues` is in use, idle channels are removed after one minute. Values:
   # 0 to 52704000 minutes. Environment: STORE_MAX_PURGE_INACTIVE. Since 0.1.
-  maxPurgeInactive: 1440
+  maxPurgeInactive: 1440m
 
   # The compatibility mode for events store subscriptions. lenient: a start time may be in seconds, milliseconds,
   # microseconds or nanoseconds, and a client may subscribe to several channels. strict, for comparison with
@@ -164,7 +164,7 @@ rest:
 
   # How long a client may take to send the body of a REST request; 0 means one day. Values: 0 to 86400 seconds.
   # Environment: CONNECTORS_REST_READ_TIMEOUT, REST_READ_TIMEOUT. Since 0.3.
-  readTimeout: 60
+  readTimeout: 60s
 
   # The origins that may call REST and open WebSockets from a browser, such as https://shop.example. local allows
   # pages served from localhost, on any port. * allows any page that anyone on the network opens. Clients other
@@ -302,7 +302,7 @@ kafka:
   # The longest transaction.timeout.ms that a producer may ask for. Readers wait behind an open transaction for up
   # to that long. It is Kafka's transaction.max.timeout.ms. Values: 1 to 2147483 seconds. Environment:
   # KUBEMQ_KAFKA_MAX_TRANSACTION_TIMEOUT. Since 0.5.
-  maxTransactionTimeout: 900
+  maxTransactionTimeout: 900s
 
 security:
 
@@ -679,8 +679,9 @@ limits:
   # message. `auto` means an eighth of the memory available to the process, and at least 32 MiB. Index entries
   # that will not be read or due soon are kept on disk instead. If the parts that must stay in memory do not fit
   # (channels, about one byte for each run on disk, released messages, and delayed messages that have become due),
-  # sends are rejected; settlements never are. Delayed messages are delivered late while earlier ones that became
-  # due leave no space for them. Values: auto, or 1MiB to 1024GiB. Environment: LIMITS_INDEX. Since 0.1.
+  # sends are rejected; settlements never are. If many delayed messages become due at once and fill this memory,
+  # the next ones wait until consumers have caught up. Values: auto, or 1MiB to 1024GiB. Environment:
+  # LIMITS_INDEX. Since 0.1.
   index: auto
 
   # Memory for what channel rules add: de-duplication keys, named delayed messages, and messages with an ordering

@@ -93,6 +93,7 @@ pub fn warnings(binding: &Binding) -> Vec<String> {
     warnings.extend(unfilled_placeholders(binding));
     warnings.extend(returns_to_source(binding));
     warnings.extend(cannot_wait(binding));
+    warnings.extend(binding.sources.iter().filter_map(foreign_wildcard));
     warnings.extend(binding.transform.iter().flat_map(|transform| transform.warnings()));
     warnings.into_iter().map(|warning| format!("binding `{}`: {warning}", binding.name)).collect()
 }
@@ -127,4 +128,14 @@ fn returns_to_source(binding: &Binding) -> Vec<String> {
         }
     }
     warnings
+}
+
+fn foreign_wildcard(source: &BindingEndpoint<SourceType>) -> Option<String> {
+    let SourceType::Channel(_) = source.kind else { return None };
+    let channel = source.values.text("channel");
+
+    Some(format!(
+        "the source may receive nothing from `{channel}`: {}",
+        kubemq_proto::validate::wildcard_hint(channel)?
+    ))
 }

@@ -36,6 +36,10 @@ const ACCESS_FIELDS: [&str; 3] = ["auth", "jwt_issuer", "jwt_audience"];
 ///
 /// One error message for each problem found.
 pub fn read(list: &Tree, registry: &Registry, resolver: &ValueResolver) -> Result<Vec<Binding>, Vec<String>> {
+    read_with_warnings(list, registry, resolver).map(|file| file.bindings)
+}
+
+fn read_with_warnings(list: &Tree, registry: &Registry, resolver: &ValueResolver) -> Result<File, Vec<String>> {
     let mut reader = ConfigReader::new(registry, Origin::File(resolver));
     let items = match list {
         Tree::Null => &[][..],
@@ -55,7 +59,7 @@ pub fn read(list: &Tree, registry: &Registry, resolver: &ValueResolver) -> Resul
         }
     }
     if reader.problems.is_empty() {
-        Ok(bindings)
+        Ok(File { bindings, warnings: reader.warnings })
     } else {
         Err(reader.problems.iter().map(Problem::to_string).collect())
     }
@@ -72,18 +76,23 @@ struct ConfigReader<'a> {
     registry: &'a Registry,
     origin: Origin<'a>,
     problems: Vec<Problem>,
+    warnings: Vec<String>,
     /// The part being parsed, used as the prefix of error messages.
     context: String,
 }
 
 impl<'a> ConfigReader<'a> {
     fn new(registry: &'a Registry, origin: Origin<'a>) -> Self {
-        Self { registry, origin, problems: Vec::new(), context: String::new() }
+        Self { registry, origin, problems: Vec::new(), warnings: Vec::new(), context: String::new() }
     }
 
     /// Records a mistake at the key in `line`.
     fn problem(&mut self, line: usize, what: impl std::fmt::Display) {
         self.report(Location::Key(line), what, "");
+    }
+
+    fn warn(&mut self, Entry { name, line, .. }: &Entry, text: &str) {
+        self.warnings.push(format!("{}: `{name}` (line {line}): {text}", self.context));
     }
 
     /// Returns a parsed value, or records its error at the key in `line`.
@@ -122,6 +131,10 @@ impl<'a> ConfigReader<'a> {
             }
         };
         self.context = format!("binding `{name}`");
+        if name.contains(char::REPLACEMENT_CHARACTER) {
+            self.warnings
+                .push(format!("{}: some characters of its name are lost: save the file as UTF-8", self.context));
+        }
         for names in [&["name"][..], &["properties"], &["source", "sources"], &["target", "targets"]] {
             self.reject_repeated(entries, names);
         }
@@ -252,6 +265,8 @@ impl<'a> ConfigReader<'a> {
                 } else if self.is_from_api() {
                     // It may hold a secret.
                     self.problem(*line, format_args!("`{name}` has no effect: remove it"));
+                } else if !tree.text().is_empty() {
+                    self.warn(entry, "it has no effect in this version");
                 }
                 continue;
             };
@@ -262,7 +277,12 @@ impl<'a> ConfigReader<'a> {
             }
             seen.push((field.name, entry));
             match self.text(field, name, tree) {
-                Ok(text) => drop(texts.insert(name.to_ascii_lowercase(), text)),
+                Ok(text) => {
+                    if let Some(warning) = misreading(field, &text) {
+                        self.warn(entry, &warning);
+                    }
+                    texts.insert(name.to_ascii_lowercase(), text);
+                }
                 Err(problem) => {
                     self.problem(*line, problem);
                     is_valid = false;
@@ -298,6 +318,19 @@ impl<'a> ConfigReader<'a> {
         }
         Ok(text)
     }
+}
+
+/// Returns a warning if a valid value is probably not read as it was meant.
+fn misreading(field: &Field, text: &str) -> Option<String> {
+    if text.contains(char::REPLACEMENT_CHARACTER) {
+        return Some("some of its characters are lost: save the file as UTF-8".to_owned());
+    }
+    // The other system may have got its copy of a password from the same file, so the mark has to stay.
+    if text.starts_with('\u{feff}') {
+        return Some("it starts with a byte order mark, which counts as part of the value".to_owned());
+    }
+
+    if field.is_path { kubemq_schema::home::warn_if_unexpanded(text) } else { field.missing_unit(text) }
 }
 
 /// Returns whether two entries for one field cannot both apply. KubeMQ's files may set a field and also its alias, with

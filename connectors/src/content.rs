@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kubemq_schema::file::bytes_without_bom;
 use serde_json::value::RawValue;
 
 use crate::Message;
@@ -83,6 +84,7 @@ fn is_mislabeled_form(media_type: &str, body: &[u8]) -> bool {
         return false;
     }
 
+    let body = bytes_without_bom(body);
     match body.trim_ascii_start().first() {
         Some(b'{' | b'<') => true,
         // The name of a form's field can be an index, as in `[0].id=1`.
@@ -104,7 +106,7 @@ pub(crate) fn correct_type(output: &mut Message, source: &Message) {
             continue;
         }
 
-        let is_json = serde_json::from_slice::<&RawValue>(&output.body).is_ok();
+        let is_json = serde_json::from_slice::<&RawValue>(bytes_without_bom(&output.body)).is_ok();
         if is_json != value.contains("json") {
             *value = String::from(if is_json { "application/json" } else { "text/plain; charset=utf-8" });
         }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kubemq_schema::file::bytes_without_bom;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -72,6 +73,7 @@ impl Message {
 
 /// Returns whether a body is a JSON object with only `metadata` and `data`, in the format that clients write.
 fn has_request_format(body: &[u8]) -> bool {
+    let body = bytes_without_bom(body);
     let start = body.trim_ascii_start();
     let Some(first) = start.strip_prefix(b"{").map(<[u8]>::trim_ascii_start) else { return false };
     // The first key rules out most bodies without parsing them.
@@ -108,7 +110,7 @@ impl Request {
     /// A permanent failure if the body is a request whose `data` is a number or a boolean.
     pub fn parse(message: impl Into<Arc<Message>>) -> Result<Self, Failure> {
         let message = message.into();
-        let Some(body) = object(&message.body) else { return Ok(Self::raw(message)) };
+        let Some(body) = object(bytes_without_bom(&message.body)) else { return Ok(Self::raw(message)) };
         let part = |name: &str| body.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, raw)| raw.get());
         let Some(metadata) = scalar_map(part("metadata")) else { return Ok(Self::raw(message)) };
         let raw = part("data").unwrap_or("null");

@@ -57,6 +57,9 @@ pub enum Rejection {
     /// A queue name is malformed.
     #[error("Error 120: invalid queue name value, cannot be empty, contains wildcards ,white spaces and end with dot")]
     QueueName,
+    /// A name exceeds this many bytes. The text starts with KubeMQ's error for an invalid name, which programs look for.
+    #[error("{0}; this name is too long: the limit is {1} bytes")]
+    NameTooLong(Box<Rejection>, usize),
     /// Receiving from the queue is not possible.
     #[error("Error 121: cannot subscribe to a queue")]
     QueueSubscribe,

@@ -79,3 +79,16 @@ pub fn has_empty_token(name: &str) -> bool {
 pub fn is_deliverable(bytes: usize, max_message_bytes: usize) -> bool {
     bytes.saturating_add(ENVELOPE_BYTES) <= max_message_bytes
 }
+
+/// Returns a hint if a channel pattern has what is a wildcard only in other brokers, as `orders.#` or `orders*` do.
+#[must_use]
+pub fn wildcard_hint(pattern: &str) -> Option<&'static str> {
+    let is_foreign = pattern.split(['.', '/']).any(|part| matches!(part, "#" | "+"));
+    let is_misplaced =
+        pattern.contains(">.") || pattern.split('.').any(|part| part.len() > 1 && part.contains(['*', '>']));
+
+    (is_foreign || is_misplaced).then_some(
+        "the only wildcards are * for one whole part between dots and a final > for the rest, as in orders.* and \
+         orders.>; anything else is matched literally",
+    )
+}

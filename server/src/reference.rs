@@ -21,12 +21,14 @@ store:
 
 So does the variable `STORE_MAX_RETENTION=30d`, or the flag `--set store.maxRetention=30d`.
 
-The server reads the file that `--config` or the variable `CONFIG` names, or else `./config.yaml`. It can be YAML or TOML.
+The server reads one file, in YAML or TOML: the one that `--config` or the variable `CONFIG` names. Without those, it looks
+for `config.yaml`, `config.yml` or `config.toml`, first beside the program and then in the working directory.
 `kubemq config example` prints a file with every key, `kubemq config check` finds the mistakes in yours, and
 `kubemq config print` shows the effective values and where they came from.
 
-A size is in bytes, or has the suffix KiB, MiB or GiB. A duration is in the unit of its key, or has its own unit, such as
-90s, 15m, 12h or 7d. [Secrets](security.md#secrets) and URLs may refer to a variable or a file.
+A size is in bytes, or has the suffix KiB, MiB or GiB. Write a duration with its unit, such as 90s, 15m, 12h or 7d. A
+bare number has the unit that this page lists for its key, and causes a warning unless the key's name states that unit.
+In a path, `~/` is the home directory. [Secrets](security.md#secrets) and URLs may refer to a variable or a file.
 
 The settings are grouped by task:
 

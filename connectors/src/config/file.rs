@@ -2,7 +2,7 @@
 
 use kubemq_schema::spelling::{did_you_mean, nearest};
 
-use super::{Entry, Location, STRUCTURAL_KEYS, Tree, ValueResolver, is_one_of, read};
+use super::{Entry, Location, STRUCTURAL_KEYS, Tree, ValueResolver, is_one_of, read_with_warnings};
 use crate::Registry;
 use crate::binding::{self, Binding};
 
@@ -57,8 +57,9 @@ pub fn read_file(
         Tree::Section(_) => lists.first().map_or(&Tree::Null, |entry| &entry.tree),
         list => list,
     };
-    match read(list, registry, resolver) {
-        Ok(bindings) if problems.is_empty() => {
+    match read_with_warnings(list, registry, resolver) {
+        Ok(File { bindings, warnings: of_values }) if problems.is_empty() => {
+            warnings.extend(of_values);
             warnings.extend(bindings.iter().flat_map(crate::check::warnings));
             warnings.extend(crate::circles::warnings(&bindings));
             Ok(File { bindings, warnings })

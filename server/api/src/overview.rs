@@ -156,6 +156,8 @@ pub enum FindingCode {
     DivergedData,
     /// A rule for a dead-letter queue has settings that dead letters are exempt from. The subject is the queue.
     RuleCannotAct,
+    /// A node ignores security settings, because they are misplaced or not enabled. The subject is the node.
+    ProtectionIgnored,
 }
 
 /// How urgent a problem is.

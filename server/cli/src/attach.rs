@@ -25,6 +25,7 @@ use super::reconnect::{Subscription, retry};
 use super::request_json::RequestView;
 use super::session::Session;
 use crate::flags::integer;
+use crate::hints;
 
 /// Time between two peeks at a queue. A peek itself takes a second if the queue has fewer messages than requested.
 const PEEK_INTERVAL: Duration = Duration::from_millis(500);
@@ -65,6 +66,10 @@ impl Attach {
         let (client, runtime, client_id) = (client.clone(), runtime.clone(), connection.client_id());
         let watcher = Watcher { kind, client, runtime, client_id };
         let mut observations = watcher.watch_each(&self.channels).await?;
+        if !kind.is_stored() {
+            self.channels.iter().for_each(|channel| hints::check_wildcards(channel));
+        }
+
         let mut remaining = self.messages;
         while remaining != Some(0) {
             let Some(one) = observations.next().await else { return Ok(CommandOutcome::NothingReceived) };

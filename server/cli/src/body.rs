@@ -1,11 +1,15 @@
 //! Reads message bodies from an argument, a file or standard input.
 #![expect(clippy::disallowed_types, reason = "reads the user's files; never runs in a node")]
 
+mod rows;
+
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::io::{self, Read};
 
 use bytes::Bytes;
+use kubemq_schema::home;
 
+use self::rows::Rows;
 use super::client::MAX_MESSAGE_BYTES;
 use super::output::Failure;
 
@@ -19,9 +23,12 @@ const MAX_BATCH_BYTES: usize = 1 << 20;
 pub(super) struct BodyFlags {
     /// The body: text, @FILE to read a file, or - to read standard input (use @@ for text that starts with @)
     body: String,
-    /// Send each line of the body as a separate message
+    /// Send each line of the body as a separate message; of a .csv file, each row
     #[arg(long, conflicts_with = "messages")]
     lines: bool,
+    /// Like --lines, for CSV from a pipe or any file: a line break within quotes stays in its row
+    #[arg(long, conflicts_with = "messages")]
+    csv: bool,
 }
 
 impl BodyFlags {
@@ -31,15 +38,16 @@ impl BodyFlags {
     ///
     /// Fails if the body cannot be read or exceeds the max message size.
     pub(super) fn open(&self, copies: u32) -> Result<Bodies, Failure> {
-        if !self.lines {
+        if !self.lines && !self.csv {
             return Ok(Bodies::Copies(read_body(&self.body)?, copies));
         }
         let reader: Box<dyn Read> = match Source::of(&self.body) {
             Source::Text(text) => Box::new(io::Cursor::new(text.to_owned())),
             Source::Stdin => Box::new(io::stdin()),
-            Source::File(path) => Box::new(File::open(path).map_err(|error| unreadable(path, &error))?),
+            Source::File(path) => Box::new(File::open(home::expand(path)).map_err(|error| unreadable(path, &error))?),
         };
-        Ok(Bodies::Lines(BufReader::with_capacity(MAX_BATCH_BYTES, reader)))
+        let is_csv_file = matches!(Source::of(&self.body), Source::File(path) if path.to_lowercase().ends_with(".csv"));
+        Ok(Bodies::Lines(Rows::new(reader, self.csv || is_csv_file)))
     }
 }
 
@@ -48,7 +56,7 @@ pub(super) enum Bodies {
     /// One body, and the number of copies that remain to be sent.
     Copies(Bytes, u32),
     /// One body per non-empty line.
-    Lines(BufReader<Box<dyn Read>>),
+    Lines(Rows),
 }
 
 impl Iterator for Bodies {
@@ -62,37 +70,10 @@ impl Iterator for Bodies {
                 *remaining -= count;
                 Ok((0..count).map(|_| body.clone()).collect())
             }
-            Self::Lines(reader) => lines(reader),
+            Self::Lines(rows) => rows.next_batch().map_err(|error| unreadable("the input", &error)),
         };
         Some(bodies).filter(|bodies| !bodies.as_ref().is_ok_and(Vec::is_empty))
     }
-}
-
-/// Waits for a line, and returns it together with any further lines that are already buffered.
-fn lines(reader: &mut BufReader<Box<dyn Read>>) -> Result<Vec<Bytes>, Failure> {
-    let (mut lines, mut size) = (Vec::new(), 0);
-    while lines.is_empty()
-        || (lines.len() < MAX_BATCH_MESSAGES && size < MAX_BATCH_BYTES && reader.buffer().contains(&b'\n'))
-    {
-        let mut line = Vec::new();
-        let max_bytes = MAX_MESSAGE_BYTES as u64 + 2;
-        let read =
-            reader.take(max_bytes).read_until(b'\n', &mut line).map_err(|error| unreadable("the input", &error))?;
-        if read == 0 {
-            break;
-        }
-        let text = line.strip_suffix(b"\n").unwrap_or(&line);
-        let length = text.strip_suffix(b"\r").unwrap_or(text).len();
-        line.truncate(length);
-        if length > MAX_MESSAGE_BYTES {
-            return Err(Failure::Usage(format!("a line is larger than {MAX_MESSAGE_BYTES} bytes")));
-        }
-        if length > 0 {
-            size += length;
-            lines.push(line.into());
-        }
-    }
-    Ok(lines)
 }
 
 /// The source that a body argument refers to.
@@ -123,7 +104,9 @@ pub fn read_body(argument: &str) -> Result<Bytes, Failure> {
     let (name, mut reader): (_, Box<dyn Read>) = match Source::of(argument) {
         Source::Text(text) => return Ok(Bytes::from(text.to_owned())),
         Source::Stdin => ("standard input", Box::new(io::stdin())),
-        Source::File(path) => (path, Box::new(File::open(path).map_err(|error| unreadable(path, &error))?)),
+        Source::File(path) => {
+            (path, Box::new(File::open(home::expand(path)).map_err(|error| unreadable(path, &error))?))
+        }
     };
     let mut body = Vec::new();
     reader.by_ref().take(max_bytes + 1).read_to_end(&mut body).map_err(|error| unreadable(name, &error))?;
@@ -163,7 +146,7 @@ mod tests {
     #[test]
     fn lines_and_copies_are_batched_within_the_limits() {
         let requests = |text: &str, copies| {
-            let bodies = BodyFlags { body: text.to_owned(), lines: copies == 0 }.open(copies).unwrap();
+            let bodies = BodyFlags { body: text.to_owned(), lines: copies == 0, csv: false }.open(copies).unwrap();
             bodies.map(Result::unwrap).collect::<Vec<_>>()
         };
         assert_eq!(requests("a\r\n\n b \nc", 0), [["a", " b "].map(Bytes::from).to_vec(), vec!["c".into()]]);

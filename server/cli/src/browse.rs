@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{BrowsePage, BrowseStart, BrowseState, ChannelKind, Message, MessageStatus};
 
-use crate::flags::integer;
+use crate::flags::{api_time, integer};
 use crate::management::{self, Management, Method, encode};
 use crate::output::{self, CommandOutcome, Failure, Format, Progress, units};
 use crate::selection::Selection;
@@ -48,7 +48,7 @@ pub(crate) struct Browse {
 /// Where a search starts, and which way it goes.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Position {
-    /// Start at this sequence, or at this time in RFC 3339
+    /// Start at this sequence, or at a time such as 2026-01-31T12:00:00Z, '2026-01-31 12:00' (UTC) or 2h (ago)
     #[arg(long, value_name = "POSITION")]
     from: Option<String>,
     /// Go from newer messages to older ones
@@ -62,7 +62,7 @@ pub(crate) struct Position {
 impl Position {
     pub(crate) fn apply(&self, search: kubemq_api::Browse) -> kubemq_api::Browse {
         let start =
-            |text: &String| text.parse().map_or_else(|_| BrowseStart::Time(text.clone()), BrowseStart::Sequence);
+            |text: &String| text.parse().map_or_else(|_| BrowseStart::Time(api_time(text)), BrowseStart::Sequence);
         kubemq_api::Browse {
             from: self.from.as_ref().map(start),
             reverse: self.reverse,

@@ -13,6 +13,7 @@ use serde::Deserialize;
 
 use super::client::{self, Client, Connection, await_response};
 use super::output::{self, CommandOutcome, Failure, Format};
+use super::session::Session;
 
 /// The channel on which the broker accepts management requests.
 const MANAGEMENT_CHANNEL: &str = "kubemq.cluster.internal.requests";
@@ -250,6 +251,16 @@ pub async fn names(
     Ok(channels.into_iter().map(|channel| channel.name).collect())
 }
 
+/// Returns the names of the channels of one type that match `filter` and have had a message. A receive alone can
+/// create a channel, so its existence does not show that its name is right.
+pub(super) async fn used_names(session: &Session, kind: Kind, filter: &str) -> Result<Vec<String>, Failure> {
+    let Session { client, connection, runtime } = session;
+    let mut channels = listed(&mut client.clone(), runtime, &connection.client_id(), kind, filter).await?;
+
+    channels.retain(|it| it.incoming.messages > 0 || it.incoming.delayed > 0 || it.bytes > Some(0));
+    Ok(channels.into_iter().map(|channel| channel.name).collect())
+}
+
 /// The messages of a queue that cannot be received now.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Postponed {
@@ -260,14 +271,16 @@ pub(super) struct Postponed {
     pub(super) in_flight: Option<u64>,
 }
 
-/// Returns the postponed messages of each queue.
+/// Returns the postponed messages of each queue whose name matches `filter`.
 pub(super) async fn postponed(
     client: &mut Client,
     runtime: &Runtime,
     client_id: &str,
+    filter: &str,
 ) -> Result<BTreeMap<String, Postponed>, Failure> {
-    let tags = [("channel_type", Kind::Queue.name()), ("backing_off", "true")];
-    let body = manage(client, runtime, client_id, "list-channels", &tags).await?;
+    let tags = [("channel_type", Kind::Queue.name()), ("backing_off", "true"), ("channel_search", filter)];
+    let body =
+        manage(client, runtime, client_id, "list-channels", if filter.is_empty() { &tags[..2] } else { &tags }).await?;
     let queues: Vec<ListedChannel> = serde_json::from_slice(&body).map_err(|error| unreadable(&error))?;
 
     let entry = |queue: ListedChannel| {

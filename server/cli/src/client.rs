@@ -12,6 +12,7 @@ use futures_util::future::LocalBoxFuture;
 use kubemq_listener::tls_errors;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
+use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{Runtime, chain};
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
@@ -402,7 +403,18 @@ pub fn status_failure(status: &Status) -> Failure {
 ///
 /// Fails with the given message if `is_error` is set.
 pub fn check_error(is_error: bool, error: &str) -> Result<(), Failure> {
-    if is_error { Err(Failure::Failed(error.to_owned())) } else { Ok(()) }
+    if !is_error {
+        return Ok(());
+    }
+
+    // Programs compare KubeMQ's text, so the broker cannot reword it.
+    let is_unclear = error == Rejection::QueueName.to_string();
+    let hint = if is_unclear {
+        "\nhint: a queue's name has no white space, * or >, and no empty part between dots"
+    } else {
+        ""
+    };
+    Err(Failure::Failed(format!("{error}{hint}")))
 }
 
 #[cfg(test)]

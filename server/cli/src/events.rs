@@ -16,8 +16,9 @@ use super::event_flags::EventFlags;
 use super::event_json::EventView;
 use super::output::{self, CommandOutcome, Failure};
 use super::reconnect::Subscription;
-use super::session::{self, Session};
+use super::session::{self, SentCount, Session};
 use crate::flags::{integer, time};
+use crate::hints;
 
 /// Send and receive pub/sub events, which are not stored
 #[derive(Debug, clap::Args)]
@@ -67,7 +68,7 @@ struct SendEvent {
 #[command(after_help = "Examples:
   kubemq events receive orders
   kubemq events receive 'orders.>' --group audit
-  kubemq events receive orders --messages 1 --timeout 30 --raw
+  kubemq events receive orders --messages 1 --timeout 30s --raw
 
 Exits with code 3 if --timeout expires before --messages events have arrived.")]
 struct ReceiveEvents {
@@ -113,15 +114,19 @@ impl SendEvent {
         if session.is_table_output() {
             output::line("Sending Events:")?;
         }
+
+        let mut sent = SentCount::new(&session);
         for bodies in requests {
             let event = |body| proto::Event { event_id: id::nuid(&session.runtime.random), body, ..event.clone() };
             let events: Vec<_> = bodies?.into_iter().map(event).collect();
             if self.stream {
-                send_stream(&mut session, events).await?;
+                send_stream(&mut session, events, &mut sent).await?;
                 continue;
             }
             for event in events {
-                session.print(false, &EventView::sent(&event), &event.body)?;
+                if sent.add() {
+                    session.print(false, &EventView::sent(&event), &event.body)?;
+                }
                 let result = await_response(&session.runtime, Duration::ZERO, session.client.send_event(event)).await?;
                 check_error(!result.sent, &result.error)?;
             }
@@ -130,9 +135,11 @@ impl SendEvent {
     }
 }
 
-async fn send_stream(session: &mut Session, events: Vec<proto::Event>) -> Result<(), Failure> {
+async fn send_stream(session: &mut Session, events: Vec<proto::Event>, sent: &mut SentCount) -> Result<(), Failure> {
     for event in &events {
-        session.print(false, &EventView::sent(event), &event.body)?;
+        if sent.add() {
+            session.print(false, &EventView::sent(event), &event.body)?;
+        }
     }
     let call = session.client.send_events_stream(stream::iter(events));
     let mut results = await_response(&session.runtime, Duration::ZERO, call).await?;
@@ -159,6 +166,8 @@ impl ReceiveEvents {
         session.print_status(format_args!("Waiting for 'events' messages..."));
         let clock = &session.runtime.clock;
         let deadline = self.timeout.map(|time| clock.now() + time);
+        hints::explain(&session, Kind::Events, &subscribe.channel, None).await;
+
         let mut remaining = self.messages;
         while remaining != Some(0) {
             let event = match deadline {

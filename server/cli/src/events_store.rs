@@ -10,7 +10,6 @@ use kubemq_broker::Kind;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
 use kubemq_proto::subscribe::MAX_EVENTS_KEY;
-use kubemq_schema::quantities;
 use tonic::metadata::MetadataValue;
 
 use super::attach::Attach;
@@ -25,8 +24,9 @@ use super::import::Import;
 use super::management;
 use super::output::{self, CommandOutcome, Failure};
 use super::reconnect::Subscription;
-use super::session::{self, Session};
-use crate::flags::{integer, time};
+use super::session::{self, SentCount, Session};
+use crate::flags::{integer, seconds, time, timestamp};
+use crate::hints;
 
 /// Store events and read them
 #[derive(Debug, clap::Args)]
@@ -84,7 +84,7 @@ struct StoreEvent {
     event: EventFlags,
 }
 
-/// Read a channel's stored events, then keep receiving new ones
+/// Receive a channel's new events, or with a start flag its earlier ones too
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kubemq events_store receive orders --start-first
@@ -131,11 +131,11 @@ struct StartFlags {
     /// Start at this sequence
     #[arg(long, value_name = "SEQUENCE", value_parser = clap::value_parser!(i64).range(1..))]
     start_sequence: Option<i64>,
-    /// Start at this time, in UTC
-    #[arg(long, value_name = "YYYY-MM-DD HH:MM:SS", value_parser = parse_time)]
+    /// Start at a time such as 2026-01-31T12:00:00Z, '2026-01-31 12:00' (UTC) or 2h (ago)
+    #[arg(long, value_name = "TIME", value_parser = parse_time)]
     start_time: Option<i64>,
     /// Start this long ago, such as 90s, 15m, 12h or 7d
-    #[arg(long, value_name = "DURATION", value_parser = parse_seconds)]
+    #[arg(long, value_name = "DURATION", value_parser = seconds::<i64>(1..=i64::MAX))]
     start_duration: Option<i64>,
 }
 
@@ -197,6 +197,8 @@ impl StoreEvent {
         requests: impl Iterator<Item = Result<Vec<Bytes>, Failure>>,
     ) -> Result<CommandOutcome, Failure> {
         let event = proto::Event { store: true, ..self.event.event(&session.connection.client_id()) };
+
+        let mut sent = SentCount::new(&session);
         for bodies in requests {
             for body in bodies? {
                 let mut event = proto::Event { body, ..event.clone() };
@@ -204,6 +206,9 @@ impl StoreEvent {
                 let (result, duplicates) = await_sent(&session.runtime, &event.channel, call).await?;
                 check_error(!result.sent, &result.error)?;
                 event.event_id = result.event_id;
+                if !sent.add() && !duplicates.contains(0) {
+                    continue;
+                }
                 if session.is_table_output() {
                     output::line("Sending Events Store:")?;
                 }
@@ -237,6 +242,12 @@ impl ReceiveStoredEvents {
         };
         let mut events = Subscription::new(&session.runtime, call).await?;
         session.print_status(format_args!("Waiting for 'events_store' messages..."));
+
+        let skips_earlier = start == EventsStoreType::StartNewOnly && !self.start.start_new;
+        let if_used =
+            skips_earlier.then_some("a new subscriber gets only new events; --start-first adds the stored ones");
+        hints::explain(&session, Kind::EventsStore, &subscribe.channel, if_used).await;
+
         loop {
             let event = if self.wait_timeout.is_zero() {
                 events.next().await
@@ -263,37 +274,12 @@ impl ReceiveStoredEvents {
     }
 }
 
-/// Parses a UTC time into nanoseconds since the Unix epoch.
+/// Parses a time into nanoseconds since the Unix epoch.
 fn parse_time(text: &str) -> Result<i64, String> {
-    let malformed = || format!("{text:?} is not of the form YYYY-MM-DD HH:MM:SS");
-    let numbers: Result<Vec<i64>, _> = text.split(['-', ' ', ':']).map(str::parse).collect();
-    let numbers = numbers.map_err(|_| malformed())?;
-    let &[year, month, day, hour, minute, second] = numbers.as_slice() else { return Err(malformed()) };
-    let is_time = (0..24).contains(&hour) && (0..60).contains(&minute) && (0..60).contains(&second);
-    let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
-    let last_day = match month {
-        2 => 28 + i64::from(is_leap_year),
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    };
-    if (last_day + 1..=31).contains(&day) {
-        return Err(format!("{text:?} is not a date: that month has {last_day} days"));
-    }
-    if !(1970..2262).contains(&year) || !(1..=12).contains(&month) || !(1..=31).contains(&day) || !is_time {
-        return Err(malformed());
-    }
-    // Count years from March, so that the leap day is the last day of the year.
-    let (year, month) = if month > 2 { (year, month - 3) } else { (year - 1, month + 9) };
-    let days = 365 * year + year / 4 - year / 100 + year / 400 + (153 * month + 2) / 5 + day - 1 - 719_468;
-    Ok(((days * 24 + hour) * 60 + minute) * 60_000_000_000 + second * 1_000_000_000)
-}
-
-/// Parses a duration into seconds.
-fn parse_seconds(text: &str) -> Result<i64, String> {
-    match quantities::integer(text, "seconds")? {
-        0 => Err("must be at least 1s".to_owned()),
-        seconds => Ok(i64::try_from(seconds).unwrap_or(i64::MAX)),
-    }
+    let nanos = timestamp(text).and_then(|time| i64::try_from(time.as_nanosecond()).ok()).filter(|nanos| *nanos >= 0);
+    nanos.ok_or_else(|| {
+        format!("{text:?} is not a time from 1970 to 2261, such as 2026-01-31T12:00:00Z, '2026-01-31 12:00' or 2h")
+    })
 }
 
 #[cfg(test)]
@@ -345,14 +331,22 @@ mod tests {
         ] {
             assert_eq!(parse_time(text), Ok(expected), "{text}");
         }
-        for invalid in
-            ["", "2000-01-01", "2000-13-01 00:00:00", "2000-01-01 24:00:00", "x-01-01 00:00:00", "3000-01-01 00:00:00"]
-        {
+        for invalid in [
+            "",
+            "20000101",
+            "01-02-03 00:00:00",
+            "2000-01-01T00:00[Europe/Paris]",
+            "2000-13-01 00:00:00",
+            "2000-01-01 24:00:00",
+            "x-01-01 00:00:00",
+            "3000-01-01 00:00:00",
+        ] {
             assert!(parse_time(invalid).is_err(), "{invalid}");
         }
         for date in ["2024-02-31", "2023-02-29", "2100-02-29", "2024-04-31"] {
             assert!(parse_time(&format!("{date} 00:00:00")).is_err(), "{date}");
         }
+        let parse_seconds = seconds(1..=i64::MAX);
         assert_eq!((parse_seconds("90"), parse_seconds("2d")), (Ok(90), Ok(172_800)));
         for invalid in ["", "0", "0s", "-1s", "9223372036854775807d"] {
             assert!(parse_seconds(invalid).is_err(), "{invalid}");

@@ -29,7 +29,7 @@ pub(crate) struct Export {
     /// The channel
     channel: String,
     /// Write to this file instead of standard output; it appears only once it is complete
-    #[arg(short, long, value_name = "PATH")]
+    #[arg(short, long, value_name = "PATH", value_parser = crate::flags::path())]
     file: Option<PathBuf>,
     /// At most this many messages; the default is all
     #[arg(short, long, value_name = "COUNT", value_parser = integer::<u64>("messages", 1..=u64::MAX))]

@@ -1,10 +1,19 @@
 //! Value parsers for flags. They parse quantities with [`quantities`] and check their range.
 
 use std::fmt::Display;
+use std::io::{self, IsTerminal as _};
 use std::ops::RangeInclusive;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use kubemq_schema::quantities;
+use clap::builder::{PathBufValueParser, TypedValueParser};
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::Offset;
+use kubemq_runtime::Clock;
+use kubemq_schema::{home, quantities};
+
+use crate::output;
 
 /// Returns a parser for a whole number of `unit`. If the unit is `seconds`, other units of time are accepted too.
 /// Always specify the flag's type, as in `integer::<u32>(…)`, because a mismatch is detected only when the command runs.
@@ -23,14 +32,68 @@ where
     }
 }
 
-/// Returns a parser for a duration. A bare number means seconds.
+/// Returns a parser for a duration that the broker acts on, such as a TTL. A bare number means seconds, with a warning.
+pub(crate) fn seconds<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
+where
+    T: TryFrom<u64> + PartialOrd + Display + Clone + Send + Sync + 'static,
+{
+    let parse = integer("seconds", range);
+    move |text| parse(text).inspect(|_| warn_if_no_unit(text))
+}
+
+/// Warns that a bare number is read as seconds.
+pub fn warn_if_no_unit(text: &str) {
+    if let Some(warning) = quantities::missing_unit(text, "seconds") {
+        output::note(format_args!("warning: {warning}"));
+    }
+}
+
+/// Returns a parser for how long a command waits or runs. A bare number means seconds, with a warning on a terminal.
 pub fn time(
     range: RangeInclusive<Duration>,
 ) -> impl Fn(&str) -> Result<Duration, String> + Clone + Send + Sync + 'static {
     move |text| match quantities::duration(text, "seconds")? {
-        time if range.contains(&time) => Ok(time),
+        time if range.contains(&time) => {
+            if io::stderr().is_terminal() {
+                warn_if_no_unit(text);
+            }
+            Ok(time)
+        }
         _ => Err(format!("{text} is out of range; it must be between {:?} and {:?}", range.start(), range.end())),
     }
+}
+
+/// Returns a parser for a path, which expands the `~` that a shell leaves in `--file=~/name`.
+#[must_use]
+pub fn path() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().map(|path: PathBuf| home::expand(path))
+}
+
+/// Parses a point in time in any form that a command prints or takes: RFC 3339, a date with or without a time of day in
+/// UTC, or an age such as `2h`.
+pub(crate) fn timestamp(text: &str) -> Option<Timestamp> {
+    let text = text.trim().trim_end_matches(" UTC");
+    if let Ok(time) = text.parse() {
+        return Some(time);
+    }
+
+    // A bare number may be a sequence, and the name of a zone in brackets would be ignored below.
+    if text.replace('_', "").parse::<f64>().is_ok() || text.contains('[') {
+        return None;
+    }
+    if let Ok(age) = quantities::duration(text, "seconds") {
+        return Timestamp::from_nanosecond(Clock::real().wall().0.into()).ok()?.checked_sub(age).ok();
+    }
+
+    // KubeMQ's form needs no leading zeros. A short first number may be a day.
+    let unpadded = DateTime::strptime("%Y-%m-%d-%H-%M-%S", text.replace([' ', ':'], "-")).ok();
+    let time = text.parse().ok().or(unpadded).filter(|time| time.year() >= 1000)?;
+    Offset::UTC.to_timestamp(time).ok()
+}
+
+/// Converts a [`timestamp`] to the form that the management API takes. Other text is left for the broker to judge.
+pub(crate) fn api_time(text: &str) -> String {
+    timestamp(text).map_or_else(|| text.to_owned(), |time| time.to_string())
 }
 
 #[cfg(test)]

@@ -31,6 +31,7 @@ pub(crate) struct Import {
     /// The channel that gets the messages
     channel: String,
     /// The file, with one message on each line, or - for standard input
+    #[arg(value_parser = crate::flags::path())]
     file: PathBuf,
     /// Start at this line, to continue an import that has stopped
     #[arg(long, value_name = "NUMBER", default_value_t = 1, value_parser = integer::<u64>("lines", 1..=u64::MAX))]

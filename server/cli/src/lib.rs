@@ -10,11 +10,13 @@
 //! | `causes`, `export`, `import` | Counting dead letters by cause; writing messages to a file and reading them from one |
 //! | `attach`, `browse`, `event_flags` | Subcommands and flags that they share |
 //! | [`jobs`], [`rules`], [`subscribers`], [`transactions`], [`audit`], [`top`], [`contexts`], [`ping`] | The other commands |
+//! | `hints` | Why a command receives nothing |
 //! | [`channels`], `selection` | Listing channels and selecting messages, which other commands use too |
 //! | [`definitions`] | What the commands for rules, schedules and bindings share |
 //! | `session`, `reconnect`, `body`, `duplicates` | A connected command, the bodies that it sends, and their fate |
 //! | [`client`], [`event_json`], `request_json`, `message_json` | The connections to a broker; how messages are printed |
-//! | [`queue_json`], [`flags`], [`output`] | The fields of queue messages; value parsers; output and exit codes |
+//! | [`queue_json`], [`flags`] | The fields of queue messages; value parsers |
+//! | [`output`] | Output and exit codes |
 
 mod attach;
 pub mod audit;
@@ -32,6 +34,7 @@ pub mod events;
 pub mod events_store;
 mod export;
 pub mod flags;
+mod hints;
 mod import;
 pub mod jobs;
 mod message_json;

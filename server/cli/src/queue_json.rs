@@ -31,6 +31,8 @@ pub struct MessageView<'a> {
     // The misspelling comes from KubeMQ's tool, and scripts rely on it.
     #[serde(skip_serializing_if = "is_zero")]
     max_dead_letter_queue_retires: u64,
+    #[serde(skip_serializing_if = "is_zero")]
+    max_receive_count: u64,
     #[serde(skip_serializing_if = "str::is_empty")]
     dead_letter_queue: &'a str,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
@@ -73,9 +75,15 @@ impl<'a> MessageView<'a> {
             delay_to: attributes.and_then(|a| time(a.delayed_to)),
             expire_at: attributes.and_then(|a| time(a.expiration_at)),
             max_dead_letter_queue_retires: policy.map_or(0, |p| positive(p.max_receive_count)),
+            max_receive_count: 0,
             dead_letter_queue: policy.map_or("", |p| &p.max_receive_queue),
             tags: &message.tags,
         }
+    }
+
+    /// Gives the receive limit its usual name.
+    pub(crate) fn for_terminal(self) -> Self {
+        Self { max_receive_count: self.max_dead_letter_queue_retires, max_dead_letter_queue_retires: 0, ..self }
     }
 }
 

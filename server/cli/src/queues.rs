@@ -35,9 +35,10 @@ use super::export::Export;
 use super::import::Import;
 use super::output::{self, CommandOutcome, Failure};
 use super::queue_json::{MessageView, ResultView};
-use super::session::{self, Session};
+use super::session::{self, SentCount, Session};
 use super::{channels, management};
 use crate::flags::integer;
+use crate::hints;
 
 /// Max number of messages that one receive requests. This is the broker's default limit.
 const MAX_RECEIVE_MESSAGES: i32 = 1024;
@@ -107,7 +108,7 @@ enum GrpcCommand {
   kubemq queues send orders @order.json --metadata application/json
   echo hello | kubemq queues send orders -
   kubemq queues send orders @orders.csv --lines
-  kubemq queues send orders hello --delay 60 --expiration 3600
+  kubemq queues send orders hello --delay 60s --expiration 1h
   kubemq queues send orders hello --max-receive 3 --dead-letter-queue dead")]
 struct SendMessage {
     /// The queue
@@ -121,10 +122,10 @@ struct SendMessage {
     #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
     /// TTL after which the message can no longer be received; 0 means that it never expires
-    #[arg(short, long, value_name = "TIME", default_value = "0", value_parser = integer::<i32>("seconds", 0..=i32::MAX))]
+    #[arg(short, long, value_name = "TIME", default_value = "0", value_parser = crate::flags::seconds::<i32>(0..=i32::MAX))]
     expiration: i32,
     /// Delay before the message can be received
-    #[arg(short, long, value_name = "TIME", default_value = "0", value_parser = integer::<i32>("seconds", 0..=i32::MAX))]
+    #[arg(short, long, value_name = "TIME", default_value = "0", value_parser = crate::flags::seconds::<i32>(0..=i32::MAX))]
     delay: i32,
     /// Max number of times that the message may be received; 0 uses the broker's limit
     #[arg(short = 'r', long, value_name = "TIMES", default_value_t = 0, value_parser = integer::<i32>("times", 0..=i32::MAX))]
@@ -222,7 +223,9 @@ impl GrpcCommand {
 
 impl Session {
     fn show(&self, message: &proto::QueueMessage, raw: bool) -> io::Result<()> {
-        self.print(raw, &MessageView::new(message), &message.body)
+        let view = MessageView::new(message);
+        let view = if self.is_interactive() { view.for_terminal() } else { view };
+        self.print(raw, &view, &message.body)
     }
 
     fn consumer(&self, channel: &str) -> Consumer {
@@ -249,6 +252,8 @@ impl SendMessage {
             }),
             ..proto::QueueMessage::default()
         };
+
+        let mut sent = SentCount::new(&session);
         for bodies in requests {
             let messages: Vec<_> =
                 bodies?.into_iter().map(|body| proto::QueueMessage { body, ..message.clone() }).collect();
@@ -256,6 +261,9 @@ impl SendMessage {
             let call = session.client.send_queue_messages_batch(batch);
             let (response, duplicates) = await_sent(&session.runtime, &message.channel, call).await?;
             for (index, (message, result)) in messages.iter().zip(&response.results).enumerate() {
+                if !result.is_error && !sent.add() && !duplicates.contains(index) {
+                    continue;
+                }
                 if session.is_table_output() {
                     output::line("Sending Queue Message:")?;
                     session.show(message, false)?;
@@ -275,7 +283,7 @@ impl Peek {
         let end = session.runtime.clock.now() + seconds(self.wait.max(1));
         let call = session.client.receive_queue_messages(proto::ReceiveQueueMessagesRequest {
             client_id: session.connection.client_id(),
-            channel: self.channel,
+            channel: self.channel.clone(),
             max_number_of_messages: self.messages,
             wait_time_seconds: self.wait,
             is_peak: true,
@@ -296,6 +304,7 @@ impl Peek {
             return Ok(CommandOutcome::Done);
         }
         session.print_status(format_args!("No messages in queue to peek"));
+        hints::explain(&session, Kind::Queue, &self.channel, None).await;
         Ok(CommandOutcome::NothingReceived)
     }
 }
@@ -309,7 +318,7 @@ impl List {
 
         // These counts are unavailable if the broker cannot list channels.
         let Session { client, connection, runtime } = &mut session;
-        let postponed = channels::postponed(client, runtime, &connection.client_id()).await.ok();
+        let postponed = channels::postponed(client, runtime, &connection.client_id(), "").await.ok();
         let postponed = |queue: &str| postponed.as_ref().map(|all| all.get(queue).copied().unwrap_or_default());
 
         if session.is_table_output() {

@@ -19,6 +19,7 @@ use super::reconnect::Subscription;
 use super::request_json::RequestView;
 use super::session::{self, Session};
 use crate::flags::{integer, time};
+use crate::hints;
 
 /// Send and respond to commands, whose response says whether they were executed
 #[derive(Debug, clap::Args)]
@@ -100,7 +101,7 @@ struct SendQuery {
     #[arg(short, long, value_name = "KEY", default_value = "", hide_default_value = true)]
     cache_key: String,
     /// How long the response stays cached
-    #[arg(short = 'd', long, value_name = "TIME", default_value = "600s", value_parser = integer::<i32>("seconds", 1..=i32::MAX))]
+    #[arg(short = 'd', long, value_name = "TIME", default_value = "600s", value_parser = crate::flags::seconds::<i32>(1..=i32::MAX))]
     cache_duration: i32,
 }
 
@@ -270,6 +271,8 @@ impl ReceiveRequests {
         let mut subscriber = session.client.clone();
         let call = async || subscriber.subscribe_to_requests(subscribe.clone()).await;
         let mut requests = Subscription::new(&session.runtime, call).await?;
+        hints::check_wildcards(&subscribe.channel);
+
         let mut remaining = self.messages;
         while remaining != Some(0) {
             session.print_status(format_args!("Waiting for the next {} body...", kind.name()));

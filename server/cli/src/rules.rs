@@ -154,6 +154,8 @@ impl Scope {
     }
 
     async fn set(&self, settings: Vec<(String, Value)>, is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
+        crate::hints::check_wildcards(&self.pattern);
+
         let before = match self.of(broker).get::<Rule>().await {
             Ok(rule) => rule,
             Err(RequestError::Rejected(problem)) if problem.status == 404 => Rule::default(),

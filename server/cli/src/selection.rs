@@ -65,7 +65,8 @@ impl Selection {
 }
 
 fn parse_filter(text: &str) -> Result<Filter, String> {
-    serde_json::from_str(text).map_err(|error| format!("expected a JSON object of conditions: {error}"))
+    serde_json::from_str(kubemq_schema::file::without_bom(text))
+        .map_err(|error| format!("expected a JSON object of conditions: {error}"))
 }
 
 #[cfg(test)]

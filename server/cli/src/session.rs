@@ -1,7 +1,7 @@
 //! A command that is connected to a broker.
 
 use std::fmt;
-use std::io;
+use std::io::{self, IsTerminal as _};
 use std::process::ExitCode;
 
 use kubemq_runtime::Runtime;
@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::client::{self, Client, Connection};
 use super::message_json;
-use super::output::{self, CommandOutcome, Failure, Format};
+use super::output::{self, CommandOutcome, Failure, Format, units};
 
 /// A client, together with the connection flags and the runtime that the commands need.
 pub(super) struct Session {
@@ -37,6 +37,11 @@ impl Session {
         self.connection.output == Format::Table
     }
 
+    /// Returns whether a person reads the results. Scripts also parse table output, so only this output may change.
+    pub(super) fn is_interactive(&self) -> bool {
+        self.is_table_output() && io::stdout().is_terminal()
+    }
+
     /// Prints a status line if the output is for humans. It goes to standard error, so it does not mix with the
     /// results.
     pub(super) fn print_status(&self, text: fmt::Arguments<'_>) {
@@ -48,5 +53,32 @@ impl Session {
     /// Prints a message, or only the bytes of its body if `raw` is set.
     pub(super) fn print(&self, raw: bool, view: &impl Serialize, body: &[u8]) -> io::Result<()> {
         message_json::print(self.connection.output, raw, view, body)
+    }
+}
+
+/// Counts sent messages, so that a terminal shows the first one and the total.
+pub(super) struct SentCount {
+    is_interactive: bool,
+    count: u64,
+}
+
+impl SentCount {
+    pub(super) fn new(session: &Session) -> Self {
+        Self { is_interactive: session.is_interactive(), count: 0 }
+    }
+
+    /// Counts a message, and returns whether to print it.
+    pub(super) fn add(&mut self) -> bool {
+        self.count += 1;
+        !self.is_interactive || self.count == 1
+    }
+}
+
+/// The total matters most when an error ends the command early.
+impl Drop for SentCount {
+    fn drop(&mut self) {
+        if self.is_interactive && self.count > 1 {
+            output::note(format_args!("... {} in all; --output json prints each", units::count(self.count, "message")));
+        }
     }
 }

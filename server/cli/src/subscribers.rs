@@ -6,6 +6,7 @@ use kubemq_api::{Reset, ResetResult, ResetTarget, Subscriber, SubscriberType};
 use serde_json::{Value, json};
 
 use crate::client::Connection;
+use crate::flags::api_time;
 use crate::management::{self, Management, Method, encode};
 use crate::output::{self, CommandOutcome, Failure, units};
 
@@ -39,7 +40,7 @@ enum SubscribersCommand {
     Reset {
         #[command(flatten)]
         offset: Offset,
-        /// The next event to receive: a sequence, a time in RFC 3339, `first`, or `last` to skip all stored events
+        /// The next event to receive: a sequence, a time as for `browse --from`, `first`, or `last` to skip all stored events
         #[arg(long, value_name = "POSITION")]
         to: String,
         /// Only show what would change
@@ -118,7 +119,7 @@ impl Offset {
     }
 
     async fn reset(&self, to: String, is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
-        let to = to.parse().map_or_else(|_| ResetTarget::Named(to), ResetTarget::Sequence);
+        let to = to.parse().map_or_else(|_| ResetTarget::Named(api_time(&to)), ResetTarget::Sequence);
         let (path, preview) = (self.path(), Reset { to, dry_run: true });
         let result: ResetResult = broker.send(Method::PUT, &path, &preview).await?;
         if is_dry_run {

@@ -4,11 +4,14 @@ use std::time::Duration;
 
 use kubemq_broker::{AUDIT_ID, Channel, ChannelId, Documents, Kind};
 use kubemq_node::session::{Gateway, Session};
+use kubemq_schema::spelling;
 
 use crate::error::ManagementError;
 
 /// How long a view waits for a read barrier before it counts as stale.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many channels are compared with a name that may be mistyped.
+const MAX_COMPARED_CHANNELS: usize = 1000;
 
 /// Waits briefly until this node's state has every acknowledged write. Returns whether it does.
 pub async fn catch_up(gateway: &Gateway) -> bool {
@@ -39,5 +42,27 @@ pub(crate) fn channel_id(session: &Session, kind: Kind, name: &str) -> Result<Ch
     if id == Some(AUDIT_ID) {
         session.require_admin()?;
     }
-    id.ok_or_else(|| ManagementError::no_channel(kind, name))
+    id.ok_or_else(|| unknown_channel(session, kind, name))
+}
+
+/// Returns the error for a channel that does not exist. It names one that the caller may see and may have meant.
+pub(crate) fn unknown_channel(session: &Session, kind: Kind, name: &str) -> ManagementError {
+    let state = session.gateway().state();
+    let error = ManagementError::no_channel(kind, name);
+    let suggest =
+        |kind: Kind, name: &str| ManagementError::NotFound(format!("{error}; did you mean {}/{name}?", kind.name()));
+
+    for other in Kind::ALL.into_iter().filter(|other| *other != kind && session.may_see(*other, name)) {
+        if state.read_local(|state| state.channel(other, name).is_some()) {
+            return suggest(other, name);
+        }
+    }
+
+    let names: Vec<String> = state.read_local(|state| {
+        state.channels(kind).take(MAX_COMPARED_CHANNELS).map(|channel| channel.name().to_string()).collect()
+    });
+    match spelling::mistyped(name, names.iter().map(String::as_str).filter(|other| session.may_see(kind, other))) {
+        Some(near) => suggest(kind, near),
+        None => error,
+    }
 }

@@ -7,7 +7,7 @@
 //! assert_eq!(TIMEOUT.parse("2m"), Ok(Value::Number(120)));
 //! ```
 
-use crate::{InvalidValue, Kind, Value};
+use crate::{InvalidValue, Kind, Value, quantities};
 
 /// One setting: a key of the server, a property of a binding, source or target, or a key of a request's metadata.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +24,8 @@ pub struct Field {
     pub required: bool,
     /// Whether its value is masked wherever it is displayed.
     pub secret: bool,
+    /// Whether it names files or directories of the server, so that `~` is the home directory.
+    pub is_path: bool,
     /// The default value; empty if there is none.
     pub default: &'static str,
     /// An example value.
@@ -39,7 +41,20 @@ impl Field {
     #[must_use]
     pub const fn new(name: &'static str, kind: Kind, about: &'static str) -> Self {
         let secret = matches!(kind, Kind::Secret);
-        Self { name, aliases: &[], env: &[], kind, required: false, secret, default: "", example: "", about, since: "" }
+        let is_path = matches!(kind, Kind::File | Kind::Directory);
+        Self {
+            name,
+            aliases: &[],
+            env: &[],
+            kind,
+            required: false,
+            secret,
+            is_path,
+            default: "",
+            example: "",
+            about,
+            since: "",
+        }
     }
 
     /// A string field.
@@ -121,6 +136,13 @@ impl Field {
         self
     }
 
+    /// Marks the field as a path on the server, or a list of them.
+    #[must_use]
+    pub const fn path(mut self) -> Self {
+        self.is_path = true;
+        self
+    }
+
     /// Sets the default value.
     #[must_use]
     pub const fn default(mut self, value: &'static str) -> Self {
@@ -151,6 +173,21 @@ impl Field {
     #[must_use]
     pub fn has_name(&self, name: &str) -> bool {
         self.names().any(|own| own.eq_ignore_ascii_case(name))
+    }
+
+    /// Returns the unit of a duration whose name does not state it.
+    #[must_use]
+    pub fn implicit_unit(&self) -> Option<&'static str> {
+        let Kind::Number { unit, .. } = self.kind else { return None };
+        let is_stated = ends_with(self.name, unit) || ends_with(self.name, "_ms");
+
+        (!is_stated && quantities::time_suffix(unit).is_some()).then_some(unit)
+    }
+
+    /// Returns a warning if neither the name nor the value of a duration states its unit. A copy of the default gets none.
+    #[must_use]
+    pub fn missing_unit(&self, text: &str) -> Option<String> {
+        if text.trim() == self.default { None } else { quantities::missing_unit(text, self.implicit_unit()?) }
     }
 
     /// Parses a value and checks its bounds.

@@ -6,9 +6,11 @@ use std::path::Path;
 
 use crate::Tree;
 
+mod comments;
 mod toml;
 mod yaml;
 
+pub use self::comments::without_json_comments;
 pub(crate) use self::yaml::value as yaml_value;
 
 /// The max size of a configuration file, or of a file that holds one value. A larger file is assumed to be the wrong
@@ -94,6 +96,7 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 ///
 /// The syntax error, with its line.
 pub fn parse(text: &str, path: &Path) -> Result<Tree, String> {
+    let text = without_bom(text);
     let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
     let parse = |text: &str| match extension.to_ascii_lowercase().as_str() {
         "yaml" | "yml" => yaml::document(text),
@@ -151,7 +154,8 @@ mod tests {
         let read = |text: &str| yaml(text).map(|tree| listed(&tree));
         let rows = [
             ("a: 1.10\nb:\n  c: 1e3\n  d: 'x: y'\n", "1 /a=1.10; 3 /b/c=1e3; 4 /b/d=x: y"),
-            ("a: 0x10\nb: 0o17\nc: ~\nd: [1, x, {y: 2}]\n", "1 /a=16; 2 /b=15; 4 /d=1,x,{…}"),
+            ("a: 0x10\nb: 0o17\nc: ~\nd: [1, x, {y: 2}]\n", "1 /a=0x10; 2 /b=0o17; 4 /d=1,x,{…}"),
+            ("a: 123456789012345678901234567890\n", "1 /a=123456789012345678901234567890"),
             ("---\na: &x {b: 1}\nc: *x\n---\n", "2 /a/b=1; 2 /c/b=1"),
             ("# nothing\n", ""),
         ];

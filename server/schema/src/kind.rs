@@ -222,7 +222,7 @@ impl Kind {
 }
 
 fn port(text: &str) -> Result<u64, String> {
-    match text.parse::<i64>() {
+    match quantities::hex_or_octal(text).map_or_else(|| text.parse(), |number| Ok(i128::from(number))) {
         Ok(number) => match u16::try_from(number) {
             Ok(port) => Ok(u64::from(port)),
             Err(_) => Err(format!("port {number} is invalid, it must be 1 to 65535, or 0 for any free port")),

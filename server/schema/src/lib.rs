@@ -6,6 +6,7 @@
 
 mod field;
 pub mod file;
+pub mod home;
 mod kind;
 pub mod quantities;
 pub mod reference;

@@ -81,6 +81,32 @@ pub fn format_size(bytes: u64) -> String {
     bytes.to_string()
 }
 
+/// Returns a warning if a duration other than zero has no unit, and so is read in `unit`.
+#[must_use]
+pub fn missing_unit(text: &str, unit: &str) -> Option<String> {
+    let text = text.trim();
+    let suffix = time_suffix(unit)?;
+    let (number, rest) = Number::read(text)?;
+
+    (rest.is_empty() && number.digits > 0)
+        .then(|| format!("{text} has no unit and is read in {unit}: write {text}{suffix}, or the unit that you mean"))
+}
+
+/// Returns the shortest spelling of a unit of time, such as `m` for `minutes`.
+#[must_use]
+pub fn time_suffix(unit: &str) -> Option<&'static str> {
+    TIME_UNITS.iter().find(|(_, spellings)| spellings.contains(&unit)).map(|(_, spellings)| spellings[0])
+}
+
+/// Parses an integer in YAML's forms `0x1f` and `0o17`.
+pub(crate) fn hex_or_octal(text: &str) -> Option<u64> {
+    match text.split_at_checked(2)? {
+        ("0x", digits) => u64::from_str_radix(digits, 16).ok(),
+        ("0o", digits) => u64::from_str_radix(digits, 8).ok(),
+        _ => None,
+    }
+}
+
 /// Returns whether `text` is a number with a point and no unit or exponent. This is ambiguous, because the point could
 /// be a thousands separator.
 fn has_bare_fraction(text: &str) -> bool {
@@ -132,6 +158,10 @@ impl Number {
     /// Parses the number at the start of `text`, and returns it with the remaining text.
     fn read(text: &str) -> Option<(Self, &str)> {
         let text = text.trim();
+        if let Some(number) = hex_or_octal(text) {
+            return Some((Self { digits: number.into(), power: 0 }, ""));
+        }
+
         let text = text.strip_prefix('+').unwrap_or(text);
         let end = text.find(|letter: char| !(letter.is_ascii_digit() || "._".contains(letter))).unwrap_or(text.len());
         let (written, rest) = text.split_at(end);
@@ -198,6 +228,7 @@ mod tests {
     fn counts_are_whole_numbers_and_accept_time_units() {
         let rows = [
             ("5", "messages", Ok(5)),
+            ("0x10", "messages", Ok(16)),
             ("10_000", "messages", Ok(10_000)),
             ("1.048576e+08", "messages", Ok(104_857_600)),
             ("18446744073709551615", "messages", Ok(u64::MAX)),

@@ -11,9 +11,9 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use crate::{Field, Kind, RepeatedKey, Tree, file};
+use crate::{Field, Kind, RepeatedKey, Tree, file, home};
 
 /// The prefix that turns off all references in a value.
 pub const LITERAL_PREFIX: &str = "literal:";
@@ -84,7 +84,24 @@ impl Resolver {
             _ => None,
         };
 
-        parts.as_ref().unwrap_or(tree).flatten(|_, text| self.text(field, text))
+        let text = parts.as_ref().unwrap_or(tree).flatten(|_, text| self.text(field, text))?;
+        let is_expanded = field.is_path && !tree.text().starts_with(LITERAL_PREFIX);
+        Ok(if is_expanded { self.expand_home(field, &text) } else { text })
+    }
+
+    /// Replaces the leading `~` of a field's path, or of each one in a list.
+    #[must_use]
+    pub fn expand_home(&self, field: &Field, text: &str) -> String {
+        let expand = |path: &str| self.in_home(path).display().to_string();
+
+        if matches!(field.kind, Kind::List) && text.contains('~') {
+            return text.split(',').map(str::trim).map(expand).collect::<Vec<_>>().join(",");
+        }
+        expand(text)
+    }
+
+    fn in_home(&self, path: &str) -> PathBuf {
+        home::expand_to(Path::new(path), self.environment.get("HOME").map(String::as_str))
     }
 
     fn text(&self, field: &Field, text: &str) -> Result<String, ReferenceError> {
@@ -95,7 +112,8 @@ impl Resolver {
             return self.variable(name.trim()).map(str::to_owned);
         }
         if let Some(path) = text.strip_prefix("file:") {
-            let path = self.directory.join(path.trim());
+            let as_written = self.directory.join(path.trim());
+            let path = if as_written.exists() { as_written } else { self.directory.join(self.in_home(path.trim())) };
             self.files_read.borrow_mut().push(path.clone());
             let contents = file::read_value(&path).map_err(|reason| ReferenceError::Unreadable { path, reason })?;
             // Editors and `echo` end a file with a line break, which is never part of a password.

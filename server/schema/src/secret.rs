@@ -1,5 +1,11 @@
 //! Checks on shared secrets that sign tokens or requests (HMAC).
 
+use crate::file::without_bom;
+use crate::quantities;
+
+/// The quotation marks that people and word processors put around the items of a list.
+const QUOTES: [char; 6] = ['"', '\'', '“', '”', '‘', '’'];
+
 /// The min length of a secret, which is the size of the smallest hash (RFC 7518, section 3.2).
 const MIN_SECRET_BYTES: usize = 32;
 
@@ -18,6 +24,69 @@ pub fn warn_if_short(name: &str, secret: &str) -> Option<String> {
 /// not secret, so anyone could sign with it.
 #[must_use]
 pub fn is_key_material(text: &str) -> bool {
-    let json = serde_json::from_str::<serde_json::Value>(crate::file::without_bom(text));
+    let json = serde_json::from_str::<serde_json::Value>(without_bom(text));
     text.contains("-----BEGIN ") || json.is_ok_and(|json| json["keys"].is_array())
+}
+
+/// Returns the forms in which others may hold the same secret, starting with the one that its author meant.
+///
+/// Editors add a byte order mark and a final line break. Versions up to 0.6.0 kept the mark, and converted `0x1f` in
+/// YAML to decimal.
+#[must_use]
+pub fn forms(text: &str) -> Vec<String> {
+    let trimmed = text.trim_end_matches(['\r', '\n']);
+    let mut forms = Vec::new();
+
+    for form in [without_bom(trimmed), without_bom(text), trimmed, text].map(str::to_owned) {
+        if !form.trim().is_empty() && !forms.contains(&form) {
+            forms.push(form);
+        }
+    }
+    forms.extend(quantities::hex_or_octal(text).map(|number| number.to_string()));
+    forms
+}
+
+/// Returns whether a text was meant as a list of secrets, but would be read as one secret. `previous` is the text that
+/// it replaces, or is empty.
+#[must_use]
+pub fn is_mistyped_list(text: &str, previous: &str) -> bool {
+    let as_list = |text: &str| serde_json::from_str::<Vec<String>>(text).ok().filter(|list| !list.is_empty());
+    let text = without_bom(text).trim();
+    if as_list(text).is_some() {
+        return false;
+    }
+
+    let opens = text.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with(QUOTES) || rest.ends_with(']'));
+    let closes = text.strip_suffix(']').is_some_and(|rest| rest.trim_end().ends_with(QUOTES));
+
+    let previous = without_bom(previous).trim();
+    let old_secrets = as_list(previous).unwrap_or_else(|| vec![previous.to_owned()]);
+    let mut words = text.split(|it: char| it.is_whitespace() || ",;[]".contains(it) || QUOTES.contains(&it));
+    let lists_old_secret =
+        words.any(|word| !word.is_empty() && word != text && old_secrets.iter().any(|old| old == word));
+
+    opens || closes || lists_old_secret
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_keeps_its_earlier_forms_and_never_becomes_empty() {
+        assert_eq!(forms("\u{feff}a\n"), ["a", "a\n", "\u{feff}a", "\u{feff}a\n"]);
+        assert_eq!(forms("0x1f"), ["0x1f", "31"]);
+        assert_eq!(forms("\u{feff}"), ["\u{feff}"]);
+    }
+
+    #[test]
+    fn mistyped_lists_are_told_from_secrets() {
+        for text in [r#"["a", "b",]"#, r#"["a" "b""#, r#""a", "b"]"#, "[a, b]", "[]", "new\nold", "new,old", "\"old\""]
+        {
+            assert!(is_mistyped_list(text, "old\n") && is_mistyped_list(text, r#"["old"]"#), "{text}");
+        }
+        for text in [r#"["new", "old"]"#, "old\n", "older", "[x9!,k", "two\nlines"] {
+            assert!(!is_mistyped_list(text, "old"), "{text}");
+        }
+    }
 }

@@ -2,6 +2,8 @@
 
 /// The min similarity for suggesting a known name in place of a misspelled one.
 pub const MIN_SUGGESTION_SIMILARITY: f64 = 0.6;
+/// The min similarity of a name and its mistyped form: one mistake in four characters.
+const MIN_TYPO_SIMILARITY: f64 = 0.75;
 
 /// Returns how similar two names are, ignoring case: from 0 to 1, where 1 means identical.
 #[must_use]
@@ -27,4 +29,14 @@ pub fn did_you_mean<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) ->
 #[must_use]
 pub fn leaf(name: &str) -> &str {
     name.rsplit('.').next().unwrap_or(name)
+}
+
+/// Returns the name that differs from `name` only as by a typing error. It is stricter than [`nearest`], because the
+/// names that users give to their channels often resemble each other.
+pub fn mistyped<'a>(name: &str, names: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    let candidates = names.into_iter().filter(|other| *other != name && other.len().abs_diff(name.len()) <= 2);
+    let near =
+        candidates.map(|other| (similarity(name, other), other)).filter(|(score, _)| *score >= MIN_TYPO_SIMILARITY);
+
+    near.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, other)| other)
 }

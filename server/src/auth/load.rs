@@ -8,14 +8,17 @@ use kubemq_node::policy::access::{Access, Matching, Policy, PolicyError};
 use kubemq_node::status::certificates::CertificateExpiries;
 use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_runtime::Runtime;
+use kubemq_schema::secret;
 use kubemq_wire::auth::{
-    AuthFailures, LoginOptions, Refresh, Security, SecuritySettings, SharedKeys, TokenRules, Verifier, decode_if_base64,
+    AuthFailures, LoginOptions, Refresh, Security, SecuritySettings, SharedKeys, TokenRules, Verifier, decode_json_list,
 };
 use serde_json::{Value, json};
 
 use super::certificates::{ExpiryNames, ServerConfigs, Tls};
 use super::reload::{FILE_POLL_INTERVAL, Reload, WatchedSources, read};
-use super::{Certificates, Options, PolicyOptions, ProviderFiles, SecurityError, Source, TokenOptions};
+use super::{
+    Certificates, Options, PolicyOptions, ProviderFiles, SecurityError, SignatureAlgorithm, Source, TokenOptions,
+};
 
 /// How often keys are refetched from a URL. A token with an unknown key id triggers an immediate fetch.
 const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
@@ -159,7 +162,7 @@ async fn start_policy(
 
 /// Parses the policy that is about to take effect, logs its warnings and reports its checksum.
 fn load_policy(text: &str, matching: Matching, status: &ProtectionStatus) -> Result<Policy, PolicyError> {
-    let text = decode_if_base64(text, &["["]);
+    let text = decode_json_list(text);
     let policy = Policy::parse(&text, matching)?;
     for warning in policy.warnings() {
         tracing::warn!("{warning}");
@@ -209,14 +212,40 @@ async fn start_verifier(
     let Some(reload_interval) = source.poll_interval(Some(KEY_REFRESH_INTERVAL), loaded.is_some()) else {
         return Ok(Verifier { keys, rules, refresh: None });
     };
+
     let shared = keys.clone();
+    let mut in_force = loaded.as_deref().unwrap_or_default().concat();
     let watched = WatchedSources { what, sources: vec![source], loaded, reload_interval, status: status.clone() };
     let reload = Arc::new(Reload::start(runtime, watched, move |texts| {
-        shared.load(texts.first().map_or("", String::as_str), algorithm).map_err(str::to_owned)
+        let text = texts.concat();
+        if text != in_force
+            && let Some(mistake) = key_list_mistake(&text, &in_force, algorithm)
+        {
+            return Err(mistake.to_owned());
+        }
+
+        shared.load(&text, algorithm)?;
+        in_force = text;
+        Ok(())
     }));
     let refresh: Refresh = Box::new(move || {
         let reload = Arc::clone(&reload);
         Box::pin(async move { reload.reload_now().await })
     });
     Ok(Verifier { keys, rules, refresh: Some(refresh) })
+}
+
+/// Returns why a list of token keys would not be read as it was meant. `previous` is the text that it replaces, if any.
+pub(crate) fn key_list_mistake(
+    text: &str,
+    previous: &str,
+    algorithm: Option<SignatureAlgorithm>,
+) -> Option<&'static str> {
+    if algorithm?.uses_shared_secret() {
+        let mistake = r#"it looks like a list of secrets, but is not a JSON list of the form ["NEW", "OLD"]"#;
+        return secret::is_mistyped_list(text, previous).then_some(mistake);
+    }
+
+    let is_cut = text.matches("-----BEGIN ").count() != text.matches("-----END ").count();
+    is_cut.then_some("one of its keys lacks a complete -----BEGIN or -----END line")
 }

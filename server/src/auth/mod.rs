@@ -23,7 +23,7 @@ pub use self::ca::{CaError, CertificateAndKey, CertificateAuthority};
 pub use self::certificates::{CertificateError, Certificates};
 pub(crate) use self::certificates::{ExpiryNames, TlsMaterial};
 pub use self::issue::{Grant, issue};
-pub(crate) use self::load::{check_provider_files, start};
+pub(crate) use self::load::{check_provider_files, key_list_mistake, start};
 pub use self::provider::{Provider, ProviderFiles};
 pub(crate) use self::reload::{FILE_POLL_INTERVAL, Reload, WatchedSources, read};
 pub use self::source::Source;

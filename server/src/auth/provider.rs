@@ -84,7 +84,7 @@ async fn read_token(path: &Path, runtime: &Runtime) -> Result<String, String> {
 
 /// Returns the URL of the key set (`jwks_uri`) from a provider's discovery document.
 pub(super) fn keys_url(url: &str, document: &str) -> Result<String, String> {
-    let document: serde_json::Value = serde_json::from_str(document).unwrap_or_default();
+    let document: serde_json::Value = serde_json::from_str(without_bom(document)).unwrap_or_default();
     let keys = document["jwks_uri"]
         .as_str()
         .ok_or("not an OpenID Connect provider: the discovery document has no jwks_uri")?;

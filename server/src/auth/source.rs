@@ -161,7 +161,7 @@ pub(super) async fn fetch(url: &str, options: &FetchOptions) -> Result<String, S
             return Err(format!("the response is larger than {MAX_SOURCE_BYTES} bytes"));
         }
     }
-    String::from_utf8(bytes).map_err(|_| "the response is not valid UTF-8".to_owned())
+    decode_exactly(bytes).map_err(|_| "the response is not valid UTF-8".to_owned())
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use kubemq_schema::{Entry, Tree, file};
 use serde_json::{Map, Value};
 
 /// Parses a file's text. The extension of `path` tells its format.
-pub(crate) fn parse(text: &str, path: &Path) -> Result<Value, String> {
+fn parse(text: &str, path: &Path) -> Result<Value, String> {
     to_json(&file::parse(text, path)?)
 }
 
@@ -48,7 +48,8 @@ fn as_document(text: &str) -> String {
     text.split_inclusive('\n').map(unmarked).collect()
 }
 
-fn to_json(tree: &Tree) -> Result<Value, String> {
+/// Converts a parsed file to JSON, in which every scalar is a string.
+pub(crate) fn to_json(tree: &Tree) -> Result<Value, String> {
     Ok(match tree {
         Tree::Null => Value::Null,
         Tree::Value(text) => text.as_str().into(),

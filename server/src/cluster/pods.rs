@@ -6,6 +6,7 @@ use std::sync::Arc;
 use kubemq_node::membership::startup::Survey;
 use kubemq_node::membership::{Identity, Topology};
 use kubemq_node::status::certificates::CertificateExpiries;
+use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_runtime::{Runtime, chain};
 use kubemq_storage::fs::RealDisk;
 
@@ -47,7 +48,14 @@ pub(crate) fn missing(plan: &Topology, members: &[String]) -> Option<String> {
 
 /// Asks the running nodes for the members' addresses, and prefers the leader's response. An error says why none did.
 pub(crate) async fn running_members(cluster: &Cluster, data: &Path, runtime: &Runtime) -> Result<Vec<String>, String> {
-    let secret = secret::load(&cluster.protection, &cluster.name, &CertificateExpiries::default(), runtime).await;
+    let secret = secret::load(
+        &cluster.protection,
+        &cluster.name,
+        &CertificateExpiries::default(),
+        &ProtectionStatus::default(),
+        runtime,
+    )
+    .await;
     let secret = secret.map_err(|error| chain(&error).to_string())?;
     let identity = Identity::load(Arc::new(RealDisk), data.to_owned(), runtime).await;
     let identity = identity.map_err(|error| chain(&error).to_string())?;

@@ -78,7 +78,8 @@ pub enum SecretError {
     Keys(String),
 }
 
-/// Loads the configured credentials for a cluster. Keeps `expiries` up to date with the configured certificates.
+/// Loads the configured credentials for a cluster. Keeps `expiries` up to date with the configured certificates, and
+/// reports a failed reload to `status`.
 ///
 /// # Errors
 ///
@@ -87,6 +88,7 @@ pub async fn load(
     protection: &PeerAuth,
     cluster: &str,
     expiries: &CertificateExpiries,
+    status: &ProtectionStatus,
     runtime: &Runtime,
 ) -> Result<Secret, SecretError> {
     let read = async |source: &Source| {
@@ -101,7 +103,9 @@ pub async fn load(
             read(primary).await?
         }
         PeerAuth::Name => format!("the cluster with the name {cluster}"),
-        PeerAuth::Certificates(certificates) => return from_certificates(certificates, expiries, runtime).await,
+        PeerAuth::Certificates(certificates) => {
+            return from_certificates(certificates, expiries, status, runtime).await;
+        }
         PeerAuth::None => return Ok(Secret::none()),
     };
     let cluster = cluster.to_owned();
@@ -113,6 +117,7 @@ pub async fn load(
 async fn from_certificates(
     certificates: &Certificates,
     expiries: &CertificateExpiries,
+    status: &ProtectionStatus,
     runtime: &Runtime,
 ) -> Result<Secret, SecretError> {
     let sources = certificates.sources();
@@ -126,8 +131,7 @@ async fn from_certificates(
         sources,
         loaded: Some(texts),
         reload_interval: FILE_POLL_INTERVAL,
-        // The overview reports this certificate only when it is about to expire.
-        status: ProtectionStatus::default(),
+        status: status.clone(),
     };
     Reload::start(runtime, watched, move |texts| {
         replaced.replace(certificates::peer_tls(texts)?);
@@ -149,7 +153,12 @@ fn shared(text: &str, secondary: &[String], cluster: &str) -> Result<Secret, Sec
     if secondary.iter().any(|text| text.len() < MIN_SECRET_LENGTH) {
         return Err(SecretError::ShortSecondary);
     }
-    let keys = keys(text, secondary, cluster).map_err(|error| SecretError::Keys(error.to_string()))?;
+
+    let configured = secondary.iter().map(String::as_str).chain([text]);
+    let mut accepted: Vec<String> = configured.flat_map(kubemq_schema::secret::forms).collect();
+    accepted.retain(|form| form != text && form.len() >= MIN_SECRET_LENGTH);
+
+    let keys = keys(text, &accepted, cluster).map_err(|error| SecretError::Keys(error.to_string()))?;
     Ok(Secret::new(keys))
 }
 
@@ -288,5 +297,13 @@ mod tests {
             assert!(transfer(&other, &one, Duration::from_millis(300)).await.is_err(), "to the node");
             assert!(transfer(&one, &other, Duration::from_millis(300)).await.is_err(), "from the node");
         }
+    }
+
+    #[tokio::test]
+    async fn a_byte_order_mark_does_not_separate_nodes() {
+        let marked = shared("\u{feff}a secret of many words", &[], "a").unwrap();
+        let plain = shared("a secret of many words", &[], "a").unwrap();
+
+        assert_eq!(transfer(&marked, &plain, Duration::from_secs(60)).await.unwrap(), b"hello");
     }
 }

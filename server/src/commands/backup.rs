@@ -54,6 +54,7 @@ enum BackupCommand {
     /// Save a backup from any running node; this needs admin rights
     Save {
         /// The file to write, `-` for standard output, or a directory for a file named after the time
+        #[arg(value_parser = kubemq_cli::flags::path())]
         path: PathBuf,
         /// After saving to a directory, delete all but the newest N backups in it
         #[arg(long, value_name = "N")]
@@ -63,18 +64,20 @@ enum BackupCommand {
     #[command(args = help::hidden_connection_flags())]
     Verify {
         /// The backup, or `-` for standard input
+        #[arg(value_parser = kubemq_cli::flags::path())]
         file: PathBuf,
     },
     /// Restore a backup into an empty data directory, as the first node of a new cluster
     #[command(args = help::hidden_connection_flags())]
     Restore {
         /// The backup, or `-` for standard input
+        #[arg(value_parser = kubemq_cli::flags::path())]
         file: PathBuf,
         /// The data directory [default: the configured one, ./kubemq-data]
         #[arg(long, value_name = "DIR")]
         data: Option<String>,
         /// Configuration file that sets the data directory, as for `kubemq server`
-        #[arg(long, value_name = "FILE")]
+        #[arg(long, value_name = "FILE", value_parser = kubemq_cli::flags::path())]
         config: Option<PathBuf>,
     },
 }

@@ -58,6 +58,7 @@ enum BindingsCommand {
     /// Create or replace the bindings of a file in the running cluster; write secrets as secret:NAME
     Apply {
         /// Path of the bindings file, or - for standard input
+        #[arg(value_parser = kubemq_cli::flags::path())]
         file: PathBuf,
         /// Only check the bindings and show what would change
         #[arg(long)]
@@ -76,6 +77,7 @@ enum BindingsCommand {
     #[command(visible_alias = "c", args = help::hidden_connection_flags())]
     Check {
         /// Path of the bindings file
+        #[arg(value_parser = kubemq_cli::flags::path())]
         file: PathBuf,
     },
     /// Run one request on a binding's target and print the response; this is no dry run, so a write really writes

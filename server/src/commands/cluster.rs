@@ -75,7 +75,7 @@ enum ClusterCommand {
     #[command(args = help::hidden_client_flags())]
     Dev {
         /// Parent directory of the nodes' data directories
-        #[arg(long, value_name = "DIR", default_value = "./kubemq-cluster")]
+        #[arg(long, value_name = "DIR", default_value = "./kubemq-cluster", value_parser = kubemq_cli::flags::path())]
         data: PathBuf,
         /// gRPC port of the first node; the others use the following ports
         #[arg(long, value_name = "PORT", default_value_t = 50_000)]

@@ -43,7 +43,7 @@ enum ConfigCommand {
     #[command(visible_alias = "c")]
     Check {
         /// Configuration file; defaults to the one that the server would read
-        #[arg(conflicts_with = "config")]
+        #[arg(conflicts_with = "config", value_parser = kubemq_cli::flags::path())]
         file: Option<PathBuf>,
         /// Also ask the running pods of a StatefulSet for their members, and fail if `cluster.size` leaves one out
         #[arg(long)]
@@ -131,8 +131,10 @@ fn print(lines: &[crate::config::Line], warnings: &[String], format: Format) -> 
     match format {
         Format::Json => output::json(&lines)?,
         Format::Table => {
-            let rows: Vec<_> =
-                lines.iter().map(|line| vec![line.key.to_owned(), line.value.clone(), line.origin.clone()]).collect();
+            let rows: Vec<_> = lines
+                .iter()
+                .map(|line| vec![line.key.to_owned(), line.value_with_unit(), line.origin.clone()])
+                .collect();
             output::table(&["KEY", "VALUE", "ORIGIN"], &rows)?;
         }
     }

@@ -15,7 +15,7 @@ use super::Cli;
   kubemq man --directory /usr/local/share/man/man1")]
 pub struct Man {
     /// Write one page per command to this directory instead
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_parser = kubemq_cli::flags::path())]
     directory: Option<PathBuf>,
 }
 

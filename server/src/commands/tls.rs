@@ -51,7 +51,7 @@ same run, it requires client certificates.
 Exit codes: 0 success, 1 the files could not be created, 2 usage error.")]
 struct CreateCertificates {
     /// Output directory
-    #[arg(long, value_name = "DIR", default_value = "tls")]
+    #[arg(long, value_name = "DIR", default_value = "tls", value_parser = kubemq_cli::flags::path())]
     directory: PathBuf,
     /// Host name or IP address of the server, in addition to this machine's own
     #[arg(long, value_name = "HOST")]

@@ -47,7 +47,7 @@ struct CreateToken {
     #[arg(long, alias = "life", value_name = "TIME", default_value = "30d")]
     ttl: String,
     /// File with the secret or private key to sign with
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = kubemq_cli::flags::path())]
     key_file: Option<PathBuf>,
     /// Signature algorithm, such as HS256 or ES256
     #[arg(long, value_name = "TYPE")]
@@ -79,6 +79,7 @@ impl CreateToken {
             return Err(Failure::Usage("the client name must not be empty".to_owned()));
         }
         let ttl_seconds = quantities::integer(&self.ttl, "seconds").map_err(Failure::Usage)?;
+        kubemq_cli::flags::warn_if_no_unit(&self.ttl);
         let config = self.settings.load().map_err(|invalid| {
             flags::print_errors(&invalid);
             Failure::Failed("the configuration is invalid".to_owned())

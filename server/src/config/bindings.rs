@@ -11,13 +11,13 @@ use kubemq_connectors::Binding;
 use kubemq_connectors::config;
 use kubemq_drivers::REGISTRY;
 use kubemq_node::session::Gateway;
-use kubemq_schema::{Resolver, Tree, file};
+use kubemq_schema::{Entry, Resolver, Tree, file};
 
 use super::key::Key;
-use super::load::{Origin, Problem, is_top_level_name};
+use super::load::{Origin, Problem, is_top_level_name, sets_protection};
 use super::reload::{Reloader, published_error};
 use super::watched::WatchedFiles;
-use super::{Config, InvalidConfig, keys};
+use super::{Config, InvalidConfig, keys, legacy};
 
 /// The bindings and their sources. Debug output shows only their number, because the environment contains secrets.
 #[derive(Clone, Default)]
@@ -30,6 +30,10 @@ pub struct Bindings {
     pub warnings: Vec<String>,
     /// The directory with the secrets of the bindings from the API.
     pub secrets_directory: Option<PathBuf>,
+    /// Those of the warnings that are about the server's security settings.
+    ignored_protections: Vec<String>,
+    /// The canonical path of the server's configuration file, whose other sections are read elsewhere.
+    main_file: Option<PathBuf>,
     /// The files that define them.
     files: Vec<PathBuf>,
     /// Bindings defined in a variable rather than in a file.
@@ -61,9 +65,11 @@ impl Bindings {
         let locate = |path: &str| if Path::new(path).exists() { path.into() } else { directory.join(path) };
         let extra_files = extra_files.split(',').map(str::trim).filter(|path| !path.is_empty()).map(locate);
         let secrets_directory = (!secrets.is_empty()).then(|| locate(&secrets));
+        let main_file = main.as_ref().and_then(|path| path.canonicalize().ok());
         let files = main.filter(|_| is_in_file).into_iter().chain(extra_files).collect();
 
-        let sources = Self { files, inline, secrets_directory, environment: environment.clone(), ..Self::default() };
+        let sources =
+            Self { main_file, files, inline, secrets_directory, environment: environment.clone(), ..Self::default() };
         if config.skips_invalid_bindings { Ok(sources.load_valid()) } else { sources.load() }
     }
 
@@ -91,10 +97,19 @@ impl Bindings {
         }
         let error = published_error(&self.problems);
 
+        let status = gateway.status().protections().clone();
+        status.set_ignored(keys::BINDINGS.name, &self.ignored_protections);
+
         let load = move |files: &mut WatchedFiles| {
-            let new = self.load()?;
-            new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            let new = self.load_valid();
+            // Also after an error, which may be about a secret's file that does not exist yet.
             *files = new.watched;
+            if !new.problems.is_empty() {
+                return Err(InvalidConfig { problems: new.problems });
+            }
+
+            new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+            status.set_ignored(keys::BINDINGS.name, &new.ignored_protections);
             Ok(new.all)
         };
         Reloader { name: keys::BINDINGS.name, items, files, error, load }.start(gateway, apply);
@@ -108,7 +123,13 @@ impl Bindings {
 
     /// Reads the bindings that are valid, and notes the problems of the others.
     fn load_valid(&self) -> Self {
-        let mut new = Self { all: Vec::new(), warnings: Vec::new(), watched: WatchedFiles::default(), ..self.clone() };
+        let mut new = Self {
+            all: Vec::new(),
+            warnings: Vec::new(),
+            ignored_protections: Vec::new(),
+            watched: WatchedFiles::default(),
+            ..self.clone()
+        };
         let mut problems = Vec::new();
         let texts = self.files.iter().map(|path| {
             let tree = file::read(path).and_then(|text| file::parse(&text, path));
@@ -129,6 +150,7 @@ impl Bindings {
                 }
             };
 
+            new.warn_of_server_settings(&location, &tree);
             let read = config::read_file(&tree, &REGISTRY, &resolver, is_top_level_name).unwrap_or_else(|errors| {
                 problems.extend(errors.into_iter().map(problem));
                 config::File { bindings: valid_bindings(&tree, &resolver), warnings: Vec::new() }
@@ -146,6 +168,27 @@ impl Bindings {
         }
 
         Self { problems, ..new }
+    }
+
+    /// Warns of the sections of a bindings file that belong in the server's configuration file.
+    fn warn_of_server_settings(&mut self, file: &str, contents: &Tree) {
+        if self.main_file.is_some() && Path::new(file).canonicalize().ok() == self.main_file {
+            return;
+        }
+
+        for Entry { name, line, tree } in contents.entries() {
+            if name.eq_ignore_ascii_case(keys::BINDINGS.name) || !is_top_level_name(name) {
+                continue;
+            }
+
+            let advice =
+                if legacy::is_known(name) { "" } else { "; it counts only in the server's configuration file" };
+            let warning = format!("{file}: `{name}` (line {line}) has no effect in a bindings file{advice}");
+            if sets_protection(name, tree) {
+                self.ignored_protections.push(warning.clone());
+            }
+            self.warnings.push(warning);
+        }
     }
 }
 

@@ -20,7 +20,8 @@ use super::key::{self, Key, Kind, Value};
 use super::list::FileList;
 use super::load::{Origin, Problem, RawConfig};
 use super::{
-    Api, Config, Grpc, InvalidConfig, Memory, RestListener, Setting, cluster, keys, memory, retention, security,
+    Api, Config, Grpc, InvalidConfig, Memory, RestListener, Setting, cluster, keys, memory, mistakes, retention,
+    security,
 };
 use crate::auth;
 
@@ -29,13 +30,18 @@ const STRICT_MAX_SECONDS: u64 = 12 * 3600;
 
 /// Validates the raw values and builds the configuration. The machine's host name is the default node name.
 pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u64>) -> Result<Config, InvalidConfig> {
-    let RawConfig { values, mut warnings, mut problems, file, resolver } = raw;
+    let RawConfig { values, mut warnings, mut problems, mut ignored_protections, file, resolver } = raw;
     let mut settings = Vec::new();
     for key in keys::all() {
         let is_unset = |tree: &Tree| key::is_unset_when_empty(key) && tree.text().trim().is_empty();
         let given = values.get(key.name).filter(|given| !is_unset(&given.tree));
         let origin = given.map_or(Origin::Default, |given| given.origin.clone());
         let value = match given {
+            Some(given) if mistakes::is_path(key) => {
+                let kind = if key.name == keys::BINDING_FILES.name { Kind::List } else { key.kind };
+                let paths = resolver.expand_home(&Key { kind, ..*key }, given.tree.text().trim());
+                key::read(key, &Tree::Value(paths), &resolver)
+            }
             Some(given) => key::read(key, &given.tree, &resolver),
             None if key.name == keys::HOST.name => Ok(Value::Text(host_name.to_owned())),
             None if key.default.is_empty() && matches!(key.kind, Kind::Text | Kind::Directory) => {
@@ -50,6 +56,9 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
                         "`{}` ({origin}) is used as written: variables are expanded only in secrets and URLs",
                         key.name
                     ));
+                }
+                if let Some(warning) = given.and_then(|given| mistakes::of_value(key, &given.tree.text(), &value)) {
+                    warnings.push(format!("`{}` ({origin}): {warning}", key.name));
                 }
                 let written = given.filter(|_| key::takes_references(key)).map(|it| it.tree.text().trim().to_owned());
                 let reference =
@@ -73,7 +82,10 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
     if !problems.is_empty() {
         return Err(InvalidConfig { problems });
     }
-    Ok(Config { security, cluster, kafka, ..checked.config(warnings, file) })
+
+    warnings.extend(mistakes::unused_keys(&checked));
+    ignored_protections.extend(security::never_enabled(&checked));
+    Ok(Config { security, cluster, kafka, ignored_protections, ..checked.config(warnings, file) })
 }
 
 /// Values that have been validated against their keys.
@@ -169,6 +181,7 @@ impl Checked {
             shutdown_delay: Duration::from_secs(self.number(&keys::SHUTDOWN_DELAY)),
             grace: Duration::from_secs(self.number(&keys::GRACE)),
             warnings,
+            ignored_protections: Vec::new(),
             file,
             settings: self.settings,
         }
@@ -263,6 +276,11 @@ impl Checked {
 
     pub(super) fn text(&self, key: &Key) -> String {
         self.value(key).map(ToString::to_string).unwrap_or_default()
+    }
+
+    /// Returns whether a key was given a value other than its default.
+    pub(super) fn is_changed(&self, key: &Key) -> bool {
+        !self.text(key).is_empty() && self.value(key) != key.parse(key.default).ok().as_ref()
     }
 
     pub(super) fn is_on(&self, key: &Key) -> bool {
@@ -417,7 +435,10 @@ mod tests {
         let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/samples/kubemq-2.4.yaml");
         let config = Config::load(&Sources { file: Some(file), ..Sources::default() }).unwrap();
         assert_eq!(config.rest.options.body_limit, 104_857_600);
-        assert!(config.warnings.iter().all(|warning| warning.contains("has no effect in this version")));
+
+        let others: Vec<_> =
+            config.warnings.iter().filter(|it| !it.contains("has no effect in this version")).collect();
+        assert!(matches!(others[..], [only] if only.contains("1440 has no unit")), "{others:?}");
     }
 
     #[test]

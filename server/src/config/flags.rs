@@ -11,7 +11,7 @@ use crate::config::{self, Config, InvalidConfig, Sources, keys};
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct Settings {
     /// Configuration file (.yaml, .yml or .toml); defaults to the variable CONFIG, then ./config.yaml
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", value_parser = kubemq_cli::flags::path())]
     config: Option<PathBuf>,
     /// Data directory [default: ./kubemq-data]
     #[arg(long, value_name = "DIR")]

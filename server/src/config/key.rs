@@ -1,7 +1,7 @@
 //! What the server's keys add to the [schema](kubemq_schema): units, and how a value is read from its source. The keys
 //! themselves are in [`super::keys`].
 
-use kubemq_schema::{Resolver, Tree};
+use kubemq_schema::{Resolver, Tree, file};
 
 pub(super) use kubemq_schema::Value;
 pub use kubemq_schema::{Field as Key, Kind};
@@ -38,6 +38,9 @@ pub(super) fn read(key: &Key, tree: &Tree, resolver: &Resolver) -> Result<Value,
         return Value::sections(tree).map_err(|invalid| invalid.message);
     }
     let mut text = tree.text().trim().to_owned();
+    if !key.secret {
+        text = file::without_bom(&text).to_owned();
+    }
     if takes_references(key) && !text.is_empty() {
         text = resolver.resolve(&key.secret(), &Tree::Value(text)).map_err(|error| error.to_string())?;
         // An empty secret counts as not set, which would turn its protection off.

@@ -5,14 +5,14 @@
 //! ignored with a warning: a `config.yaml` or a `CONFIG` variable without any of our keys, and Kubernetes service
 //! addresses.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_schema::spelling::{self, similarity};
-use kubemq_schema::{Entry, Resolver, Tree, file};
+use kubemq_schema::{Entry, Resolver, Tree, file, home};
 
 use super::key::{Key, Kind};
 use super::{environment, keys, legacy, near_miss, temporary};
@@ -95,6 +95,8 @@ pub(super) struct RawConfig {
     /// Indexed by key name.
     pub(super) values: BTreeMap<&'static str, RawValue>,
     pub(super) warnings: Vec<String>,
+    /// Those of the warnings that are about security settings.
+    pub(super) ignored_protections: Vec<String>,
     pub(super) problems: Vec<Problem>,
     /// The file that was read.
     pub(super) file: Option<String>,
@@ -113,6 +115,7 @@ pub(super) fn load(sources: &Sources) -> RawConfig {
     match find_file(sources, &environment, &mut raw.warnings) {
         Ok(Some((name, tree))) => {
             raw.add_file(&name, &tree);
+            raw.warn_of_shadowed_files(sources, &name);
             raw.file = Some(name);
         }
         Ok(None) => {}
@@ -157,7 +160,15 @@ impl RawConfig {
                         let wanted = if matches!(key.kind, Kind::Sections) { "a list" } else { "one value" };
                         self.problem(name, &path, format!("must be {wanted}, not a section (line {line})"));
                     }
-                    Some(FileValue { tree, line, .. }) => {
+                    Some(FileValue { path, tree, line }) => {
+                        if let Some(RawValue { tree: other, line: Some(other_line), .. }) = self.values.get(key.name)
+                            && *other != tree
+                        {
+                            self.warnings.push(format!(
+                                "line {other_line} of {name} has no effect, because `{path}` in line {line} is the same setting"
+                            ));
+                        }
+
                         let origin = Origin::File(name.to_owned());
                         self.values.insert(key.name, RawValue { tree, origin, line: Some(line) });
                     }
@@ -169,7 +180,7 @@ impl RawConfig {
             if let Some(meant) = near_miss::unprotected(&path, &tree.text()) {
                 self.problem(name, &path, format!("there is no such key, did you mean `{meant}`? (line {line})"));
             } else if legacy::is_known(&path) {
-                self.warn_no_effect(&path, name);
+                self.warn_of_unused_key(&path, &tree, name);
             } else {
                 self.problem(name, &path, format!("{} (line {line})", unknown_key_message(&path)));
             }
@@ -185,12 +196,48 @@ impl RawConfig {
             }
         }
         for name in legacy::ENVIRONMENT.iter().filter(|name| given(name).is_some()) {
-            self.warn_no_effect(name, "the environment");
+            self.warnings.push(format!("`{name}` in the environment has no effect in this version"));
         }
     }
 
-    fn warn_no_effect(&mut self, key: &str, location: &str) {
-        self.warnings.push(format!("`{key}` in {location} has no effect in this version"));
+    /// Warns of an unknown key in one of KubeMQ's sections. It may be one of ours, misspelled or indented too far.
+    fn warn_of_unused_key(&mut self, path: &str, tree: &Tree, file: &str) {
+        let unindented = path.match_indices('.').map(|(dot, _)| &path[dot + 1..]).find(|rest| is_key(rest));
+        let is_near = |name: &&str| {
+            head(name) == head(path) && spelling::mistyped(spelling::leaf(path), [spelling::leaf(name)]).is_some()
+        };
+        let meant = unindented.or_else(|| keys::all().map(|key| key.name).find(is_near));
+
+        let hint =
+            meant.map(|name| format!("; if you mean `{name}`, correct its name or indentation")).unwrap_or_default();
+        let warning = format!("`{path}` in {file} has no effect in this version{hint}");
+        if sets_protection(path, tree) {
+            self.ignored_protections.push(warning.clone());
+        }
+        self.warnings.push(warning);
+    }
+
+    /// Warns of the files in the default locations that are not read, because the search has found `used` first.
+    fn warn_of_shadowed_files(&mut self, sources: &Sources, used: &str) {
+        let mut candidates = default_files(sources).skip_while(|path| path != Path::new(used));
+        let Some(first) = candidates.next() else { return };
+        if sources.file.is_some() {
+            return;
+        }
+
+        let mut seen = BTreeSet::from([first.canonicalize().ok()]);
+        for path in candidates.filter(|path| seen.insert(path.canonicalize().ok())) {
+            let Ok(Some(tree)) = file::read(&path).and_then(|text| parse_ours(&text, &path)) else { continue };
+
+            let warning = format!(
+                "{} is not used as the configuration, because {used} is found first: merge them, or choose one with --config",
+                path.display()
+            );
+            if sets_protection("", &tree) {
+                self.ignored_protections.push(warning.clone());
+            }
+            self.warnings.push(warning);
+        }
     }
 
     fn problem(&mut self, location: &str, key: &str, text: String) {
@@ -252,6 +299,21 @@ pub(super) fn is_top_level_name(name: &str) -> bool {
     known.any(|known| head(known).eq_ignore_ascii_case(section))
 }
 
+/// Returns whether the value or section at a dotted path asks for authentication, a policy or TLS.
+pub(super) fn sets_protection(path: &str, tree: &Tree) -> bool {
+    if let Tree::Section(entries) = tree {
+        return entries.iter().any(|entry| sets_protection(&format!("{path}.{}", entry.name), &entry.tree));
+    }
+
+    let is_protection = |part: &str| matches!(part, "authentication" | "authorization" | "security");
+    path.to_ascii_lowercase().split('.').any(is_protection) && !matches!(tree.text().as_str(), "" | "false" | "0")
+}
+
+/// Returns the files that exist in the default locations, in the order in which they are tried.
+fn default_files(sources: &Sources) -> impl Iterator<Item = PathBuf> {
+    sources.directories.iter().flat_map(|dir| DEFAULT_FILES.map(|name| dir.join(name))).filter(|path| path.is_file())
+}
+
 /// Returns the first part of a dotted path.
 fn head(path: &str) -> &str {
     path.split('.').next().unwrap_or_default()
@@ -286,14 +348,13 @@ fn find_file(
         let tree = file::read(path).and_then(|text| file::parse(&text, path));
         return tree.map(|tree| Some((location.clone(), tree))).map_err(|text| Problem { location, text });
     }
-    let files = sources.directories.iter().flat_map(|dir| DEFAULT_FILES.map(|name| dir.join(name)));
-    let files = files.filter(|path| path.is_file()).map(|path| (path.display().to_string(), path, None));
+    let files = default_files(sources).map(|path| (path.display().to_string(), path, None));
     let variable =
         environment.get(CONFIG_VARIABLE).map(|text| text.trim()).filter(|text| !text.is_empty()).map(|config| {
-            let path = PathBuf::from(config);
+            let path = home::expand(config);
             // A missing file is an error: its volume may not be mounted, and the data may be on the same volume.
             match decode_base64(config) {
-                None if path.is_file() || is_named_like_ours(&path) => (config.to_owned(), path, None),
+                None if path.is_file() || is_named_like_ours(&path) => (path.display().to_string(), path, None),
                 text => (
                     format!("the variable {CONFIG_VARIABLE}"),
                     PathBuf::new(),
@@ -358,7 +419,7 @@ fn decode_base64(config: &str) -> Option<String> {
         return None;
     }
     let joined: String = config.split_whitespace().collect();
-    let text = String::from_utf8(STANDARD.decode(joined).ok()?).ok()?;
+    let text = file::decode_exactly(STANDARD.decode(joined).ok()?).ok()?;
     // A short path may happen to be valid base64, but then it decodes to control characters.
     text.chars().all(|letter| !letter.is_control() || letter.is_whitespace()).then_some(text)
 }

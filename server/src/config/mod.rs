@@ -46,6 +46,7 @@ pub mod list;
 mod load;
 mod log_level;
 pub(crate) mod memory;
+mod mistakes;
 mod near_miss;
 pub(crate) mod reload;
 pub(crate) mod retention;
@@ -133,6 +134,8 @@ pub struct Config {
     pub grace: Duration,
     /// Warnings about settings that have no effect, or that protect less than they seem to.
     pub warnings: Vec<String>,
+    /// Those of the warnings that are about ignored security settings, except in bindings files.
+    pub ignored_protections: Vec<String>,
     /// The file that was read.
     pub file: Option<String>,
     settings: Vec<Setting>,
@@ -246,6 +249,7 @@ impl Config {
         config.is_temporary = sources.temporary_dir.is_some();
         config.rules = rules?;
         config.warnings.extend(self::rules::warnings(&config.rules.items));
+        config.warnings.extend(config.rules.items.iter().filter_map(|rule| mistakes::of_pattern(rule.pattern())));
         config.schedules = schedules?;
         config.warnings.extend(config.schedules.items.iter().filter_map(schedules::warning));
         config.bindings = Bindings::read(&config, &sources.environment)?;

@@ -31,9 +31,10 @@ impl ListItem for Schedule {
             message: message(section.object("message")?.unwrap_or_default())?,
             paused: match section.text("paused")? {
                 None => false,
-                Some(text) => {
-                    text.to_lowercase().parse().map_err(|_| section.problem("paused", "must be true or false"))?
-                }
+                Some(text) => match Key::flag("paused", "").parse(&text) {
+                    Ok(value) => value.to_string() == "true",
+                    Err(_) => return Err(section.problem("paused", "must be true or false")),
+                },
             },
         };
         Self::new(&name, spec).map_err(|ScheduleError { key, problem }| (key.to_owned(), problem))

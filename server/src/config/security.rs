@@ -19,6 +19,10 @@ use crate::auth::{Certificates, LoginOptions, Options, PolicyOptions, Source};
 
 const ENCODING_ADVICE: &str = "in a user name or password, write `/` as %2F, `?` as %3F and `#` as %23";
 
+/// The switches of protections, and what follows if one is off.
+static SWITCHES: [(&Key, &str); 2] =
+    [(&keys::TOKENS, "no token is required"), (&keys::POLICY, "the policy is not applied")];
+
 /// Returns the security settings. Errors are appended to the list of problems.
 pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options {
     let mut reject = |key: &Key, text: String| problems.push(Problem { location: format!("`{}`", key.name), text });
@@ -83,25 +87,8 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
 /// Returns warnings about protections that are configured but not enabled, a weak token secret, and values that are
 /// probably not read as they were meant.
 pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
-    let tokens = [
-        &keys::TOKEN_KEY,
-        &keys::TOKEN_KEY_FILE,
-        &keys::TOKEN_KEY_URL,
-        &keys::PROVIDER,
-        &keys::LOCAL_KEY,
-        &keys::LOCAL_KEY_FILE,
-    ];
-    let policy = [&keys::POLICY_DATA, &keys::POLICY_FILE, &keys::POLICY_URL];
-    let protections = [
-        (&keys::TOKENS, &tokens[..], "no token is required"),
-        (&keys::POLICY, &policy[..], "the policy is not applied"),
-    ];
-    let mut warnings = Vec::new();
-    for (switch, parts, effect) in protections.into_iter().filter(|(switch, ..)| !checked.is_on(switch)) {
-        for part in parts.iter().filter(|part| !checked.text(part).is_empty()) {
-            warnings.push(format!("`{}` is set, but {effect}: set `{}: true`", part.name, switch.name));
-        }
-    }
+    let mut warnings: Vec<String> =
+        SWITCHES.iter().flat_map(|(switch, effect)| disabled(checked, switch, effect)).collect();
     warnings.extend(tokens::warnings(checked, options));
     for key in [&keys::TOKEN_KEY_URL, &keys::POLICY_URL] {
         let url = reqwest::Url::parse(&checked.text(key));
@@ -117,6 +104,23 @@ pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
     warnings.extend(origins.iter().filter_map(|origin| browser::origin_warning(keys::CORS_ORIGINS.name, origin)));
     warnings.extend(options.hosts.iter().filter_map(|host| browser::host_warning(keys::API_HOSTS.name, host)));
     warnings
+}
+
+/// Returns a warning for each protection that is configured, but was neither turned on nor explicitly off.
+pub(super) fn never_enabled(checked: &Checked) -> Vec<String> {
+    let unset = SWITCHES.iter().filter(|(switch, _)| checked.origin(switch) == Some(&Origin::Default));
+    unset.filter_map(|(switch, effect)| disabled(checked, switch, effect).into_iter().next()).collect()
+}
+
+/// Returns a warning for each key that is set in the section of a switch that is off.
+fn disabled(checked: &Checked, switch: &Key, effect: &str) -> Vec<String> {
+    if checked.is_on(switch) {
+        return Vec::new();
+    }
+
+    let section = switch.name.trim_end_matches("enable");
+    let given = keys::all().filter(|key| key.name.starts_with(section) && checked.is_changed(key));
+    given.map(|key| format!("`{}` is set, but {effect}: set `{}: true`", key.name, switch.name)).collect()
 }
 
 /// Returns whether one of the keys has an invalid value. That is already an error, so it is not also called missing.

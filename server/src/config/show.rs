@@ -1,7 +1,7 @@
 //! Displays the configuration: the effective values, and an example file with every key.
 
 use kubemq_schema::AUTO;
-use kubemq_schema::quantities::format_size;
+use kubemq_schema::quantities::{format_size, time_suffix};
 
 use super::key::{Key, Kind};
 use super::keys;
@@ -18,16 +18,32 @@ pub struct Line {
     pub key: &'static str,
     /// The value, with secrets masked.
     pub value: String,
+    /// The unit of a duration whose key does not name it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unit: Option<&'static str>,
     /// Where the value came from.
     pub origin: String,
 }
 
 impl Line {
+    /// Returns the value with the suffix of its unit.
+    #[must_use]
+    pub fn value_with_unit(&self) -> String {
+        with_unit(&self.value, self.unit)
+    }
+
     /// Returns the value as a JSON number or boolean if it is one, and otherwise as text.
     #[must_use]
     pub fn typed_value(&self) -> serde_json::Value {
         let parsed = serde_json::from_str::<serde_json::Value>(&self.value).ok();
         parsed.filter(|value| value.is_u64() || value.is_boolean()).unwrap_or_else(|| self.value.as_str().into())
+    }
+}
+
+fn with_unit(value: &str, unit: Option<&str>) -> String {
+    match unit.and_then(time_suffix) {
+        Some(suffix) if matches!(value.parse::<u64>(), Ok(1..)) => format!("{value}{suffix}"),
+        _ => value.to_owned(),
     }
 }
 
@@ -37,6 +53,7 @@ pub fn listing(config: &Config) -> Vec<Line> {
     let line = |setting: &super::Setting| Line {
         key: setting.key.name,
         value: display_value(setting.key, &setting.value),
+        unit: setting.key.implicit_unit(),
         origin: setting.origin.to_string(),
     };
     config.settings.iter().map(line).collect()
@@ -91,7 +108,7 @@ pub fn example() -> String {
             for line in wrap(&about, 110) {
                 text.push_str(&format!("{indent}# {line}\n"));
             }
-            match key.default {
+            match with_unit(key.default, key.implicit_unit()).as_str() {
                 "" => text.push_str(&format!("{indent}# {leaf}:\n")),
                 default if is_commented_out(key) => text.push_str(&format!("{indent}# {leaf}: {default}\n")),
                 // Quote it, because YAML reads a value that ends in a colon as a key.

@@ -53,7 +53,7 @@ pub struct Doctor {
     #[arg(long, value_name = "DIR", global = true)]
     data: Option<String>,
     /// Configuration file that sets the data directory, as for `kubemq server`
-    #[arg(long, value_name = "FILE", global = true)]
+    #[arg(long, value_name = "FILE", global = true, value_parser = kubemq_cli::flags::path())]
     config: Option<PathBuf>,
     /// Check the files, fail if there are none, and do not measure the disk
     #[arg(long)]

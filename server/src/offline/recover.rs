@@ -8,6 +8,7 @@ use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_management::backup::{self, Directory, Survivor};
 use kubemq_node::membership::{Discovery as _, Identity, Topology};
 use kubemq_node::status::certificates::CertificateExpiries;
+use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_runtime::Runtime;
 use kubemq_wire::peers::{Sockets, versions};
 
@@ -111,9 +112,15 @@ async fn check_peers(config: &Config, directory: &Directory, survivor: &Survivor
     let addresses: BTreeSet<String> =
         stored.chain(cluster.plan.others().map(|(_, at)| at)).map(str::to_owned).collect();
     crate::auth::crypto_provider().install_default().ok();
-    let secret = secret::load(&cluster.protection, &cluster.name, &CertificateExpiries::default(), runtime)
-        .await
-        .map_err(failure)?;
+    let secret = secret::load(
+        &cluster.protection,
+        &cluster.name,
+        &CertificateExpiries::default(),
+        &ProtectionStatus::default(),
+        runtime,
+    )
+    .await
+    .map_err(failure)?;
     let identity = Identity::load(Arc::clone(disk), data.clone(), runtime).await.map_err(failure)?;
     let sockets = cluster.into_sockets(identity, secret, runtime);
     let objections = join_all(addresses.iter().map(|address| objection(&sockets, address, survivor))).await;

@@ -66,7 +66,8 @@ pub(super) async fn start(
     let protocol = cluster.version;
     let has_id = identity.cluster_id().is_some();
     let credentials = super::old_secret::credentials(&cluster, has_id, &*environment.disk, &environment.data).await;
-    let secret = secret::load(&credentials, &cluster.name, &environment.certificates, runtime).await?;
+    let secret =
+        secret::load(&credentials, &cluster.name, &environment.certificates, &options.protections, runtime).await?;
     let sockets = Arc::new(cluster.into_sockets(identity.clone(), secret, runtime));
     environment.startup.set_transport(Arc::clone(&sockets), topology.clone());
     // Keep the old marker until the node has recovered, so that the next start detects the loss too.

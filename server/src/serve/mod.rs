@@ -73,6 +73,7 @@ pub async fn run(
     install_crypto_provider();
     let environment = NodeEnvironment::new(&config, runtime.clone());
     let security = auth::start(&config.security, &environment.certificates, &runtime).await?;
+    security.status().set_ignored("configuration", &config.ignored_protections);
     let routing = routing::start(config.routing.as_ref(), security.status(), &runtime).await?;
     let listeners = Listeners::bind(&config)?;
     let cluster = config.cluster.take();

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use kubemq_node::status::certificates::CertificateExpiries;
+use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_runtime::{Runtime, chain};
 
 use super::{routing, warnings};
@@ -37,7 +38,8 @@ pub async fn preflight(config: &Config, runtime: &Runtime) -> Preflight {
     }
 
     if let Some(cluster) = &config.cluster {
-        let loaded = secret::load(&cluster.protection, &cluster.name, &expiries, runtime).await;
+        let loaded =
+            secret::load(&cluster.protection, &cluster.name, &expiries, &ProtectionStatus::default(), runtime).await;
         found.problems.extend(loaded.err().map(|error| chain(&error).to_string()));
         if cluster.protection == PeerAuth::Name {
             found.warnings.push(warnings::UNPROTECTED_PEERS.to_owned());

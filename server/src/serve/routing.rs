@@ -3,7 +3,7 @@
 use kubemq_node::policy::routing::{RouteTable, Routing, TableError};
 use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_runtime::Runtime;
-use kubemq_wire::auth::decode_if_base64;
+use kubemq_wire::auth::decode_json_list;
 
 use crate::auth::{Reload, Source, WatchedSources};
 use crate::config::RoutingOptions;
@@ -58,7 +58,7 @@ pub(super) async fn check(source: &Source, runtime: &Runtime) -> Result<Vec<Stri
 }
 
 fn parse(text: &str) -> Result<RouteTable, TableError> {
-    let table = RouteTable::parse(&decode_if_base64(text, &["["]))?;
+    let table = RouteTable::parse(&decode_json_list(text))?;
     for warning in table.warnings() {
         tracing::warn!("{warning}");
     }

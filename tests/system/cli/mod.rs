@@ -12,4 +12,5 @@ mod pubsub;
 mod queues;
 mod slow_upload;
 mod tutorial;
+mod typed_input;
 mod with_token;

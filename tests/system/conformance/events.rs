@@ -297,7 +297,10 @@ async fn e_22_a_subscriber_has_a_client_id() {
 async fn e_23_a_subscriber_has_a_channel() {
     let (_server, client) = connected().await;
     let long = "x".repeat(40_000);
-    let rows = [("", 102), (MANAGEMENT_CHANNEL, 102), ("a.", 119), ("a b", 108), ("a\tb", 108), (long.as_str(), 108)];
+    let too_long = format!("{}; this name is too long: the limit is 32768 bytes", error_message(108));
+    assert_subscription_rejected(&client, subscribe(SubscribeType::Events, &long, ""), &too_long).await;
+
+    let rows = [("", 102), (MANAGEMENT_CHANNEL, 102), ("a.", 119), ("a b", 108), ("a\tb", 108)];
     for (channel, number) in rows {
         assert_subscription_rejected(&client, subscribe(SubscribeType::Events, channel, ""), error_message(number))
             .await;

@@ -445,7 +445,11 @@ async fn the_length_of_a_name_is_bounded() {
     let longest = "n".repeat(256);
     client.fill(&longest, ["body"]).await;
     assert_eq!(bodies(&client.take(&longest, 1).await), ["body"]);
-    assert_rejected(&client, message(&"n".repeat(257), "body"), error_message(120)).await;
+
+    let too_long = format!("{}; this name is too long: the limit is 256 bytes", error_message(120));
+    assert_rejected(&client, message(&"n".repeat(257), "body"), &too_long).await;
+    let policy = QueueMessagePolicy { max_receive_queue: "n".repeat(257), ..QueueMessagePolicy::default() };
+    assert_rejected(&client, message_with("orders", "body", policy), &too_long).await;
 }
 
 #[tokio::test]
@@ -459,7 +463,7 @@ async fn white_space_and_control_bytes_count_as_space() {
 #[tokio::test]
 async fn unstorable_dead_letter_queue_name_is_rejected() {
     let (_server, client) = connected().await;
-    for name in ["a..b".to_owned(), ".a".to_owned(), "n".repeat(257)] {
+    for name in ["a..b".to_owned(), ".a".to_owned()] {
         let policy = QueueMessagePolicy { max_receive_queue: name, ..QueueMessagePolicy::default() };
         assert_rejected(&client, message_with("dead-letter-name", "body", policy), error_message(120)).await;
     }

@@ -4,6 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use kubemq_tests::api::Api;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary, free_port};
@@ -35,7 +36,7 @@ async fn node_is_rejected_until_it_has_a_certificate_from_the_cluster_ca() {
     client.fill("queue", ["secret"]).await;
 
     let (_reserved_port, port) = free_port();
-    let mut outsider = options(&others);
+    let mut outsider = Options { errors_expected: true, ..options(&others) };
     let peers = [cluster.peers.clone(), vec![format!("d=127.0.0.1:{port}")]].concat().join(",");
     outsider.arguments.extend(["--name", "d", "--peers", &peers].map(str::to_owned));
     let mut outsider = Server::start_without_waiting(outsider);
@@ -53,4 +54,10 @@ async fn node_is_rejected_until_it_has_a_certificate_from_the_cluster_ca() {
     outsider.wait_ready().await;
     let client = Client::connect(&outsider.grpc()).await;
     assert_eq!(client.receive("queue", 1, 10).await.messages.len(), 1);
+
+    // A new certificate without its key.
+    create(&files.path().join("new"));
+    std::fs::copy(files.path().join("new/server.pem"), others.join("server.pem")).unwrap();
+    let expected = "Node d could not reload the node certificate";
+    Api::of(&outsider).get_when("/overview", |overview| overview["problems"].to_string().contains(expected)).await;
 }

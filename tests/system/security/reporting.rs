@@ -122,3 +122,40 @@ async fn config_check_gives_the_warnings_of_a_start() {
         server.wait_for_log(warning).await;
     }
 }
+
+#[tokio::test]
+async fn a_mistyped_key_list_is_reported_and_the_old_key_stays() {
+    let files = SecurityFiles::create(&[]);
+    let token = files.token("root");
+    let old = files.read("token.key");
+    std::fs::write(files.path("token.key"), format!("\u{feff}{old}")).unwrap();
+    std::fs::write(files.path("policy.json"), format!("// The shop's \"rights\n{} # end", policy("shop"))).unwrap();
+    let server = Server::start_with(with_policy_file(&files, "policy.json")).await;
+    let admin = Api::of(&server).with_header("Authorization", &token);
+
+    std::fs::write(files.path("next"), format!(r#"["new", "{}",]"#, old.trim())).unwrap();
+    std::fs::rename(files.path("next"), files.path("token.key")).unwrap();
+
+    let summary = listed(&admin, "reload_failed").await;
+    assert!(summary.contains("not a JSON list") && !summary.contains(old.trim()), "{summary}");
+}
+
+#[tokio::test]
+async fn ignored_security_settings_show_until_they_are_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    let config = directory.path().join("config.yaml");
+    let bindings = directory.path().join("hooks.yaml");
+    let text = "connectors: {files: hooks.yaml, authentication: {enable: true}}\nauthorization: {filePath: p.json}";
+    std::fs::write(&config, text).unwrap();
+    std::fs::write(&bindings, "bindings:\nauthentication: {enable: true}").unwrap();
+    let arguments = vec![format!("--config={}", config.display())];
+    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let api = Api::of(&server);
+
+    let count = |overview: &Value| summaries(overview, "protection_ignored").matches("ignores settings").count();
+    api.get_when("/overview", |overview| count(overview) == 3).await;
+    server.wait_for_log("`authentication` (line 2) has no effect in a bindings file").await;
+
+    std::fs::write(&bindings, "bindings:").unwrap();
+    api.get_when("/overview", |overview| count(overview) == 2).await;
+}

@@ -12,6 +12,7 @@ mod ports;
 mod provider;
 mod store;
 mod telemetry;
+mod typed_files;
 mod web_server;
 
 use kubemq_tests::{Client, Options, Server};

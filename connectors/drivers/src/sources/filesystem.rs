@@ -23,7 +23,10 @@ pub const KIND: SourceKind = SourceKind {
         name: "storage.filesystem",
         about: "Ingests the files that appear in local folders.",
         fields: &[
-            Field::list("folders", "the folders to watch, including their subfolders").required().example("/tmp"),
+            Field::list("folders", "the folders to watch, including their subfolders")
+                .path()
+                .required()
+                .example("/tmp"),
             file::BUCKET_TYPE_FIELD,
             Field::text(
                 "bucket_name",
@@ -34,7 +37,8 @@ pub const KIND: SourceKind = SourceKind {
                 "backup_folder",
                 "the folder that ingested files are moved to; by default they are deleted. If a name is taken \
                  there, the file gets a number, as in `a-1.txt`",
-            ),
+            )
+            .path(),
             Field::seconds("scan_interval", 1, 1_314_000, "seconds between scans of the folders").default("5"),
             Field::number(
                 "concurrency",

@@ -19,7 +19,7 @@ pub const KIND: TargetKind = TargetKind {
         name: "storage.filesystem",
         about: "Stores files in a local folder.",
         fields: &[
-            Field::text("base_path", "the root folder; no path can escape it").required().example("/tmp"),
+            Field::text("base_path", "the root folder; no path can escape it").path().required().example("/tmp"),
             Field::text(
                 "filename",
                 "the file name for each message, with placeholders such as `{message_id}`; if \

@@ -7,6 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
+use kubemq_schema::{file, home};
 use serde::{Deserialize, Serialize};
 
 use super::credentials::Credentials;
@@ -70,14 +71,17 @@ impl Contexts {
         let home = || variable("HOME").map(|home| PathBuf::from(home).join(".config"));
         let default =
             || Some(variable("XDG_CONFIG_HOME").map(PathBuf::from).or_else(home)?.join("kubemq/contexts.json"));
-        variable(CONTEXTS_FILE_VARIABLE).map(PathBuf::from).or_else(default)
+        variable(CONTEXTS_FILE_VARIABLE).map(home::expand).or_else(default)
     }
 
     /// Reads the file. Without one there are no contexts.
     pub(crate) fn load() -> Result<Self, Failure> {
         // In a container, the home directory may belong to another user.
         let Some(path) = Self::path().filter(|path| path.exists()) else { return Ok(Self::default()) };
-        let contexts = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
+        let contexts = fs::read(&path).and_then(|bytes| {
+            let text = file::decode_exactly(bytes).map_err(io::Error::other)?;
+            Ok(serde_json::from_str(file::without_bom(&text))?)
+        });
         contexts.map_err(|error| {
             Failure::Usage(format!("cannot read the contexts in {}: {error}; fix or delete the file", path.display()))
         })

@@ -4,6 +4,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kubemq_schema::file::{decode_exactly, without_bom};
+use kubemq_schema::home;
 use serde::{Deserialize, Serialize};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
@@ -48,11 +49,11 @@ fn non_empty(value: Option<&String>) -> Option<String> {
 }
 
 fn is_pem(text: &str) -> bool {
-    text.trim_start().starts_with(PEM_PREFIX)
+    without_bom(text).trim_start().starts_with(PEM_PREFIX)
 }
 
 fn read(path: &str, description: &str) -> Result<String, Failure> {
-    let text = std::fs::read(path).map_err(|error| error.to_string()).and_then(decode_exactly);
+    let text = std::fs::read(home::expand(path)).map_err(|error| error.to_string()).and_then(decode_exactly);
     text.map(|text| without_bom(&text).to_owned())
         .map_err(|error| Failure::Usage(format!("could not read {description} from {path}: {error}")))
 }
@@ -60,7 +61,7 @@ fn read(path: &str, description: &str) -> Result<String, Failure> {
 /// Returns the PEM text from the file that a flag or variable names. The value may also be the PEM text itself.
 fn pem(value: Option<String>, description: &str) -> Result<Option<String>, Failure> {
     let Some(text) = value else { return Ok(None) };
-    let text = if is_pem(&text) { text } else { read(&text, description)? };
+    let text = if is_pem(&text) { without_bom(&text).to_owned() } else { read(&text, description)? };
     if text.contains(PEM_PREFIX) {
         Ok(Some(text))
     } else {
@@ -83,8 +84,9 @@ impl Credentials {
 
     /// Makes the paths absolute, and checks that the files can be used.
     pub(crate) fn for_any_directory(self) -> Result<Self, Failure> {
-        let absolute =
-            |path: &str| std::path::absolute(path).map_or_else(|_| path.into(), |it| it.display().to_string());
+        let absolute = |path: &str| {
+            std::path::absolute(home::expand(path)).map_or_else(|_| path.into(), |it| it.display().to_string())
+        };
         let [ca, cert, key] = [self.ca, self.cert, self.key]
             .map(|value| non_empty(value.as_ref()).map(|text| if is_pem(&text) { text } else { absolute(&text) }));
         let token = non_empty(self.token.as_ref())
@@ -112,7 +114,7 @@ impl Credentials {
             None => token,
             Some(path) => read(path, "the token")?,
         };
-        Ok(Some(text.trim().to_owned()))
+        Ok(Some(without_bom(&text).trim().to_owned()))
     }
 
     /// Returns whether there is a token or a client certificate.

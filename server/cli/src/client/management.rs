@@ -316,10 +316,14 @@ impl Management {
         }
         let text = read_body(response.into_body(), address).await?;
         Err(RequestError::Rejected(serde_json::from_slice(&text).unwrap_or_else(|_| {
-            let detail = match serde_json::from_slice::<Value>(&text).unwrap_or_default()["Error"].as_str() {
+            let json = serde_json::from_slice::<Value>(&text).unwrap_or_default();
+            let detail = match json["Error"].as_str() {
                 Some(error) => error.to_owned(),
+                None if json.get("error_code").or(json.get("is_error")).is_some() => {
+                    format!("{address} is a REST port, but this command needs the broker's management port (8080 by default)")
+                }
                 None if status == StatusCode::NOT_FOUND && path.starts_with("/api/") => {
-                    format!("the broker at {address} does not have the API that this command needs: upgrade it")
+                    format!("{address} does not have the API that this command needs: if it is a broker's management port, upgrade it")
                 }
                 None => String::from_utf8_lossy(&text).trim().to_owned(),
             };
@@ -329,11 +333,9 @@ impl Management {
 }
 
 fn endpoint(connection: &Connection, address: &str) -> Result<Endpoint, Failure> {
-    if !address.starts_with(SOCKET_SCHEME) {
-        return connection.endpoint_at(address);
-    }
+    let Some(path) = address.strip_prefix(SOCKET_SCHEME) else { return connection.endpoint_at(address) };
 
-    Endpoint::from_shared(address.to_owned())
+    Endpoint::from_shared(format!("{SOCKET_SCHEME}{}", kubemq_schema::home::expand(path).display()))
         .map_err(|_| Failure::Usage(format!("the address {address:?} is not of the form unix:PATH")))
 }
 

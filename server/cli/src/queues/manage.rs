@@ -72,7 +72,7 @@ impl Info {
         let Some(queue) = session.queue(&self.channel).await? else { return Ok(CommandOutcome::NothingReceived) };
         // These counts are unavailable if the broker cannot list channels.
         let (mut client, client_id) = (session.client.clone(), &session.connection.client_id());
-        let postponed = channels::postponed(&mut client, &session.runtime, client_id).await.ok();
+        let postponed = channels::postponed(&mut client, &session.runtime, client_id, "").await.ok();
         let postponed = postponed.map(|all| all.get(&queue.name).copied().unwrap_or_default());
         output::show(session.connection.output, &queue_stats(&queue, postponed))?;
         Ok(CommandOutcome::Done)
@@ -113,7 +113,7 @@ impl Purge {
         let name = &self.channel;
         let mut client = session.client.clone();
         let client_id = session.connection.client_id();
-        let queues = channels::postponed(&mut client, &session.runtime, &client_id).await.unwrap_or_default();
+        let queues = channels::postponed(&mut client, &session.runtime, &client_id, "").await.unwrap_or_default();
         let Some(queue) = queues.get(name) else { return };
 
         if queue.delayed > 0 {

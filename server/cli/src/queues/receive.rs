@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
+use kubemq_broker::Kind;
+
 use super::consumer::Consumer;
 use super::{MAX_RECEIVE_MESSAGES, Session};
 use crate::flags::{integer, time};
+use crate::hints;
 use crate::output::{CommandOutcome, Failure};
 use crate::reconnect::retry;
 
@@ -12,7 +15,7 @@ use crate::reconnect::retry;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kubemq queues receive orders
-  kubemq queues receive orders --messages 100 --wait-timeout 10
+  kubemq queues receive orders --messages 100 --wait-timeout 10s
   kubemq queues receive orders --watch --output json | jq .body_json
   kubemq queues receive photos --raw > photo.jpg
 
@@ -60,6 +63,7 @@ impl Receive {
             return Ok(CommandOutcome::Done);
         }
         session.print_status(format_args!("No new messages in queue"));
+        hints::explain(session, Kind::Queue, channel, None).await;
         Ok(CommandOutcome::NothingReceived)
     }
 
@@ -97,6 +101,10 @@ impl Receive {
         let mut consumer = session.consumer(&self.channel);
         // The first Get does not wait, so that an invalid request fails immediately. Later errors are retried.
         let mut received = consumer.get(1, Duration::from_millis(1)).await?;
+        if received.is_empty() {
+            hints::explain(session, Kind::Queue, &self.channel, None).await;
+        }
+
         loop {
             for message in &received {
                 if let Err(error) = session.show(message, self.raw) {

@@ -174,7 +174,7 @@ async fn new_job(session: &Session, mut spec: JobSpec) -> Result<(Job, u64), Man
         Some((queue.id(), queue.next_sequence() - 1, queue.waiting(), named))
     });
     let (queue, last, waiting, named) =
-        counts.await?.ok_or_else(|| ManagementError::no_channel(Kind::Queue, &spec.channel))?;
+        counts.await?.ok_or_else(|| crate::state::unknown_channel(session, Kind::Queue, &spec.channel))?;
     let searches_everywhere = spec.text.is_some() && applied_documents(session.gateway()).level() >= CONTROL_LEVEL;
     let job = Job {
         id: format!("{:012x}", session.runtime().random.below(1 << 48)),

@@ -16,7 +16,10 @@ use super::timing::{Timing, format_tick};
 pub const MAX_SCHEDULES: usize = 500;
 /// The max size of a definition as JSON, including its message.
 pub const MAX_SCHEDULE_BYTES: usize = 16 << 10;
-const MAX_NAME_BYTES: usize = 64;
+/// The max length of a name in JSON. All names of a file must fit into one catalog document.
+const MAX_NAME_BYTES: usize = 100;
+/// The max length of a name up to version 0.6.0.
+const MAX_PLAIN_NAME_BYTES: usize = 64;
 const CHANNEL_ADVICE: &str =
     "must be a channel's name: at most 256 bytes, without white space, `*`, `>` or empty segments";
 
@@ -187,14 +190,26 @@ pub fn check_file_schedules(schedules: &[Schedule]) -> Result<(), (usize, String
 }
 
 fn check_name(name: &str) -> Result<(), ScheduleError> {
+    let escaped_bytes = name.len() + name.matches(['"', '\\']).count();
+
+    let problem = if escaped_bytes > MAX_NAME_BYTES {
+        format!("is too long: the limit is {MAX_NAME_BYTES} bytes")
+    } else if matches!(name, "" | "." | "..") || name.contains('/') {
+        "is part of a URL, so it cannot be empty, be `.` or `..`, or contain `/`".to_owned()
+    } else if name.trim() != name || name.contains(char::is_control) {
+        "cannot start or end with white space, or contain control characters".to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(ScheduleError::new("name", problem))
+}
+
+/// Returns whether versions up to 0.6.0 accept a name. They ignore a stored schedule that has another.
+pub(super) fn is_plain_name(name: &str) -> bool {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let starts_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
-    if starts_well && name.len() <= MAX_NAME_BYTES && name.bytes().all(is_allowed) {
-        return Ok(());
-    }
-    let problem =
-        format!("must be 1 to {MAX_NAME_BYTES} letters, digits, `.`, `_` or `-`, and start with a letter or a digit");
-    Err(ScheduleError::new("name", problem))
+
+    starts_well && name.len() <= MAX_PLAIN_NAME_BYTES && name.bytes().all(is_allowed)
 }
 
 /// Checks a message and returns its body.

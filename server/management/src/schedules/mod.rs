@@ -17,7 +17,7 @@ mod timing;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{CATALOG_LEVEL, CONTROL_LEVEL, Documents, Kind};
+use kubemq_broker::{ADMISSION_LEVEL, CATALOG_LEVEL, CONTROL_LEVEL, Documents, Kind};
 use kubemq_node::catalog::HOLD;
 use kubemq_node::session::{Error, Gateway, Session, validate};
 use kubemq_runtime::sync::watch;
@@ -172,6 +172,10 @@ impl Schedules {
     ) -> Result<ScheduleView, ManagementError> {
         check_policy(session, &schedule)?;
         let documents = applied_documents(&self.gateway);
+        if documents.level() < ADMISSION_LEVEL && !definition::is_plain_name(schedule.name()) {
+            let advice = "until all nodes are upgraded, use up to 64 ASCII letters, digits, `.`, `_` and `-`";
+            return Err(ManagementError::invalid("name", advice));
+        }
         self.check_cron(&documents, &schedule).map_err(|problem| ManagementError::invalid("/spec/cron", problem))?;
         let is_paused = documents::is_paused(&documents, &schedule);
         let progress = Progress::read(&documents, schedule.name()).unwrap_or_default();

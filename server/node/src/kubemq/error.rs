@@ -14,6 +14,7 @@ impl From<Error> for Rejection {
             Error::ChannelWhiteSpace => Self::ChannelWhiteSpace,
             Error::ChannelEndsWithDot => Self::ChannelEndsWithDot,
             Error::QueueName => Self::QueueName,
+            Error::NameTooLong(invalid, max_bytes) => Self::NameTooLong(Box::new((*invalid).into()), max_bytes),
             Error::SourceQueue => Self::QueueSubscribe,
             Error::Destination => Self::PublishName,
             Error::IsPartition => Self::IsPartition,

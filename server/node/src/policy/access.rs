@@ -17,6 +17,8 @@ use parking_lot::{Mutex, RwLock};
 use regex::bytes::{RegexBuilder, RegexSet, RegexSetBuilder};
 use serde_json::{Map, Value};
 
+use super::mistakes;
+
 /// The size limit of a policy's compiled regular expressions.
 pub const MAX_COMPILED_BYTES: usize = 10 * 1024 * 1024;
 
@@ -297,6 +299,9 @@ impl Policy {
             warnings.extend(record.warnings.iter().map(|text| format!("record {number} of the policy {text}")));
             records.push(record);
         }
+        for (number, warning) in mistakes::repeated_fields(text) {
+            warnings.push(format!("record {number} of the policy {warning}"));
+        }
 
         Ok(Self {
             clients: Principals::new(&records, PrincipalKind::Client)?,
@@ -366,6 +371,9 @@ impl Record {
         // Field names are case-insensitive.
         let mut fields: Map<String, Value> =
             fields.into_iter().map(|(name, value)| (name.to_ascii_lowercase(), value)).collect();
+        let mistake = |name: &str| mistakes::of_expression(name, fields.get(&name.to_ascii_lowercase())?.as_str()?);
+        let mut warnings: Vec<String> = ["ClientID", "Group", "Channel"].into_iter().filter_map(mistake).collect();
+
         let (principal_kind, principal) = take_principal(&mut fields, matching)?;
         let channel = expression(fields.remove("channel"), "Channel", matching)?;
         let mut flag = |name: &str| match fields.remove(name) {
@@ -380,8 +388,7 @@ impl Record {
                 *slot |= is_covered && *covered == kind;
             }
         }
-        let mut warnings: Vec<_> =
-            fields.keys().map(|name| format!("has an unknown field {name:?}, which is ignored")).collect();
+        warnings.extend(fields.keys().map(|name| format!("has an unknown field {name:?}, which is ignored")));
         if !(grant.read || grant.write) {
             warnings
                 .push("allows neither Read nor Write, so it has no effect (a record cannot deny access)".to_owned());

@@ -4,6 +4,7 @@
 
 pub mod access;
 pub mod filter;
+mod mistakes;
 pub mod routing;
 pub mod rules;
 pub(crate) mod wildcard;

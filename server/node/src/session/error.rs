@@ -14,14 +14,14 @@ pub enum Error {
     /// The client id of a subscriber to stored events is too long.
     #[error("the client id of a subscriber to stored events is too long")]
     SubscriberId,
-    /// The channel name is empty, too long, reserved or has an empty segment.
-    #[error("the channel name is empty, too long, reserved or has an empty segment")]
+    /// The channel name is empty, reserved or has an empty segment.
+    #[error("the channel name is empty, reserved or has an empty segment")]
     ChannelName,
     /// The channel name has a wildcard.
     #[error("the channel name has a wildcard")]
     ChannelWildcard,
-    /// The channel name has white space or is too long.
-    #[error("the channel name has white space or is too long")]
+    /// The channel name has white space.
+    #[error("the channel name has white space")]
     ChannelWhiteSpace,
     /// The channel name ends with a dot.
     #[error("the channel name ends with a dot")]
@@ -29,6 +29,9 @@ pub enum Error {
     /// The queue name is invalid.
     #[error("the queue name is invalid")]
     QueueName,
+    /// A name exceeds this many bytes. The inner error says which name.
+    #[error("the name is too long: the limit is {1} bytes")]
+    NameTooLong(Box<Error>, usize),
     /// No queue of this name can be received from.
     #[error("no queue of this name can be received from")]
     SourceQueue,

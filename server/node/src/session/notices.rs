@@ -6,7 +6,7 @@ use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
 use kubemq_broker::Kind;
-use kubemq_proto::validate::MAX_NAME_BYTES;
+use kubemq_proto::validate::{MAX_NAME_BYTES, wildcard_hint};
 use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
@@ -32,6 +32,7 @@ pub(crate) struct Notices {
 enum Subject {
     RejectedSend(Discriminant<Error>),
     CutList,
+    ForeignWildcard,
 }
 
 /// What is known about a rejected message. Parts that are no longer at hand are empty.
@@ -68,6 +69,16 @@ impl Notices {
         let Some(count) = self.count_to_log(Subject::RejectedSend(discriminant(error))) else { return };
         let [channel, client, message_id] = [message.channel, message.client, message.id].map(shortened);
         tracing::warn!(pattern = kind.name(), channel, client, message_id, setting, count, %error, "rejected a send");
+    }
+
+    /// Logs a subscription that has another broker's wildcard.
+    pub(super) fn check_wildcards(&self, subscriber: &Subscriber) {
+        let Some(hint) = wildcard_hint(&subscriber.channel) else { return };
+        let Some(count) = self.count_to_log(Subject::ForeignWildcard) else { return };
+
+        let channel = shortened(&subscriber.channel);
+        let client = shortened(&subscriber.client);
+        tracing::warn!(channel, client, count, "a subscription may receive nothing: {hint}");
     }
 
     /// Logs that a list of channels did not fit into its response.

@@ -18,8 +18,9 @@ use super::{Enqueue, Error, Message, Request, Response, Subscriber};
 ///
 /// If it is empty, too long or reserved, ends with a dot, or has white space, a control character or a wildcard.
 pub fn queue_name(name: &str) -> Result<(), Error> {
+    length(name, MAX_NAME_BYTES, Error::QueueName)?;
+
     let acceptable = !name.is_empty()
-        && name.len() <= MAX_NAME_BYTES
         && name != MANAGEMENT_CHANNEL
         && !name.ends_with('.')
         && !name.contains(|character| is_wildcard(character) || is_blank(character));
@@ -57,7 +58,8 @@ pub fn channel_name(name: &str) -> Result<(), Error> {
 
 /// Checks the name of a channel whose events are stored, except for empty segments.
 pub(super) fn stored_channel(name: &str) -> Result<(), Error> {
-    require(!name.is_empty() && name.len() <= MAX_NAME_BYTES, Error::ChannelName)?;
+    require(!name.is_empty(), Error::ChannelName)?;
+    length(name, MAX_NAME_BYTES, Error::ChannelName)?;
     not_reserved(name)?;
     subject(name)
 }
@@ -71,7 +73,8 @@ fn subject(name: &str) -> Result<(), Error> {
 /// Checks a channel name to subscribe to.
 fn pattern(name: &str) -> Result<(), Error> {
     require(!name.ends_with('.'), Error::ChannelEndsWithDot)?;
-    require(!name.contains(is_blank) && name.len() <= MAX_SUBJECT_BYTES, Error::ChannelWhiteSpace)
+    require(!name.contains(is_blank), Error::ChannelWhiteSpace)?;
+    length(name, MAX_SUBJECT_BYTES, Error::ChannelWhiteSpace)
 }
 
 fn client_and_channel(client: &str, channel: &str) -> Result<(), Error> {
@@ -93,6 +96,10 @@ fn is_blank(character: char) -> bool {
 
 fn has_content(message: &Message) -> bool {
     !message.metadata.is_empty() || !message.body.is_empty() || is_record(|name| message.tags.contains_key(name))
+}
+
+fn length(name: &str, max_bytes: usize, invalid: Error) -> Result<(), Error> {
+    if name.len() <= max_bytes { Ok(()) } else { Err(Error::NameTooLong(Box::new(invalid), max_bytes)) }
 }
 
 fn require(condition: bool, otherwise: Error) -> Result<(), Error> {
@@ -206,7 +213,8 @@ pub(crate) fn subscriber(subscriber: &Subscriber) -> Result<(), Error> {
     subscriber_names(subscriber)?;
     not_reserved(&subscriber.channel)?;
     require(!has_empty_token(&subscriber.channel), Error::SubscriptionPattern)?;
-    require(!subscriber.group.contains(is_blank) && subscriber.group.len() <= MAX_SUBJECT_BYTES, Error::GroupName)
+    require(!subscriber.group.contains(is_blank), Error::GroupName)?;
+    length(&subscriber.group, MAX_SUBJECT_BYTES, Error::GroupName)
 }
 
 /// Returns whether KubeMQ accepts a character in the client id of a subscriber to stored events.
@@ -221,7 +229,7 @@ pub(crate) fn is_plain_in_client_id(character: char) -> bool {
 /// For the client id, then the characters of the channel.
 pub fn stored_subscriber_names(Subscriber { client, channel, .. }: &Subscriber) -> Result<(), Error> {
     require(!client.is_empty(), Error::EmptyClientId)?;
-    require(client.len() <= MAX_NAME_BYTES, Error::SubscriberId)?;
+    length(client, MAX_NAME_BYTES, Error::SubscriberId)?;
     stored_channel(channel)
 }
 
@@ -237,5 +245,5 @@ pub(crate) fn stored_subscriber(
     require(position != Position::Time(0), Error::StartTime)?;
     require(position != Position::Ago(0), Error::StartAge)?;
     require(is_audit_reader || !has_empty_token(&subscriber.channel), Error::StoredChannel)?;
-    require(subscriber.group.len() <= MAX_NAME_BYTES, Error::GroupName)
+    length(&subscriber.group, MAX_NAME_BYTES, Error::GroupName)
 }

@@ -61,8 +61,7 @@ pub(crate) fn value(text: &str) -> Result<Tree, String> {
 enum Shape {
     Section(Vec<Self>),
     List(Vec<Self>),
-    /// A scalar. For an integer it holds the value, because it may be written in hex or octal.
-    Value(Option<i128>),
+    Value,
     Null,
 }
 
@@ -76,9 +75,9 @@ impl ShapeVisitor<'_> {
         Ok(())
     }
 
-    fn value<E: Error>(&self, number: Option<i128>) -> Result<Shape, E> {
+    fn value<E: Error>(&self) -> Result<Shape, E> {
         self.consume_budget(0)?;
-        Ok(Shape::Value(number))
+        Ok(Shape::Value)
     }
 }
 
@@ -121,24 +120,32 @@ impl<'de> Visitor<'de> for ShapeVisitor<'_> {
     }
 
     fn visit_bool<E: Error>(self, _: bool) -> Result<Shape, E> {
-        self.value(None)
+        self.value()
     }
 
-    fn visit_i64<E: Error>(self, number: i64) -> Result<Shape, E> {
-        self.value(Some(number.into()))
+    fn visit_i64<E: Error>(self, _: i64) -> Result<Shape, E> {
+        self.value()
     }
 
-    fn visit_u64<E: Error>(self, number: u64) -> Result<Shape, E> {
-        self.value(Some(number.into()))
+    fn visit_u64<E: Error>(self, _: u64) -> Result<Shape, E> {
+        self.value()
+    }
+
+    fn visit_i128<E: Error>(self, _: i128) -> Result<Shape, E> {
+        self.value()
+    }
+
+    fn visit_u128<E: Error>(self, _: u128) -> Result<Shape, E> {
+        self.value()
     }
 
     fn visit_f64<E: Error>(self, _: f64) -> Result<Shape, E> {
-        self.value(None)
+        self.value()
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<Shape, E> {
         self.consume_budget(text.len())?;
-        Ok(Shape::Value(None))
+        Ok(Shape::Value)
     }
 }
 
@@ -152,7 +159,7 @@ impl<'de> DeserializeSeed<'de> for TreeVisitor<'_> {
         match self.0 {
             Shape::Section(_) => deserializer.deserialize_map(self),
             Shape::List(_) => deserializer.deserialize_seq(self),
-            Shape::Value(_) => deserializer.deserialize_str(self),
+            Shape::Value => deserializer.deserialize_str(self),
             Shape::Null => IgnoredAny::deserialize(deserializer).map(|_| Tree::Null),
         }
     }
@@ -188,10 +195,7 @@ impl<'de> Visitor<'de> for TreeVisitor<'_> {
     }
 
     fn visit_str<E>(self, text: &str) -> Result<Tree, E> {
-        Ok(Tree::Value(match self.0 {
-            Shape::Value(Some(number)) if text.starts_with("0x") || text.starts_with("0o") => number.to_string(),
-            _ => text.to_owned(),
-        }))
+        Ok(Tree::Value(text.to_owned()))
     }
 }
 

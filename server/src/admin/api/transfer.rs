@@ -1,5 +1,6 @@
 //! Exporting the matches of a search as whole messages, and importing such messages.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::Bytes;
@@ -42,6 +43,19 @@ const BROWSED_FIELDS: [&str; 11] = [
     "size",
     "truncated",
 ];
+
+/// The fields that hold whole numbers.
+const COUNT_FIELDS: [&str; 6] = [
+    "/sequence",
+    "/attempts",
+    "/partition/number",
+    "/policy/expirationSeconds",
+    "/policy/delaySeconds",
+    "/policy/maxReceiveCount",
+];
+/// What to do with a file of the user's own JSON documents.
+const OWN_JSON_ADVICE: &str =
+    "an import reads exported messages; to send each line as a body, use `send CHANNEL @FILE --lines`";
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -199,7 +213,7 @@ impl Importer {
         let line = parse_line(line)?;
         let body = send::body(line.body, line.body_base64)?.unwrap_or_default();
         if body.is_empty() && line.metadata.is_empty() && !is_record(|name| line.tags.contains_key(name)) {
-            return Err(Error::EmptyMessage.into());
+            return Err(Problem::invalid("/body", format!("{}; {OWN_JSON_ADVICE}", Error::EmptyMessage)));
         }
         if !is_deliverable(body.len(), self.max_message_bytes) {
             return Err(Error::MessageTooLarge.into());
@@ -237,8 +251,55 @@ fn parse_line(line: &RawValue) -> Result<ExportedMessage, Problem> {
         return Err(Problem::invalid("", detail));
     }
     fields.retain(|name, value| !value.is_null() && !BROWSED_FIELDS.contains(&name.as_str()));
-    serde_path_to_error::deserialize(Value::Object(fields))
-        .map_err(|error| Problem::invalid(pointer(error.path()), error.inner().to_string()))
+    let has_body = ["body", "bodyBase64"].iter().any(|name| fields.contains_key(*name));
+
+    let mut message = Value::Object(fields);
+    restore_counts(&mut message);
+    restore_tags(&mut message, line);
+
+    serde_path_to_error::deserialize(message).map_err(|error| {
+        let cause = error.inner();
+        let detail = if has_body { cause.to_string() } else { format!("{cause}; {OWN_JSON_ADVICE}") };
+        Problem::invalid(pointer(error.path()), detail)
+    })
+}
+
+/// Undoes what spreadsheets and data frames do to a count: they write `3.0` or `"3"`, and `null` for none.
+fn restore_counts(message: &mut Value) {
+    for section in ["policy", "partition"] {
+        if let Some(Value::Object(fields)) = message.get_mut(section) {
+            fields.retain(|_, value| !value.is_null());
+        }
+    }
+
+    for field in COUNT_FIELDS {
+        let Some(value) = message.pointer_mut(field) else { continue };
+        let text = value.as_str().map_or_else(|| value.to_string(), |text| text.trim().to_owned());
+        // `"3.000"` stays an error, because its point may separate thousands.
+        if let Ok(count) = text.strip_suffix(".0").unwrap_or(&text).parse::<i64>() {
+            *value = count.into();
+        }
+    }
+}
+
+/// Turns each tag that is a number or a boolean into its text in `line`, so that `1.10` keeps its last digit.
+fn restore_tags(message: &mut Value, line: &RawValue) {
+    #[derive(serde::Deserialize)]
+    struct Written {
+        tags: BTreeMap<String, Box<RawValue>>,
+    }
+
+    let Some(Value::Object(tags)) = message.get_mut("tags") else { return };
+    if tags.values().all(Value::is_string) {
+        return;
+    }
+
+    let Ok(written) = serde_json::from_str::<Written>(line.get()) else { return };
+    for (name, text) in written.tags {
+        if let Some(value @ (Value::Number(_) | Value::Bool(_))) = tags.get_mut(&name) {
+            *value = text.get().into();
+        }
+    }
 }
 
 /// Returns about how many values a JSON text has: its commas and opening brackets outside of strings.

@@ -11,19 +11,35 @@ use kubemq_schema::file;
 use serde_json::json;
 
 use super::named;
-use crate::bindings::text::{list, parse};
+use crate::bindings::text::{list, to_json};
 
 /// Reads the definitions in a bindings file, with their names. References are left for the broker to judge.
 pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
     let invalid = |text: String| Failure::Failed(format!("{}: {text}", path.display()));
     let text = if path == Path::new("-") {
-        let input = std::io::stdin().take(file::MAX_FILE_BYTES as u64 + 1);
-        let text = std::io::read_to_string(input).map_err(|error| error.to_string());
-        text.and_then(|text| if text.len() > file::MAX_FILE_BYTES { Err("it is too large".into()) } else { Ok(text) })
+        let mut bytes = Vec::new();
+        match std::io::stdin().take(file::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes) {
+            Ok(length) if length > file::MAX_FILE_BYTES => Err("it is too large".into()),
+            Ok(_) => file::decode_exactly(bytes),
+            Err(error) => Err(error.to_string()),
+        }
     } else {
         file::read(path)
     };
-    let document = text.and_then(|text| parse(&text, path)).map_err(invalid)?;
+    let tree = text.and_then(|text| file::parse(&text, path)).map_err(invalid)?;
+    for entry in tree.entries().iter().filter(|it| !it.name.eq_ignore_ascii_case("bindings") && !tree.holds_anchors(it))
+    {
+        output::note(format_args!(
+            "warning: `{}` (line {}) has no effect: only `bindings` is applied",
+            entry.name, entry.line
+        ));
+    }
+
+    let document = to_json(&tree).map_err(invalid)?;
+    if document.to_string().contains(char::REPLACEMENT_CHARACTER) {
+        output::note(format_args!("warning: some characters are lost: save {} as UTF-8", path.display()));
+    }
+
     let list = list(&document).ok_or_else(|| invalid("it has no list under the key `bindings`".to_owned()))?;
     let mut all: Vec<(String, NewBinding)> = Vec::new();
     for (index, item) in list.iter().enumerate() {

@@ -31,7 +31,7 @@ pub(super) struct TransformArguments {
     #[arg(long, value_name = "NAME")]
     binding: Option<String>,
     /// Take the binding from this bindings file instead; needs no broker
-    #[arg(long, requires = "binding", conflicts_with = "program")]
+    #[arg(long, requires = "binding", conflicts_with = "program", value_parser = kubemq_cli::flags::path())]
     file: Option<PathBuf>,
     /// The sample's id [default: sample]
     #[arg(long)]

@@ -157,8 +157,8 @@ keys! {
              Index entries that will not be read or due soon are kept on disk instead. If the parts that must stay in \
              memory do not fit (channels, about one byte for each run on disk, released messages, \
              and delayed messages that have become due), sends are \
-             rejected; settlements never are. Delayed messages are delivered late while earlier ones that became due \
-             leave no space for them.",
+             rejected; settlements never are. If many delayed messages become due at once and fill this memory, \
+             the next ones wait until consumers have caught up.",
         since: "0.1",
     }
 

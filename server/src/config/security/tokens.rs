@@ -5,7 +5,7 @@ use kubemq_wire::auth::decode_if_base64;
 use serde::Deserialize;
 
 use super::{CheckResult, is_any_invalid, path, source};
-use crate::auth::{Options, ProviderFiles, SignatureAlgorithm, Source, TokenOptions, TokenRules};
+use crate::auth::{Options, ProviderFiles, SignatureAlgorithm, Source, TokenOptions, TokenRules, key_list_mistake};
 use crate::config::check::Checked;
 use crate::config::key::Key;
 use crate::config::keys;
@@ -172,9 +172,9 @@ fn overridden_lists(checked: &Checked, rules: &TokenRules) -> Vec<(&'static Key,
 pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
     let Some(tokens) = &options.tokens else { return Vec::new() };
 
-    let mut warnings = Vec::from_iter(short_secret(tokens, &keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE));
+    let mut warnings = Vec::from_iter(key_warning(tokens, &keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE));
     if let Some(local) = &options.local_tokens {
-        warnings.extend(short_secret(local, &keys::LOCAL_KEY, &keys::LOCAL_KEY_FILE));
+        warnings.extend(key_warning(local, &keys::LOCAL_KEY, &keys::LOCAL_KEY_FILE));
     }
     for (key, text) in overridden_lists(checked, &tokens.rules) {
         warnings.push(format!("`{}` is ignored, because it {text}", key.name));
@@ -200,15 +200,16 @@ pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
     warnings
 }
 
-fn short_secret(tokens: &TokenOptions, text_key: &Key, file_key: &Key) -> Option<String> {
-    if !tokens.algorithm?.uses_shared_secret() {
-        return None;
-    }
-
-    match &tokens.key {
-        Source::Text(text) => secret::warn_if_short(text_key.name, text),
+fn key_warning(tokens: &TokenOptions, text_key: &Key, file_key: &Key) -> Option<String> {
+    let (name, text) = match &tokens.key {
+        Source::Text(text) => (text_key.name, text.clone()),
         // An unreadable file is reported when the key is loaded.
-        Source::File(path) => secret::warn_if_short(file_key.name, &file::read(path).ok()?),
-        Source::Url(_) | Source::Provider(_) => None,
+        Source::File(path) => (file_key.name, file::read(path).ok()?),
+        Source::Url(_) | Source::Provider(_) => return None,
+    };
+
+    if let Some(mistake) = key_list_mistake(&text, "", tokens.algorithm) {
+        return Some(format!("`{name}` may reject valid tokens: {mistake}"));
     }
+    if tokens.algorithm?.uses_shared_secret() { secret::warn_if_short(name, &text) } else { None }
 }

@@ -18,7 +18,7 @@ mod verifier;
 
 pub use self::algorithm::{IssueError, SignatureAlgorithm, sign};
 pub use self::caller::{Authenticated, ConnectionInfo};
-pub use self::encoding::decode_if_base64;
+pub use self::encoding::{decode_if_base64, decode_json_list};
 pub use self::failures::AuthFailures;
 pub use self::login::LoginOptions;
 pub use self::security::{BrowserError, Port, Security, SecuritySettings, TlsForPort};

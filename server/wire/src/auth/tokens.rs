@@ -163,7 +163,7 @@ impl Keys {
 
     fn from_one_key(text: &str, algorithm: Algorithm) -> Result<Self, &'static str> {
         signatures::install_provider();
-        if text.trim().is_empty() {
+        if kubemq_schema::file::without_bom(text).trim().is_empty() {
             return Err("jwt public key cannot be empty");
         }
         let pem = super::decode_if_base64(text, &["-----BEGIN "]);
@@ -174,15 +174,11 @@ impl Keys {
                      own type, such as RS256 or ES256",
                 );
             }
-            // Editors end files with a newline, and the signer's copy of the secret may or may not include it.
-            AlgorithmFamily::Hmac => {
-                let trimmed = text.trim_end_matches(['\r', '\n']);
-                [Some(trimmed), Some(text).filter(|text| *text != trimmed)].into_iter().flatten().collect()
-            }
+            AlgorithmFamily::Hmac => kubemq_schema::secret::forms(text),
             _ if pem.contains("PRIVATE KEY-----") => {
                 return Err("it is a private key, but the server needs the public key");
             }
-            _ => vec![pem.as_str()],
+            _ => vec![pem],
         };
         let read = |text: &str| match algorithm.family() {
             AlgorithmFamily::Hmac => DecodingKey::from_secret(text.as_bytes()),
@@ -190,7 +186,7 @@ impl Keys {
             AlgorithmFamily::Ec => DecodingKey::from_ec_pem(text.as_bytes()),
             AlgorithmFamily::Ed => DecodingKey::from_ed_pem(text.as_bytes()),
         };
-        let keys: Result<Vec<_>, _> = texts.into_iter().map(read).collect();
+        let keys: Result<Vec<_>, _> = texts.iter().map(String::as_str).map(read).collect();
         let keys = keys.map_err(|_| "it is not a PEM public key for this signature type")?;
         let fits_algorithm =
             |key: &DecodingKey| key.try_get_as_bytes().is_ok_and(|bytes| has_expected_size(bytes, algorithm));

@@ -77,6 +77,10 @@ fn with_policy(change: impl FnOnce(&mut QueueMessagePolicy)) -> QueueMessage {
     QueueMessage { policy: Some(policy), ..message() }
 }
 
+fn too_long(invalid: Rejection) -> Rejection {
+    Rejection::NameTooLong(Box::new(invalid), MAX_NAME_BYTES)
+}
+
 #[test]
 fn queue_names_are_validated() {
     let long = "x".repeat(256);
@@ -99,8 +103,8 @@ fn queue_names_are_validated() {
         "a.>",
         "a>b",
         MANAGEMENT_CHANNEL,
-        longer.as_str(),
     ];
+    assert_eq!(queue_name(&longer), Err(too_long(Rejection::QueueName)));
     for name in accepted {
         assert_eq!(queue_name(name), Ok(()), "{name:?}");
     }
@@ -120,7 +124,7 @@ fn other_channel_names_report_the_first_error() {
         ("a", Ok(())),
         ("a.b/c:d", Ok(())),
         ("", Err(Rejection::EmptyChannel)),
-        (&longer, Err(Rejection::EmptyChannel)),
+        (&longer, Err(too_long(Rejection::EmptyChannel))),
         (MANAGEMENT_CHANNEL, Err(Rejection::EmptyChannel)),
         ("a.", Err(Rejection::ChannelEndsWithDot)),
         ("a *.", Err(Rejection::ChannelEndsWithDot)),
@@ -190,7 +194,7 @@ fn sends_report_the_first_error() {
         (with_policy(|policy| policy.max_receive_queue = "a.".to_owned()), Err(Rejection::QueueName)),
         (with_policy(|policy| policy.max_receive_queue = ">".to_owned()), Err(Rejection::QueueName)),
         (with_policy(|policy| policy.max_receive_queue = "a..b".to_owned()), Err(Rejection::QueueName)),
-        (with_policy(|policy| policy.max_receive_queue = "x".repeat(257)), Err(Rejection::QueueName)),
+        (with_policy(|policy| policy.max_receive_queue = "x".repeat(257)), Err(too_long(Rejection::QueueName))),
         (with_policy(|policy| policy.max_receive_queue = "x".repeat(256)), Ok(())),
         (with_policy(|policy| policy.max_receive_queue = "q".to_owned()), Ok(())),
         (QueueMessage { channel: "a..b".to_owned(), ..message() }, Err(Rejection::PublishName)),
@@ -435,7 +439,10 @@ fn events_report_the_first_error() {
         (sent_event("c", "a *", ""), Rejection::ChannelWhiteSpace),
         (sent_event("c", "a\tb", ""), Rejection::ChannelWhiteSpace),
         (sent_event("c", "a\0b", ""), Rejection::ChannelWhiteSpace),
-        (sent_event("c", &longer, "b"), Rejection::ChannelWhiteSpace),
+        (
+            sent_event("c", &longer, "b"),
+            Rejection::NameTooLong(Box::new(Rejection::ChannelWhiteSpace), MAX_SUBJECT_BYTES),
+        ),
         (sent_event("c", "a.*", ""), Rejection::ChannelWildcard),
         (sent_event("c", "a>b", ""), Rejection::ChannelWildcard),
         (sent_event("c", "a", ""), Rejection::EmptyMessage),
@@ -562,19 +569,21 @@ fn stored_subscriptions_report_their_first_fault() {
         (Rejection::StartUndefined, |wrong| wrong.events_store_type_data = 4),
         (Rejection::StartSequence, |wrong| wrong.events_store_type_value = 1),
         (Rejection::StoreSubject, |wrong| wrong.channel = "a:b/c".to_owned()),
-        (Rejection::GroupName, |wrong| wrong.group = "g:1".to_owned()),
+        (too_long(Rejection::GroupName), |wrong| wrong.group = "g:1".to_owned()),
     ];
     for (rejection, fix) in steps {
         assert_eq!(stored_events(&wrong, CompatibilityMode::Lenient), Err(rejection));
         fix(&mut wrong);
     }
     assert_eq!(stored_events(&wrong, CompatibilityMode::Lenient), Ok(Position::Sequence(1)));
-    for name in [long.as_str(), MANAGEMENT_CHANNEL] {
+    for (name, rejection) in
+        [(long.as_str(), too_long(Rejection::EmptyChannel)), (MANAGEMENT_CHANNEL, Rejection::EmptyChannel)]
+    {
         let wrong = Subscribe { channel: name.to_owned(), ..subscribe(1, 0) };
-        assert_eq!(stored_events(&wrong, CompatibilityMode::Lenient), Err(Rejection::EmptyChannel), "{name}");
+        assert_eq!(stored_events(&wrong, CompatibilityMode::Lenient), Err(rejection), "{name}");
     }
     let wrong = Subscribe { client_id: long, ..subscribe(1, 0) };
-    assert_eq!(stored_events(&wrong, CompatibilityMode::Lenient), Err(Rejection::StoreClientId));
+    assert_eq!(stored_events(&wrong, CompatibilityMode::Lenient), Err(too_long(Rejection::StoreClientId)));
 }
 
 #[test]
@@ -584,7 +593,7 @@ fn events_that_cannot_be_stored_are_rejected() {
     for (channel, expected) in [
         ("a/b:c", Ok(())),
         (long.as_str(), Ok(())),
-        (&format!("{long}n"), Err(Rejection::EmptyChannel)),
+        (&format!("{long}n"), Err(too_long(Rejection::EmptyChannel))),
         ("a..b", Err(Rejection::PublishName)),
         (".a", Err(Rejection::PublishName)),
     ] {

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 
 use super::{RouteError, Segment, segments};
 use crate::policy::access::MAX_COMPILED_BYTES;
+use crate::policy::mistakes;
 
 /// See the module documentation. The default has no entries.
 #[derive(Debug, Default)]
@@ -68,7 +69,17 @@ impl RouteTable {
             }
             keys.push(key);
             routes.push(destinations);
+
+            let unknown = entry.keys().filter(|name| !["key", "routes"].contains(&name.to_ascii_lowercase().as_str()));
+            let unknown = unknown.map(|name| format!("has an unknown field {name:?}, which is ignored"));
+            for warning in unknown.chain(mistakes::of_expression("Key", key)) {
+                warnings.push(format!("entry {number} of the routing table {warning}"));
+            }
         }
+        for (number, warning) in mistakes::repeated_fields(text) {
+            warnings.push(format!("entry {number} of the routing table {warning}"));
+        }
+
         let keys = RegexSetBuilder::new(keys).unicode(false).size_limit(MAX_COMPILED_BYTES).build();
         Ok(Self { keys: keys.map_err(|error| TableError::TooLarge(error.to_string()))?, routes, warnings })
     }

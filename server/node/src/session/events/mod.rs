@@ -103,6 +103,8 @@ impl Events<'_> {
         let permit = validate::subscriber(subscriber)
             .and_then(|()| self.session.permit(&subscriber.client, pattern.kind(), &subscriber.channel, Action::Read))
             .inspect_err(|_| self.session.count_rejected(pattern.kind(), Side::Receive))?;
+        self.session.gateway.0.notices.check_wildcards(subscriber);
+
         let subscription =
             self.session.gateway.pubsub().subscribe(pattern, &subscriber.into(), &self.session.caller.access);
         self.session.gateway.pubsub().wait_for_propagation(self.session.gateway.replica().links()).await;

@@ -1,0 +1,80 @@
+//! Warnings about valid settings that have no effect, or are probably not read as they were meant.
+
+use kubemq_proto::validate::wildcard_hint;
+use kubemq_schema::{home, quantities};
+
+use super::check::Checked;
+use super::key::{Key, Value};
+use super::load::Origin;
+use super::{keys, retention};
+
+/// Keys that give the same thing in different ways. The first that is set wins.
+static ALTERNATIVES: [&[&Key]; 10] = [
+    &[&keys::CERTIFICATE, &keys::CERTIFICATE_FILE],
+    &[&keys::KEY, &keys::KEY_FILE],
+    &[&keys::CLIENT_CA, &keys::CLIENT_CA_FILE],
+    &[&keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE, &keys::TOKEN_KEY_URL],
+    &[&keys::LOCAL_KEY, &keys::LOCAL_KEY_FILE],
+    &[&keys::POLICY_DATA, &keys::POLICY_FILE, &keys::POLICY_URL],
+    &[&keys::ROUTING_DATA, &keys::ROUTING_FILE, &keys::ROUTING_URL],
+    &[&keys::SECRET, &keys::SECRET_FILE],
+    &[&keys::SECONDARY_SECRET, &keys::SECONDARY_SECRET_FILE],
+    &[&keys::PEERS, &keys::ROUTES],
+];
+
+/// A key or the start of keys, and the keys of which they need one.
+static PREREQUISITES: [(&str, &[&Key]); 9] = [
+    ("kafka.", &[&keys::KAFKA_ENABLE]),
+    ("store.flushIntervalMilliseconds", &[&keys::DURABILITY]),
+    ("authorization.autoReload", &[&keys::POLICY_URL]),
+    ("routing.autoReload", &[&keys::ROUTING_URL]),
+    ("api.oidc.", &[&keys::OIDC_ISSUER]),
+    ("security.certificate", &[&keys::CLIENT_CA_FILE, &keys::CLIENT_CA]),
+    ("cluster.tls.", &[&keys::PEERS, &keys::ROUTES]),
+    ("cluster.replica", &[&keys::PEERS, &keys::ROUTES]),
+    ("cluster.secret", &[&keys::PEERS, &keys::ROUTES]),
+];
+
+/// Returns whether a key names files or directories.
+pub(super) fn is_path(key: &Key) -> bool {
+    let others = [&keys::API_SOCKET, &keys::OIDC_CA_FILE, &keys::BINDING_FILES, &keys::SECRETS_DIRECTORY];
+    key.is_path || others.iter().any(|other| other.name == key.name)
+}
+
+/// Returns a warning about a value, given as it was written and as it was read.
+pub(super) fn of_value(key: &Key, written: &str, value: &Value) -> Option<String> {
+    if is_path(key) {
+        home::warn_if_unexpanded(&value.to_string())
+    } else if key.name == keys::PACK_AFTER.name {
+        quantities::missing_unit(written, "seconds")
+    } else if key.name == keys::RETENTION_RULES.name {
+        retention::parse(written).ok()?.iter().find_map(|(pattern, _)| of_pattern(pattern))
+    } else {
+        key.missing_unit(written)
+    }
+}
+
+/// Returns a warning if the pattern of a rule has another broker's wildcard.
+pub(super) fn of_pattern(pattern: &str) -> Option<String> {
+    Some(format!("the rule for `{pattern}` may match no channel: {}", wildcard_hint(pattern)?))
+}
+
+/// Returns a warning for each key that another one overrides, or that needs one which is not set. A feature that is
+/// turned off explicitly may keep its settings.
+pub(super) fn unused_keys(checked: &Checked) -> Vec<String> {
+    let mut warnings = Vec::new();
+
+    for alternatives in ALTERNATIVES {
+        let mut given = alternatives.iter().filter(|key| checked.is_changed(key));
+        let Some(first) = given.next() else { continue };
+        warnings.extend(given.map(|key| format!("`{}` has no effect, because `{}` is set too", key.name, first.name)));
+    }
+
+    for (prefix, needed) in PREREQUISITES {
+        if needed.iter().all(|key| checked.origin(key) == Some(&Origin::Default)) {
+            let unused = keys::all().filter(|key| key.name.starts_with(prefix) && checked.is_changed(key));
+            warnings.extend(unused.map(|key| format!("`{}` has no effect without `{}`", key.name, needed[0].name)));
+        }
+    }
+    warnings
+}

@@ -1,0 +1,110 @@
+//! Guarantee: commands read what people type as it was meant, or name the real cause.
+
+use kubemq_tests::api::Api;
+use kubemq_tests::client::bodies;
+use kubemq_tests::operator::{kubemq, printed};
+use kubemq_tests::shell::{lines, run};
+use kubemq_tests::{Server, connected};
+use serde_json::json;
+
+/// Runs a command with table output, and returns all that it printed.
+async fn typed(server: &Server, line: &str, code: i32) -> String {
+    let line = format!("{line} --address {}", server.grpc());
+    printed(&kubemq(&Vec::from_iter(line.split(' '))).await, code)
+}
+
+#[tokio::test]
+async fn a_hint_names_the_real_cause() {
+    let server = Server::start().await;
+    typed(&server, "queues send orders x", 0).await;
+    typed(&server, "events_store send sales x", 0).await;
+
+    for (line, code, expected) in [
+        ("queues send later x --delay 600", 0, "600 has no unit and is read in seconds"),
+        ("queues browse odrers", 1, "did you mean queues/orders?"),
+        ("queues export sales", 1, "did you mean events_store/sales?"),
+        ("queues receive ordres -t 1ms", 3, "did you mean 'orders'?"),
+        ("queues receive sales -t 1ms", 3, "try `kubemq events_store receive`"),
+        ("queues receive later -t 1ms", 3, "not due yet"),
+        ("events_store receive sales -t 1ms", 3, "--start-first"),
+        ("events receive orders.# -t 1ms", 0, "the only wildcards"),
+        ("events receive orders* -t 1ms", 0, "the only wildcards"),
+        (&format!("rules list --management {}", server.rest()), 1, "is a REST port"),
+    ] {
+        let text = typed(&server, line, code).await;
+        assert!(text.contains(expected), "{line}: {text}");
+    }
+    server.wait_for_log("a subscription may receive nothing").await;
+
+    assert!(!typed(&server, "queues receive unrelated -t 1ms", 3).await.contains("hint"));
+    assert!(!typed(&server, "events receive *.eu.> -t 1ms", 0).await.contains("warning"));
+}
+
+#[tokio::test]
+async fn every_command_reads_every_time_format() {
+    let server = Server::start().await;
+    typed(&server, "events_store send sales x", 0).await;
+    typed(&server, "events_store receive sales --group g --start-first -m 1", 0).await;
+
+    for time in ["2020-01-31T12:00:00+02:00", "2020-01-31 12:00:00.123", "2020-1-5 1:2:3", "2020-01-31", "2h"] {
+        for command in [
+            "events_store export sales --from",
+            "events_store receive sales -m 1 -t 60s --start-time",
+            "subscribers reset sales --group g --dry-run --to",
+        ] {
+            printed(&run(&server, &Vec::from_iter(command.split(' ').chain([time])), "").await, 0);
+        }
+    }
+    typed(&server, "events_store export sales --from 2200-01-31", 3).await;
+}
+
+#[tokio::test]
+async fn the_rows_of_a_csv_file_stay_whole() {
+    let (server, client) = connected().await;
+    let file = tempfile::Builder::new().suffix(".CSV").tempfile().unwrap();
+    let rows = ["1,5\" nail", "2;\"a \"\"b\"\"\n\nc\"", "\"\",3"];
+    let windows = format!("\u{feff}{}\r\n", rows.join("\r\n"));
+    let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
+
+    for contents in [windows.as_bytes(), &wide, rows.join("\r").as_bytes()] {
+        std::fs::write(&file, contents).unwrap();
+        typed(&server, &format!("queues send rows @{} --lines", file.path().display()), 0).await;
+        assert_eq!(bodies(&client.take("rows", 3).await), rows);
+    }
+
+    for (flag, warning) in [("--csv", "never closed"), ("--lines", "line 1 ends within quotes")] {
+        let output = run(&server, &["queues", "send", "rows", "-", flag], "1,\"a\n2,b\n").await;
+        assert!(printed(&output, 0).contains(warning), "{output:?}");
+        assert_eq!(bodies(&client.take("rows", 2).await), ["1,\"a", "2,b"]);
+    }
+}
+
+#[tokio::test]
+async fn an_import_takes_numbers_as_other_tools_write_them() {
+    let server = Server::start().await;
+    let import = async |line: &str| run(&server, &["queues", "import", "q", "-"], line).await;
+
+    let policy = r#"{"maxReceiveCount": 3.0, "expirationSeconds": "600", "delaySeconds": null}"#;
+    printed(&import(&format!(r#"{{"body": "x", "tags": {{"v": 1.10}}, "policy": {policy}}}"#)).await, 0);
+    let message = lines(&run(&server, &["queues", "export", "q"], "").await).remove(0);
+    assert_eq!(message["policy"]["maxReceiveCount"], 3);
+    assert_eq!(message["policy"]["expirationSeconds"], 600);
+    assert_eq!(message["tags"]["v"], "1.10");
+
+    for count in ["3.5", "-3", r#""3.000""#] {
+        printed(&import(&format!(r#"{{"body": "x", "policy": {{"maxReceiveCount": {count}}}}}"#)).await, 1);
+    }
+    assert!(printed(&import(r#"{"id": 1}"#).await, 1).contains("--lines"));
+}
+
+#[tokio::test]
+async fn a_schedule_may_have_any_name() {
+    let (server, client) = connected().await;
+    let spec = json!({"spec": {"cron": "@yearly", "channel": "q", "message": {"body": "x"}}});
+    Api::of(&server).ok("PUT", "/schedules/t%C3%A4glich%20%231", &spec).await;
+
+    for action in ["pause", "fire", "delete"] {
+        server.manage(&["schedules", action, "täglich #1"]).await;
+    }
+    assert!(client.take("q", 1).await[0].message_id.starts_with("täglich #1@"));
+}

@@ -1,0 +1,102 @@
+//! Guarantee: a setting is read as it was meant, or the check and the start say that it is not.
+
+use std::path::Path;
+use std::process::Command;
+
+use kubemq_tests::operator::printed;
+use kubemq_tests::process::binary;
+use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::{Client, Options, Server, wait_until};
+
+/// Runs `kubemq config` in a directory, and returns all that it printed.
+fn config(directory: &Path, action: &str) -> String {
+    let mut command = Command::new(binary());
+    command.args(["config", action]).current_dir(directory).env_clear().env("HOME", directory.join("home"));
+    printed(&command.output().unwrap(), 0)
+}
+
+#[test]
+fn the_check_names_what_has_no_effect_or_another_meaning() {
+    let directory = tempfile::tempdir().unwrap();
+    let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
+    write(
+        "config.yaml",
+        "store: {maxRetention: 1, retention: 'logs.#: age=1d'}
+kafka: {port: 9093}
+grpc: {port: 1}
+connectors: {files: hooks.yaml, grpc: {port: 2}, skipInvalid: false, secretDir: x}
+authorization: {enable: true, filePath: policy.json, url: 'http://127.0.0.1:1'}",
+    );
+    write("config.toml", "host = 'other'");
+    write(
+        "policy.json",
+        r#"[{"ClientID": "a", "clientId": "b", "Channel": "orders.>", "Queues": true, "Read": true}]"#,
+    );
+    write(
+        "hooks.yaml",
+        "channels: [{kind: queues, pattern: orders, maxAge: 1d}]
+bindings:
+  - {name: a, target: {kind: echo}, source: {kind: queue, properties: {channel: a, wait_timeout: 77, max_requeue: 1}}}
+  - {name: b, target: {kind: echo}, source: {kind: events, properties: {channel: a/+}}}",
+    );
+
+    let checked = config(directory.path(), "check");
+    for expected in [
+        "1 has no unit and is read in minutes",
+        "the rule for `logs.#` may match no channel",
+        "`kafka.port` has no effect without `kafka.enable`",
+        "is the same setting",
+        "if you mean `connectors.secretsDir`",
+        "`authorization.url` has no effect",
+        "config.toml is not used",
+        "has the field \"clientId\" twice",
+        "is read as a regular expression",
+        "`channels` (line 1) has no effect",
+        "77 has no unit",
+        "`max_requeue` (line 3): it has no effect",
+        "may receive nothing from `a/+`",
+    ] {
+        assert!(checked.contains(expected), "{expected}: {checked}");
+    }
+    assert_eq!(checked.matches("in a bindings file").count(), 1, "{checked}");
+
+    let listed = config(directory.path(), "print");
+    assert!(listed.lines().any(|line| line.starts_with("store.maxRetention") && line.contains(" 1m ")), "{listed}");
+}
+
+#[test]
+fn a_tilde_is_the_home_directory_unless_data_is_stored_under_that_name() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("config.yaml"), "store: {storePath: ~/data}").unwrap();
+    assert!(config(directory.path(), "print").contains("/home/data "));
+
+    std::fs::create_dir_all(directory.path().join("~/data")).unwrap();
+    let listed = config(directory.path(), "print");
+    assert!(!listed.contains("/home/data ") && listed.contains("it already exists there"), "{listed}");
+}
+
+#[tokio::test]
+async fn tildes_marks_and_numbers_keep_their_meaning() {
+    let home = tempfile::tempdir().unwrap();
+    let text = r#"
+schedules:
+  - {name: s, cron: "@yearly", paused: yes, channel: q, message: {body: "file:~/body", tags: {color: 0x00ff00}}}
+bindings:
+  - name: files
+    source: {kind: queue, properties: {channel: orders}}
+    target: {kind: storage.filesystem, properties: {base_path: ~/receipts, filename: "{body.id}.json"}}"#;
+    std::fs::write(home.path().join("kubemq.yaml"), text).unwrap();
+    std::fs::write(home.path().join("body"), "x").unwrap();
+    std::fs::create_dir(home.path().join("receipts")).unwrap();
+    let environment = [("HOME".to_owned(), home.path().display().to_string())].into();
+    let arguments = vec!["--config=~/kubemq.yaml".to_owned()];
+    let server = Server::start_with(Options { arguments, environment, ..Options::default() }).await;
+
+    let order = "\u{feff}{\"id\": 7}\r\n";
+    server.fill("orders", &[order]).await;
+    let receipt = async || std::fs::read_to_string(home.path().join("receipts/7.json")).ok().filter(|it| it == order);
+    wait_until("the receipt", WAIT_TIMEOUT, receipt).await;
+
+    server.manage(&["schedules", "fire", "s"]).await;
+    assert_eq!(Client::connect(&server.grpc()).await.take("q", 1).await[0].tags["color"], "0x00ff00");
+}
