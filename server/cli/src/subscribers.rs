@@ -40,7 +40,8 @@ enum SubscribersCommand {
     Reset {
         #[command(flatten)]
         offset: Offset,
-        /// The next event to receive: a sequence, a time as for `browse --from`, `first`, or `last` to skip all stored events
+        /// The next event to receive: a sequence, a time as for `browse --from`, `first`, or `last` to skip all stored
+        /// events
         #[arg(long, value_name = "POSITION")]
         to: String,
         /// Only show what would change

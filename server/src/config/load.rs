@@ -165,7 +165,8 @@ impl RawConfig {
                             && *other != tree
                         {
                             self.warnings.push(format!(
-                                "line {other_line} of {name} has no effect, because `{path}` in line {line} is the same setting"
+                                "line {other_line} of {name} has no effect, because `{path}` in line {line} is the \
+                                 same setting"
                             ));
                         }
 
@@ -230,7 +231,8 @@ impl RawConfig {
             let Ok(Some(tree)) = file::read(&path).and_then(|text| parse_ours(&text, &path)) else { continue };
 
             let warning = format!(
-                "{} is not used as the configuration, because {used} is found first: merge them, or choose one with --config",
+                "{} is not used as the configuration, because {used} is found first: merge them, or choose \
+                 one with --config",
                 path.display()
             );
             if sets_protection("", &tree) {

@@ -34,6 +34,7 @@ async fn a_hint_names_the_real_cause() {
         let text = typed(&server, line, code).await;
         assert!(text.contains(expected), "{line}: {text}");
     }
+    assert!(printed(&kubemq(&["rules", "list", "--address", &server.rest()]).await, 1).contains("is a REST port"));
     server.wait_for_log("a subscription may receive nothing").await;
 
     assert!(!typed(&server, "queues receive unrelated -t 1ms", 3).await.contains("hint"));

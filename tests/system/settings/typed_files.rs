@@ -88,9 +88,9 @@ bindings:
     std::fs::write(home.path().join("kubemq.yaml"), text).unwrap();
     std::fs::write(home.path().join("body"), "x").unwrap();
     std::fs::create_dir(home.path().join("receipts")).unwrap();
-    let environment = [("HOME".to_owned(), home.path().display().to_string())].into();
+    let shell = Some(format!(r#"HOME='{}' exec "$@""#, home.path().display()));
     let arguments = vec!["--config=~/kubemq.yaml".to_owned()];
-    let server = Server::start_with(Options { arguments, environment, ..Options::default() }).await;
+    let server = Server::start_with(Options { arguments, shell, ..Options::default() }).await;
 
     let order = "\u{feff}{\"id\": 7}\r\n";
     server.fill("orders", &[order]).await;

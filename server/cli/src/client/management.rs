@@ -320,10 +320,16 @@ impl Management {
             let detail = match json["Error"].as_str() {
                 Some(error) => error.to_owned(),
                 None if json.get("error_code").or(json.get("is_error")).is_some() => {
-                    format!("{address} is a REST port, but this command needs the broker's management port (8080 by default)")
+                    format!(
+                        "{address} is a REST port, but this command needs the broker's management port \
+                     (8080 by default)"
+                    )
                 }
                 None if status == StatusCode::NOT_FOUND && path.starts_with("/api/") => {
-                    format!("{address} does not have the API that this command needs: if it is a broker's management port, upgrade it")
+                    format!(
+                        "{address} does not have the API that this command needs: if it is a broker's \
+                     management port, upgrade it"
+                    )
                 }
                 None => String::from_utf8_lossy(&text).trim().to_owned(),
             };

@@ -7,7 +7,7 @@ use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_proto::kubemq::{Empty, PingResult};
 use kubemq_runtime::Runtime;
 use tonic::body::Body;
-use tonic::codegen::http::header::ALT_SVC;
+use tonic::codegen::http::header::{ALT_SVC, CONTENT_TYPE};
 use tonic::codegen::http::{HeaderMap, Request, Uri};
 use tonic::{Code, Response};
 use tower::ServiceExt as _;
@@ -26,6 +26,9 @@ pub(super) async fn management_address(connection: &Connection, address: &str) -
     match KubemqClient::new(channel).ping(Empty {}).await {
         Ok(ping) => announced_address(connection, address, &ping).await,
         Err(_) if process_at(connection, address).await.is_some() => Ok(address.to_owned()),
+        Err(_) if responds_with_json(connection, address).await => {
+            Err(failure(address, &format!("that is a REST port; the gRPC port is {DEFAULT_PORT} by default")))
+        }
         Err(status) => Err(failure(address, &format!("a ping failed: {}", status.message()))),
     }
 }
@@ -104,6 +107,11 @@ fn header<'a>(ping: &'a Response<PingResult>, name: &str) -> Option<&'a str> {
 async fn process_at(connection: &Connection, address: &str) -> Option<String> {
     let headers = response_headers(connection, address, "/health").await?;
     Some(headers.get(PROCESS_HEADER)?.to_str().ok()?.to_owned())
+}
+
+async fn responds_with_json(connection: &Connection, address: &str) -> bool {
+    let headers = response_headers(connection, address, wrong_port::PROBE_PATH).await.unwrap_or_default();
+    headers.get(CONTENT_TYPE).is_some_and(|value| value.as_bytes().starts_with(b"application/json"))
 }
 
 async fn response_headers(connection: &Connection, address: &str, path: &'static str) -> Option<HeaderMap> {
