@@ -85,7 +85,7 @@ const FIELDS: &[Field] = &field_list![
 /// The metadata fields of a request.
 const REQUEST: &[Field] = &[
     Field::text("key", "the record key, in base64"),
-    Field::text("headers", "the record headers, as [{\"Key\": \"<base64>\", \"Value\": \"<base64>\"}]"),
+    Field::text("headers", "the record headers, as [{\"Key\": \"BASE64\", \"Value\": \"BASE64\"}]"),
 ];
 
 /// Small, because the records of all batches in flight wait in the library, where their timeout is already running.
@@ -265,7 +265,7 @@ fn response(position: Position) -> Response {
 
 fn read_headers(text: &str) -> Result<Vec<Header>, Failure> {
     let invalid =
-        || Failure::permanent("`headers` must have the form [{\"Key\": \"<base64>\", \"Value\": \"<base64>\"}]");
+        || Failure::permanent("`headers` must have the form [{\"Key\": \"BASE64\", \"Value\": \"BASE64\"}]");
     let Ok(Value::Array(headers)) = serde_json::from_str(text) else { return Err(invalid()) };
     let part = |header: &Value, name: &str| {
         let (_, value) = header.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?;
