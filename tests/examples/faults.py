@@ -115,7 +115,7 @@ class Test:
         for worker in self.workers:
             wait_for(lambda: self.messages_in(worker.channel))
 
-    def check_first_program_of_the_manual(self):
+    def check_queue_pattern_of_the_manual(self):
         source = re.search(r"```python\n(.*?)```", PATTERNS.read_text(), re.S)[1]
         source = source.replace("localhost:50000", self.nodes[0].address)
 
@@ -166,7 +166,7 @@ def main():
     test = Test(sys.argv[1:])
     test.check_clean_shutdown()
     if "python" in test.languages:
-        test.check_first_program_of_the_manual()
+        test.check_queue_pattern_of_the_manual()
 
     for node in test.nodes:
         test.fail_node(node, signal.SIGTERM)

@@ -336,7 +336,8 @@ async fn the_programs_in_the_manual_run() {
             continue;
         }
         install(runner);
-        let programs = examples(include_str!("../../../deploy/manual/patterns.md"), language);
+        let mut programs = examples(include_str!("../../../deploy/manual/first-programs.md"), language);
+        programs.extend(examples(include_str!("../../../deploy/manual/patterns.md"), language));
         assert!(!programs.is_empty(), "no program for {language}");
         for program in programs {
             let path = manual_directory.join(format!("main.{}", if language == "go" { "go" } else { "py" }));
