@@ -6,6 +6,7 @@ use std::process::Command;
 use kubemq_tests::http::http_get;
 use kubemq_tests::manual::examples;
 use kubemq_tests::process::{binary, free_port};
+use kubemq_tests::sdk::skips_without;
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
 use kubemq_tests::{Options, Server, wait_until};
 
@@ -100,13 +101,35 @@ fn the_link_check_finds_missing_files_and_anchors() {
 }
 
 #[test]
-fn the_index_lists_every_page_of_the_manual() {
+fn the_index_and_the_sidebar_list_every_page_of_the_manual() {
     let index = include_str!("../../../deploy/manual/README.md");
+    let sidebar = include_str!("../../../deploy/manual/SUMMARY.md");
+
     for entry in std::fs::read_dir(repository().join("deploy/manual")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
-        let is_page = name != "README.md" && name.strip_suffix(".md").is_some();
-        assert!(!is_page || index.contains(&format!("]({name})")), "{name}");
+        if matches!(name.strip_suffix(".md"), None | Some("README" | "SUMMARY")) {
+            continue;
+        }
+
+        let link = format!("]({name})");
+        assert!(index.contains(&link), "add {name} to deploy/manual/README.md");
+        assert!(sidebar.contains(&link), "add {name} to deploy/manual/SUMMARY.md");
     }
+}
+
+#[test]
+fn the_command_reference_is_current() {
+    // A later release runs these tests against its own program, which may have more flags.
+    if std::env::var_os("KUBEMQ_BIN").is_some() || skips_without("python3") {
+        return;
+    }
+
+    let output = Command::new(repository().join("deploy/site/commands")).arg(binary()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+    let page = std::fs::read(repository().join("deploy/manual/commands.md")).unwrap();
+    let is_current = page == output.stdout;
+    assert!(is_current, "the page is stale: deploy/site/commands target/debug/kubemq > deploy/manual/commands.md");
 }
 
 /// Returns the pages that have examples.
