@@ -11,6 +11,12 @@ use kubemq_tests::sleep;
 
 use super::wait_for_agreement;
 
+async fn cut(network: &mut Network, node: usize, length: Duration) {
+    network.set(&format!("cut {node}"));
+    sleep(length).await;
+    network.set("heal");
+}
+
 /// Cuts the leader off for `length`, and returns the longest time that a send through a follower took.
 async fn pause_of_one_cut(network: &mut Network, length: Duration, random: &Random) -> Duration {
     let before = wait_for_agreement(network).await;
@@ -22,11 +28,17 @@ async fn pause_of_one_cut(network: &mut Network, length: Duration, random: &Rand
         network.client(node).await.fill("warm-up", ["x"]).await;
     }
 
+    // A brief fault delays some heartbeats, which must not lengthen the lease.
+    let brief = Duration::from_millis(350);
+    match random.below(3) {
+        0 => network.nodes[follower].freeze(brief * 2).await,
+        1 => cut(network, before.leader, brief).await,
+        _ => {}
+    }
+
     let fault = async {
-        sleep(Duration::from_millis(random.below(100))).await;
-        network.set(&format!("cut {}", before.leader));
-        sleep(length).await;
-        network.set("heal");
+        sleep(Duration::from_millis(300 + random.below(100))).await;
+        cut(network, before.leader, length).await;
     };
     let (count, pause) = send_until(&client, fault).await;
     take_sent(&client, count).await;
@@ -36,7 +48,7 @@ async fn pause_of_one_cut(network: &mut Network, length: Duration, random: &Rand
     pause
 }
 
-/// Every second cut is too short for a failover, and leaves delayed heartbeats behind for the next one.
+/// With `KUBEMQ_KILL_ROUNDS=100`, prints the figures of the manual.
 #[tokio::test]
 #[ignore = "needs root and a private network namespace: tests/run all"]
 async fn cuts_of_any_length_lose_and_repeat_no_send() {
@@ -44,9 +56,9 @@ async fn cuts_of_any_length_lose_and_repeat_no_send() {
     let random = Random::from_seed(setting("KUBEMQ_KILL_SEED", 1));
 
     let mut pauses = Vec::new();
-    for round in 0..setting::<u64>("KUBEMQ_KILL_ROUNDS", 10) {
-        let millis = if round % 2 == 0 { 100 + random.below(400) } else { 400 + random.below(2100) };
-        pauses.push(pause_of_one_cut(&mut network, Duration::from_millis(millis), &random).await);
+    for _ in 0..setting::<u64>("KUBEMQ_KILL_ROUNDS", 10) {
+        let length = Duration::from_millis(100 + random.below(2400));
+        pauses.push(pause_of_one_cut(&mut network, length, &random).await);
     }
 
     pauses.sort();
