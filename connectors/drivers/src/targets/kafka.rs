@@ -264,8 +264,7 @@ fn response(position: Position) -> Response {
 }
 
 fn read_headers(text: &str) -> Result<Vec<Header>, Failure> {
-    let invalid =
-        || Failure::permanent("`headers` must have the form [{\"Key\": \"BASE64\", \"Value\": \"BASE64\"}]");
+    let invalid = || Failure::permanent("`headers` must have the form [{\"Key\": \"BASE64\", \"Value\": \"BASE64\"}]");
     let Ok(Value::Array(headers)) = serde_json::from_str(text) else { return Err(invalid()) };
     let part = |header: &Value, name: &str| {
         let (_, value) = header.as_object()?.iter().find(|(key, _)| key.eq_ignore_ascii_case(name))?;
