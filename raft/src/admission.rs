@@ -26,7 +26,7 @@ pub(crate) trait Admit: Send + Sync + 'static {
     fn release(&self, bytes: u64);
 }
 
-/// See the module documentation.
+/// The leader's account of the free space on each member's disk.
 pub(crate) struct Admission {
     node: u64,
     log: Log,
@@ -103,8 +103,10 @@ impl Admission {
         let qualifies = |id: u64| id != self.node && self.current(&state, id, now).is_some_and(has_space);
 
         self.contact.with_voters(|voters| {
-            let candidates = voters.last().filter(|_| is_quorum(voters, qualifies));
-            candidates.into_iter().flatten().copied().filter(|id| qualifies(*id)).collect()
+            if !is_quorum(voters, qualifies) {
+                return Vec::new();
+            }
+            voters.last().into_iter().flatten().copied().filter(|id| qualifies(*id)).collect()
         })
     }
 

@@ -11,7 +11,7 @@ use kubemq_runtime::sync::Notify;
 /// At this many unwritten bytes, a leader proposes nothing more.
 pub const MAX_UNWRITTEN_BYTES: usize = 64 << 20;
 
-/// See the module documentation. Clones share the count.
+/// The bytes that were appended to the log and are not on disk yet. Clones share the count.
 #[derive(Clone, Default)]
 pub(crate) struct Backlog(Arc<BacklogInner>);
 

@@ -110,7 +110,7 @@ pub(crate) struct DiskLimits {
     pub(crate) reject_sends: RejectSends,
 }
 
-/// Combines batches into log entries; see the module documentation.
+/// Combines batches into log entries.
 #[derive(Clone)]
 pub(crate) struct Batcher(Arc<BatcherInner>);
 
@@ -168,21 +168,26 @@ impl Batcher {
         if count == 0 || count > batch::MAX_ATOMIC_OPERATIONS || bytes > batch::MAX_OPERATION_BYTES {
             return Err(ProposeError::Malformed);
         }
+
         {
             let mut state = self.0.state.lock();
             if state.stopped {
                 return Err(ProposeError::Stopped);
             }
+
             let (queued, queued_bytes) = state.queued();
             let full =
                 queued + counted_operations(&batch) > MAX_QUEUED_OPERATIONS || queued_bytes + bytes > MAX_QUEUED_BYTES;
+            // An empty queue takes any batch, or a large one would never get in.
             if full && queued > 0 {
                 return Err(ProposeError::Overloaded);
             }
+
             let sequence = state.next_sequence;
             state.next_sequence += 1;
             state.queue.push_back(QueuedBatch { batch, bytes, deadline, on_error, sequence });
         }
+
         self.propose_queued();
         Ok(())
     }
@@ -197,15 +202,16 @@ impl Batcher {
             if !due || !state.may_propose() || state.in_flight > 0 || self.0.disk.backlog.is_full() {
                 return;
             }
+
             let bytes = entry_bytes(&[]);
             if !self.0.disk.admission.fits(bytes, &|| false) {
                 return;
             }
 
             self.0.disk.admission.reserve(bytes);
-            state.proposing = true;
-            state.in_flight += 1;
+            state.begin_proposal();
         }
+
         if self.propose_entry(Vec::new()) {
             self.propose_queued();
         }
@@ -253,6 +259,7 @@ impl Batcher {
                 if state.may_examine_parked() {
                     self.0.parked.notify_one();
                 }
+
                 if !state.may_propose() || state.in_flight >= state.max_in_flight() {
                     return;
                 }
@@ -260,11 +267,12 @@ impl Batcher {
                     drop(state);
                     return self.hold_until_written();
                 }
+
                 let Some(entry) = self.take_admitted(&mut state) else { return };
-                state.proposing = true;
-                state.in_flight += 1;
+                state.begin_proposal();
                 entry
             };
+
             if !self.propose_entry(entry) {
                 return;
             }
@@ -289,19 +297,23 @@ impl Batcher {
 
     /// Passes one entry to consensus. Returns whether the next may follow immediately.
     fn propose_entry(&self, entry: Vec<QueuedBatch>) -> bool {
+        debug_assert!(entry.is_sorted_by(|a, b| a.sequence < b.sequence), "batches must stay in submission order");
         self.0.state.lock().last_proposed = self.0.runtime.clock.now();
+
         let stamp = self.0.time.stamp();
         let parts: Parts = batch::encode(stamp.offset, entry.iter().map(|queued| &queued.batch));
         let proposal = Proposal { time: stamp.time, parts };
         let done = Completion { batcher: self.clone(), entry: Some(entry) };
+
         let Some(pending) = self.0.proposer.propose(proposal, done) else {
-            self.0.state.lock().proposing = false;
+            self.0.state.lock().end_proposal();
             return true;
         };
+
         let batcher = self.clone();
         self.0.runtime.tasks.spawn("batcher-hand-over", OnFailure::StopNode, async move {
             pending.await;
-            batcher.0.state.lock().proposing = false;
+            batcher.0.state.lock().end_proposal();
             batcher.propose_queued();
         });
         false
@@ -317,6 +329,7 @@ impl Batcher {
             Outcome::Unknown => Some(ProposeError::Unknown),
             Outcome::Stopped => Some(ProposeError::Stopped),
         };
+
         self.0.state.lock().in_flight -= 1;
         if let Some(error) = error {
             for queued in entry {
@@ -326,6 +339,7 @@ impl Batcher {
         if outcome == Outcome::Stopped {
             self.stop();
         }
+
         self.propose_queued();
     }
 
@@ -334,22 +348,26 @@ impl Batcher {
     fn requeue(&self, entry: Vec<QueuedBatch>) {
         let now = self.0.runtime.clock.now();
         let (retried, expired): (Vec<_>, Vec<_>) = entry.into_iter().partition(|queued| queued.deadline > now);
-        let (starts_backoff, stopped) = {
-            let mut state = self.0.state.lock();
-            state.in_flight -= 1;
-            for queued in retried {
-                let at = state.queue.partition_point(|other| other.sequence < queued.sequence);
-                state.queue.insert(at, queued);
-            }
-            let stopped = if state.stopped { std::mem::take(&mut state.queue) } else { VecDeque::new() };
-            (!std::mem::replace(&mut state.backing_off, true), stopped)
-        };
+
+        let mut state = self.0.state.lock();
+        state.in_flight -= 1;
+        for queued in retried {
+            let at = state.queue.partition_point(|other| other.sequence < queued.sequence);
+            state.queue.insert(at, queued);
+        }
+
+        let stopped = if state.stopped { std::mem::take(&mut state.queue) } else { VecDeque::new() };
+        let starts_backoff = !std::mem::replace(&mut state.backing_off, true);
+        drop(state);
+
+        // The callbacks run without the lock, because they take the submitter's.
         for queued in expired {
             (queued.on_error)(ProposeError::Deadline);
         }
         for queued in stopped {
             (queued.on_error)(ProposeError::Stopped);
         }
+
         if starts_backoff {
             let batcher = self.clone();
             let backoff = self.0.runtime.clock.sleep(LEASE_RETRY_BACKOFF);
@@ -377,6 +395,19 @@ fn entry_bytes(entry: &[QueuedBatch]) -> u64 {
 }
 
 impl BatcherState {
+    fn begin_proposal(&mut self) {
+        debug_assert!(self.may_propose(), "an entry could overtake one that is held, parked or being proposed");
+        debug_assert!(self.in_flight < MAX_FULL_IN_FLIGHT, "too many entries are in flight");
+
+        self.proposing = true;
+        self.in_flight += 1;
+    }
+
+    fn end_proposal(&mut self) {
+        debug_assert!(self.proposing, "two entries were passed to consensus at once");
+        self.proposing = false;
+    }
+
     fn may_propose(&self) -> bool {
         !self.proposing && !self.backing_off && !self.stopped && self.holds == 0 && self.parking != Parking::Parked
     }

@@ -366,7 +366,7 @@ impl<R: AsyncRuntime> Engine for Core<R> {
                 let mut last = self.status();
                 // On another worker, this task may still be running when an orderly stop cancels it.
                 let is_orderly = matches!(metrics.borrow_watched().running_state, Err(Fatal::Stopped));
-                if let Some(failure) = last.failure.as_ref().filter(|_| !is_orderly) {
+                if !is_orderly && let Some(failure) = &last.failure {
                     tracing::error!(error = failure, "consensus stopped");
                 }
                 last.role = Role::Stopped;

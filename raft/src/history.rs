@@ -13,7 +13,7 @@ use crate::types::{self, Malformed};
 /// How many leaderships are remembered. The oldest are forgotten first.
 const MAX_LEADERSHIPS: usize = 1024;
 
-/// See the module documentation. Cheap to clone.
+/// Which leader wrote each range of the log. Cheap to clone.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct History {
     /// The first known entry of each leadership, oldest first.

@@ -27,7 +27,7 @@ pub enum Mismatch {
     LostEntries,
 }
 
-/// See the module documentation.
+/// Compares the logs of leaders and candidates with this node's, and remembers a mismatch.
 #[derive(Default)]
 pub(crate) struct LeaderCheck(Mutex<Inner>);
 

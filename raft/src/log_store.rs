@@ -27,7 +27,7 @@ const MAX_APPLY_READ_BYTES: u64 = 4 << 20;
 /// The memory that an unwritten entry takes in addition to its parts.
 const ENTRY_OVERHEAD_BYTES: usize = 256;
 
-/// openraft's log storage; see the module documentation.
+/// openraft's log storage.
 pub(crate) struct LogStore<R> {
     log: Log,
     time: ClusterTime,

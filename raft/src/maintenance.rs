@@ -44,7 +44,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(60);
 /// The backoff is at least this many times as long as the last attempt took.
 const BACKOFF_FACTOR: u32 = 3;
 
-/// The background task; see the module documentation.
+/// The background task that takes snapshots and purges the log.
 pub(crate) struct Maintenance {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) shared: Arc<Shared>,

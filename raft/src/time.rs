@@ -215,7 +215,7 @@ impl ClusterTime {
     fn resume_from_wall_clock(&self, timeline: &mut Timeline) {
         let time = timeline.current_time(self.0.clock.now());
         let own = self.0.clock.wall();
-        let of_peers = (self.0.peer_clock)().filter(|_| timeline.max_stamp > 0);
+        let of_peers = if timeline.max_stamp > 0 { (self.0.peer_clock)() } else { None };
         let wall = of_peers.map_or(own, |of_peers| of_peers.min(own));
         self.rebase(timeline, time.max(self.offset().to_cluster_time(wall.0)));
     }

@@ -47,7 +47,11 @@ impl Batcher {
 
     /// Proposes the parked entry.
     pub(crate) fn admit(&self, entry: ParkedEntry) {
-        self.0.state.lock().parking = Parking::Admitted(entry.batches);
+        let mut state = self.0.state.lock();
+        debug_assert_eq!(state.parking, Parking::Parked, "only a parked entry may skip the check for space");
+        state.parking = Parking::Admitted(entry.batches);
+        drop(state);
+
         self.propose_queued();
     }
 

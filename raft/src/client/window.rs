@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use crate::elections::contact::SentAt;
 use crate::network::{PeerFrame, Requests};
 
-/// The flow control window; see the module documentation.
+/// Limits the unacknowledged bytes of one replication stream.
 pub(crate) struct Window {
     max_bytes: usize,
     state: Mutex<WindowState>,

@@ -21,7 +21,7 @@ pub(crate) struct SentAt {
     pub(crate) at: Instant,
 }
 
-/// The latest confirmation from each follower; see the module documentation.
+/// The latest confirmation from each follower.
 pub(crate) struct FollowerContact {
     node: u64,
     followers: Mutex<BTreeMap<u64, Follower>>,

@@ -27,7 +27,7 @@ const MAX_VOTE_SAVE: Duration = Duration::from_secs(10);
 /// How much longer than a lease the other nodes wait for a successor, which must save its vote before it requests theirs.
 const SUCCESSOR_VOTE_SAVE: Duration = Duration::from_secs(2);
 
-/// See the module documentation. Clones share their state.
+/// This node's vote, its promises and its election timer. Clones share their state.
 #[derive(Clone)]
 pub(crate) struct ElectionState(Arc<Inner>);
 
@@ -106,6 +106,15 @@ enum Step {
 }
 
 impl State {
+    fn check_invariants(&self, node: u64) {
+        let has_won = self.vote.committed && self.vote.leader_id.node_id == node;
+        debug_assert!(has_won || self.won_at.is_none(), "a node leads only with its own committed vote");
+
+        // Either of these skips the election timeout, which a failed election needs.
+        let has_lost_leader = self.exited_at.is_some() || self.is_leader_cut_off;
+        debug_assert!(self.vote.committed || !has_lost_leader, "the loss of a leader outlived its vote");
+    }
+
     /// Accepts `vote` if it is higher than the current one. Returns whether it was.
     fn raise(&mut self, vote: Vote) -> bool {
         let is_higher = vote > self.vote;
@@ -120,6 +129,7 @@ impl State {
             self.exited_at = None;
             self.is_leader_cut_off = false;
             self.won_at = None;
+
             let is_election = !vote.committed && vote.leader_id.node_id != NO_NODE;
             self.elections = self.elections.saturating_add(u32::from(is_election));
         }
@@ -174,7 +184,14 @@ impl ElectionState {
     }
 
     fn update<T>(&self, change: impl FnOnce(&mut State, Instant) -> T) -> T {
-        let result = change(&mut self.0.state.lock(), self.0.clock.now());
+        let mut state = self.0.state.lock();
+        let previous_vote = state.vote;
+        let result = change(&mut state, self.0.clock.now());
+
+        debug_assert!(state.vote >= previous_vote, "a vote was taken back");
+        state.check_invariants(self.0.node);
+        drop(state);
+
         self.0.changed.notify_waiters();
         result
     }
@@ -191,6 +208,7 @@ impl ElectionState {
     /// Records that openraft is writing `vote` to disk.
     pub(crate) fn begin_save(&self, vote: Vote) -> InProgress {
         self.update(|state, _| {
+            debug_assert!(!state.is_saving, "openraft saves one vote at a time");
             state.raise(vote);
             state.is_saving = true;
         });
@@ -269,6 +287,9 @@ impl ElectionState {
         state.exited_at = None;
         state.is_leader_cut_off = false;
         state.elections = 0;
+
+        debug_assert_eq!(state.vote, vote, "a promise goes only to the leader with the highest vote");
+        state.check_invariants(self.0.node);
         drop(state);
 
         if is_new {
@@ -284,6 +305,7 @@ impl ElectionState {
 
     /// Records the longest lease that this leader requests.
     pub(crate) fn set_lease(&self, lease: Duration) {
+        debug_assert!(lease <= self.0.min_lease * MAX_LEASE_FACTOR, "a restarted follower would not keep this promise");
         self.0.state.lock().lease = lease;
     }
 
@@ -371,6 +393,7 @@ impl ElectionState {
         if state.is_voting() {
             return Schedule::Wait;
         }
+
         if std::mem::take(&mut state.is_requested) {
             return Schedule::Now;
         }
@@ -380,6 +403,7 @@ impl ElectionState {
         if state.is_leader_cut_off {
             return Schedule::AfterLoss(state.promised_until);
         }
+
         let doublings = state.elections.saturating_sub(1).min(MAX_TIMEOUT_DOUBLINGS);
         Schedule::At(state.quiet_from.max(state.promised_until) + timeout * (1 << doublings))
     }
@@ -390,6 +414,7 @@ impl Drop for InProgress {
         let Inner { node, min_lease, .. } = &*self.elections.0;
         self.elections.update(|state, now| match self.step {
             Step::Deciding(vote) => {
+                debug_assert!(state.undecided.contains(&vote), "a vote must block promises until it is decided");
                 if let Some(position) = state.undecided.iter().position(|requested| *requested == vote) {
                     state.undecided.swap_remove(position);
                 }

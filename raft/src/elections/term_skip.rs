@@ -17,7 +17,7 @@ use crate::types::Vote;
 /// The max number of terms that are skipped, and so the odds against a reused term.
 const MAX_SKIPPED_TERMS: u64 = 1 << 16;
 
-/// See the module documentation. Clones share their state. The default skips nothing.
+/// The terms that a node must skip before its first election. Clones share their state. The default skips nothing.
 #[derive(Clone, Default)]
 pub(crate) struct TermSkip(Arc<Mutex<State>>);
 

@@ -126,7 +126,7 @@ pub(crate) struct State {
     pub(crate) meta: Meta,
 }
 
-/// The adapter; see the module documentation.
+/// Presents the application's state machine to openraft.
 pub(crate) struct MachineAdapter<R> {
     pub(crate) shared: Arc<Shared>,
     pub(crate) state: Arc<Mutex<State>>,

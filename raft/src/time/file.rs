@@ -20,7 +20,7 @@ const MAX_FILE_BYTES: usize = 512;
 /// The min interval between writes, so that a node does not rewrite the file for every entry from the leader.
 const MIN_WRITE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The file in which a node saves cluster time; see the module documentation.
+/// The file in which a node saves cluster time.
 #[derive(Clone)]
 pub struct TimeFile {
     disk: Arc<dyn Disk>,

@@ -1,7 +1,7 @@
 //! Estimates how much of the log has lost its references since the last snapshot, from samples of the size of the
 //! stored messages. Space comes back only after a snapshot, so enough dead bytes make one due.
 
-/// See the module documentation.
+/// An estimate of the bytes in the log that nothing refers to any more.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct DeadBytes {
     at_snapshot: u64,

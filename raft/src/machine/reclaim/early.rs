@@ -21,7 +21,7 @@ pub(crate) fn may_lack_space(log: &Log) -> bool {
     log.free_bytes().is_none_or(|free| free < log_bytes) || log.is_disk_low()
 }
 
-/// See the module documentation.
+/// Frees the bodies that an incoming snapshot does not reference.
 pub(crate) struct EarlyReclaim {
     sweep: Sweep,
     /// The last entry of the snapshot.

@@ -102,7 +102,9 @@ impl ReclaimPlan {
             tracker.is_plan_outdated = false;
             std::mem::replace(&mut tracker.missing_parts, missing.parts)
         };
-        if let Some((entry, part)) = missing.first.filter(|_| missing.parts > previously_missing) {
+        if let Some((entry, part)) = missing.first
+            && missing.parts > previously_missing
+        {
             tracing::error!(
                 bodies = missing.parts,
                 entry,

@@ -27,7 +27,9 @@ impl SpanList {
 
         if let Some(batch) = self.batches.last_mut() {
             let distance = span.entry.checked_sub(batch.first_entry).and_then(|distance| u32::try_from(distance).ok());
-            if let Some(distance) = distance.filter(|_| batch.bytes + bytes <= BATCH_BYTES) {
+            if let Some(distance) = distance
+                && batch.bytes + bytes <= BATCH_BYTES
+            {
                 batch.bytes += bytes;
                 batch.spans.push((distance, span.parts));
                 return;

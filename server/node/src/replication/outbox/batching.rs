@@ -40,12 +40,20 @@ impl OutboxInner {
             && self.commit_latency < SLOW_COMMIT_LATENCY
     }
 
-    /// Returns the next batch that the leader does not have.
+    /// Returns the next batch that the leader does not have, if one may be sent now.
     pub(super) fn next_batch(&mut self, node: u64, now: Instant) -> Option<Batch> {
+        if !self.is_open {
+            return None;
+        }
+
         if self.sent == self.unconfirmed.len() {
+            if !self.has_window() {
+                return None;
+            }
             let formed = self.form_batch(node, now)?;
             self.unconfirmed.push_back(formed);
         }
+
         let next = self.unconfirmed.get_mut(self.sent)?;
         next.deadline = None;
         self.sent += 1;
@@ -57,20 +65,24 @@ impl OutboxInner {
         let mut operations = Vec::new();
         let mut waiting = Vec::new();
         let mut bytes = 0;
+
         while let Some(next) = self.pending.front() {
             let over = exceeds_limits(operations.len() + next.operations.len(), bytes + next.bytes);
             if over && !operations.is_empty() {
                 break;
             }
+
             let Some(next) = self.pending.pop() else { break };
             bytes += next.bytes;
             waiting.push((next.operations.len(), next.responder));
             if operations.is_empty() {
+                // This saves a copy.
                 operations = next.operations;
             } else {
                 operations.extend(next.operations);
             }
         }
+
         if operations.is_empty() {
             // Empty submissions complete with the batch before them.
             match self.unconfirmed.back_mut() {
@@ -79,10 +91,12 @@ impl OutboxInner {
             }
             return None;
         }
+
         self.pending_operations -= operations.len();
         self.pending_bytes -= bytes;
         self.single_batches =
             if operations.len() == 1 && self.unconfirmed.is_empty() { self.single_batches + 1 } else { 0 };
+
         let number = self.next_number;
         self.next_number += 1;
         let batch = Batch { origin: Origin { node, epoch }, number, operations: operations.into() };

@@ -25,6 +25,7 @@ impl Outbox {
             inner.is_open = true;
             inner.generation += 1;
             inner.sent = 0;
+
             let can_continue = inner.can_continue(known);
             let abandoned = if can_continue { VecDeque::new() } else { inner.abandon_unconfirmed() };
             if !can_continue {
@@ -39,6 +40,7 @@ impl Outbox {
             }
             abandoned
         };
+
         fail_all(abandoned.into_iter().flat_map(|batch| batch.waiting), &Unavailable::Unknown);
         self.work.notify_one();
     }
@@ -63,6 +65,7 @@ impl Outbox {
                 waiting.scope == LeaderScope::Current
             })
         };
+
         fail_all(canceled, &Unavailable::NotLeader);
         self.notify_capacity();
         // Wake the sender task, so that it starts the timeouts.
@@ -78,25 +81,27 @@ impl Outbox {
     /// a leader or nothing is waiting.
     pub(super) fn expire_waiting(&self) -> Option<Instant> {
         let now = self.clock.now();
-        let (not_done, unknown, next) = {
-            let mut inner = self.inner.lock();
-            if inner.is_open {
-                return None;
-            }
-            if now.since(std::mem::replace(&mut inner.checked_at, now)) >= STALL_THRESHOLD {
-                inner.restart_timeouts(now);
-            }
+        let mut inner = self.inner.lock();
+        if inner.is_open {
+            return None;
+        }
 
-            let not_done = inner.take_pending(|waiting| waiting.deadline.is_some_and(|deadline| deadline <= now));
-            let is_expired = inner.unconfirmed.front().is_some_and(|batch| batch.deadline.is_some_and(|it| it <= now));
-            // Abandon all of them. They have the same deadline, and a batch that follows an abandoned one would not be
-            // applied.
-            let unknown = if is_expired { inner.abandon_unconfirmed() } else { VecDeque::new() };
-            inner.needs_new_epoch |= is_expired;
-            let waiting = inner.pending.iter().filter_map(|waiting| waiting.deadline);
-            let unconfirmed = inner.unconfirmed.front().and_then(|batch| batch.deadline);
-            (not_done, unknown, waiting.chain(unconfirmed).min())
-        };
+        // This node's own stall says nothing about the cluster.
+        if now.since(std::mem::replace(&mut inner.checked_at, now)) >= STALL_THRESHOLD {
+            inner.restart_timeouts(now);
+        }
+
+        let not_done = inner.take_pending(|waiting| waiting.deadline.is_some_and(|deadline| deadline <= now));
+
+        // All batches are abandoned together, because one that follows an abandoned one would not be applied.
+        let is_expired = inner.unconfirmed.front().is_some_and(|batch| batch.deadline.is_some_and(|it| it <= now));
+        let unknown = if is_expired { inner.abandon_unconfirmed() } else { VecDeque::new() };
+        inner.needs_new_epoch |= is_expired;
+
+        let of_batches = inner.unconfirmed.front().and_then(|batch| batch.deadline);
+        let next = inner.pending.iter().filter_map(|waiting| waiting.deadline).chain(of_batches).min();
+        drop(inner);
+
         fail_all(not_done, &Unavailable::NotLeader);
         fail_all(unknown.into_iter().flat_map(|batch| batch.waiting), &Unavailable::Unknown);
         self.notify_capacity();
@@ -108,7 +113,7 @@ impl Outbox {
     pub(crate) fn give_up(&self) {
         let mut inner = self.inner.lock();
         let not_done = inner.take_pending(|_| true);
-        let epoch = inner.epoch.filter(|_| !inner.unconfirmed.is_empty());
+        let epoch = inner.unconfirmed.front().map(|first| first.batch.origin.epoch);
         drop(inner);
 
         fail_all(not_done, &Unavailable::NotLeader);
@@ -125,6 +130,7 @@ impl Outbox {
         let pending = std::iter::from_fn(|| pending.pop()).map(|waiting| (waiting.operations.len(), waiting.responder));
         fail_all(pending, &Unavailable::NotLeader);
         fail_all(unconfirmed.into_iter().flat_map(|batch| batch.waiting), &Unavailable::Unknown);
+
         self.drained.notify_waiters();
         self.idle.notify_waiters();
     }
@@ -148,6 +154,7 @@ impl Outbox {
         if inner.epoch != Some(epoch) {
             return;
         }
+
         if expected < inner.first_number() {
             drop(inner);
             return self.retire(epoch);
@@ -198,7 +205,11 @@ impl OutboxInner {
 
     /// Returns whether this epoch can continue after the state's last batch, whose epoch and number are `known`.
     fn can_continue(&self, known: Option<(u64, u64)>) -> bool {
-        let Some(epoch) = self.epoch.filter(|_| !self.needs_new_epoch) else { return false };
+        let Some(epoch) = self.epoch else { return false };
+        if self.needs_new_epoch {
+            return false;
+        }
+
         let first = self.first_number();
         match known.filter(|(known, _)| *known == epoch) {
             // Some batches may have been applied in the meantime. The state remembers their outcomes.
@@ -253,6 +264,7 @@ impl OutboxInner {
             Operation::Chain { steps } => steps.into_iter().filter_map(Step::into_operation).collect(),
             operation => vec![operation],
         });
+
         self.unsettled.extend(steps.filter_map(|operation| match operation {
             Operation::Ack { channel, sequences }
             | Operation::Drop { channel, sequences, .. }

@@ -11,7 +11,7 @@ pub(crate) const COMMON: u64 = 0;
 /// The bytes taken from one lane before the next lane is served.
 const TURN_BYTES: usize = 64 * 1024;
 
-/// See the module documentation.
+/// A queue that takes from its senders' lanes in turn.
 #[derive(Debug)]
 pub(super) struct Lanes<T> {
     /// The lanes that are not empty, with the size of each item.

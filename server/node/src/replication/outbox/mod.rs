@@ -72,6 +72,7 @@ pub(crate) enum LeaderScope {
     Any,
 }
 
+/// This node's operations whose outcomes are not known yet.
 pub(crate) struct Outbox {
     leader: LeaderConnection,
     clock: Clock,
@@ -193,10 +194,12 @@ impl Outbox {
     }
 
     fn notify_capacity(&self) {
-        let (is_full, is_idle) = {
-            let inner = self.inner.lock();
-            (inner.is_full(), inner.is_idle())
-        };
+        let inner = self.inner.lock();
+        inner.check_invariants();
+        let is_full = inner.is_full();
+        let is_idle = inner.is_idle();
+        drop(inner);
+
         if !is_full {
             self.drained.notify_waiters();
         }
@@ -251,11 +254,8 @@ impl Outbox {
     pub(crate) async fn wait_for_capacity(&self) {
         loop {
             let drained = self.drained.notified();
-            {
-                let inner = self.inner.lock();
-                if inner.pending_bytes < MAX_PENDING_BYTES && inner.pending_operations < MAX_PENDING_OPERATIONS {
-                    return;
-                }
+            if !self.inner.lock().is_full() {
+                return;
             }
             drained.await;
         }
@@ -268,6 +268,22 @@ impl Outbox {
 }
 
 impl OutboxInner {
+    fn check_invariants(&self) {
+        debug_assert!(self.unconfirmed.len() <= DEEP_WINDOW, "the state machine remembers only a window of outcomes");
+        debug_assert!(!self.is_open || self.sent <= self.unconfirmed.len(), "an abandoned batch counts as sent");
+        debug_assert!(!self.is_open || !self.needs_new_epoch, "a batch would follow an abandoned one");
+        debug_assert!(
+            self.unconfirmed.iter().rev().zip(1..).all(|(Unconfirmed { batch, .. }, age)| {
+                Some(batch.origin.epoch) == self.epoch && batch.number + age == self.next_number
+            }),
+            "the unconfirmed batches must be the latest of this epoch, without a gap"
+        );
+        debug_assert!(
+            !self.pending.is_empty() || (self.pending_operations == 0 && self.pending_bytes == 0),
+            "an empty queue would cause backpressure"
+        );
+    }
+
     fn is_full(&self) -> bool {
         self.pending_bytes >= MAX_PENDING_BYTES || self.pending_operations >= MAX_PENDING_OPERATIONS
     }

@@ -11,7 +11,7 @@ use kubemq_broker::{Operation, Outcome};
 use kubemq_raft::batch::{MAX_OPERATION_BYTES, exceeds_limits};
 use kubemq_runtime::sync::oneshot;
 
-use super::{COMMON, LeaderScope, Outbox, Outcomes, SINGLE_SENDER_BATCHES, Submission, SubmitResult};
+use super::{COMMON, LeaderScope, Outbox, OutboxInner, Outcomes, SINGLE_SENDER_BATCHES, Submission, SubmitResult};
 use crate::replication::leadership::LEADER_TIMEOUT;
 use crate::replication::replica::Unavailable;
 
@@ -56,13 +56,13 @@ impl Outbox {
 
     fn enqueue(self: &Arc<Self>, mut submission: Submission, lane: u64) {
         let mut inner = self.inner.lock();
-        let is_too_large = submission.bytes > MAX_OPERATION_BYTES;
-        if is_too_large || inner.has_ended || !inner.is_open && submission.scope == LeaderScope::Current {
+        if let Err(error) = inner.check_acceptable(&submission) {
             inner.record_unsettled(&submission.operations);
             drop(inner);
-            submission.responder.send(Err(Unavailable::NotLeader)).ok();
+            submission.responder.send(Err(error)).ok();
             return;
         }
+
         if !inner.is_open {
             submission.deadline = Some(self.clock.now() + LEADER_TIMEOUT);
         }
@@ -71,13 +71,16 @@ impl Outbox {
             && inner.single_batches >= SINGLE_SENDER_BATCHES
             && submission.operations.len() == 1
             && submission.bytes <= MAX_DIRECT_BYTES;
+
         inner.pending_operations += submission.operations.len();
         inner.pending_bytes += submission.bytes;
         inner.pending.push(lane, submission.bytes, submission);
+
         if is_single_sender {
             drop(inner);
             return self.advance();
         }
+
         // While the window is full, the next confirmation wakes the sender task instead.
         if inner.has_window() || !inner.is_open {
             self.work.notify_one();
@@ -85,6 +88,20 @@ impl Outbox {
         if inner.has_enough() {
             self.enough.notify_waiters();
         }
+    }
+}
+
+impl OutboxInner {
+    fn check_acceptable(&self, submission: &Submission) -> Result<(), Unavailable> {
+        if submission.bytes > MAX_OPERATION_BYTES {
+            return Err(Unavailable::TooLarge);
+        }
+
+        let needs_leader_now = submission.scope == LeaderScope::Current;
+        if self.has_ended || (needs_leader_now && !self.is_open) {
+            return Err(Unavailable::NotLeader);
+        }
+        Ok(())
     }
 }
 
@@ -165,17 +182,19 @@ impl Future for Submitted {
                 return Poll::Ready(Ok(std::mem::take(&mut this.outcomes)));
             };
             let Poll::Ready(result) = Pin::new(chunk).poll(cx) else { return Poll::Pending };
+
             let outcomes = match result {
                 Ok(Ok(outcomes)) => outcomes,
-                // Earlier chunks are already committed, so `NotLeader` (nothing was done) would be false. Report the
+                // Earlier chunks are already committed, so "nothing was done" would be false. Report the
                 // outcome as unknown.
-                Ok(Err(Unavailable::NotLeader)) if !this.outcomes.is_empty() => {
+                Ok(Err(Unavailable::NotLeader | Unavailable::TooLarge)) if !this.outcomes.is_empty() => {
                     return Poll::Ready(Err(Unavailable::Unknown));
                 }
                 Ok(Err(unavailable)) => return Poll::Ready(Err(unavailable)),
                 // The outbox was dropped with its node.
                 Err(_) => return Poll::Ready(Err(Unavailable::Unknown)),
             };
+
             this.outcomes.extend(outcomes.batch.get(outcomes.range).into_iter().flatten().cloned());
             this.chunks.first = this.chunks.rest.pop_front();
         }
