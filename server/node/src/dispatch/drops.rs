@@ -15,7 +15,7 @@ use crate::status::traffic::{MAX_CHANNELS, OTHERS};
 /// The maximum number of queues that one log line names.
 const MAX_NAMED_QUEUES: usize = 10;
 
-/// See the module documentation.
+/// The numbers of messages that were dropped while this node was the leader, by queue and reason.
 #[derive(Default)]
 pub(super) struct Drops {
     is_leader: bool,
@@ -40,6 +40,7 @@ impl Drops {
         if !self.is_leader {
             return;
         }
+
         let has_name = self.queues.len() < MAX_CHANNELS || self.queues.contains_key(queue);
         let name = if has_name { Arc::clone(queue) } else { OTHERS.into() };
         self.queues.entry(name).or_default()[reason_index(reason)].messages += messages;
@@ -59,6 +60,7 @@ impl Drops {
         let mut all = 0;
         let mut unnamed = 0_u64;
         let mut named = String::new();
+
         let counts = self.queues.iter_mut().map(|(queue, counts)| (queue, &mut counts[reason_index(reason)]));
         for (number, (queue, count)) in counts.filter(|(_, count)| count.reported < count.messages).enumerate() {
             let new = count.messages - count.reported;
@@ -72,6 +74,7 @@ impl Drops {
                 unnamed += 1;
             }
         }
+
         if unnamed > 0 {
             write!(named, " and {unnamed} others").ok();
         }

@@ -10,7 +10,7 @@ use kubemq_broker::ChannelId;
 /// The maximum number of messages that are in flight or being settled, across all channels.
 pub const MAX_IN_FLIGHT: usize = 1_000_000;
 
-/// See the module documentation.
+/// Counts the messages in flight in all channels, and limits new deliveries.
 pub(super) struct InFlightLimit {
     max: usize,
     count: usize,
@@ -60,11 +60,20 @@ impl InFlightLimit {
         self.is_closed || self.count >= self.max
     }
 
+    /// Counts messages that this node has just reserved within its [`Self::allowance`].
+    pub(super) fn acquire_allowed(&mut self, messages: usize) {
+        debug_assert!(messages == 0 || !self.is_closed, "only the leader may reserve messages");
+        debug_assert_eq!(self.allowance(messages), messages, "a reservation exceeds the in-flight limit");
+        self.acquire(messages);
+    }
+
+    /// Counts messages even beyond the limit. A claim cannot be rejected, because its consumer already has them.
     pub(super) fn acquire(&mut self, messages: usize) {
         self.count += messages;
     }
 
     pub(super) fn release(&mut self, messages: usize) {
+        debug_assert!(messages <= self.count, "more messages were released than are in flight");
         self.count -= messages;
     }
 
@@ -83,6 +92,7 @@ impl InFlightLimit {
         if self.is_full() {
             return None;
         }
+
         let after = self.last_served.map_or(Bound::Unbounded, Bound::Excluded);
         let next = self.blocked.range((after, Bound::Unbounded)).next().or_else(|| self.blocked.first()).copied()?;
         self.blocked.remove(&next);

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-/// See the module documentation.
+/// The messages of one channel that are in flight, by the node of their consumer.
 #[derive(Default)]
 pub(super) struct InFlightSet {
     /// Keyed by sequence / 64 and by the consumers' node. No block is empty.
@@ -37,6 +37,7 @@ impl InFlightSet {
     }
 
     pub(super) fn is_empty(&self) -> bool {
+        debug_assert_eq!(self.len == 0, self.blocks.is_empty(), "the length and the blocks disagree");
         self.len == 0
     }
 
@@ -68,6 +69,7 @@ impl InFlightSet {
             block.held == 0
         });
         emptied.for_each(drop);
+
         self.len -= holders;
         holders
     }
@@ -78,6 +80,8 @@ impl InFlightSet {
         let Some(block) = self.blocks.get_mut(&(number, gateway)).filter(|block| block.held & bit != 0) else {
             return false;
         };
+
+        debug_assert_eq!(block.settling & !block.held, 0, "a message is being settled but is not in flight");
         block.held &= !bit;
         block.settling &= !bit;
         if block.held == 0 {

@@ -73,7 +73,8 @@ struct Core {
     dispatch: Dispatcher,
 }
 
-/// See the module documentation.
+/// What this node knows about deliveries beyond the replicated state: the waiting polls, the messages in flight and
+/// the subscriptions. None of it is durable.
 #[derive(Default)]
 struct Dispatcher {
     channels: FixedHashMap<ChannelId, ChannelDispatch>,
@@ -102,6 +103,7 @@ struct Dispatcher {
     applied: Arc<Notify>,
 }
 
+/// The dispatcher's side of a [`Poll`] that has had to wait.
 struct WaitingPoll {
     /// The node that the consumer is connected to.
     gateway: u64,
@@ -110,7 +112,9 @@ struct WaitingPoll {
     want: usize,
     /// The maximum size of one message, in bytes.
     max_bytes: u64,
+    /// Whether the poll is in a wait queue: that of its channel, or one of `absent_polls`.
     queued: bool,
+    /// Messages that are in flight for this poll, and that it has not fetched yet.
     reserved: Vec<Reserved>,
     notify: Arc<Notify>,
 }
@@ -163,15 +167,18 @@ impl Core {
         for channel in gone {
             self.dispatch.deleted(channel);
         }
+
         // A snapshot supplies the missing bodies.
         for channel in self.dispatch.channels.values_mut() {
             channel.released.append(&mut channel.corrupt);
         }
+
         self.update_pauses();
         let ids: Vec<ChannelId> = self.dispatch.channels.keys().copied().collect();
         for channel in ids {
             self.serve(channel);
         }
+
         self.dispatch.subscriptions.end_outdated(&self.state, None);
         self.dispatch.subscriptions.wake_all();
         self.dispatch.fetches.wake_all();
@@ -202,7 +209,9 @@ impl Core {
                 Effect::Created { .. } | Effect::Sealed { .. } | Effect::Dropped { .. } => {}
             }
         }
+
         self.update_pauses();
+        // Blocked channels come first, or a busy channel would take all the capacity that settlements free.
         self.serve_blocked_channels();
         for channel in ready {
             self.serve(channel);
@@ -219,9 +228,8 @@ impl Core {
             for message in poll.reserved.drain(..) {
                 poll.want += 1;
                 if let Some(channel) = self.dispatch.channels.get_mut(&message.channel) {
-                    self.dispatch
-                        .in_flight
-                        .release(usize::from(channel.in_flight.remove_at(poll.gateway, message.sequence)));
+                    let was_in_flight = channel.in_flight.remove_at(poll.gateway, message.sequence);
+                    self.dispatch.in_flight.release(usize::from(was_in_flight));
                 }
             }
         }
@@ -231,6 +239,13 @@ impl Core {
             channel.in_flight.retain_at(node);
             self.dispatch.in_flight.release(before - channel.in_flight.len());
         }
+
+        debug_assert_eq!(
+            self.dispatch.in_flight(),
+            self.dispatch.recount_in_flight(),
+            "the in-flight count has drifted"
+        );
+
         self.dispatch.subscriptions.reset_for_new_leader();
     }
 
@@ -272,15 +287,20 @@ impl Core {
             (*id, channel.in_flight.at(gateway).filter(|sequence| is_free(id, sequence)).collect::<Vec<u64>>())
         });
         let free: BTreeMap<ChannelId, Vec<u64>> = free.filter(|(_, sequences)| !sequences.is_empty()).collect();
+
+        // Claim first: a release serves the waiting polls, which must not get a claimed message.
         for (id, sequences) in held {
             self.claim(gateway, id, sequences);
         }
+
         let mut settling = Vec::new();
         for (id, sequences) in free {
             let channel = self.dispatch.channels.get(&id);
             let is_settling = |sequence: &u64| channel.is_some_and(|it| it.in_flight.is_settling(gateway, *sequence));
             let (kept, released): (Vec<u64>, Vec<u64>) = sequences.into_iter().partition(is_settling);
-            settling.extend((!kept.is_empty()).then(|| (id, kept.into_iter().collect())));
+            if !kept.is_empty() {
+                settling.push((id, kept.into_iter().collect()));
+            }
             self.release(gateway, id, released);
         }
         settling
@@ -290,14 +310,16 @@ impl Core {
     fn start_delivering(&mut self) {
         self.dispatch.channels.values_mut().for_each(ChannelDispatch::rewind);
         self.dispatch.wakeups.forget_time();
-        self.dispatch.in_flight = self
-            .dispatch
-            .in_flight
-            .with_count(self.dispatch.channels.values().map(|channel| channel.in_flight.len()).sum());
+
+        let in_flight = self.dispatch.recount_in_flight();
+        debug_assert_eq!(self.dispatch.in_flight(), in_flight, "the in-flight count has drifted");
+        self.dispatch.in_flight = self.dispatch.in_flight.with_count(in_flight);
+
         let ids: BTreeSet<ChannelId> = self.dispatch.channels.keys().copied().collect();
         for channel in ids {
             self.serve(channel);
         }
+
         self.dispatch.subscriptions.start_delivering(&self.state);
         self.dispatch.drops.set_leader(true);
         self.dispatch.timer_set.notify_one();
@@ -311,15 +333,19 @@ impl Core {
             self.dispatch.fetches.wake(id);
             return;
         }
+
+        // Polls and peeks may have started before the queue existed.
         if let Some(polls) = self.dispatch.absent_polls.remove(channel.name()) {
             self.dispatch.channels.entry(id).or_default().queue.extend(polls);
         }
         self.dispatch.absent_watchers.notify(channel.name());
+
         let Some(dispatch) = self.dispatch.channels.get_mut(&id) else { return };
         dispatch.watchers.notify();
         if self.dispatch.pauses.contains(id) {
             return self.dispatch.remove_if_idle(id);
         }
+
         let mut position = 0;
         let now = self.dispatch.wakeups.now(self.state.time());
         while let Some(next) = dispatch.queue.get(position).copied() {
@@ -327,14 +353,19 @@ impl Core {
                 dispatch.queue.remove(position);
                 continue;
             };
+
+            debug_assert!(poll.queued, "poll {next} is in a wait queue but not marked as queued");
+
             let before = poll.reserved.len();
             let want = self.dispatch.in_flight.allowance(poll.want);
             let demand = Demand { gateway: poll.gateway, want, max_bytes: poll.max_bytes, now };
             let evicted = dispatch.reserve(channel, demand, &mut poll.reserved);
             self.dispatch.evicted.request(id, evicted);
             self.dispatch.wakeups.schedule(id, dispatch);
+
             let got = poll.reserved.len() - before;
-            self.dispatch.in_flight.acquire(got);
+            self.dispatch.in_flight.acquire_allowed(got);
+            // The limit ended this reservation, so the queue may have more ready messages.
             if want < poll.want && got == want {
                 self.dispatch.in_flight.mark_blocked(id);
             }
@@ -342,16 +373,19 @@ impl Core {
                 poll.want -= got;
                 poll.notify.notify_one();
             }
+
             if poll.want == 0 {
                 poll.queued = false;
                 dispatch.queue.remove(position);
             } else if dispatch.oversized.is_empty() {
+                // Nothing more can be delivered now, so the later polls would get nothing either.
                 return;
             } else {
                 // The remaining messages are too large for this poll, but a later one may accept them.
                 position += 1;
             }
         }
+
         self.dispatch.remove_if_idle(id);
     }
 
@@ -376,6 +410,7 @@ impl Core {
                 }
             }
         }
+
         self.serve_blocked_channels();
         self.serve(id);
         self.dispatch.remove_if_idle(id);
@@ -389,6 +424,7 @@ impl Core {
         if !self.state.channel_by_id(channel).is_some_and(|channel| channel.is_unsettled(sequence)) {
             return false;
         }
+
         let dispatch = self.dispatch.channels.entry(channel).or_default();
         if is_held {
             self.dispatch.in_flight.release(dispatch.in_flight.remove(sequence));
@@ -396,6 +432,7 @@ impl Core {
             // It was delivered in the meantime. That consumer either hits the same error or has the body in memory.
             return false;
         }
+
         let is_new = dispatch.corrupt.insert(sequence);
         self.serve_blocked_channels();
         is_new
@@ -410,6 +447,7 @@ impl Core {
             self.dispatch.in_flight.release(holders);
             dispatch.oversized.insert(sequence, bytes);
         }
+
         self.serve_blocked_channels();
         self.serve(id);
     }
@@ -449,6 +487,7 @@ impl Core {
                 self.dispatch.in_flight.acquire(1);
             }
         }
+
         self.dispatch.remove_if_idle(id);
     }
 
@@ -461,6 +500,7 @@ impl Core {
             .iter()
             .filter(|sequence| channel.is_some_and(|channel| channel.is_unsettled(**sequence)))
             .partition(|sequence| dispatch.is_none_or(|dispatch| dispatch.is_deliverable(**sequence)));
+
         self.claim(gateway, id, ready.iter().copied());
         self.mark_settling(gateway, id, ready.iter().copied());
         (ready, busy.len() as u64)
@@ -471,6 +511,7 @@ impl Core {
     fn visible(&mut self, channel: &str, from: u64, max: usize, now: u64) -> (Vec<Reserved>, bool) {
         let Some(channel) = self.state.channel(Kind::Queue, channel) else { return (Vec::new(), false) };
         let dispatch = self.dispatch.channels.get(&channel.id());
+
         let mut visible = Vec::new();
         let mut from = from;
         while visible.len() < max {
@@ -480,6 +521,7 @@ impl Core {
             {
                 continue;
             }
+
             match channel.locate(sequence) {
                 Lookup::Found(location) => visible.push(Reserved::new(channel.id(), sequence, &location)),
                 Lookup::Evicted(block) => {
@@ -583,8 +625,12 @@ impl Dispatcher {
     fn stop_delivering(&mut self) {
         self.in_flight.close();
         self.drops.set_leader(false);
-        self.channels.values_mut().for_each(|channel| (channel.lists, channel.is_interrupted) = (None, false));
-        // Wake them in arrival order.
+        for channel in self.channels.values_mut() {
+            channel.lists = None;
+            channel.is_interrupted = false;
+        }
+
+        // Wake the polls in arrival order.
         let waiting: BTreeMap<u64, &Arc<Notify>> = self.polls.iter().map(|(id, poll)| (*id, &poll.notify)).collect();
         for notify in waiting.into_values() {
             notify.notify_one();
@@ -610,6 +656,11 @@ impl Dispatcher {
         self.in_flight.count()
     }
 
+    /// Adds up the messages in flight of each channel. The result always equals [`Self::in_flight`].
+    fn recount_in_flight(&self) -> usize {
+        self.channels.values().map(|channel| channel.in_flight.len()).sum()
+    }
+
     /// Returns the limit on messages in flight.
     fn max_in_flight(&self) -> usize {
         self.in_flight.max()
@@ -629,6 +680,7 @@ impl Dispatcher {
             dispatch.corrupt.remove(&sequence);
             dispatch.oversized.remove(&sequence);
         }
+
         let has_ready = state.channel_by_id(id).is_some_and(|channel| dispatch.advance_keys(sequences.iter(), channel));
         self.remove_if_idle(id);
         has_ready
@@ -640,6 +692,7 @@ impl Dispatcher {
         let Some(mut dispatch) = self.channels.remove(&id) else { return };
         self.in_flight.release(dispatch.in_flight.len());
         self.in_flight.forget(id);
+
         for poll in dispatch.queue {
             if let Some(waiting) = self.polls.get(&poll) {
                 self.absent_polls.entry(Arc::clone(&waiting.channel)).or_default().push_back(poll);

@@ -75,7 +75,8 @@ impl Core {
         sizes: &MessageSizes,
     ) -> Overflow {
         let mut overflow = Overflow::default();
-        let Some(channel) = self.state.channel_by_id(id).filter(|_| self.dispatch.is_delivering()) else {
+        let channel = if self.dispatch.is_delivering() { self.state.channel_by_id(id) } else { None };
+        let Some(channel) = channel else {
             return Overflow { first_droppable: Some(from), ..overflow };
         };
 
@@ -94,11 +95,12 @@ impl Core {
                 overflow.next = Some(sequence);
                 break;
             }
+            // A cleared policy marks a dead letter.
             if channel.copy(sequence).is_some_and(|copy| copy.cleared_policy) {
                 continue;
             }
             overflow.first_droppable.get_or_insert(sequence);
-            if (messages, bytes) == (0, 0) && sequence >= subtracted_end {
+            if messages == 0 && bytes == 0 && sequence >= subtracted_end {
                 break;
             }
             if dispatch.is_some_and(|dispatch| !dispatch.is_deliverable(sequence)) {

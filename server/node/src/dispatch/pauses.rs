@@ -19,7 +19,7 @@ pub fn paused_queues(documents: &Documents) -> impl Iterator<Item = ChannelId> {
     documents.list(PAUSE_PREFIX).filter_map(|(id, _)| id.parse().ok().map(ChannelId))
 }
 
-/// See the module documentation.
+/// The set of paused queues, cached from the catalog.
 #[derive(Default)]
 pub(super) struct Pauses {
     queues: BTreeSet<ChannelId>,
@@ -43,9 +43,11 @@ impl Core {
         if documents.is_unchanged_since(&pauses.documents) {
             return;
         }
+
         pauses.documents = documents.clone();
         let before = std::mem::replace(&mut pauses.queues, paused_queues(documents).collect());
         pauses.any.store(!pauses.queues.is_empty(), Ordering::Relaxed);
+
         let resumed: Vec<ChannelId> = before.difference(&pauses.queues).copied().collect();
         for queue in resumed {
             self.serve(queue);

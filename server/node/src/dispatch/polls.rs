@@ -53,10 +53,12 @@ impl Poll {
                 return reserved;
             }
         }
+
         let channel = core.state.channel(Kind::Queue, &self.request.channel);
         let mut reserved = Vec::new();
         if let Some(channel) = channel {
             let dispatch = core.dispatch.channels.entry(channel.id()).or_default();
+            // Earlier polls come first, unless they may be waiting only because the ready messages are too large.
             let is_next = dispatch.queue.is_empty() || !dispatch.oversized.is_empty();
             if is_next && !core.dispatch.pauses.contains(channel.id()) {
                 let allowed = core.dispatch.in_flight.allowance(want);
@@ -66,8 +68,9 @@ impl Poll {
                 let evicted = dispatch.reserve(channel, demand, &mut reserved);
                 core.dispatch.evicted.request(channel.id(), evicted);
                 core.dispatch.wakeups.schedule(channel.id(), dispatch);
-                core.dispatch.in_flight.acquire(reserved.len());
+                core.dispatch.in_flight.acquire_allowed(reserved.len());
             }
+
             if !reserved.is_empty() {
                 return reserved;
             }
@@ -75,6 +78,7 @@ impl Poll {
                 core.dispatch.in_flight.mark_blocked(channel.id());
             }
         }
+
         let next_poll = &mut core.dispatch.next_poll;
         let id = *self.id.get_or_insert_with(|| {
             *next_poll += 1;
@@ -89,6 +93,9 @@ impl Poll {
             reserved: Vec::new(),
             notify: Arc::clone(&self.notify),
         });
+
+        debug_assert!(!waiting.queued, "poll {id} would be in the wait queue twice");
+        debug_assert!(waiting.reserved.is_empty(), "poll {id} would wait although it has messages");
         waiting.want = want;
         waiting.queued = true;
         match channel {
@@ -129,7 +136,8 @@ impl Drop for Poll {
                 core.dispatch.remove_if_idle(channel.id());
             }
         }
-        // They all belong to one channel, unless it was deleted and recreated.
+
+        // Release them one by one: if the queue was deleted and recreated, they belong to different channels.
         for message in poll.reserved {
             core.release(self.request.gateway, message.channel, [message.sequence]);
         }

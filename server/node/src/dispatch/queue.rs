@@ -80,20 +80,25 @@ impl ChannelDispatch {
 
     /// Makes a message ready again in its old position.
     pub(super) fn make_ready(&mut self, sequence: u64, channel: &Channel) {
-        let add =
-            |lists: &mut WaitingLists| lists.add_prioritized(channel.order(sequence).priority(), sequence, channel);
-        if !self.lists.as_deref_mut().is_some_and(add) && sequence < self.cursor {
+        let is_prioritized = match &mut self.lists {
+            Some(lists) => lists.add_prioritized(channel.order(sequence).priority(), sequence, channel),
+            None => false,
+        };
+
+        // A message at or after the cursor needs no entry, because the cursor will reach it.
+        if !is_prioritized && sequence < self.cursor {
             self.released.insert(sequence);
         }
     }
 
-    /// Lets the keys of settled messages go on. Returns whether that made a message ready.
+    /// Makes the next message of each settled message's key ready. Returns whether there was any.
     pub(super) fn advance_keys(&mut self, settled: impl Iterator<Item = u64>, channel: &Channel) -> bool {
         let Some(lists) = &mut self.lists else { return false };
         if !channel.has_ordered() && !channel.has_backoffs() {
             self.lists = None;
             return false;
         }
+
         let before = self.released.len();
         self.released.extend(settled.filter_map(|sequence| lists.next_head(sequence, channel)));
         self.released.len() > before
@@ -123,6 +128,7 @@ impl ChannelDispatch {
         let is_scanned = want == 0
             || !channel.has_ordered()
             || self.lists.get_or_insert_default().scan_priorities(channel, MAX_SKIPPED_PER_TURN);
+
         let end = into.len() + want;
         let mut skipped = 0;
         while into.len() < end {
@@ -130,28 +136,35 @@ impl ChannelDispatch {
                 self.is_interrupted = true;
                 return None;
             }
+
             let listed = self.lists.as_mut().and_then(|lists| lists.take_prioritized());
             let listed = listed.or_else(|| self.next_released(max_bytes));
             let sequence = listed.or_else(|| channel.next_unsettled(self.cursor))?;
             let is_ready = self.has_its_turn(channel, sequence, listed.is_some())
                 && self.is_deliverable(sequence)
                 && !self.backs_off(channel, sequence, now);
+
             match is_ready.then(|| channel.locate(sequence)) {
                 Some(Lookup::Found(location)) => {
                     into.push(Reserved::new(channel.id(), sequence, &location));
-                    self.in_flight.insert(gateway, sequence);
+                    let is_new = self.in_flight.insert(gateway, sequence);
+                    debug_assert!(is_new, "message {sequence} was reserved while it was in flight");
                 }
                 Some(Lookup::Evicted(block)) => {
+                    // The message was taken off its list, so keep it ready until the block is loaded.
                     self.released.extend(listed);
                     return Some(block);
                 }
                 // A missing message was settled after it was released.
                 Some(Lookup::Missing) | None => skipped += 1,
             }
+
             if listed.is_none() {
+                debug_assert!(sequence >= self.cursor, "only a rewind may move the cursor back");
                 self.cursor = sequence + 1;
             }
         }
+
         evicted::next_prefetch(channel, self.cursor)
     }
 

@@ -31,7 +31,10 @@ impl Core {
         let max = max.min(self.dispatch.max_in_flight().saturating_sub(self.dispatch.in_flight()));
         let mut found = Vec::new();
         for _ in 0..MAX_SKIPPED_PER_TURN {
-            let Some(sequence) = channel.next_unsettled(from).filter(|_| found.len() < max) else { break };
+            if found.len() >= max {
+                break;
+            }
+            let Some(sequence) = channel.next_unsettled(from) else { break };
             from = sequence + 1;
 
             let DeliveryOrder::Key(key) = channel.order(sequence) else { continue };
@@ -39,6 +42,7 @@ impl Core {
                 continue;
             }
             if !dispatch.is_deliverable(sequence) || channel.not_before(sequence) > self.state.time() {
+                // Later messages of this key must not overtake this one.
                 last_held.remove(&key);
                 continue;
             }

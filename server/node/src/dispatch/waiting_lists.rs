@@ -10,7 +10,7 @@ use kubemq_broker::Channel;
 use kubemq_broker::limits::MAX_PRIORITY;
 use kubemq_runtime::FixedHashMap;
 
-/// See the module documentation.
+/// The delivery order of one queue's messages that have a key, a priority or a backoff.
 #[derive(Default)]
 pub(super) struct WaitingLists {
     /// For each key with an unsettled message below the cursor: the later ones below the cursor, oldest first.
@@ -36,7 +36,9 @@ impl WaitingLists {
             }
             Entry::Occupied(entry) => {
                 let parked = entry.into_mut();
-                // Behind a head that stays, expiry and overflow remove the oldest messages.
+                debug_assert!(parked.back().is_none_or(|last| *last < sequence), "a key's messages must stay in order");
+
+                // Expiry and overflow remove parked messages. Forget those, or the list would grow behind a stuck head.
                 while parked.pop_front_if(|oldest| !channel.is_unsettled(*oldest)).is_some() {}
                 parked.push_back(sequence);
                 false
@@ -53,11 +55,13 @@ impl WaitingLists {
     pub(super) fn next_head(&mut self, settled: u64, channel: &Channel) -> Option<u64> {
         let key = self.heads.remove(&settled)?;
         let parked = self.parked.get_mut(&key)?;
+
         let next = std::iter::from_fn(|| parked.pop_front()).find(|sequence| channel.is_unsettled(*sequence));
         match next {
             Some(next) => drop(self.heads.insert(next, key)),
             None => drop(self.parked.remove(&key)),
         }
+        debug_assert_eq!(self.heads.len(), self.parked.len(), "each key must have exactly one head");
         next
     }
 
@@ -75,7 +79,8 @@ impl WaitingLists {
     pub(super) fn add_prioritized(&mut self, priority: u8, sequence: u64, channel: &Channel) -> bool {
         let index = usize::from(priority).checked_sub(1);
         let Some(level) = index.and_then(|index| self.prioritized.get_mut(index)) else { return false };
-        // In a level that starves, expiry and overflow remove the oldest messages.
+
+        // Expiry and overflow remove listed messages. Forget those, or a starved priority would grow without bound.
         while level.first().is_some_and(|oldest| !channel.is_unsettled(*oldest)) {
             level.pop_first();
         }
@@ -100,7 +105,9 @@ impl WaitingLists {
 
     /// Takes a message whose backoff has ended at `now`.
     pub(super) fn take_due(&mut self, now: u64) -> Option<u64> {
-        self.next_backoff_end().filter(|time| *time <= now)?;
+        if self.next_backoff_end()? > now {
+            return None;
+        }
         self.backoffs.pop_first().map(|(_, sequence)| sequence)
     }
 }

@@ -9,7 +9,7 @@ use kubemq_runtime::sync::Notify;
 use super::Core;
 use super::queue::ChannelDispatch;
 
-/// See the module documentation.
+/// The schedule of the queues that must be served at a certain cluster time.
 #[derive(Default)]
 pub(super) struct Wakeups {
     due: BTreeSet<(u64, ChannelId)>,
@@ -35,8 +35,10 @@ impl Wakeups {
         let Some(time) = queue.next_turn().filter(|time| queue.wake_at.is_none_or(|listed| *time < listed)) else {
             return;
         };
+
         if let Some(listed) = queue.wake_at.replace(time) {
-            self.due.remove(&(listed, id));
+            let was_listed = self.due.remove(&(listed, id));
+            debug_assert!(was_listed, "a queue's wake-up is missing from the schedule");
         }
         self.due.insert((time, id));
         self.signal.notify_one();
@@ -61,6 +63,8 @@ impl Core {
         let was_interrupted = std::mem::take(&mut queue.is_interrupted);
         queue.end_backoffs(now, self.state.channel_by_id(id)?);
         self.serve(id);
+
+        // Look it up again, because serving removes the state of an idle queue.
         let queue = self.dispatch.channels.get_mut(&id)?;
         self.dispatch.wakeups.schedule(id, queue);
         if was_interrupted && !queue.is_interrupted {

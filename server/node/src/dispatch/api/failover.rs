@@ -11,7 +11,7 @@ type ByQueue = Vec<(ChannelId, Vec<u64>)>;
 /// Messages that stay in flight until they are passed to [`Failover::release_unsettled`].
 type Settling = Vec<(ChannelId, Sequences)>;
 
-/// See the module documentation. `node` is the id of this node.
+/// A handle for the steps of a leader change. In its methods, `node` is the id of this node.
 pub(crate) struct Failover<'a>(pub(super) &'a Mutex<Core>);
 
 impl Failover<'_> {

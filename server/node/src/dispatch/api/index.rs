@@ -11,7 +11,7 @@ use tokio::sync::futures::OwnedNotified;
 
 use crate::dispatch::Core;
 
-/// See the module documentation.
+/// A handle for evicting and loading index blocks, and for lookups that may need an evicted one.
 pub(crate) struct IndexBlocks<'a>(pub(super) &'a Mutex<Core>);
 
 /// The limits of one step of eviction.

@@ -85,6 +85,7 @@ impl SharedState {
             responses.extend(applied.responses.into_iter().filter(|response| response.origin == node));
             effects.extend(applied.effects);
         }
+
         observe(&core.state, &effects);
         core.process_effects(effects);
         responses
@@ -120,6 +121,7 @@ fn apply_entry(state: &mut State, entry: &CommittedEntry) -> kubemq_broker::Appl
         }
     };
 
+    // Part 0 is the envelope.
     let operations: Vec<Bytes> = (1..entry.parts.count()).filter_map(|part| entry.parts.get(part)).collect();
     let mut first: u16 = 1;
     let mut rest = operations.as_slice();

@@ -9,7 +9,7 @@ use tokio::sync::futures::OwnedNotified;
 
 use crate::dispatch::{Bounds, Core, MessageSizes, Overflow, Poll, PollRequest, Reserved};
 
-/// See the module documentation. A `gateway` is the id of the node that a consumer is connected to.
+/// A handle for the operations on queues. A `gateway` is the id of the node that a consumer is connected to.
 pub(crate) struct Queues<'a>(pub(super) &'a Arc<Mutex<Core>>);
 
 /// The result of [`Queues::due_timers`].
@@ -82,6 +82,7 @@ impl Queues<'_> {
         if !may_claim(&core.state) {
             return false;
         }
+
         for messages in reserved.chunk_by(|one, next| one.channel == next.channel) {
             let Some(first) = messages.first() else { continue };
             core.claim(gateway, first.channel, messages.iter().map(|message| message.sequence));

@@ -11,7 +11,7 @@ use crate::dispatch::subscriptions::{Assignment, OffsetCommit, OpenedCursor};
 use crate::dispatch::{Core, FetchLimit, Leave, Member, Span, SubscriptionKey};
 use crate::types::connection::Connection;
 
-/// See the module documentation.
+/// A handle for the operations on subscriptions to stored events.
 pub(crate) struct Subscribers<'a>(pub(super) &'a Mutex<Core>);
 
 impl Subscribers<'_> {

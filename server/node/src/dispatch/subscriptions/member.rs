@@ -333,6 +333,7 @@ impl Window {
 
     /// Returns the span of the next event. Spans are in delivery order.
     fn open_span(&mut self) -> Option<&mut AssignedSpan> {
+        debug_assert!(self.open_index <= self.spans.len(), "the open span is beyond the window");
         while self.spans.get(self.open_index).is_some_and(|span| span.next >= span.end) {
             self.open_index += 1;
         }

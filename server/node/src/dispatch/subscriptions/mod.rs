@@ -115,6 +115,7 @@ struct ActiveSubscription {
     generation: u64,
     /// Guards the offset of a binding. A group has none, because its offset also belongs to the other members.
     fence: Option<Fence>,
+    /// How many members are announced, and have neither joined nor withdrawn yet.
     joining: usize,
     members: BTreeMap<u64, Arc<Member>>,
     /// Members that wait for events, longest wait first.
@@ -188,6 +189,7 @@ impl SubscriptionTable {
         {
             return Err(Arc::clone(&active.left));
         }
+
         let active = self.channels.entry(Arc::clone(&key.channel)).or_default().entry(key.channel_key()).or_default();
         active.joining += 1;
         Ok(())
@@ -208,6 +210,7 @@ impl SubscriptionTable {
     /// Withdraws an announcement.
     pub(super) fn withdraw(&mut self, key: &SubscriptionKey) {
         if let Some(active) = self.get_mut(key) {
+            debug_assert!(active.joining > 0, "a member withdraws without an announcement");
             active.joining -= 1;
             active.left.notify_waiters();
         }
@@ -218,9 +221,12 @@ impl SubscriptionTable {
     fn join(&mut self, key: &SubscriptionKey, cursor: OpenedCursor, connection: Connection) -> Option<Arc<Member>> {
         let OpenedCursor { channel, after, generation } = cursor;
         self.next_member += 1;
-        let fence = connection.fence().filter(|_| !key.subscriber.is_group()).cloned();
+        let fence = if key.subscriber.is_group() { None } else { connection.fence().cloned() };
         let member = Arc::new(Member::new(self.next_member, generation, connection));
+
         let active = self.channels.get_mut(&key.channel)?.get_mut(&key.channel_key())?;
+        debug_assert!(active.joining > 0, "a member joins without an announcement");
+        debug_assert!(key.subscriber.is_group() || active.members.is_empty(), "only a group has several members");
         active.joining -= 1;
         active.generation = active.generation.max(generation);
         active.fence = fence;
@@ -229,6 +235,7 @@ impl SubscriptionTable {
             let received = if self.is_new { None } else { self.received.remove(&(channel, key.subscriber.clone())) };
             Position::starting_after(channel, after, received.unwrap_or_default().1)
         });
+
         active.members.insert(member.id, Arc::clone(&member));
         Some(member)
     }
@@ -245,6 +252,7 @@ impl SubscriptionTable {
             *known = generation;
             received.append(&mut position.claimed);
         }
+
         if subscriptions.is_empty() {
             self.channels.remove(&key.channel);
         }
@@ -350,6 +358,7 @@ impl SubscriptionTable {
         if !std::mem::take(&mut self.is_new) {
             return self.wake_all();
         }
+
         self.record_received(self.received_by(|_| true));
         for (name, subscriptions) in &mut self.channels {
             let Some(channel) = state.channel(Kind::EventsStore, name) else { continue };
@@ -359,6 +368,7 @@ impl SubscriptionTable {
                 let Some(cursor) = channel.cursor(subscriber) else { continue };
                 // If the first member is still joining, the claims stay where it will find them.
                 let Some(position) = &mut active.position else { continue };
+
                 let (_, received) = self.received.remove(&(channel.id(), subscriber.clone())).unwrap_or_default();
                 *position = Position::starting_after(channel.id(), cursor, received);
                 for member in active.members.values() {
@@ -393,7 +403,11 @@ impl Core {
     ) -> Option<Assignment> {
         let state = &self.state;
         // After a reset, the key may belong to the member's successors.
-        let active = self.dispatch.subscriptions.get_mut(key).filter(|_| !member.is_reset())?;
+        if member.is_reset() {
+            return None;
+        }
+
+        let active = self.dispatch.subscriptions.get_mut(key)?;
         if member.is_silent() && active.members.values().any(|other| !other.is_silent()) {
             active.refuse(member, waker);
             return None;
@@ -410,15 +424,18 @@ impl Core {
             *position = Position::starting_after(channel.id(), 0, Spans::default());
             active.members.values().for_each(|member| member.window.lock().forget_spans());
         }
+
         if !position.has_warned {
             position.has_warned = key.warn_if_removed(channel, position.next);
         }
+
         let max_events = if active.members.len() > 1 {
             let ready = channel.stable_sequence().saturating_sub(position.next) + position.released.count();
             ready.div_ceil(active.members.len() as u64).min(MAX_EVENTS_PER_TURN)
         } else {
             u64::MAX
         };
+
         let mut window = member.window.lock();
         let want = FetchLimit { events: want.events.min(max_events), ..want };
         let packed = position.take_packed(channel, want, &mut window);
@@ -428,11 +445,13 @@ impl Core {
             (ranges, evicted) = position.take(channel, want, &mut window);
             self.dispatch.evicted.request(channel.id(), evicted);
         }
+
         if packed.is_none() && ranges.is_empty() {
             drop(window);
             active.wait(member, waker);
             return None;
         }
+
         if position.has_more(channel) {
             active.wake(1);
         }
@@ -451,20 +470,24 @@ impl Core {
         let active = subscriptions.get_mut(&key.channel_key())?;
         active.members.remove(&member.id)?;
         active.waiting.retain(|(id, _)| *id != member.id);
+
         let position = active.position.as_mut()?;
         let consumed = member.window.lock().end(member.arrivals.delivered(), leave, position);
         // After an outage, another member may have been assigned the same events.
         for other in active.members.values() {
             other.window.lock().uncommitted().for_each(|span| position.released.remove(span));
         }
+
         active.wake(usize::MAX);
         active.left.notify_waiters();
+
         let mut instances: Vec<&mut ActiveSubscription> =
             subscriptions.range_mut(key.instances()).map(|(_, active)| active).collect();
         if instances.iter().any(|active| !active.members.is_empty()) {
             // A subscription that ends must not hold back the client's remaining ones.
             instances.retain(|active| !active.members.is_empty());
         }
+
         let is_known = is_leader || !key.subscriber.is_group();
         let commit =
             if is_known { offset_commit(&key.channel, &key.subscriber, &mut instances, consumed) } else { None };
@@ -483,9 +506,11 @@ impl Core {
             let mut rest = subscriptions.iter_mut().peekable();
             while let Some(((subscriber, _), active)) = rest.next() {
                 total += active.check_progress();
-                let proposed =
+                let committed =
                     self.state.channel(Kind::EventsStore, channel).and_then(|channel| channel.cursor(subscriber));
-                active.members.values().for_each(|member| member.window.lock().forget_recent(proposed.unwrap_or(0)));
+                active.members.values().for_each(|member| member.window.lock().forget_recent(committed.unwrap_or(0)));
+
+                // The subscriptions of one subscriber are adjacent and share an offset, so commit after the last one.
                 instances.push(active);
                 if rest.peek().is_none_or(|((next, _), _)| next != subscriber) {
                     let consumed = std::mem::take(&mut total);
@@ -542,6 +567,10 @@ impl ActiveSubscription {
 
     /// Checks the progress of the members. Returns how many events and bytes they consumed since the last check.
     fn check_progress(&mut self) -> Consumed {
+        debug_assert!(
+            self.position.is_some() || self.members.is_empty(),
+            "a subscription with members has no position"
+        );
         let Some(position) = &mut self.position else { return Consumed::default() };
         let released = position.released.count();
         let mut total = Consumed::default();
@@ -592,6 +621,7 @@ fn offset_commit(
     let after = instances.iter().filter_map(|active| active.committable_offset()).min()?;
     let generation = instances.iter().map(|active| active.generation).max()?;
     let fence = instances.iter().find_map(|active| active.fence.clone());
+
     let mut positions: Vec<&mut Position> =
         instances.iter_mut().filter_map(|active| active.position.as_mut()).collect();
     let is_new = positions.iter().any(|position| position.refresh || position.proposed < after);
@@ -599,10 +629,12 @@ fn offset_commit(
     if !is_new && events == 0 {
         return None;
     }
+
     for position in &mut positions {
         position.proposed = position.proposed.max(after);
         position.refresh = false;
     }
+
     let key = SubscriptionKey { channel: Arc::clone(channel), subscriber: subscriber.clone(), instance: 0 };
     let operation =
         Operation::MoveCursor { channel: id, subscriber: subscriber.clone(), after, events, bytes, generation };

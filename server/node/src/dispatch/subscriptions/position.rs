@@ -18,7 +18,7 @@ pub(super) struct Position {
     /// Events that were assigned and then released undelivered.
     pub(super) released: Spans,
     /// Events that members received under a previous leader, or before their node reconnected. They stay reserved until
-    /// those members rejoin, or until the number of checks in the next field runs out.
+    /// those members rejoin, or until `claim_checks_left` reaches 0.
     pub(super) claimed: Spans,
     pub(super) claim_checks_left: u32,
     /// The cursor that was last proposed.
@@ -40,6 +40,7 @@ impl Position {
             released.add((next, first));
             next = end;
         }
+
         Self {
             channel,
             next,
@@ -103,6 +104,7 @@ impl Position {
         let mut events = want.events;
         let mut bytes = want.bytes;
         let stable = channel.stable_sequence();
+
         while events > 0 && bytes > 0 {
             let released = self.released.pop_first();
             let (from, end) = released.unwrap_or((self.next, stable));
@@ -115,11 +117,14 @@ impl Position {
                 // The released events were trimmed in the meantime, or no events are left.
                 Lookup::Found(_) | Lookup::Missing if released.is_some() => continue,
                 Lookup::Found(_) | Lookup::Missing => {
-                    // The offset passes the aborted events at the end.
-                    self.next = if channel.has_aborts() { self.next.max(stable) } else { self.next };
+                    // Only aborted events can remain. Skip them, so that they do not hold back the offset.
+                    if channel.has_aborts() {
+                        self.next = self.next.max(stable);
+                    }
                     break;
                 }
             };
+
             let bytes_per_event = (range.bytes / u64::from(range.count)).max(1);
             let count =
                 u64::from(range.count).min(end - range.first_sequence).min(events).min(bytes.div_ceil(bytes_per_event));
@@ -129,6 +134,7 @@ impl Position {
                 Some(_) if range_end < end => self.released.add((range_end, end)),
                 Some(_) => {}
             }
+
             events -= count;
             bytes = bytes.saturating_sub(count * bytes_per_event);
             window.add(range.first_sequence, range_end);

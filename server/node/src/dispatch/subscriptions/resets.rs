@@ -87,9 +87,11 @@ impl SubscriptionTable {
             Some(id) => state.channel_by_id(id).map(|channel| Arc::clone(channel.name())).into_iter().collect(),
             None => self.channels.keys().cloned().collect(),
         };
+
         self.received.retain(|(channel, group), (generation, _)| {
             state.channel_by_id(*channel).is_none_or(|channel| channel.cursor_generation(group) <= *generation)
         });
+
         for name in names {
             let Some(channel) = state.channel(Kind::EventsStore, &name) else { continue };
             let Some(subscriptions) = self.channels.get_mut(&name) else { continue };
@@ -97,6 +99,7 @@ impl SubscriptionTable {
                 if channel.cursor_generation(subscriber) <= active.generation {
                     return true;
                 }
+
                 std::mem::take(&mut active.members).values().for_each(|member| member.end_for_reset());
                 active.position = None;
                 active.waiting.clear();

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 /// A half-open range of event sequences.
 pub(crate) type Span = (u64, u64);
 
-/// See the module documentation.
+/// A set of sequences. It maps the start of each span to its end, and no two spans overlap or touch.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Spans(BTreeMap<u64, u64>);
 

@@ -96,7 +96,7 @@ impl Consumer {
     ///
     /// # Errors
     ///
-    /// The same.
+    /// As [`Consumer::take`].
     pub async fn take_for_response(&self, fetch: Fetch) -> Result<Held, Error> {
         self.session.receiver().take_as(&self.client, self.take_for(fetch), Buffers::Shared).await
     }

@@ -24,8 +24,8 @@ const QUIET_PING_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum and maximum time between the pings that fetch the evidence.
 const EVIDENCE_BACKOFF: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(500));
 
-/// See the module documentation. If it is dropped before the ack, the response counts as rejected and the messages
-/// return to their queue.
+/// An auto-ack that waits until the client has accepted its response. If it is dropped before the ack, the response
+/// counts as rejected and the messages return to their queue.
 pub struct DeferredAck {
     observed: ObservedSizes,
     /// The size of the messages.
@@ -49,7 +49,7 @@ impl DeferredAck {
         Some(Self::begin(limit.observed()?, bytes, None, memory, clock))
     }
 
-    /// The same for a response on a stream, whose encoding has `encoded_bytes`.
+    /// Starts a deferred ack for a response on a stream, whose encoding has `encoded_bytes`.
     pub(crate) fn on_stream(
         limit: &ResponseLimit,
         bytes: u64,

@@ -51,6 +51,7 @@ impl Consumer {
         loop {
             let held = self.unless_stopped(self.take(fetch)).await?;
             expired += held.expired;
+
             let mut batch = DeliveryBatch::new(held)?;
             let deferred_ack = if caller.reports_writes {
                 batch.record_traffic(self.client());
@@ -78,9 +79,14 @@ impl Consumer {
         let session = &self.session;
         let limit = &self.session.caller.response_limit;
         let mut peeked = self.unless_stopped(session.receiver().peek_as(self.client(), self.take_for(fetch))).await?;
+
         let bytes = peeked.deliveries.iter().map(|delivery| delivery.message.len() as u64).sum();
-        let begin = || DeferredAck::of_call(limit, bytes, &mut peeked.memory, &session.runtime().clock);
-        let deferred_ack = limit.may_reject(bytes).then(begin).flatten();
+        let deferred_ack = if limit.may_reject(bytes) {
+            DeferredAck::of_call(limit, bytes, &mut peeked.memory, &session.runtime().clock)
+        } else {
+            None
+        };
+
         let messages = decode(self.channel(), peeked.deliveries, &session.gateway.replica().wall_clock())?;
         Ok(Received { messages, expired: peeked.expired, memory: peeked.memory, deferred_ack })
     }
@@ -201,10 +207,12 @@ impl<T: Default> DeliveryBatch<T> {
             deadline.passed(&clock).await;
             return Some(Default::default());
         }
+
         let ack_deadline = deadline.latest_response(now + LEADER_TIMEOUT, DELIVERY_MARGIN);
         if clock.timeout_at(ack_deadline, self.held.auto_ack()).await == Ok(Err(Unavailable::NotLeader)) {
             return None;
         }
+
         // If the outcome is still unknown, the messages may have been removed. Send them, or they could be lost.
         self.record_traffic(client);
         Some((self.messages, self.memory))

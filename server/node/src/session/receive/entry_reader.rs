@@ -18,7 +18,7 @@ pub(in crate::session) enum Buffers {
     Shared,
 }
 
-/// See the module documentation.
+/// A reader that keeps one cached log entry open, and returns its messages as slices of it.
 #[derive(Default)]
 pub(in crate::session) struct EntryReader(Option<OpenEntry>);
 
@@ -42,6 +42,7 @@ impl EntryReader {
             let entry = gateway.replica().log().cached_entry(message.entry)?;
             self.0 = Some(OpenEntry { index: message.entry, entry, first_delivery: deliveries.len() });
         }
+
         let entry = &self.0.as_ref()?.entry;
         let delivery =
             entry.part(message.part).and_then(|part| gateway.queue_reader().deliver(message, entry.time, &part).ok());
@@ -54,11 +55,14 @@ impl EntryReader {
     /// Ends the reading of an entry, and copies its messages if they are too few to keep it in memory.
     pub(in crate::session) fn close(&mut self, deliveries: &mut [Delivery]) {
         let Some(OpenEntry { entry, first_delivery, .. }) = self.0.take() else { return };
-        let deliveries = deliveries.get_mut(first_delivery..).unwrap_or_default();
+        debug_assert!(first_delivery <= deliveries.len(), "deliveries were removed while their entry was open");
+        let Some(deliveries) = deliveries.get_mut(first_delivery..) else { return };
+
         let bytes = deliveries.iter().map(|delivery| delivery.message.len()).sum();
         if !entry.is_pinned_by_too_little(bytes) {
             return;
         }
+
         let mut copies = BytesMut::with_capacity(bytes);
         for delivery in deliveries {
             copies.extend_from_slice(&delivery.message);

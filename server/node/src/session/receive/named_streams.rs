@@ -131,7 +131,8 @@ impl Gateway {
         link.call(Flush).await.is_ok() && link.call(Flush).await.is_ok()
     }
 
-    /// The same for all other nodes. It goes through the leader, which knows whether an unreachable node holds anything.
+    /// Ends a consumer's streams on all other nodes. The request goes through the leader, which knows whether an
+    /// unreachable node holds anything.
     async fn end_remote_streams(&self, key: &Bytes) -> bool {
         let replica = self.replica();
         if replica.documents().borrow().level() < REPLACEMENT_LEVEL {

@@ -175,8 +175,11 @@ impl ResponseLimit {
     pub(in crate::session) fn needs_evidence(&self, bytes: u64) -> Option<LargeResponse> {
         let Limit { declared, check, .. } = self.0.as_ref()?;
         let max = declared.map_or(SAFE_RESPONSE_BYTES, |declared| declared + RESPONSE_OVERHEAD_BYTES);
+        if bytes <= max {
+            return None;
+        }
 
-        Some(LargeResponse { bytes, check: (*check)? }).filter(|_| bytes > max)
+        Some(LargeResponse { bytes, check: (*check)? })
     }
 
     /// Returns how many bytes of messages the client is known to accept in one response.
@@ -258,7 +261,8 @@ impl Receiver<'_> {
     /// Returns whether a stream ended because its client rejected the watched response, and records the rejection. A
     /// client that is still reading after a short timeout is assumed to accept it.
     pub async fn was_response_rejected(self, watch: Option<OversizeWatch>) -> bool {
-        let (Some(Limit { observed, .. }), Some(mut watch)) = (&self.session.caller.response_limit.0, watch) else {
+        let Some(Limit { observed, .. }) = &self.session.caller.response_limit.0 else { return false };
+        let Some(mut watch) = watch else {
             return false;
         };
         let clock = &self.session.runtime().clock;

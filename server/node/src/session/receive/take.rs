@@ -196,6 +196,7 @@ impl Receiver<'_> {
             if want == 0 {
                 return Ok(true);
             }
+
             let reserved = ReservedMessages::new(gateway, waiter.next(want));
             if !reserved.messages.is_empty() {
                 if gateway.queue_reader().read_into(reserved, take, &mut bytes, held).await? == Fill::Full {
@@ -221,6 +222,7 @@ impl Receiver<'_> {
                     gateway.replica().index().wait_for_load(waiter.changed()).await?;
                     continue;
                 }
+
                 let reserved = if reserved.messages.is_empty() {
                     clock.timeout(close_timeout(), waiter.close()).await.ok();
                     ReservedMessages::new(gateway, waiter.next(want))
@@ -264,6 +266,7 @@ impl Receiver<'_> {
             if !gateway.queue_reader().wait_for_leader(leader_deadline).await {
                 return Ok(Peeked { expired, ..Peeked::default() });
             }
+
             let arrival = gateway.replica().leadership().leader().arrival(&take.channel);
             let (mut peeked, fill) = gateway.queue_reader().peek_once(&take).await?;
             expired += peeked.expired;
@@ -357,6 +360,7 @@ impl QueueReader<'_> {
             let Some(last) = visible.last() else { return Ok((peeked, Fill::HasSpace)) };
             from = last.sequence + 1;
             let channel = last.channel;
+
             let full = match self.gateway.0.response_budget.grow(
                 &mut peeked.memory,
                 sizes(&visible, take),
@@ -368,6 +372,7 @@ impl QueueReader<'_> {
                     None => return Ok((peeked, Fill::Full)),
                 },
             };
+
             let mut expired = Vec::new();
             let mut fill = Fill::HasSpace;
             let mut prefetch = Prefetch::new(Buffers::Separate);
@@ -385,6 +390,7 @@ impl QueueReader<'_> {
                 if delivery.message.len() as u64 > take.fetch.max_message_bytes {
                     continue;
                 }
+
                 let size = delivery.bytes(&take.channel);
                 if !peeked.deliveries.is_empty() && bytes + size > full {
                     fill = Fill::Full;
@@ -393,11 +399,13 @@ impl QueueReader<'_> {
                 bytes += size;
                 peeked.deliveries.push(delivery);
             }
+
             peeked.expired += count(&expired);
             if let Some(dropped) = self.gateway.settlements().remove_expired(channel, &take.channel, expired, false) {
                 // These messages are not in flight, so wait for their removal, or the next peek would count them again.
                 dropped.await.ok();
             }
+
             if fill == Fill::Full || peeked.deliveries.len() >= take.fetch.max {
                 return Ok((peeked, Fill::Full));
             }
@@ -426,6 +434,7 @@ impl QueueReader<'_> {
                 }
             }
         };
+
         let mut fill = Fill::HasSpace;
         let now = self.gateway.replica().time();
         let mut entries = EntryReader::default();
@@ -459,6 +468,7 @@ impl QueueReader<'_> {
                 reserved.messages.pop_front();
                 continue;
             }
+
             let is_first = held.deliveries.is_empty();
             // If the channel was deleted and recreated, messages of the new one must wait: a transaction covers only
             // one channel.
@@ -466,10 +476,18 @@ impl QueueReader<'_> {
                 fill = Fill::Full;
                 break;
             }
+
+            // Expired messages are removed by sequence, which is valid only in their own channel. The other messages
+            // are released, and the caller's poll gets them again.
+            if reserved.channel != Some(channel) {
+                break;
+            }
+
             let message = reserved.messages.pop_front();
             if is_expired {
                 reserved.expired.extend(message.map(|message| message.to_dead_letter()));
             } else {
+                // Later messages of the key wait for this one, so do not hold it back to fill the batch.
                 if matches!(delivery.order, DeliveryOrder::Key(_)) {
                     fill = Fill::Full;
                 }
@@ -477,10 +495,11 @@ impl QueueReader<'_> {
                 held.push(channel, delivery);
             }
         }
+
         entries.close(&mut held.deliveries);
         let expired = std::mem::take(&mut reserved.expired);
         held.expired += count(&expired);
-        if let Some(channel) = held.channel_id().or(reserved.channel)
+        if let Some(channel) = reserved.channel
             && let Some(dropped) = self.gateway.settlements().remove_expired(channel, held.channel(), expired, true)
         {
             // If the removal fails, the next consumer finds the messages expired again.
@@ -515,15 +534,18 @@ impl QueueReader<'_> {
                 Err(cause) => cause,
             },
         };
+
         let copy = self.gateway.replica().links().read_remote_part(message.entry, message.part).await;
         if let Some(part) = copy.map_err(Unavailable::copy_unreachable)?
             && let Ok(delivery) = self.deliver(message, part.time, &part.bytes)
         {
             return Ok(Some(delivery));
         }
+
         if !self.gateway.replica().corruption().may_skip(&cause, self.gateway.runtime().clock.now()) {
             return Err(Unavailable::Unreadable(cause.to_string()));
         }
+
         if self.gateway.replica().leadership().leader().mark_corrupt(message, is_held) {
             let Reserved { sequence, entry, part, .. } = *message;
             self.gateway
@@ -579,6 +601,7 @@ enum Fill {
 /// Messages that are reserved but not yet read. Dropping it releases them.
 struct ReservedMessages<'a> {
     gateway: &'a Gateway,
+    /// The channel of the first message, and of all in `expired`.
     channel: Option<ChannelId>,
     messages: std::collections::VecDeque<Reserved>,
     /// Expired messages that are not removed yet.
@@ -602,6 +625,7 @@ impl Drop for ReservedMessages<'_> {
         if self.messages.is_empty() && self.expired.is_empty() {
             return;
         }
+
         let leader = self.gateway.replica().leadership().leader();
         let node = self.gateway.replica().node();
         if let Some(channel) = self.channel {
@@ -612,6 +636,7 @@ impl Drop for ReservedMessages<'_> {
                 &mut self.expired.iter().map(|item| item.sequence).chain(own.map(|message| message.sequence)),
             );
         }
+
         // These belong to a channel that was deleted and recreated meanwhile.
         for other in self.messages.iter().filter(|message| Some(message.channel) != self.channel) {
             leader.release(node, other.channel, &mut std::iter::once(other.sequence));
@@ -651,6 +676,58 @@ mod tests {
         // The first two calls wait for a second message while they hold the whole budget.
         let all = Box::pin(async { tokio::join!(take("a", 500_000, 2), take("b", 600_000, 2), third) });
         assert_eq!(gateway.runtime().clock.timeout(Duration::from_secs(60), all).await.unwrap(), (1, 1, 1));
+        node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn an_expired_message_does_not_remove_its_sequence_from_another_queue() {
+        let node = start(&MemoryDisk::default()).await;
+        let gateway = node.gateway();
+        let session = node.session();
+        let send = async |channel: &str| {
+            let message =
+                Message { client: "c".into(), channel: channel.into(), body: "x".into(), ..Message::default() };
+            session.sender().send(message.into()).await.result.unwrap();
+        };
+
+        // A poll has messages of two channels if its queue is deleted and recreated before it fetches them.
+        let shared_state = gateway.replica().shared_state();
+        let mut messages: Vec<Reserved> = Vec::new();
+        for channel in ["old", "new"] {
+            send(channel).await;
+            let request =
+                PollRequest { gateway: gateway.replica().node(), channel: channel.into(), max_bytes: u64::MAX };
+            let mut poll = shared_state.queues().poll(request);
+            let mut reserved = poll.next(1);
+            while reserved.is_empty() {
+                poll.changed().await;
+                reserved = poll.next(1);
+            }
+            messages.extend(reserved);
+        }
+        messages[0].copy = Some(crate::dispatch::CopyMetadata {
+            time: 1,
+            expires_at: 1,
+            rerouted_from: None,
+            cleared_policy: false,
+            has_expired: false,
+            order: DeliveryOrder::Arrival,
+            death: None,
+        });
+
+        let take = Take::new("new", 2, session.after(Duration::from_secs(60)));
+        let mut held = Held::new(&session, "new");
+        let reserved = ReservedMessages::new(gateway, messages);
+        gateway.queue_reader().read_into(reserved, &take, &mut 0, &mut held).await.unwrap();
+        assert_eq!(held.expired, 1);
+        drop(held);
+
+        let waiting = |name: &str| shared_state.read(|state| state.channel(Kind::Queue, name).unwrap().waiting());
+        while waiting("old") + waiting("new") == 2 {
+            assert!(gateway.runtime().clock.now() < take.fetch.deadline, "the expired message was not removed");
+            gateway.runtime().clock.sleep(LEADER_RETRY_BACKOFF).await;
+        }
+        assert_eq!((waiting("old"), waiting("new")), (0, 1));
         node.stop().await;
     }
 

@@ -27,7 +27,7 @@ impl Sender<'_> {
     ///
     /// # Errors
     ///
-    /// The same.
+    /// As [`Self::cancel_delayed`].
     pub async fn cancel_delayed_audited(self, queue: &str, key: &str) -> Result<bool, Error> {
         let cancel = self.cancellation("", queue, key).await?;
         let event = AuditEvent::on_channel("message.cancel", Kind::Queue, queue);

@@ -67,7 +67,7 @@ impl Sender<'_> {
         self.may_send_to(&message.client, &message.channel, dead_letter_queue)
     }
 
-    /// The same for a message with these names. An empty dead-letter queue is none.
+    /// Checks that `client` may write to `queue`, and to `dead_letter_queue` unless that name is empty.
     pub(super) fn may_send_to(self, client: &str, queue: &str, dead_letter_queue: &str) -> Result<(), Error> {
         self.session.check(client, Kind::Queue, queue, Action::Write)?;
         self.session.record_send(client, Kind::Queue, queue);

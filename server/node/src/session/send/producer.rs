@@ -160,6 +160,7 @@ impl<'a> Producer<'a> {
         if message.message.id.is_empty() {
             message.message.id = self.generated_id.clone().unwrap_or_else(|| id::nuid(&session.runtime().random));
         }
+
         let mut plan = match plan {
             Ok(plan) => plan,
             Err(error) => {
@@ -168,6 +169,7 @@ impl<'a> Producer<'a> {
                 return Err((message.message.id, error));
             }
         };
+
         let ignored_bytes = message.ignored_bytes;
         let mut record = QueueRecord::from(message);
         let size = record.encoded_len() + ignored_bytes;
@@ -181,6 +183,7 @@ impl<'a> Producer<'a> {
             session.gateway.0.notices.rejected_send(Kind::Queue, &rejected, &error);
             return Err((record.message_id, error));
         }
+
         let Ok(name) = Name::from_bytes(Bytes::from(stored::prepare(&mut record, limits))) else {
             return Err((record.message_id, Error::QueueName));
         };
@@ -191,6 +194,7 @@ impl<'a> Producer<'a> {
             session.gateway.0.notices.rejected_send(Kind::Queue, &rejected, &error);
             return Err((record.message_id, error));
         }
+
         self.keep_behind_larger(&mut plan, bytes as u64);
         self.batch.sent.add(session.gateway.traffic(), Kind::Queue, name.as_str(), &record.client_id, bytes);
         let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| record.encode_raw(out));
@@ -211,12 +215,15 @@ impl<'a> Producer<'a> {
         let limits = settings.and_then(|settings| limits_under(settings, session.limits()));
         validate::queue_message(enqueue, limits.as_ref().unwrap_or(session.limits()))?;
         session.gateway.arrivals().require_rules()?;
+
         let Enqueue { message, policy, .. } = enqueue;
-        if let Some(limits) = limits
-            && let count @ 0 = &mut policy.get_or_insert_default().max_receive_count
-        {
-            *count = limits.max_receive_count.unsigned_abs();
+        if let Some(limits) = limits {
+            let policy = policy.get_or_insert_default();
+            if policy.max_receive_count == 0 {
+                policy.max_receive_count = limits.max_receive_count.unsigned_abs();
+            }
         }
+
         let seconds = |seconds: u32| Duration::from_secs(seconds.into());
         let plan = policy.as_ref().map_or_else(PublishPlan::default, |policy| PublishPlan {
             delay: seconds(policy.delay_seconds),
@@ -269,6 +276,7 @@ impl<'a> Producer<'a> {
             }
             plan
         });
+
         let record = EventRecord { store: true, ..self.session.events().event_record(event) };
         let bytes = record.encoded_len();
         let name = validate::storable_event(&record.channel, bytes, gateway.limits())
@@ -284,6 +292,7 @@ impl<'a> Producer<'a> {
                 return self.reject(record.event_id, error);
             }
         };
+
         let id = record.event_id.clone();
         self.batch.sent.add(gateway.traffic(), Kind::EventsStore, &record.channel, &record.client_id, bytes);
         let operation = self
@@ -300,6 +309,7 @@ impl<'a> Producer<'a> {
             self.reject(event.id, error);
             return true;
         }
+
         let record = session.events().event_record(event);
         let is_deliverable = session.events().is_deliverable(record.encoded_len());
         session.gateway.traces().trace_event(&record, is_deliverable);
@@ -322,8 +332,11 @@ impl<'a> Producer<'a> {
     fn accept(&mut self, id: String, operation: Bytes, kind: Kind, expiration: Duration) {
         self.bytes += operation.len();
         self.operations.push(operation);
-        let channel =
-            self.resolved.as_ref().and_then(|(_, channel, rules)| rules.as_ref().map(|_| Arc::clone(channel)));
+
+        let channel = match &self.resolved {
+            Some((_, channel, Some(_))) => Some(Arc::clone(channel)),
+            _ => None,
+        };
         self.batch.waiting.push(SubmittedMessage { result: self.batch.results.len(), expiration, kind, channel });
         self.batch.results.push(Published { id, result: Ok(Receipt::default()) });
     }
@@ -339,17 +352,17 @@ impl<'a> Producer<'a> {
         }
     }
 
-    /// Returns whether those events should be flushed before more are read.
+    /// Returns whether the events that are not stored should be flushed before more are read.
     pub(super) fn has_full_event_batch(&self) -> bool {
         self.publisher.as_ref().is_some_and(Publisher::is_full)
     }
 
-    /// Returns whether those events wait for a full link to another node.
+    /// Returns whether events that are not stored wait for a full link to another node.
     pub(super) fn is_blocked(&self) -> bool {
         self.publisher.as_ref().is_some_and(Publisher::is_blocked)
     }
 
-    /// Waits until they no longer do. Cancel safe.
+    /// Waits until no full link blocks those events. Cancel safe.
     pub(super) async fn wait_for_links(&mut self) {
         if let Some(publisher) = &mut self.publisher {
             publisher.wait_for_links().await;
@@ -411,19 +424,24 @@ impl PendingResults {
             Err(Unavailable::CatchingUp) => Unavailable::CatchingUp.into(),
             _ => Error::Unconfirmed,
         };
+
+        // After an error there are no outcomes, so every message fails with `without_outcome`.
         let outcomes = outcomes.unwrap_or_default();
         let clock = gateway.replica().wall_clock();
         gateway.counters().count_rejected(Kind::Queue, Side::Send, self.rejected);
+
         for (position, waiting) in self.waiting.iter().enumerate() {
             let Some(published) = self.results.get_mut(waiting.result) else { continue };
             published.result = match outcomes.get(position) {
                 Some(outcome) => receipt(outcome, waiting.expiration, &clock),
                 None => Err(without_outcome.clone()),
             };
+
             if published.result.as_ref().is_ok_and(|receipt| receipt.is_duplicate) {
                 gateway.counters().count_duplicate(waiting.kind);
             }
             if let Err(error) = &published.result {
+                // These names are only for the log.
                 let (channel, client) = self.sent.sender_of(position).unwrap_or_default();
                 let rejected =
                     Rejected { channel: waiting.channel.as_deref().unwrap_or(channel), client, id: &published.id };
@@ -491,6 +509,7 @@ impl SharedBuffer {
         let header =
             MAX_HEADER_BYTES + name.as_bytes().len() + options.map_or(0, |_| PublishOptions::MAX_ENCODED_BYTES);
         let need = header + message_bytes;
+
         let mut own = BytesMut::new();
         let is_dedicated = need >= DEDICATED_BUFFER_THRESHOLD;
         if is_dedicated {
@@ -499,6 +518,7 @@ impl SharedBuffer {
             self.size = (2 * self.size).clamp(need, MAX_SHARED_BUFFER_BYTES);
             self.bytes.reserve(self.size);
         }
+
         let out = if is_dedicated { &mut own } else { &mut self.bytes };
         put_publish_header(out, kind, name, millis(plan.delay), millis(plan.expiration), options);
         write(out);

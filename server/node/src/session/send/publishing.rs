@@ -28,7 +28,7 @@ pub const MAX_PENDING_REQUESTS: usize = 16 * 1024;
 pub const MAX_PENDING_BYTES: usize = 32 * 1024 * 1024;
 /// The maximum number of operations in a batch. One request may exceed it.
 const MAX_BATCH_OPERATIONS: usize = 1024;
-/// The same limit in bytes.
+/// The maximum size of the operations in a batch. One request may exceed it.
 const MAX_BATCH_BYTES: usize = 256 * 1024;
 
 /// The protocol-specific part of a publish stream.
@@ -102,6 +102,7 @@ where
     let mut response_sender = ResponseSender::new(responses, session.caller.stop.clone());
     let mut pipeline = Pipeline::<P>::new(session, latencies);
     let mut end = None;
+
     loop {
         // Without a leader, pending requests cannot complete before the node has stopped.
         let cannot_complete = matches!(end, Some(Ok(Ended::Stopped))) && !gateway.replica().outbox().is_open();
@@ -110,6 +111,7 @@ where
         {
             return end;
         }
+
         let may_read = end.is_none() && pipeline.may_read();
         let responses = tokio::select! {
             biased;
@@ -149,6 +151,7 @@ where
                 continue;
             },
         };
+
         for response in responses {
             if let Err(ended) = response_sender.send(response).await {
                 pipeline.submit();
@@ -234,7 +237,8 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
         let mut next = Some(first);
         let mut end = None;
         let mut taken = 0;
-        // The previous group is always submitted before a new one is staged.
+
+        debug_assert!(self.staged.is_empty(), "the previous group must be submitted before a new one is staged");
         self.staged_at = self.now();
         while let Some(request) = next {
             match request {
@@ -246,6 +250,7 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
                 Some(Err(error)) => end = Some(Err(error)),
                 None => end = Some(Ok(Ended::Finished)),
             }
+
             taken += 1;
             let is_full = self.is_batch_full() || self.is_full() || self.producer.has_full_event_batch();
             if end.is_some() || taken == P::REQUESTS_PER_YIELD || is_full {
@@ -253,7 +258,9 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
             }
             next = requests.next().now_or_never();
         }
+
         self.producer.flush_events();
+        // The item that ended the stream is not a request.
         let without_response = (taken - usize::from(end.is_some())).saturating_sub(self.staged.requests);
         if without_response > 0 {
             self.latencies.observe_all(self.now().since(self.staged_at), without_response);
@@ -270,11 +277,13 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
         if requests == 0 {
             return;
         }
+
         let bytes = self.producer.bytes();
         let (operations, batch) = self.producer.take_batch();
         self.pending_requests += requests;
         self.pending_bytes += bytes;
         self.gateway.counters().add_pending(requests, bytes);
+
         let submitted = self.gateway.replica().outbox().submit(operations, self.lane, LeaderScope::Any);
         self.groups.push_back(InFlight { pending, batch, requests, bytes, submitted, began: self.staged_at });
     }
@@ -284,10 +293,16 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
         let Some(InFlight { pending, batch, requests, bytes, began, .. }) = self.groups.pop_front() else {
             return Vec::new();
         };
+
         self.latencies.observe_all(self.now().since(began), requests);
         self.pending_requests -= requests;
         self.pending_bytes -= bytes;
+        debug_assert!(
+            !self.groups.is_empty() || (self.pending_requests == 0 && self.pending_bytes == 0),
+            "requests count as pending although every group is complete"
+        );
         self.gateway.counters().remove_pending(requests, bytes);
+
         P::responses(self.session, pending, batch.finish(self.gateway, outcomes))
     }
 }

@@ -41,7 +41,7 @@ impl Relay {
     ///
     /// # Errors
     ///
-    /// The same.
+    /// If the relay may not write to the channel, or as `Events::send_event`.
     pub async fn send_event(&self, event: Message) -> Result<Published, Error> {
         self.check(Kind::Events, &event.channel)?;
         self.unrestricted.events().send_event(event).await
@@ -51,7 +51,7 @@ impl Relay {
     ///
     /// # Errors
     ///
-    /// The same.
+    /// If the relay may not write to the channel, or as `Events::store_event`.
     pub async fn store_event(&self, event: Message) -> Result<Published, Error> {
         self.check(Kind::EventsStore, &event.channel)?;
         self.unrestricted.events().store_event(event).await
@@ -61,7 +61,7 @@ impl Relay {
     ///
     /// # Errors
     ///
-    /// The same.
+    /// If the relay may not write to the channel, or as `Requests::request`.
     pub async fn request(&self, request: Request) -> Result<Response, Error> {
         self.own.requests().request_as(Some(""), request).await
     }

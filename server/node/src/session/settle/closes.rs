@@ -41,6 +41,7 @@ impl CloseCounts {
 
         self.counts.insert(message, 1);
         self.order.push_back(message);
+        debug_assert_eq!(self.counts.len(), self.order.len(), "each counted message must be listed once for eviction");
         false
     }
 }
@@ -50,7 +51,10 @@ impl Held {
     /// needs a commit, and the result completes afterwards. It has no outcomes, because a close has no response.
     pub(crate) fn close(mut self) -> Option<Submitted> {
         let gateway = self.gateway().clone();
-        let queue = self.channel_id().filter(|_| !gateway.is_strict() && !self.is_uncounted)?;
+        let queue = self.channel_id()?;
+        if gateway.is_strict() || self.is_uncounted {
+            return None;
+        }
 
         // The consumer may never have looked at the later messages of its batch.
         let first = self.unsettled().next().filter(|first| self.has_dead_letter_queue(*first))?;

@@ -25,8 +25,8 @@ use crate::session::traces::HeldSpans;
 use crate::session::{Dequeued, Error, Gateway, MemoryReservation, Session, Submitted, Unavailable};
 use crate::status::clients::{ChannelUse, InFlightGauge};
 
-/// A backoff ends this long after its message has expired, so that a waiting poll removes the message and its key can go
-/// on. By then the message has expired on every node's clock.
+/// A backoff ends at most this long after its message has expired, by when it has expired on every node's clock. A
+/// waiting poll then removes the message, which unblocks the later messages of its key.
 const EXPIRED_BACKOFF: Duration = Duration::from_secs(1);
 
 /// A queue that the caller is allowed to move messages to.
@@ -56,6 +56,7 @@ impl<'a> Destination<'a> {
 /// delivery is not counted.
 pub struct Held {
     gateway: Gateway,
+    /// `None` until the first message is added.
     channel_id: Option<ChannelId>,
     channel: Arc<str>,
     /// The messages, by priority and then lowest sequence first. The caller may move them out.
@@ -154,6 +155,7 @@ impl Held {
     }
 
     pub(crate) fn push(&mut self, channel: ChannelId, delivery: Delivery) {
+        debug_assert!(self.belongs_to_channel(channel), "a transaction covers only one queue");
         self.channel_id = Some(channel);
         self.unsettled.insert(self.policies.remember(&delivery));
         self.deliveries.push(delivery);
@@ -186,6 +188,7 @@ impl Held {
             let is_gone = |sequence: &u64| !channel.is_some_and(|channel| channel.is_unsettled(*sequence));
             self.unsettled.sequences().filter(is_gone).collect()
         });
+
         if !gone.is_empty() {
             self.unsettled.take(&gone);
             self.deliveries.retain(|delivery| !gone.contains(&delivery.sequence));
@@ -263,6 +266,7 @@ impl Held {
         let Some(channel) = self.channel_id else {
             return self.gateway.replica().submit(Vec::new());
         };
+
         let sequences = settled.iter().map(|message| message.sequence);
         self.gateway.replica().submit(split_operations(sequences, |sequences| Operation::Ack { channel, sequences }))
     }
@@ -277,9 +281,10 @@ impl Held {
     /// message is already settled.
     pub(super) fn ack_with(&mut self, sequence: u64, publish: Operation) -> Submitted {
         self.spans.settle(&[sequence], "ack");
-        let (Some(channel), Some(message)) = (self.channel_id, self.settle(&[sequence]).pop()) else {
-            return self.gateway.replica().submit(Vec::new());
-        };
+        let settled = self.settle(&[sequence]).pop();
+        let Some(channel) = self.channel_id else { return self.gateway.replica().submit(Vec::new()) };
+        let Some(message) = settled else { return self.gateway.replica().submit(Vec::new()) };
+
         self.moving.insert(message);
         let sequences: Sequences = [sequence].into_iter().collect();
         let alive = Step::Alive { channel, sequences: sequences.clone() };
@@ -291,8 +296,10 @@ impl Held {
     pub(in crate::session) fn auto_ack(&mut self) -> Submitted {
         let sequences: Vec<u64> = self.unsettled().collect();
         let Some(channel) = self.channel_id else { return self.gateway.replica().propose(Vec::new()) };
+
         self.spans.settle(&sequences, "ack");
         let settled = self.settle(&sequences);
+        debug_assert!(self.is_settled(), "an auto-ack must cover every message");
         let sequences = settled.iter().map(|message| message.sequence);
         self.gateway.replica().propose(split_operations(sequences, |sequences| Operation::Ack { channel, sequences }))
     }
@@ -310,14 +317,17 @@ impl Held {
         let Some(channel) = self.channel_id else {
             return self.gateway.replica().submit(Vec::new());
         };
+
         let settings = self.settings();
         let (retry, final_operations) = self.apply_policies(channel, settled, settings.as_deref());
         self.spans.settle(sequences, "nack");
+
         let backoff = self.backoff(settings.as_deref());
         let (deferred, returned): (Vec<Unsettled>, Vec<Unsettled>) =
             retry.into_iter().partition(|message| backoff.is_some() || self.policies.of(message).has_key);
         let items: Vec<MoveItem> = returned.iter().map(to_tail).collect();
         returned.into_iter().for_each(|message| self.moving.insert(message));
+
         let mut operations = move_operations(channel, &self.channel, MoveMode::Return, &items);
         operations.extend(final_operations);
         self.gateway.settlements().submit_failures(channel, self.deferrals(channel, &deferred, backoff), operations)
@@ -330,10 +340,12 @@ impl Held {
         let Some(channel) = self.channel_id else {
             return self.gateway.replica().submit(Vec::new());
         };
+
         let settings = self.settings();
         let (retry, final_operations) = self.apply_policies(channel, settled, settings.as_deref());
         self.spans.settle(sequences, "abandon");
         self.update_holder();
+
         let failures = match self.backoff(settings.as_deref()) {
             Some(backoff) => self.deferrals(channel, &retry, Some(backoff)),
             None => {
@@ -351,7 +363,9 @@ impl Held {
     pub fn release(&mut self, sequences: &[u64]) {
         let released: Vec<u64> = self.unsettled.take(sequences).iter().map(|message| message.sequence).collect();
         self.in_flight.set(self.unsettled.len());
-        if let Some(channel) = self.channel_id.filter(|_| !released.is_empty()) {
+        if let Some(channel) = self.channel_id
+            && !released.is_empty()
+        {
             self.update_holder();
             self.gateway.settlements().release_remaining(channel, &released);
         }
@@ -363,7 +377,8 @@ impl Held {
     }
 
     fn backoff(&self, settings: Option<&Settings>) -> Option<Backoff> {
-        settings?.backoff.filter(|_| self.gateway.replica().rules().are_supported())
+        let backoff = settings?.backoff?;
+        self.gateway.replica().rules().are_supported().then_some(backoff)
     }
 
     /// Returns the operations that count a failed delivery of `messages` and start their backoffs, each with its
@@ -384,6 +399,7 @@ impl Held {
             };
             Deferral { sequence: message.sequence, deliveries: message.receive_count, delay_ms }
         };
+
         let piece = |messages: &[Unsettled]| {
             let operation = Operation::Defer { channel, items: messages.iter().map(deferral).collect() };
             (operation, messages.iter().map(|message| message.sequence).collect())
@@ -401,6 +417,7 @@ impl Held {
         let replica = self.gateway.replica();
         let now = replica.time().0;
         let expiry_queue = LazyCell::new(|| expiry_queue(replica, &self.channel));
+
         let mut retry = Vec::new();
         let mut expired = Vec::new();
         let mut discarded = Vec::new();
@@ -425,9 +442,11 @@ impl Held {
                     "drop"
                 }
             };
+
             self.spans.settle(&[message.sequence], action);
             self.moving.insert(message);
         }
+
         let mut operations = Vec::new();
         for (queue, items) in dead {
             operations.extend(move_operations(channel, &queue, MoveMode::DeadLetter, &items));
@@ -437,6 +456,8 @@ impl Held {
         {
             operations.extend(dead_letter_operations(replica, channel, queue, &std::mem::take(&mut expired)));
         }
+
+        // Expired messages are left here only if no queue takes them as dead letters.
         let expired = expired.iter().map(|item| item.sequence).collect();
         for (dropped, reason) in [(expired, DropReason::Expired), (discarded, DropReason::ReceiveLimit)] {
             operations.extend(split_operations(dropped, |sequences| Operation::Drop { channel, sequences, reason }));
@@ -451,6 +472,7 @@ impl Held {
         let Some(channel) = self.channel_id else {
             return self.gateway.replica().submit(Vec::new());
         };
+
         let requeued = |message: &Unsettled| {
             let policy = self.policies.of(message);
             let Unsettled { sequence, stored, .. } = *message;
@@ -466,15 +488,18 @@ impl Held {
         let Some(channel) = self.channel_id else { return };
         let mut restored = self.moving.take(sequences);
         let replica = self.gateway.replica();
+        // A settlement may consist of several operations, and some of them may have succeeded.
         replica.shared_state().read(|state| {
             let channel = state.channel_by_id(channel);
             restored.retain(|message| channel.is_some_and(|channel| channel.is_unsettled(message.sequence)));
         });
+
         replica.leadership().leader().claim(
             replica.node(),
             channel,
             &mut restored.iter().map(|message| message.sequence),
         );
+
         restored.into_iter().for_each(|message| self.unsettled.insert(message));
         self.in_flight.set(self.unsettled.len());
     }
@@ -482,7 +507,12 @@ impl Held {
     /// Removes the messages from this transaction, and tells the dispatcher that they are being settled.
     fn settle(&mut self, sequences: &[u64]) -> Vec<Unsettled> {
         let settled = self.unsettled.take(sequences);
+        debug_assert!(
+            !settled.iter().any(|message| self.holds(message.sequence)),
+            "a message that is being settled must not be held any more"
+        );
         self.in_flight.set(self.unsettled.len());
+
         if let Some(channel) = self.channel_id {
             let replica = self.gateway.replica();
             replica.leadership().leader().mark_settling(
@@ -497,6 +527,7 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
+        debug_assert!(self.channel_id.is_some() || self.is_settled(), "messages without a queue cannot be released");
         if let Some(channel) = self.channel_id
             && !self.unsettled.is_empty()
         {

@@ -31,10 +31,12 @@ impl Settlements<'_> {
         if failures.is_empty() {
             return replica.submit(others);
         }
+
         let submit =
             |(failure, sequences): (Operation, Sequences)| (replica.submit(vec![failure.to_bytes()]), sequences);
         let failures: Vec<(Submitted, Sequences)> = failures.into_iter().map(submit).collect();
         let others = replica.submit(others);
+
         let gateway = self.gateway.clone();
         let (completion, submitted) = Submitted::pending();
         let release = async move {
@@ -49,6 +51,7 @@ impl Settlements<'_> {
             results.push(others.await);
             completion.complete(results.into_iter().collect::<Result<Vec<Vec<Outcome>>, _>>().map(|all| all.concat()));
         };
+
         drop(self.gateway.runtime().tasks.spawn("release-failed", OnFailure::Log, release));
         submitted
     }
@@ -57,7 +60,9 @@ impl Settlements<'_> {
     /// leader would then redeliver a message without knowing of its backoff.
     async fn release_when_applied(self, channel: ChannelId, sequences: &Sequences) {
         let replica = self.gateway.replica();
-        if let Some(link) = replica.leadership().link_to_leader().filter(|_| replica.rules().are_supported()) {
+        if let Some(link) = replica.leadership().link_to_leader()
+            && replica.rules().are_supported()
+        {
             // If the link fails, the leader waits for its own commit before it releases what was being settled here.
             link.call(AwaitEntry { entry: replica.shared_state().read(State::entry) }).await.ok();
         }
@@ -76,14 +81,17 @@ impl Settlements<'_> {
         if expired.is_empty() {
             return None;
         }
+
         let replica = self.gateway.replica();
         let sequences: Sequences = expired.iter().map(|item| item.sequence).collect();
         replica.leadership().leader().mark_settling(replica.node(), channel, &mut sequences.iter());
+
         let Some(to) = expiry_queue(replica, queue) else {
             let pieces = sequences.split().into_iter();
             let drop = |sequences| Operation::Drop { channel, sequences, reason: DropReason::Expired }.to_bytes();
             return Some(replica.propose(pieces.map(drop).collect()));
         };
+
         let moved = replica.propose(dead_letter_operations(replica, channel, &to, &expired));
         let gateway = self.gateway.clone();
         let (completion, submitted) = Submitted::pending();
@@ -96,6 +104,7 @@ impl Settlements<'_> {
                 gateway.settlements().release_remaining(channel, &sequences.iter().collect::<Vec<u64>>());
             }
         };
+
         drop(self.gateway.runtime().tasks.spawn("dead-letter-expired", OnFailure::Log, release_if_rejected));
         Some(submitted)
     }

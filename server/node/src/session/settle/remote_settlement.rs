@@ -28,6 +28,7 @@ impl Settler<'_> {
         if replies.is_empty() {
             return None;
         }
+
         let mut replies = replies.into_stream();
         let clock = self.session.runtime().clock.clone();
         let response = async move {
@@ -42,6 +43,7 @@ impl Settler<'_> {
             }
             Err(fallback_error)
         };
+
         Some(
             async move { clock.timeout(FORWARD_TIMEOUT, response).await.unwrap_or(Err(Unavailable::Unknown.into())) }
                 .boxed(),

@@ -30,12 +30,14 @@ impl Settler<'_> {
             Ok(prepared) => prepared,
             Err(rejected) => return rejected,
         };
+
         gateway.arrivals().exempt_replacement(&mut publish, held, sequence).await;
         gateway.wait_for_capacity().await;
         let outcomes = match gateway.replica().leadership().available().await {
             Ok(()) => held.ack_with(sequence, publish).await,
             Err(unavailable) => Err(unavailable),
         };
+
         if outcomes.as_deref().is_ok_and(|outcomes| Error::first_of(outcomes).is_some()) {
             held.restore(&[sequence]);
         }

@@ -57,6 +57,7 @@ pub(crate) async fn enforce_processing_timeouts(gateway: Gateway) {
             }
             Err(next) => next,
         };
+
         let sleep = async {
             match next {
                 Some(deadline) => clock.sleep_until(deadline).await,
@@ -78,6 +79,7 @@ pub(crate) async fn enforce_processing_timeouts(gateway: Gateway) {
 fn time_out(transaction: &SharedTransaction) {
     let mut transaction = transaction.lock();
     let Some(held) = transaction.held.take() else { return };
+    debug_assert!(transaction.timed_out_in.is_none(), "a transaction that has timed out holds no messages");
     transaction.timed_out_in = Some(held.shared_channel().clone());
     let client = transaction.client_id.clone();
     drop(transaction);
@@ -91,6 +93,7 @@ impl Held {
         if sequences.is_empty() {
             return;
         }
+
         let gateway = self.gateway().clone();
         let stats = &gateway.0.timeouts;
         let channel = self.channel();
@@ -105,6 +108,7 @@ impl Held {
                  the consumer, or raise the timeout"
             );
         }
+
         let submitted = self.abandon(&sequences);
         let finish = async move {
             submitted.await.ok();

@@ -72,7 +72,11 @@ struct Entry {
 impl Entry {
     fn set_deadline(&mut self, deadline: Option<Instant>) {
         self.deadline = deadline;
-        self.job = deadline.map(|_| self.job.take().unwrap_or_else(|| self.connection.begin_timed_job()));
+        if deadline.is_none() {
+            self.job = None;
+        } else if self.job.is_none() {
+            self.job = Some(self.connection.begin_timed_job());
+        }
     }
 
     fn deadline_under(&self, rules: &Rules) -> Option<Instant> {
@@ -126,7 +130,8 @@ impl Transactions {
         let mut table = self.0.table.lock();
         for id in ids {
             if let Some(deadline) = table.by_id.remove(id).and_then(|entry| entry.deadline) {
-                table.deadlines.remove(&(deadline, Arc::clone(id)));
+                let was_scheduled = table.deadlines.remove(&(deadline, Arc::clone(id)));
+                debug_assert!(was_scheduled, "a transaction's deadline is missing from the schedule");
             }
         }
     }
@@ -152,6 +157,7 @@ impl Transactions {
         if deadlines.is_empty() && !rules.current().uses("processingTimeout") {
             return;
         }
+
         deadlines.clear();
         for (id, entry) in by_id {
             entry.set_deadline(entry.deadline_under(rules));
@@ -175,6 +181,7 @@ impl Transactions {
                 return Ok(Arc::clone(&entry.transaction));
             }
         }
+
         table.next_check = table.deadlines.first().map(|(deadline, _)| *deadline);
         Err(table.next_check)
     }

@@ -106,6 +106,7 @@ impl StreamTransactions {
                 transaction: Arc::clone(transaction),
             });
         }
+
         let (id, transaction) = self.node.get(id)?;
         let is_owned = {
             let found = transaction.lock();
@@ -146,6 +147,7 @@ impl StreamTransactions {
         let has_timed_out = |transaction: &SharedTransaction| transaction.lock().timed_out_in.is_some();
         let timeouts = known.values().filter(|transaction| has_timed_out(transaction)).count();
         let mut excess_timeouts = timeouts.saturating_sub(MAX_REMEMBERED_TIMEOUTS);
+
         self.order.retain(|id| {
             let closed = known.get(id).is_none_or(|transaction| transaction.lock().is_closed());
             if !closed || evictions_left == 0 {
@@ -157,11 +159,13 @@ impl StreamTransactions {
                 }
                 excess_timeouts -= 1;
             }
+
             evictions_left -= 1;
             self.node.remove([id]);
             known.remove(id);
             false
         });
+        // Keep only the times that a transaction still refers to.
         self.settlement_times.retain(|_, time| Arc::strong_count(time) > 1);
 
         // If nearly all are open, another scan pays off only after many more were added.
@@ -244,6 +248,7 @@ impl NamedTransaction {
     ) -> Option<Settling> {
         let mut transaction = self.transaction.lock();
         if let Some(queue) = &transaction.timed_out_in {
+            debug_assert!(transaction.held.is_none(), "a transaction that has timed out holds no messages");
             session.gateway.settlements().count_late_settlement(queue);
             return None;
         }
@@ -275,12 +280,16 @@ impl Settling {
     pub fn finish(self, session: &Session, outcomes: Result<Vec<Outcome>, Unavailable>) -> Result<(), Error> {
         let rejection = outcomes.map(|outcomes| Error::first_of(&outcomes));
         let mut transaction = self.found.transaction.lock();
-        if let (Ok(Some(_)), Some(channel)) = (&rejection, self.channel) {
+        if matches!(rejection, Ok(Some(_)))
+            && let Some(channel) = self.channel
+        {
             match &mut transaction.held {
                 Some(held) => held.restore(&self.sequences),
+                // The transaction ended while the settlement was pending, so the client cannot settle them again.
                 None => session.gateway.settlements().release_remaining(channel, &self.sequences),
             }
         }
+
         let spent = if transaction.is_closed() { transaction.held.take() } else { None };
         drop(transaction);
         if spent.is_some() {

@@ -41,21 +41,25 @@ impl ReturnPolicy {
         let policy = match PolicyView::of_message(&delivery.message) {
             Some(policy) => policy,
             None => {
-                // The node encoded the message itself. If it does not decode, treat it as having no policy.
+                // A corrupt message is reported when it is decoded for the client. Until then it must be held like any
+                // other, so that it is released.
                 decoded = stored::policy(&delivery.message).unwrap_or_default();
                 PolicyView::from(&decoded)
             }
         };
+
         let expiration_seconds = u32::try_from(policy.expiration_seconds).unwrap_or(0);
         if delivery.cleared_policy {
             return Self { expiration_seconds, ..Self::CLEARED };
         }
+
         let max_receive_count = u32::try_from(policy.max_receive_count).unwrap_or(0);
         let max_receive_queue = match previous.and_then(|previous| previous.max_receive_queue.as_ref()) {
             _ if policy.max_receive_queue.is_empty() => None,
             Some(queue) if **queue == *policy.max_receive_queue => Some(Arc::clone(queue)),
             _ => Some(policy.max_receive_queue.into()),
         };
+
         Self {
             max_receive_count: if max_receive_count == 0 { u32::MAX } else { max_receive_count },
             max_receive_queue,
@@ -150,6 +154,7 @@ impl Policies {
     }
 
     pub(in crate::session) fn of(&self, message: &Unsettled) -> &ReturnPolicy {
+        debug_assert!((message.policy as usize) < self.0.len(), "the message belongs to another transaction");
         self.0.get(message.policy as usize).unwrap_or(&ReturnPolicy::CLEARED)
     }
 }

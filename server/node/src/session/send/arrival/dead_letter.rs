@@ -76,6 +76,7 @@ pub(in crate::session) fn judge_failure(
     if policy.is_cleared || attempts < limit {
         return Verdict::Retry;
     }
+
     let item = |cause, expires_at| MoveItem {
         sequence: message.sequence,
         receive_count: 0,
@@ -209,6 +210,7 @@ impl Arrivals<'_> {
             let is_unrecorded = |letter: &DeadLetter| letter.origin.is_kind_unknown && letter.origin.channel != queue;
             return DeadLetter::read_tags(tags).filter(|letter| delivery.death.is_some() || is_unrecorded(letter));
         };
+
         let reason = match delivery.death {
             _ if delivery.died_by_expiry => "expired".to_owned(),
             Some(Death { cause: Cause::OverLimit, attempts }) => {
@@ -221,6 +223,7 @@ impl Arrivals<'_> {
                 format!("receive limit of {} reached", policy.max_receive_count.min(rule.unwrap_or(u32::MAX)))
             }
         };
+
         let origin = Origin { kind: Some(Kind::Queue), channel: channel.to_string(), ..Origin::default() };
         Some(DeadLetter { reason, attempts: delivery.death.map(|death| death.attempts), origin })
     }

@@ -53,6 +53,7 @@ impl Arrivals<'_> {
             let items: Vec<MoveItem> = messages.iter().map(|message| message.item(&queue, &BTreeMap::new())).collect();
             return self.gateway.replica().submit(move_operations(from, to, mode, &items));
         }
+
         let turn = self.gateway.0.requeue_turns.next();
         let gateway = self.gateway.clone();
         let to = to.to_owned();
@@ -62,10 +63,12 @@ impl Arrivals<'_> {
             let Some(items) = gateway.arrivals().read_items(&queue, &messages).await else {
                 return completion.complete(Ok(vec![Outcome::Rejected(OperationError::Malformed)]));
             };
+
             let moved = gateway.replica().submit(move_operations(from, &to, mode, &items));
             drop(turn);
             completion.complete(moved.await);
         };
+
         drop(self.gateway.runtime().tasks.spawn("requeue", OnFailure::Log, read_and_move));
         submitted
     }

@@ -104,10 +104,12 @@ impl WorkQueue {
     }
 
     fn plan(&self, Enqueue { message, policy, .. }: &Enqueue) -> PublishPlan {
-        let order = Some(self.order(&message.tags)).filter(|order| *order != DeliveryOrder::Arrival);
+        let order = self.order(&message.tags);
+        let is_ordered = self.supports_rules && order != DeliveryOrder::Arrival;
+
         PublishPlan {
             expiration: self.ttl(policy.as_ref().map_or(0, |policy| policy.expiration_seconds)),
-            options: order.filter(|_| self.supports_rules).map(|order| PublishOptions { order, ..Default::default() }),
+            options: if is_ordered { Some(PublishOptions { order, ..Default::default() }) } else { None },
             is_queue_checked: true,
             ..PublishPlan::default()
         }

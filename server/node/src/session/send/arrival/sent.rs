@@ -72,17 +72,22 @@ impl Arrivals<'_> {
                 Some(due_at) => plan.delay = plan.delay.max(self.time_until(due_at)),
                 None => {}
             }
+
             plan.expiration = settings.cap_expiration(plan.expiration);
             plan.max_bytes = settings.max_bytes;
             options.order = order(settings, &message.tags)?;
+
             // A message that is rescheduled to a past time must still replace its predecessor.
-            let delay_key = settings.delay_key.as_ref().filter(|_| due_at.is_some() || !plan.delay.is_zero());
+            let is_scheduled = due_at.is_some() || !plan.delay.is_zero();
+            let delay_key = if is_scheduled { settings.delay_key.as_ref() } else { None };
             options.delay_key = delay_key.and_then(|tag| tag.value(&message.tags)).map(key_hash);
+
             if !settings.drops_oldest {
                 options.max_messages = settings.max_messages;
                 options.max_bytes = settings.max_bytes;
             }
         }
+
         if options == PublishOptions::default() {
             return Ok(plan);
         }
@@ -92,6 +97,7 @@ impl Arrivals<'_> {
         if options.adds_keys() && self.gateway.replica().index_memory().is_full_of_keys() {
             return Err(Error::TooManyKeys);
         }
+
         Ok(PublishPlan { options: Some(options), ..plan })
     }
 
@@ -102,6 +108,7 @@ impl Arrivals<'_> {
         let Operation::Publish { channel, options: Some(options), .. } = publish else { return };
         let Some(key) = options.dedup.map(|dedup| dedup.key) else { return };
         let Some(stored) = held.location(sequence) else { return };
+
         let queue = channel.as_str();
         let is_own_key = match self.gateway.inspector().read_sent(stored).await {
             Some(replaced) => {
@@ -114,6 +121,7 @@ impl Arrivals<'_> {
             // In doubt, a duplicate is better than a lost message.
             None => true,
         };
+
         if is_own_key {
             options.dedup = None;
         }
@@ -130,6 +138,7 @@ impl Arrivals<'_> {
         else {
             return Ok(None);
         };
+
         let invalid = |problem: &str| invalid_tag(tag, "deliverAt", value, problem);
         let due: jiff::Timestamp = value
             .trim()
@@ -137,6 +146,7 @@ impl Arrivals<'_> {
             .map_err(|_| invalid("is not an RFC 3339 time with an offset, such as 2030-01-31T09:00:00Z"))?;
         let wall_time = u64::try_from(due.as_nanosecond().max(0)).unwrap_or(u64::MAX);
         let due_at = self.gateway.replica().offset().to_cluster_time(wall_time);
+
         let max = settings
             .max_delay
             .map_or(self.gateway.limits().max_delay_seconds.unsigned_abs().into(), |max| max.as_secs());

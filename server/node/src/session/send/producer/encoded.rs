@@ -1,7 +1,7 @@
 //! Adds queue messages that are still encoded to a batch, without decoding them.
 //!
 //! This is a shortcut for the usual message: it is valid, no route or trace concerns it, and no rule reads its tags. Any
-//! other message is decoded and takes the path of [`Producer::enqueue_routed`], which has all errors and their order.
+//! other message is decoded and passed to [`Producer::enqueue_routed`], which alone decides which error it gets.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use prost::Message as _;
 
 use super::Producer;
 use crate::session::send::arrival::{PublishPlan, limits_under};
-use crate::session::{Enqueue, Message, validate};
+use crate::session::{Enqueue, Error, Message, Unavailable, validate};
 use crate::types::codec::QueueRecord;
 
 impl Producer<'_> {
@@ -23,8 +23,31 @@ impl Producer<'_> {
     ///
     /// If the message was not parsed from `request`.
     pub fn enqueue_encoded(&mut self, message: &MessageView<'_>, request: &Bytes) {
-        if !self.try_shortcut(message, request) {
-            self.enqueue_routed([decode(message, request)]);
+        if self.try_shortcut(message, request) {
+            return;
+        }
+
+        if let Some(decoded) = self.decode_or_reject(message, request) {
+            self.enqueue_routed([decoded]);
+        }
+    }
+
+    /// Decodes a message, or gives it an error as its result. The decoder accepts everything that a view does, so that
+    /// error is the node's fault and not the client's.
+    fn decode_or_reject(&mut self, message: &MessageView<'_>, request: &Bytes) -> Option<Enqueue> {
+        match QueueRecord::decode(request.slice_ref(message.source())) {
+            Ok(record) => Some(record.into()),
+            Err(cause) => {
+                let error = Error::from(Unavailable::Unreadable(format!("the sent message does not decode: {cause}")));
+                let names = Message {
+                    id: message.id.to_owned(),
+                    client: message.client.to_owned(),
+                    channel: message.channel.to_owned(),
+                    ..Message::default()
+                };
+                self.add(names.into(), Err(error), None);
+                None
+            }
         }
     }
 
@@ -42,7 +65,7 @@ impl Producer<'_> {
             return false;
         }
 
-        // All that the rules read of a message whose tags do not matter.
+        // The rules read only a message's id and tags. If they need its tags, `plan_encoded` ends the shortcut.
         let identified = Message { id: sent.id.to_owned(), ..Message::default() };
         let mut stored = sent.clone();
         let Some(plan) = self.plan_encoded(&mut stored, &identified) else { return false };
@@ -59,10 +82,12 @@ impl Producer<'_> {
         }
         let Ok(name) = Name::from_bytes(request.slice_ref(sent.channel.as_bytes())) else { return false };
 
-        // Last, because it logs a denial and records the client's activity.
+        // Authorize last: it logs a denial and records the client's activity, which the full path would repeat.
         let dead_letter_queue = sent.policy.unwrap_or_default().max_receive_queue;
         if let Err(error) = session.sender().may_send_to(sent.client, sent.channel, dead_letter_queue) {
-            self.add(decode(sent, request), Err(error), None);
+            if let Some(decoded) = self.decode_or_reject(sent, request) {
+                self.add(decoded, Err(error), None);
+            }
             return true;
         }
 
@@ -101,11 +126,6 @@ impl Producer<'_> {
         }
         session.gateway.arrivals().apply_rules(settings, Kind::Queue, identified, call_key, plan).ok()
     }
-}
-
-fn decode(message: &MessageView<'_>, request: &Bytes) -> Enqueue {
-    // The decoder accepts all that a view does. If it did not, the empty message would be rejected.
-    QueueRecord::decode(request.slice_ref(message.source())).unwrap_or_default().into()
 }
 
 #[cfg(test)]

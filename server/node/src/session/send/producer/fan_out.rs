@@ -149,6 +149,7 @@ impl Sender<'_> {
             self.session.count_rejected(kind, Side::Send);
             error
         };
+
         let (targets, memory) = self.plan_route(kind, &route, &original).map_err(reject)?;
         let mut copies =
             Producer { generated_id: Some(id.to_owned()), routed_index: Some(index), ..Producer::new(self.session) };
@@ -167,6 +168,7 @@ impl Sender<'_> {
                 return Err(error);
             }
         }
+
         let (mut operations, copies) = copies.take_batch();
         if let Ok(count @ 2..) = u16::try_from(operations.len()) {
             // Checked last, because the copies have passed only if this node knows the current protocol level.
@@ -175,6 +177,7 @@ impl Sender<'_> {
             }
             operations.insert(0, Operation::AllOrNone { count }.to_bytes());
         }
+
         let event =
             if channels.is_empty() { Message::default() } else { Message { id: id.to_owned(), ..original.message } };
         Ok(Accepted { operations, copies, events: Events { event, channels }, memory })
@@ -193,6 +196,7 @@ impl Sender<'_> {
         let bytes = QueueRecord::from(message.clone()).encoded_len().saturating_mul(stored.saturating_sub(1));
         let bytes = Some(bytes.saturating_add(overhead)).filter(|bytes| *bytes <= MAX_COPY_BYTES);
         let bytes = bytes.and_then(|bytes| u32::try_from(bytes).ok()).ok_or(RouteError::TooLarge)?;
+
         let memory = Arc::clone(&self.session.gateway.0.copy_memory).try_acquire_many_owned(bytes);
         Ok((targets, memory.map_err(|_| RouteError::Overloaded)?))
     }
@@ -227,28 +231,38 @@ impl PendingResults {
         gateway: &Gateway,
         outcomes: Result<Vec<Outcome>, Unavailable>,
     ) -> Result<Vec<Outcome>, Unavailable> {
+        // `finish` reports a message without an outcome as unconfirmed.
         let part = |range: Range<usize>| match &outcomes {
             Ok(outcomes) => Ok(outcomes.get(range).unwrap_or_default().to_vec()),
             Err(unavailable) => Err(unavailable.clone()),
         };
+
         let mut publisher = gateway.pubsub().publisher();
         let mut others = Vec::new();
         let mut next = 0;
         for FanOut { result, operations, copies, primary, events } in std::mem::take(&mut self.fan_outs) {
             others.extend(part(next..operations.start).unwrap_or_default());
             next = operations.end;
+
+            // Count from the end, because an `AllOrNone` may precede the copies.
             let own = part(operations.end - copies.waiting.len()..operations.end);
             let receipts: Result<Vec<Receipt>, Error> =
                 copies.finish(gateway, own).into_iter().map(|copy| copy.result).collect();
+
             // If every copy is a duplicate, the events were sent with the first attempt, or are lost as events may be.
             if receipts.as_ref().is_ok_and(|receipts| receipts.iter().any(|receipt| !receipt.is_duplicate)) {
                 events.send(gateway, &mut publisher);
             }
             if let Some(published) = self.results.get_mut(result) {
-                let of_primary = |receipts: Vec<Receipt>| receipts.first().copied().filter(|_| primary.is_stored());
-                published.result = receipts.map(|receipts| of_primary(receipts).unwrap_or_default());
+                published.result = match receipts {
+                    Ok(receipts) if primary.is_stored() => receipts.first().copied().ok_or(Error::Unconfirmed),
+                    // An event that is not stored has no times to report.
+                    Ok(_) => Ok(Receipt::default()),
+                    Err(error) => Err(error),
+                };
             }
         }
+
         publisher.flush();
         others.extend(outcomes?.into_iter().skip(next));
         Ok(others)

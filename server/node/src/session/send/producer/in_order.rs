@@ -45,7 +45,7 @@ impl Sender<'_> {
 impl Producer<'_> {
     /// Adds messages up to the first that is rejected, or that could overtake a rejected one.
     fn add_in_order(&mut self, kind: Kind, messages: Vec<Enqueue>) {
-        let channel = messages.first().map(|first| first.message.channel.clone()).unwrap_or_default();
+        let Some(channel) = messages.first().map(|first| first.message.channel.clone()) else { return };
         let no_space = self.session.gateway.no_space_error();
         let mut first_options = None;
         self.largest_in_order = Some(0);
