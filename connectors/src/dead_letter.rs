@@ -15,7 +15,7 @@ pub const BINDING_TAG: &str = "x-binding";
 /// Dead-letter tag: the pattern of the origin. Only the local broker writes it.
 pub(crate) const ORIGIN_KIND_TAG: &str = "x-source-kind";
 
-/// See the module documentation.
+/// A message on its way to a binding's dead-letter queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeadLetter {
     /// The message. Its channel is the dead-letter queue.

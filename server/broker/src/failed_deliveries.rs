@@ -12,7 +12,8 @@ const COUNT_BYTES: u64 = 16;
 /// Memory used per message with a backoff.
 const BACKOFF_BYTES: u64 = 32;
 
-/// See the module documentation. A channel without failed deliveries needs only the pointer.
+/// The failure counts and backoffs of one queue's messages, by sequence. A channel without failed deliveries needs only
+/// the pointer.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FailedDeliveries(Option<Box<BySequence>>);
 

@@ -105,7 +105,7 @@ pub struct RecordOptions {
     pub timestamp_ms: Option<u64>,
 }
 
-/// See the module documentation. Stored events use only `dedup` and `record`.
+/// What a channel's rules add to one publish. Stored events use only `dedup` and `record`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PublishOptions {
     /// Rejects the message if the queue would then hold more messages, including delayed ones and those in flight.

@@ -8,7 +8,7 @@ use crate::pack::{CleanPoint, Pack};
 use crate::packed_sizes::{PackedSizes, SizeSpan, reserve_one};
 use crate::reference::Reference;
 
-/// See the module documentation.
+/// What a channel keeps in memory about its packed events.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Packed {
     pub(crate) sizes: PackedSizes,

@@ -45,7 +45,7 @@ impl SizeSpan {
     }
 }
 
-/// See the module documentation.
+/// The event counts and sizes of a channel's packed sequences, by span.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PackedSizes {
     spans: VecDeque<SizeSpan>,

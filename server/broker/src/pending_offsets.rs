@@ -13,7 +13,7 @@ pub(crate) struct Commit {
     pub(crate) metadata: Box<str>,
 }
 
-/// See the module documentation.
+/// The group offsets of one partition that take effect when their transactions commit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PendingOffsets {
     /// For each group, the producer id and the offset of each transaction, oldest first; never none.

@@ -79,7 +79,7 @@ struct Table {
     by_age: BTreeSet<(u64, ProducerKey)>,
 }
 
-/// See the module documentation. Cheap to clone.
+/// The epochs and latest batches of all idempotent producers, used to detect retries. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Producers {
     /// The last producer id that was issued.

@@ -51,7 +51,7 @@ pub struct TimeSpan {
     pub stored_from: u64,
 }
 
-/// See the module documentation.
+/// A sparse index from timestamps to the sequences of one channel.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TimeIndex {
     /// The first sequence that the index covers.

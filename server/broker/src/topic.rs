@@ -47,7 +47,7 @@ pub(crate) struct CompressedBatch {
     pub(crate) end: u64,
 }
 
-/// See the module documentation.
+/// The Kafka-specific state of a channel that is a topic or a partition.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TopicState {
     pub(crate) layout: Layout,

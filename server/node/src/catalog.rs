@@ -64,7 +64,7 @@ pub enum CatalogError {
     Unavailable(#[from] Unavailable),
 }
 
-/// See the module documentation. Cheap to create and to clone.
+/// A handle for reading, writing and watching the replicated documents. Cheap to create and to clone.
 #[derive(Clone)]
 pub struct Catalog(Replica);
 

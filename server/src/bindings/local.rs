@@ -32,7 +32,7 @@ const EFFECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often it checks meanwhile.
 const EFFECT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// See the module documentation. Clones share state.
+/// The status and the pause controls of this node's bindings. Clones share state.
 #[derive(Clone)]
 pub struct LocalBindings(SyncArc<Inner>);
 

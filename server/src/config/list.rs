@@ -34,7 +34,8 @@ pub trait ListItem: Clone + PartialEq + Send + Sync + 'static {
     fn check_all(items: &[Self]) -> Result<(), (usize, String)>;
 }
 
-/// See the module documentation. Debug output shows only the number of items, because the environment contains secrets.
+/// The items of one top-level list in the configuration file. Debug output shows only the number of items, because the
+/// environment contains secrets.
 #[derive(Clone)]
 pub struct FileList<T> {
     /// The items, in the order of the file.

@@ -15,7 +15,7 @@ use crate::Error;
 /// How many empty files are kept.
 pub const SPARE_INODES: usize = 16;
 
-/// See the module documentation.
+/// A [`Disk`] wrapper that keeps empty files in reserve for when inodes run out.
 pub struct SpareInodes {
     inner: Arc<dyn Disk>,
     dir: PathBuf,

@@ -44,7 +44,7 @@ impl SegmentSpace {
     }
 }
 
-/// See the module documentation.
+/// The allocated space that the log can still write to.
 #[derive(Default)]
 pub(crate) struct Allocation {
     pub(crate) active: SegmentSpace,

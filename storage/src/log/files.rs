@@ -29,7 +29,7 @@ impl SegmentFile {
     }
 }
 
-/// The cache of open files; see the module documentation.
+/// The segment files that are open. The least recently used one is closed first.
 pub(crate) struct OpenFiles {
     disk: Arc<dyn Disk>,
     /// The open files, most recently used last.

@@ -21,7 +21,7 @@ pub(crate) struct FileRange {
     pub(super) range: Range<u64>,
 }
 
-/// Tracks the cached ranges; see the module documentation.
+/// The recently written and recently read file ranges that may stay in the page cache.
 #[derive(Debug)]
 pub(crate) struct PageCache {
     written: RecentRanges,

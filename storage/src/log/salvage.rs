@@ -68,7 +68,7 @@ struct FramePosition {
     offset: u64,
 }
 
-/// A read-only view of a possibly corrupt log; see the module documentation.
+/// A read-only view of a possibly corrupt log.
 pub struct Salvage {
     disk: Arc<dyn Disk>,
     dir: PathBuf,

@@ -43,7 +43,7 @@ pub(crate) async fn is_reusable(file: &dyn File, segment_bytes: u64) -> bool {
     !file.is_copied_on_write() && file.len().await.is_ok_and(|len| len == segment_bytes + FOOTER_RESERVE_BYTES)
 }
 
-/// See the module documentation.
+/// Creates or recycles segment files before the writer needs them.
 pub(crate) struct SpareFiles {
     shared: Arc<Shared>,
     /// Files of removed segments that can be recycled, each with the time of its removal, oldest first.

@@ -29,7 +29,7 @@ impl Window {
     }
 }
 
-/// See the module documentation.
+/// The keys under which channels have recently stored messages, used to detect duplicates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DedupKeys {
     windows: Table<ChannelKey, Window>,

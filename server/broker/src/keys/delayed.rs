@@ -31,7 +31,7 @@ const UNKNOWN: u8 = 0;
 const KEY: u8 = 1;
 const QUEUE: u8 = 2;
 
-/// See the module documentation.
+/// The delivery orders and keys of delayed messages, kept beside their timers.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DelayedOptions {
     by_body: Table<Reference, Options>,

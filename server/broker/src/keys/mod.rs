@@ -12,7 +12,7 @@ pub(crate) use self::dedup::DedupKeys;
 pub(crate) use self::delayed::DelayedOptions;
 use crate::codec::Checksum;
 
-/// See the module documentation.
+/// The de-duplication keys and the options of delayed messages, for all channels.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Keys {
     pub(crate) dedup: DedupKeys,

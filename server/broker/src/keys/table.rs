@@ -67,7 +67,7 @@ struct Packed<K>(K);
 #[expect(clippy::disallowed_types, reason = "the hasher is fixed, and entries are sorted before they are encoded")]
 type Shard<K, V> = std::collections::HashMap<Packed<K>, V, BuildHasherDefault<WordHasher>>;
 
-/// See the module documentation.
+/// A sharded copy-on-write map. A write after a snapshot copies only one shard.
 #[derive(Clone, Debug)]
 pub(super) struct Table<K: Copy, V> {
     /// Either all shards, or none while the table is empty. An empty shard is `None`.

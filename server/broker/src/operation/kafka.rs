@@ -18,7 +18,7 @@ use crate::name::{ChannelId, Name};
 /// Stands for the codec of a transactional batch that was not compressed.
 const NO_CODEC: u8 = 0;
 
-/// See the module documentation.
+/// A replicated change to a Kafka topic, producer or consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KafkaOperation {
     /// Stores the publishes that follow it in the same batch as one record batch.

@@ -14,7 +14,7 @@ use crate::reference::Reference;
 /// What precedes the content of a [`PackOperation::Part`].
 pub const PACK_PART_HEADER: [u8; 2] = [PACK_PART, VERSION];
 
-/// See the module documentation.
+/// A replicated change to the packs of a topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PackOperation {
     /// Makes a pack hold a topic's oldest unpacked events.

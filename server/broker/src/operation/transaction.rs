@@ -44,7 +44,7 @@ pub struct OffsetSender {
     pub origin: RequestOrigin,
 }
 
-/// See the module documentation.
+/// A replicated step of a Kafka transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionOperation {
     /// Aborts the open transaction of a transactional id, and fences its producer with a new epoch.

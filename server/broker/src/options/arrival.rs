@@ -33,7 +33,7 @@ pub struct Death {
     pub attempts: u32,
 }
 
-/// See the module documentation.
+/// Whether a message enters a queue as work or as a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Arrival {
     /// It was sent or returned to work.

@@ -62,7 +62,7 @@ impl ExpiryKey {
     }
 }
 
-/// The expiry lists of all channels. See the module documentation.
+/// The expiry lists of all channels, by minute.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Expiries {
     minutes: BTreeMap<u64, Arc<BTreeMap<ChannelId, Vec<Expiring>>>>,

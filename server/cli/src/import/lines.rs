@@ -24,7 +24,7 @@ pub(super) struct RequestLines {
     pub(super) messages: Vec<Box<RawValue>>,
 }
 
-/// See the module documentation.
+/// A reader that decodes an import file line by line.
 pub(super) struct Lines {
     input: BufReader<Box<dyn Read>>,
     /// Converts two bytes to a code unit, if the file is in UTF-16.

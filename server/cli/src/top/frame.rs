@@ -87,7 +87,7 @@ struct Row<'a> {
     rates: Rates,
 }
 
-/// See the module documentation.
+/// The figures that one refresh of `kubemq top` shows.
 #[derive(Serialize)]
 pub(super) struct Snapshot<'a> {
     time: &'a str,

@@ -19,7 +19,7 @@ use tokio::net::UnixListener;
 use super::{Handler, Io, Request, builder};
 use crate::accept::ACCEPT_BACKOFF;
 
-/// See the module documentation.
+/// A listening Unix socket that only the user of this process can connect to.
 pub struct PrivateSocket {
     listener: UnixListener,
     owner: u32,

@@ -38,7 +38,7 @@ pub struct TailBatch {
     pub skipped: u64,
 }
 
-/// See the module documentation. Dropping it ends it.
+/// A live view of the events that arrive in one channel. Dropping it ends the tail.
 pub struct Tail {
     session: Session,
     selector: Selector,

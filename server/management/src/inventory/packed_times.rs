@@ -12,7 +12,7 @@ const MAX_TIMES: usize = 10_000;
 /// A pack and a sequence in it. A pack never changes, so a time cannot become wrong.
 pub(super) type PackedSequence = (Reference, u64);
 
-/// See the module documentation. Clones share the times.
+/// A cache of the times at which packed events were stored. Clones share the times.
 #[derive(Clone, Default)]
 pub(super) struct PackedTimes(Arc<Mutex<BTreeMap<PackedSequence, u64>>>);
 

@@ -23,7 +23,7 @@ pub(super) enum Verdict {
     Move(String, MoveMode, MoveItem),
 }
 
-/// See the module documentation.
+/// Chooses one job's action for each message that the job examines.
 pub(super) struct Planner<'a> {
     gateway: &'a Gateway,
     access: Access,

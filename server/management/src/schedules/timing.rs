@@ -6,7 +6,7 @@ use jiff::tz::{TimeZone, TimeZoneDatabase};
 
 use super::definition::ScheduleError;
 
-/// See the module documentation.
+/// A parsed cron expression with its time zone.
 #[derive(Clone, Debug)]
 pub(super) struct Timing {
     cron: Cron,

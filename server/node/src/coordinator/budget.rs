@@ -64,7 +64,7 @@ struct TopicUsage {
     offsets: usize,
 }
 
-/// See the module documentation.
+/// Decides whether an offset commit fits in its topic's share of the limits.
 pub(super) struct OffsetBudget {
     max_bytes: u64,
     /// What the commits in progress add.

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::unconfirmed::{Arrival, BatchKey, Unconfirmed};
 use crate::session::Gateway;
 
-/// See the module documentation. Clones belong to the same connection.
+/// The unconfirmed batches of one Kafka connection. Clones belong to the same connection.
 #[derive(Clone, Default)]
 pub struct KafkaConnection(Arc<Mutex<Unconfirmed>>);
 

@@ -23,7 +23,7 @@ const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 /// The term in the claims of a leader that shuts down: its clients hold nothing in any later term.
 pub(super) const ALL_TERMS: u64 = u64::MAX;
 
-/// See the module documentation. Clones share the registry.
+/// The followers that are connected to this leader, and whether each has made its claims. Clones share the registry.
 #[derive(Clone, Default)]
 pub(crate) struct FollowerRegistry(Arc<FollowerRegistryInner>);
 

@@ -27,7 +27,7 @@ const MAX_FRAME_BYTES: usize = 1024 * 1024;
 /// The bytes charged for each message in addition to its payloads.
 const MESSAGE_OVERHEAD_BYTES: usize = 64;
 
-/// See the module documentation. Clones share the queue.
+/// The bounded queue of messages that wait to be written to a link. Clones share the queue.
 #[derive(Debug)]
 pub(crate) struct Outgoing<T>(Arc<OutgoingInner<T>>);
 

@@ -10,7 +10,7 @@ use crate::replication::replica::Replica;
 /// The kind of member document that holds a [`Profile`].
 pub(super) const DOCUMENT: &str = "profile";
 
-/// See the module documentation.
+/// The name and settings that a member publishes, so that nodes can compare their configurations.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Profile {

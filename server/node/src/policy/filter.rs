@@ -18,7 +18,7 @@ pub const MAX_CONDITIONS: usize = 16;
 /// The max size of a filter's keys and conditions as JSON.
 pub const MAX_FILTER_BYTES: usize = 8 << 10;
 
-/// See the module documentation. The default has no conditions and matches every message.
+/// A parsed set of conditions that a message must all meet. The default has no conditions and matches every message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "BTreeMap<String, Value>")]
 pub struct Filter {

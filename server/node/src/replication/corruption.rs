@@ -61,7 +61,7 @@ pub struct Repairs {
     pub messages: u64,
 }
 
-/// See the module documentation.
+/// The record of stored messages that are unreadable on this node.
 #[derive(Debug, Default)]
 pub struct CorruptionTracker {
     is_repairing: AtomicBool,

@@ -67,7 +67,7 @@ impl RecentRejection {
     }
 }
 
-/// See the module documentation.
+/// Decides whether this node rejects a send for lack of disk space before the leader sees it.
 #[derive(Default)]
 pub(crate) struct DiskSpace {
     leader_admits: LeaderAdmits,

@@ -26,7 +26,7 @@ pub const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The backoff before leadership is checked again.
 pub(crate) const LEADER_RETRY_BACKOFF: Duration = Duration::from_millis(2);
 
-/// See the module documentation.
+/// Tracks which node leads, and switches this node between leading and following.
 pub struct Leadership {
     node: u64,
     clock: Clock,

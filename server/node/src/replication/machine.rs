@@ -20,7 +20,7 @@ use crate::replication::index_feed::IndexFeed;
 use crate::replication::index_memory::IndexMemory;
 use crate::replication::outbox::Outbox;
 
-/// See the module documentation.
+/// The state machine that Raft drives: it applies each committed entry to the [`SharedState`].
 pub(crate) struct Machine {
     pub(crate) shared_state: SharedState,
     pub(crate) node: u64,

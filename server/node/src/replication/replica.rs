@@ -83,7 +83,7 @@ impl Unavailable {
     }
 }
 
-/// See the module documentation. Clones share the replica.
+/// A handle to this node's state, log and Raft instance. Clones share the replica.
 #[derive(Clone)]
 pub struct Replica(SyncArc<ReplicaParts>);
 

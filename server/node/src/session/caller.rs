@@ -127,7 +127,7 @@ impl Caller {
     }
 }
 
-/// See the module documentation. Clones belong to the same caller.
+/// An admitted caller's access to the broker, which checks the caller's permissions. Clones belong to the same caller.
 #[derive(Clone)]
 pub struct Session {
     pub(super) gateway: Gateway,

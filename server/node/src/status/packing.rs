@@ -60,7 +60,7 @@ struct Status {
     incompressible: BTreeMap<ChannelId, u64>,
 }
 
-/// See the module documentation.
+/// The backlog of packing and compaction, as reported to operators.
 #[derive(Default)]
 pub struct PackingStatus(Mutex<Status>);
 

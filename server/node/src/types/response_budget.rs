@@ -16,7 +16,7 @@ use kubemq_runtime::sync::{Mutex, Notify, watch};
 /// The size of a response once full-size ones no longer fit. Also the largest message that never waits for memory.
 pub const SMALL_RESPONSE_BYTES: u64 = 64 * 1024;
 
-/// See the module documentation. Clones share the budget.
+/// Limits the memory that all of a node's responses to consumers may hold. Clones share the budget.
 #[derive(Clone, Debug)]
 pub(crate) struct ResponseBudget(Arc<BudgetState>);
 

@@ -8,7 +8,7 @@ use std::ops::Range;
 use kubemq_broker::ClockHistory;
 use kubemq_raft::ClockOffset;
 
-/// See the module documentation. Cheap to clone.
+/// A converter from cluster time to the timestamps that clients see. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct WallClock {
     history: ClockHistory,

@@ -23,7 +23,7 @@ const MAX_SAMPLES: usize = 360;
 /// The max number of channels that have a series.
 const MAX_CHANNELS: usize = 100;
 
-/// See the module documentation. Clones share it.
+/// The time series that this node has sampled in the last hour. Clones share it.
 #[derive(Clone, Default)]
 pub(in crate::admin) struct History(Arc<Mutex<AllSeries>>);
 

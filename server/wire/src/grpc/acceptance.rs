@@ -33,7 +33,7 @@ const RESERVED_BIT: u32 = 1 << 31;
 /// How much of a response a library may take in together with its prefix.
 const PREFIX_READ_BYTES: u64 = 1024 * 1024;
 
-/// See the module documentation.
+/// Follows the frames of one connection to learn which large responses the client has accepted.
 pub(super) struct AcceptanceTracker {
     sent: FrameReader,
     received: FrameReader,

@@ -32,7 +32,7 @@ pub(super) enum OnLookupFailure {
     Fail,
 }
 
-/// See the module documentation.
+/// A resolver for peer names that falls back on the previous result while a lookup is slow.
 pub(super) struct Resolver {
     lookup: Lookup,
     names: Arc<Mutex<BTreeMap<String, Name>>>,

@@ -39,7 +39,7 @@ impl Streak {
     }
 }
 
-/// See the module documentation. Both lists are oldest first.
+/// The chunks that were read ahead, and the recent reads that decide on the next one. Both lists are oldest first.
 #[derive(Default)]
 pub(crate) struct ReadAhead {
     chunks: VecDeque<Arc<Chunk>>,

@@ -29,7 +29,7 @@ pub(super) struct Subscription {
     pub(super) closed_cleanly: Option<LeaderConnection>,
 }
 
-/// See the module documentation.
+/// Every subscription to stored events that the run has opened.
 #[derive(Default)]
 pub struct Subscriptions {
     all: Vec<Subscription>,

@@ -79,7 +79,7 @@ struct Entry {
     is_active: bool,
 }
 
-/// See the module documentation.
+/// The members and rebalances of all Kafka consumer groups.
 #[derive(Default)]
 pub(crate) struct Coordinator {
     groups: BTreeMap<String, Entry>,

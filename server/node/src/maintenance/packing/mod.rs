@@ -57,7 +57,7 @@ struct Topic {
     name: Arc<str>,
 }
 
-/// See the module documentation.
+/// The leader's background worker that packs, merges and compacts stored events.
 pub(crate) struct Packer {
     replica: Replica,
     /// The age from which events are packed. Without one, only those that compaction or `retention.bytes` needs are.

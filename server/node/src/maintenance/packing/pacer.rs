@@ -31,7 +31,7 @@ pub(super) struct Commit {
     pub(super) stored_bytes: u64,
 }
 
-/// See the module documentation.
+/// Delays the steps of packing while clients keep the node busy.
 #[derive(Default)]
 pub(super) struct Pacer {
     /// When the current step started.

@@ -16,7 +16,7 @@ const FULL_DISK_SEGMENT_FRACTION: u64 = 4;
 /// No pack is written unless this many segments still fit after it, for settlements and for log compaction.
 const MIN_FREE_SEGMENTS: u64 = 2;
 
-/// See the module documentation.
+/// Submits finished packs to the replicated log.
 pub(super) struct Writer {
     replica: Replica,
     pacer: Pacer,

@@ -54,7 +54,7 @@ pub struct ScrubStats {
     pub last_pass: u64,
 }
 
-/// See the module documentation.
+/// The background check of sealed segments, with its counters.
 #[derive(Debug, Default)]
 pub struct Scrubber {
     bytes: AtomicU64,

@@ -55,7 +55,7 @@ pub(super) struct ChannelView {
     pub(super) pieces: Vec<Piece>,
 }
 
-/// See the module documentation.
+/// A copy of the figures from which retention decides what to remove from one topic.
 #[derive(Debug)]
 pub(super) struct TopicView {
     /// The topic's own channel.

@@ -12,7 +12,7 @@ use super::{RouteError, Segment, segments};
 use crate::policy::access::MAX_COMPILED_BYTES;
 use crate::policy::mistakes;
 
-/// See the module documentation. The default has no entries.
+/// The compiled routing table, which maps keys to routes. The default has no entries.
 #[derive(Debug, Default)]
 pub struct RouteTable {
     keys: RegexSet,

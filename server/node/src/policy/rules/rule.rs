@@ -38,7 +38,7 @@ impl RuleError {
     }
 }
 
-/// See the module documentation.
+/// A validated rule: the settings for the channels that match a pattern.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "Written", into = "Written")]
 pub struct Rule {

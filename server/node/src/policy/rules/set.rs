@@ -20,7 +20,7 @@ pub const MAX_CACHED_CHANNELS: usize = 16_384;
 
 type Cache = BTreeMap<Box<str>, Option<Arc<Settings>>>;
 
-/// See the module documentation.
+/// An immutable set of rules, from which each channel's settings are resolved.
 #[derive(Debug, Default)]
 pub struct RuleSet {
     file: Vec<Rule>,

@@ -12,7 +12,7 @@ const MIN_BACKOFF: Duration = Duration::from_secs(1);
 /// The maximum backoff.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
-/// See the module documentation.
+/// The index blocks that are missing, and the backoff before the next search for them.
 pub(super) struct LostBlocks {
     /// All blocks missed since the last successful search. Bounded by the number of evicted blocks.
     blocks: BTreeSet<BlockKey>,

@@ -11,7 +11,7 @@ use super::{Ascending, Leader, LeaderPoll, OnSubmitError, PollRequest};
 use crate::dispatch::{Poll, Reserved, SharedState};
 use crate::replication::replica::Unavailable;
 
-/// See the module documentation.
+/// The [`Leader`] that a node uses while it leads. Calls do not leave the process.
 pub(crate) struct Local {
     shared_state: SharedState,
     raft: Node,

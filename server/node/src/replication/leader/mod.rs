@@ -27,7 +27,7 @@ use crate::replication::replica::Unavailable;
 /// Sequences of one channel, ascending.
 pub(crate) type Ascending<'a> = &'a mut dyn Iterator<Item = u64>;
 
-/// See the module documentation.
+/// A connection to the current leader, through which a gateway commits operations and polls queues.
 pub(crate) trait Leader: Send + Sync + 'static {
     /// Queues a batch after all earlier ones. It waits for the leader's lease at most until `deadline`. Each node
     /// learns the outcomes by applying the batch.

@@ -25,7 +25,7 @@ use crate::replication::leadership::LEADER_RETRY_BACKOFF;
 use crate::replication::replica::Unavailable;
 use crate::replication::stalls::{STALL_CHECK_INTERVAL, STALL_THRESHOLD};
 
-/// See the module documentation.
+/// The [`Leader`] that a follower uses. Calls travel over its link to the leader.
 pub(crate) struct Remote {
     link: Link,
     shared_state: SharedState,

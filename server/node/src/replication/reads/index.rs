@@ -25,7 +25,7 @@ const MAX_RANGES: usize = 4096;
 /// How many packed events one plan has.
 const MAX_PACKED_EVENTS: u64 = 64 * 1024;
 
-/// See the module documentation.
+/// A handle for lookups in a replica's index that may have to wait for the disk.
 #[derive(Clone, Copy)]
 pub struct IndexLookup<'a>(pub(in crate::replication) &'a Replica);
 

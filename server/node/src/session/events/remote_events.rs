@@ -31,7 +31,8 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(400);
 /// After this many consecutive checks without progress, a connection's buffered events are released.
 const MAX_STALLED_CHECKS: u32 = 3;
 
-/// See the module documentation. Dropping it leaves the group.
+/// A group member's subscription at the leader, seen from the node that the member is connected to. Dropping it leaves
+/// the group.
 pub(in crate::session) struct RemoteEvents {
     shared: Arc<Feed>,
     member: Arc<Member>,

@@ -17,7 +17,7 @@ const INCIDENT_WINDOW: Duration = Duration::from_secs(60);
 /// The max number of channels with rejections that are remembered by name.
 const MAX_REJECTING_CHANNELS: usize = 1000;
 
-/// See the module documentation.
+/// The recent rejections and losses on this node, by channel.
 #[derive(Default)]
 pub(crate) struct Incidents {
     /// The last rejection in each channel.

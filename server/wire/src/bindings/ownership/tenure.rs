@@ -8,7 +8,7 @@ use kubemq_node::types::fence::Fence;
 use kubemq_runtime::sync::watch;
 use tokio::sync::OnceCell;
 
-/// See the module documentation.
+/// This node's ownership of a binding, for the duration of one run.
 pub(in crate::bindings) struct Tenure {
     gateway: Gateway,
     binding: String,

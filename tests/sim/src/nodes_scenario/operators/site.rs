@@ -41,7 +41,7 @@ impl Contents {
     }
 }
 
-/// See the module documentation. Dropping it leaves the nodes running.
+/// A simulated cluster that is looked after as an operator would. Dropping it leaves the nodes running.
 pub(super) struct Site {
     pub(super) cluster: Cluster<Nodes>,
     pub(super) addresses: Addresses,

@@ -20,7 +20,7 @@ const DRAIN_INTERVAL: Duration = Duration::from_millis(100);
 /// How many empty responses show that a message will never be delivered.
 const MAX_EMPTY_POLLS: usize = 200;
 
-/// See the module documentation.
+/// A handle for calls on one channel that records each call.
 #[derive(Clone)]
 pub(super) struct Channel {
     pub(super) stage: Stage,

@@ -7,7 +7,7 @@ use super::stage::Stage;
 use crate::excuses::Excuse;
 use crate::oracle::{Hold, Recipient};
 
-/// See the module documentation.
+/// The recorded calls on one channel, against which its guarantees are checked.
 #[derive(Default)]
 pub(super) struct History {
     /// The index of a send is the id of its message.

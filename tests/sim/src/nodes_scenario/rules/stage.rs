@@ -23,7 +23,7 @@ const FLUSH_NANOS: u64 = 2_000_000_000;
 /// The times at which all machines had restarted, each with the max error of the wall clock that measured the downtime.
 pub(super) type ColdStarts = Arc<Mutex<Vec<(u64, u64)>>>;
 
-/// See the module documentation. [`Scenario::manage`] and [`Scenario::read`] run a request at a node.
+/// A workload's view of the running scenario. [`Scenario::manage`] and [`Scenario::read`] run a request at a node.
 #[derive(Clone)]
 pub(super) struct Stage {
     pub(super) scenario: Scenario,

@@ -71,7 +71,7 @@ pub(super) struct Stats {
     pub(super) trimmed: u64,
 }
 
-/// See the module documentation.
+/// The expected content of one topic, against which reads are checked.
 pub(super) struct Model {
     cleanup: Cleanup,
     /// By sequence, from 1.

@@ -67,7 +67,7 @@ enum Verdict {
     Remove,
 }
 
-/// See the module documentation.
+/// The state of one compaction pass over a topic.
 pub(super) struct Pass<'a> {
     packer: &'a Packer,
     compacted: &'a Compacted,

@@ -116,7 +116,7 @@ pub(crate) struct CachedEvents {
     pub(crate) copied_bytes: u64,
 }
 
-/// See the module documentation.
+/// A handle for planning and performing reads of a replica's stored events.
 #[derive(Clone, Copy)]
 pub(crate) struct EventReader<'a>(pub(in crate::replication) &'a Replica);
 

@@ -43,7 +43,7 @@ struct Item {
     last_use: u64,
 }
 
-/// See the module documentation.
+/// A bounded cache of the decoded directories and blocks of packs.
 pub(crate) struct PackCache {
     capacity: u64,
     contents: Mutex<Contents>,

@@ -49,7 +49,7 @@ struct Holder {
     end: u64,
 }
 
-/// See the module documentation.
+/// A handle for reading events from a replica's packs.
 #[derive(Clone, Copy)]
 pub(crate) struct PackReader<'a>(pub(in crate::replication) &'a Replica);
 
