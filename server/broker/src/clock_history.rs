@@ -14,7 +14,7 @@ pub struct ClockChange {
     pub offset: i64,
 }
 
-/// Every change of the offset between cluster time and the time that clients see. Cheap to clone.
+/// The recent changes of the offset between cluster time and the time that clients see. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct ClockHistory(Arc<Vec<ClockChange>>);
 

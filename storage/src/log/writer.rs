@@ -89,6 +89,7 @@ impl LogWriter {
             shared.options.sync_policy,
             active.as_ref().map_or(SEGMENT_HEADER_BYTES as u64, |active| active.offset),
         );
+        // A log without an active segment has no allocated space.
         shared.index.lock().allocation.active = active.as_ref().map(ActiveSegment::space).unwrap_or_default();
 
         Self {
@@ -125,6 +126,7 @@ impl LogWriter {
                 }
                 WakeReason::Abandoned => break,
             }
+
             while !self.items.is_empty() {
                 self.restart_write_timer();
                 let written = self.write_next_group().await;
@@ -134,6 +136,7 @@ impl LogWriter {
                     Ok(true) => return,
                     Err(error) => return self.fail(error).await,
                 }
+
                 // Commands that arrived in the meantime join the next group.
                 self.shared.inbox.take(&mut commands);
                 self.enqueue(&mut commands);
@@ -186,6 +189,7 @@ impl LogWriter {
         } else {
             self.unmarked_since.map(|written| written + IDLE_MARK_DELAY)
         };
+
         std::future::poll_fn(|cx| {
             match shared.inbox.poll_take(cx, commands) {
                 Poll::Ready(true) => return Poll::Ready(WakeReason::Commands),
@@ -195,11 +199,13 @@ impl LogWriter {
             if let Poll::Ready(synced) = sync_lag.poll_synced(cx) {
                 return Poll::Ready(WakeReason::Synced(synced));
             }
+
             let Some(due) = due else { return Poll::Pending };
             // One timer serves many groups. Under load, it is recreated only ten times a second.
             if timer.as_ref().is_none_or(|(until, _)| *until > due) {
                 *timer = Some((due, shared.clock.sleep_until(due)));
             }
+
             let Some((_, sleep)) = timer else { return Poll::Pending };
             ready!(sleep.as_mut().poll(cx));
             *timer = None;
@@ -268,23 +274,28 @@ impl LogWriter {
         if let Some(size) = self.first_size() {
             self.ensure_capacity(size).await?;
         }
+
         let mut group = self.build_group();
         if !group.is_empty()
             && let Err(error) = self.write(&mut group).await
         {
+            // Put the callbacks back in their order, so that `fail` reports the error to each.
             for done in group.close.into_iter().chain(group.callbacks.into_iter().rev()) {
                 self.items.push_front(Item::Done(done));
             }
             return Err(error);
         }
+
         self.shared.index.lock().allocation.record_written(group.appended_bytes);
         for done in group.callbacks {
             done(Ok(()));
         }
+
         if let Some(active) = &self.active {
             let range = active.offset.saturating_sub(group.bytes)..active.offset;
             self.shared.record_write(active.number, range);
         }
+
         let Some(close) = group.close else { return Ok(false) };
         self.reject_all(&Error::Closed);
         self.shared.manage_files(|reply| FileJob::RecordFlushed { reply }).await.ok();
@@ -311,17 +322,21 @@ impl LogWriter {
         let mut group = GroupBuilder::new();
         let free = |active: &ActiveSegment| active.space().unused.saturating_sub(GROUP_HEADER_BYTES as u64);
         let capacity = self.active.as_ref().map_or(0, free);
+
         if self.active.as_ref().is_some_and(|active| active.offset == SEGMENT_HEADER_BYTES as u64) {
             // Every segment starts with a copy of the hard state.
             group.push(self.state.to_frame(), None);
         }
-        let (max_bytes, initial_length) = (self.shared.options.group_bytes, group.length);
+
+        let max_bytes = self.shared.options.group_bytes;
+        let initial_length = group.length;
         while let Some(item) = self.items.front() {
             let length = group.length + item.size().unwrap_or(0);
             // The first frame is always included, because space was ensured for it.
             if group.length > initial_length && (length > capacity || length > max_bytes) {
                 break;
             }
+
             match self.items.pop_front() {
                 Some(Item::Entry(entry, epoch)) => group.push(Frame::entry(&entry), Some(epoch)),
                 Some(Item::Frame(frame, epoch)) => group.push(frame, epoch),
@@ -334,10 +349,12 @@ impl LogWriter {
                 None => break,
             }
         }
+
         if group.length == initial_length {
             // Only callbacks are queued, so there is nothing to write.
             return GroupBuilder { buffers: Vec::new(), frames: Vec::new(), ..group };
         }
+
         self.add_committed(&mut group, capacity);
         group
     }
@@ -365,6 +382,7 @@ impl LogWriter {
     async fn write(&mut self, group: &mut GroupBuilder) -> Result<(), Error> {
         let Some(active) = &mut self.active else { return Err(Error::Closed) };
         group.finish(active.number, active.offset, self.sequence, self.sync_lag.synced_offset);
+
         let mut offset = active.offset;
         if active.offset == SEGMENT_HEADER_BYTES as u64 {
             // Write the segment header and the first group together, so that neither exists without the other.
@@ -378,16 +396,20 @@ impl LogWriter {
             group.buffers.insert(0, header.encode());
             offset = 0;
         }
+
         group.bytes = group.buffers.iter().map(|piece| piece.len() as u64).sum();
         let end = offset + group.bytes;
         if active.reused {
             // Pad to a whole page, so that the kernel does not have to read the page's old content.
             group.buffers.push(Bytes::from_static(&ZERO_PAGE).slice(..to_page_end(end)));
         }
+
+        // A moving average, so that one group of unusual size does not decide on zero-filling.
         self.average_group_bytes = (7 * self.average_group_bytes + group.bytes) / 8;
         if self.average_group_bytes <= SMALL_GROUP_BYTES {
             active.zero_fill_after(end, self.average_group_bytes).await?;
         }
+
         active.file.write_at(offset, &group.buffers).await?;
         let end = active.offset + GROUP_HEADER_BYTES as u64 + group.length;
         if self.sync_lag.may_defer_sync(group) {
@@ -398,6 +420,7 @@ impl LogWriter {
             self.publish(group, now);
             return self.drive_interval_sync(now);
         }
+
         let duration = self.sync_lag.sync(&*active.file, &self.shared.clock).await?;
         self.shared.counters.record_sync(duration);
         self.sync_lag.fully_synced(end);
@@ -410,8 +433,10 @@ impl LogWriter {
     fn publish(&mut self, group: &mut GroupBuilder, now: Instant) {
         let Some(active) = &mut self.active else { return };
         if active.offset == SEGMENT_HEADER_BYTES as u64 {
+            // The segment's header was written with this group, so the next segment can now refer to it.
             self.newest = active.number;
         }
+
         let start = active.offset + GROUP_HEADER_BYTES as u64;
         active.offset = start + group.length;
         let only_mark = group.is_only_mark();
@@ -420,12 +445,14 @@ impl LogWriter {
         }
         self.sequence += 1;
         self.unmarked_since = (!only_mark).then_some(now);
+
         let counters = &self.shared.counters;
         LogCounters::add(&counters.groups, 1);
         LogCounters::add(&counters.marks, u64::from(only_mark));
         LogCounters::add(&counters.frames, group.frames.len() as u64);
         LogCounters::add(&counters.bytes, group.bytes);
         counters.unsynced.store(self.sync_lag.bytes(active.offset), Ordering::Relaxed);
+
         let mut index = self.shared.index.lock();
         let mut entries = 0;
         for GroupFrame { frame, offset: relative_offset, epoch } in &group.frames {
@@ -442,6 +469,7 @@ impl LogWriter {
                 Ok(Some(truncated)) => index.invalidate_read_ahead(truncated),
                 Err(reason) => tracing::error!(reason, "cannot decode a frame that was just written"),
             }
+
             if *epoch == Some(index.epoch) {
                 // There has been no truncation since, so these are the entries that callers see.
                 let before = if frame.header.flag || frame.header.kind != Kind::Truncate {
@@ -453,13 +481,17 @@ impl LogWriter {
             }
         }
         LogCounters::add(&counters.entries, entries);
+
         index.state.vote = self.state.vote;
         index.state.node_id = self.state.node_id;
         index.state.snapshot.clone_from(&self.state.snapshot);
         index.state.committed = self.state.committed;
         let has_purged = std::mem::replace(&mut index.durable_purged, self.state.purged) != self.state.purged;
-        let (number, end) = (active.number, active.offset);
-        let (range, parts) = (active.sampler.range, active.sampler.parts);
+
+        let number = active.number;
+        let end = active.offset;
+        let range = active.sampler.range;
+        let parts = active.sampler.parts;
         let segment = index.segments.entry(number).or_insert_with(|| Segment {
             number,
             file: self.shared.files.add(active.path.clone(), &active.file),
@@ -470,11 +502,16 @@ impl LogWriter {
             sealed: false,
             rows: active.sampler.rows.clone(),
         });
-        (segment.end, segment.range, segment.parts) = (end, range, parts);
+        segment.end = end;
+        segment.range = range;
+        segment.parts = parts;
         index.allocation.active = active.space();
+
         let synced = index.synced_before;
         index.tail.evict(synced, self.shared.options.tail_cache_bytes);
         drop(index);
+
+        // A purge that has become durable also wakes the watchers, although the value stays the same.
         self.shared.synced_before.send_if_modified(|before| std::mem::replace(before, synced) != synced || has_purged);
     }
 

@@ -118,8 +118,11 @@ impl State {
             }
             return applied;
         }
+
         self.entry = entry;
+        // Time never runs backwards, whatever the entry says.
         self.time = self.time.max(time);
+
         let mut context =
             ApplyContext { time: self.time, effects: Vec::new(), ready: Vec::new(), due: None, created: None };
         for batch in batches {
@@ -129,6 +132,7 @@ impl State {
             };
             applied.responses.push(response_to(batch, batch_outcome));
         }
+
         applied.effects = context.finish();
         applied
     }
@@ -137,16 +141,22 @@ impl State {
         let mut results = Vec::with_capacity(batch.operations.len());
         // A rejection has more outcomes than parts.
         let mut extra_outcomes = 0;
+        // Some operations consume those that follow them, so the number of results tells which one is next.
         while let Some((bytes, following)) =
             batch.operations.get(results.len() - extra_outcomes..).and_then(<[Bytes]>::split_first)
         {
             let part = u16::try_from(results.len() - extra_outcomes)
                 .ok()
                 .and_then(|index| batch.first_part.checked_add(index));
-            let Some(part) = part.filter(|_| entry < ENTRY_BOUND) else {
-                results.push(Outcome::Rejected(OperationError::Exhausted));
-                continue;
+            // A `Reference` must be able to address the operation by its entry and part.
+            let part = match part {
+                Some(part) if entry < ENTRY_BOUND => part,
+                _ => {
+                    results.push(Outcome::Rejected(OperationError::Exhausted));
+                    continue;
+                }
             };
+
             match Operation::decode(bytes) {
                 Ok(Operation::AllOrNone { count }) => match self.admit_all(count, following, context.time) {
                     Ok(()) => results.push(Outcome::Recorded),
@@ -172,6 +182,8 @@ impl State {
                 Err(error) => results.push(Outcome::Rejected(error.into())),
             }
         }
+
+        // The outcomes are kept, so that a batch that is sent again gets them without being applied twice.
         let results: Arc<[Outcome]> = results.into();
         self.origins.record(batch, Arc::clone(&results), entry, self.limits.origins);
         BatchOutcome::Results(results)

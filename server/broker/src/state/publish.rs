@@ -53,23 +53,29 @@ impl State {
         if let Some(first) = self.admit(message, time)? {
             return Ok(Outcome::Duplicate { time: first });
         }
+
         let id = self.find_or_create(at, kind, name, context)?;
-        let options = message.options.filter(|_| kind == Kind::Queue);
-        if let Some(death) = options.and_then(|options| options.death) {
+        let queue_options = if kind == Kind::Queue { message.options } else { None };
+        if let Some(death) = queue_options.and_then(|options| options.death) {
             let copy = MessageCopy::new(at, message.bytes, time, Arrival::DeadLetter(death));
             let sequence = self.store_copy(id, copy, |channel| channel.count_sent(u64::from(message.bytes)));
             context.mark_ready(id);
             return sequence.map(|sequence| Outcome::Stored { sequence, time }).ok_or(OperationError::TooManyChannels);
         }
+
         if let Some(dedup) = message.options.and_then(|options| options.dedup) {
             self.keys.dedup.record(id, dedup.key, time, dedup.window_ms);
         }
-        let (order, delay_key) = options.map(|options| (options.order, options.delay_key)).unwrap_or_default();
+
+        let order = queue_options.map(|options| options.order).unwrap_or_default();
+        let delay_key = queue_options.and_then(|options| options.delay_key);
         if let Some(key) = delay_key {
+            // This message replaces the delayed message with the same key.
             self.cancel_timer(id, key, context);
         }
+
         let Incoming { delay_ms, expiration_ms, bytes, .. } = message;
-        if let Some(due) = self.due_time(id, delay_ms, options.and_then(|options| options.due_at), time) {
+        if let Some(due) = self.due_time(id, delay_ms, queue_options.and_then(|options| options.due_at), time) {
             let scheduled = Scheduled::new(id, expiration_ms, bytes);
             let timer = Timer { due, body: at, scheduled };
             // In a real log, references only increase, so this check never fails. With other input, a duplicate or
@@ -80,13 +86,16 @@ impl State {
             }
             return Ok(Outcome::Scheduled { time, due: timer.due });
         }
+
         let expires_at = if expiration_ms == 0 { 0 } else { after(time, expiration_ms) };
+        // A run has no room for a delivery order, so a message with one is indexed individually.
         let sequence = if order == DeliveryOrder::Arrival {
             self.store_in_run(id, at, bytes, context).inspect(|sequence| self.track_expiry(id, *sequence, expires_at))
         } else {
             let copy = MessageCopy { expires_at, ..MessageCopy::new(at, bytes, time, Arrival::Work(order)) };
             self.store_copy(id, copy, |channel| channel.count_sent(u64::from(bytes)))
         };
+
         if kind == Kind::EventsStore {
             self.index_event(id, at, bytes, message.options.and_then(|options| options.record), context);
         }
@@ -114,11 +123,14 @@ impl State {
             return Err(OperationError::NotStored);
         }
         self.reject_partition(kind, name.as_bytes())?;
+
         let Some(options) = message.options else { return Ok(None) };
         self.documents.require(options.level())?;
+        // A dead letter is exempt from de-duplication and from the queue's bounds.
         if options.death.is_some() && kind == Kind::Queue {
             return Ok(None);
         }
+
         let channel = self.channel(kind, name.as_str());
         let id = channel.map(Channel::id);
         // A retry of a stored message succeeds even if the queue has filled up since.
@@ -126,10 +138,13 @@ impl State {
         if first.is_some() || kind != Kind::Queue {
             return Ok(first);
         }
+
+        // A delayed message that this one replaces does not count against `max_messages`.
         let replaced = id.zip(options.delay_key).and_then(|(id, key)| self.keys.delayed.find(id, key));
         let others = channel.map_or(0, |channel| channel.waiting().saturating_add(channel.totals().delayed));
         let others = others.saturating_sub(u64::from(replaced.is_some()));
         let bytes = channel.map_or(0, Channel::waiting_bytes).saturating_add(u64::from(message.bytes));
+
         let is_full =
             options.max_messages.is_some_and(|max| others >= max) || options.max_bytes.is_some_and(|max| bytes > max);
         if is_full { Err(OperationError::QueueFull) } else { Ok(None) }
@@ -193,21 +208,25 @@ impl State {
     pub(crate) fn release(&mut self, timers: &[TimerRef], due_by: u64, context: &mut ApplyContext) -> Outcome {
         let time = context.time;
         let mut count = 0;
+
         for timer in timers.iter().filter(|timer| timer.due <= due_by) {
             let Some((timer, order)) = self.unschedule(timer, context) else { continue };
             let Scheduled { channel, expiration, bytes } = timer.scheduled;
+            // The time to live starts when the delay ends.
             let expires_at = expiration.expires_at(time);
             let copy = MessageCopy { expires_at, ..MessageCopy::new(timer.body, bytes, time, Arrival::Work(order)) };
             let stored = self.store_copy(channel, copy, |channel| {
                 channel.totals.delayed = channel.totals.delayed.saturating_sub(1);
                 channel.count_sent(u64::from(bytes));
             });
+
             // If the channel has been deleted, the timer was all that remained of the message.
             if stored.is_some() {
                 count += 1;
                 context.mark_ready(channel);
             }
         }
+
         Outcome::Released { count }
     }
 

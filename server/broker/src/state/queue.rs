@@ -44,15 +44,18 @@ impl State {
         if let Some(id) = self.find(kind, name.as_str()) {
             return Ok(id);
         }
+
         let id = if self.is_audit_trail(kind, name) { AUDIT_ID } else { self.new_channel_id(at, context)? };
         let name: Arc<str> = Arc::from(name.as_str());
         let mut channel = Channel::new(id, kind, Arc::clone(&name), context.time);
         channel.explicit = id == AUDIT_ID;
+
         self.channel_memory.replace(ChannelMemory::default(), ChannelMemory::of(&channel));
         self.channels.insert(id, Arc::new(channel));
         if let Some(names) = self.names.get_mut(kind.index()) {
             names.insert(&name, id);
         }
+
         context.effects.push(Effect::Created { channel: id, kind, name });
         Ok(id)
     }
@@ -109,6 +112,7 @@ impl State {
                 update_totals(channel, &removed);
             }
         });
+
         let settled = removed.count;
         context.report_removed(id, removed);
         settled
@@ -128,14 +132,17 @@ impl State {
         reason: DropReason,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
+        // The reasons from `Overflow` on are unknown to nodes below this level.
         if reason >= DropReason::Overflow {
             self.documents.require(RULES_LEVEL)?;
         }
+
         let ranges = sequences.ranges().iter().copied();
         let count = self.settle(id, ranges, context, |channel, removed| match reason {
             DropReason::Expired => channel.totals.expired = channel.totals.expired.saturating_add(removed.count),
             _ => channel.count_settled(removed.count, removed.bytes),
         });
+
         if reason != DropReason::Expired {
             self.count_unprocessed(id, count);
         }
@@ -208,6 +215,7 @@ impl State {
             return Err(OperationError::NotStored);
         }
         self.reject_partition(kind, name.as_bytes())?;
+
         match mode {
             MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => {}
             MoveMode::Redrive | MoveMode::Transfer => self.documents.require(CATALOG_LEVEL)?,
@@ -216,14 +224,18 @@ impl State {
         if items.iter().any(|item| item.arrival.is_some()) {
             self.documents.require(CONTROL_LEVEL)?;
         }
+
         let Some(source) = self.channels.get(&from) else { return Ok(Outcome::Moved { count: 0 }) };
         // A move with nothing to move does not create the destination channel.
         if !items.iter().any(|item| source.is_unsettled(item.sequence)) {
             return Ok(Outcome::Moved { count: 0 });
         }
+
         let end = source.next_sequence();
         let target = self.find_or_create(at, kind, name, context)?;
+        // A message that returns to its own queue counts as neither sent nor settled.
         let returned = mode == MoveMode::Return && target == from;
+
         let mut removed = Removed::default();
         let mut count = 0;
         // Ignore sequences that this move itself assigns, which happens when source and destination are the same
@@ -238,6 +250,7 @@ impl State {
                 }
             });
         }
+
         self.update_channel(from, |channel| {
             channel.last_activity = context.time;
             if !returned {
@@ -254,6 +267,7 @@ impl State {
         if !returned {
             self.count_unprocessed(from, count);
         }
+
         context.report_removed(from, removed);
         context.mark_ready(target);
         Ok(Outcome::Moved { count })
@@ -271,6 +285,7 @@ impl State {
         let source = self.channels.get(&from)?;
         let before = source.copy(item.sequence);
         let (body, bytes) = source.body_to_move(item)?;
+
         let was_cleared = before.is_some_and(|copy| copy.cleared_policy);
         let (rerouted_from, cleared_policy) = match mode {
             MoveMode::Return | MoveMode::Transfer => (before.and_then(|copy| copy.rerouted_from.clone()), was_cleared),
@@ -278,9 +293,12 @@ impl State {
             MoveMode::Requeue => (None, was_cleared),
             MoveMode::Redrive => (None, false),
         };
+
+        // The delivery order survives any move. The record of a death survives only a return or a transfer.
         let keeps_origin = matches!(mode, MoveMode::Return | MoveMode::Transfer);
         let kept = before.map(MessageCopy::arrival).filter(|arrival| keeps_origin || arrival.death().is_none());
         let arrival: Arrival = item.arrival.or(kept).unwrap_or_default();
+
         let copy = MessageCopy {
             expires_at: item.expires_at,
             rerouted_from,
@@ -290,6 +308,7 @@ impl State {
             has_expired: mode == MoveMode::Expired || keeps_origin && before.is_some_and(|copy| copy.has_expired),
             ..MessageCopy::new(body, bytes, time, arrival)
         };
+
         self.update_channel(from, |channel| channel.settle(item.sequence, item.sequence, removed));
         Some(copy)
     }

@@ -97,12 +97,15 @@ where
         replaced: replaced.clone(),
         named: None,
     };
+
     let ended = tokio::select! {
         biased;
         ended = exchange(&mut stream, &mut requests, &mut sender) => ended,
         // The exchange cannot check this itself, because it may be waiting for a client that no longer reads.
         () = replaced.raised() => Ok(Ended::Disconnected),
     };
+
+    // Acks that arrived before the disconnect still count. Otherwise their messages would be delivered again.
     if matches!(ended, Ok(Ended::Disconnected)) {
         stream.drain_settlements(&mut requests);
     }
@@ -120,6 +123,7 @@ where
 {
     let mut end = None;
     let mut expiry_check = stream.session.credentials_expiry();
+
     loop {
         if stream.has_expired && stream.is_idle() && stream.transactions.are_all_closed() {
             end.get_or_insert(Ok(Ended::Expired));
@@ -129,12 +133,14 @@ where
         {
             return end;
         }
+
         if let Some(get) = stream.pop_ready_get() {
             if let Err(ended) = sender.send(stream.build_response(get)).await {
                 return Ok(ended);
             }
             continue;
         }
+
         let response = tokio::select! {
             biased;
             ended = sender.ended() => match ended {
@@ -184,6 +190,7 @@ where
                 None
             },
         };
+
         if let Some(response) = response
             && let Err(ended) = sender.send((Framed::of(&response), MemoryReservation::default())).await
         {
@@ -243,10 +250,12 @@ impl Drop for Downstream {
         if !self.session.caller.stop.is_raised() && !self.session.is_strict() {
             self.release_unsettled();
         }
+
         let settling = std::mem::take(&mut self.settling);
         if settling.is_empty() {
             return;
         }
+
         let session = self.session.clone();
         let finish = async move {
             for (settling, ..) in settling {
@@ -361,6 +370,7 @@ impl Downstream {
             Ok(to) => to,
             Err(error) => return Some(self.error_response(response, &error.into())),
         };
+
         let Some(found) = self.transactions.find(&request.ref_transaction_id, &request.client_id) else {
             if let Some(settling) = remote_settlement::forward_settlement(&self.session, &request) {
                 self.submit(PendingSettlement::Remote(settling), requeues(&request), response, began);
@@ -368,6 +378,7 @@ impl Downstream {
             }
             return self.unknown_transaction(response, &Rejection::UnknownTransaction);
         };
+
         let (settling, reply) =
             settlement::apply(&self.session, found, &request, to).into_response(&self.session, &response);
         if let Some(settling) = settling {
@@ -399,6 +410,7 @@ impl Downstream {
             request_type_data: Type::Get.into(),
             ..Default::default()
         };
+
         let checked = validate::get(&request, self.session.limits())
             .and_then(|wanted| Ok((self.session.receiver().consumer(request.client_id, request.channel)?, wanted)));
         let (consumer, wanted) = match checked {
@@ -427,6 +439,7 @@ impl Downstream {
         let is_late = wait_end.is_none();
         let wait_end = wait_end.unwrap_or(began);
         let fetch = consumer.fetch(wanted.max, wait_end);
+
         let auto_ack = request.auto_ack;
         let after = self.submitted;
         let get = Get {
@@ -447,6 +460,7 @@ impl Downstream {
         if is_late {
             self.done.push_back(get);
         } else if self.settled < self.last_requeue {
+            // Wait for earlier requeues, so that this Get can receive the messages that they return.
             self.blocked.push_back((self.last_requeue, get));
         } else {
             self.begin(get);
@@ -485,13 +499,16 @@ impl Downstream {
         let encode = |messages: StoredMessages<'_>| {
             downstream::encode(&get.response, messages.channel, messages.iter(), messages.response_bytes()).map(Some)
         };
+
         match taken.and_then(|held| Ok(DeliveryBatch::encode(held, encode)?)) {
             Ok(batch) if batch.count == 0 => {}
+            // If the client may reject the response as too large, the ack is deferred instead: see `build_response`.
             Ok(batch) if get.auto_ack && !self.session.caller.response_limit.may_reject(batch.bytes) => {
                 let deadline = self.session.caller.deadline;
                 self.acking.push(Box::pin(async move {
                     let settled = batch.auto_ack(get.consumer.client(), deadline).await;
                     let is_settled = settled.is_some();
+                    // Without the ack there is nothing to deliver, and `exchange` starts the Get again.
                     (get.encoded, get.memory) = settled.unwrap_or_default();
                     (get, is_settled)
                 }));
@@ -506,6 +523,7 @@ impl Downstream {
             }
             Err(error) => get.response = self.error_response(get.response, &error.into()),
         }
+
         self.done.push_back(get);
     }
 
@@ -629,12 +647,14 @@ impl Downstream {
     fn build_response(&mut self, mut get: Get) -> (Framed, MemoryReservation) {
         let now = self.now();
         self.latencies.gets.observe(now.since(get.began));
+
         if get.encoded.is_none()
             && !get.response.is_error
             && let Err(rejection) = check_empty(&self.session, &get.consumer)
         {
             get.response = self.error_response(get.response, &rejection);
         }
+
         let oversize_watch = OversizeWatch::start(
             &self.session.caller.response_limit,
             get.consumer.client(),
@@ -642,6 +662,8 @@ impl Downstream {
             &mut get.memory,
         );
         self.oversize_watch = oversize_watch.or_else(|| self.oversize_watch.take());
+
+        // An auto-ack Get still holds its messages only if the client may reject the response as too large.
         if get.auto_ack
             && let Some(held) = get.held.take()
         {
@@ -651,6 +673,7 @@ impl Downstream {
             let deferred_ack = DeferredAck::on_stream(limit, get.bytes, encoded_bytes, &mut get.memory, clock);
             self.deferred_acks.extend(deferred_ack.map(|deferred_ack| deferred_ack.with_messages(held)));
         }
+
         if !get.response.is_error {
             self.transactions.open(&get.response.transaction_id, get.consumer.into_client(), get.held, now);
         }

@@ -56,6 +56,7 @@ where
         oversize_watch: None,
         last,
     };
+
     let mut credentials_expiry = stream.session.credentials_expiry();
     loop {
         let holds_message = matches!(stream.state, StreamState::Active { .. });
@@ -76,7 +77,9 @@ where
             },
         };
 
-        stream.timed_job.take_if(|_| !matches!(stream.state, StreamState::Active { .. }));
+        if !matches!(stream.state, StreamState::Active { .. }) {
+            stream.timed_job = None;
+        }
 
         if let Err(ended) = step {
             if ended != Ended::Stopped {
@@ -180,12 +183,15 @@ impl QueueStream {
         request.request_id = id::or_nuid(request.request_id, &self.session.runtime().random);
         let ids = RequestRef { request_id: request.request_id.clone(), kind: request.stream_request_type_data };
         self.last = ids.clone();
+
+        // A modified message must meet the limits of the queue that it is sent to.
         let limits =
             request.modified_message.as_ref().and_then(|new| self.session.settler().limits_of_queue(&new.channel));
         let step = match validate::stream(&request, limits.as_ref().unwrap_or(self.session.limits())) {
             Ok(step) => step,
             Err(rejection) => return self.send_error(ids, &rejection).await,
         };
+
         match step {
             StreamStep::Receive { visibility, wait } => {
                 self.receive(ids, request, ReceiveTimes { began, wait, visibility }).await
@@ -212,7 +218,10 @@ impl QueueStream {
                 Ok(to) => self.resend(ids, to).await,
                 Err(error) => self.send_error(ids, &error.into()).await,
             },
-            StreamStep::SendModified => self.replace(ids, request.modified_message.unwrap_or_default()).await,
+            StreamStep::SendModified => match request.modified_message {
+                Some(modified) => self.replace(ids, modified).await,
+                None => self.send_error(ids, &Rejection::NoModifiedMessage).await,
+            },
         }
     }
 
@@ -221,6 +230,7 @@ impl QueueStream {
         if !matches!(self.state, StreamState::Idle) {
             return self.send_error(ids, &Rejection::AlreadyActive).await;
         }
+
         let client_id = request.client_id;
         let channel = request.channel;
         let consumer =
@@ -228,10 +238,12 @@ impl QueueStream {
                 Ok(consumer) => consumer,
                 Err(error) => return self.send_error(ids, &error.into()).await,
             };
+
         consumer.restore_response_limit();
         if let Err(error) = consumer.check_response_limit() {
             return self.end(ids, Some(&error.into())).await;
         }
+
         let fetch = Fetch { max_bytes: u64::MAX, ..consumer.fetch(1, began + wait) };
         let taken = Box::pin(async move {
             let taken = consumer.take(fetch).await;
@@ -240,6 +252,7 @@ impl QueueStream {
             }
             taken
         });
+
         let is_default_visibility = request.visibility_seconds == 0;
         self.state = StreamState::Waiting { ids, client_id, visibility, is_default_visibility, began, taken };
         Ok(())
@@ -253,6 +266,7 @@ impl QueueStream {
             return Ok(());
         };
         self.latencies.gets.observe(self.now().since(began));
+
         let mut batch = match taken.and_then(|held| Ok(DeliveryBatch::new(held)?)) {
             Ok(batch) => batch,
             Err(error) => return self.end(ids, Some(&error.into())).await,
@@ -262,21 +276,25 @@ impl QueueStream {
                 if self.session.is_past_deadline() { Rejection::DeadlineExceeded } else { Rejection::WaitExpired };
             return self.end(ids, Some(&cause)).await;
         };
+
         batch.record_traffic(&client_id);
         self.oversize_watch =
             OversizeWatch::start(&self.session.caller.response_limit, &client_id, batch.bytes, &mut batch.memory);
         let message = batch.messages.pop();
+
+        // The channel's processing timeout applies only if the client named no visibility timeout.
         let gateway = self.session.gateway();
-        let rule =
-            is_default_visibility.then(|| gateway.settlements().processing_timeout(batch.held.channel())).flatten();
+        let processing_timeout =
+            if is_default_visibility { gateway.settlements().processing_timeout(batch.held.channel()) } else { None };
+
         batch.held.register_holder(&self.session, &client_id);
         self.state = StreamState::Active { ids: ids.clone(), held: Box::new(batch.held), sequence };
         // The stream never receives a second message.
         self.session = self.session.for_settlements();
 
-        self.start_timer(rule.unwrap_or(visibility));
-        self.timed_client = rule.map(|_| client_id);
-        self.timed_job = rule.map(|_| self.session.caller.connection.begin_timed_job());
+        self.start_timer(processing_timeout.unwrap_or(visibility));
+        self.timed_client = processing_timeout.is_some().then_some(client_id);
+        self.timed_job = processing_timeout.is_some().then(|| self.session.caller.connection.begin_timed_job());
 
         self.sender.send((StreamQueueMessagesResponse { message, ..response(ids) }, batch.memory)).await
     }
@@ -287,11 +305,12 @@ impl QueueStream {
         self.timed_job = None;
 
         match std::mem::replace(&mut self.state, StreamState::Finished) {
-            StreamState::Active { ids, held, .. } if self.timed_client.is_some() => {
-                held.time_out(self.timed_client.as_deref().unwrap_or_default());
-                self.end(ids, Some(&Rejection::VisibilityExpired)).await
-            }
             StreamState::Active { ids, mut held, sequence } => {
+                if let Some(client) = self.timed_client.as_deref() {
+                    held.time_out(client);
+                    return self.end(ids, Some(&Rejection::VisibilityExpired)).await;
+                }
+
                 match held.nack(&[sequence]).await {
                     // Dropping `held` then releases the message unchanged.
                     Ok(outcomes) if outcomes.iter().any(is_rejected) => held.restore(&[sequence]),
@@ -338,11 +357,16 @@ impl QueueStream {
         if !self.session.settler().can_replace() {
             return self.send_then_ack(ids, modified, sequence).await;
         }
+
         let failure =
             self.session.settler().replace(held, sequence, modified.into()).await.result.err().map(send_failure);
-        if let Some(failure) = failure.as_ref().filter(|_| held.holds(sequence)) {
+        // While the client still holds the message, the stream stays open so that it can try again.
+        if let Some(failure) = &failure
+            && held.holds(sequence)
+        {
             return self.send_error(ids, failure).await;
         }
+
         self.state = StreamState::Finished;
         self.end(ids, failure.as_ref()).await
     }
@@ -390,12 +414,14 @@ impl QueueStream {
         if self.session.receiver().was_response_rejected(self.oversize_watch.take()).await {
             self.state = StreamState::Finished;
         }
+
         if let StreamState::Active { mut held, sequence, .. } =
             std::mem::replace(&mut self.state, StreamState::Finished)
         {
             // KubeMQ 2.4 moves the message to the tail.
             let moves_to_tail = self.session.is_strict();
             let submitted = if moves_to_tail { held.nack(&[sequence]) } else { held.abandon(&[sequence]) };
+
             let returned = async move {
                 let outcomes = submitted.await;
                 // Dropping `held` releases the message if it was not moved as intended.

@@ -137,6 +137,7 @@ impl Api<'_> {
             consumer.check_response_limit()?;
             Ok((consumer, wanted))
         });
+
         let mut response = ReceiveQueueMessagesResponse {
             request_id: id::or_nuid(request.request_id, &session.runtime().random),
             is_peak: request.is_peak,
@@ -149,6 +150,7 @@ impl Api<'_> {
             Ok(checked) => checked,
             Err(rejection) => return failed(response, rejection.to_string()),
         };
+
         let fetch = consumer.fetch(wanted.max, session.after(wanted.wait));
         let min_end = session.after(wanted.wait.saturating_sub(WAIT_TOLERANCE));
         let received = if request.is_peak { consumer.peek(fetch).await } else { consumer.receive(fetch).await };
@@ -157,6 +159,7 @@ impl Api<'_> {
             Err(Error::Unavailable(unavailable)) => return Err(unavailable),
             Err(error) => return failed(response, error_text(error)),
         };
+
         if messages.is_empty() {
             session.finish_cut_wait(min_end).await;
             if let Err(rejection) = check_empty(session, &consumer) {
@@ -164,6 +167,7 @@ impl Api<'_> {
                 response.error = rejection.to_string();
             }
         }
+
         response.messages_received = i32::try_from(messages.len()).unwrap_or(i32::MAX);
         response.messages_expired = i32::try_from(expired).unwrap_or(i32::MAX);
         response.messages = messages;

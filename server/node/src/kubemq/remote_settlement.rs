@@ -34,6 +34,7 @@ impl Gateway {
         let Ok(request) = &QueuesDownstreamRequest::decode(settle.request) else {
             return std::future::ready(None).boxed();
         };
+
         let identity = settle.client.map(Identity::of).unwrap_or_default();
         // The client's own node has already applied the access policy.
         let session = self.session(Caller { identity, ..Caller::default() });
@@ -41,6 +42,7 @@ impl Gateway {
         let (Some(found), Ok(to)) = (found, destination(&session, &request.client_id, request)) else {
             return std::future::ready(Some(SettleOutcome::UnknownTransaction)).boxed();
         };
+
         let response = empty_response(request);
         let (settling, mut reply) = apply(&session, found, request, to).into_response(&session, &response);
         let executed = |reply: Option<Response>| {
@@ -48,6 +50,8 @@ impl Gateway {
             Some(SettleOutcome::Executed(bytes.into()))
         };
         let Some(mut settling) = settling else { return std::future::ready(executed(reply)).boxed() };
+
+        // A task of its own finishes the settlement even if the caller stops waiting for it.
         let finish = async move {
             let outcomes = settling.submitted().await;
             let rejection = settling.finish(&session, outcomes);

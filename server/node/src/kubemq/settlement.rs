@@ -137,7 +137,11 @@ fn settle(
     let settling = transaction.settle(session, |held| {
         let sequences;
         (sequences, rejection) = select(held.as_deref(), action, range, to);
-        let held = held.filter(|_| !sequences.is_empty())?;
+        if sequences.is_empty() {
+            return None;
+        }
+
+        let held = held?;
         let submitted = match action {
             SettleAction::Ack => held.ack(&sequences),
             SettleAction::Nack => held.nack(&sequences),
@@ -145,6 +149,7 @@ fn settle(
         };
         Some((sequences, submitted))
     });
+
     match (settling, rejection) {
         (None, Some(rejection)) => RequestEffect::Rejected(rejection),
         (settling, rejection) => {
@@ -169,6 +174,7 @@ fn select(
     if action == SettleAction::Requeue && to.is_none() {
         return reject_all(Rejection::EmptyDestination);
     }
+
     let destination = to.and_then(|to| validate::queue_destination(to.name()).err()).map(Rejection::from);
     match range {
         Some([]) => reject_all(Rejection::EmptyRange(action)),
@@ -189,6 +195,7 @@ fn pick(
 ) -> (Vec<u64>, Option<Rejection>) {
     let mut sequences = Vec::with_capacity(range.len());
     let mut picked = std::collections::BTreeSet::new();
+
     for sequence in range {
         let valid =
             u64::try_from(*sequence).ok().filter(|sequence| held.holds(*sequence) && !picked.contains(sequence));
@@ -202,6 +209,8 @@ fn pick(
         if let Some(rejection) = destination {
             return (sequences, Some(Rejection::RequeueFailed(valid, Box::new(rejection))));
         }
+
+        // A single sequence cannot repeat, which saves the set's allocation in the common case.
         if range.len() > 1 {
             picked.insert(valid);
         }
@@ -218,8 +227,10 @@ impl Settling {
 
     /// Applies the outcomes. Returns the error for the client, if the settlement failed.
     pub(super) fn finish(self, session: &Session, outcomes: Result<Vec<Outcome>, Unavailable>) -> Option<Rejection> {
+        // The sequence appears only in the text of the error.
         let first = self.settling.sequences().first().copied().unwrap_or_default();
         let reason = Rejection::from(self.settling.finish(session, outcomes).err()?);
+
         Some(match self.action {
             SettleAction::Ack => reason,
             SettleAction::Nack => Rejection::NackFailed(first, Box::new(reason)),

@@ -126,6 +126,7 @@ pub(super) fn stream(request: &StreamQueueMessagesRequest, limits: &QueueLimits)
     if request.client_id.is_empty() {
         return Err(Rejection::EmptyClientId);
     }
+
     match StreamRequestType::try_from(request.stream_request_type_data) {
         Ok(StreamRequestType::ReceiveMessage) => {
             queue_name(&request.channel)?;

@@ -80,6 +80,8 @@ impl StateMachine for Machine {
             self.feed.apply_effects(effects);
             self.observe(state);
         });
+
+        // While the node starts or shuts down there is no outbox, and no sender waits for these outcomes.
         let Some(outbox) = self.outbox.get().and_then(Weak::upgrade) else { return };
         for response in responses {
             match response.outcome {

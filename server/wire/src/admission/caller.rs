@@ -59,15 +59,16 @@ impl Admission {
 
     fn caller(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
         let peer = call.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
-        let authenticated = match call.is_public {
-            true => Authenticated::default(),
-            false => self.security.authenticate(call.headers, &peer)?,
-        };
+        let authenticated =
+            if call.is_public { Authenticated::default() } else { self.security.authenticate(call.headers, &peer)? };
         let is_admin = self.security.identifies_callers() && self.security.is_listed_admin(&authenticated);
         let Authenticated { client, expires_at: until, groups, .. } = authenticated;
+
+        // Commands and queries stop last, so that those in progress can still get their responses.
         let is_request_response = call.method.is_some_and(|method| REQUEST_RESPONSE_METHODS.contains(&method));
         let stops = self.call_stops.read();
         let stop = if is_request_response { &stops.final_stop } else { &stops.stop };
+
         let deadline = timeout(call.headers).map(|time| Deadline::after(time, self.runtime.clock.now()));
         Ok(Caller {
             identity: client.map(Identity::of).unwrap_or_default(),

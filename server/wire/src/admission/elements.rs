@@ -124,7 +124,10 @@ impl Count {
     fn scan_json(&mut self, bytes: &[u8]) {
         let mut at = 0;
         let mut previous = 0;
-        while let Some(&byte) = bytes.get(at).filter(|_| self.is_within_limits()) {
+
+        while self.is_within_limits()
+            && let Some(&byte) = bytes.get(at)
+        {
             at += 1;
             match byte {
                 b' ' | b'\t' | b'\r' | b'\n' => continue,

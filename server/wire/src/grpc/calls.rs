@@ -65,12 +65,15 @@ impl Calls {
         let Self { admission, routes, max_message_bytes, turns } = self;
         let (mut parts, body) = request.into_parts();
         InOrder::route(&mut parts);
+
         let path = parts.uri.path();
         let method = path.strip_prefix(SERVICE_PATH);
         let is_public = PUBLIC_PATHS.iter().any(|open| path == *open || open.ends_with('/') && path.starts_with(open));
         let call = IncomingCall { method, headers: &parts.headers, extensions: &parts.extensions, is_public };
+
         let (deadline, expires_at, session) = if let Some(method) = method {
             let session = admission.admit(&call).await?;
+            // These calls may outlive the credentials, so that the client can settle the messages that it holds.
             let expires_at = if SETTLING_METHODS.contains(&method) {
                 session.caller.settlement_deadline()
             } else {
@@ -81,6 +84,7 @@ impl Calls {
             let caller = admission.authenticate(&call).await?;
             (caller.deadline, caller.credentials_expire_at, None)
         };
+
         let clock = &admission.runtime.clock;
         let _call = (admission.calls.enter(), method.and_then(|method| admission.durations.begin(method, clock)));
 
@@ -98,8 +102,10 @@ impl Calls {
             is_stream: is_api_stream || (method.is_none() && !is_public),
             is_gzip: parts.headers.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip"),
         };
+
         let memory = KeptMemory::default();
         let keeps_memory = method.is_some_and(|method| STORING_METHODS.contains(&method));
+        // The reader is dropped with the request's body. This clone keeps the memory reserved until the call returns.
         let _kept = keeps_memory.then(|| Arc::clone(&memory));
         let reservation = admission.ingest.reservation();
         let chunk = Bytes::new();
@@ -113,6 +119,7 @@ impl Calls {
             turns,
             clock: clock.clone(),
         };
+
         let messages = reader.messages(expires_at);
         let body = if is_api_stream {
             parts.extensions.insert(messages.into_extension());
@@ -129,10 +136,13 @@ impl Calls {
             None => outcome.await,
             Some(deadline) => clock.timeout_at(deadline, outcome).await.map_err(|_| Rejection::DeadlineExceeded)?,
         };
+
+        // The router's error type is `Infallible`, so only a panic is left to handle.
         let Ok(response) = outcome.map_err(|panic| {
             tracing::error!(panic = panic_message(&*panic), "a call panicked");
             Rejection::Crashed
         })?;
+
         let response = send_framed(with_expected_code(response), max_message_bytes);
         Ok(track_writes(hold_reservations(response)))
     }

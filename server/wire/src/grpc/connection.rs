@@ -237,6 +237,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
             ready!(self.poll_ping(cx));
         }
         self.prepare_ping(cx);
+
         let this = &mut *self;
         let result = match bufs {
             // The library writes whole frames: a header plus whatever it encoded itself, followed by the payload.
@@ -245,6 +246,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
                 let data = data.first().map_or(&[][..], |data| data);
                 let with_ping = [IoSlice::new(head), IoSlice::new(data), IoSlice::new(this.ping.rest())];
                 let written = ready!(Pin::new(&mut this.io).poll_write_vectored(cx, &with_ping));
+                // The library does not know of the ping, so it must not be told of those bytes.
                 written.map(|written| {
                     this.ping.remaining -= written.saturating_sub(wanted);
                     written.min(wanted)
@@ -259,6 +261,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
             self.acceptance.scan_sent(bytes);
             written -= bytes.len();
         }
+
         if result.is_err() && self.delay_close(cx) { Poll::Pending } else { Poll::Ready(result) }
     }
 

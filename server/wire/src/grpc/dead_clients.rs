@@ -61,9 +61,11 @@ impl DeadClientDetector {
         let mut unresponsive = self.unresponsive.lock().await;
         if self.runtime.clock.now() >= unresponsive.0 + TABLE_CACHE_TTL {
             let read = || TCP_TABLES.iter().filter_map(|table| std::fs::read_to_string(table).ok()).collect::<String>();
+            // Without the table no client counts as dead, which is the safe answer.
             let table = self.runtime.tasks.spawn_blocking("connections", read).await.unwrap_or_default();
             *unresponsive = (self.runtime.clock.now(), table.lines().filter_map(unresponsive_endpoints).collect());
         }
+
         unresponsive.1.contains(endpoints)
     }
 }

@@ -96,7 +96,9 @@ impl MessageReader {
             Err(status) if status.code() == Code::Cancelled => Ok(None),
             Err(status) => Err(status),
         });
+
         let mut reads = reads.boxed();
+        // One read also yields the small messages that arrived with it. They come before the next read.
         let mut following = SmallMessages::default();
         let mut messages = stream::poll_fn(move |cx| match following.next() {
             Some(message) => Poll::Ready(Some(Ok(message))),
@@ -105,6 +107,7 @@ impl MessageReader {
                 message
             }),
         });
+
         let Some(expires_at) = expires_at else { return Messages(messages.boxed()) };
         let mut timer = None;
         let mut has_expired = false;
@@ -114,11 +117,13 @@ impl MessageReader {
             }
             if clock.now() < expires_at {
                 let next = messages.poll_next_unpin(cx);
+                // The timer is created only once the stream has to wait.
                 let start = || clock.sleep_until(expires_at);
                 if next.is_ready() || timer.get_or_insert_with(start).as_mut().poll(cx).is_pending() {
                     return next;
                 }
             }
+
             has_expired = true;
             Poll::Ready(Some(Err(Rejection::from(Error::CredentialsExpired).into())))
         })))
@@ -140,10 +145,12 @@ impl MessageReader {
         if self.chunk.is_empty() && !self.fill(self.rules.is_stream).await? {
             return Ok(None);
         }
+
         let mut prefix = [0; PREFIX_BYTES];
         prefix.copy_from_slice(&self.read(PREFIX_BYTES).await?);
         let [flag, length @ ..] = prefix;
         let length = u32::from_be_bytes(length) as usize;
+
         let limit = self.rules.max_message_bytes;
         if flag > 1 || (flag == 1 && !self.rules.is_gzip) {
             return Err(Status::internal(format!("protocol error: the compression flag {flag} is not expected")));
@@ -153,10 +160,13 @@ impl MessageReader {
                 format!("Error, decoded message length too large: found {length} bytes, the limit is: {limit} bytes");
             return Err(Status::out_of_range(text));
         }
+
         let mut message = self.read(length).await?;
         if flag == 1 {
             message = Box::pin(self.decompress(&message)).await?;
         }
+
+        // Decoded, many small elements take far more memory than their bytes on the wire.
         let elements = protobuf_memory(&message, self.rules.fields);
         self.reservation.add(elements.map_err(|error| Status::out_of_range(error.to_string()))?).await;
         if !self.reservation.is_empty() {
@@ -201,7 +211,9 @@ impl MessageReader {
                     frame.map_err(timed_out)?.ok_or(Rejection::UploadStalled)?
                 }
             };
+
             let Some(frame) = frame else { return Ok(false) };
+            // Trailers carry no data, and are skipped.
             self.chunk = frame?.into_data().unwrap_or_default();
         }
         Ok(true)

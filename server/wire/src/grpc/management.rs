@@ -42,6 +42,7 @@ pub(super) async fn ping_response(admission: &Arc<Admission>, request: Request<E
         let call = IncomingCall { method: None, headers: &headers, extensions: request.extensions(), is_public: false };
         let caller = admission.authenticate(&call).await?;
 
+        // An anonymous caller gets an empty name.
         let client = caller.identity.client().unwrap_or_default();
         response.metadata_mut().insert_bin(IDENTITY_HEADER, MetadataValue::from_bytes(client.as_bytes()));
     }

@@ -50,12 +50,14 @@ impl<T: Send + 'static> Outgoing<T> {
         D: FnOnce(mpsc::Sender<T>) -> F,
     {
         let (sender, responses) = mpsc::channel(capacity);
+        // The driver and the response stream can each outlive the other, so each counts as a call in progress.
         let call_guard = admission.calls.enter();
         let driver = drive(sender);
         let driver = admission.runtime.tasks.spawn(name, OnFailure::Log, async move {
             let _call_guard = call_guard;
             driver.await
         });
+
         Self { responses, driver: Some(driver), stop, _call_guard: admission.calls.enter() }
     }
 }
@@ -153,6 +155,7 @@ impl http_body::Body for SendingBody {
             }
             return Poll::Ready(Some(Ok(Frame::data(chunk))));
         }
+
         let frame = ready!(Pin::new(body).poll_frame(cx));
         Poll::Ready(frame.map(|frame| {
             frame.map(|frame| {

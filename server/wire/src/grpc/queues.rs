@@ -112,6 +112,7 @@ fn response_limit<T>(request: &Request<T>) -> ResponseLimit {
     if let Some(bytes) = text(MAX_RESPONSE_HEADER).and_then(|bytes| bytes.parse().ok()) {
         return ResponseLimit::declared(bytes, seen());
     }
+
     // Applications put their own name before the library's.
     let mut products = text("user-agent").unwrap_or_default().split(' ');
     let library = products.find_map(|product| LIBRARIES.iter().find(|(name, _)| product.starts_with(name)));

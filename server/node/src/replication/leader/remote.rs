@@ -93,6 +93,7 @@ impl Leader for Remote {
         let queue = request.channel.to_string();
         let max_bytes = request.max_bytes;
         self.link.notify(Notification::OpenPoll(OpenPoll { poll_id: number, queue, max_bytes }));
+
         Box::new(RemotePoll {
             link: self.link.clone(),
             shared_state: self.shared_state.clone(),
@@ -207,6 +208,7 @@ impl RemotePoll {
 impl LeaderPoll for RemotePoll {
     fn next(&mut self, want: usize) -> Vec<Reserved> {
         self.drain_inbox();
+
         if self.reserved.is_empty() {
             if self.credit == 0 && want > 0 && !self.is_closed && !self.link.has_ended() {
                 self.has_response = false;
@@ -214,12 +216,14 @@ impl LeaderPoll for RemotePoll {
                 if self.link.is_behind_canceled_poll(self.number) {
                     return Vec::new();
                 }
+
                 self.credit = want;
                 let messages = u64::try_from(want).unwrap_or(u64::MAX);
                 self.link.notify(Notification::PollCredit(PollCredit { poll_id: self.number, messages }));
             }
             return Vec::new();
         }
+
         // After a leader change, the next leader does not know of these messages and may have reserved them for another
         // consumer on this node. Taking and releasing them would free that reservation.
         let may_claim = |state: &State| !self.is_deposed.load(Ordering::Acquire) && state.entry() >= self.applied;
