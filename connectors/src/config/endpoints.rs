@@ -7,67 +7,109 @@ use super::{ConfigReader, Entry, Tree, api, find_entry, is_one_of, line_of, secr
 use crate::binding::{self, BindingEndpoint};
 use crate::{KindInfo, Registry, secret};
 
+/// What differs between parsing a binding's sources and parsing its targets.
+pub(super) struct Side<K> {
+    /// The key of the section, which is also its name in error messages.
+    singular: &'static str,
+    /// The alternative key of the section.
+    plural: &'static str,
+    find_kind: fn(&Registry, &str) -> Result<K, String>,
+    describe: fn(&K) -> &'static KindInfo,
+}
+
 impl ConfigReader<'_> {
     /// Parses the sources or the targets: either one with `properties`, or several of one kind under `connections`.
     pub(super) fn endpoints<K: Copy>(
         &mut self,
         entries: &[Entry],
-        singular: &str,
-        plural: &str,
+        singular: &'static str,
+        plural: &'static str,
         raw_settings: &mut binding::RawSettings,
-        kind: fn(&Registry, &str) -> Result<K, String>,
-        about: fn(&K) -> &'static KindInfo,
+        find_kind: fn(&Registry, &str) -> Result<K, String>,
+        describe: fn(&K) -> &'static KindInfo,
     ) -> Vec<BindingEndpoint<K>> {
-        let Some(entry) = find_entry(entries, singular).or_else(|| find_entry(entries, plural)) else {
+        let side = &Side { singular, plural, find_kind, describe };
+        let Some(entry) = find_entry(entries, singular).or_else(|| find_entry(entries, side.plural)) else {
             let location = Location::MissingBeside(line_of(entries, "name"), singular.to_owned());
             self.report(location, format_args!("`{singular}` is missing"), "");
             return Vec::new();
         };
-        let Tree::Section(end) = &entry.tree else {
+        let Tree::Section(section) = &entry.tree else {
             self.problem(entry.line, format_args!("`{singular}` must be a section with `kind` and `properties`"));
             return Vec::new();
         };
-        self.check_keys(end, singular);
-        let name = match find_entry(end, "kind").map(|entry| &entry.tree) {
-            Some(Tree::Value(kind)) if !kind.trim().is_empty() => kind.trim(),
+
+        self.check_keys(section, singular);
+        let Some(kind) = self.endpoint_kind(section, entry.line, side) else { return Vec::new() };
+        let info = (side.describe)(&kind);
+
+        // Problems with the properties name the endpoint as well as the binding.
+        let binding_context = std::mem::take(&mut self.context);
+        self.context = format!("{binding_context}, {singular} {}", info.name);
+
+        let mut endpoints = Vec::new();
+        for properties in self.connections(section, side.plural) {
+            endpoints.extend(self.endpoint(kind, info, &properties, entry.line, raw_settings));
+        }
+
+        self.context = binding_context;
+        endpoints
+    }
+
+    /// Looks up the `kind` of a section. Reports a problem and returns `None` if it is missing, unknown or not allowed.
+    fn endpoint_kind<K>(&mut self, section: &[Entry], section_line: usize, side: &Side<K>) -> Option<K> {
+        let singular = side.singular;
+        let name = match find_entry(section, "kind").map(|entry| &entry.tree) {
+            Some(Tree::Value(text)) if !text.trim().is_empty() => text.trim(),
             _ => {
-                let location = Location::MissingBelow(entry.line, "kind".to_owned());
+                let location = Location::MissingBelow(section_line, "kind".to_owned());
                 self.report(location, format_args!("binding {singular} error, kind cannot be empty"), "");
-                return Vec::new();
+                return None;
             }
         };
-        let kind = kind(self.registry, name).map_err(|problem| format!("{singular} {problem}"));
-        let Some(kind) = self.or_report(kind, line_of(end, "kind")) else { return Vec::new() };
-        let about = about(&kind);
-        if let Some(restriction) = api::restriction(about, None).filter(|_| self.is_from_api()) {
-            self.problem(line_of(end, "kind"), restriction);
-            return Vec::new();
+
+        let line = line_of(section, "kind");
+        let found = (side.find_kind)(self.registry, name).map_err(|problem| format!("{singular} {problem}"));
+        let kind = self.or_report(found, line)?;
+
+        if self.is_from_api()
+            && let Some(restriction) = api::restriction((side.describe)(&kind), None)
+        {
+            self.problem(line, restriction);
+            return None;
         }
-        let context = std::mem::take(&mut self.context);
-        self.context = format!("{context}, {singular} {}", about.name);
-        let connections = self.connections(end, plural);
-        let mut ends = Vec::with_capacity(connections.len());
-        for connection in connections {
-            let missing = |name: &str| match connection.first() {
-                Some(first) => Location::MissingBeside(first.line, name.to_owned()),
-                None => Location::MissingBelow(entry.line, format!("properties/{name}")),
-            };
-            let (mut texts, values) = self.values(&connection, &missing, &[about.fields], about.ignored, &[]);
-            let mut shown = binding::masked(about.fields, &texts);
-            if self.is_from_api() {
-                self.restrict(about, &connection, &mut shown);
-            }
-            texts.insert("kind".to_owned(), about.name.to_owned());
-            raw_settings.0.push(texts);
-            ends.extend(values.map(|values| BindingEndpoint { kind, values, masked: shown }));
+        Some(kind)
+    }
+
+    /// Parses the properties of one connection, and adds their text to `raw_settings`.
+    fn endpoint<K>(
+        &mut self,
+        kind: K,
+        info: &'static KindInfo,
+        properties: &[Entry],
+        section_line: usize,
+        raw_settings: &mut binding::RawSettings,
+    ) -> Option<BindingEndpoint<K>> {
+        let locate_missing = |name: &str| match properties.first() {
+            Some(first) => Location::MissingBeside(first.line, name.to_owned()),
+            None => Location::MissingBelow(section_line, format!("properties/{name}")),
+        };
+        let (mut texts, values) = self.values(properties, &locate_missing, &[info.fields], info.ignored, &[]);
+
+        let mut masked = binding::masked(info.fields, &texts);
+        if self.is_from_api() {
+            self.restrict(info, properties, &mut masked);
         }
-        self.context = context;
-        ends
+
+        texts.insert("kind".to_owned(), info.name.to_owned());
+        raw_settings.0.push(texts);
+
+        values.map(|values| BindingEndpoint { kind, values, masked })
     }
 
     /// Reports the unknown and the repeated keys of a `source` or `target` section.
-    fn check_keys(&mut self, end: &[Entry], singular: &str) {
-        for Entry { name, line, .. } in end {
+    fn check_keys(&mut self, section: &[Entry], singular: &str) {
+        for Entry { name, line, .. } in section {
             if !is_one_of(name, &["kind", "name", "properties", "connections"]) {
                 self.problem(
                     *line,
@@ -75,33 +117,36 @@ impl ConfigReader<'_> {
                 );
             }
         }
+
         for name in ["kind", "properties", "connections"] {
-            self.reject_repeated(end, &[name]);
+            self.reject_repeated(section, &[name]);
         }
     }
 
     /// Reports the properties that the API does not accept, and masks those that come from a secret.
-    fn restrict(&mut self, kind: &KindInfo, properties: &[Entry], shown: &mut BTreeMap<String, String>) {
+    fn restrict(&mut self, info: &KindInfo, properties: &[Entry], masked: &mut BTreeMap<String, String>) {
         for Entry { name, line, tree } in properties {
-            if let Some(restriction) = api::restriction(kind, Some(name)) {
+            if let Some(restriction) = api::restriction(info, Some(name)) {
                 self.problem(*line, restriction);
             }
             if secrets::is_referred_to(tree) {
-                shown.insert(name.to_ascii_lowercase(), secret::MASK.to_owned());
+                masked.insert(name.to_ascii_lowercase(), secret::MASK.to_owned());
             }
         }
     }
 
     /// Returns the settings of each connection of a source or target.
-    fn connections(&mut self, end: &[Entry], plural: &str) -> Vec<Vec<Entry>> {
-        let properties = self.section(end, "properties");
-        let Some(Entry { line, tree, .. }) = find_entry(end, "connections") else { return vec![properties] };
+    fn connections(&mut self, section: &[Entry], plural: &str) -> Vec<Vec<Entry>> {
+        let properties = self.section(section, "properties");
+        let Some(Entry { line, tree, .. }) = find_entry(section, "connections") else { return vec![properties] };
+
         for Entry { name, line, .. } in &properties {
             self.problem(
                 *line,
                 format_args!("`{name}` in `properties` does not apply to `connections`: set it in each connection"),
             );
         }
+
         match tree {
             Tree::List(items) if !items.is_empty() => {
                 if items.iter().any(|item| matches!(item, Tree::Value(_) | Tree::List(_))) {

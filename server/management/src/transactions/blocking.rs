@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{Channel, ChannelId, Kind, Name, OpenTransaction, Partition, State, SubscriberKey};
+use kubemq_broker::{Channel, Kind, Name, OpenTransaction, Partition, State, SubscriberKey};
 use kubemq_node::session::Session;
 use kubemq_node::session::inspect::lag::reads_by_partition;
 use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
@@ -30,6 +30,7 @@ pub struct Blocker {
 }
 
 impl Blocker {
+    /// Returns `None` if the transaction has ended.
     fn new(session: &Session, key: TransactionKey, channel: Arc<str>) -> Option<Self> {
         let is_visible = key.visible_topics(session).is_some();
         let now = session.gateway().time().now().0;
@@ -49,21 +50,33 @@ impl Blocker {
 pub fn blockers(session: &Session) -> Vec<Blocker> {
     let mut all = Vec::new();
     for key in open_keys(session, MIN_BLOCKING_AGE) {
-        let topics = key.read(session, |state, _, open| blocked_topics(state, key.producer, open)).unwrap_or_default();
-        let visible = topics.into_iter().filter(|topic| session.may_see(Kind::EventsStore, topic));
-        all.extend(visible.filter_map(|topic| Blocker::new(session, key, topic)));
+        // The transaction may have ended since it was listed.
+        let Some(topics) = key.read(session, |state, _, open| blocked_topics(state, key.producer, open)) else {
+            continue;
+        };
+
+        for topic in topics {
+            if session.may_see(Kind::EventsStore, &topic) {
+                all.extend(Blocker::new(session, key, topic));
+            }
+        }
     }
     all
 }
 
+/// Returns the topics in which this producer's transaction is the one that holds readers back.
 fn blocked_topics(state: &State, producer: u64, open: &OpenTransaction) -> BTreeSet<Arc<str>> {
-    let blocked = |(topic, number): (ChannelId, u16)| {
-        let topic = state.topic_by_id(topic)?;
-        let channel = state.partition(topic, number)?.blocked_channel()?;
-        (channel.blocking_producer() == Some(producer)).then(|| Arc::clone(topic.name()))
-    };
-
-    open.partitions().filter_map(blocked).collect()
+    let mut topics = BTreeSet::new();
+    for (topic_id, number) in open.partitions() {
+        if let Some(topic) = state.topic_by_id(topic_id)
+            && let Some(partition) = state.partition(topic, number)
+            && let Some(channel) = partition.blocked_channel()
+            && channel.blocking_producer() == Some(producer)
+        {
+            topics.insert(Arc::clone(topic.name()));
+        }
+    }
+    topics
 }
 
 /// Returns the old transactions that have sent an offset, oldest first, each with the group of one such offset. Until
@@ -96,12 +109,20 @@ fn pending_groups(state: &State, open: &OpenTransaction) -> BTreeMap<Arc<str>, S
 /// Returns the blocker behind which a native subscriber waits, if the caller may see the channel.
 #[must_use]
 pub fn blocker_of(session: &Session, name: &str, subscriber: &SubscriberName) -> Option<Blocker> {
-    let subscriber = subscriber.key().filter(|_| session.may_see(Kind::EventsStore, name))?;
+    let subscriber = subscriber.key()?;
+    if !session.may_see(Kind::EventsStore, name) {
+        return None;
+    }
+
     let key = session.gateway().state().read_local(|state| {
         let channel = state.channel(Kind::EventsStore, name)?;
         let producer = channel.blocking_producer()?;
         let offset = channel.cursor(&subscriber)?;
-        TransactionKey::of(state.transactions().of_producer(producer)?).filter(|_| is_waiting(channel, offset))
+        if !is_waiting(channel, offset) {
+            return None;
+        }
+
+        TransactionKey::of(state.transactions().of_producer(producer)?)
     })?;
 
     Blocker::new(session, key, name.into()).filter(|blocker| blocker.age >= MIN_BLOCKING_AGE)
@@ -111,39 +132,57 @@ pub fn blocker_of(session: &Session, name: &str, subscriber: &SubscriberName) ->
 /// the position of a Kafka consumer without a group.
 #[must_use]
 pub fn waiting_readers(session: &Session, blocker: &Blocker) -> BTreeSet<SubscriberName> {
-    let is_blocked = |channel: &&Channel| channel.blocking_producer() == Some(blocker.producer);
+    let is_blocked = |channel: &Channel| channel.blocking_producer() == Some(blocker.producer);
 
     session.gateway().state().read_local(|state| {
-        let mut readers = BTreeSet::<(bool, &str)>::new();
         let Some(topic) = state.topic(&blocker.channel) else { return BTreeSet::new() };
-        if is_blocked(&topic) {
+
+        // A reader may wait in many partitions, so its name is copied only at the end.
+        let mut readers = BTreeSet::new();
+        if is_blocked(topic) {
             readers.extend(waiting_cursors(topic, topic));
         }
 
         let groups = state.groups().iter().filter(|(_, group)| group.consumes(topic.name()));
         let groups: Vec<&str> = groups.map(|(name, _)| name).collect();
         for partition in state.partitions(topic) {
-            let Some(blocked) = partition.blocked_channel().filter(is_blocked) else { continue };
+            let Some(blocked) = partition.blocked_channel() else { continue };
+            if !is_blocked(blocked) {
+                continue;
+            }
+
             readers.extend(waiting_cursors(partition.channel(), blocked));
 
-            // A group that has received nothing has committed nothing.
+            // A group that is blocked at its first record has committed nothing, so it has no cursor to be found by.
             let uncommitted = groups.iter().filter(|group| !partition.channel().has_kafka_commit(group));
-            readers.extend(uncommitted.map(|group| (true, *group)));
+            readers.extend(uncommitted.map(|&name| Reader { is_group: true, name }));
         }
 
-        readers.into_iter().map(|(is_group, name)| SubscriberName { is_group, name: name.to_owned() }).collect()
+        readers
+            .into_iter()
+            .map(|Reader { is_group, name }| SubscriberName { is_group, name: name.to_owned() })
+            .collect()
     })
 }
 
-/// Returns whether each is a group, and its name, for the cursors of `channel` that have reached the oldest open
-/// transaction in `blocked`.
-fn waiting_cursors<'a>(channel: &'a Channel, blocked: &'a Channel) -> impl Iterator<Item = (bool, &'a str)> {
-    let cursors = channel.cursor_infos().filter(|cursor| !cursor.name.starts_with(ONE_OFF_CLIENT_PREFIX));
-
-    cursors.filter(|cursor| is_waiting(blocked, cursor.after)).map(|cursor| (cursor.is_group, cursor.name))
+/// A subscriber or a group, with its name borrowed from the state.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Reader<'a> {
+    is_group: bool,
+    name: &'a str,
 }
 
-/// A consumer with `read_uncommitted` may be past the transaction.
+/// Returns the readers whose cursors in `channel` have reached the oldest open transaction in `blocked`.
+fn waiting_cursors<'a>(channel: &'a Channel, blocked: &'a Channel) -> impl Iterator<Item = Reader<'a>> {
+    let cursors = channel.cursor_infos().filter(|cursor| !cursor.name.starts_with(ONE_OFF_CLIENT_PREFIX));
+
+    cursors
+        .filter(|cursor| is_waiting(blocked, cursor.after))
+        .map(|cursor| Reader { is_group: cursor.is_group, name: cursor.name })
+}
+
+/// Returns whether a reader at `offset` has read everything before the oldest open transaction, and nothing of it. A
+/// consumer with `read_uncommitted` may be past that point, and does not wait.
 fn is_waiting(channel: &Channel, offset: u64) -> bool {
     offset < channel.stable_sequence() && channel.last_stable_event() <= Some(offset)
 }
@@ -151,7 +190,11 @@ fn is_waiting(channel: &Channel, offset: u64) -> bool {
 /// Counts the events of a channel from the first record of its oldest open transaction on.
 #[must_use]
 pub fn withheld_events(channel: &Channel) -> u64 {
-    channel.blocking_producer().map_or(0, |_| channel.waiting_after(channel.stable_sequence() - 1))
+    if channel.blocking_producer().is_none() {
+        return 0;
+    }
+
+    channel.waiting_after(channel.stable_sequence() - 1)
 }
 
 /// Returns the part of a group's lag in a channel that it cannot read until a transaction ends.
@@ -160,12 +203,16 @@ pub fn withheld_from_group(state: &State, channel: &Channel, group: &str) -> u64
     let Ok(group) = Name::new(group).map(|name| SubscriberKey::group(&name)) else { return 0 };
 
     if !reads_by_partition(state, channel, &group) {
-        let is_before = channel.cursor(&group).is_some_and(|offset| offset < channel.stable_sequence());
-        return if is_before { withheld_events(channel) } else { 0 };
+        let is_held_back = channel.cursor(&group).is_some_and(|offset| offset < channel.stable_sequence());
+        return if is_held_back { withheld_events(channel) } else { 0 };
     }
 
-    let is_before = |partition: &Partition<'_>| {
+    let is_held_back = |partition: &Partition<'_>| {
         partition.channel().cursor(&group).is_some_and(|offset| offset <= partition.stable_offset())
     };
-    state.partitions(channel).filter(is_before).map(|partition| partition.records_from(partition.stable_offset())).sum()
+    state
+        .partitions(channel)
+        .filter(is_held_back)
+        .map(|partition| partition.records_from(partition.stable_offset()))
+        .sum()
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kubemq_broker::{
     AUDIT_CHANNEL, CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, Channel, ChannelId, Kind, Name, Operation, Outcome, Start,
     StartRequest, SubscriberKey,
@@ -57,13 +58,15 @@ impl<'a> StoredEvents<'a> {
     ) -> Result<StoredSubscription, Error> {
         let one_off = self.one_off_subscriber(subscriber);
         let (client, subscriber) = match &one_off {
-            Some((client, one_off)) => (*client, one_off),
+            Some((client, renamed)) => (*client, renamed),
             None => (subscriber.client.as_str(), subscriber),
         };
 
         let subscribed = self.subscribe_locally(client, subscriber, position).await;
         let mut subscription =
             subscribed.inspect_err(|_| self.session.count_rejected(Kind::EventsStore, Side::Receive))?;
+
+        // The leader divides a group's events among its members, and any node may become the leader.
         if subscription.key.subscriber.is_group() && self.session.gateway.pubsub().is_clustered() {
             let record = self.record_for_leader(subscriber, position);
             let member = Arc::clone(&subscription.member);
@@ -88,7 +91,8 @@ impl<'a> StoredEvents<'a> {
     fn record_for_leader(self, member: &Subscriber, position: Position) -> SubscriberRecord {
         let mut member = member.clone();
 
-        // An older leader rejects other characters. The offset belongs to the group, so the id may differ.
+        // During a rolling upgrade the leader may run a release that accepts only plain characters in a client id.
+        // Replacing the others is harmless, because the offset is saved under the group's name.
         if self.session.gateway.replica().documents().borrow().level() < CLOCK_LEVEL {
             member.client = member.client.replace(|character| !validate::is_plain_in_client_id(character), "-");
         }
@@ -102,8 +106,7 @@ impl<'a> StoredEvents<'a> {
     ///
     /// As [`Self::subscribe_stored`].
     pub async fn create_offset(self, subscriber: &Subscriber, position: Position) -> Result<(), Error> {
-        let is_audit_reader = subscriber.channel == AUDIT_CHANNEL && self.session.may_follow_audit_trail();
-        validate::stored_subscriber(subscriber, position, is_audit_reader)?;
+        self.validate(subscriber, position)?;
 
         let (channel, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
         if self.session.gateway.cursors().saved_offset(&key).is_some() {
@@ -170,14 +173,18 @@ impl<'a> StoredEvents<'a> {
         generation: u64,
     ) -> Option<StoredSubscription> {
         let key = SubscriptionKey::new(&record.channel, SubscriberKey::group(&Name::new(&record.group).ok()?));
+
         // Opening the cursor would bring back one that was removed.
         if self.session.gateway.cursors().cursor_generation(&key) > generation {
             return None;
         }
+
         let position = subscribe::position(record, self.session.subscription_mode()).ok()?;
         let member: Subscriber = record.into();
         let subscription = self.subscribe_locally(&member.client, &member, position).await.ok()?;
         subscription.member.mark_remote();
+
+        // The group may also have been reset while the cursor was being opened.
         (subscription.member.cursor_generation <= generation).then_some(subscription)
     }
 
@@ -218,109 +225,123 @@ impl<'a> StoredEvents<'a> {
     async fn subscribe_locally(
         self,
         client: &str,
-        subscribe: &Subscriber,
+        subscriber: &Subscriber,
         position: Position,
     ) -> Result<StoredSubscription, Error> {
         let gateway = &self.session.gateway;
-        let is_audit_reader = subscribe.channel == AUDIT_CHANNEL && self.session.may_follow_audit_trail();
-        validate::stored_subscriber(subscribe, position, is_audit_reader)?;
-        let permit = self.session.permit(client, Kind::EventsStore, &subscribe.channel, Action::Read)?;
+        self.validate(subscriber, position)?;
+        let permit = self.session.permit(client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
 
-        let (name, key) = subscription_key(subscribe, self.offset_name(subscribe))?;
+        let (name, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
         let generation = gateway.cursors().cursor_generation(&key);
-        let exclusive = gateway.cursors().lock_client(self.offset_name(subscribe)).await?;
+        let exclusive = gateway.cursors().lock_client(self.offset_name(subscriber)).await?;
         let mut announced = gateway.cursors().announce(&key).await.ok_or(Error::AlreadySubscribed)?;
 
         let records_later = self.records_start_later(&key);
         let policy = self.start_policy(&key);
-        let is_forced = policy == StartPolicy::Requested;
-        let start = gateway.cursors().start(&key, position, is_forced).await?;
-        if is_forced {
+        if policy == StartPolicy::Requested {
+            // The requested position also overrides the offset of the client's other subscription.
             announced.from = None;
         }
 
-        let saved = gateway.cursors().saved_offset(&key);
+        let (channel, after) = self.open_cursor(subscriber, name, &key, position, policy).await?;
+
+        let topic = gateway.replica().topic_of(&subscriber.channel);
+        if topic != subscriber.channel {
+            // At the first check, this node may not have known yet that the channel is a partition.
+            self.session.check(client, Kind::EventsStore, topic, Action::Read)?;
+        }
+
+        // A client's second subscription to the channel was announced under a key of its own.
+        let key = announced.key.clone();
+        let connection = self.session.caller.connection.clone();
+        let cursor = OpenedCursor { channel, after, generation };
+        let member = announced.join(cursor, connection.clone()).ok_or(Unavailable::OffsetReset)?;
+
+        let row = gateway.traffic().row(Kind::EventsStore, Side::Receive, topic, client);
+        let recorder =
+            records_later.then(|| start_recorder::spawn(gateway.replica(), channel, key.subscriber.clone(), position));
+
+        Ok(StoredSubscription {
+            gateway: gateway.clone(),
+            key,
+            member,
+            connection,
+            response_limit: self.session.caller.response_limit.clone(),
+            reading: None,
+            unread: None,
+            read_error: None,
+            batch_events: FETCH_EVENTS,
+            is_lagging: false,
+            buffered: 0,
+            remaining: None,
+            row,
+            uncounted: (0, 0),
+            remote: None,
+            tracer: gateway.traces().trace_subscription(Kind::EventsStore, subscriber),
+            permit,
+            _exclusive: exclusive,
+            _start_recorder: recorder.map(Box::new),
+        })
+    }
+
+    /// Opens the subscriber's cursor in the replicated state. Returns the channel, and the sequence after which delivery
+    /// starts.
+    async fn open_cursor(
+        self,
+        subscriber: &Subscriber,
+        channel: Name,
+        key: &SubscriptionKey,
+        position: Position,
+        policy: StartPolicy,
+    ) -> Result<(ChannelId, u64), Error> {
+        let gateway = &self.session.gateway;
+        let is_forced = policy == StartPolicy::Requested;
+        let start = gateway.cursors().start(key, position, is_forced).await?;
+
+        let saved = gateway.cursors().saved_offset(key);
         if let Some(offset) = saved {
-            gateway.replica().shared_state().read(|state| {
-                state.channel(Kind::EventsStore, &key.channel).map(|channel| key.warn_if_removed(channel, offset + 1))
-            });
+            gateway.cursors().warn_if_removed(key, offset + 1);
         } else if let Some(error) = gateway.full_index_error() {
+            // Only a new cursor adds to the index, so known subscribers can still resume.
             return Err(error);
         }
 
-        let open = if policy == StartPolicy::Saved {
-            Operation::OpenCursor { channel: name, subscriber: key.subscriber.clone(), start }.to_bytes()
+        let operation = if policy == StartPolicy::Saved {
+            Operation::OpenCursor { channel, subscriber: key.subscriber.clone(), start }.to_bytes()
         } else {
             let request = StartRequest { start, is_sequence: matches!(position, Position::Sequence(_)), is_forced };
-            Operation::ResumeCursor { channel: name, subscriber: key.subscriber.clone(), request }.to_bytes()
+            Operation::ResumeCursor { channel, subscriber: key.subscriber.clone(), request }.to_bytes()
         };
-        let mut outcomes = Err(Unavailable::Unknown);
-        for _ in 0..MAX_OPEN_ATTEMPTS {
-            outcomes = gateway.replica().submit(vec![open.clone()]).await;
-            if outcomes != Err(Unavailable::Unknown) {
-                break;
-            }
+        let (channel, after) = gateway.cursors().submit_open(operation).await?;
+
+        let is_position_ignored = saved.is_some() && !is_forced && position != Position::Sequence(after + 1);
+        if is_position_ignored {
+            gateway.0.notices.resumed(subscriber, after);
         }
-
-        match outcomes?.first() {
-            Some(Outcome::Opened { channel, after }) => {
-                if saved.is_some() && !is_forced && position != Position::Sequence(*after + 1) {
-                    gateway.0.notices.resumed(subscribe, *after);
-                }
-
-                let topic = gateway.replica().topic_of(&subscribe.channel);
-                if topic != subscribe.channel {
-                    // At the first check, this node may not have known yet that the channel is a partition.
-                    self.session.check(client, Kind::EventsStore, topic, Action::Read)?;
-                }
-                let key = announced.key.clone();
-                let connection = self.session.caller.connection.clone();
-                let cursor = OpenedCursor { channel: *channel, after: *after, generation };
-                let member = announced.join(cursor, connection.clone()).ok_or(Unavailable::OffsetReset)?;
-                let row = gateway.traffic().row(Kind::EventsStore, Side::Receive, topic, client);
-                let recorder = records_later
-                    .then(|| start_recorder::spawn(gateway.replica(), *channel, key.subscriber.clone(), position));
-
-                Ok(StoredSubscription {
-                    gateway: gateway.clone(),
-                    key,
-                    member,
-                    connection,
-                    response_limit: self.session.caller.response_limit.clone(),
-                    reading: None,
-                    unread: None,
-                    read_error: None,
-                    batch_events: FETCH_EVENTS,
-                    is_lagging: false,
-                    buffered: 0,
-                    remaining: None,
-                    row,
-                    uncounted: (0, 0),
-                    remote: None,
-                    tracer: gateway.traces().trace_subscription(Kind::EventsStore, subscribe),
-                    permit,
-                    _exclusive: exclusive,
-                    _start_recorder: recorder.map(Box::new),
-                })
-            }
-            Some(Outcome::Rejected(reason)) => Err((*reason).into()),
-            _ => Err(Unavailable::Unknown.into()),
-        }
+        Ok((channel, after))
     }
 
+    fn validate(self, subscriber: &Subscriber, position: Position) -> Result<(), Error> {
+        let is_audit_reader = subscriber.channel == AUDIT_CHANNEL && self.session.may_follow_audit_trail();
+        validate::stored_subscriber(subscriber, position, is_audit_reader)?;
+        Ok(())
+    }
+
+    /// Returns the name under which the offset of a subscriber without a group is saved.
     fn offset_name(self, subscriber: &'a Subscriber) -> &'a str {
         self.session.caller.offset_name.as_deref().unwrap_or(&subscriber.client)
     }
 }
 
 /// Returns the name of a subscriber's channel, and the key of its subscription.
-fn subscription_key(subscribe: &Subscriber, offset_name: &str) -> Result<(Name, SubscriptionKey), Error> {
-    let reader = if subscribe.group.is_empty() {
+fn subscription_key(subscriber: &Subscriber, offset_name: &str) -> Result<(Name, SubscriptionKey), Error> {
+    let reader = if subscriber.group.is_empty() {
         Name::new(offset_name).map(|client| SubscriberKey::client(&client))
     } else {
-        Name::new(&subscribe.group).map(|group| SubscriberKey::group(&group))
+        Name::new(&subscriber.group).map(|group| SubscriberKey::group(&group))
     };
-    let (Ok(name), Ok(reader)) = (Name::new(&subscribe.channel), reader) else {
+    let (Ok(name), Ok(reader)) = (Name::new(&subscriber.channel), reader) else {
         return Err(Error::ChannelName);
     };
 
@@ -348,6 +369,7 @@ impl Cursors<'_> {
         if self.gateway.0.subscriptions == CompatibilityMode::Lenient {
             return Ok(None);
         }
+
         let client = Name::new(client).map_err(|_| Error::SubscriberId)?;
         // No channel has an empty name, so this key never joins.
         let key = SubscriptionKey::new("", SubscriberKey::client(&client));
@@ -365,6 +387,7 @@ impl Cursors<'_> {
         };
         let clock = &self.gateway.runtime().clock;
         let deadline = clock.now() + UNSUBSCRIBE_TIMEOUT;
+
         // Read the offset first, so that events stored from now on are delivered even if the other subscription
         // consumes them meanwhile.
         let from = self.saved_offset(key);
@@ -374,6 +397,8 @@ impl Cursors<'_> {
                 Ok(()) => return Some(announced(key, None)),
                 Err(left) => left,
             };
+
+            // Register before checking again, so that an end in between is not missed.
             let mut notified = std::pin::pin!(left.notified());
             notified.as_mut().enable();
             if self.gateway.replica().shared_state().subscribers().is_free(key) {
@@ -383,14 +408,17 @@ impl Cursors<'_> {
                 break;
             }
         }
+
         if self.gateway.is_strict() || self.gateway.0.subscriptions == CompatibilityMode::Strict {
             return None;
         }
+
         let mut key = key.clone();
         self.gateway.replica().shared_state().subscribers().announce_another(&mut key);
         Some(announced(&key, from))
     }
 
+    /// Converts a position to the start of a cursor. A time is looked up here, because that may read the log.
     async fn start(self, key: &SubscriptionKey, position: Position, is_forced: bool) -> Result<Start, Unavailable> {
         let time = match position {
             Position::New => return Ok(Start::New),
@@ -400,8 +428,11 @@ impl Cursors<'_> {
             Position::Time(time) => self.gateway.replica().offset().to_cluster_time(time),
             Position::Ago(ago) => self.gateway.replica().time().0.saturating_sub(ago),
         };
+
+        // Catch up with the leader, so that the lookups below see every committed offset and event.
         self.gateway.replica().leadership().barrier().await?;
         if !is_forced && self.saved_offset(key).is_some() {
+            // The saved offset wins, so the search would be wasted.
             return Ok(Start::New);
         }
 
@@ -422,6 +453,33 @@ impl Cursors<'_> {
             _ => time,
         };
         Ok(Start::At(index.first_event_from(channel, time).await?))
+    }
+
+    /// Submits an operation that opens a cursor, and repeats it while its outcome is unknown. Returns the channel, and
+    /// the sequence after which delivery starts.
+    async fn submit_open(self, operation: Bytes) -> Result<(ChannelId, u64), Error> {
+        let mut outcomes = Err(Unavailable::Unknown);
+        for _ in 0..MAX_OPEN_ATTEMPTS {
+            outcomes = self.gateway.replica().submit(vec![operation.clone()]).await;
+            if outcomes != Err(Unavailable::Unknown) {
+                break;
+            }
+        }
+
+        match outcomes?.first() {
+            Some(Outcome::Opened { channel, after }) => Ok((*channel, *after)),
+            Some(Outcome::Rejected(reason)) => Err((*reason).into()),
+            _ => Err(Unavailable::Unknown.into()),
+        }
+    }
+
+    /// Logs a warning if events from sequence `next` on were removed before the subscriber received them.
+    fn warn_if_removed(self, key: &SubscriptionKey, next: u64) {
+        self.gateway.replica().shared_state().read(|state| {
+            if let Some(channel) = state.channel(Kind::EventsStore, &key.channel) {
+                key.warn_if_removed(channel, next);
+            }
+        });
     }
 
     fn cursor_generation(self, key: &SubscriptionKey) -> u64 {
