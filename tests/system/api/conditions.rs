@@ -16,11 +16,13 @@ async fn rejected_sends_are_listed_and_a_cut_list_says_so() {
         api.ok("POST", &path, &json!({"body": "fits"})).await;
         api.problem("POST", &path, &json!({"body": "rejected"})).await;
     }
+
     let is_cut = |overview: &Value| overview["problems"].to_string().contains("Not listed: 2 more problems");
     let overview = api.get_when("/overview", is_cut).await;
     let found = overview["problems"].as_array().unwrap().iter().find(|it| it["subject"] == "full.0").unwrap();
     assert_eq!(found["code"], "sends_rejected");
     assert!(found["summary"].as_str().unwrap().contains("the queue is full"), "{found}");
+
     let (_, metrics) = http_get(&server.http(), "/metrics").unwrap();
     assert!(metrics.contains("kubemq_condition{code=\"sends_rejected\""), "{metrics}");
 }
@@ -30,17 +32,12 @@ async fn only_acknowledged_messages_count_as_delivered_also_after_a_restart() {
     let mut server = Server::start().await;
     let api = Api::of(&server);
     Client::connect(&server.grpc()).await.fill("q", ["a", "b", "c"]).await;
-    for (selector, pointer) in [(json!({"text": ""}), "/text"), (json!({"filter": {"id": {"prefix": ""}}}), "/filter")]
-    {
-        let mut job = selector;
-        job["action"] = json!("delete");
-        job["channel"] = json!("q");
-        assert_eq!(api.problem("POST", "/jobs", &job).await, (422, pointer.to_owned()));
-    }
+
     server.manage(&["queues", "move", "q", "other", "--limit", "1", "--yes"]).await;
     api.ok("POST", "/channels/queues/q/purge", &Value::Null).await;
     let queue = api.get_when("/channels/queues/q", |queue| queue["ready"] == 0).await;
     assert_eq!(queue["totals"]["delivered"], 0, "{queue}");
+
     server.terminate();
     server.wait_exit(WAIT_TIMEOUT).await;
     server.restart().await;
@@ -48,18 +45,47 @@ async fn only_acknowledged_messages_count_as_delivered_also_after_a_restart() {
 }
 
 #[tokio::test]
-async fn commands_guard_against_empty_selections_and_unfilled_placeholders() {
+async fn a_job_with_an_empty_selector_is_rejected() {
     let server = Server::start().await;
     let api = Api::of(&server);
     Client::connect(&server.grpc()).await.fill("q", ["a"]).await;
+
+    for (selector, pointer) in [(json!({"text": ""}), "/text"), (json!({"filter": {"id": {"prefix": ""}}}), "/filter")]
+    {
+        let mut job = selector;
+        job["action"] = json!("delete");
+        job["channel"] = json!("q");
+        assert_eq!(api.problem("POST", "/jobs", &job).await, (422, pointer.to_owned()));
+    }
+}
+
+#[tokio::test]
+async fn a_removal_with_an_empty_filter_is_rejected_and_removes_nothing() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    Client::connect(&server.grpc()).await.fill("q", ["a"]).await;
+
     let removal = shell::run(&server, &["queues", "remove", "q", "--filter", "{}", "--yes"], "").await;
     assert_eq!((removal.status.code(), &api.get("/channels/queues/q").await["ready"]), (Some(2), &json!(1)));
+}
+
+#[tokio::test]
+async fn an_export_that_matches_nothing_keeps_the_existing_file() {
+    let server = Server::start().await;
+    Client::connect(&server.grpc()).await.fill("q", ["a"]).await;
 
     let earlier = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&earlier, "earlier").unwrap();
     let path = earlier.path().to_str().unwrap();
+
     let export = shell::run(&server, &["queues", "export", "q", "--text", "absent", "--file", path], "").await;
     assert_eq!((export.status.code(), std::fs::read_to_string(path).unwrap().as_str()), (Some(3), "earlier"));
+}
+
+#[tokio::test]
+async fn a_dry_run_reports_a_placeholder_that_the_source_cannot_fill() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
 
     let source = json!({"kind": "kubemq.events", "properties": {"channel": "e"}});
     let target =

@@ -5,21 +5,35 @@ use kafka_protocol::messages::describe_log_dirs_request::DescribableLogDirTopic;
 use kafka_protocol::messages::*;
 
 use super::connection::{Connection, text};
+use super::error_codes::{
+    ELECTION_NOT_NEEDED, INVALID_REPLICA_ASSIGNMENT, INVALID_REQUEST, MISMATCHED_ENDPOINT_TYPE,
+    NO_REASSIGNMENT_IN_PROGRESS, SECURITY_DISABLED, UNKNOWN_TOPIC_OR_PARTITION, UNSUPPORTED_VERSION,
+};
 use super::raw::{batch_of, metadata_request};
 use super::{address, start};
 
 #[tokio::test]
-async fn the_cluster_and_the_sizes_of_partitions_are_described() {
+async fn the_cluster_is_described_as_in_the_metadata() {
     let server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;
     kafka.create("orders", 2).await;
-    kafka.produce("orders", 1, batch_of(&[&"x".repeat(5000)])).await.unwrap();
 
     let metadata = kafka.call(12, &metadata_request("orders")).await;
     let cluster = kafka.call(0, &DescribeClusterRequest::default()).await;
     assert_eq!((Some(cluster.cluster_id), cluster.controller_id), (metadata.cluster_id, metadata.controller_id));
     assert_eq!(format!("{}:{}", cluster.brokers[0].host.as_str(), cluster.brokers[0].port), address(&server));
-    assert_eq!(kafka.call(1, &DescribeClusterRequest::default().with_endpoint_type(2)).await.error_code, 114);
+    assert_eq!(
+        kafka.call(1, &DescribeClusterRequest::default().with_endpoint_type(2)).await.error_code,
+        MISMATCHED_ENDPOINT_TYPE
+    );
+}
+
+#[tokio::test]
+async fn log_directories_show_the_size_of_each_partition() {
+    let server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create("orders", 2).await;
+    kafka.produce("orders", 1, batch_of(&[&"x".repeat(5000)])).await.unwrap();
 
     let all = kafka.call(1, &DescribeLogDirsRequest::default().with_topics(None)).await.results.remove(0).topics;
     assert_eq!((all.len(), all[0].partitions[0].partition_size), (1, 0));
@@ -38,15 +52,17 @@ async fn calls_for_missing_features_get_a_response() {
 
     let create = CreateAclsRequest::default().with_creations(vec![Default::default()]);
     let delete = DeleteAclsRequest::default().with_filters(vec![Default::default()]);
-    assert_eq!(kafka.call(1, &DescribeAclsRequest::default()).await.error_code, 54);
-    assert_eq!(kafka.call(3, &create).await.results[0].error_code, 54);
-    assert_eq!(kafka.call(3, &delete).await.filter_results[0].error_code, 54);
+    assert_eq!(kafka.call(1, &DescribeAclsRequest::default()).await.error_code, SECURITY_DISABLED);
+    assert_eq!(kafka.call(3, &create).await.results[0].error_code, SECURITY_DISABLED);
+    assert_eq!(kafka.call(3, &delete).await.filter_results[0].error_code, SECURITY_DISABLED);
 
     let alter = AlterClientQuotasRequest::default().with_entries(vec![Default::default()]);
-    assert_eq!(kafka.call(1, &alter).await.entries[0].error_code, 42);
+    assert_eq!(kafka.call(1, &alter).await.entries[0].error_code, INVALID_REQUEST);
     assert_eq!(kafka.call(1, &DescribeClientQuotasRequest::default()).await.entries, Some(Vec::new()));
 
-    for (replicas, expected) in [(Some(vec![BrokerId(2)]), 39), (None, 85)] {
+    for (replicas, expected) in
+        [(Some(vec![BrokerId(2)]), INVALID_REPLICA_ASSIGNMENT), (None, NO_REASSIGNMENT_IN_PROGRESS)]
+    {
         let partitions = vec![ReassignablePartition::default().with_replicas(replicas)];
         let topics = vec![ReassignableTopic::default().with_name(text("orders")).with_partitions(partitions)];
         let response = kafka.call(0, &AlterPartitionReassignmentsRequest::default().with_topics(topics)).await;
@@ -59,9 +75,12 @@ async fn calls_for_missing_features_get_a_response() {
         elect_leaders_request::TopicPartitions::default().with_topic(text("orders")).with_partitions(vec![0, 1]);
     let elected = kafka.call(2, &ElectLeadersRequest::default().with_topic_partitions(Some(vec![topic]))).await;
     let results = &elected.replica_election_results[0].partition_result;
-    assert_eq!(Vec::from_iter(results.iter().map(|it| it.error_code)), [84, 3]);
+    assert_eq!(
+        Vec::from_iter(results.iter().map(|it| it.error_code)),
+        [ELECTION_NOT_NEEDED, UNKNOWN_TOPIC_OR_PARTITION]
+    );
 
     let heartbeat = kafka.call(1, &ConsumerGroupHeartbeatRequest::default()).await;
-    assert_eq!(heartbeat.error_code, 35);
+    assert_eq!(heartbeat.error_code, UNSUPPORTED_VERSION);
     assert!(heartbeat.error_message.unwrap().contains("group.protocol=classic"));
 }

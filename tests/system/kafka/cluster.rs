@@ -8,6 +8,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
 
 use super::connection::{Connection, text};
+use super::error_codes::{NOT_COORDINATOR, REBALANCE_IN_PROGRESS};
 use super::raw::*;
 use super::{KafkaCluster, scenarios};
 use crate::cluster::health::make_leader;
@@ -128,8 +129,6 @@ async fn brokers_keep_their_ids_when_the_leader_is_removed() {
 
 #[tokio::test]
 async fn a_join_that_waits_during_a_failover_is_told_that_the_coordinator_has_moved() {
-    const NOT_COORDINATOR: i16 = 16;
-    const REBALANCE_IN_PROGRESS: i16 = 27;
     let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&[]).await;
     let leader = cluster.leader().await;
     let survivor = &addresses[(leader + 1) % 3];

@@ -8,14 +8,13 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, Server, wait_until};
 
 use super::connection::{Connection, text};
+use super::error_codes::{FENCED_LEADER_EPOCH, UNKNOWN_TOPIC_ID};
 use super::raw::{
     LATEST, Member, batch_of, fetch_request, fetched, list_offsets_request, metadata_request, offset_fetch_request,
 };
 use super::{KafkaCluster, address, start, with_kafka};
 
 const TOPIC: &str = "orders";
-const FENCED_LEADER_EPOCH: i16 = 74;
-const UNKNOWN_TOPIC_ID: i16 = 100;
 
 async fn current_epoch(kafka: &mut Connection) -> i32 {
     kafka.call(12, &metadata_request(TOPIC)).await.topics[0].partitions[0].leader_epoch

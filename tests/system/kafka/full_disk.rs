@@ -9,11 +9,11 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, shell, test_on_file_systems, wait_until};
 
 use super::connection::Connection;
+use super::error_codes::KAFKA_STORAGE_ERROR;
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
 use super::{address, with_kafka};
 
 const MIB: u64 = 1 << 20;
-const KAFKA_STORAGE_ERROR: i16 = 56;
 
 test_on_file_systems!(new_consumers_read_a_full_disk_and_the_advice_frees_it);
 test_on_file_systems!(transactions_end_and_producers_are_fenced_on_a_full_disk);

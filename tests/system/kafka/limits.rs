@@ -13,6 +13,8 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, Server, sleep, timed, wait_until};
 
 use super::connection::Connection;
+#[cfg(target_os = "linux")]
+use super::error_codes::MESSAGE_TOO_LARGE;
 use super::raw::*;
 use super::{address, start, with_kafka};
 
@@ -99,7 +101,7 @@ async fn batches_that_expand_too_much_are_rejected_within_the_memory_budget() {
         senders.push(sender);
     }
     for sender in &mut senders {
-        assert_eq!(produced(&sender.receive::<ProduceRequest>(9).await), Err(10));
+        assert_eq!(produced(&sender.receive::<ProduceRequest>(9).await), Err(MESSAGE_TOO_LARGE));
     }
     // All at once would take more than 256 MiB.
     assert!(server.peak_memory() < before + 200 * MIB as u64, "from {before} to {}", server.peak_memory());

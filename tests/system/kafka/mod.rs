@@ -7,6 +7,7 @@ mod cluster;
 mod compression;
 mod connection;
 mod epochs;
+mod error_codes;
 mod features;
 mod full_disk;
 mod limits;

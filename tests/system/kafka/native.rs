@@ -13,6 +13,7 @@ use kubemq_tests::{Client, Server, wait_until};
 use serde_json::{Value, json};
 
 use super::connection::{CLIENT_ID, Connection, text};
+use super::error_codes::{INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION};
 use super::raw::*;
 use super::{KafkaCluster, address, start};
 
@@ -107,7 +108,10 @@ async fn settings_reach_the_clients_and_the_ready_line() {
     let mut kafka = Connection::open(&address(&server)).await;
     let metadata = kafka.call(12, &metadata_request("orders")).await;
     let [broker] = &metadata.brokers[..] else { panic!("{metadata:?}") };
-    assert_eq!((broker.host.as_str(), broker.port, metadata.topics[0].error_code), ("kafka.example", 19092, 3));
+    assert_eq!(
+        (broker.host.as_str(), broker.port, metadata.topics[0].error_code),
+        ("kafka.example", 19092, UNKNOWN_TOPIC_OR_PARTITION)
+    );
 
     let id = text(&broker.node_id.0.to_string());
     let resource = DescribeConfigsResource::default().with_resource_type(4).with_resource_name(id);
@@ -123,7 +127,7 @@ async fn a_rejected_configuration_of_a_new_topic_is_logged_with_its_consequence(
     let mut kafka = Connection::open(&address(&server)).await;
     let config =
         CreatableTopicConfig::default().with_name(text("confluent.tier.enable")).with_value(Some(text("true")));
-    assert_eq!(kafka.try_create(new_topic("users", 3).with_configs(vec![config])).await, 40);
+    assert_eq!(kafka.try_create(new_topic("users", 3).with_configs(vec![config])).await, INVALID_CONFIG);
     let is_warning =
         |line: &str| ["users", "confluent.tier.enable", "the default retention"].iter().all(|part| line.contains(part));
     wait_until("the warning", WAIT_TIMEOUT, async || server.log().lines().any(is_warning).then_some(())).await;
@@ -133,7 +137,7 @@ async fn a_rejected_configuration_of_a_new_topic_is_logged_with_its_consequence(
 async fn asking_for_the_offsets_topic_does_not_create_it() {
     let server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;
-    for (topic, error_code) in [("orders", 0), ("__consumer_offsets", 3)] {
+    for (topic, error_code) in [("orders", 0), ("__consumer_offsets", UNKNOWN_TOPIC_OR_PARTITION)] {
         let request = metadata_request(topic).with_allow_auto_topic_creation(true);
         assert_eq!(kafka.call(12, &request).await.topics[0].error_code, error_code, "{topic}");
     }

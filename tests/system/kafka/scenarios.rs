@@ -15,6 +15,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
 
 use super::connection::{CLIENT_ID, Connection, text};
+use super::error_codes::*;
 use super::raw::*;
 
 /// Declares a test of each scenario against one node, and a function that runs all of them against any address.
@@ -66,7 +67,7 @@ async fn a_newer_request_for_versions_gets_the_oldest_format(address: &str) {
     let mut frame = kafka.read_frame().await.unwrap();
     assert_eq!(frame.split_to(4), [0, 0, 0, 7][..]);
     let response = ApiVersionsResponse::decode(&mut frame, 0).unwrap();
-    assert_eq!(response.error_code, 35);
+    assert_eq!(response.error_code, UNSUPPORTED_VERSION);
     assert!(response.api_keys.iter().any(|api| api.api_key == 18 && api.max_version >= 3));
     let request =
         ApiVersionsRequest::default().with_client_software_name(text("a")).with_client_software_version(text("1"));
@@ -146,10 +147,10 @@ async fn an_idempotent_batch_is_stored_once_and_in_sequence(address: &str) {
         (0, 0, &["a", "b"], Ok(0)),
         (0, 2, &["c"], Ok(2)),
         (0, 0, &["a", "b"], Ok(0)),
-        (0, 4, &["gap"], Err(45)),
-        (1, 3, &["new epoch in the middle"], Err(45)),
+        (0, 4, &["gap"], Err(OUT_OF_ORDER_SEQUENCE_NUMBER)),
+        (1, 3, &["new epoch in the middle"], Err(OUT_OF_ORDER_SEQUENCE_NUMBER)),
         (1, 0, &["d"], Ok(3)),
-        (0, 3, &["old epoch"], Err(47)),
+        (0, 3, &["old epoch"], Err(INVALID_PRODUCER_EPOCH)),
     ];
     for (epoch, sequence, values, expected) in rows {
         let result = kafka.produce("idempotent", 0, idempotent_batch(id, epoch, sequence, values)).await;
@@ -168,11 +169,11 @@ async fn a_fetch_waits_for_records_and_reports_wrong_offsets(address: &str) {
     consumer.send(12, &one_byte).await;
     assert_eq!(producer.produce("waiting", 0, batch_of(&["larger than the limit"])).await, Ok(0));
     assert_eq!(values(&fetched(&consumer.receive::<FetchRequest>(12).await).unwrap()), ["larger than the limit"]);
-    assert_eq!(consumer.fetch("waiting", 0, 5).await, Err(1));
-    assert_eq!(consumer.fetch("waiting", 1, 0).await, Err(3));
-    assert_eq!(consumer.fetch("missing", 0, 0).await, Err(3));
+    assert_eq!(consumer.fetch("waiting", 0, 5).await, Err(OFFSET_OUT_OF_RANGE));
+    assert_eq!(consumer.fetch("waiting", 1, 0).await, Err(UNKNOWN_TOPIC_OR_PARTITION));
+    assert_eq!(consumer.fetch("missing", 0, 0).await, Err(UNKNOWN_TOPIC_OR_PARTITION));
     let stale_session = fetch_request("waiting", 0, 0).with_session_id(77).with_session_epoch(3);
-    assert_eq!(consumer.call(12, &stale_session).await.error_code, 70);
+    assert_eq!(consumer.call(12, &stale_session).await.error_code, FETCH_SESSION_ID_NOT_FOUND);
 }
 
 async fn offsets_are_found_by_time_inside_batches(address: &str) {
@@ -189,10 +190,13 @@ async fn bad_batches_are_rejected_and_store_nothing(address: &str) {
     let mut kafka = with_topic(address, "bad", 1).await;
     let mut flipped = batch_of(&["value"]).to_vec();
     *flipped.last_mut().unwrap() ^= 1;
-    assert_eq!(kafka.produce("bad", 0, flipped.into()).await, Err(2));
-    assert_eq!(kafka.produce("bad", 0, batch_of(&[&"x".repeat(1_600_000)])).await, Err(10));
-    assert_eq!(kafka.produce("bad", 1, batch_of(&["x"])).await, Err(3));
-    assert_eq!(produced(&kafka.call(9, &produce_request("bad", 0, batch_of(&["x"])).with_acks(2)).await), Err(21));
+    assert_eq!(kafka.produce("bad", 0, flipped.into()).await, Err(CORRUPT_MESSAGE));
+    assert_eq!(kafka.produce("bad", 0, batch_of(&[&"x".repeat(1_600_000)])).await, Err(MESSAGE_TOO_LARGE));
+    assert_eq!(kafka.produce("bad", 1, batch_of(&["x"])).await, Err(UNKNOWN_TOPIC_OR_PARTITION));
+    assert_eq!(
+        produced(&kafka.call(9, &produce_request("bad", 0, batch_of(&["x"])).with_acks(2)).await),
+        Err(INVALID_REQUIRED_ACKS)
+    );
     assert_eq!(kafka.offset("bad", 0, LATEST).await, Ok(0));
     // Without a response, only a closed connection can tell the producer.
     kafka.send(9, &produce_request("bad", 1, batch_of(&["x"])).with_acks(0)).await;
@@ -208,17 +212,17 @@ async fn wait_for_partitions(kafka: &mut Connection, topic: &str, count: usize) 
 
 async fn topics_are_created_grown_trimmed_and_deleted(address: &str) {
     let mut kafka = with_topic(address, "managed", 1).await;
-    assert_eq!(kafka.try_create(new_topic("managed", 1)).await, 36);
-    assert_eq!(kafka.try_create(new_topic("with space", 1)).await, 17);
-    assert_eq!(kafka.try_create(new_topic("none", 0)).await, 37);
-    assert_eq!(kafka.try_create(new_topic("none", 1).with_replication_factor(0)).await, 38);
+    assert_eq!(kafka.try_create(new_topic("managed", 1)).await, TOPIC_ALREADY_EXISTS);
+    assert_eq!(kafka.try_create(new_topic("with space", 1)).await, INVALID_TOPIC_EXCEPTION);
+    assert_eq!(kafka.try_create(new_topic("none", 0)).await, INVALID_PARTITIONS);
+    assert_eq!(kafka.try_create(new_topic("none", 1).with_replication_factor(0)).await, INVALID_REPLICATION_FACTOR);
     let dry_run = CreateTopicsRequest::default().with_topics(vec![new_topic("none", 2)]).with_validate_only(true);
     assert_eq!(kafka.call(2, &dry_run).await.topics[0].error_code, 0);
     let unknown = metadata_request("none").with_allow_auto_topic_creation(false);
-    assert_eq!(kafka.call(12, &unknown).await.topics[0].error_code, 3);
+    assert_eq!(kafka.call(12, &unknown).await.topics[0].error_code, UNKNOWN_TOPIC_OR_PARTITION);
 
     kafka.produce("managed", 0, batch_of(&["a", "b", "c"])).await.unwrap();
-    for (count, expected) in [(3, 0), (2, 37)] {
+    for (count, expected) in [(3, 0), (2, INVALID_PARTITIONS)] {
         let topic =
             CreatePartitionsTopic::default().with_name(text("managed")).with_count(count).with_assignments(None);
         let request = CreatePartitionsRequest::default().with_topics(vec![topic]).with_timeout_ms(30_000);
@@ -237,16 +241,15 @@ async fn topics_are_created_grown_trimmed_and_deleted(address: &str) {
         assert_eq!((trimmed.error_code, trimmed.low_watermark), expected);
     }
     assert_eq!(kafka.offset("managed", 0, EARLIEST).await, Ok(2));
-    assert_eq!(kafka.fetch("managed", 0, 1).await, Err(1));
+    assert_eq!(kafka.fetch("managed", 0, 1).await, Err(OFFSET_OUT_OF_RANGE));
 
     let delete = DeleteTopicsRequest::default().with_topic_names(vec![text("managed")]).with_timeout_ms(30_000);
     assert_eq!(kafka.call(5, &delete).await.responses[0].error_code, 0);
     wait_for_partitions(&mut kafka, "managed", 0).await;
-    assert_eq!(kafka.call(1, &delete).await.responses[0].error_code, 3);
+    assert_eq!(kafka.call(1, &delete).await.responses[0].error_code, UNKNOWN_TOPIC_OR_PARTITION);
 }
 
 async fn records_are_deleted_only_if_the_cleanup_policy_allows_it(address: &str) {
-    const POLICY_VIOLATION: i16 = 44;
     let mut kafka = Connection::open(address).await;
 
     for (topic, policy, error_code, start) in
@@ -287,8 +290,8 @@ async fn topic_configuration_is_changed_and_takes_effect(address: &str) {
         let config = CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)));
         new_topic("configured", 1).with_configs(vec![config])
     };
-    assert_eq!(kafka.try_create(with("no.such.key", "1")).await, 40);
-    assert_eq!(kafka.try_create(with("retention.ms", "soon")).await, 40);
+    assert_eq!(kafka.try_create(with("no.such.key", "1")).await, INVALID_CONFIG);
+    assert_eq!(kafka.try_create(with("retention.ms", "soon")).await, INVALID_CONFIG);
     assert_eq!(kafka.try_create(with("retention.ms", "86400000")).await, 0);
     wait_for_config(&mut kafka, "retention.ms", Some("86400000")).await;
 
@@ -301,7 +304,8 @@ async fn topic_configuration_is_changed_and_takes_effect(address: &str) {
     wait_for_config(&mut kafka, "max.message.bytes", Some("200")).await;
     wait_for_config(&mut kafka, "retention.ms", Some("86400000")).await;
     let large = batch_of(&[&"x".repeat(200)]);
-    let is_rejected = async || (kafka.produce("configured", 0, large.clone()).await == Err(10)).then_some(());
+    let is_rejected =
+        async || (kafka.produce("configured", 0, large.clone()).await == Err(MESSAGE_TOO_LARGE)).then_some(());
     wait_until("the limit", WAIT_TIMEOUT, is_rejected).await;
 
     let config = alter_configs_request::AlterableConfig::default().with_name(text("message.timestamp.type"));
@@ -326,14 +330,15 @@ async fn a_second_member_causes_a_rebalance(address: &str) {
     let alone = first.join_alone("pair", "shared", &[0, 1]).await;
     assert_eq!(first.call(4, &alone.heartbeat()).await.error_code, 0);
     assert_eq!(first.commit(&alone, "shared", 1, 7).await, 0);
-    assert_eq!(first.commit(&Member::outside("pair"), "shared", 1, 9).await, 25);
+    assert_eq!(first.commit(&Member::outside("pair"), "shared", 1, 9).await, UNKNOWN_MEMBER_ID);
 
     let join = join_request("pair", "shared");
-    assert_eq!(second.call(7, &join.clone().with_session_timeout_ms(10)).await.error_code, 26);
+    assert_eq!(second.call(7, &join.clone().with_session_timeout_ms(10)).await.error_code, INVALID_SESSION_TIMEOUT);
     let rejected = second.call(7, &join).await;
-    assert_eq!(rejected.error_code, 79);
+    assert_eq!(rejected.error_code, MEMBER_ID_REQUIRED);
     second.send(7, &join.clone().with_member_id(rejected.member_id)).await;
-    let is_rebalancing = async || (first.call(4, &alone.heartbeat()).await.error_code == 27).then_some(());
+    let is_rebalancing =
+        async || (first.call(4, &alone.heartbeat()).await.error_code == REBALANCE_IN_PROGRESS).then_some(());
     wait_until("the rebalance", WAIT_TIMEOUT, is_rebalancing).await;
     let joined = first.call(7, &join.with_member_id(alone.id.clone())).await;
     assert_eq!((&joined.leader, joined.members.len()), (&alone.id, 2));
@@ -348,7 +353,7 @@ async fn a_second_member_causes_a_rebalance(address: &str) {
         zero
     );
     assert_eq!(second.receive::<SyncGroupRequest>(3).await.assignment, one);
-    assert_eq!(first.commit(&alone, "shared", 1, 8).await, 22);
+    assert_eq!(first.commit(&alone, "shared", 1, 8).await, ILLEGAL_GENERATION);
     assert_eq!(second.committed("pair", "shared", 1).await, 7);
     assert_eq!(second.committed("pair", "shared", 0).await, -1);
 }
@@ -366,11 +371,14 @@ async fn a_static_member_returns_without_a_rebalance(address: &str) {
     let after = Member::of("pets", &kafka.call(5, &join).await);
     assert_eq!(after.generation, before.generation);
     assert_eq!(kafka.call(3, &after.sync(&[]).with_group_instance_id(instance.clone())).await.assignment, assignment);
-    assert_eq!(kafka.call(4, &before.heartbeat().with_group_instance_id(instance.clone())).await.error_code, 82);
+    assert_eq!(
+        kafka.call(4, &before.heartbeat().with_group_instance_id(instance.clone())).await.error_code,
+        FENCED_INSTANCE_ID
+    );
     let leaving = [instance, Some(text("unknown"))].map(|id| MemberIdentity::default().with_group_instance_id(id));
     let left =
         kafka.call(4, &LeaveGroupRequest::default().with_group_id(text("pets")).with_members(leaving.to_vec())).await;
-    assert_eq!(left.members.iter().map(|member| member.error_code).collect::<Vec<_>>(), [0, 25]);
+    assert_eq!(left.members.iter().map(|member| member.error_code).collect::<Vec<_>>(), [0, UNKNOWN_MEMBER_ID]);
 }
 
 async fn groups_work_in_every_version(address: &str) {
@@ -405,7 +413,7 @@ async fn groups_work_in_every_version(address: &str) {
         assert_eq!((client.client_id.as_str(), client.client_host.as_str()), (CLIENT_ID, "/127.0.0.1"));
         let leave = LeaveGroupRequest::default().with_group_id(text(&group)).with_member_id(member.id.clone());
         assert_eq!(kafka.call(version.min(2), &leave).await.error_code, 0);
-        assert_eq!(kafka.call(version.min(2), &leave).await.error_code, 25);
+        assert_eq!(kafka.call(version.min(2), &leave).await.error_code, UNKNOWN_MEMBER_ID);
     };
     futures_util::future::join_all((0..=7).map(run)).await;
 }
@@ -420,7 +428,7 @@ async fn groups_and_their_offsets_are_listed_and_deleted(address: &str) {
     let empty = kafka.call(4, &ListGroupsRequest::default().with_states_filter(vec![text("Empty")])).await.groups;
     assert_eq!(["idle", "busy"].map(|name| empty.iter().any(|group| group.group_id.as_str() == name)), [true, false]);
 
-    for (group, expected) in [("busy", 86), ("idle", 0)] {
+    for (group, expected) in [("busy", GROUP_SUBSCRIBED_TO_TOPIC), ("idle", 0)] {
         let topic = OffsetDeleteRequestTopic::default().with_name(text("listed"));
         let topics = vec![topic.with_partitions(vec![OffsetDeleteRequestPartition::default()])];
         let response =
@@ -430,7 +438,7 @@ async fn groups_and_their_offsets_are_listed_and_deleted(address: &str) {
     let all = kafka.call(7, &OffsetFetchRequest::default().with_group_id(text("idle")).with_topics(None)).await;
     assert_eq!(all.topics[0].partitions.iter().map(|offset| offset.partition_index).collect::<Vec<_>>(), [1]);
 
-    for (group, expected) in [("busy", 68), ("idle", 0), ("idle", 69)] {
+    for (group, expected) in [("busy", NON_EMPTY_GROUP), ("idle", 0), ("idle", GROUP_ID_NOT_FOUND)] {
         let response = kafka.call(2, &DeleteGroupsRequest::default().with_groups_names(vec![text(group)])).await;
         assert_eq!(response.results[0].error_code, expected, "{group}");
     }
@@ -457,8 +465,8 @@ async fn topics_are_fetched_and_deleted_by_id(address: &str) {
     wait_for_partitions(&mut kafka, "by-id", 0).await;
 
     kafka.create("by-id", 1).await;
-    assert_eq!(fetched(&kafka.call(17, &fetch).await), Err(100));
-    assert_eq!(kafka.call(6, &delete).await.responses[0].error_code, 100);
+    assert_eq!(fetched(&kafka.call(17, &fetch).await), Err(UNKNOWN_TOPIC_ID));
+    assert_eq!(kafka.call(6, &delete).await.responses[0].error_code, UNKNOWN_TOPIC_ID);
 }
 
 async fn one_request_covers_several_groups(address: &str) {

@@ -16,6 +16,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::connection::{Connection, connect_socket, text};
+use super::error_codes::*;
 use super::raw::*;
 use super::{address, with_kafka};
 
@@ -85,7 +86,7 @@ async fn sizes_and_topic_ids_need_the_right_to_the_topic() {
     let mut fetch = fetch_request("", 0, 0).with_max_wait_ms(0);
     fetch.topics[0].topic_id = writer.call(12, &metadata_request("orders")).await.topics[0].topic_id;
 
-    for (client, topics, error) in [("reader", 1, None), ("other", 0, Some(29))] {
+    for (client, topics, error) in [("reader", 1, None), ("other", 0, Some(TOPIC_AUTHORIZATION_FAILED))] {
         let mut kafka = logged_in(&server, plain(client, &token(client, 600))).await;
         assert_eq!(kafka.call(4, &sizes).await.results[0].topics.len(), topics);
         assert_eq!(fetched(&kafka.call(13, &fetch).await).err(), error);
@@ -121,14 +122,17 @@ async fn before_a_login_only_versions_and_sasl_are_served() {
 
     let mut kafka = open().await;
     let response = kafka.call(1, &SaslHandshakeRequest::default().with_mechanism(text("SCRAM-SHA-256"))).await;
-    assert_eq!((response.error_code, response.mechanisms), (33, vec![text("PLAIN"), text("OAUTHBEARER")]));
+    assert_eq!(
+        (response.error_code, response.mechanisms),
+        (UNSUPPORTED_SASL_MECHANISM, vec![text("PLAIN"), text("OAUTHBEARER")])
+    );
     kafka.assert_closed().await;
-    assert_eq!(open().await.call(2, &SaslAuthenticateRequest::default()).await.error_code, 34);
+    assert_eq!(open().await.call(2, &SaslAuthenticateRequest::default()).await.error_code, ILLEGAL_SASL_STATE);
 
     let rejected = [plain("writer", "wrong"), bearer(&token("writer", -5)), plain("writer", &token("reader", 600))];
     for credentials in rejected {
         let mut kafka = open().await;
-        assert_eq!(log_in(&mut kafka, credentials).await.error_code, 58);
+        assert_eq!(log_in(&mut kafka, credentials).await.error_code, SASL_AUTHENTICATION_FAILED);
         kafka.assert_closed().await;
     }
     assert_eq!(server.metric("kubemq_refused_callers_total"), 3.0);
@@ -140,19 +144,19 @@ async fn the_policy_applies_to_the_client_of_the_token() {
     let mut writer = logged_in(&server, plain("writer", &token("writer", 600))).await;
     writer.create("orders", 1).await;
     assert_eq!(writer.produce("orders", 0, batch_of(&["x"])).await, Ok(0));
-    assert_eq!(writer.try_create(new_topic("payroll", 1)).await, 29);
+    assert_eq!(writer.try_create(new_topic("payroll", 1)).await, TOPIC_AUTHORIZATION_FAILED);
 
     let mut reader = logged_in(&server, bearer(&token("reader", 600))).await;
     assert_eq!(values(&reader.fetch("orders", 0, 0).await.unwrap()), ["x"]);
-    assert_eq!(reader.produce("orders", 0, batch_of(&["x"])).await, Err(29));
-    assert_eq!(reader.call(3, &join_request("billing", "payroll")).await.error_code, 30);
+    assert_eq!(reader.produce("orders", 0, batch_of(&["x"])).await, Err(TOPIC_AUTHORIZATION_FAILED));
+    assert_eq!(reader.call(3, &join_request("billing", "payroll")).await.error_code, GROUP_AUTHORIZATION_FAILED);
 
     // After version 0 of the handshake, the token comes outside any request.
     let mut other = Connection::open(&address(&server)).await;
     assert_eq!(other.call(0, &SaslHandshakeRequest::default().with_mechanism(text("PLAIN"))).await.error_code, 0);
     other.write_frame(plain("other", &token("other", 600)).1.as_bytes()).await;
     assert_eq!(other.read_frame().await.unwrap(), "");
-    assert_eq!(other.fetch("orders", 0, 0).await, Err(29));
+    assert_eq!(other.fetch("orders", 0, 0).await, Err(TOPIC_AUTHORIZATION_FAILED));
     assert_eq!(other.call(12, &MetadataRequest::default().with_topics(None)).await.topics, []);
 }
 
@@ -164,10 +168,10 @@ async fn permission_and_size_are_checked_before_a_batch_is_decoded() {
     writer.create("orders", 1).await;
     let malformed = |size: usize| bytes::Bytes::from(vec![0_u8; size]);
 
-    assert_eq!(reader.produce("orders", 0, malformed(100)).await, Err(29));
-    assert_eq!(writer.produce("orders", 1, malformed(100)).await, Err(3));
-    assert_eq!(writer.produce("orders", 0, malformed(2 << 20)).await, Err(10));
-    assert!(matches!(writer.produce("orders", 0, malformed(100)).await, Err(2 | 87)));
+    assert_eq!(reader.produce("orders", 0, malformed(100)).await, Err(TOPIC_AUTHORIZATION_FAILED));
+    assert_eq!(writer.produce("orders", 1, malformed(100)).await, Err(UNKNOWN_TOPIC_OR_PARTITION));
+    assert_eq!(writer.produce("orders", 0, malformed(2 << 20)).await, Err(MESSAGE_TOO_LARGE));
+    assert!(matches!(writer.produce("orders", 0, malformed(100)).await, Err(CORRUPT_MESSAGE | INVALID_RECORD)));
 }
 
 #[tokio::test]
@@ -193,7 +197,7 @@ async fn a_connection_ends_with_its_token_unless_it_authenticates_again_as_the_s
     let server = Server::start_with(with_tokens()).await;
     let mut changing = logged_in(&server, bearer(&token("writer", 600))).await;
     changing.create("orders", 1).await;
-    assert_eq!(log_in(&mut changing, bearer(&token("reader", 600))).await.error_code, 58);
+    assert_eq!(log_in(&mut changing, bearer(&token("reader", 600))).await.error_code, SASL_AUTHENTICATION_FAILED);
     changing.assert_closed().await;
 
     let short = token("writer", 8);
@@ -211,7 +215,10 @@ async fn without_tokens_any_password_works_and_the_user_is_the_client() {
     let environment = [("AUTHORIZATION_POLICY_DATA".to_owned(), policy.to_string())].into();
     let options = with_kafka(Options { environment, ..Options::default() }, &["authorization.enable=true"]);
     let server = Server::start_with(options).await;
-    assert_eq!(Connection::open(&address(&server)).await.try_create(new_topic("orders", 1)).await, 29);
+    assert_eq!(
+        Connection::open(&address(&server)).await.try_create(new_topic("orders", 1)).await,
+        TOPIC_AUTHORIZATION_FAILED
+    );
     assert_eq!(logged_in(&server, plain("shop", "anything")).await.try_create(new_topic("orders", 1)).await, 0);
 }
 

@@ -10,12 +10,12 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, wait_until};
 
 use super::connection::{Connection, text};
+use super::error_codes::MESSAGE_TOO_LARGE;
 use super::raw::*;
 use super::{address, start, with_kafka};
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
-const MESSAGE_TOO_LARGE: i16 = 10;
 
 async fn config_value(kafka: &mut Connection, resource_type: i8, name: &str, key: &str) -> String {
     let resource = DescribeConfigsResource::default().with_resource_type(resource_type).with_resource_name(text(name));

@@ -9,6 +9,7 @@ use kubemq_tests::secured::{SecurityFiles, with_token};
 use kubemq_tests::{Client, Options, Server, message};
 use serde_json::json;
 
+use super::error_codes::TOPIC_AUTHORIZATION_FAILED;
 use super::raw::batch_of;
 use super::security::{logged_in, plain, with_policy};
 
@@ -52,7 +53,7 @@ async fn assert_sends(node: &Server, token: &str, is_allowed: bool) {
     assert_eq!(sent.status, if is_allowed { 200 } else { 403 });
 
     let sent = logged_in(node, plain("shop", token)).await.produce("orders", 0, batch_of(&["x"])).await;
-    assert_eq!(sent.err(), (!is_allowed).then_some(29));
+    assert_eq!(sent.err(), (!is_allowed).then_some(TOPIC_AUTHORIZATION_FAILED));
 }
 
 #[tokio::test(flavor = "multi_thread")]

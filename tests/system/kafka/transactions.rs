@@ -13,19 +13,15 @@ use kubemq_tests::{Client, wait_until};
 use serde_json::json;
 
 use super::connection::{Connection, text};
+use super::error_codes::{
+    COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE, INVALID_PRODUCER_EPOCH, INVALID_TRANSACTION_TIMEOUT,
+    INVALID_TXN_STATE, PRODUCER_FENCED, TRANSACTIONAL_ID_NOT_FOUND, UNSTABLE_OFFSET_COMMIT,
+};
 use super::raw::*;
 use super::{KafkaCluster, address, start};
 
 /// Longer than any test runs.
 pub(super) const LONG_TIMEOUT_MS: i32 = 900_000;
-
-const COORDINATOR_LOAD_IN_PROGRESS: i16 = 14;
-const COORDINATOR_NOT_AVAILABLE: i16 = 15;
-const INVALID_PRODUCER_EPOCH: i16 = 47;
-const INVALID_TXN_STATE: i16 = 48;
-const INVALID_TRANSACTION_TIMEOUT: i16 = 50;
-const UNSTABLE_OFFSET_COMMIT: i16 = 88;
-const PRODUCER_FENCED: i16 = 90;
 
 /// A transactional producer on one connection.
 pub(super) struct Producer {
@@ -352,7 +348,7 @@ async fn kafkas_tools_list_and_describe_transactions() {
     let request = DescribeTransactionsRequest::default().with_transactional_ids(vec![text("open"), text("unknown")]);
     let described = kafka.call(0, &request).await.transaction_states;
     assert_eq!((described[0].transaction_state.as_str(), &described[0].topics[0].partitions), ("Ongoing", &vec![1]));
-    assert_eq!(described[1].error_code, 105);
+    assert_eq!(described[1].error_code, TRANSACTIONAL_ID_NOT_FOUND);
 }
 
 #[tokio::test]

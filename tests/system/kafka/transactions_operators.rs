@@ -9,6 +9,7 @@ use kubemq_tests::{Client, Server, shell};
 use serde_json::{Value, json};
 
 use super::connection::Connection;
+use super::error_codes::PRODUCER_FENCED;
 use super::raw::*;
 use super::security::{logged_in, plain, token, with_policy};
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
@@ -17,7 +18,6 @@ use crate::api::finding::Tail;
 
 const ABORT: &str = "/transactions/abort";
 const ORDERS: &str = "/channels/events_store/orders";
-const PRODUCER_FENCED: i16 = 90;
 
 /// Returns a field of each item of a page.
 fn column(page: &Value, field: &str) -> Value {
