@@ -12,7 +12,7 @@ pub use kubemq_schema::{Entry, Resolver as ValueResolver, Tree};
 pub use self::file::{File, read_file};
 use self::problem::{Location, Problem};
 use self::secrets::Secrets;
-use crate::binding::{self, Binding, BindingEndpoint, OnUnclearError, Order, SourceType, TargetType};
+use crate::binding::{self, Binding, BindingEndpoint, OnUnclearError, Order, SourceType};
 use crate::describe::Placement;
 use crate::engine::PROPERTY_FIELDS;
 use crate::transform::{self, Transform};
@@ -146,10 +146,8 @@ impl<'a> ConfigReader<'a> {
         let properties = self.section(entries, "properties");
         let (properties_raw, properties) = self.values(&properties, &missing, PROPERTY_FIELDS, &[], &[]);
         let mut raw_settings = binding::RawSettings(vec![own_raw, properties_raw]);
-        let sources =
-            self.endpoints(entries, "source", "sources", &mut raw_settings, Registry::source, SourceType::about);
-        let targets =
-            self.endpoints(entries, "target", "targets", &mut raw_settings, Registry::target, TargetType::about);
+        let sources = self.endpoints(entries, &endpoints::SOURCES, &mut raw_settings);
+        let targets = self.endpoints(entries, &endpoints::TARGETS, &mut raw_settings);
         let (own, properties) = own.zip(properties)?;
         let concurrency = own.has("concurrency").then(|| own.count("concurrency"));
         let order = self.or_report(order(own.text("order")), line_of(entries, "order")).flatten();

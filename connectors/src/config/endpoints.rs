@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::problem::Location;
 use super::{ConfigReader, Entry, Tree, api, find_entry, is_one_of, line_of, secrets};
-use crate::binding::{self, BindingEndpoint};
+use crate::binding::{self, BindingEndpoint, SourceType, TargetType};
 use crate::{KindInfo, Registry, secret};
 
 /// What differs between parsing a binding's sources and parsing its targets.
@@ -17,18 +17,20 @@ pub(super) struct Side<K> {
     describe: fn(&K) -> &'static KindInfo,
 }
 
+pub(super) const SOURCES: Side<SourceType> =
+    Side { singular: "source", plural: "sources", find_kind: Registry::source, describe: SourceType::about };
+pub(super) const TARGETS: Side<TargetType> =
+    Side { singular: "target", plural: "targets", find_kind: Registry::target, describe: TargetType::about };
+
 impl ConfigReader<'_> {
     /// Parses the sources or the targets: either one with `properties`, or several of one kind under `connections`.
     pub(super) fn endpoints<K: Copy>(
         &mut self,
         entries: &[Entry],
-        singular: &'static str,
-        plural: &'static str,
+        side: &Side<K>,
         raw_settings: &mut binding::RawSettings,
-        find_kind: fn(&Registry, &str) -> Result<K, String>,
-        describe: fn(&K) -> &'static KindInfo,
     ) -> Vec<BindingEndpoint<K>> {
-        let side = &Side { singular, plural, find_kind, describe };
+        let singular = side.singular;
         let Some(entry) = find_entry(entries, singular).or_else(|| find_entry(entries, side.plural)) else {
             let location = Location::MissingBeside(line_of(entries, "name"), singular.to_owned());
             self.report(location, format_args!("`{singular}` is missing"), "");
