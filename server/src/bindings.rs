@@ -44,9 +44,6 @@ pub use crate::cluster::control::NodeBindings;
 use crate::cluster::members::Members;
 use crate::config::bindings::Bindings;
 
-/// The protocol level from which every node knows `on_unclear_error`, and the count of a skip.
-pub(crate) const WAITING_LEVEL: u32 = kubemq_broker::ADMISSION_LEVEL;
-
 /// Starts the bindings and watches their files. In a cluster, only the bindings assigned to this node run. Those in
 /// files count as defined at `started_at`.
 #[must_use]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::clock_history::ClockHistory;
 use crate::effect::{OperationError, Outcome};
-use crate::levels::{CATALOG_LEVEL, FIRST_LEVEL};
+use crate::levels::{FIRST_LEVEL, Feature};
 use crate::limits::{MAX_CATALOG_BYTES, MAX_DOCUMENT_BYTES, MAX_DOCUMENTS};
 
 /// The prefix of the documents that hold the configuration of topics. Deleting a channel removes its document.
@@ -59,6 +59,12 @@ impl Documents {
     #[must_use]
     pub fn level(&self) -> u32 {
         self.level
+    }
+
+    /// Returns whether the cluster has reached the level of `feature`.
+    #[must_use]
+    pub fn supports(&self, feature: Feature) -> bool {
+        self.level >= feature.level()
     }
 
     /// Returns the clock offsets of the entries so far.
@@ -122,8 +128,8 @@ impl Documents {
     }
 
     /// Rejects an operation that belongs to a higher level than the current one.
-    pub(crate) fn require(&self, level: u32) -> Result<(), OperationError> {
-        if self.level >= level { Ok(()) } else { Err(OperationError::Malformed) }
+    pub(crate) fn require(&self, feature: Feature) -> Result<(), OperationError> {
+        if self.supports(feature) { Ok(()) } else { Err(OperationError::Malformed) }
     }
 
     /// Writes or removes a document in entry `entry`, if it has the `expected` revision.
@@ -134,7 +140,7 @@ impl Documents {
         expected: Option<u64>,
         value: &[u8],
     ) -> Result<Outcome, OperationError> {
-        self.require(CATALOG_LEVEL)?;
+        self.require(Feature::Catalog)?;
         if expected.is_some_and(|expected| expected != self.revision(name)) {
             return Err(OperationError::Conflict);
         }

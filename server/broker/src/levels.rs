@@ -1,29 +1,119 @@
-//! The protocol levels. An operation may be proposed only once the level that added it has been reached.
+//! The protocol levels, and the features that each added. A cluster uses a feature only once it has reached that level,
+//! because until then a node of an older release may be a member.
 
 /// The level of a state that was never raised. Every release can apply its operations.
 pub const FIRST_LEVEL: u32 = 2;
-/// The level that added documents and chains.
-pub const CATALOG_LEVEL: u32 = 3;
-/// The level that added what channel rules need: bounds, backoff, de-duplication, delivery order and cancellation.
-pub const RULES_LEVEL: u32 = 4;
-/// The level that added recorded dead letters, returns to work, the state of bindings, control over stuck work, and
-/// Kafka's topics, producers and groups.
-pub const CONTROL_LEVEL: u32 = 5;
-/// The level that adds what offsets and queues remember about their clients.
-pub const CLIENT_LEVEL: u32 = 6;
-/// The level that adds packs.
-pub const PACK_LEVEL: u32 = CLIENT_LEVEL;
-/// The level that adds Kafka's transactions.
-pub const TRANSACTION_LEVEL: u32 = CLIENT_LEVEL;
-/// The level that adds the history of clock offsets, which keeps the timestamps of stored messages from changing.
-pub const CLOCK_LEVEL: u32 = 7;
-/// The level from which the leader decides whether a send fits on the disks.
-pub const ADMISSION_LEVEL: u32 = 8;
-/// The level at which a link announces each member of a pub/sub group, and reports the requests that were dropped.
-pub const GROUP_MEMBER_LEVEL: u32 = ADMISSION_LEVEL;
-/// The level that adds the count of leader changes to the epoch that Kafka clients see.
-pub const LEADER_CHANGE_LEVEL: u32 = ADMISSION_LEVEL;
-/// The level from which each node records its default receive limit.
-pub const DEFAULT_LIMIT_LEVEL: u32 = ADMISSION_LEVEL;
 /// The highest level whose operations this program can apply.
-pub const NEWEST_LEVEL: u32 = ADMISSION_LEVEL;
+pub const NEWEST_LEVEL: u32 = 8;
+
+/// Something that nodes of older releases cannot do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Feature {
+    /// Documents, and what is kept in them: the cluster id, schedules and the bindings of the API.
+    Catalog,
+    /// The channel of audit records.
+    AuditTrail,
+    /// Operations that are applied together.
+    Chains,
+    /// Moving or deleting a subscriber's offset.
+    OffsetResets,
+    /// Moving messages between queues for an operator.
+    Redrives,
+    /// What channel rules need: bounds, backoff, de-duplication, delivery order and cancellation.
+    Rules,
+    /// Operators' control over stuck and delayed work: pauses, holders, skips, processing timeouts and searches.
+    WorkControl,
+    /// Messages that keep their cause and their queue's rules when they are dead-lettered or returned.
+    Arrivals,
+    /// The state and the owner of each binding, in documents.
+    BindingState,
+    /// A step without a range in a cron expression, as in `5/15`.
+    CronSteps,
+    /// Deleting a queue frees the keys of its delayed messages.
+    DelayKeyCleanup,
+    /// Nodes request the health of their peers.
+    HealthReports,
+    /// Kafka's topics, producers and groups.
+    Kafka,
+    /// A queue counts the messages that left it without an ack.
+    UnprocessedCounts,
+    /// An offset remembers where its subscriber asked to start.
+    StartPositions,
+    /// The rule `batchWait`.
+    BatchWait,
+    /// A Kafka batch keeps its codec and may have several parts.
+    KafkaBatches,
+    /// More Kafka groups are stored, and resets of their offsets are audited.
+    KafkaGroupHistory,
+    /// Retention by size for a topic that has grown from one partition.
+    KafkaSplitTrims,
+    /// Kafka's transactions.
+    KafkaTransactions,
+    /// Kafka clients see a leader epoch.
+    LeaderEpochs,
+    /// Compressed and compacted events.
+    Packs,
+    /// The instances of a binding share its commands and queries.
+    SharedRequests,
+    /// The history of clock offsets, which keeps the timestamps of stored messages from changing.
+    ClockHistory,
+    /// The client id of a group's member may have any character.
+    AnySubscriberId,
+    /// A Kafka group remembers which topics its clients may read.
+    KafkaReaders,
+    /// Kafka's broker ids survive changes of the membership.
+    SavedBrokerIds,
+    /// A consumer's new stream ends its earlier ones on other nodes.
+    StreamReplacement,
+    /// The leader decides whether a send fits on the disks.
+    Admission,
+    /// A schedule's name may have any character except `/`.
+    AnyScheduleName,
+    /// Each node records its default receive limit.
+    DefaultLimits,
+    /// A link announces each member of a pub/sub group, and reports the requests that were dropped.
+    GroupMembers,
+    /// The epoch that Kafka clients see counts the changes of the leader.
+    LeaderChanges,
+    /// The setting `on_unclear_error`, and skips with a count.
+    WaitingBindings,
+}
+
+impl Feature {
+    /// Returns the level that added this feature. It never changes after a release.
+    #[must_use]
+    pub const fn level(self) -> u32 {
+        match self {
+            Self::Catalog | Self::AuditTrail | Self::Chains | Self::OffsetResets | Self::Redrives => 3,
+            Self::Rules => 4,
+            Self::WorkControl
+            | Self::Arrivals
+            | Self::BindingState
+            | Self::CronSteps
+            | Self::DelayKeyCleanup
+            | Self::HealthReports
+            | Self::Kafka
+            | Self::UnprocessedCounts => 5,
+            Self::StartPositions
+            | Self::BatchWait
+            | Self::KafkaBatches
+            | Self::KafkaGroupHistory
+            | Self::KafkaSplitTrims
+            | Self::KafkaTransactions
+            | Self::LeaderEpochs
+            | Self::Packs
+            | Self::SharedRequests => 6,
+            Self::ClockHistory
+            | Self::AnySubscriberId
+            | Self::KafkaReaders
+            | Self::SavedBrokerIds
+            | Self::StreamReplacement => 7,
+            Self::Admission
+            | Self::AnyScheduleName
+            | Self::DefaultLimits
+            | Self::GroupMembers
+            | Self::LeaderChanges
+            | Self::WaitingBindings => 8,
+        }
+    }
+}

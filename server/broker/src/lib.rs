@@ -61,10 +61,7 @@ pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
-pub use levels::{
-    ADMISSION_LEVEL, CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, CONTROL_LEVEL, DEFAULT_LIMIT_LEVEL, FIRST_LEVEL,
-    GROUP_MEMBER_LEVEL, LEADER_CHANGE_LEVEL, NEWEST_LEVEL, PACK_LEVEL, RULES_LEVEL, TRANSACTION_LEVEL,
-};
+pub use levels::{FIRST_LEVEL, Feature, NEWEST_LEVEL};
 pub use limits::Limits;
 pub use name::{AUDIT_CHANNEL, ChannelId, Kind, Name, NameError};
 pub use operation::{

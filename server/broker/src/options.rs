@@ -11,7 +11,7 @@ pub use self::arrival::{Arrival, Cause, Death};
 use crate::codec::{
     Malformed, put_number, put_optional, take_byte, take_number, take_number_u32, take_optional, take_word,
 };
-use crate::levels::{CONTROL_LEVEL, RULES_LEVEL};
+use crate::levels::Feature;
 use crate::limits::MAX_PRIORITY;
 
 const MAX_MESSAGES: u8 = 1;
@@ -137,9 +137,13 @@ impl PublishOptions {
         self.dedup.is_some() || self.order != DeliveryOrder::Arrival || self.delay_key.is_some()
     }
 
-    /// Returns the protocol level that these options need.
-    pub(crate) fn level(&self) -> u32 {
-        if self.due_at.is_some() || self.death.is_some() || self.record.is_some() { CONTROL_LEVEL } else { RULES_LEVEL }
+    /// Returns the newest feature that these options need.
+    pub(crate) fn feature(&self) -> Feature {
+        if self.due_at.is_some() || self.death.is_some() || self.record.is_some() {
+            Feature::Arrivals
+        } else {
+            Feature::Rules
+        }
     }
 
     /// Writes a byte that says which parts follow, and then those parts.

@@ -8,9 +8,9 @@ mod counting;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    AddPack, BatchView, Dedup, Deferral, DeliveryOrder, EvictionCursor, KeyHash, Kind, MoveItem, MoveMode, Name,
-    NewPack, Operation, PACK_LEVEL, PackOperation, PackShare, PackSummary, PublishOptions, RULES_LEVEL, Reference, Run,
-    Sequences, Start, State, SubscriberKey,
+    AddPack, BatchView, Dedup, Deferral, DeliveryOrder, EvictionCursor, Feature, KeyHash, Kind, MoveItem, MoveMode,
+    Name, NewPack, Operation, PackOperation, PackShare, PackSummary, PublishOptions, Reference, Run, Sequences, Start,
+    State, SubscriberKey,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -228,7 +228,7 @@ fn check_keys() {
 
 fn broker_with_rules() -> Broker {
     let mut broker = Broker::new();
-    broker.apply([Operation::Raise { level: RULES_LEVEL }]);
+    broker.apply([Operation::Raise { level: Feature::Rules.level() }]);
     broker
 }
 
@@ -257,7 +257,7 @@ fn sends(count: u64, delay_ms: u64, options: impl Fn(KeyHash) -> PublishOptions)
 /// Measures `count` packs in each of some channels. A pack replaces the runs of ten events.
 fn packs(channels: u64, count: u64) -> Size {
     let mut broker = Broker::new();
-    broker.apply([Operation::Raise { level: PACK_LEVEL }]);
+    broker.apply([Operation::Raise { level: Feature::Packs.level() }]);
     let names: Vec<Name> = (0..channels).map(|number| Name::new(&format!("channel-{number:08}")).unwrap()).collect();
     names.iter().for_each(|name| broker.apply([Operation::Create { kind: Kind::EventsStore, channel: name.clone() }]));
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kubemq_broker::RULES_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_node::policy::rules::{DOCUMENT_PREFIX, Rule};
 use kubemq_node::session::{Gateway, Session};
 use serde::Deserialize as _;
@@ -25,7 +25,7 @@ pub const RULES: Kind = Kind {
     prefix: DOCUMENT_PREFIX,
     pauses: None,
     progress: None,
-    level: RULES_LEVEL,
+    feature: Feature::Rules,
     max_stored: MAX_STORED_RULES,
     advice_at_limit: "cover several channels with a pattern",
     read_summary: |summary| {
@@ -106,7 +106,7 @@ pub(crate) async fn publish_and_compare(rules: Definitions, gateway: Gateway) {
 #[cfg(test)]
 mod tests {
     use futures_util::future::try_join_all;
-    use kubemq_broker::CATALOG_LEVEL;
+    use kubemq_broker::Feature;
     use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
     use kubemq_node::node::{Node, Options};
     use kubemq_node::session::{Caller, Error, Role};
@@ -144,9 +144,12 @@ mod tests {
 
     #[tokio::test(flavor = "multi_thread")]
     async fn rules_cannot_be_stored_before_the_upgrade() {
-        let (node, _) =
-            start_with(Options { protocol: CATALOG_LEVEL, ..options() }, Default::default(), &MemoryDisk::default())
-                .await;
+        let (node, _) = start_with(
+            Options { protocol: Feature::Catalog.level(), ..options() },
+            Default::default(),
+            &MemoryDisk::default(),
+        )
+        .await;
         let error = RULES.begin_change(&admin(&node)).await.err();
         assert_eq!(error, Some(Error::RulesNotSupported.into()));
         node.stop().await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kubemq_broker::{AUDIT_ID, Channel, ChannelId, Documents, Kind};
+use kubemq_broker::{AUDIT_ID, Channel, ChannelId, Documents, Feature, Kind};
 use kubemq_node::session::{Gateway, Session};
 use kubemq_schema::spelling;
 
@@ -21,14 +21,14 @@ pub async fn catch_up(gateway: &Gateway) -> bool {
     leadership.is_serving() && matches!(clock.timeout(timeout, leadership.barrier()).await, Ok(Ok(())))
 }
 
-/// Waits until this node's state has every acknowledged write, and checks that the cluster has reached a protocol level.
+/// Waits until this node's state has every acknowledged write, and checks that the cluster supports `feature`.
 ///
 /// # Errors
 ///
-/// If it has not, or there is no leader.
-pub async fn require_level(session: &Session, level: u32) -> Result<(), ManagementError> {
-    let current = session.gateway().state().read(|state| state.documents().level()).await?;
-    if current >= level { Ok(()) } else { Err(ManagementError::NeedsLevel(level)) }
+/// If it does not, or there is no leader.
+pub async fn require_feature(session: &Session, feature: Feature) -> Result<(), ManagementError> {
+    let is_supported = session.gateway().state().read(|state| state.documents().supports(feature)).await?;
+    if is_supported { Ok(()) } else { Err(ManagementError::NeedsLevel(feature.level())) }
 }
 
 /// Returns the documents as of the last applied entry.

@@ -26,7 +26,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{CATALOG_LEVEL, Documents, Name, Operation, OperationError, Outcome, State};
+use kubemq_broker::{Documents, Feature, Name, Operation, OperationError, Outcome, State};
 use kubemq_runtime::sync::watch;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -54,7 +54,7 @@ pub(crate) const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
     /// The cluster does not have a catalog yet.
-    #[error("this needs protocol version {CATALOG_LEVEL}, which is enabled once all nodes are upgraded")]
+    #[error("this needs protocol version {}, which is enabled once all nodes are upgraded", Feature::Catalog.level())]
     NotUpgraded,
     /// The state machine rejected the write.
     #[error(transparent)]
@@ -110,7 +110,7 @@ impl Catalog {
     /// Returns whether documents can be written, which needs all members to be upgraded.
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        self.documents().level() >= CATALOG_LEVEL
+        self.documents().supports(Feature::Catalog)
     }
 
     /// Writes a document, or removes it for `None`. With a `revision`, the document must have that revision, where 0
@@ -212,7 +212,7 @@ impl Catalog {
         loop {
             let json = serde_json::to_vec(&value).unwrap_or_default();
             self.wait_for(|documents| {
-                documents.level() >= CATALOG_LEVEL && documents.get(&name).is_none_or(|current| current.value != json)
+                documents.supports(Feature::Catalog) && documents.get(&name).is_none_or(|current| current.value != json)
             })
             .await;
             self.0.leadership().wait_until_serving().await;

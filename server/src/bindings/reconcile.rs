@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::CLIENT_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_connectors::Binding;
 use kubemq_connectors::engine::Lease;
 use kubemq_management::hold::ON_HOLD;
@@ -117,7 +117,7 @@ impl Reconciler {
             live,
             names: if self.members.is_some() { published_names(catalog) } else { [].into() },
             is_on_hold: catalog.is_on_hold(),
-            shares_requests: catalog.documents().level() >= CLIENT_LEVEL && catalog.cluster_id().is_some(),
+            shares_requests: catalog.documents().supports(Feature::SharedRequests) && catalog.cluster_id().is_some(),
         };
 
         if let Some(members) = &self.members

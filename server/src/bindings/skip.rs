@@ -3,13 +3,13 @@
 use std::num::NonZeroU32;
 
 use kubemq_api::SkippedMessage;
-use kubemq_broker::CONTROL_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_management::audit;
 use kubemq_node::links::request::Transport as _;
 use kubemq_node::session::Session;
 
+use super::LocalBindings;
 use super::definitions::BINDINGS;
-use super::{LocalBindings, WAITING_LEVEL};
 use crate::cluster::control::SkipMessage;
 use crate::cluster::members::Members;
 
@@ -58,11 +58,11 @@ impl LocalBindings {
     ) -> Result<SkippedMessage, SkipError> {
         let found = self.summarize(&self.report_of_all(members).await).into_iter().find(|binding| binding.name == name);
         let status = found.ok_or_else(|| SkipError::NotFound(name.to_owned()))?.status;
-        let level = if count == NonZeroU32::MIN { CONTROL_LEVEL } else { WAITING_LEVEL };
+        let feature = if count == NonZeroU32::MIN { Feature::WorkControl } else { Feature::WaitingBindings };
 
         for node in status.nodes {
             let Some(members) = members.filter(|members| !members.is_own_name(&node)) else { continue };
-            if members.version() < level {
+            if members.version() < feature.level() {
                 return Err(SkipError::NotForwarded(node));
             }
             let failed = |cause: String| SkipError::NoResponse(node.clone(), cause);

@@ -5,9 +5,9 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, CLIENT_LEVEL, CONTROL_LEVEL, Cause, Channel, ChannelId,
-    CleanPoint, Death, Dedup, Deferral, DeliveryOrder, DropReason, Freed, Group, KafkaOperation, KeyHash, Kind, Limits,
-    MoveItem, MoveMode, Name, NewPack, OffsetSender, Operation, PackOperation, PackShare, PackSummary, ProducerEpoch,
+    AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, Cause, Channel, ChannelId, CleanPoint, Death, Dedup,
+    Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, KafkaOperation, KeyHash, Kind, Limits, MoveItem,
+    MoveMode, Name, NewPack, OffsetSender, Operation, PackOperation, PackShare, PackSummary, ProducerEpoch,
     PublishOptions, RecordOptions, Reference, ReplacePacks, RequestOrigin, Scheduled, Sequences, SetCursor, SetTopic,
     Size, SplitSpan, Start, StartRequest, State, Stored, SubscriberKey, TimerRef, TransactionOperation,
 };
@@ -96,7 +96,9 @@ pub(crate) fn operation(random: &Random) -> Operation {
         10 => Operation::Trim { channel: id, upto: random.below(30) },
         11 => Operation::OpenCursor { channel, subscriber, start: Start::At(random.below(30)) },
         12 => Operation::FailDelivery { channel: id, sequences },
-        13 => Operation::Raise { level: if random.below(4) == 0 { CONTROL_LEVEL } else { CLIENT_LEVEL } },
+        13 => Operation::Raise {
+            level: if random.below(4) == 0 { Feature::WorkControl.level() } else { Feature::StartPositions.level() },
+        },
         14 => {
             let item = |sequence| Deferral { sequence, deliveries: 2, delay_ms: random.below(2) * 3_000 };
             Operation::Defer { channel: id, items: (0..random.below(9)).map(item).collect() }

@@ -6,7 +6,7 @@
 
 use super::State;
 use crate::channel::Channel;
-use crate::levels::CATALOG_LEVEL;
+use crate::levels::Feature;
 use crate::name::{AUDIT_CHANNEL, ChannelId, Kind, Name};
 
 /// The id of the audit trail. It lies in entry 0, which holds no operations.
@@ -20,6 +20,6 @@ impl State {
     }
 
     pub(crate) fn is_audit_trail(&self, kind: Kind, name: &Name) -> bool {
-        kind == Kind::EventsStore && name.as_str() == AUDIT_CHANNEL && self.documents.level() >= CATALOG_LEVEL
+        kind == Kind::EventsStore && name.as_str() == AUDIT_CHANNEL && self.documents.supports(Feature::AuditTrail)
     }
 }

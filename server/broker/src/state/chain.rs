@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, State};
 use crate::effect::{OperationError, Outcome};
-use crate::levels::CATALOG_LEVEL;
+use crate::levels::Feature;
 use crate::operation::Step;
 use crate::reference::Reference;
 
@@ -14,7 +14,7 @@ impl State {
         steps: Vec<Step>,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(CATALOG_LEVEL)?;
+        self.documents.require(Feature::Chains)?;
         let mut first = None;
         for step in steps {
             let holds = match step {

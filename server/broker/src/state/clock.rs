@@ -6,7 +6,7 @@ use super::State;
 use super::records::{Records, put_numbers};
 use crate::clock_history::ClockChange;
 use crate::codec::take_number;
-use crate::levels::CLOCK_LEVEL;
+use crate::levels::Feature;
 
 /// The snapshot record of the changes, which follows the documents.
 pub(super) const CLOCK_CHANGES: u8 = 48;
@@ -14,7 +14,7 @@ pub(super) const CLOCK_CHANGES: u8 = 48;
 impl State {
     /// Completes [`State::apply`] with the entry's offset from cluster time to the time that clients see.
     pub fn apply_clock_offset(&mut self, entry: u64, offset: i64) {
-        if entry == self.entry && self.documents.level() >= CLOCK_LEVEL {
+        if entry == self.entry && self.documents.supports(Feature::ClockHistory) {
             self.documents.clock.record(ClockChange { from: self.time, offset });
         }
     }

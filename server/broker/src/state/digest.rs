@@ -8,7 +8,7 @@ use super::snapshot::{outcome_as_numbers, totals_as_list};
 use super::{clock, packs};
 use crate::channel::Channel;
 use crate::codec::Checksum;
-use crate::levels::CATALOG_LEVEL;
+use crate::levels::Feature;
 
 /// The digest of a state.
 pub(crate) fn digest(state: &State) -> u64 {
@@ -37,7 +37,7 @@ pub(crate) fn digest(state: &State) -> u64 {
         }
     }
     // Below this level the digest must equal that of version 0.2.0.
-    if state.documents.level() >= CATALOG_LEVEL {
+    if state.documents.supports(Feature::Catalog) {
         sum.word(u64::from(state.documents.level()));
         for (name, document) in state.documents.list("") {
             sum.slice(name.as_bytes());

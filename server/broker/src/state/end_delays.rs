@@ -2,7 +2,7 @@
 
 use super::{ApplyContext, State};
 use crate::effect::{OperationError, Outcome};
-use crate::levels::CONTROL_LEVEL;
+use crate::levels::Feature;
 use crate::timer::TimerRef;
 
 impl State {
@@ -13,7 +13,7 @@ impl State {
         cancels: bool,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(CONTROL_LEVEL)?;
+        self.documents.require(Feature::WorkControl)?;
         // Without that data, the result would depend on which blocks this node has in memory.
         if timers.iter().any(|timer| timer.scheduled.is_none()) {
             return Err(OperationError::Malformed);

@@ -6,7 +6,7 @@ use super::{ApplyContext, State};
 use crate::channel::{Channel, Removed};
 use crate::cursors::{Cursor, CursorInfo, Start, SubscriberKey};
 use crate::effect::{Effect, OperationError, Outcome};
-use crate::levels::{CATALOG_LEVEL, CLIENT_LEVEL};
+use crate::levels::Feature;
 use crate::limits::MAX_CURSORS_PER_CHANNEL;
 use crate::name::{ChannelId, Kind, Name};
 use crate::reference::Reference;
@@ -100,12 +100,12 @@ impl State {
         to: Option<Start>,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(CATALOG_LEVEL)?;
+        self.documents.require(Feature::OffsetResets)?;
         let channel = self.stored_events(id).filter(|channel| channel.cursor(subscriber).is_some());
         let channel = channel.ok_or(OperationError::Conflict)?;
         self.check_no_kafka_client(channel.name(), subscriber)?;
 
-        let keeps_history = self.documents.level() >= CLIENT_LEVEL;
+        let keeps_history = self.documents.supports(Feature::StartPositions);
         let cursor = to.map(|start| Cursor { after: channel.initial_cursor(start), last_used: context.time });
         self.update_channel(id, |channel| {
             channel.last_activity = context.time;

@@ -38,7 +38,7 @@ use crate::catalog::Documents;
 use crate::channel::Channel;
 use crate::effect::{Applied, BatchOutcome, BatchResponse, Effect, OperationError, Outcome};
 use crate::keys::Keys;
-use crate::levels::{ADMISSION_LEVEL, RULES_LEVEL};
+use crate::levels::Feature;
 use crate::limits::{ENTRY_BOUND, Limits};
 use crate::name::{ChannelId, Kind, Names};
 use crate::operation::Operation;
@@ -191,7 +191,7 @@ impl State {
 
     /// Returns whether a rejection is valid if it brings its batch to this many outcomes.
     fn may_reject(&self, outcomes: usize) -> bool {
-        self.documents.level() >= ADMISSION_LEVEL && u16::try_from(outcomes).is_ok()
+        self.documents.supports(Feature::Admission) && u16::try_from(outcomes).is_ok()
     }
 
     /// Runs the operation that is stored at `at`, or a step of it.
@@ -245,7 +245,7 @@ impl State {
             Operation::Raise { level } => Ok(self.raise(level)),
             Operation::Put { name, revision, value } => self.documents.put(at.entry(), name.as_str(), revision, &value),
             Operation::LimitChannels { channels } => {
-                self.documents.require(crate::CATALOG_LEVEL)?;
+                self.documents.require(crate::Feature::Catalog)?;
                 self.limits.channels = channels;
                 Ok(Outcome::Recorded)
             }
@@ -253,7 +253,7 @@ impl State {
             Operation::Defer { channel, items } => self.defer(channel, &items, context.time),
             Operation::Cancel { channel, key } => self.cancel(&channel, key, context),
             Operation::ForgetKeys => {
-                self.documents.require(RULES_LEVEL)?;
+                self.documents.require(Feature::Rules)?;
                 self.keys.dedup.forget_expired(context.time);
                 Ok(Outcome::Recorded)
             }

@@ -7,7 +7,7 @@ use super::{ApplyContext, State};
 use crate::channel::Channel;
 use crate::copies::MessageCopy;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
-use crate::levels::{CONTROL_LEVEL, RULES_LEVEL};
+use crate::levels::Feature;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{DropReason, Operation};
 use crate::options::{Arrival, DeliveryOrder, KeyHash, PublishOptions};
@@ -82,7 +82,7 @@ impl State {
             // out-of-order timer is ignored.
             if self.timers.can_append(&timer) {
                 self.schedule(timer, context);
-                self.keys.delayed.add(timer, order, delay_key, self.documents.level() >= CONTROL_LEVEL);
+                self.keys.delayed.add(timer, order, delay_key, self.documents.supports(Feature::DelayKeyCleanup));
             }
             return Ok(Outcome::Scheduled { time, due: timer.due });
         }
@@ -125,7 +125,7 @@ impl State {
         self.reject_partition(kind, name.as_bytes())?;
 
         let Some(options) = message.options else { return Ok(None) };
-        self.documents.require(options.level())?;
+        self.documents.require(options.feature())?;
         // A dead letter is exempt from de-duplication and from the queue's bounds.
         if options.death.is_some() && kind == Kind::Queue {
             return Ok(None);
@@ -153,7 +153,7 @@ impl State {
     /// Checks that the `count` operations at the start of `following` are publishes to different channels, and that all
     /// of them will succeed.
     pub(crate) fn admit_all(&self, count: u16, following: &[Bytes], time: u64) -> Result<(), OperationError> {
-        self.documents.require(RULES_LEVEL)?;
+        self.documents.require(Feature::Rules)?;
         let members = following.get(..usize::from(count)).ok_or(OperationError::Malformed)?;
         let members: Vec<Operation> = members.iter().map(Operation::decode).collect::<Result<_, _>>()?;
         let mut destinations = Vec::with_capacity(members.len());
@@ -236,7 +236,7 @@ impl State {
         key: KeyHash,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(RULES_LEVEL)?;
+        self.documents.require(Feature::Rules)?;
         let canceled = self.find(Kind::Queue, queue.as_str()).is_some_and(|id| self.cancel_timer(id, key, context));
         Ok(Outcome::Settled { count: u64::from(canceled) })
     }

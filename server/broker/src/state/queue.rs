@@ -9,7 +9,7 @@ use super::{ApplyContext, State};
 use crate::channel::{Channel, Removed};
 use crate::copies::MessageCopy;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
-use crate::levels::{CATALOG_LEVEL, CONTROL_LEVEL, RULES_LEVEL};
+use crate::levels::Feature;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{Deferral, DropReason, MoveItem, MoveMode};
 use crate::options::Arrival;
@@ -134,7 +134,7 @@ impl State {
     ) -> Result<Outcome, OperationError> {
         // The reasons from `Overflow` on are unknown to nodes below this level.
         if reason >= DropReason::Overflow {
-            self.documents.require(RULES_LEVEL)?;
+            self.documents.require(Feature::Rules)?;
         }
 
         let ranges = sequences.ranges().iter().copied();
@@ -152,7 +152,7 @@ impl State {
 
     /// Counts settled messages that no consumer acknowledged. Members below level 5 do not, so it starts there.
     fn count_unprocessed(&mut self, id: ChannelId, count: u64) {
-        if count > 0 && self.documents.level() >= CONTROL_LEVEL {
+        if count > 0 && self.documents.supports(Feature::UnprocessedCounts) {
             self.update_channel(id, |channel| {
                 channel.totals.unprocessed = channel.totals.unprocessed.saturating_add(count);
             });
@@ -179,7 +179,7 @@ impl State {
     }
 
     pub(crate) fn defer(&mut self, id: ChannelId, items: &[Deferral], time: u64) -> Result<Outcome, OperationError> {
-        self.documents.require(RULES_LEVEL)?;
+        self.documents.require(Feature::Rules)?;
         self.update_channel(id, |channel| items.iter().for_each(|item| channel.defer(*item, time)));
         Ok(Outcome::Recorded)
     }
@@ -218,11 +218,11 @@ impl State {
 
         match mode {
             MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => {}
-            MoveMode::Redrive | MoveMode::Transfer => self.documents.require(CATALOG_LEVEL)?,
-            MoveMode::Expired => self.documents.require(RULES_LEVEL)?,
+            MoveMode::Redrive | MoveMode::Transfer => self.documents.require(Feature::Redrives)?,
+            MoveMode::Expired => self.documents.require(Feature::Rules)?,
         }
         if items.iter().any(|item| item.arrival.is_some()) {
-            self.documents.require(CONTROL_LEVEL)?;
+            self.documents.require(Feature::Arrivals)?;
         }
 
         let Some(source) = self.channels.get(&from) else { return Ok(Outcome::Moved { count: 0 }) };
@@ -372,7 +372,7 @@ impl State {
 
     /// Frees the keys of the delayed messages of deleted queues. Below level 5, they stay until the messages are due.
     fn forget_deleted_delays(&mut self) {
-        if self.documents.level() >= CONTROL_LEVEL {
+        if self.documents.supports(Feature::DelayKeyCleanup) {
             self.keys.delayed.retain_channels(|id| self.channels.contains_key(&id));
         }
     }

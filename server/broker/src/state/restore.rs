@@ -27,7 +27,7 @@ use crate::codec::{
 };
 use crate::copies::MessageCopy;
 use crate::effect::{OperationError, Outcome};
-use crate::levels::{CATALOG_LEVEL, NEWEST_LEVEL};
+use crate::levels::{Feature, NEWEST_LEVEL};
 use crate::limits::{
     BITS_PER_BLOCK, COPIES_PER_BLOCK, Limits, MAX_CURSORS_PER_CHANNEL, RUNS_PER_BLOCK, TIMERS_PER_BLOCK,
 };
@@ -224,7 +224,7 @@ fn read_header(header: &mut Bytes) -> Result<(u8, State), RestoreError> {
     let mut state = State::new(Limits { channels, origins });
     if version > WITHOUT_CATALOG {
         match take_number_u32(header).map_err(unreadable)? {
-            level @ CATALOG_LEVEL..=NEWEST_LEVEL => state.documents.raise(level),
+            level @ ..=NEWEST_LEVEL if level >= Feature::Catalog.level() => state.documents.raise(level),
             level => return Err(RestoreError::UnknownLevel(level)),
         }
     }

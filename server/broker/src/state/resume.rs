@@ -7,7 +7,7 @@ use super::{ApplyContext, State};
 use crate::channel::Channel;
 use crate::cursors::{Cursor, Start, StartRequest, SubscriberKey};
 use crate::effect::{Effect, OperationError, Outcome};
-use crate::levels::CLIENT_LEVEL;
+use crate::levels::Feature;
 use crate::name::{ChannelId, Kind, Name};
 use crate::reference::Reference;
 use crate::start_history::StartHistory;
@@ -21,7 +21,7 @@ impl State {
         request: StartRequest,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(CLIENT_LEVEL)?;
+        self.documents.require(Feature::StartPositions)?;
 
         let existing = self.channel(Kind::EventsStore, name.as_str());
         let is_new = existing.and_then(|channel| channel.cursor(subscriber)).is_none();
@@ -49,7 +49,7 @@ impl State {
         subscriber: &SubscriberKey,
         sequence: u64,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(CLIENT_LEVEL)?;
+        self.documents.require(Feature::StartPositions)?;
 
         if self.channel_by_id(id).and_then(|channel| channel.cursor(subscriber)).is_some() {
             self.update_channel(id, |channel| {

@@ -25,7 +25,7 @@ use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
 use crate::cursors::{Cursor, put_cursor, put_key};
 use crate::effect::{BlockKey, OperationError, Outcome};
-use crate::levels::{CATALOG_LEVEL, RULES_LEVEL};
+use crate::levels::Feature;
 use crate::limits::{MAX_SNAPSHOT_CHUNK_BYTES, MAX_SNAPSHOT_RECORD_BYTES};
 use crate::name::ChannelId;
 use crate::options::Arrival;
@@ -347,12 +347,12 @@ impl SnapshotChunks {
         let limits = self.state.limits;
         let entry = self.state.entry;
         let time = self.state.time;
-        let level = Some(self.state.documents.level()).filter(|level| *level >= CATALOG_LEVEL);
+        let level = Some(self.state.documents.level()).filter(|level| *level >= Feature::Catalog.level());
         self.record(HEADER, |out| {
             out.put_slice(MAGIC);
             out.put_u8(match level {
                 None => WITHOUT_CATALOG,
-                Some(..RULES_LEVEL) => WITHOUT_KEYS,
+                Some(level) if level < Feature::Rules.level() => WITHOUT_KEYS,
                 Some(_) => VERSION,
             });
             for number in [limits.channels, limits.origins, entry, time].into_iter().chain(level.map(u64::from)) {

@@ -1,8 +1,6 @@
 //! What level 5 added to the ways into a queue. The random operations compare moves and dead letters with the model.
 
-use kubemq_broker::{
-    CONTROL_LEVEL, DeliveryOrder, KeyHash, Kind, Operation, Outcome, PublishOptions, RULES_LEVEL, State,
-};
+use kubemq_broker::{DeliveryOrder, Feature, KeyHash, Kind, Operation, Outcome, PublishOptions, State};
 
 use crate::keys::publish_with;
 use crate::operations::{Broker, name};
@@ -21,7 +19,7 @@ fn restored(state: &State) -> State {
 
 #[test]
 fn messages_with_the_same_time_keep_their_order_also_once_it_has_passed() {
-    let mut broker = broker(CONTROL_LEVEL);
+    let mut broker = broker(Feature::Arrivals.level());
     let due = broker.state.time() + 3 * SECOND + 7;
     let send = || publish_with(0, PublishOptions { due_at: Some(due), ..PublishOptions::default() });
     // Each entry is one second later, so the last two come after their time, while the others await their release.
@@ -40,10 +38,10 @@ fn deleting_a_queue_frees_the_keys_of_its_delayed_messages() {
     let named = |number| PublishOptions { delay_key: Some(KeyHash([number, number])), ..PublishOptions::default() };
     let ordered = PublishOptions { order: DeliveryOrder::Key(1), ..PublishOptions::default() };
     let delete = Operation::Delete { kind: Kind::Queue, channel: name("q") };
-    let mut broker = broker(RULES_LEVEL);
+    let mut broker = broker(Feature::Rules.level());
     broker.apply_all(&[publish_with(3_600_000, named(1)), delete.clone()]);
     assert!(broker.state.key_bytes() > 0, "members of the previous release keep the key");
-    broker.apply(Operation::Raise { level: CONTROL_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::Arrivals.level() });
     assert_eq!(broker.state.key_bytes(), 0);
 
     broker.apply_all(&[publish_with(3_600_000, named(2)), publish_with(3_600_000, ordered)]);

@@ -3,8 +3,7 @@
 use bytes::Bytes;
 use kubemq_broker::limits::{MAX_CATALOG_BYTES, MAX_CHAIN_STEPS, MAX_DOCUMENT_BYTES, MAX_DOCUMENTS};
 use kubemq_broker::{
-    CATALOG_LEVEL, DecodeError, FIRST_LEVEL, Kind, NEWEST_LEVEL, Operation, OperationError, Outcome, Sequences, State,
-    Step,
+    DecodeError, FIRST_LEVEL, Feature, Kind, NEWEST_LEVEL, Operation, OperationError, Outcome, Sequences, State, Step,
 };
 
 use crate::operations::{Broker, name, publish};
@@ -15,7 +14,7 @@ const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
 
 pub(crate) fn raised() -> Broker {
     let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: CATALOG_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::Catalog.level() });
     broker
 }
 
@@ -39,9 +38,9 @@ fn nothing_new_is_applied_or_written_before_the_level_is_raised() {
     assert_eq!(broker.apply(chain([Step::Run(Operation::Tick)])), MALFORMED);
     assert_eq!(broker.apply(Operation::LimitChannels { channels: 1 }), MALFORMED);
     assert_eq!((broker.state.documents().level(), snapshot_version(&broker.state)), (FIRST_LEVEL, 6));
-    broker.apply(Operation::Raise { level: CATALOG_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::Catalog.level() });
     broker.apply(Operation::Raise { level: FIRST_LEVEL });
-    assert_eq!((broker.state.documents().level(), snapshot_version(&broker.state)), (CATALOG_LEVEL, 7));
+    assert_eq!((broker.state.documents().level(), snapshot_version(&broker.state)), (Feature::Catalog.level(), 7));
 }
 
 #[test]

@@ -5,9 +5,9 @@ use crate::keys::publish_with;
 use bytes::{BufMut, Bytes, BytesMut};
 use kubemq_broker::limits::MAX_SNAPSHOT_RECORD_BYTES;
 use kubemq_broker::{
-    BatchView, CLIENT_LEVEL, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, KeyHash, Kind,
-    MoveItem, MoveMode, Name, Operation, PublishOptions, RULES_LEVEL, RestoreError, Sequences, Start, StartRequest,
-    State, SubscriberKey, TimerRef,
+    BatchView, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, Feature, KeyHash, Kind, MoveItem,
+    MoveMode, Name, Operation, PublishOptions, RestoreError, Sequences, Start, StartRequest, State, SubscriberKey,
+    TimerRef,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -75,14 +75,14 @@ fn operations() -> Vec<Operation> {
             to: Some(Start::At(3)),
         },
         Operation::FailDelivery { channel: ChannelId(65_537), sequences: Sequences::range(10, 12) },
-        Operation::Raise { level: RULES_LEVEL },
+        Operation::Raise { level: Feature::Rules.level() },
         Operation::AllOrNone { count: 1 },
         keyed(1, 0),
         keyed(2, 900),
         defer(ChannelId(65_537), 10..14),
         Operation::Cancel { channel: name("q"), key: KeyHash([7, 2]) },
         Operation::ForgetKeys,
-        Operation::Raise { level: CLIENT_LEVEL },
+        Operation::Raise { level: Feature::StartPositions.level() },
         Operation::ResumeCursor {
             channel: name("events"),
             subscriber: SubscriberKey::client(&name("c")),
@@ -215,7 +215,7 @@ fn rich_state() -> State {
     let trim = [Operation::Trim { channel: e, upto: 30 }];
     apply(&mut state, &read.chain(trim).map(|operation| operation.to_bytes()).collect::<Vec<_>>());
     let sends = (0..24).map(|number| keyed(number, if number < 16 { 100_000 } else { 0 }));
-    let rules = [Operation::Raise { level: RULES_LEVEL }, defer(q, 4_400..4_420)].into_iter().chain(sends);
+    let rules = [Operation::Raise { level: Feature::Rules.level() }, defer(q, 4_400..4_420)].into_iter().chain(sends);
     apply(&mut state, &rules.map(|operation| operation.to_bytes()).collect::<Vec<_>>());
     assert!(state.key_bytes() > 0);
     state

@@ -6,9 +6,8 @@ use kubemq_broker::limits::{
     MAX_PRODUCER_STATES, MAX_STORED_GROUPS, MAX_STORED_MEMBER_BYTES, MAX_TOPIC_DOCUMENTS,
 };
 use kubemq_broker::{
-    Append, BatchCodec, BatchId, CLIENT_LEVEL, CONTROL_LEVEL, Channel, ChannelId, Group, KafkaOperation, Kind,
-    Operation, OperationError, Outcome, PublishOptions, RULES_LEVEL, RecordOptions, SetCursor, SetTopic, Start, State,
-    SubscriberKey,
+    Append, BatchCodec, BatchId, Channel, ChannelId, Feature, Group, KafkaOperation, Kind, Operation, OperationError,
+    Outcome, PublishOptions, RecordOptions, SetCursor, SetTopic, Start, State, SubscriberKey,
 };
 
 use crate::common::Random;
@@ -16,7 +15,7 @@ use crate::operations::{Broker, name};
 
 fn raised() -> Broker {
     let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: CONTROL_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::Kafka.level() });
     broker
 }
 
@@ -122,7 +121,7 @@ fn rejected(error: OperationError) -> Outcome {
 #[test]
 fn nothing_of_kafka_applies_below_level_5() {
     let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: RULES_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::Rules.level() });
     broker.apply(event("t", None));
     let malformed = rejected(OperationError::Malformed);
     assert_eq!(append(&mut broker, 0, 2, None), Err(OperationError::Malformed));
@@ -162,8 +161,10 @@ fn a_batch_is_stored_once_and_in_order() {
 
 #[test]
 fn the_parts_of_a_batch_are_remembered_from_level_6() {
-    let retries =
-        [(CONTROL_LEVEL, Err(OperationError::OutOfOrderSequence)), (kubemq_broker::CLIENT_LEVEL, Ok((60_001, false)))];
+    let retries = [
+        (Feature::Kafka.level(), Err(OperationError::OutOfOrderSequence)),
+        (kubemq_broker::Feature::KafkaBatches.level(), Ok((60_001, false))),
+    ];
     for (level, expected) in retries {
         let mut broker = Broker::new();
         broker.apply(Operation::Raise { level });
@@ -399,7 +400,7 @@ fn stored_groups_are_bounded() {
 #[test]
 fn level_6_stores_more_empty_groups() {
     let mut broker = raised();
-    broker.apply(Operation::Raise { level: kubemq_broker::CLIENT_LEVEL });
+    broker.apply(Operation::Raise { level: kubemq_broker::Feature::KafkaBatches.level() });
     let empty = |number: usize| set_group(&number.to_string(), Some(Vec::new()));
 
     for first in (0..MAX_STORED_GROUPS).step_by(MAX_GROUPS) {
@@ -487,7 +488,7 @@ fn from_level_6_a_partition_remembers_its_last_compressed_batch() {
     set_topic(&mut broker, "t", Some(1), None);
     assert_eq!(append_compressed(&mut broker, 0, BatchCodec::Gzip), rejected(OperationError::Malformed));
 
-    broker.apply(Operation::Raise { level: CLIENT_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::KafkaBatches.level() });
     append_compressed(&mut broker, 0, BatchCodec::Gzip);
     append_compressed(&mut broker, 0, BatchCodec::Lz4);
     append(&mut broker, 0, 1, None).unwrap();

@@ -1,8 +1,6 @@
 //! The tables of keys at sizes that the random operations do not reach, and the formats that they need.
 
-use kubemq_broker::{
-    CATALOG_LEVEL, Dedup, EvictionCursor, KeyHash, Kind, Operation, Outcome, PublishOptions, RULES_LEVEL, State,
-};
+use kubemq_broker::{Dedup, EvictionCursor, Feature, KeyHash, Kind, Operation, Outcome, PublishOptions, State};
 
 use crate::operations::{Broker, name, publish};
 
@@ -14,7 +12,7 @@ pub(crate) fn publish_with(delay_ms: u64, options: PublishOptions) -> Operation 
 
 fn broker() -> Broker {
     let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: RULES_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::Rules.level() });
     broker
 }
 
@@ -74,7 +72,7 @@ fn a_named_message_is_canceled_while_its_block_is_evicted() {
 #[test]
 fn without_rules_the_log_and_the_snapshot_keep_their_bytes() {
     assert_eq!(publish("q", 2, 3, 2).to_bytes()[..], [1, 1, Kind::Queue as u8, 1, b'q', 2, 3, b'm', b'm']);
-    let [before, after] = [CATALOG_LEVEL, RULES_LEVEL].map(|level| {
+    let [before, after] = [Feature::Catalog.level(), Feature::Rules.level()].map(|level| {
         let mut broker = Broker::new();
         broker.apply_all(&[Operation::Raise { level }, publish("q", 0, 5, 9), publish("q", 5_000, 0, 9)]);
         assert_eq!(broker.state.key_bytes(), 0);

@@ -8,9 +8,8 @@ mod rules;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::{
-    Arrival, BatchOutcome, CATALOG_LEVEL, CONTROL_LEVEL, ChannelId, Death, DeliveryOrder, DropReason, FIRST_LEVEL,
-    KeyHash, Kind, Limits, MoveMode, Operation, OperationError, Outcome, RULES_LEVEL, Scheduled, SubscriberKey,
-    TimerRef,
+    Arrival, BatchOutcome, ChannelId, Death, DeliveryOrder, DropReason, FIRST_LEVEL, Feature, KeyHash, Kind, Limits,
+    MoveMode, Operation, OperationError, Outcome, Scheduled, SubscriberKey, TimerRef,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -194,17 +193,19 @@ impl Model {
     fn operation(&mut self, at: (u64, u16), operation: &Operation) -> Outcome {
         let time = self.time;
         let level = match operation {
-            Operation::ResumeCursor { .. } | Operation::RecordStart { .. } => kubemq_broker::CLIENT_LEVEL,
-            Operation::EndDelays { .. } => kubemq_broker::CONTROL_LEVEL,
+            Operation::ResumeCursor { .. } | Operation::RecordStart { .. } => {
+                kubemq_broker::Feature::StartPositions.level()
+            }
+            Operation::EndDelays { .. } => kubemq_broker::Feature::WorkControl.level(),
             Operation::Defer { .. }
             | Operation::Cancel { .. }
             | Operation::ForgetKeys
-            | Operation::Drop { reason: DropReason::Overflow | DropReason::Canceled, .. } => RULES_LEVEL,
+            | Operation::Drop { reason: DropReason::Overflow | DropReason::Canceled, .. } => Feature::Rules.level(),
             Operation::Move { to: (Kind::Queue | Kind::EventsStore, _), mode, items, .. } => match mode {
-                _ if items.iter().any(|item| item.arrival.is_some()) => CONTROL_LEVEL,
+                _ if items.iter().any(|item| item.arrival.is_some()) => Feature::WorkControl.level(),
                 MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => FIRST_LEVEL,
-                MoveMode::Redrive | MoveMode::Transfer => CATALOG_LEVEL,
-                MoveMode::Expired => RULES_LEVEL,
+                MoveMode::Redrive | MoveMode::Transfer => Feature::Catalog.level(),
+                MoveMode::Expired => Feature::Rules.level(),
             },
             _ => FIRST_LEVEL,
         };

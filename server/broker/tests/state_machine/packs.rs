@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use kubemq_broker::{
-    AddPack, CONTROL_LEVEL, Channel, CleanPoint, Effect, Freed, KafkaOperation, Kind, NewPack, Operation,
-    OperationError, Outcome, PACK_LEVEL, PackOperation, PackShare, PackSummary, Reference, ReplacePacks, Size, State,
+    AddPack, Channel, CleanPoint, Effect, Feature, Freed, KafkaOperation, Kind, NewPack, Operation, OperationError,
+    Outcome, PackOperation, PackShare, PackSummary, Reference, ReplacePacks, Size, State,
 };
 
 use crate::common::Random;
@@ -105,7 +105,7 @@ fn trim(broker: &mut Broker, upto: u64) -> Outcome {
 
 /// Returns a broker with the packs 1..11, 11..21 and 21..31, and ten unpacked events.
 fn packed() -> Broker {
-    let mut broker = filled(PACK_LEVEL, 40);
+    let mut broker = filled(Feature::Packs.level(), 40);
     [11, 21, 31].into_iter().for_each(|end| pack(&mut broker, end));
     broker
 }
@@ -118,7 +118,7 @@ fn figures(broker: &Broker) -> [u64; 4] {
 
 #[test]
 fn a_pack_keeps_its_events_in_the_channel_and_settles_none_for_subscribers() {
-    let mut broker = filled(PACK_LEVEL, 40);
+    let mut broker = filled(Feature::Packs.level(), 40);
     let before = (topic(&broker).waiting_bytes(), *topic(&broker).totals());
 
     let (_, effects) = broker.apply_all(&with_parts(PackOperation::Add(plan(&broker, 41))));
@@ -132,10 +132,10 @@ fn a_pack_keeps_its_events_in_the_channel_and_settles_none_for_subscribers() {
 
 #[test]
 fn a_pack_needs_its_level_and_all_its_parts() {
-    let mut broker = filled(CONTROL_LEVEL, 10);
+    let mut broker = filled(Feature::WorkControl.level(), 10);
     let add = PackOperation::Add(plan(&broker, 11));
     assert_eq!(commit(&mut broker, add.clone()), MALFORMED);
-    broker.apply(Operation::Raise { level: PACK_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::Packs.level() });
 
     let operations = with_parts(add);
     let with_a_tick = [&operations[..3], &[Operation::Tick]].concat();
@@ -147,7 +147,7 @@ fn a_pack_needs_its_level_and_all_its_parts() {
 
 #[test]
 fn a_repeated_or_overlapping_pack_is_rejected_even_after_the_first_is_trimmed() {
-    let mut broker = filled(PACK_LEVEL, 40);
+    let mut broker = filled(Feature::Packs.level(), 40);
     let [shorter, first, longer] = [6, 11, 21].map(|end| PackOperation::Add(plan(&broker, end)));
     assert_eq!(commit(&mut broker, first.clone()), Outcome::Recorded);
 
@@ -162,7 +162,7 @@ fn a_repeated_or_overlapping_pack_is_rejected_even_after_the_first_is_trimmed() 
 
 #[test]
 fn a_pack_for_a_deleted_topic_or_for_events_that_do_not_exist_is_rejected() {
-    let mut broker = filled(PACK_LEVEL, 10);
+    let mut broker = filled(Feature::Packs.level(), 10);
     let add = plan(&broker, 11);
     let beyond = AddPack { shares: vec![PackShare { end: 12, ..add.shares[0] }], ..add.clone() };
     assert_eq!(commit(&mut broker, PackOperation::Add(beyond)), MALFORMED);
@@ -180,7 +180,7 @@ fn a_pack_for_a_deleted_topic_or_for_events_that_do_not_exist_is_rejected() {
 #[test]
 fn events_that_are_trimmed_between_planning_and_applying_stay_trimmed() {
     for (upto, outcome, expected) in [(4, Outcome::Recorded, [5, 11, 16, 1]), (10, CONFLICT, [11, 11, 10, 0])] {
-        let mut broker = filled(PACK_LEVEL, 20);
+        let mut broker = filled(Feature::Packs.level(), 20);
         let add = plan(&broker, 11);
         trim(&mut broker, upto);
 
@@ -268,7 +268,7 @@ fn the_walk_lists_packs_in_log_order_instead_of_their_events() {
 
 /// Returns a broker whose topic has grown to two partitions, and has a pack from before that and one from after.
 fn grown() -> Broker {
-    let mut broker = filled(PACK_LEVEL, 10);
+    let mut broker = filled(Feature::Packs.level(), 10);
     let unsplit = plan(&broker, 11);
     set_topic(&mut broker, "t", Some(2), None);
     append(&mut broker, 0, 5, None).unwrap();

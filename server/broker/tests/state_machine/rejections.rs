@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kubemq_broker::{
-    ADMISSION_LEVEL, AUDIT_CHANNEL, Append, BatchOutcome, BatchView, ChannelId, KafkaOperation, Kind, Operation,
+    AUDIT_CHANNEL, Append, BatchOutcome, BatchView, ChannelId, Feature, KafkaOperation, Kind, Operation,
     OperationError, Outcome, Sequences, Step,
 };
 
@@ -13,7 +13,7 @@ const NO_SPACE: Outcome = Outcome::Rejected(OperationError::NoSpace);
 
 fn raised() -> Broker {
     let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: ADMISSION_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::Admission.level() });
     broker
 }
 

@@ -1,8 +1,7 @@
 //! Tests when a subscriber's start position wins over its cursor.
 
 use kubemq_broker::{
-    CLIENT_LEVEL, CONTROL_LEVEL, ChannelId, Kind, Operation, OperationError, Outcome, Start, StartRequest, State,
-    SubscriberKey,
+    ChannelId, Feature, Kind, Operation, OperationError, Outcome, Start, StartRequest, State, SubscriberKey,
 };
 
 use crate::operations::{Broker, name};
@@ -57,7 +56,7 @@ fn read_at<const N: usize>(broker: &mut Broker, sequences: [u64; N]) -> [u64; N]
 
 #[test]
 fn a_constant_start_resumes_and_any_other_sequence_goes_back() {
-    let mut broker = filled(CLIENT_LEVEL);
+    let mut broker = filled(Feature::StartPositions.level());
 
     assert_eq!(read_at(&mut broker, [3, 3, 5, 5, 3, 2]), [3, 10, 5, 5, 10, 2]);
     assert_eq!(read(&mut broker, Start::First), 10);
@@ -65,11 +64,11 @@ fn a_constant_start_resumes_and_any_other_sequence_goes_back() {
 
 #[test]
 fn an_older_offset_takes_the_lowest_sequence_as_its_constant_start() {
-    let mut broker = filled(CONTROL_LEVEL);
+    let mut broker = filled(Feature::WorkControl.level());
     broker.apply(Operation::OpenCursor { channel: name("e"), subscriber: client(), start: Start::New });
     assert_eq!(broker.apply(resume(Start::At(5))), Outcome::Rejected(OperationError::Malformed));
 
-    broker.apply(Operation::Raise { level: CLIENT_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::StartPositions.level() });
     assert_eq!(read_at(&mut broker, [5, 6, 3, 3, 5]), [10, 6, 10, 10, 5]);
 
     assert_eq!(read(&mut broker, Start::First), 10);
@@ -78,7 +77,7 @@ fn an_older_offset_takes_the_lowest_sequence_as_its_constant_start() {
 
 #[test]
 fn a_reconnect_does_not_undo_a_reset() {
-    let mut broker = filled(CLIENT_LEVEL);
+    let mut broker = filled(Feature::StartPositions.level());
     let channel = channel_id(&broker);
     let reset = |to| Operation::ResetCursor { channel, subscriber: client(), to };
     read(&mut broker, Start::First);
@@ -95,7 +94,7 @@ fn a_reconnect_does_not_undo_a_reset() {
 
 #[test]
 fn a_reset_wins_over_a_forced_position_until_the_cursor_moves() {
-    let mut broker = filled(CLIENT_LEVEL);
+    let mut broker = filled(Feature::StartPositions.level());
     let channel = channel_id(&broker);
     let request = StartRequest { start: Start::At(6), is_sequence: true, is_forced: true };
     let forced = || Operation::ResumeCursor { channel: name("e"), subscriber: client(), request };

@@ -7,9 +7,8 @@ use kubemq_broker::limits::{
     MAX_TRANSACTION_OFFSETS, MAX_TRANSACTION_RANGES, MAX_TRANSACTIONAL_IDS,
 };
 use kubemq_broker::{
-    Append, BatchId, CONTROL_LEVEL, Channel, ChannelId, Effect, Ending, KafkaOperation, KeyHash, OffsetSender,
-    Operation, OperationError, Outcome, ProducerEpoch, RequestOrigin, SetCursor, Start, State, TRANSACTION_LEVEL,
-    TransactionOperation,
+    Append, BatchId, Channel, ChannelId, Effect, Ending, Feature, KafkaOperation, KeyHash, OffsetSender, Operation,
+    OperationError, Outcome, ProducerEpoch, RequestOrigin, SetCursor, Start, State, TransactionOperation,
 };
 
 use crate::common::Random;
@@ -25,7 +24,7 @@ const OVER_LIMIT: Outcome = Outcome::Rejected(OperationError::TransactionLimit);
 /// Returns a broker with the topic `t`.
 fn with_topic(partitions: u16) -> Broker {
     let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: TRANSACTION_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::KafkaTransactions.level() });
     set_topic(&mut broker, "t", Some(partitions), None);
     broker
 }
@@ -123,7 +122,7 @@ fn time_out(broker: &mut Broker, id: &str) -> Outcome {
 #[test]
 fn no_transaction_begins_below_level_6() {
     let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: CONTROL_LEVEL });
+    broker.apply(Operation::Raise { level: Feature::WorkControl.level() });
     set_topic(&mut broker, "t", Some(1), None);
     let producer = ProducerEpoch { id: 1, epoch: 0 };
     let malformed = Outcome::Rejected(OperationError::Malformed);

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use kubemq_broker::{CATALOG_LEVEL, Operation, TransactionOperation};
+use kubemq_broker::{Feature, Operation, TransactionOperation};
 use kubemq_node::catalog::{CLUSTER_ID, HOLD, put_operation};
 use kubemq_node::membership::{ClusterId, new_node_id};
 use kubemq_node::types::kafka::epochs::EPOCH_PREFIX;
@@ -56,7 +56,7 @@ impl Directory {
         // state from before transactions rejects this.
         let forget = Operation::from(TransactionOperation::ForgetAll);
 
-        let first = [Operation::Raise { level: CATALOG_LEVEL }, forget];
+        let first = [Operation::Raise { level: Feature::Catalog.level() }, forget];
         let operations = first.into_iter().chain(put_id).chain(put_epoch).chain(more);
         let operations: Vec<Bytes> = operations.map(|operation| operation.to_bytes()).collect();
 

@@ -1,7 +1,7 @@
 //! Creating, replacing, deleting and pausing definitions through the API.
 
 use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
-use kubemq_broker::{OperationError, RULES_LEVEL, Step};
+use kubemq_broker::{Feature, OperationError, Step};
 use kubemq_node::catalog::{CatalogError, decode, put_operation};
 use kubemq_node::session::{Error, Session};
 use serde_json::Value;
@@ -16,8 +16,8 @@ impl Kind {
     pub async fn begin_change(&self, session: &Session) -> Result<(), ManagementError> {
         session.require_admin()?;
         match session.gateway().state().read(|state| state.documents().level()).await? {
-            level if level >= self.level => Ok(()),
-            _ if self.level == RULES_LEVEL => Err(Error::RulesNotSupported.into()),
+            level if level >= self.feature.level() => Ok(()),
+            _ if self.feature == Feature::Rules => Err(Error::RulesNotSupported.into()),
             _ => Err(CatalogError::NotUpgraded.into()),
         }
     }

@@ -18,7 +18,7 @@ mod view;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kubemq_broker::Documents;
+use kubemq_broker::{Documents, Feature};
 use kubemq_node::session::Gateway;
 use kubemq_runtime::sync::watch;
 use serde_json::Value;
@@ -40,8 +40,8 @@ pub struct Kind {
     pub pauses: Option<&'static str>,
     /// The prefix of the documents in which a definition keeps its progress, if it has any.
     pub progress: Option<&'static str>,
-    /// The protocol level that a document needs.
-    pub level: u32,
+    /// What the cluster must support before a document is written.
+    pub feature: Feature,
     /// The max number of documents.
     pub max_stored: usize,
     /// What to do at that limit, apart from deleting one.

@@ -13,7 +13,7 @@ mod tests;
 
 use std::cmp::Reverse;
 
-use kubemq_broker::{CONTROL_LEVEL, Kind, Operation, OperationError};
+use kubemq_broker::{Feature, Kind, Operation, OperationError};
 use kubemq_node::catalog::CatalogError;
 use kubemq_node::policy::access::Action;
 use kubemq_node::session::{Gateway, Role, Session, validate};
@@ -24,7 +24,7 @@ pub(crate) use self::runner::run_jobs;
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;
 use crate::scan::{BATCH_SIZE, SCAN_TIMEOUT, Scanner};
-use crate::state::{applied_documents, catch_up, require_level};
+use crate::state::{applied_documents, catch_up, require_feature};
 
 /// The max number of jobs that have not ended.
 pub const MAX_RUNNING_JOBS: usize = 32;
@@ -159,7 +159,7 @@ async fn new_job(session: &Session, mut spec: JobSpec) -> Result<(Job, u64), Man
     }
     check_spec(&spec)?;
     if spec.is_delayed || spec.filter.tests_cause() {
-        require_level(session, CONTROL_LEVEL).await?;
+        require_feature(session, Feature::WorkControl).await?;
     }
     if let Some(sequences) = &mut spec.sequences {
         sequences.sort_unstable();
@@ -175,7 +175,8 @@ async fn new_job(session: &Session, mut spec: JobSpec) -> Result<(Job, u64), Man
     });
     let (queue, last, waiting, named) =
         counts.await?.ok_or_else(|| crate::state::unknown_channel(session, Kind::Queue, &spec.channel))?;
-    let searches_everywhere = spec.text.is_some() && applied_documents(session.gateway()).level() >= CONTROL_LEVEL;
+    let searches_everywhere =
+        spec.text.is_some() && applied_documents(session.gateway()).supports(Feature::WorkControl);
     let job = Job {
         id: format!("{:012x}", session.runtime().random.below(1 << 48)),
         spec,

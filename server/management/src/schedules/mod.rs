@@ -17,7 +17,7 @@ mod timing;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{ADMISSION_LEVEL, CATALOG_LEVEL, CONTROL_LEVEL, Documents, Kind};
+use kubemq_broker::{Documents, Feature, Kind};
 use kubemq_node::catalog::HOLD;
 use kubemq_node::session::{Error, Gateway, Session, validate};
 use kubemq_runtime::sync::watch;
@@ -109,7 +109,7 @@ impl Schedules {
             let waiting = |reason: &str| ScheduleState::Waiting(reason.to_owned());
             let state = if documents::is_paused(documents, &schedule) {
                 ScheduleState::Paused
-            } else if documents.level() < CATALOG_LEVEL {
+            } else if !documents.supports(Feature::Catalog) {
                 waiting("schedules start once all nodes are upgraded")
             } else if is_on_hold {
                 waiting(ON_HOLD)
@@ -172,7 +172,7 @@ impl Schedules {
     ) -> Result<ScheduleView, ManagementError> {
         check_policy(session, &schedule)?;
         let documents = applied_documents(&self.gateway);
-        if documents.level() < ADMISSION_LEVEL && !definition::is_plain_name(schedule.name()) {
+        if !documents.supports(Feature::AnyScheduleName) && !definition::is_plain_name(schedule.name()) {
             let advice = "until all nodes are upgraded, use up to 64 ASCII letters, digits, `.`, `_` and `-`";
             return Err(ManagementError::invalid("name", advice));
         }
@@ -188,7 +188,7 @@ impl Schedules {
 
     fn check_cron(&self, documents: &Documents, schedule: &Schedule) -> Result<(), String> {
         let expression = &schedule.spec().cron;
-        if documents.level() < CONTROL_LEVEL && !cron::is_known_to_older_versions(expression) {
+        if !documents.supports(Feature::CronSteps) && !cron::is_known_to_older_versions(expression) {
             return Err("until all nodes are upgraded, a step needs a range: write 5-59/15 for 5/15".to_owned());
         }
         let is_in_use =

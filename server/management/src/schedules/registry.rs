@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_broker::{CATALOG_LEVEL, Documents};
+use kubemq_broker::{Documents, Feature};
 use serde_json::{Value, json};
 
 use super::documents::{DEFINITIONS, PAUSES, PROGRESS};
@@ -18,7 +18,7 @@ pub const SCHEDULES: Kind = Kind {
     prefix: DEFINITIONS,
     pauses: Some(PAUSES),
     progress: Some(PROGRESS),
-    level: CATALOG_LEVEL,
+    feature: Feature::Catalog,
     max_stored: MAX_SCHEDULES,
     advice_at_limit: "define this one in a file",
     read_summary: |summary| serde_json::from_value(summary).ok(),

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kubemq_broker::{CATALOG_LEVEL, Documents, Operation, OperationError, Outcome, Step};
+use kubemq_broker::{Documents, Feature, Operation, OperationError, Outcome, Step};
 use kubemq_node::session::{Caller, Error, PendingSend, Session};
 use kubemq_runtime::Instant;
 
@@ -103,7 +103,7 @@ impl Runner {
         let documents = applied_documents(gateway);
         let now = source.now();
         let mut round = Round::default();
-        if documents.level() < CATALOG_LEVEL {
+        if !documents.supports(Feature::Catalog) {
             return round;
         }
         let instant = gateway.runtime().clock.now();

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use kubemq_broker::CONTROL_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_runtime::sync::{mpsc, oneshot};
 use parking_lot::Mutex;
 
@@ -116,7 +116,7 @@ impl GroupCoordinator {
     async fn ask_once(&self, request: GroupRequest) -> KafkaResult<GroupResponse> {
         let leadership = self.0.replica.leadership();
         leadership.available().await.map_err(|_| unavailable())?;
-        if self.0.replica.documents().borrow().level() < CONTROL_LEVEL {
+        if !self.0.replica.supports(Feature::Kafka) {
             return Err(unavailable());
         }
 

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kubemq_broker::DeliveryOrder::{Arrival, Key, Priority};
 use kubemq_broker::{
-    BatchView, ChannelId, Deferral, DeliveryOrder, Kind, MoveItem, MoveMode, Name, Operation, PublishOptions,
-    RULES_LEVEL, Sequences, State,
+    BatchView, ChannelId, Deferral, DeliveryOrder, Feature, Kind, MoveItem, MoveMode, Name, Operation, PublishOptions,
+    Sequences, State,
 };
 use kubemq_runtime::Random;
 use parking_lot::Mutex;
@@ -44,7 +44,7 @@ impl Fixture {
     fn new() -> Self {
         let core = Arc::new(Mutex::new(Core::new(State::default())));
         let fixture = Self { core, queue: ChannelId::default(), now: MILLISECOND };
-        fixture.apply(Operation::Raise { level: RULES_LEVEL });
+        fixture.apply(Operation::Raise { level: Feature::Rules.level() });
         fixture.apply(Operation::Create { kind: Kind::Queue, channel: name() });
         let queue = fixture.core.lock().state.channel(Kind::Queue, "q").unwrap().id();
         Self { queue, ..fixture }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use kubemq_broker::CONTROL_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_runtime::Instant;
 
 use crate::links::request::Transport as _;
@@ -118,7 +118,7 @@ impl Checker {
     }
 
     async fn request_report(&self, member: u64) -> Option<Response> {
-        if self.replica.documents().borrow().level() < CONTROL_LEVEL {
+        if !self.replica.supports(Feature::HealthReports) {
             return None;
         }
         let link = self.replica.links().get(member)?;

@@ -7,15 +7,13 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kubemq_broker::CLOCK_LEVEL;
+use kubemq_broker::Feature;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{self, Catalog, CatalogError, KAFKA_BROKERS, RETRY_BACKOFF};
 use crate::replication::replica::Replica;
 use crate::types::kafka::{Address, Broker, Listener};
 
-/// The protocol level from which all nodes use the saved ids.
-const SAVED_IDS_LEVEL: u32 = CLOCK_LEVEL;
 /// How long an address keeps its id after its last node was removed.
 const REMOVED_BROKER_TTL: Duration = Duration::from_secs(3600);
 
@@ -78,7 +76,7 @@ impl Entry {
 /// Saves each change of the ids while this node is the leader.
 pub(super) async fn keep_saved(replica: &Replica, listener: Listener) {
     let catalog = Catalog::new(replica);
-    catalog.wait_for(|documents| documents.level() >= SAVED_IDS_LEVEL).await;
+    catalog.wait_for(|documents| documents.supports(Feature::SavedBrokerIds)).await;
 
     let mut documents = catalog.watch();
     loop {

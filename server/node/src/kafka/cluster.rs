@@ -1,9 +1,7 @@
 //! Metadata: the addresses of the nodes, and which topics exist.
 
 use futures_util::future::join;
-use kubemq_broker::{
-    CONTROL_LEVEL, Channel, ChannelId, Kind, Name, Operation, OperationError, Outcome, SetTopic, State,
-};
+use kubemq_broker::{Channel, ChannelId, Feature, Kind, Name, Operation, OperationError, Outcome, SetTopic, State};
 
 use super::broker_ids::{self, BrokerIds};
 use super::{KafkaSession, accepted, unknown_partition};
@@ -22,7 +20,7 @@ impl Gateway {
     /// Waits until all members can apply the operations behind Kafka's calls, and the cluster has its id.
     pub async fn wait_for_kafka_support(&self) {
         let catalog = Catalog::new(self.replica());
-        catalog.wait_for(|documents| documents.level() >= CONTROL_LEVEL && documents.get(CLUSTER_ID).is_some()).await;
+        catalog.wait_for(|documents| documents.supports(Feature::Kafka) && documents.get(CLUSTER_ID).is_some()).await;
     }
 
     /// Keeps this node's address published for as long as the future is polled. With `None`, withdraws an earlier one

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kubemq_broker::LEADER_CHANGE_LEVEL;
+use kubemq_broker::Feature;
 
 use crate::catalog::{Catalog, CatalogError};
 use crate::replication::replica::Replica;
@@ -28,7 +28,7 @@ pub(crate) async fn count_leader_changes(replica: Replica) {
     let catalog = Catalog::new(&replica);
     let mut counted = None;
     loop {
-        catalog.wait_for(|documents| documents.level() >= LEADER_CHANGE_LEVEL).await;
+        catalog.wait_for(|documents| documents.supports(Feature::LeaderChanges)).await;
         replica.leadership().wait_until_leader().await;
 
         let mut documents = catalog.watch();

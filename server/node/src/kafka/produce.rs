@@ -7,7 +7,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kubemq_broker::limits::{MAX_APPEND_RECORDS, MAX_BATCH_RECORDS};
 use kubemq_broker::{
-    Append, BatchId, CLIENT_LEVEL, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, put_publish_header,
+    Append, BatchId, Feature, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, put_publish_header,
 };
 use kubemq_proto::kafka::encode_event;
 use kubemq_runtime::UnixNanos;
@@ -197,7 +197,7 @@ impl KafkaProducer<'_> {
         }
 
         let key = id.map(|id| BatchKey::new(topic, partition, id));
-        let codec = batch.codec.filter(|_| self.kafka.replica().documents().borrow().level() >= CLIENT_LEVEL);
+        let codec = batch.codec.filter(|_| self.kafka.replica().supports(Feature::KafkaBatches));
         let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec, is_transactional, applied };
         let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
         let bytes = self.encode_records(batch, !is_log_append_time, &mut operations)?;
@@ -226,7 +226,7 @@ impl KafkaProducer<'_> {
         }
 
         // Below this level, the state does not remember enough parts to recognize every retry.
-        let allows_parts = self.kafka.replica().documents().borrow().level() >= CLIENT_LEVEL;
+        let allows_parts = self.kafka.replica().supports(Feature::KafkaBatches);
         let max_records = if allows_parts { MAX_BATCH_RECORDS } else { MAX_APPEND_RECORDS };
         match batch.records.len() {
             0 => Err(ErrorCode::InvalidRecord.because("the batch has no records")),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kubemq_broker::{CLOCK_LEVEL, Kind};
+use kubemq_broker::{Feature, Kind};
 
 use super::groups::KafkaGroups;
 use crate::coordinator::commits::topics_with_commits;
@@ -65,8 +65,7 @@ impl KafkaGroups<'_> {
     }
 
     fn records_readers(self) -> bool {
-        self.kafka.session.caller.access.is_limited()
-            && self.kafka.replica().documents().borrow().level() >= CLOCK_LEVEL
+        self.kafka.session.caller.access.is_limited() && self.kafka.replica().supports(Feature::KafkaReaders)
     }
 
     fn would_record(self, group: &str, topics: &BTreeSet<u64>) -> bool {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kubemq_broker::limits::MAX_NAME_BYTES;
 use kubemq_broker::{
-    KeyHash, Name, Operation, OperationError, Outcome, ProducerEpoch, RequestOrigin, State, TRANSACTION_LEVEL,
+    Feature, KeyHash, Name, Operation, OperationError, Outcome, ProducerEpoch, RequestOrigin, State,
     TransactionOperation, TransactionalId,
 };
 
@@ -177,7 +177,7 @@ impl KafkaTransactions<'_> {
     }
 
     pub(super) fn supports_transactions(self) -> bool {
-        self.kafka.replica().documents().borrow().level() >= TRANSACTION_LEVEL
+        self.kafka.replica().supports(Feature::KafkaTransactions)
     }
 
     /// Fails while a member could not apply the operations of transactions.

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
+use kubemq_broker::Feature;
 use kubemq_runtime::sync::{Notify, mpsc, oneshot, watch};
 use kubemq_runtime::{FixedHashMap, Instant};
 use parking_lot::Mutex;
@@ -78,9 +79,9 @@ impl Link {
         self.0.peer
     }
 
-    /// Returns the protocol level that the two nodes agreed on when they connected.
-    pub(crate) fn level(&self) -> u32 {
-        self.0.level
+    /// Returns whether both nodes supported `feature` when they connected.
+    pub(crate) fn supports(&self, feature: Feature) -> bool {
+        self.0.level >= feature.level()
     }
 
     /// See [`Outgoing::offer`].

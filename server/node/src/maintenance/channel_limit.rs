@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use kubemq_broker::{CATALOG_LEVEL, Operation, State};
+use kubemq_broker::{Feature, Operation, State};
 
 use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
@@ -23,7 +23,7 @@ pub(crate) async fn enforce_channel_limit(replica: Replica, configured: Option<u
     loop {
         replica.leadership().wait_until_leader().await;
         // A new node reaches the level within moments, and its first clients should already get the configured limit.
-        clock.timeout(CHECK_INTERVAL, catalog.wait_for(|documents| documents.level() >= CATALOG_LEVEL)).await.ok();
+        clock.timeout(CHECK_INTERVAL, catalog.wait_for(|documents| documents.supports(Feature::Catalog))).await.ok();
         let usage = |state: &State| (state.channel_count(), state.limits().channels);
         let (channels, limit) = replica.shared_state().read(usage);
         if let Some(channels) = configured.filter(|configured| *configured != limit && catalog.is_enabled()) {

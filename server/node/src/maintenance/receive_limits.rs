@@ -3,7 +3,7 @@
 //! A message is stored with its node's default filled in. If the setting changes, or differs between the nodes, only
 //! this record tells such a limit from one that a sender asked for.
 
-use kubemq_broker::{DEFAULT_LIMIT_LEVEL, Documents};
+use kubemq_broker::{Documents, Feature};
 use kubemq_proto::validate::DEFAULT_MAX_RECEIVE_COUNT;
 
 use crate::catalog::{Catalog, DEFAULT_RECEIVE_LIMITS, RETRY_BACKOFF};
@@ -18,7 +18,9 @@ pub(crate) fn was_default(documents: &Documents, limit: u32) -> bool {
 pub(crate) async fn record_default_limit(replica: Replica, limit: u32) {
     let catalog = Catalog::new(&replica);
     loop {
-        catalog.wait_for(|documents| documents.level() >= DEFAULT_LIMIT_LEVEL && !was_default(documents, limit)).await;
+        catalog
+            .wait_for(|documents| documents.supports(Feature::DefaultLimits) && !was_default(documents, limit))
+            .await;
         replica.leadership().wait_until_serving().await;
 
         if let Err(error) = catalog.put(&document(limit), Some(0), Some(&true)).await {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use kubemq_broker::CATALOG_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::Error;
 use kubemq_storage::fs::{Disk, small};
@@ -127,7 +127,7 @@ impl Identity {
     #[must_use]
     pub fn required_version(&self) -> u32 {
         // The operations of lower levels are known to every release.
-        Some(self.0.level.load(Ordering::Relaxed)).filter(|level| *level >= CATALOG_LEVEL).unwrap_or(0)
+        Some(self.0.level.load(Ordering::Relaxed)).filter(|level| *level >= Feature::Catalog.level()).unwrap_or(0)
     }
 
     /// Checks what another node said about itself in a handshake.

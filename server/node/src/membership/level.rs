@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{CATALOG_LEVEL, Documents, Operation};
+use kubemq_broker::{Documents, Feature, Operation};
 use kubemq_raft::Peers;
 use kubemq_raft::network::Peer;
 use kubemq_runtime::chain;
@@ -23,7 +23,7 @@ pub(crate) fn is_raised_to(documents: &Documents, level: u32) -> bool {
 /// While this node leads, raises the level as the members are upgraded, up to `protocol`, which is the highest version
 /// that this node may use.
 pub(crate) async fn raise_level(replica: Replica, peers: Arc<dyn Peers>, protocol: u32) {
-    if protocol < CATALOG_LEVEL {
+    if protocol < Feature::Catalog.level() {
         return;
     }
     let catalog = Catalog::new(&replica);
@@ -37,7 +37,7 @@ pub(crate) async fn raise_level(replica: Replica, peers: Arc<dyn Peers>, protoco
         let supported =
             others.map(|(id, member)| peers.protocol(&Peer { id, address: member.address.as_str().into() }));
         let level = supported.fold(protocol, u32::min);
-        if level >= CATALOG_LEVEL && !is_raised_to(&catalog.documents(), level) {
+        if level >= Feature::Catalog.level() && !is_raised_to(&catalog.documents(), level) {
             // The write is rejected if the cluster already has an id.
             let create_id = catalog::put_operation(CLUSTER_ID, Some(0), Some(&ClusterId::random(replica.runtime())));
             let operations = [Operation::Raise { level }].into_iter().chain(create_id);

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kubemq_broker::{CATALOG_LEVEL, Documents, State};
+use kubemq_broker::{Documents, Feature, State};
 use kubemq_proto::validate::DEFAULT_MAX_RECEIVE_COUNT;
 use kubemq_raft::network::Peers;
 use kubemq_raft::{Start as StartRaft, Store, TimeFile};
@@ -401,7 +401,7 @@ impl OpenedNode {
         match &self.options.formation {
             Formation::Standalone => {
                 raft.start_standalone(RECOVERY_TIMEOUT).await?;
-                if protocol >= CATALOG_LEVEL {
+                if protocol >= Feature::Catalog.level() {
                     let catalog = Catalog::new(replica);
                     let raised = catalog.wait_for(|documents| level::is_raised_to(documents, protocol));
                     replica.runtime().clock.timeout(RAISE_TIMEOUT, raised).await.ok();

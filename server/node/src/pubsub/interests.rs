@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kubemq_broker::GROUP_MEMBER_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 
@@ -45,7 +45,7 @@ struct InterestState {
 
 /// Tells the other node about `interest`, unless that node expects the other form of it.
 fn announce(link: &Link, interest: &Interest) {
-    let expects_member = !interest.group.is_empty() && link.level() >= GROUP_MEMBER_LEVEL;
+    let expects_member = !interest.group.is_empty() && link.supports(Feature::GroupMembers);
     if interest.member.is_some() == expects_member {
         link.notify(Notification::Interest(interest.clone()));
     }

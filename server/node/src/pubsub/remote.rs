@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
-use kubemq_broker::GROUP_MEMBER_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_proto::frame::Frame;
 use kubemq_proto::kubemq::{Request, Response};
 use prost::Message as _;
@@ -54,7 +54,7 @@ impl LinkObserver for PubSub {
 fn report_drop(link: &Link, request: Frame) {
     let [head, body] = request.into_parts();
 
-    if link.level() >= GROUP_MEMBER_LEVEL
+    if link.supports(Feature::GroupMembers)
         && let Ok(request) = Request::decode(head.chain(body))
     {
         link.notify(Notification::RequestDropped(ResponseToken { token: request.reply_channel }));

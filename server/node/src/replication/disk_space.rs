@@ -1,7 +1,7 @@
 //! What this node knows about the disk space for sends.
 //!
 //! The leader decides whether a send fits. A node only repeats a recent rejection, so that clients that keep sending to a
-//! full cluster write nothing to its disks. Below [`ADMISSION_LEVEL`] the leader cannot reject a send, so each node
+//! full cluster write nothing to its disks. Without [`Feature::Admission`] the leader cannot reject a send, so each node
 //! guesses from its own disk and from the health reports.
 
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{ADMISSION_LEVEL, Operation, OperationError, Outcome};
+use kubemq_broker::{Feature, Operation, OperationError, Outcome};
 use kubemq_raft::RejectSends;
 use kubemq_raft::batch::MAX_BYTES;
 use kubemq_runtime::{Clock, Instant};
@@ -20,13 +20,13 @@ use super::replica::Replica;
 /// How long a node repeats the leader's rejection of a send.
 pub const REJECTION_TTL: Duration = Duration::from_secs(1);
 
-/// Whether the cluster has reached [`ADMISSION_LEVEL`]. It is read where the catalog's lock must not be taken.
+/// Whether the cluster supports [`Feature::Admission`]. It is read where the catalog's lock must not be taken.
 #[derive(Clone, Default)]
 pub(crate) struct LeaderAdmits(Arc<AtomicBool>);
 
 impl LeaderAdmits {
     pub(crate) fn set_level(&self, level: u32) {
-        self.0.store(level >= ADMISSION_LEVEL, Ordering::Relaxed);
+        self.0.store(level >= Feature::Admission.level(), Ordering::Relaxed);
     }
 
     fn get(&self) -> bool {

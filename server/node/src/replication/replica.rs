@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, Documents, State};
+use kubemq_broker::{ChannelId, Documents, Feature, State};
 use kubemq_raft::{ClockOffset, Node};
 use kubemq_runtime::sync::{SyncArc, watch};
 use kubemq_runtime::{Runtime, UnixNanos};
@@ -256,6 +256,11 @@ impl Replica {
 
     pub(crate) fn documents(&self) -> &watch::Receiver<Documents> {
         &self.0.documents
+    }
+
+    /// Returns whether this node knows that all members support `feature`.
+    pub(crate) fn supports(&self, feature: Feature) -> bool {
+        self.0.documents.borrow().supports(feature)
     }
 
     pub(crate) fn local_hold(&self) -> &watch::Sender<bool> {

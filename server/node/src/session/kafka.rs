@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kubemq_broker::{CONTROL_LEVEL, Name, RecordOptions, SubscriberKey};
+use kubemq_broker::{Feature, Name, RecordOptions, SubscriberKey};
 use kubemq_proto::kafka::{Placement, placement};
 use parking_lot::Mutex;
 
@@ -43,7 +43,7 @@ impl Gateway {
 
     /// Returns whether all members can apply the operations behind Kafka's calls.
     pub(crate) fn supports_kafka(&self) -> bool {
-        self.replica().documents().borrow().level() >= CONTROL_LEVEL
+        self.replica().supports(Feature::Kafka)
     }
 
     /// Returns the partition and the timestamp that the tags of a native event give it, unless they are the defaults or

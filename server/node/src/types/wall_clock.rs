@@ -88,14 +88,14 @@ pub(crate) fn past_wall_time(history: &ClockHistory, present: ClockOffset, time:
 
 #[cfg(test)]
 mod tests {
-    use kubemq_broker::{BatchView, CLOCK_LEVEL, Operation, State};
+    use kubemq_broker::{BatchView, Feature, Operation, State};
 
     use super::*;
 
     /// Returns a clock that is 1,000 ahead from 200 to 300, and otherwise 5.
     fn corrected() -> WallClock {
         let mut state = State::default();
-        let operations = &[Operation::Raise { level: CLOCK_LEVEL }.to_bytes()];
+        let operations = &[Operation::Raise { level: Feature::ClockHistory.level() }.to_bytes()];
         let batch = BatchView { origin: 1, epoch: 1, number: 1, first_part: 1, operations };
         drop(state.apply(1, 50, &[batch]));
 

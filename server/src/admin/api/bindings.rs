@@ -11,12 +11,12 @@ use kubemq_api::{
     Binding, BindingOrigin, BindingRows, BindingStatus, BindingTest, DryRunQuery, NewBinding, Page, PageQuery,
     SkipQuery, SkippedMessage,
 };
-use kubemq_broker::CONTROL_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_connectors::binding::ON_UNCLEAR_ERROR;
 use kubemq_connectors::config::api::{InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_management::definitions::{Definitions, Kind, Origin};
-use kubemq_management::state::{catch_up, require_level};
+use kubemq_management::state::{catch_up, require_feature};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ use super::routes::{Routes, routes};
 use super::{Call, Problem};
 use crate::admin::access;
 use crate::bindings::definitions::{BINDINGS, Document};
-use crate::bindings::{LocalBindings, PauseError, SkipError, TryError, WAITING_LEVEL, text};
+use crate::bindings::{LocalBindings, PauseError, SkipError, TryError, text};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -298,9 +298,9 @@ async fn check(call: &Call, name: String, spec: Spec) -> Result<BindingStatus, P
     })?;
     // A node of an older version could be assigned the binding, and would find it invalid.
     if sets_on_unclear_error {
-        require_level(&call.session, WAITING_LEVEL).await?;
+        require_feature(&call.session, Feature::WaitingBindings).await?;
     } else if read.binding.transform.is_some() {
-        require_level(&call.session, CONTROL_LEVEL).await?;
+        require_feature(&call.session, Feature::WorkControl).await?;
     }
     let phase = if read.missing_secrets.is_empty() { Phase::Starting } else { Phase::Waiting };
     let remarks = [read.missing_secrets, kubemq_connectors::check::warnings(&read.binding)].concat();

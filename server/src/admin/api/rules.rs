@@ -7,7 +7,7 @@ use kubemq_api::{ChannelKind, DryRunQuery, NewRule, Page, Rule, RuleQuery, RuleS
 use kubemq_broker::Kind as BrokerKind;
 use kubemq_management::definitions::{Definitions, Kind, Origin};
 use kubemq_management::rules::{RULES, RuleView, list};
-use kubemq_management::state::require_level;
+use kubemq_management::state::require_feature;
 use kubemq_node::policy::rules::{self, Exemption, RuleError, RuleSet};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -151,7 +151,7 @@ impl Resource for Rule {
                 Problem::invalid(key, problem)
             }
         })?;
-        require_level(&call.session, rule.level()).await?;
+        require_feature(&call.session, rule.feature()).await?;
 
         let all = call.gateway.state().rules().current().with_stored_rule(&rule);
         Ok((json!(rule.spec()), describe(call, &RuleView { rule, origin, differs: false }, &all)))

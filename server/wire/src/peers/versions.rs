@@ -13,7 +13,7 @@ pub const FIRST: u32 = 1;
 /// The version that added pausing and resuming bindings on other nodes.
 pub const PAUSES_BINDINGS: u32 = 2;
 /// The version that added the cluster id and the catalog. From here on, the version in use is recorded in the log.
-pub const CATALOG: u32 = kubemq_broker::CATALOG_LEVEL;
+pub const CATALOG: u32 = kubemq_broker::Feature::Catalog.level();
 /// The highest version that this program supports.
 pub const NEWEST: u32 = kubemq_broker::NEWEST_LEVEL;
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
-use crate::levels::CLIENT_LEVEL;
+use crate::levels::Feature;
 use crate::name::{ChannelId, Kind};
 use crate::operation::{Append, BatchId, Operation, ProducerEpoch};
 use crate::options::RecordOptions;
@@ -23,7 +23,7 @@ impl State {
     ) -> Result<Outcome, OperationError> {
         let Append { topic, partition, count, timestamp_ms, id, codec, is_transactional, .. } = append;
         if codec.is_some() || is_transactional {
-            self.documents.require(CLIENT_LEVEL)?;
+            self.documents.require(Feature::KafkaBatches)?;
         }
         let header_bytes = common_header(publishes).ok_or(OperationError::Malformed)?;
         let channel = self.partition_id(topic, partition)?;
@@ -51,7 +51,7 @@ impl State {
         }
         if let Some((key, id)) = producer {
             let batch = StoredBatch { sequence: id.sequence, count, stored_as: sequence, time };
-            self.kafka.producers.record(key, id.epoch, batch, self.documents.level() >= CLIENT_LEVEL);
+            self.kafka.producers.record(key, id.epoch, batch, self.documents.supports(Feature::KafkaBatches));
             if is_transactional {
                 self.kafka.producers.pin(key);
             }

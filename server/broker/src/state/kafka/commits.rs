@@ -6,7 +6,7 @@ use crate::channel::Channel;
 use crate::cursors::{Cursor, SubscriberKey};
 use crate::effect::{Effect, OperationError, Outcome};
 use crate::groups::Group;
-use crate::levels::CLIENT_LEVEL;
+use crate::levels::Feature;
 use crate::limits::{MAX_GROUPS, MAX_STORED_GROUPS};
 use crate::name::{ChannelId, Name};
 use crate::operation::SetCursor;
@@ -94,7 +94,7 @@ impl State {
     /// Returns how many Kafka groups can be stored at the current protocol level.
     #[must_use]
     pub fn max_stored_groups(&self) -> usize {
-        if self.documents.level() >= CLIENT_LEVEL { MAX_STORED_GROUPS } else { MAX_GROUPS }
+        if self.documents.supports(Feature::KafkaGroupHistory) { MAX_STORED_GROUPS } else { MAX_GROUPS }
     }
 
     /// Estimates the part of the index that the offsets of Kafka groups use.

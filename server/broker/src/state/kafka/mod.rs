@@ -13,7 +13,7 @@ use bytes::Bytes;
 use super::{ApplyContext, State};
 use crate::effect::{OperationError, Outcome};
 use crate::groups::Groups;
-use crate::levels::CONTROL_LEVEL;
+use crate::levels::Feature;
 use crate::operation::KafkaOperation;
 use crate::producers::Producers;
 use crate::reference::Reference;
@@ -64,7 +64,7 @@ impl State {
         followers: &[Bytes],
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(CONTROL_LEVEL)?;
+        self.documents.require(Feature::Kafka)?;
         if followers.len() != usize::from(operation.followers()) {
             return Err(OperationError::Malformed);
         }

@@ -5,7 +5,7 @@
 
 use crate::channel::{Channel, Removed};
 use crate::effect::{OperationError, Outcome};
-use crate::levels::CLIENT_LEVEL;
+use crate::levels::Feature;
 use crate::name::ChannelId;
 use crate::state::{ApplyContext, State};
 use crate::topic::Layout;
@@ -17,7 +17,7 @@ impl State {
         upto: u64,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(CLIENT_LEVEL)?;
+        self.documents.require(Feature::KafkaSplitTrims)?;
         let Some(&Layout::Partitioned { split, .. }) = self.topic_by_id(id).map(Channel::layout) else {
             return Ok(Outcome::Trimmed { count: 0 });
         };

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{ApplyContext, State};
 use crate::channel::Channel;
 use crate::effect::{OperationError, Outcome};
-use crate::levels::PACK_LEVEL;
+use crate::levels::Feature;
 use crate::name::ChannelId;
 use crate::operation::{AddPack, NewPack, PACK_PART_HEADER, PackOperation, ReplacePacks, SplitSpan};
 use crate::pack::{Pack, Size};
@@ -43,7 +43,7 @@ impl State {
         parts: &[Bytes],
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(PACK_LEVEL)?;
+        self.documents.require(Feature::Packs)?;
         let are_parts = parts.iter().all(|part| part.starts_with(&PACK_PART_HEADER));
         if parts.len() != usize::from(operation.followers()) || !are_parts {
             return Err(OperationError::Malformed);

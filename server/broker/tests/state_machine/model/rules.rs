@@ -1,8 +1,7 @@
 //! The model of publishing, and of the other operations that channel rules use.
 
 use kubemq_broker::{
-    CONTROL_LEVEL, ChannelId, Deferral, DeliveryOrder, DropReason, KeyHash, Kind, Operation, OperationError, Outcome,
-    RULES_LEVEL,
+    ChannelId, Deferral, DeliveryOrder, DropReason, Feature, KeyHash, Kind, Operation, OperationError, Outcome,
 };
 
 use super::{Model, ModelCopy, Timer};
@@ -48,11 +47,11 @@ impl Model {
             return Err(OperationError::NotStored);
         }
         if options.is_some() {
-            self.require(RULES_LEVEL)?;
+            self.require(Feature::Rules.level())?;
         }
         let (options, existing) = (options.as_deref().copied().unwrap_or_default(), self.find(*kind, name.as_str()));
         if options.death.is_some() || options.due_at.is_some() {
-            self.require(CONTROL_LEVEL)?;
+            self.require(Feature::WorkControl.level())?;
         }
         if is_queue && options.death.is_some() {
             let id = self.find_or_create(at, *kind, name.as_str()).ok_or(OperationError::TooManyChannels)?;
@@ -149,7 +148,7 @@ impl Model {
 
     /// Tries the members of an `AllOrNone` on a copy of the model. Returns why they must all be rejected.
     pub(super) fn try_all(&self, count: u16, following: &[Option<Operation>]) -> Result<(), OperationError> {
-        self.require(RULES_LEVEL)?;
+        self.require(Feature::Rules.level())?;
         let members = following.get(..count.into()).ok_or(OperationError::Malformed)?;
         let members: Vec<&Operation> =
             members.iter().map(Option::as_ref).collect::<Option<_>>().ok_or(OperationError::Malformed)?;
@@ -174,7 +173,9 @@ impl Model {
         let is_deleted = |timer: &Timer| self.channels.iter().all(|channel| channel.id != timer.channel);
         // Deleting a queue frees its keys, except those that an earlier level stored without their queue.
         let is_freed = |timer: &Timer| {
-            is_deleted(timer) && self.level >= CONTROL_LEVEL && (timer.key.is_some() || timer.level >= CONTROL_LEVEL)
+            is_deleted(timer)
+                && self.level >= Feature::WorkControl.level()
+                && (timer.key.is_some() || timer.level >= Feature::WorkControl.level())
         };
         let mut timers = self.timers.iter().filter(|timer| !is_freed(timer));
         !self.keys.is_empty()

@@ -4,8 +4,8 @@ mod rules;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    CLIENT_LEVEL, ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, Sequences, Start, StartRequest,
-    Stored, SubscriberKey, TimerRef,
+    ChannelId, DropReason, Feature, Kind, MoveItem, MoveMode, Name, Operation, Sequences, Start, StartRequest, Stored,
+    SubscriberKey, TimerRef,
 };
 
 use super::MILLISECOND;
@@ -273,7 +273,9 @@ impl Generator<'_> {
                 let start = *self.random.pick(&[Start::New, Start::First, Start::Last, Start::At(sequence)]);
 
                 match self.random.below(8) {
-                    0 if self.model.level < CLIENT_LEVEL => Operation::Raise { level: CLIENT_LEVEL },
+                    0 if self.model.level < Feature::StartPositions.level() => {
+                        Operation::Raise { level: Feature::StartPositions.level() }
+                    }
                     1 => Operation::RecordStart { channel: self.channel(), subscriber, sequence },
                     2..5 => Operation::OpenCursor { channel, subscriber, start },
                     _ => {

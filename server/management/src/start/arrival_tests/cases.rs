@@ -1,6 +1,6 @@
 //! What the table does not show: replacements, the record of a dead letter, corrections, and older levels.
 
-use kubemq_broker::RULES_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_node::policy::access::{self, Access, Matching};
 use kubemq_node::session::{Caller, Identity};
 
@@ -127,7 +127,7 @@ async fn a_correction_needs_a_dead_letter_and_every_permission() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_way_works_until_all_members_are_upgraded() {
-    let fixture = Fixture::at_level(RULES_LEVEL).await;
+    let fixture = Fixture::at_level(Feature::Rules.level()).await;
     fixture.set_rule("q", json!({"dedupBy": "message_id", "maxMessages": 1, "orderBy": "tags.old"}));
     fixture.send(message("q", "m", &[])).await;
     let returns =

@@ -1,7 +1,7 @@
 //! Where Kafka clients meet the other features. Backups and offset resets are tested in `kubemq-management`.
 
 use futures_util::FutureExt as _;
-use kubemq_broker::{AUDIT_CHANNEL, Limits, Name, RULES_LEVEL, SubscriberKey};
+use kubemq_broker::{AUDIT_CHANNEL, Feature, Limits, Name, SubscriberKey};
 use serde_json::json;
 
 use super::*;
@@ -124,7 +124,7 @@ async fn deleting_the_channel_removes_all_of_the_topic() {
 #[tokio::test(flavor = "multi_thread")]
 async fn before_the_upgrade_only_native_clients_are_served() {
     let disk = MemoryDisk::default();
-    let fixture = Fixture::open(Options { protocol: RULES_LEVEL, ..options() }, &disk).await;
+    let fixture = Fixture::open(Options { protocol: Feature::Rules.level(), ..options() }, &disk).await;
     fixture.store(event("t", "keyed", &[("kafka.key", "k"), ("kafka.timestamp_ms", "5")])).await.unwrap();
     assert!(
         fixture.node.gateway().wait_for_kafka_support().now_or_never().is_none() && fixture.node.replica().is_ready()

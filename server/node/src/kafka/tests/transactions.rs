@@ -4,7 +4,7 @@ use std::task::Context;
 
 use futures_util::task::noop_waker_ref;
 use kubemq_broker::limits::MAX_NAME_BYTES;
-use kubemq_broker::{CONTROL_LEVEL, Channel, Name, SubscriberKey};
+use kubemq_broker::{Channel, Feature, Name, SubscriberKey};
 use serde_json::json;
 
 use super::tenants::{client, named_client};
@@ -549,7 +549,7 @@ async fn an_id_belongs_to_the_callers_that_may_write_to_its_topics() {
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_are_rejected_until_every_node_is_upgraded() {
     let disk = MemoryDisk::default();
-    let fixture = Fixture::open(Options { protocol: CONTROL_LEVEL, ..options() }, &disk).await;
+    let fixture = Fixture::open(Options { protocol: Feature::Kafka.level(), ..options() }, &disk).await;
     fixture.node.gateway().wait_for_kafka_support().await;
     fixture.create("t", 1, &[]).await.unwrap();
     fixture.produce(batch(0, &["old"])).await.unwrap();

@@ -29,7 +29,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join;
-use kubemq_broker::{ChannelId, PACK_LEVEL};
+use kubemq_broker::{ChannelId, Feature};
 use kubemq_runtime::OnFailure;
 use kubemq_runtime::sync::{Mutex, oneshot};
 
@@ -151,7 +151,7 @@ impl Packer {
         if !self.replica.leadership().is_leader() || catalog.is_on_hold() {
             jobs.iter().for_each(|job| self.replica.packing().retain(*job, |_| false));
         }
-        catalog.wait_for(|documents| documents.level() >= PACK_LEVEL).await;
+        catalog.wait_for(|documents| documents.supports(Feature::Packs)).await;
         catalog.wait_until_active_leader().await;
     }
 

@@ -12,9 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
-use kubemq_broker::{
-    CONTROL_LEVEL, ChannelId, DropReason, ExpiryKey, Kind, MoveItem, MoveMode, Name, Operation, Sequences,
-};
+use kubemq_broker::{ChannelId, DropReason, ExpiryKey, Feature, Kind, MoveItem, MoveMode, Name, Operation, Sequences};
 
 use crate::catalog::Catalog;
 use crate::maintenance::shared_rules::rules_of_members;
@@ -147,7 +145,7 @@ fn expiry_queue_under(members: &[Arc<RuleSet>], queue: &str) -> Option<Arc<str>>
 /// do not record that they expired, or their attempts.
 pub(crate) fn dead_letter_operations(replica: &Replica, from: ChannelId, to: &str, expired: &[MoveItem]) -> Vec<Bytes> {
     let mode = if replica.rules().are_supported() { MoveMode::Expired } else { MoveMode::DeadLetter };
-    let is_recorded = replica.documents().borrow().level() >= CONTROL_LEVEL;
+    let is_recorded = replica.supports(Feature::Arrivals);
     let item = |item: &MoveItem| MoveItem { arrival: item.arrival.filter(|_| is_recorded), ..*item };
     move_operations(from, to, mode, &expired.iter().map(item).collect::<Vec<MoveItem>>())
 }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use kubemq_broker::{Channel, ChannelId, PACK_LEVEL, Piece, State};
+use kubemq_broker::{Channel, ChannelId, Feature, Piece, State};
 
 use super::{RetentionLimits, time_before};
 
@@ -94,7 +94,7 @@ impl TopicView {
         let room = may_exceed.then(|| Room { events: limits.events.unwrap_or(u64::MAX), bytes: limits.bytes });
 
         let partition_limit = match partition_bytes {
-            Some(limit) if state.documents().level() < PACK_LEVEL => Some(PartitionLimit::Original(limit)),
+            Some(limit) if !state.documents().supports(Feature::Packs) => Some(PartitionLimit::Original(limit)),
             Some(limit) if topic.pack_bytes() >= limit => Some(PartitionLimit::Packed(limit)),
             _ => None,
         };

@@ -25,7 +25,7 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kubemq_broker::{Documents, Kind, RULES_LEVEL};
+use kubemq_broker::{Documents, Feature, Kind};
 use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
@@ -100,7 +100,7 @@ impl Rules {
 
     /// Takes the stored rules and the protocol level from the catalog.
     pub(crate) fn update(&self, documents: &Documents) {
-        self.0.is_supported.store(documents.level() >= RULES_LEVEL, Ordering::Relaxed);
+        self.0.is_supported.store(documents.supports(Feature::Rules), Ordering::Relaxed);
         self.replace(|current| current.with_documents(documents));
     }
 

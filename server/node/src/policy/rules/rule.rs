@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use kubemq_broker::{CLIENT_LEVEL, CONTROL_LEVEL, Kind, PACK_LEVEL, RULES_LEVEL};
+use kubemq_broker::{Feature, Kind};
 use kubemq_schema::spelling::did_you_mean;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -117,19 +117,22 @@ impl Rule {
         &self.spec
     }
 
-    /// Returns the protocol level from which all members can read it. An older one would ignore the whole rule.
+    /// Returns the newest feature that it needs. A member without that would ignore the whole rule.
     #[must_use]
-    pub fn level(&self) -> u32 {
+    pub fn feature(&self) -> Feature {
         let names = |setting: &str| self.spec.contains_key(setting) || self.without().any(|name| name == setting);
         if names("compactBy") {
-            return PACK_LEVEL;
+            return Feature::Packs;
         }
-        if names("startPosition") || names("batchWait") {
-            return CLIENT_LEVEL;
+        if names("startPosition") {
+            return Feature::StartPositions;
+        }
+        if names("batchWait") {
+            return Feature::BatchWait;
         }
 
         let is_recent = ["processingTimeout", WITHOUT].iter().any(|name| self.spec.contains_key(*name));
-        if is_recent { CONTROL_LEVEL } else { RULES_LEVEL }
+        if is_recent { Feature::WorkControl } else { Feature::Rules }
     }
 
     /// Returns the settings that its channels do not take from less specific rules.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kubemq_broker::{CONTROL_LEVEL, Channel, Operation, OperationError, Sequences};
+use kubemq_broker::{Channel, Feature, Operation, OperationError, Sequences};
 
 use super::state::{BindingState, commit};
 use super::state_queue::{self, Queued};
@@ -17,7 +17,7 @@ impl Gateway {
     /// and deleted bindings. Returns when none is left.
     pub async fn migrate_binding_state(self) {
         let replica = self.replica();
-        Catalog::new(replica).wait_for(|documents| documents.level() >= CONTROL_LEVEL).await;
+        Catalog::new(replica).wait_for(|documents| documents.supports(Feature::BindingState)).await;
         loop {
             replica.leadership().wait_until_leader().await;
             let mut is_complete = true;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use kubemq_broker::limits::{MAX_MOVE_ITEMS, MAX_PRIORITY};
-use kubemq_broker::{CONTROL_LEVEL, Channel, ChannelId, Kind, Operation};
+use kubemq_broker::{Channel, ChannelId, Feature, Kind, Operation};
 
 use super::BindingStore;
 use crate::dispatch::queue::MAX_SKIPPED_PER_TURN;
@@ -77,8 +77,9 @@ impl<'a> BindingStore<'a> {
         async move {
             let mut prefetched = BTreeSet::new();
             // Below this level, the count by which a binding notices a removal does not change.
-            let level = self.gateway.replica().documents().borrow().level();
-            if level < CONTROL_LEVEL || self.binding_sources().is_some_and(|sources| sources.is_empty()) {
+            if !self.gateway.replica().supports(Feature::UnprocessedCounts)
+                || self.binding_sources().is_some_and(|sources| sources.is_empty())
+            {
                 return prefetched;
             }
 

@@ -1,11 +1,11 @@
 //! Values that a binding needs after a restart, such as its offset in another broker.
 //!
 //! Each is a catalog document, so it is replicated and backed up, and no rule, purge or consumer reaches it. It outlives
-//! its binding until its space is needed. Below [`CONTROL_LEVEL`], a node of an older version may take over the binding,
+//! its binding until its space is needed. Without [`Feature::BindingState`], a node of an older version may take over the binding,
 //! so the value stays in the [queue](super::state_queue) in which that version looks for it.
 
 use bytes::Bytes;
-use kubemq_broker::{CONTROL_LEVEL, Documents, Operation, OperationError, Outcome};
+use kubemq_broker::{Documents, Feature, Operation, OperationError, Outcome};
 use serde::{Deserialize, Serialize};
 
 use super::{BindingStore, state_queue};
@@ -78,11 +78,11 @@ impl BindingState {
     pub async fn save(&self, value: StateValue, fence: Option<&Fence>) -> Result<(), CatalogError> {
         // A node that has not caught up may not know the level.
         self.gateway.replica().leadership().available().await?;
-        if self.documents().level() >= CONTROL_LEVEL {
+        if self.documents().supports(Feature::BindingState) {
             return self.write_document(value, fence).await;
         }
         state_queue::replace(&self.gateway, &self.queue, &self.binding, &value).await?;
-        if self.documents().level() >= CONTROL_LEVEL {
+        if self.documents().supports(Feature::BindingState) {
             // The level has risen meanwhile, and the leader may already have migrated the previous value.
             self.write_document(value, fence).await?;
             self.migrate().await?;

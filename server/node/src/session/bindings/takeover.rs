@@ -3,7 +3,7 @@
 //! A node that was frozen or cut off still sends the acknowledgements and offsets that wait in its outbox. By then the
 //! next owner may be repeating those messages. If it skipped the rest of them, the target would keep an older value.
 
-use kubemq_broker::{CONTROL_LEVEL, ChannelId, Name, Operation, OperationError, Outcome, Sequences};
+use kubemq_broker::{ChannelId, Feature, Name, Operation, OperationError, Outcome, Sequences};
 
 use super::{BindingStore, StateValue};
 use crate::catalog::{Catalog, CatalogError};
@@ -27,7 +27,7 @@ impl BindingStore<'_> {
         let documents = state.documents();
         let document = Name::new(&state.document_name()).map_err(|_| OperationError::Name)?;
         let previous = Fence { revision: documents.revision(document.as_str()), document };
-        if documents.level() < CONTROL_LEVEL {
+        if !documents.supports(Feature::BindingState) {
             return Ok(previous);
         }
 

@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-use kubemq_broker::{Kind, OperationError, RULES_LEVEL};
+use kubemq_broker::{Feature, Kind, OperationError};
 use kubemq_storage::fs::MemoryDisk;
 use serde_json::json;
 
@@ -27,7 +27,7 @@ fn queues(node: &Node) -> Vec<String> {
 }
 
 async fn start_before_the_upgrade(disk: &MemoryDisk) -> Node {
-    start_with(Options { protocol: RULES_LEVEL, ..options() }, disk).await
+    start_with(Options { protocol: Feature::Rules.level(), ..options() }, disk).await
 }
 
 #[tokio::test(flavor = "multi_thread")]

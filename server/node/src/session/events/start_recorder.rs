@@ -2,7 +2,7 @@
 //!
 //! Otherwise the subscriber's first reconnect after an upgrade would be taken for its program's constant start.
 
-use kubemq_broker::{CLIENT_LEVEL, ChannelId, Operation, SubscriberKey};
+use kubemq_broker::{ChannelId, Feature, Operation, SubscriberKey};
 use kubemq_proto::subscribe::Position;
 use kubemq_runtime::OnFailure;
 use kubemq_runtime::task::AbortOnDrop;
@@ -25,7 +25,7 @@ pub(in crate::session) fn spawn(
 }
 
 async fn record(replica: Replica, operation: Operation) {
-    Catalog::new(&replica).wait_for(|documents| documents.level() >= CLIENT_LEVEL).await;
+    Catalog::new(&replica).wait_for(|documents| documents.supports(Feature::StartPositions)).await;
 
     for _ in 0..MAX_OPEN_ATTEMPTS {
         replica.leadership().wait_until_serving().await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use kubemq_broker::CLOCK_LEVEL;
+use kubemq_broker::Feature;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
@@ -20,8 +20,6 @@ use crate::links::requests::{Flush, ReplaceStream};
 use crate::session::stream::Stop;
 use crate::session::{Consumer, Gateway, Unavailable};
 
-/// The protocol level from which all nodes respond to [`ReplaceStream`].
-const REPLACEMENT_LEVEL: u32 = CLOCK_LEVEL;
 /// How long a new stream waits for the messages of its predecessor before its polls fail.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the leader waits for the other nodes in one attempt, on a local network.
@@ -135,7 +133,7 @@ impl Gateway {
     /// unreachable node holds anything.
     async fn end_remote_streams(&self, key: &Bytes) -> bool {
         let replica = self.replica();
-        if replica.documents().borrow().level() < REPLACEMENT_LEVEL {
+        if !replica.supports(Feature::StreamReplacement) {
             return true;
         }
 

@@ -1,6 +1,6 @@
 //! Ack and send: removing a held message and storing another one in a single step.
 
-use kubemq_broker::{CATALOG_LEVEL, Kind};
+use kubemq_broker::{Feature, Kind};
 use kubemq_proto::validate::QueueLimits;
 
 use super::Settler;
@@ -11,7 +11,7 @@ impl Settler<'_> {
     /// Returns whether all members support [`Settler::replace`].
     #[must_use]
     pub fn can_replace(self) -> bool {
-        self.session.gateway.replica().documents().borrow().level() >= CATALOG_LEVEL
+        self.session.gateway.replica().supports(Feature::Chains)
     }
 
     /// Returns the limits for the policies of a queue's messages, if its rules change them.

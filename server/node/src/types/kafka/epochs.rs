@@ -6,7 +6,7 @@
 //! Some clients follow a new leader only if the epoch rises. So Metadata announces the epoch plus the number of
 //! [`LeaderChanges`] in it. All of those numbers stand for the same epoch: none fences a client, or ends at an offset.
 
-use kubemq_broker::{CLIENT_LEVEL, Document, Documents};
+use kubemq_broker::{Document, Documents, Feature};
 use serde::{Deserialize, Serialize};
 
 use super::{ErrorCode, KafkaResult};
@@ -80,7 +80,7 @@ impl LeaderEpochs {
         }
 
         // A node that was restored from an older backup must fence consumers before it has raised its level.
-        Self { starts, current: (last > 0 || level >= CLIENT_LEVEL).then_some(last) }
+        Self { starts, current: (last > 0 || level >= Feature::LeaderEpochs.level()).then_some(last) }
     }
 
     /// Rejects a client that takes an earlier epoch for the current one, which makes it check its position. A later
@@ -120,7 +120,7 @@ mod tests {
 
     #[test]
     fn an_upgrade_fences_no_client() {
-        for (level, current) in [(CLIENT_LEVEL - 1, None), (CLIENT_LEVEL, Some(0))] {
+        for (level, current) in [(Feature::LeaderEpochs.level() - 1, None), (Feature::LeaderEpochs.level(), Some(0))] {
             let epochs = LeaderEpochs::new(Vec::new(), level);
 
             assert_eq!((epochs.current, epochs.find(0, LeaderChanges::default())), (current, Some((0, None))));
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn epochs_rise_and_a_lost_one_ends_with_its_predecessor() {
-        let epochs = LeaderEpochs::new(vec![(20, 50), (10, 100)], CLIENT_LEVEL - 1);
+        let epochs = LeaderEpochs::new(vec![(20, 50), (10, 100)], Feature::LeaderEpochs.level() - 1);
 
         assert_eq!(epochs.current, Some(101));
         assert_eq!([9, 10, 19, 20].map(|entry| epochs.of_entry(entry)), [0, 100, 100, 101]);

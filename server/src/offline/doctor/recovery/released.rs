@@ -6,9 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kubemq_broker::limits::MAX_RELEASE_TIMERS;
-use kubemq_broker::{
-    Channel, Kind, Operation, PACK_LEVEL, Pack, PackOperation, ReplacePacks, Sequences, State, TimerRef,
-};
+use kubemq_broker::{Channel, Feature, Kind, Operation, Pack, PackOperation, ReplacePacks, Sequences, State, TimerRef};
 use kubemq_runtime::Runtime;
 use kubemq_storage::Error;
 use kubemq_storage::fs::Disk;
@@ -39,7 +37,7 @@ pub(super) fn removals(state: &State, is_released: IsReleased<'_>) -> Vec<Operat
 
     let topics = state.channels(Kind::EventsStore);
     for channel in topics.flat_map(|topic| [topic].into_iter().chain(state.partition_channels(topic))) {
-        if state.documents().level() >= PACK_LEVEL {
+        if state.documents().supports(Feature::Packs) {
             removals.extend(exact_removals(channel, is_released));
         } else if let Some(&(_, upto)) = released_sequences(channel, is_released).ranges().last() {
             removals.push(Operation::Trim { channel: channel.id(), upto });

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kubemq_broker::CLIENT_LEVEL;
+use kubemq_broker::Feature;
 use kubemq_node::session::{Position, Subscriber};
 
 use super::super::clients::Client;
@@ -27,7 +27,7 @@ pub(super) async fn resume_repeatedly(client: &Client, channel: &str) {
         let progress = client.rng.below(3);
 
         let reading = client.scenario.manage(client.node(), |session, _| async move {
-            if session.gateway().catalog().documents().level() < CLIENT_LEVEL {
+            if !session.gateway().catalog().documents().supports(Feature::StartPositions) {
                 return None;
             }
 

@@ -5,7 +5,7 @@ mod writes;
 
 use crate::channel::Removed;
 use crate::effect::{OperationError, Outcome};
-use crate::levels::TRANSACTION_LEVEL;
+use crate::levels::Feature;
 use crate::limits::{MAX_OPEN_TRANSACTIONS, MAX_TRANSACTIONAL_IDS};
 use crate::name::{ChannelId, Name};
 use crate::operation::{ProducerEpoch, RequestOrigin, TransactionOperation};
@@ -41,7 +41,7 @@ impl State {
         operation: &TransactionOperation,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(TRANSACTION_LEVEL)?;
+        self.documents.require(Feature::KafkaTransactions)?;
 
         match *operation {
             TransactionOperation::Init { ref name, client, timeout_ms, min_id, stated, origin } => {

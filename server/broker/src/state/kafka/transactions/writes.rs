@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::cursors::SubscriberKey;
 use crate::effect::{OperationError, Outcome};
-use crate::levels::TRANSACTION_LEVEL;
+use crate::levels::Feature;
 use crate::limits::{MAX_OPEN_PARTITIONS, MAX_PROTECTING_TOPICS, MAX_TRANSACTION_OFFSETS, MAX_TRANSACTION_RANGES};
 use crate::name::ChannelId;
 use crate::operation::{OffsetSender, ProducerEpoch, SetCursor};
@@ -60,7 +60,7 @@ impl State {
         OffsetSender { producer, origin }: OffsetSender,
         SetCursor { topic, partition, group, offset, metadata, .. }: SetCursor,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(TRANSACTION_LEVEL)?;
+        self.documents.require(Feature::KafkaTransactions)?;
         let open = self.open_transaction(producer)?;
         let owner = self.transactions().check(producer)?;
         owner.last_offset.check_next(origin)?;

@@ -1,8 +1,7 @@
 //! Generates the operations that channel rules use.
 
 use kubemq_broker::{
-    Arrival, CATALOG_LEVEL, CONTROL_LEVEL, Cause, Death, Dedup, Deferral, DeliveryOrder, KeyHash, Kind, Name,
-    Operation, PublishOptions, RULES_LEVEL,
+    Arrival, Cause, Death, Dedup, Deferral, DeliveryOrder, Feature, KeyHash, Kind, Name, Operation, PublishOptions,
 };
 
 use super::Generator;
@@ -62,8 +61,8 @@ impl Generator<'_> {
 
     /// Ends the delays of a few messages, which earlier operations of the same batch may have ended already.
     fn end_delays(&mut self) -> Operation {
-        if self.model.level < kubemq_broker::CONTROL_LEVEL && self.random.once_in(2) {
-            return Operation::Raise { level: kubemq_broker::CONTROL_LEVEL };
+        if self.model.level < kubemq_broker::Feature::WorkControl.level() && self.random.once_in(2) {
+            return Operation::Raise { level: kubemq_broker::Feature::WorkControl.level() };
         }
         let mut timers: Vec<_> =
             self.model.due(u64::MAX).into_iter().filter(|_| self.random.once_in(9)).take(20).collect();
@@ -76,11 +75,11 @@ impl Generator<'_> {
     /// Generates one operation, or an `AllOrNone` with its members.
     pub(super) fn generate_for_rules(&mut self, into: &mut Vec<Option<Operation>>) {
         let operation = match self.random.below(8) {
-            _ if self.model.level < RULES_LEVEL && !self.random.once_in(3) => {
-                Operation::Raise { level: if self.random.once_in(4) { CATALOG_LEVEL } else { RULES_LEVEL } }
-            }
-            _ if self.model.level < CONTROL_LEVEL && self.random.once_in(3) => {
-                Operation::Raise { level: CONTROL_LEVEL }
+            _ if self.model.level < Feature::Rules.level() && !self.random.once_in(3) => Operation::Raise {
+                level: if self.random.once_in(4) { Feature::Catalog.level() } else { Feature::Rules.level() },
+            },
+            _ if self.model.level < Feature::WorkControl.level() && self.random.once_in(3) => {
+                Operation::Raise { level: Feature::WorkControl.level() }
             }
             0..3 => {
                 let channel = self.channel();

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    AUDIT_CHANNEL, CATALOG_LEVEL, CLIENT_LEVEL, CLOCK_LEVEL, Channel, ChannelId, Kind, Name, Operation, Outcome, Start,
-    StartRequest, SubscriberKey,
+    AUDIT_CHANNEL, Channel, ChannelId, Feature, Kind, Name, Operation, Outcome, Start, StartRequest, SubscriberKey,
 };
 use kubemq_proto::subscribe::{self, CompatibilityMode, ONE_OFF_CLIENT_PREFIX, Position};
 
@@ -93,7 +92,7 @@ impl<'a> StoredEvents<'a> {
 
         // During a rolling upgrade the leader may run a release that accepts only plain characters in a client id.
         // Replacing the others is harmless, because the offset is saved under the group's name.
-        if self.session.gateway.replica().documents().borrow().level() < CLOCK_LEVEL {
+        if !self.session.gateway.replica().supports(Feature::AnySubscriberId) {
             member.client = member.client.replace(|character| !validate::is_plain_in_client_id(character), "-");
         }
 
@@ -141,7 +140,7 @@ impl<'a> StoredEvents<'a> {
         })
     }
 
-    /// Moves the subscriber's saved offset, if it has one, before the first event. Below [`CATALOG_LEVEL`] it stays.
+    /// Moves the subscriber's saved offset, if it has one, before the first event. Without [`Feature::OffsetResets`] it stays.
     ///
     /// # Errors
     ///
@@ -150,7 +149,7 @@ impl<'a> StoredEvents<'a> {
         self.session.check(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
         let (_, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
         let Some(channel) = self.channel_with_offset(subscriber) else { return Ok(()) };
-        if self.session.gateway.replica().documents().borrow().level() < CATALOG_LEVEL {
+        if !self.session.gateway.replica().supports(Feature::OffsetResets) {
             return Ok(());
         }
 
@@ -196,11 +195,10 @@ impl<'a> StoredEvents<'a> {
     /// offset. A request for a position that is not a sequence ends this guess.
     fn start_policy(self, key: &SubscriptionKey) -> StartPolicy {
         let replica = self.session.gateway.replica();
-        let level = replica.documents().borrow().level();
 
         // A binding's offset is exact. For a member on another node, that node has applied the position already, and
         // repeats it to every new leader.
-        if level < CLIENT_LEVEL || self.session.caller.connection.confirms_explicitly() {
+        if !replica.supports(Feature::StartPositions) || self.session.caller.connection.confirms_explicitly() {
             return StartPolicy::Saved;
         }
 
@@ -215,9 +213,9 @@ impl<'a> StoredEvents<'a> {
 
     /// Returns whether only the protocol level keeps this subscription's start position from being recorded.
     fn records_start_later(self, key: &SubscriptionKey) -> bool {
-        let level = self.session.gateway.replica().documents().borrow().level();
-
-        level < CLIENT_LEVEL && !key.subscriber.is_group() && !self.session.caller.connection.confirms_explicitly()
+        !self.session.gateway.replica().supports(Feature::StartPositions)
+            && !key.subscriber.is_group()
+            && !self.session.caller.connection.confirms_explicitly()
     }
 
     /// Subscribes at this node's dispatcher only, with the permissions of `client`. Group members get events from it

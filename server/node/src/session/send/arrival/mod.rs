@@ -14,7 +14,7 @@ mod sent;
 
 use std::time::Duration;
 
-use kubemq_broker::{CONTROL_LEVEL, PublishOptions};
+use kubemq_broker::{Feature, PublishOptions};
 
 pub use self::dead_letter::{DeadLetter, Origin};
 pub(in crate::session) use self::dead_letter::{Verdict, judge_failure};
@@ -59,6 +59,6 @@ impl Gateway {
 impl Arrivals<'_> {
     /// Returns whether all members can apply operations that say what a message arrives as, and when it is due.
     fn supports_arrivals(self) -> bool {
-        self.gateway.replica().documents().borrow().level() >= CONTROL_LEVEL
+        self.gateway.replica().supports(Feature::Arrivals)
     }
 }
