@@ -268,6 +268,9 @@ pub enum Rejection {
     /// The node is far behind the leader, or repairs its files. The request was definitely not executed.
     #[error("this node is catching up with the cluster, the request was not executed; use another node")]
     CatchingUp,
+    /// A named consumer's previous stream may still hold earlier messages.
+    #[error("timed out waiting for this consumer's previous stream to release its messages; open a new stream")]
+    ReplacementTimedOut,
     /// The request was forwarded, and it is unknown whether it was executed.
     #[error("the outcome of the request did not become known")]
     OutcomeUnknown,
@@ -362,6 +365,7 @@ impl Rejection {
             | Self::NoLeader
             | Self::DiskStalled
             | Self::CatchingUp
+            | Self::ReplacementTimedOut
             | Self::Shutdown
             | Self::NotPassedOn
             | Self::OffsetReset => Code::Unavailable,

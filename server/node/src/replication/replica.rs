@@ -50,6 +50,15 @@ pub enum Unavailable {
     /// Nothing was done: this node is far behind the leader, has a full disk, or repairs its files.
     #[error("this node is catching up with the cluster, so nothing was done")]
     CatchingUp,
+    /// Nothing was done: this node has closed its storage.
+    #[error("this node is shutting down, so nothing was done")]
+    ShuttingDown,
+    /// Nothing was done: the operations must be applied together, and exceed what one log entry holds.
+    #[error("the write does not fit into one log entry, so nothing was done")]
+    TooLarge,
+    /// Nothing was delivered: the consumer's previous stream may still hold earlier messages.
+    #[error("timed out waiting for this consumer's previous stream to release its messages")]
+    ReplacementTimedOut,
     /// The call may or may not have been executed: the leader changed before this node learned the outcome.
     #[error("the outcome is not known: the leader changed while the call was in progress")]
     Unknown,

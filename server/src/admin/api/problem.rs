@@ -105,11 +105,12 @@ impl From<Unavailable> for Problem {
             Unavailable::NotLeader => Self::unavailable(
                 "there is no leader, so nothing was done: a majority of the nodes must be up and able to reach each other",
             ),
-            Unavailable::DiskStalled | Unavailable::CatchingUp => {
+            Unavailable::DiskStalled | Unavailable::CatchingUp | Unavailable::ShuttingDown => {
                 Self::unavailable(format!("{error}: use another node"))
             }
             Unavailable::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
-            Unavailable::OffsetReset => Self::unavailable(error.to_string()),
+            Unavailable::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
+            Unavailable::OffsetReset | Unavailable::ReplacementTimedOut => Self::unavailable(error.to_string()),
             Unavailable::Unreadable(_) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
         }
     }

@@ -21,6 +21,8 @@ pub(super) fn classify(error: Error) -> Failure {
             Unavailable::NotLeader
             | Unavailable::DiskStalled
             | Unavailable::CatchingUp
+            | Unavailable::ShuttingDown
+            | Unavailable::ReplacementTimedOut
             | Unavailable::Unknown
             | Unavailable::OffsetReset,
         )
@@ -63,6 +65,8 @@ mod tests {
             (Error::InvalidTag("t".to_owned()), FailureClass::Permanent),
             (Error::Unconfirmed, FailureClass::Unavailable),
             (Unavailable::NotLeader.into(), FailureClass::Unavailable),
+            (Unavailable::ShuttingDown.into(), FailureClass::Unavailable),
+            (Unavailable::TooLarge.into(), FailureClass::Permanent),
             (Unavailable::DiskStalled.into(), FailureClass::Unavailable),
         ];
         for (error, class) in rows {

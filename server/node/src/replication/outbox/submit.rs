@@ -190,6 +190,10 @@ impl Future for Submitted {
                 Ok(Err(Unavailable::NotLeader | Unavailable::TooLarge)) if !this.outcomes.is_empty() => {
                     return Poll::Ready(Err(Unavailable::Unknown));
                 }
+                // Later chunks are still executed.
+                Ok(Err(Unavailable::TooLarge)) if !this.chunks.rest.is_empty() => {
+                    return Poll::Ready(Err(Unavailable::Unknown));
+                }
                 Ok(Err(unavailable)) => return Poll::Ready(Err(unavailable)),
                 // The outbox was dropped with its node.
                 Err(_) => return Poll::Ready(Err(Unavailable::Unknown)),

@@ -1,6 +1,6 @@
 use futures_util::FutureExt as _;
 use kubemq_broker::{Kind, Name, Operation};
-use kubemq_raft::batch::MAX_OPERATIONS;
+use kubemq_raft::batch::{MAX_OPERATION_BYTES, MAX_OPERATIONS};
 use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::fs::MemoryDisk;
 use kubemq_storage::fs::faulty::{self, Call, Fault, FaultyDisk};
@@ -54,6 +54,15 @@ async fn publishers_get_backpressure() {
             assert!(outcomes.iter().all(|outcome| !matches!(outcome, Outcome::Rejected(_))), "{outcomes:?}");
         }
     }
+    node.stop().await;
+}
+
+#[tokio::test]
+async fn operations_that_fit_no_entry_are_too_large() {
+    let node = start(&MemoryDisk::default()).await;
+    let operations = vec![publish(MAX_OPERATION_BYTES / 1024); 1024];
+
+    assert_eq!(node.replica().outbox().submit_together(operations).await, Err(Unavailable::TooLarge));
     node.stop().await;
 }
 

@@ -102,7 +102,7 @@ impl Inspector<'_> {
         for _ in 0..2 {
             match self.gateway.queue_reader().try_to_read(message).await {
                 Ok(delivery) => return Ok(Some(delivery)),
-                Err(Unreadable::Log(StorageError::Closed)) => return Err(Unavailable::NotLeader),
+                Err(Unreadable::Log(StorageError::Closed)) => return Err(Unavailable::ShuttingDown),
                 Err(cause) if !cause.is_permanent() => return Err(Unavailable::Unreadable(cause.to_string())),
                 Err(_) => {}
             }

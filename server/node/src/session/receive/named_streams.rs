@@ -113,7 +113,7 @@ impl Gateway {
             }
         };
 
-        clock.timeout(REPLACEMENT_TIMEOUT, attempts).await.map_err(|_| Unavailable::NotLeader)
+        clock.timeout(REPLACEMENT_TIMEOUT, attempts).await.map_err(|_| Unavailable::ReplacementTimedOut)
     }
 
     /// Ends a consumer's streams on this node. Returns whether the leader has their messages back.

@@ -525,8 +525,8 @@ impl QueueReader<'_> {
     ) -> Result<Option<Delivery>, Unavailable> {
         let cause = match self.try_to_read(message).await {
             Ok(delivery) => return Ok(Some(delivery)),
-            // This node is shutting down. The message is intact, and the client should retry.
-            Err(Unreadable::Log(StorageError::Closed)) => return Err(Unavailable::NotLeader),
+            // The message is intact, and the client should retry.
+            Err(Unreadable::Log(StorageError::Closed)) => return Err(Unavailable::ShuttingDown),
             Err(cause) if !cause.is_permanent() => return Err(Unavailable::Unreadable(cause.to_string())),
             Err(_) => match self.try_to_read(message).await {
                 // The message was moved to another segment between the lookup and the read.

@@ -421,6 +421,7 @@ impl PendingResults {
         let without_outcome = match outcomes {
             Err(Unavailable::NotLeader) => gateway.replica().leadership().why_unavailable().into(),
             Err(Unavailable::DiskStalled) => Unavailable::DiskStalled.into(),
+            Err(Unavailable::TooLarge) => Unavailable::TooLarge.into(),
             Err(Unavailable::CatchingUp) => Unavailable::CatchingUp.into(),
             _ => Error::Unconfirmed,
         };
