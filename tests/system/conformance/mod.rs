@@ -1,4 +1,4 @@
-//! KubeMQ's API, rule by rule, over the wire. Test names start with the rule's id in the specification.
+//! KubeMQ's API, rule by rule, over the wire. Test names start with the rule's id in `RULES.md`.
 
 mod downstream;
 mod events;

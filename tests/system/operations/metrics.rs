@@ -563,7 +563,7 @@ async fn messages_are_counted_per_client() {
     wait_for_count(&server, COUNT, ["many", "events_store", "send", "l.s"], 2.0).await;
     wait_for_count(&server, COUNT, ["reader", "events_store", "receive", "l.s"], 3.0).await;
 
-    // S97: three events, two subscribers.
+    // Rule s97: three events, two subscribers.
     let by_client = |client: &str, kind| Subscribe { client_id: client.into(), ..subscribe(kind, "l.e", "") };
     let mut first = client.try_events(by_client("first", SubscribeType::Events)).await.unwrap();
     let mut second = client.try_events(by_client("second", SubscribeType::Events)).await.unwrap();

@@ -37,7 +37,7 @@ async fn s58_every_port_accepts_only_tls() {
         assert_eq!(files.curl(&[&format!("http://{address}{path}")]).await.0, 0, "{address} in plain text");
         assert_eq!(files.curl(&["--tls-max", "1.1", &encrypted]).await.0, 0, "{address} with TLS 1.1");
     }
-    //
+    // Rule a_06.
     let is_rejected = match Client::try_connect(&server.grpc()).await {
         Err(_) => true,
         Ok(plain) => plain.api.clone().ping(Empty {}).await.is_err(),
@@ -50,7 +50,7 @@ async fn s59_clients_need_a_certificate_if_a_ca_is_configured() {
     let files = SecurityFiles::create(&[CLIENT_ID]);
     let server = with_tls(&files).await;
     files.connect(&server, Some(CLIENT_ID)).await.unwrap().fill("q", ["1"]).await;
-    //
+    // Rule a_07.
     let anonymous = files.connect(&server, None).await;
     let rejected = match anonymous {
         Err(_) => true,
@@ -209,7 +209,7 @@ async fn s67_policy_controls_access_to_queues() {
     let received = client.receive_with(receive_request("orders", 1, 1)).await;
     assert_eq!(received.error, DENIED, "the policy grants the default test client nothing");
 
-    //
+    // Rule a_05.
     let mut stream = client.downstream().await;
     let response = stream.get(get("orders", 1, 1)).await;
     assert_eq!((response.is_error, response.error.as_str()), (true, DENIED));
@@ -232,7 +232,7 @@ async fn s69_policy_controls_access_to_events_and_requests() {
     let (_server, client) = under_policy().await;
     let mut api = client.api.clone();
     let event = |channel: &str| Event { client_id: "orders".into(), ..event(channel, "1") };
-    //
+    // Rule a_04.
     let rejected = api.send_event(event("weather")).await.unwrap_err();
     assert_eq!((rejected.code(), rejected.message()), (Code::PermissionDenied, DENIED));
     let subscription = |client: &str, kind, channel: &str| Subscribe {
