@@ -1,7 +1,7 @@
 //! The engine runs each binding in isolation. A binding that hangs, panics or is flooded does not affect the others.
 //!
-//! Start reading at `worker.rs`, then `stored.rs`, which moves a message from a queue to a target and settles it, and
-//! `scheduler.rs`, which decides what a failure means.
+//! Start reading at `worker`, then `stored.rs`, which moves a message from a queue to a target and settles it, and
+//! `scheduler`, which decides what a failure means.
 
 mod backlog;
 mod blame;

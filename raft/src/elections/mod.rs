@@ -9,7 +9,7 @@
 //! | Addition | Reason | Scenario |
 //! |---|---|---|
 //! | The election timer (`core/campaign.rs`) calls `Trigger::elect`, with a pre-vote | It pauses while a vote is saved, and does not wait after the leader's exit | `a_candidate_waits_for_a_voter_with_a_slow_disk` |
-//! | A node that is voting denies pre-votes (`election_state.rs`) | On slow disks, the next election would replace one that is about to succeed | `slow_disks_need_one_election_and_no_longer_lease` |
+//! | A node that is voting denies pre-votes (`election_state`) | On slow disks, the next election would replace one that is about to succeed | `slow_disks_need_one_election_and_no_longer_lease` |
 //! | A heartbeat names its lease (`client/round_trips.rs`). openraft is configured with the longest one | One fixed lease is either too short for a distant network or too long for a local failover | `the_lease_grows_with_the_round_trip` |
 //! | A follower ends openraft's lease when its own promise ends (`core/voting.rs`) | Every failover would take the longest lease | `no_timeout_delays_the_successor_of_a_dead_leader` |
 //! | The leader counts the lease for deliveries itself (`contact.rs`) | openraft's clock stops during a suspend, and its lease outlasts a reset connection | `suspended_leader_delivers_nothing`, `a_leader_behind_a_rejecting_firewall_delivers_no_settled_message` |

@@ -147,7 +147,7 @@ fn the_introduction_quotes_the_real_values() {
 
 #[test]
 fn every_metric_is_in_the_list_of_metrics() {
-    let monitoring = include_str!("../../deploy/manual/monitoring.md");
+    let monitoring = include_str!("../../../deploy/manual/monitoring.md");
     let metrics = LIMITS.split('`').filter(|word| word.starts_with("kubemq_") || word.starts_with("process_"));
 
     for metric in metrics {

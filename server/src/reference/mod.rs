@@ -6,7 +6,7 @@ use self::tasks::TASKS;
 use crate::config::key::Key;
 
 /// The page that lists all limits. It is not generated: tests compare its values with the code.
-pub const LIMITS: &str = include_str!("../../deploy/manual/limits.md");
+pub const LIMITS: &str = include_str!("../../../deploy/manual/limits.md");
 
 const CONFIGURATION_INTRODUCTION: &str = "\
 # Configuration
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn the_configuration_page_is_current() {
         assert!(
-            include_str!("../../deploy/manual/configuration.md") == super::configuration(),
+            include_str!("../../../deploy/manual/configuration.md") == super::configuration(),
             "the page is stale: kubemq config reference configuration > deploy/manual/configuration.md"
         );
     }

@@ -7,10 +7,10 @@
 //! Unary calls are methods of [`Api`]. The streams are [`upstream`], [`downstream`], [`queue_stream`] and [`events`].
 //!
 //! `QueuesUpstream` and `QueuesDownstream` do not decode their messages. They parse the bytes into slices
-//! (`proto/src/view.rs`) and copy those into the operation, or into the buffer that goes to the socket. The result has
+//! (`proto/src/view`) and copy those into the operation, or into the buffer that goes to the socket. The result has
 //! the same bytes as the generated encoder's, which the tests check with random messages. Bytes that the view does not
 //! accept go through the generated decoder. So does a sent message that is invalid, that a route or a trace concerns,
-//! or whose tags a rule reads (`session/send/producer/encoded.rs`).
+//! or whose tags a rule reads (`session/send/producer/encoded`).
 
 pub mod downstream;
 mod error;

@@ -6,7 +6,7 @@
 //! The node decides when it is out of service (`server/node/src/health/service.rs`). This module then rejects calls,
 //! raises the stop signals of those in progress, and closes the connections. A new protocol serves its port with
 //! `Admission::client_port` and `accept_while_in_service`. The gRPC port withholds its handshake instead, so that the
-//! command line still gets the cause (`server/listener/src/http.rs`).
+//! command line still gets the cause (`server/listener/src/http`).
 
 use std::time::Duration;
 
