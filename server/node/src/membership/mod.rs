@@ -2,7 +2,7 @@
 //!
 //! Nodes [probe](Discovery) each other at their configured addresses. From the [reports](Report), each node decides
 //! whether to found a cluster, join one, wait, discard its files and resync, or refuse to run. Start reading in
-//! `decide.rs`, which holds these rules as pure functions; `supervise.rs` carries them out.
+//! `decide`, which holds these rules as pure functions; `supervise.rs` carries them out.
 //!
 //! The simulation runs the same rules. Raft never truncates an applied entry: a follower checks each leader's history
 //! first, and reports a mismatch instead.
