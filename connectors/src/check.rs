@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::Failure;
-use crate::binding::{Binding, BindingEndpoint, OnUnclearError, SourceType, bound_to_itself};
+use crate::binding::{Binding, BindingEndpoint, OnUnclearError, SourceType, TargetType, bound_to_itself};
 use crate::broker::{LocalBroker, Pattern};
 use crate::engine::{EndpointProblem, Role, colliding_placeholder, dry_run, unfilled_placeholders};
 
@@ -93,9 +93,23 @@ pub fn warnings(binding: &Binding) -> Vec<String> {
     warnings.extend(unfilled_placeholders(binding));
     warnings.extend(returns_to_source(binding));
     warnings.extend(cannot_wait(binding));
+    warnings.extend(loses_types(binding));
     warnings.extend(binding.sources.iter().filter_map(foreign_wildcard));
     warnings.extend(binding.transform.iter().flat_map(|transform| transform.warnings()));
     warnings.into_iter().map(|warning| format!("binding `{}`: {warning}", binding.name)).collect()
+}
+
+fn loses_types(binding: &Binding) -> Option<String> {
+    let writes_to_channel = binding.targets.iter().any(|target| matches!(target.kind, TargetType::Channel(_)));
+    if !writes_to_channel || !binding.transform.as_ref()?.calls_debezium() {
+        return None;
+    }
+
+    Some(
+        "`debezium` writes bytes and bits to a channel as objects such as {\"$kubemq.bytes\": BASE64}, which no later \
+         binding decodes: to mirror a table, call it in the binding that has the SQL target"
+            .to_owned(),
+    )
 }
 
 fn cannot_wait(binding: &Binding) -> Option<String> {

@@ -49,6 +49,8 @@ pub struct Message {
     pub has_stale_partition: bool,
     /// Whether only a transform has made it look like a request, which is no sign that it is one.
     pub is_plain: bool,
+    /// Whether its transform writes [typed values](crate::transform::typed). In any other message, they are plain JSON.
+    pub has_typed_values: bool,
     /// Its sequence in the channel; 0 if the channel has no sequences.
     pub sequence: u64,
     /// When it was sent, in nanoseconds since the Unix epoch; 0 if unknown.

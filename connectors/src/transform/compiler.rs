@@ -35,13 +35,25 @@ struct Compiler<'a> {
     names: Vec<Name<'a>>,
 }
 
-/// Returns the nodes and their root.
-pub(super) fn compile<'a>(prelude: &[Def<&'a str>], program: &Term<'a>) -> Compiled<'a, (Vec<Node>, Id)> {
+pub(super) struct Tree {
+    pub(super) nodes: Vec<Node>,
+    pub(super) root: Id,
+    /// Whether the program calls the built-in `debezium`, rather than its own function of that name.
+    pub(super) calls_debezium: bool,
+}
+
+pub(super) fn compile<'a>(prelude: &[Def<&'a str>], program: &Term<'a>) -> Compiled<'a, Tree> {
     let mut compiler = Compiler { nodes: vec![Node::Identity], names: Vec::new() };
     prelude.iter().try_for_each(|definition| compiler.define(definition))?;
+    let debezium = compiler.names.iter().find_map(|name| match name {
+        Name::Function("debezium", _, body) => Some(*body),
+        _ => None,
+    });
 
     let root = compiler.term(program)?;
-    Ok((compiler.nodes, root))
+    let calls_debezium =
+        compiler.nodes.iter().any(|node| matches!(node, Node::Call { body, .. } if Some(*body) == debezium));
+    Ok(Tree { nodes: compiler.nodes, root, calls_debezium })
 }
 
 impl<'a> Compiler<'a> {

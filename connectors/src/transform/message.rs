@@ -25,7 +25,7 @@ pub(super) fn transform(program: &Program, source: &Message) -> Result<Vec<Messa
         if outputs.len() == MAX_OUTPUTS {
             budget::abort(Exceeded::Outputs);
         }
-        let message = message(source, &body, &output)?;
+        let message = Message { has_typed_values: program.calls_debezium, ..message(source, &body, &output)? };
         // Outputs may share one body here, but not on their way to the target.
         budget::allocate(size_of::<Message>() + if outputs.is_empty() { 0 } else { message.body.len() });
         outputs.push(message);

@@ -91,6 +91,12 @@ impl Transform {
         self.program.warnings.iter().map(|warning| format!("`transform`: {warning}"))
     }
 
+    /// Returns whether the program calls the built-in function `debezium`.
+    #[must_use]
+    pub fn calls_debezium(&self) -> bool {
+        self.program.calls_debezium
+    }
+
     /// Runs the program and blocks until it has finished.
     ///
     /// # Errors

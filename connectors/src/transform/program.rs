@@ -22,6 +22,7 @@ const PRELUDE: &str = concat!(include_str!("prelude.jq"), ".");
 pub(super) struct Program {
     interpreter: Interpreter,
     root: Id,
+    pub(super) calls_debezium: bool,
     pub(super) warnings: Vec<String>,
 }
 
@@ -51,6 +52,6 @@ fn compile(code: &str) -> Result<Program, syntax::Mistake<'_>> {
     let warnings = warnings.iter().take(MAX_WARNINGS).map(|warning| warning.describe(code)).collect();
 
     let prelude = if let Term::Def(definitions, _) = syntax::parse(PRELUDE)? { definitions } else { Vec::new() };
-    let (nodes, root) = compiler::compile(&prelude, &term)?;
-    Ok(Program { interpreter: Interpreter::new(nodes), root, warnings })
+    let compiler::Tree { nodes, root, calls_debezium } = compiler::compile(&prelude, &term)?;
+    Ok(Program { interpreter: Interpreter::new(nodes), root, calls_debezium, warnings })
 }

@@ -1,4 +1,6 @@
 //! The values that JSON cannot express. Each is an object with one of these keys, and SQL targets store what it stands for.
+//!
+//! They count only in the outputs of a program that calls `debezium`, so that a sender's own JSON is stored as it is.
 
 /// Bytes, in base64.
 pub const BYTES: &str = "$kubemq.bytes";

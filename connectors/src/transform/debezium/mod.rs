@@ -48,6 +48,7 @@ fn convert(value: &Value, schema: &Value, connector: &str) -> Outcome {
             value.as_array()?.iter().map(|item| convert(item, &items, connector)).collect()
         }
         ("bytes", "") => Ok(Value::object([(typed::BYTES, value.clone())])),
+        ("map", "") if looks_typed(value) => Err(Error::str("the map has a reserved key that starts with `$kubemq.`")),
         ("map", "") if member(&member(schema, "values"), "type") == Value::text("string") => Ok(value.clone()),
         ("boolean" | "double" | "float" | "int8" | "int16" | "int32" | "int64" | "string", "") => Ok(value.clone()),
         (_, "") => Err(unsupported(kind)),
@@ -186,8 +187,11 @@ fn document(text: &Value) -> Outcome {
     let parsed = json::parse(text.as_bytes()?).ok_or_else(|| Error::typ(text.clone(), "JSON"))?;
     reject_placeholder(&parsed)?;
 
-    let looks_typed = [typed::BITS, typed::BYTES, typed::JSON].iter().any(|key| !member(&parsed, key).is_null());
-    Ok(if parsed.is_null() || looks_typed { Value::object([(typed::JSON, text.clone())]) } else { parsed })
+    Ok(if parsed.is_null() || looks_typed(&parsed) { Value::object([(typed::JSON, text.clone())]) } else { parsed })
+}
+
+fn looks_typed(value: &Value) -> bool {
+    [typed::BITS, typed::BYTES, typed::JSON].iter().any(|key| !member(value, key).is_null())
 }
 
 /// Returns MySQL's storage format: the id of the reference system, and then the Well-Known Binary.

@@ -32,6 +32,7 @@ fn recipes_have_the_outputs_that_they_show() {
             let mut outputs = run(code, &messages.next().unwrap()).unwrap();
             for output in &mut outputs {
                 output.output_number = 0;
+                output.has_typed_values = false;
                 output.channel = output.output_channel.take().unwrap_or_else(|| output.channel.clone());
             }
             assert_eq!(outputs, messages.collect::<Vec<_>>(), "{code}");

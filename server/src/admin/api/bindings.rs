@@ -297,7 +297,8 @@ async fn check(call: &Call, name: String, spec: Spec) -> Result<BindingStatus, P
         Problem::all_invalid(fields.into_iter().map(|InvalidField { pointer, text }| (format!("/spec{pointer}"), text)))
     })?;
     // A node of an older version could be assigned the binding, and would find it invalid.
-    if sets_on_unclear_error {
+    let calls_debezium = read.binding.transform.as_ref().is_some_and(|transform| transform.calls_debezium());
+    if sets_on_unclear_error || calls_debezium {
         require_feature(&call.session, Feature::WaitingBindings).await?;
     } else if read.binding.transform.is_some() {
         require_feature(&call.session, Feature::WorkControl).await?;

@@ -46,7 +46,8 @@ fn convert(argument: &Argument, typ: &ColumnType<'_>) -> Result<Option<CqlValue>
     };
     let items = || serde_json::from_str::<Vec<&RawValue>>(&text).map_err(|_| "it is not a JSON array".to_owned());
     let fields = || members(text.as_bytes()).map_err(|_| "it is not a JSON object".to_owned());
-    let nested = |json: &RawValue, typ: &ColumnType<'_>| convert(&Argument::from_json(json.get()), typ);
+    let is_typed = matches!(argument, Argument::TypedArray(_));
+    let nested = |json: &RawValue, typ: &ColumnType<'_>| convert(&Argument::from_field(json.get(), is_typed), typ);
     let element =
         |json: &RawValue, typ: &ColumnType<'_>| nested(json, typ)?.ok_or_else(|| "it contains `null`".to_owned());
     let elements =

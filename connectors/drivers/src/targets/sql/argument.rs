@@ -28,6 +28,8 @@ pub(in crate::targets) enum Argument {
     Text(String),
     /// A JSON value other than `null`, as it was written.
     Json(String),
+    /// A JSON array whose items may be [`typed`] values.
+    TypedArray(String),
     /// The values of one column for many rows.
     Column(Vec<Argument>),
 }
@@ -41,7 +43,8 @@ impl Argument {
         let argument = match part.extract(message)? {
             Extracted::Missing => Self::Null,
             Extracted::Text(text) => Self::Text(text.to_owned()),
-            Extracted::Json(json) => Self::from_typed(&json).unwrap_or_else(|| Self::Json(json.into_owned())),
+            Extracted::Json(json) if message.has_typed_values => Self::from_field(&json, true),
+            Extracted::Json(json) => Self::Json(json.into_owned()),
         };
         argument.check_unicode(part)?;
         Ok(argument)
@@ -56,7 +59,18 @@ impl Argument {
     }
 
     pub(in crate::targets) fn from_json(json: &str) -> Self {
-        if json == "null" { Self::Null } else { Self::from_typed(json).unwrap_or_else(|| Self::Json(json.to_owned())) }
+        if json == "null" { Self::Null } else { Self::Json(json.to_owned()) }
+    }
+
+    /// Converts a field of a message, which may or may not have [`typed`] values.
+    pub(in crate::targets) fn from_field(json: &str, has_typed_values: bool) -> Self {
+        if !has_typed_values {
+            Self::from_json(json)
+        } else if json.starts_with('[') {
+            Self::TypedArray(json.to_owned())
+        } else {
+            Self::from_typed(json).unwrap_or_else(|| Self::from_json(json))
+        }
     }
 
     /// Returns `None` unless the JSON is one of the [`typed`] values.
@@ -90,7 +104,7 @@ impl Argument {
         match self {
             Self::Null | Self::Malformed(_) => 0,
             Self::Bytes(bytes) => bytes.len(),
-            Self::Bits(text) | Self::Text(text) | Self::Json(text) => text.len(),
+            Self::Bits(text) | Self::Text(text) | Self::Json(text) | Self::TypedArray(text) => text.len(),
             Self::Column(values) => values.iter().map(Self::size).sum(),
         }
     }
@@ -109,6 +123,10 @@ impl Argument {
         let text = match self {
             Self::Null => return Ok(None),
             Self::Json(json) => return json_text(json, form).map(Some),
+            Self::TypedArray(json) => match form {
+                ParameterForm::Array(element) => return Ok(Some(array(json, element, 1, typed_text)?.into())),
+                _ => json,
+            },
             Self::Bytes(bytes) => std::str::from_utf8(bytes)
                 .map_err(|_| sqlx::Error::Encode("text is needed, but the bytes are not valid UTF-8".into()))?,
             Self::Text(text) => text,
@@ -126,7 +144,7 @@ impl Argument {
 fn json_text<'a>(json: &'a str, form: &ParameterForm) -> Result<Cow<'a, str>, sqlx::Error> {
     match form {
         ParameterForm::Json => Ok(json.into()),
-        ParameterForm::Array(element) if json.starts_with('[') => Ok(array(json, element, 1)?.into()),
+        ParameterForm::Array(element) if json.starts_with('[') => Ok(array(json, element, 1, json_text)?.into()),
         ParameterForm::Bits | ParameterForm::VaryingBits if json == "true" => Ok("1".into()),
         ParameterForm::Bits | ParameterForm::VaryingBits if json == "false" => Ok("0".into()),
         ParameterForm::Hstore if json.starts_with('{') => Ok(hstore(json)?.into()),
@@ -193,8 +211,15 @@ fn unquote(json: &str) -> Result<Cow<'_, str>, sqlx::Error> {
     serde_json::from_str::<String>(json).map(Cow::Owned).map_err(|error| sqlx::Error::Encode(error.into()))
 }
 
+type ElementText = for<'a> fn(&'a str, &ParameterForm) -> Result<Cow<'a, str>, sqlx::Error>;
+
 /// Converts a JSON array to a PostgreSQL array literal. An inner array is a dimension, unless the elements are JSON.
-fn array(json: &str, element: &ParameterForm, dimension: usize) -> Result<String, sqlx::Error> {
+fn array(
+    json: &str,
+    element: &ParameterForm,
+    dimension: usize,
+    element_text: ElementText,
+) -> Result<String, sqlx::Error> {
     if dimension > MAX_ARRAY_DIMENSIONS {
         return Err(sqlx::Error::Encode(format!("an array has more than {MAX_ARRAY_DIMENSIONS} dimensions").into()));
     }
@@ -202,13 +227,15 @@ fn array(json: &str, element: &ParameterForm, dimension: usize) -> Result<String
         serde_json::from_str(json).map_err(|error| sqlx::Error::Encode(error.into()))?;
     let items = items.into_iter().map(|item| match item.get() {
         "null" => Ok("NULL".to_owned()),
-        inner if inner.starts_with('[') && *element != ParameterForm::Json => array(inner, element, dimension + 1),
+        inner if inner.starts_with('[') && *element != ParameterForm::Json => {
+            array(inner, element, dimension + 1, element_text)
+        }
         other => element_text(other, element).map(|text| quote(&text)),
     });
     Ok(format!("{{{}}}", items.collect::<Result<Vec<_>, _>>()?.join(",")))
 }
 
-fn element_text<'a>(json: &'a str, form: &ParameterForm) -> Result<Cow<'a, str>, sqlx::Error> {
+fn typed_text<'a>(json: &'a str, form: &ParameterForm) -> Result<Cow<'a, str>, sqlx::Error> {
     match Argument::from_typed(json) {
         Some(Argument::Bytes(bytes)) if *form == ParameterForm::Bytes => Ok(format!("\\x{bytes:x}").into()),
         Some(other) => Ok(other.text(form)?.unwrap_or_default().into_owned().into()),
@@ -227,7 +254,8 @@ mod tests {
 
     #[test]
     fn json_values_are_sent_as_their_column_needs_them() {
-        let text = |json: &str, form| Argument::from_json(json).text(&form).map(|text| text.map(Cow::into_owned));
+        let text =
+            |json: &str, form| Argument::from_field(json, true).text(&form).map(|text| text.map(Cow::into_owned));
         let array_of = |element: ParameterForm| ParameterForm::Array(element.into());
         for (json, form, expected) in [
             ("1.234567890123456789", ParameterForm::Scalar, "1.234567890123456789"),

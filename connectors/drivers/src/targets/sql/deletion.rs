@@ -31,14 +31,19 @@ pub(super) fn key_value(
         let text = serde_json::from_str::<String>(key).unwrap_or_else(|_| key.clone());
         return Ok(if is_only_column { Argument::Text(text) } else { Argument::Null });
     };
+
+    let has_typed_values = message.has_typed_values;
     if let Some(part @ MessagePart::Field(_)) = part {
-        let mapped = Argument::of(part, &Message { body: key.clone().into(), ..Message::default() })?;
+        let mapped = Argument::of(part, &Message { body: key.clone().into(), has_typed_values, ..Message::default() })?;
         if mapped != Argument::Null {
             return Ok(mapped);
         }
     }
     let similar = || fields.iter().find(|(name, _)| name.eq_ignore_ascii_case(column)).map(|(_, json)| json);
-    Ok(fields.get(column).or_else(similar).map_or(Argument::Null, |json| Argument::from_json(json.get())))
+    Ok(fields
+        .get(column)
+        .or_else(similar)
+        .map_or(Argument::Null, |json| Argument::from_field(json.get(), has_typed_values)))
 }
 
 #[cfg(test)]

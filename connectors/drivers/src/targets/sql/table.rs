@@ -157,7 +157,10 @@ impl Table {
         }
         let fields = members(&message.body)
             .map_err(|error| Failure::permanent(format_args!("the body is not a JSON object: {error}")))?;
-        Ok(fields.into_iter().map(|(name, json)| (name, Argument::from_json(json.get()))).collect())
+        Ok(fields
+            .into_iter()
+            .map(|(name, json)| (name, Argument::from_field(json.get(), message.has_typed_values)))
+            .collect())
     }
 
     /// Returns the fields that have no column, but could get one.

@@ -116,6 +116,26 @@ async fn mariadb_table_is_mirrored_exactly() {
     }
 }
 
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn postgres_stores_json_that_only_looks_typed_as_it_is() {
+    let server = Postgres::start(false).await;
+    let connection = vec![("connection", Postgres::url(server.process.port))];
+    let admin = connected(&POSTGRES, &connection).await;
+    sql(&*admin, "exec", "create table docs (one jsonb, many jsonb[])").await;
+
+    let row = json!({"one": {"$kubemq.json": "1"}, "many": [{"$kubemq.bytes": "MQ=="}, {"$kubemq.bits": "x"}]});
+    let message = Message { body: row.to_string().into(), ..Message::default() };
+    for setting in [("table", "docs"), ("statement", "insert into docs values (:body.one, :body.many)")] {
+        let target = connected(&POSTGRES, &extended(connection.clone(), &[setting])).await;
+        target.execute(Request::raw(message.clone())).await.unwrap();
+        write(&*target, "def debezium: .; debezium", &message).await.unwrap();
+    }
+
+    let exact = format!("select count(*) from docs where to_jsonb(docs) = '{row}'");
+    assert_eq!(sql(&*admin, "query", &exact).await, json!([{"count": 4}]));
+}
+
 /// Returns the bodies of an event's outputs, or its error.
 fn outcome(event: &Value) -> String {
     let message = Message { body: event.to_string().into(), ..Message::default() };
@@ -158,4 +178,13 @@ fn only_events_that_change_no_row_are_dropped() {
     assert!(outcome(&json!({"op": "c", "after": {"id": 1}})).contains("schemas.enable"));
     assert!(outcome(&json!({"schema": {}, "payload": {"op": "t"}})).contains("truncated"));
     assert!(outcome(&json!({"schema": {}, "payload": {"id": 1}})).contains("whole envelope"));
+}
+
+#[test]
+fn map_that_looks_like_a_typed_value_is_rejected() {
+    let column = json!({"field": "a", "type": "map", "values": {"type": "string"}});
+    let schema = json!({"fields": [{"field": "after", "type": "struct", "fields": [column]}]});
+    let payload = json!({"op": "c", "after": {"a": {"$kubemq.json": "b=>c"}}});
+
+    assert!(outcome(&json!({"schema": schema, "payload": payload})).contains("reserved key"));
 }
