@@ -64,6 +64,7 @@ pub struct Failure {
     is_timeout: bool,
     fault: Fault,
     is_denied: bool,
+    is_partial: bool,
     effect: Effect,
     retry_after: Option<Duration>,
 }
@@ -78,6 +79,7 @@ impl Failure {
             is_timeout: false,
             fault,
             is_denied: false,
+            is_partial: false,
             effect: Effect::Rejected,
             retry_after: None,
         }
@@ -145,6 +147,18 @@ impl Failure {
     /// An ambiguous failure in the middle of a request, such as status 500. The request may have taken effect.
     pub fn server_error(text: impl fmt::Display) -> Self {
         Self::ambiguous(text).with_effect(Effect::Possible)
+    }
+
+    /// Marks an outage or a set-up fault that may affect only some messages, such as a locked row.
+    #[must_use]
+    pub fn partial(self) -> Self {
+        Self { is_partial: true, ..self }
+    }
+
+    /// Returns whether it was marked as [`partial`](Self::partial).
+    #[must_use]
+    pub fn is_partial(&self) -> bool {
+        self.is_partial
     }
 
     /// Replaces the class, as a binding's settings may demand, and keeps what is known about the request.

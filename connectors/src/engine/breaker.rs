@@ -33,6 +33,8 @@ pub(super) struct Breaker {
     backoff: Backoff,
     /// The time before which the target asked not to be called.
     not_before: Option<Instant>,
+    /// Whether the last failure may have been the fault of its message.
+    was_ambiguous: bool,
     logged_at: Option<Instant>,
 }
 
@@ -48,7 +50,16 @@ enum Circuit {
 impl Breaker {
     pub(super) fn new(binding: Arc<str>, target: Arc<dyn Target>, state: Arc<State>) -> Self {
         let backoff = OUTAGE_BACKOFF.with_jitter(25, runtime::random());
-        Self { binding, target, state, circuit: Circuit::Closed, backoff, not_before: None, logged_at: None }
+        Self {
+            binding,
+            target,
+            state,
+            circuit: Circuit::Closed,
+            backoff,
+            not_before: None,
+            was_ambiguous: false,
+            logged_at: None,
+        }
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -62,6 +73,11 @@ impl Breaker {
     /// Returns whether the target responded to a probe just before the current request.
     pub(super) fn has_just_responded(&self) -> bool {
         matches!(self.circuit, Circuit::HalfOpen { has_responded: true })
+    }
+
+    /// Returns whether it limits the requests, although the target may be healthy and has asked for no delay.
+    pub(super) fn limits_on_suspicion(&self) -> bool {
+        !self.is_closed() && self.was_ambiguous && self.not_before.is_none_or(|not_before| not_before <= Instant::now())
     }
 
     /// Returns how many requests may be in flight now.
@@ -94,6 +110,7 @@ impl Breaker {
     /// Records that the target was unavailable for a request.
     pub(super) fn record_outage(&mut self, failure: &Failure) {
         let now = Instant::now();
+        self.was_ambiguous = failure.is_ambiguous();
         self.state.set_target_failure(failure.to_string());
         if self.logged_at.is_none_or(|logged_at| now >= logged_at + LOG_INTERVAL) {
             self.logged_at = Some(now);

@@ -28,6 +28,8 @@ pub(super) struct Rejections {
     /// The fingerprints of the counted messages that will be retried.
     retried: VecDeque<u64>,
     last_error: String,
+    /// Whether a pause has interrupted a long run of rejections.
+    was_failing: bool,
 }
 
 impl Rejections {
@@ -44,9 +46,15 @@ impl Rejections {
         self.last_error = rejection.failure.to_string();
     }
 
+    /// Restarts the count that operators see. Only an accepted message shows that they have fixed the cause.
+    pub(super) fn record_pause(&mut self) {
+        let was_failing = self.was_failing || self.count >= REJECTIONS_OF_A_FAULT;
+        *self = Self { was_failing, ..Self::default() };
+    }
+
     /// Returns whether a rejection of this message would come after [`REJECTIONS_OF_A_FAULT`] others.
     pub(super) fn is_doubtful(&self, fingerprint: u64) -> bool {
-        self.count >= REJECTIONS_OF_A_FAULT + u64::from(self.retried.contains(&fingerprint))
+        self.was_failing || self.count >= REJECTIONS_OF_A_FAULT + u64::from(self.retried.contains(&fingerprint))
     }
 
     /// Returns why the binding is failing, if it is.

@@ -88,7 +88,7 @@ impl State {
         inner.reason = reason;
         if phase == Phase::Paused {
             self.skips.clear();
-            inner.rejections = Rejections::default();
+            inner.rejections.record_pause();
         }
     }
 

@@ -158,7 +158,16 @@ impl<P: Payload> Scheduler<P> {
 
     /// Returns whether another request could start if there were a message for it.
     pub(super) fn has_capacity(&self) -> bool {
-        !self.lookahead.is_active() && self.in_flight.len() < self.breaker.capacity(self.concurrency)
+        let capacity = self.breaker.capacity(self.concurrency) + usize::from(self.bypasses_breaker());
+        !self.lookahead.is_active() && self.in_flight.len() < capacity.min(self.concurrency)
+    }
+
+    /// Returns whether one request may exceed the limit of the circuit breaker, if its messages are not held. Held ones
+    /// can fail for days, and each failure would otherwise delay all other keys by a backoff.
+    fn bypasses_breaker(&self) -> bool {
+        self.waits()
+            && self.breaker.limits_on_suspicion()
+            && self.in_flight.len() >= self.breaker.capacity(self.concurrency)
     }
 
     /// Starts as many requests as the order, the concurrency and the circuit breaker allow. Returns whether a batch is
@@ -171,7 +180,10 @@ impl<P: Payload> Scheduler<P> {
         let mut has_batch = false;
         while self.has_capacity() {
             let Some(mut jobs) = self.next_batch(now) else {
-                self.wake_at = self.backlog.next_deadline(now);
+                // A retry that is due must still wait for the circuit breaker.
+                if !self.bypasses_breaker() {
+                    self.wake_at = self.backlog.next_deadline(now);
+                }
                 break;
             };
             for withdrawn in jobs.extract_if(.., |job| job.payload.is_withdrawn()) {
@@ -273,9 +285,13 @@ impl<P: Payload> Scheduler<P> {
     /// Retries take turns with new messages, and an open breaker is tested with a new one. Otherwise messages that keep
     /// failing, such as those for one unavailable partition, would hold up all others.
     fn next_batch(&mut self, now: Instant) -> Option<Vec<Job<P>>> {
+        let is_next_held = || self.backlog.unblocked().next().is_some_and(|job| job.hold.is_some());
+        if self.bypasses_breaker() {
+            return if is_next_held() { None } else { self.backlog.take_waiting(now) };
+        }
+
         // A held message is no new one, and may depend on an earlier one that is backing off.
-        let takes_turns =
-            self.breaker.is_closed() || self.backlog.unblocked().next().is_some_and(|job| job.hold.is_some());
+        let takes_turns = self.breaker.is_closed() || is_next_held();
         let prefers_retry = takes_turns && !self.last_request_was_retry;
 
         if !prefers_retry && let Some(jobs) = self.backlog.take_waiting(now) {
@@ -361,11 +377,12 @@ impl<P: Payload> Scheduler<P> {
         }
     }
 
-    /// A command or query times out if its responder is down, so a binding that waits must not count that.
+    /// A command or query times out if its responder is down, so a binding that waits must not count that. It also
+    /// treats a partial outage as ambiguous, in order to find the affected messages and hold only those.
     fn reclassify(&self, failure: Failure) -> Failure {
         let is_counted_timeout = failure.is_timeout() && failure.class() == FailureClass::Retryable;
 
-        if self.waits() && is_counted_timeout { Failure::ambiguous(failure) } else { failure }
+        if self.waits() && (is_counted_timeout || failure.is_partial()) { Failure::ambiguous(failure) } else { failure }
     }
 
     fn waits(&self) -> bool {

@@ -24,7 +24,7 @@ impl<P: Payload> Scheduler<P> {
 
         job.is_at_fault |= !self.state.doubts_rejection(fingerprint);
         if self.waits() && !job.is_at_fault {
-            let context = format!("the target has rejected more than {REJECTIONS_OF_A_FAULT} messages in a row");
+            let context = format!("more than {REJECTIONS_OF_A_FAULT} messages in a row were rejected");
             self.stall(vec![job], &failure.clone().with_context(context));
             return self.state.record_rejection(&rejection);
         }

@@ -25,6 +25,7 @@ fn by_status(body: &str, _: usize) -> Result<Response, Failure> {
         Some("404") => Err(Failure::ambiguous("status 404")),
         Some("409") => Err(Failure::retryable("status 409")),
         Some("503") => Err(Failure::unavailable("status 503")),
+        Some("locked") => Err(Failure::unavailable("a locked row").partial()),
         Some("timeout") => Err(Failure::timed_out("no responder")),
         _ => Ok(Response::done()),
     }
@@ -248,5 +249,48 @@ async fn rest_of_a_count_applies_to_no_later_fault() {
         tokio::time::sleep(LONG).await;
         assert_eq!(harness.dead_letters(), ["404-a", "404-b"]);
         assert_eq!(queued(&harness), remaining);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn held_messages_delay_no_other_key_and_are_retried_slowly() {
+    for order in ["key:key", "none"] {
+        for batching in [Batching::NONE, Batching::WAITING] {
+            let harness = start("queue", &[("order", order), ("concurrency", "2")], batching);
+            send(&harness, &row("404", 60));
+
+            for good in ["a", "b", "c"] {
+                send(&harness, good);
+                tokio::time::sleep(3 * SECOND).await;
+                assert_eq!(harness.memory.stored("in").len(), 60, "{order} {good}");
+
+                let before = harness.received().len();
+                tokio::time::sleep(LONG).await;
+                assert!(harness.received().len() - before < 60, "{order}");
+            }
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_does_not_end_a_row_of_rejections() {
+    let harness = run(&row("400", 30), &[("on_error", "skip")], Batching::NONE).await;
+    harness.stop.cancel();
+    harness.task.await.unwrap().unwrap();
+    harness.worker.state.set(Phase::Paused, String::new());
+
+    let _resumed = spawn_forwarding(&harness.worker, harness.target, &CancellationToken::new());
+    tokio::time::sleep(LONG).await;
+    assert_eq!(harness.memory.stored("in").len(), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn batch_waits_only_at_its_locked_row() {
+    for (order, remaining) in ORDERS.into_iter().zip(["locked-c 2c d", "locked-c 2c", "locked-c", "locked-c 2c d"]) {
+        let harness = run("a b locked-c 2c d", &[order], Batching::WAITING).await;
+        assert_eq!(queued(&harness), remaining, "{order:?}");
+
+        assert_eq!(skip(&harness, 1).await, "locked-c");
+        assert_eq!(queued(&harness), "", "{order:?}");
     }
 }

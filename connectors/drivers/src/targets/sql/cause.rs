@@ -64,13 +64,17 @@ impl Cause {
             (Self::Statement | Self::Schema, true) => {
                 Failure::setup(text).with_advice("change the schema or the binding so that they fit")
             }
-            (Self::NoPartition, _) => Failure::setup(text).with_advice("create the partition, or skip the message"),
+            (Self::NoPartition, _) => {
+                Failure::setup(text).partial().with_advice("create the partition, or skip the message")
+            }
             (Self::Denied, true) => Failure::setup(text).with_advice(GRANT),
             // The user may lack the privilege for this request only, or for all of them.
             (Self::Denied, false) => Failure::ambiguous(text).with_advice(GRANT),
             (Self::Login, _) => self.connect_failure(text),
             (Self::TimedOut | Self::Unknown, _) => Failure::ambiguous(text),
-            (Self::Locked, _) => Failure::unavailable(text).with_advice("end the transaction that holds the lock"),
+            (Self::Locked, _) => {
+                Failure::unavailable(text).partial().with_advice("end the transaction that holds the lock")
+            }
             (Self::Outage, _) => Failure::unavailable(text),
         }
     }
@@ -107,6 +111,9 @@ mod tests {
         ] {
             let faults = [false, true].map(|is_configured| cause.failure(String::new(), is_configured).fault());
             assert_eq!(faults, [of_request, of_binding], "{cause:?}");
+
+            let is_partial = cause.failure(String::new(), true).is_partial();
+            assert_eq!(is_partial, matches!(cause, Cause::Locked | Cause::NoPartition), "{cause:?}");
         }
     }
 }
