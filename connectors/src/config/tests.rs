@@ -181,3 +181,12 @@ fn a_source_that_cannot_wait_gets_a_warning() {
         assert_eq!(warnings.concat().matches("`on_unclear_error: wait` has no effect").count(), expected, "{kind}");
     }
 }
+
+#[test]
+fn debezium_gets_a_warning_if_it_writes_to_a_channel() {
+    for (target, expected) in [("echo", false), ("kubemq.queue\n    properties: {channel: rows}", true)] {
+        let text = format!("{ECHO}  transform: debezium\n").replace("echo", target);
+        let warnings = crate::check::warnings(&read_text(&text).unwrap()[0]);
+        assert_eq!(warnings.concat().contains("no later binding decodes"), expected, "{target}");
+    }
+}
