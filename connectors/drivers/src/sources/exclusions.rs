@@ -8,7 +8,8 @@ use kubemq_connectors::{Failure, Field, Values};
 pub(super) const EXCLUDE: Field = Field::list(
     "exclude",
     "patterns for the files and subfolders to leave alone, with `*`, `?`, `[a-z]` and `**`. A pattern with a `/` at its \
-     start or in its middle matches the path within the watched folder; any other matches a name at any depth",
+     start or in its middle matches the path within the watched folder, and may start with that folder as \
+     `folders` has it; any other matches a name at any depth",
 )
 .example("*.tmp, drafts/*.csv");
 
@@ -22,6 +23,7 @@ pub(super) const EXCLUDE_TOOL_FILES: Field = Field::flag(
 const VERSION_CONTROL: &[&str] =
     &[".git", ".gitattributes", ".gitignore", ".gitkeep", ".gitmodules", ".hg", ".keep", ".svn"];
 const FILE_MANAGERS: &[&str] = &[
+    "$RECYCLE.BIN",
     "._*",
     ".directory",
     ".DS_Store",
@@ -36,8 +38,20 @@ const FILE_MANAGERS: &[&str] = &[
     "Icon\r",
     "Thumbs.db",
 ];
-const EDITORS: &[&str] =
-    &["#*#", "*~", ".#*", ".*.kate-swp", ".*.sw[a-px]", ".goutputstream-*", ".idea", ".vscode", ".~lock.*#", "~$*"];
+const EDITORS: &[&str] = &[
+    "#*#",
+    "*___jb_old___",
+    "*___jb_tmp___",
+    "*~",
+    ".#*",
+    ".*.kate-swp",
+    ".*.sw[a-px]",
+    ".goutputstream-*",
+    ".idea",
+    ".vscode",
+    ".~lock.*#",
+    "~$*",
+];
 
 const OPTIONS: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: false };
@@ -49,7 +63,8 @@ pub(super) struct Exclusions {
 }
 
 impl Exclusions {
-    pub(super) fn read(values: &Values) -> Result<Self, Failure> {
+    /// Reads the patterns for one of the watched folders.
+    pub(super) fn read(values: &Values, folder: &str) -> Result<Self, Failure> {
         let mut texts = values.list(EXCLUDE.name);
         if values.flag(EXCLUDE_TOOL_FILES.name) {
             texts.extend([VERSION_CONTROL, FILE_MANAGERS, EDITORS].concat());
@@ -60,6 +75,11 @@ impl Exclusions {
             let has_folder = text.trim_end_matches('/').contains('/');
             let patterns = if has_folder { &mut exclusions.paths } else { &mut exclusions.names };
             patterns.push(parse(text)?);
+
+            // People also write the whole path, and a file that no pattern matches is deleted.
+            if let Ok(rest) = Path::new(text.trim_start_matches("./")).strip_prefix(folder.trim_start_matches("./")) {
+                exclusions.paths.push(parse(&rest.to_string_lossy())?);
+            }
         }
         Ok(exclusions)
     }

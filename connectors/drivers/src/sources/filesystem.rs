@@ -74,7 +74,8 @@ pub const KIND: SourceKind = SourceKind {
 
 struct FilesystemSource {
     folders: Vec<(String, Folder)>,
-    exclusions: Exclusions,
+    /// One for each folder.
+    exclusions: Vec<Exclusions>,
     backup: Option<Folder>,
     form: String,
     bucket: String,
@@ -102,7 +103,8 @@ struct SeenFile {
 impl FilesystemSource {
     async fn open(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
-        let exclusions = Exclusions::read(values)?;
+        let exclusions =
+            values.list("folders").into_iter().map(|path| Exclusions::read(values, path)).collect::<Result<_, _>>()?;
         let backup = values.optional("backup_folder");
         let mut folders = Vec::new();
         for path in values.list("folders") {
@@ -138,7 +140,7 @@ impl FilesystemSource {
         let mut ready = Vec::new();
         let mut unreadable = BTreeSet::new();
         for (index, (name, folder)) in self.folders.iter().enumerate() {
-            let exclusions = self.exclusions.clone();
+            let exclusions = self.exclusions[index].clone();
             let files = folder.list(PathBuf::new(), move |path| exclusions.matches(path)).await?;
             unreadable
                 .extend(files.iter().filter(|file| file.is_unreadable).map(|file| Path::new(name).join(&file.path)));

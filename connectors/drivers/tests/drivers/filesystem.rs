@@ -133,9 +133,20 @@ async fn files_are_ingested_when_complete_and_moved_when_stored() {
 
 #[tokio::test]
 async fn excluded_files_and_those_of_tools_stay_in_place() {
-    let of_tools = [".gitkeep", ".git/HEAD", "a/.DS_Store", "._a.csv", ".a.csv.swp", "a.csv~", "#a.csv#", "~$a.xlsx"];
-    let excluded = ["a/b.tmp", "a/old/c.csv", "drafts/d.csv"];
-    let others = [".env", "a/drafts/d.csv", "drafts/e/f.csv", "z.csv"];
+    let of_tools = [
+        ".gitkeep",
+        ".git/HEAD",
+        "a/.DS_Store",
+        "._a.csv",
+        ".a.csv.swp",
+        "a.csv~",
+        "#a.csv#",
+        "~$a.xlsx",
+        "a.csv___jb_tmp___",
+        "$RECYCLE.BIN/a.csv",
+    ];
+    let excluded = ["a/b.tmp", "a/old/c.csv", "drafts/d.csv", "keep/g.csv"];
+    let others = [".env", "a/keep/g.csv", "a/drafts/d.csv", "drafts/e/f.csv", "z.csv"];
 
     for (excludes_tools, expected) in [("", [&of_tools[..], &excluded].concat()), ("false", excluded.to_vec())] {
         let (folder, path) = folder();
@@ -148,8 +159,8 @@ async fn excluded_files_and_those_of_tools_stay_in_place() {
 
         // The newest file goes last.
         let is_done = || !folder.path().join("z.csv").exists();
-        let settings =
-            [("folders", &*path), ("exclude", "*.tmp, old/, drafts/*.csv"), ("exclude_tool_files", excludes_tools)];
+        let patterns = format!("*.tmp, old/, drafts/*.csv, {path}/keep");
+        let settings = [("folders", &*path), ("exclude", &*patterns), ("exclude_tool_files", excludes_tools)];
         run(&settings, &Channel::default(), wait_until(is_done)).await.unwrap();
 
         names.retain(|name| folder.path().join(name).exists());
