@@ -469,7 +469,10 @@ impl<P: Payload> Scheduler<P> {
         let was_reachable = self.breaker.has_just_responded();
         let stall = Stall { is_ambiguous, is_trial, next_request: self.next_request };
         self.breaker.record_outage(failure);
-        if let Some(first) = jobs.first() {
+        // A binding that waits offers only its held messages for a skip.
+        if !self.waits()
+            && let Some(first) = jobs.first()
+        {
             self.state.skips.set_blocker(first.to_blocker(failure));
         }
         match jobs.as_mut_slice() {

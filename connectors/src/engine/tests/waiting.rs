@@ -294,3 +294,13 @@ async fn batch_waits_only_at_its_locked_row() {
         assert_eq!(queued(&harness), "", "{order:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn nothing_is_skipped_while_a_batch_is_halved() {
+    let memory = filled(&[numbers(15), vec!["locked".to_owned()]].concat());
+    let harness = Harness::batching(memory, "queue", &[WAIT], 10 * SECOND, by_status, Batching::WAITING);
+
+    tokio::time::sleep(15 * SECOND).await;
+    assert_waits(&harness, "a locked row");
+    assert!(harness.worker.state.skip(NonZeroU32::MIN).is_none());
+}
