@@ -80,7 +80,7 @@ impl CreateToken {
         }
         let ttl_seconds = quantities::integer(&self.ttl, "seconds").map_err(Failure::Usage)?;
         kubemq_cli::flags::warn_if_no_unit(&self.ttl);
-        let config = self.settings.load().map_err(|invalid| {
+        let config = self.settings.without_cluster().load().map_err(|invalid| {
             flags::print_errors(&invalid);
             Failure::Failed("the configuration is invalid".to_owned())
         })?;

@@ -52,7 +52,13 @@ impl Settings {
     /// Returns settings with only the configuration file and the data directory, both optional.
     #[must_use]
     pub fn for_data(config: Option<PathBuf>, data: Option<String>) -> Self {
-        Self { config, data, ..Self::default() }
+        Self { config, data, ..Self::default() }.without_cluster()
+    }
+
+    /// Leaves out the peers, so that a command which contacts none needs neither a node's name nor the cluster secret.
+    pub(crate) fn without_cluster(mut self) -> Self {
+        self.set.push(format!("{}=false", keys::ENABLE.name));
+        self
     }
 
     /// Overrides the configuration file with one given as a positional argument, if any.
