@@ -14,10 +14,13 @@ use kubemq_node::session::Gateway;
 use kubemq_schema::{Entry, Resolver, Tree, file};
 
 use super::key::Key;
-use super::load::{Origin, Problem, is_top_level_name, sets_protection};
+use super::load::{DEFAULT_FILES, Origin, Problem, is_top_level_name, sets_protection};
 use super::reload::{Reloader, published_error};
 use super::watched::WatchedFiles;
 use super::{Config, InvalidConfig, keys, legacy};
+
+/// How many sections of an applied file can cause a warning. Each check searches the whole file for aliases.
+const MAX_CHECKED_SECTIONS: usize = 100;
 
 /// The bindings and their sources. Debug output shows only their number, because the environment contains secrets.
 #[derive(Clone, Default)]
@@ -84,7 +87,12 @@ impl Bindings {
             Some((name.into_string().ok()?, text.into_string().ok()?))
         };
         let environment = environment.filter_map(text).collect();
-        Self { files: vec![path.to_owned()], environment, ..Self::default() }.load()
+
+        // A server would read a file of this name as its configuration, in which the other sections count.
+        let is_main_file = DEFAULT_FILES.iter().any(|name| path.ends_with(name));
+        let main_file = if is_main_file { path.canonicalize().ok() } else { None };
+
+        Self { main_file, files: vec![path.to_owned()], environment, ..Self::default() }.load()
     }
 
     /// Starts a task that calls `apply` with the bindings after each valid change. It does not pass the current ones.
@@ -190,6 +198,20 @@ impl Bindings {
             self.warnings.push(warning);
         }
     }
+}
+
+/// Returns a warning for each section beside `bindings` in a file that is applied through the API.
+pub(crate) fn unapplied_sections(contents: &Tree) -> Vec<String> {
+    let is_list = |entry: &Entry| entry.name.eq_ignore_ascii_case(keys::BINDINGS.name);
+    if !contents.entries().iter().any(is_list) {
+        return Vec::new();
+    }
+
+    let entries = contents.entries().iter().take(MAX_CHECKED_SECTIONS);
+    let others = entries.filter(|entry| !is_list(entry) && !contents.holds_anchors(entry));
+    others
+        .map(|Entry { name, line, .. }| format!("`{name}` (line {line}) has no effect: only `bindings` is applied"))
+        .collect()
 }
 
 /// Returns those bindings of an invalid file that are valid by themselves. Of several with one name, the first counts.

@@ -57,7 +57,7 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
                         key.name
                     ));
                 }
-                if let Some(warning) = given.and_then(|given| mistakes::of_value(key, &given.tree.text(), &value)) {
+                if let Some(warning) = given.and_then(|given| mistakes::of_value(key, &given.tree, &value)) {
                     warnings.push(format!("`{}` ({origin}): {warning}", key.name));
                 }
                 let written = given.filter(|_| key::takes_references(key)).map(|it| it.tree.text().trim().to_owned());

@@ -18,7 +18,7 @@ use super::key::{Key, Kind};
 use super::{environment, keys, legacy, near_miss, temporary};
 
 /// The files that are searched for when none is specified.
-const DEFAULT_FILES: [&str; 3] = ["config.yaml", "config.yml", "config.toml"];
+pub(super) const DEFAULT_FILES: [&str; 3] = ["config.yaml", "config.yml", "config.toml"];
 /// The variable that holds a file path or a base64-encoded configuration. Many other programs use it too.
 pub(super) const CONFIG_VARIABLE: &str = "CONFIG";
 /// The min similarity between a key in an auto-discovered file and one of our keys for the file to count as ours.
@@ -112,7 +112,9 @@ pub(super) fn load(sources: &Sources) -> RawConfig {
         environment = temporary::own_variables(environment, &mut raw.warnings);
     }
     raw.warnings.extend(environment::misspelled(&environment));
-    match find_file(sources, &environment, &mut raw.warnings) {
+    raw.ignored_protections.extend(misspelled_protections(&environment));
+
+    match find_file(sources, &environment, &mut raw) {
         Ok(Some((name, tree))) => {
             raw.add_file(&name, &tree);
             raw.warn_of_shadowed_files(sources, &name);
@@ -141,6 +143,8 @@ impl RawConfig {
         let mut keys = FileKeys::default();
         let is_anchor = |entry: &Entry| !is_top_level_name(&entry.name) && tree.holds_anchors(entry);
         keys.gather("", &Tree::Section(tree.entries().iter().filter(|entry| !is_anchor(entry)).cloned().collect()));
+        self.warn_of_missing_values(name, &keys);
+
         for (path, [first, second]) in keys.repeated {
             self.problem(name, &path, format!("is given twice, in lines {first} and {second}"));
         }
@@ -203,11 +207,10 @@ impl RawConfig {
 
     /// Warns of an unknown key in one of KubeMQ's sections. It may be one of ours, misspelled or indented too far.
     fn warn_of_unused_key(&mut self, path: &str, tree: &Tree, file: &str) {
-        let unindented = path.match_indices('.').map(|(dot, _)| &path[dot + 1..]).find(|rest| is_key(rest));
         let is_near = |name: &&str| {
             head(name) == head(path) && spelling::mistyped(spelling::leaf(path), [spelling::leaf(name)]).is_some()
         };
-        let meant = unindented.or_else(|| keys::all().map(|key| key.name).find(is_near));
+        let meant = unindented(path).or_else(|| keys::all().map(|key| key.name).find(is_near));
 
         let hint =
             meant.map(|name| format!("; if you mean `{name}`, correct its name or indentation")).unwrap_or_default();
@@ -216,6 +219,43 @@ impl RawConfig {
             self.ignored_protections.push(warning.clone());
         }
         self.warnings.push(warning);
+    }
+
+    /// Warns of a file without any of our keys. It may still be meant for us, with the wrong indentation.
+    fn warn_of_foreign_file(&mut self, file: &str, contents: &Tree) {
+        let mut keys = FileKeys::default();
+        keys.gather("", contents);
+
+        let is_nested = keys
+            .found
+            .values()
+            .any(|FileValue { path, tree, .. }| unindented(path).is_some_and(|key| sets_protection(key, tree)));
+        let is_flat = keys.found.contains_key("enable")
+            && ["authentication", "authorization"].iter().any(|name| keys.lines.contains_key(*name));
+
+        let ignored = format!("{file} is ignored because it contains no kubemq keys");
+        if is_nested || is_flat {
+            let warning = format!("{ignored}; check the indentation of its security settings");
+            self.ignored_protections.push(warning.clone());
+            self.warnings.push(warning);
+        } else {
+            self.warnings.push(format!("{ignored}; use `--config` to specify the configuration file"));
+        }
+    }
+
+    /// Warns of a key that is written without a value, if its default may be less safe than what was meant.
+    fn warn_of_missing_values(&mut self, file: &str, written: &FileKeys) {
+        for key in [&keys::DATA, &keys::TOKENS, &keys::POLICY] {
+            let path = key.name.to_ascii_lowercase();
+            if let Some(line) = written.lines.get(&path)
+                && !written.found.contains_key(&path)
+            {
+                self.warnings.push(format!(
+                    "`{}` in {file} (line {line}) has no effect, because it has no value; in YAML, a lone ~ means none",
+                    key.name
+                ));
+            }
+        }
     }
 
     /// Warns of the files in the default locations that are not read, because the search has found `used` first.
@@ -311,6 +351,19 @@ pub(super) fn sets_protection(path: &str, tree: &Tree) -> bool {
     path.to_ascii_lowercase().split('.').any(is_protection) && !matches!(tree.text().as_str(), "" | "false" | "0")
 }
 
+/// Returns the key with which a longer path ends.
+fn unindented(path: &str) -> Option<&str> {
+    path.match_indices('.').map(|(dot, _)| &path[dot + 1..]).find(|rest| is_key(rest))
+}
+
+/// Returns the warnings about those misspelled variables that ask for authentication, a policy or TLS.
+fn misspelled_protections(environment: &BTreeMap<String, String>) -> Vec<String> {
+    let mut protections = environment.clone();
+    protections.retain(|name, text| sets_protection(&name.replace('_', "."), &Tree::Value(text.clone())));
+
+    environment::misspelled(&protections)
+}
+
 /// Returns the files that exist in the default locations, in the order in which they are tried.
 fn default_files(sources: &Sources) -> impl Iterator<Item = PathBuf> {
     sources.directories.iter().flat_map(|dir| DEFAULT_FILES.map(|name| dir.join(name))).filter(|path| path.is_file())
@@ -343,7 +396,7 @@ pub(super) fn nearest(path: &str) -> Option<&'static str> {
 fn find_file(
     sources: &Sources,
     environment: &BTreeMap<String, String>,
-    warnings: &mut Vec<String>,
+    raw: &mut RawConfig,
 ) -> Result<Option<(String, Tree)>, Problem> {
     if let Some(path) = &sources.file {
         let location = path.display().to_string();
@@ -366,12 +419,11 @@ fn find_file(
         });
     for (location, path, text) in variable.into_iter().chain(files) {
         let text = text.map_or_else(|| file::read(&path), Ok);
-        match text.and_then(|text| parse_ours(&text, &path)) {
+        let text = text.map_err(|text| Problem { location: location.clone(), text })?;
+
+        match parse_ours(&text, &path) {
             Ok(Some(tree)) => return Ok(Some((location, tree))),
-            Ok(None) => warnings.push(format!(
-                "{location} is ignored because it contains no kubemq keys; use `--config` to specify the configuration \
-                 file"
-            )),
+            Ok(None) => raw.warn_of_foreign_file(&location, &file::parse(&text, &path).unwrap_or(Tree::Null)),
             Err(text) => return Err(Problem { location, text }),
         }
     }

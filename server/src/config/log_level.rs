@@ -1,5 +1,7 @@
 //! Parses a log level: a name, or the number that commercial KubeMQ versions use.
 
+use kubemq_schema::quantities;
+
 use super::key::Kind;
 
 /// The type of a key that takes a log level.
@@ -21,7 +23,7 @@ const ALIASES: [(&str, &str); 8] = [
 ];
 
 fn parse(text: &str) -> Result<String, String> {
-    let level = match text.parse::<usize>() {
+    let level = match quantities::integer(text, "levels").map(|number| usize::try_from(number).unwrap_or(usize::MAX)) {
         Ok(number) => LEVELS.get(number).copied().ok_or_else(|| format!("{number} is not a log level: 0 to 5")),
         Err(_) => {
             let mut names = LEVELS.map(|level| (level, level)).into_iter().chain(ALIASES);

@@ -1,7 +1,7 @@
 //! Warnings about valid settings that have no effect, or are probably not read as they were meant.
 
 use kubemq_proto::validate::wildcard_hint;
-use kubemq_schema::{home, quantities};
+use kubemq_schema::{Tree, home, quantities, secret};
 
 use super::check::Checked;
 use super::key::{Key, Value};
@@ -42,9 +42,13 @@ pub(super) fn is_path(key: &Key) -> bool {
 }
 
 /// Returns a warning about a value, given as it was written and as it was read.
-pub(super) fn of_value(key: &Key, written: &str, value: &Value) -> Option<String> {
+pub(super) fn of_value(key: &Key, tree: &Tree, value: &Value) -> Option<String> {
+    let written = &tree.text();
+
     if is_path(key) {
-        home::warn_if_unexpanded(&value.to_string())
+        of_path(&value.to_string())
+    } else if key.secret {
+        of_secret(key, tree)
     } else if key.name == keys::PACK_AFTER.name {
         quantities::missing_unit(written, "seconds")
     } else if key.name == keys::RETENTION_RULES.name {
@@ -52,6 +56,34 @@ pub(super) fn of_value(key: &Key, written: &str, value: &Value) -> Option<String
     } else {
         key.missing_unit(written)
     }
+}
+
+fn of_path(path: &str) -> Option<String> {
+    // The form with braces causes a warning in every setting.
+    if path.starts_with('$') && !path.starts_with("${") {
+        return Some(format!(
+            "{path} is used as written, because a path cannot have variables: write ~/ or an absolute path"
+        ));
+    }
+
+    home::warn_if_unexpanded(path)
+}
+
+/// Returns a warning if several secrets are written as a list in the file's own syntax, which joins them into one.
+fn of_secret(key: &Key, tree: &Tree) -> Option<String> {
+    let Tree::List(items) = tree else { return None };
+    if items.len() < 2 || secret::is_key_material(&tree.text()) {
+        return None;
+    }
+
+    let advice = if [keys::TOKEN_KEY.name, keys::LOCAL_KEY.name].contains(&key.name) {
+        r#"put the whole list in quotes, as in '["NEW", "OLD"]'"#
+    } else if [keys::SECRET.name, keys::SECONDARY_SECRET.name].contains(&key.name) {
+        "`cluster.secret` and `cluster.secondarySecret` take one each"
+    } else {
+        return None;
+    };
+    Some(format!("the items of this list are joined into one secret: {advice}"))
 }
 
 /// Returns a warning if the pattern of a rule has another broker's wildcard.

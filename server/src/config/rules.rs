@@ -1,6 +1,7 @@
 //! The rules in the `channels` list of the configuration.
 
 use kubemq_node::policy::rules::{Rule, RuleError, RuleSet, SETTINGS, check_file_rules};
+use kubemq_schema::quantities;
 use serde_json::{Map, Value};
 
 use super::key::Key;
@@ -31,6 +32,10 @@ impl ListItem for Rule {
         if let Some(Value::Object(groups)) = spec.get_mut("filters") {
             groups.values_mut().filter_map(Value::as_object_mut).for_each(restore_filter);
         }
+        if let Some(Value::String(factor)) = spec.get_mut("backoff").and_then(|backoff| backoff.get_mut("factor")) {
+            restore_decimal(factor);
+        }
+
         Self::new(kind.trim(), pattern.trim(), spec).map_err(|RuleError { key, problem }| {
             // An error in a part of these settings starts with the name of that part, which may be on its own line.
             let has_parts = matches!(key.as_str(), "backoff" | "filters");
@@ -49,6 +54,15 @@ impl ListItem for Rule {
 /// Returns a warning for each rule of a file that cannot act on the dead letters that another one sends to its queue.
 pub(super) fn warnings(rules: &[Rule]) -> Vec<String> {
     RuleSet::default().with_file_rules(rules.to_vec()).exemptions().iter().map(ToString::to_string).collect()
+}
+
+/// Converts YAML's hexadecimal and octal integers, for a setting that takes fractions and so reads only decimal ones.
+fn restore_decimal(text: &mut String) {
+    if matches!(text.get(..2), Some("0x" | "0o"))
+        && let Ok(number) = quantities::integer(text, "times")
+    {
+        *text = number.to_string();
+    }
 }
 
 /// Undoes what reading a file does to a filter: TOML turns `tags.NAME` into a table, and `exists` has become a string.

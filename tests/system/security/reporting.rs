@@ -159,3 +159,18 @@ async fn ignored_security_settings_show_until_they_are_removed() {
     std::fs::write(&bindings, "bindings:").unwrap();
     api.get_when("/overview", |overview| count(overview) == 2).await;
 }
+
+#[tokio::test]
+async fn authentication_in_an_ignored_file_or_variable_shows_in_the_overview() {
+    let variables = [
+        ("CONFIG", "kubemq: {authentication: {enable: true}}"),
+        ("AUTHENTICATION_ENABLED", "true"),
+        ("AUTHORIZATION_ENABLED", "false"),
+    ];
+    let environment = variables.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+
+    let summary = listed(&Api::of(&server), "protection_ignored").await;
+    assert!(summary.contains("check the indentation") && summary.contains("AUTHENTICATION_ENABLED"), "{summary}");
+    assert!(!summary.contains("AUTHORIZATION_ENABLED"), "{summary}");
+}

@@ -8,10 +8,14 @@ use kubemq_tests::process::binary;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, wait_until};
 
-/// Runs `kubemq config` in a directory, and returns all that it printed.
 fn config(directory: &Path, action: &str) -> String {
+    run_in(directory, &format!("config {action}"))
+}
+
+/// Runs a command in a directory, and returns all that it printed.
+fn run_in(directory: &Path, line: &str) -> String {
     let mut command = Command::new(binary());
-    command.args(["config", action]).current_dir(directory).env_clear().env("HOME", directory.join("home"));
+    command.args(line.split(' ')).current_dir(directory).env_clear().env("HOME", directory.join("home"));
     printed(&command.output().unwrap(), 0)
 }
 
@@ -99,4 +103,56 @@ bindings:
 
     server.manage(&["schedules", "fire", "s"]).await;
     assert_eq!(Client::connect(&server.grpc()).await.take("q", 1).await[0].tags["color"], "0x00ff00");
+}
+
+#[test]
+fn a_value_that_is_not_read_as_it_looks_causes_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+
+    for (text, expected) in [
+        ("authentication: {jwtConfig: {key: [hush1, hush2]}}", "joined into one secret: put the whole list in quotes"),
+        ("cluster: {secret: [hush1, hush2]}", "joined into one secret: `cluster.secret`"),
+        ("authentication:\n  enable:", "(line 2) has no effect, because it has no value"),
+        ("authentication:\nenable: true", "check the indentation"),
+        ("security: {realm: shop}", "use `--config`"),
+        ("store: {storePath: ~}", "a lone ~"),
+        ("store: {storePath: $HOME/data}", "a path cannot have variables"),
+    ] {
+        std::fs::write(directory.path().join("config.yaml"), text).unwrap();
+        let checked = config(directory.path(), "check");
+        assert!(checked.contains(expected) && !checked.contains("hush"), "{text}: {checked}");
+    }
+}
+
+#[test]
+fn a_correct_file_causes_no_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    let text = "grpc: {bindAddress: 127.0.0.1}
+log: {level: 0x2}
+authentication: {enable: false, jwtConfig: {signatureType: HS256}}
+channels: [{kind: queues, pattern: a, backoff: {first: 1s, factor: 0x2}}]
+bindings: [{name: a, source: {kind: events, properties: {channel: a}}, target: {kind: echo}}]";
+    std::fs::write(directory.path().join("config.yaml"), text).unwrap();
+
+    for line in ["config check", "bindings check config.yaml"] {
+        let checked = run_in(directory.path(), line);
+        assert!(!checked.contains("warning"), "{line}: {checked}");
+    }
+}
+
+#[tokio::test]
+async fn commands_that_contact_no_peer_need_no_node_name() {
+    let directory = tempfile::tempdir().unwrap();
+    let text = "cluster: {peers: 'n0=127.0.0.1:1,n1=127.0.0.1:2,n2=127.0.0.1:3'}
+authentication: {enable: true, jwtConfig: {key: hush, signatureType: HS256}}";
+    std::fs::write(directory.path().join("config.yaml"), text).unwrap();
+
+    let server = Server::start().await;
+    server.fill("orders", &["x"]).await;
+    server.manage(&["backup", "save", directory.path().join("saved").to_str().unwrap()]).await;
+
+    for line in ["backup restore saved --data drill", "doctor --data drill --files-only", "token create ann"] {
+        run_in(directory.path(), line);
+    }
+    assert!(run_in(directory.path(), "doctor export --data drill").contains("orders"));
 }

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::named;
 use crate::bindings::text::{list, to_json};
+use crate::config::bindings::unapplied_sections;
 
 /// Reads the definitions in a bindings file, with their names. References are left for the broker to judge.
 pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
@@ -27,12 +28,8 @@ pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
         file::read(path)
     };
     let tree = text.and_then(|text| file::parse(&text, path)).map_err(invalid)?;
-    for entry in tree.entries().iter().filter(|it| !it.name.eq_ignore_ascii_case("bindings") && !tree.holds_anchors(it))
-    {
-        output::note(format_args!(
-            "warning: `{}` (line {}) has no effect: only `bindings` is applied",
-            entry.name, entry.line
-        ));
+    for warning in unapplied_sections(&tree) {
+        output::note(format_args!("warning: {warning}"));
     }
 
     let document = to_json(&tree).map_err(invalid)?;

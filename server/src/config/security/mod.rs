@@ -23,6 +23,19 @@ const ENCODING_ADVICE: &str = "in a user name or password, write `/` as %2F, `?`
 static SWITCHES: [(&Key, &str); 2] =
     [(&keys::TOKENS, "no token is required"), (&keys::POLICY, "the policy is not applied")];
 
+/// The keys that give a token key or a policy.
+static SOURCES: [&Key; 9] = [
+    &keys::TOKEN_KEY,
+    &keys::TOKEN_KEY_FILE,
+    &keys::TOKEN_KEY_URL,
+    &keys::PROVIDER,
+    &keys::LOCAL_KEY,
+    &keys::LOCAL_KEY_FILE,
+    &keys::POLICY_DATA,
+    &keys::POLICY_FILE,
+    &keys::POLICY_URL,
+];
+
 /// Returns the security settings. Errors are appended to the list of problems.
 pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options {
     let mut reject = |key: &Key, text: String| problems.push(Problem { location: format!("`{}`", key.name), text });
@@ -112,14 +125,18 @@ pub(super) fn never_enabled(checked: &Checked) -> Vec<String> {
     unset.filter_map(|(switch, effect)| disabled(checked, switch, effect).into_iter().next()).collect()
 }
 
-/// Returns a warning for each key that is set in the section of a switch that is off.
+/// Returns a warning for each key that is set in the section of a switch that is off. If it was turned off explicitly,
+/// only a token key or a policy causes one.
 fn disabled(checked: &Checked, switch: &Key, effect: &str) -> Vec<String> {
     if checked.is_on(switch) {
         return Vec::new();
     }
 
+    let is_explicit = checked.origin(switch) != Some(&Origin::Default);
+    let suspects = if is_explicit { SOURCES.to_vec() } else { keys::all().collect() };
+
     let section = switch.name.trim_end_matches("enable");
-    let given = keys::all().filter(|key| key.name.starts_with(section) && checked.is_changed(key));
+    let given = suspects.into_iter().filter(|key| key.name.starts_with(section) && checked.is_changed(key));
     given.map(|key| format!("`{}` is set, but {effect}: set `{}: true`", key.name, switch.name)).collect()
 }
 
