@@ -17,6 +17,7 @@ use kubemq_connectors::config::api::{InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_management::definitions::{Definitions, Kind, Origin};
 use kubemq_management::state::{catch_up, require_feature};
+use kubemq_schema::file;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -29,6 +30,7 @@ use super::{Call, Problem};
 use crate::admin::access;
 use crate::bindings::definitions::{BINDINGS, Document};
 use crate::bindings::{LocalBindings, PauseError, SkipError, TryError, text};
+use crate::config::bindings::unapplied_sections;
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -125,15 +127,37 @@ async fn put_binding(
     Json(NewBinding { spec, yaml }): Json<NewBinding>,
 ) -> Result<Response, Problem> {
     call.session.require_admin()?;
-    let spec = match yaml {
-        None => spec,
+    let submitted = match yaml {
+        None => Submitted { spec, warnings: Vec::new() },
         Some(_) if !spec.is_empty() => return Err(Problem::invalid("/yaml", "give either this or `spec`")),
         Some(yaml) => {
-            let parsed = call.blocking("binding-check", move || text::parse_one(&yaml)).await?;
+            let parsed = call.blocking("binding-check", move || Submitted::parse(&yaml)).await?;
             parsed.map_err(|error| Problem::invalid("/yaml", error))?
         }
     };
-    definitions::put::<Binding>(&call, &name, spec, dry_run).await
+
+    let warnings = submitted.warnings.join("; ");
+    let response = definitions::put::<Binding>(&call, &name, submitted, dry_run).await?;
+    if !dry_run && !warnings.is_empty() {
+        tracing::warn!(binding = name, "{warnings}");
+    }
+    Ok(response)
+}
+
+/// A definition from a request, with the warnings about the text around it.
+pub(super) struct Submitted {
+    spec: Spec,
+    warnings: Vec<String>,
+}
+
+impl Submitted {
+    fn parse(yaml: &str) -> Result<Self, String> {
+        let spec = text::parse_one(yaml)?;
+        // An item of a list is no valid file, and has no other sections.
+        let contents = file::parse(yaml, "binding.yaml".as_ref());
+
+        Ok(Self { spec, warnings: contents.as_ref().map(unapplied_sections).unwrap_or_default() })
+    }
 }
 
 /// Deletes a binding that the API has defined, also if a file shadows it. Its channels and offsets stay.
@@ -260,7 +284,7 @@ pub(super) async fn visible(call: &Call) -> Result<Page<Binding>, Problem> {
 
 impl Resource for Binding {
     const KIND: &'static Kind = &BINDINGS;
-    type Spec = Spec;
+    type Spec = Submitted;
 
     fn definitions(call: &Call) -> Result<&Definitions, Problem> {
         Ok(local(call)?.definitions())
@@ -271,9 +295,10 @@ impl Resource for Binding {
         Ok(found.ok_or_else(|| BINDINGS.not_found(name))?)
     }
 
-    async fn validate(call: &Call, name: &str, mut spec: Spec, origin: Origin) -> Result<(Value, Self), Problem> {
+    async fn validate(call: &Call, name: &str, submitted: Submitted, origin: Origin) -> Result<(Value, Self), Problem> {
+        let Submitted { mut spec, warnings } = submitted;
         spec.entry("name".to_owned()).or_insert_with(|| name.into());
-        let status = check(call, name.to_owned(), spec.clone()).await?;
+        let status = check(call, name.to_owned(), spec.clone(), warnings).await?;
         let document = json!(Document { spec: spec.clone() });
         let revision = origin.revision();
         Ok((
@@ -290,7 +315,7 @@ impl Resource for Binding {
 }
 
 /// Checks a definition, and returns the status with which it would start on this node. Its error also has the warnings.
-async fn check(call: &Call, name: String, spec: Spec) -> Result<BindingStatus, Problem> {
+async fn check(call: &Call, name: String, spec: Spec, warnings: Vec<String>) -> Result<BindingStatus, Problem> {
     let local = local(call)?.clone();
     let sets_on_unclear_error = spec.keys().any(|key| ON_UNCLEAR_ERROR.has_name(key));
     let read = call.blocking("binding-check", move || local.validate(&name, &spec)).await?.map_err(|fields| {
@@ -304,7 +329,7 @@ async fn check(call: &Call, name: String, spec: Spec) -> Result<BindingStatus, P
         require_feature(&call.session, Feature::WorkControl).await?;
     }
     let phase = if read.missing_secrets.is_empty() { Phase::Starting } else { Phase::Waiting };
-    let remarks = [read.missing_secrets, kubemq_connectors::check::warnings(&read.binding)].concat();
+    let remarks = [read.missing_secrets, warnings, kubemq_connectors::check::warnings(&read.binding)].concat();
     Ok(BindingStatus {
         state: phase.name().to_owned(),
         error: Some(remarks.join("; ")).filter(|text| !text.is_empty()),

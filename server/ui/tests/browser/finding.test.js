@@ -160,6 +160,24 @@ test("a live tail shows the events of another node, in the chosen time zone", as
   await inspect(page, "finding-tail-stored");
 });
 
+test("a binding with a warning is saved only after the warning was shown", async (t) => {
+  const page = await open(t, `${node.url}#/bindings`);
+  await button(page, "New binding").click();
+  await page.getByRole("textbox", { name: "Definition" }).fill(`bindings:
+  - name: pasted
+    source: {kind: kubemq.events, properties: {channel: pasted}}
+    target: {kind: echo}
+channels: [{kind: queues, pattern: pasted, maxAge: 1d}]
+`);
+  await button(page, "Save").click();
+  await see(page, /line 5\) has no effect/);
+  await inspect(page, "finding-warning");
+
+  await button(page, "Save anyway").click();
+  await see(page, "Saved pasted.");
+  await node.api("DELETE", "bindings/pasted");
+});
+
 test("a new binding waits for its target, and several of its messages are skipped at once", async (t) => {
   const missing = createServer((_, response) => response.writeHead(404).end());
   await once(missing.listen(0, "127.0.0.1"), "listening");

@@ -30,9 +30,11 @@ export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: (
   const [revision] = useState(binding?.revision);
   const [name, setName] = useState(binding?.name ?? "");
   const [text, setText] = useState(toYaml(binding?.spec ?? EXAMPLE));
+  const [warning, setWarning] = useState("");
   const submit = (dryRun: boolean) => send(api.saveBinding(name.trim(), definitionOf(text), revision, dryRun));
   function type(typed: string) {
     setText(typed);
+    setWarning("");
     if (!binding && name === (nameIn(text) ?? "")) setName(nameIn(typed) ?? "");
   }
   async function validate() {
@@ -40,20 +42,32 @@ export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: (
     return <Notice tone={status.error ? "warning" : "ok"}>The definition is valid. {status.error}</Notice>;
   }
   async function save() {
+    // Only a dry run returns the warnings.
+    if (!warning) {
+      const { status } = (await submit(true)) as Binding;
+      if (status.error) {
+        setWarning(status.error);
+        return;
+      }
+    }
+
     await submit(false);
     toast(`Saved ${name.trim()}.`);
     navigate(link(["bindings", name.trim()]));
+    onClose();
   }
   return (
     <FormDialog
       title={binding ? `Edit ${name}` : "New binding"}
       shape="wide"
-      submitLabel="Save"
+      submitLabel={warning ? "Save anyway" : "Save"}
+      staysOpen
       disabled={!name.trim()}
       onSubmit={save}
       onCheck={validate}
       onClose={onClose}
     >
+      {warning && <Notice tone="warning">Not saved yet: {warning}</Notice>}
       {!binding && <Field label="Name" required value={name} onInput={setName} />}
       <Field
         label="Definition"
