@@ -72,8 +72,9 @@ pub fn path() -> impl TypedValueParser<Value = PathBuf> {
 /// Parses a point in time in any form that a command prints or takes: RFC 3339, a date with or without a time of day in
 /// UTC, or an age such as `2h`.
 pub(crate) fn timestamp(text: &str) -> Option<Timestamp> {
-    let text = text.trim().trim_end_matches(" UTC");
-    if let Ok(time) = text.parse() {
+    let text = text.trim().trim_end_matches(" UTC").trim_end_matches(" ago");
+    // Git and Go print a space before the offset.
+    if let Ok(time) = text.replace(" +", "+").replace(" -", "-").parse() {
         return Some(time);
     }
 

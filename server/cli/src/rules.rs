@@ -154,8 +154,6 @@ impl Scope {
     }
 
     async fn set(&self, settings: Vec<(String, Value)>, is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
-        crate::hints::check_wildcards(&self.pattern);
-
         let before = match self.of(broker).get::<Rule>().await {
             Ok(rule) => rule,
             Err(RequestError::Rejected(problem)) if problem.status == 404 => Rule::default(),
@@ -194,6 +192,8 @@ impl Scope {
         } else {
             self.of(broker).put(&NewRule { spec }, mode).await?
         };
+
+        crate::hints::check_wildcards(&self.pattern);
         for warning in rule.status.warnings.iter().filter(|_| change != "deleted") {
             output::note(format_args!("warning: {warning}"));
         }

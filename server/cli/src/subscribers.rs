@@ -123,6 +123,16 @@ impl Offset {
         let to = to.parse().map_or_else(|_| ResetTarget::Named(api_time(&to)), ResetTarget::Sequence);
         let (path, preview) = (self.path(), Reset { to, dry_run: true });
         let result: ResetResult = broker.send(Method::PUT, &path, &preview).await?;
+        if let ResetTarget::Sequence(sequence) = preview.to
+            && result.after.partitions.is_none()
+            && sequence.saturating_sub(1) > result.after.sequence
+        {
+            output::note(format_args!(
+                "warning: {sequence} is read as a sequence, and is beyond the last event; write a time as \
+                 2026-01-31T12:00:00Z"
+            ));
+        }
+
         if is_dry_run {
             let text = format!("This would move {}.", self.describe(&result, "would"));
             return Ok(output::result(broker.output(), &result, text)?);

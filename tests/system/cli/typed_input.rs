@@ -3,6 +3,7 @@
 use kubemq_tests::api::Api;
 use kubemq_tests::client::bodies;
 use kubemq_tests::operator::{kubemq, printed};
+use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::shell::{lines, run};
 use kubemq_tests::{Server, connected};
 use serde_json::json;
@@ -22,6 +23,7 @@ async fn a_hint_names_the_real_cause() {
     for (line, code, expected) in [
         ("queues send later x --delay 600", 0, "600 has no unit and is read in seconds"),
         ("queues browse odrers", 1, "did you mean queues/orders?"),
+        ("queues info odrers", 3, "did you mean 'orders'?"),
         ("queues export sales", 1, "did you mean events_store/sales?"),
         ("queues receive ordres -t 1ms", 3, "did you mean 'orders'?"),
         ("queues receive sales -t 1ms", 3, "try `kubemq events_store receive`"),
@@ -38,6 +40,7 @@ async fn a_hint_names_the_real_cause() {
     server.wait_for_log("a subscription may receive nothing").await;
 
     assert!(!typed(&server, "queues receive unrelated -t 1ms", 3).await.contains("hint"));
+    assert!(!typed(&server, "rules set queues a.# maxAge=1h", 1).await.contains("matched literally"));
     assert!(!typed(&server, "events receive *.eu.> -t 1ms", 0).await.contains("warning"));
 }
 
@@ -47,7 +50,15 @@ async fn every_command_reads_every_time_format() {
     typed(&server, "events_store send sales x", 0).await;
     typed(&server, "events_store receive sales --group g --start-first -m 1", 0).await;
 
-    for time in ["2020-01-31T12:00:00+02:00", "2020-01-31 12:00:00.123", "2020-1-5 1:2:3", "2020-01-31", "2h"] {
+    for time in [
+        "2020-01-31T12:00:00+02:00",
+        "2020-01-31 12:00:00.123",
+        "2020-1-5 1:2:3",
+        "2020-01-31",
+        "2020-01-31 12:00:00 -0500",
+        "2h",
+        "2h ago",
+    ] {
         for command in [
             "events_store export sales --from",
             "events_store receive sales -m 1 -t 60s --start-time",
@@ -57,6 +68,11 @@ async fn every_command_reads_every_time_format() {
         }
     }
     typed(&server, "events_store export sales --from 2200-01-31", 3).await;
+
+    for (to, is_beyond) in [(2, false), (1_769_860_800, true)] {
+        let text = typed(&server, &format!("subscribers reset sales --group g --dry-run --to {to}"), 0).await;
+        assert_eq!(text.contains("is read as a sequence"), is_beyond, "{text}");
+    }
 }
 
 #[tokio::test]
@@ -108,4 +124,30 @@ async fn a_schedule_may_have_any_name() {
         server.manage(&["schedules", action, "täglich #1"]).await;
     }
     assert!(client.take("q", 1).await[0].message_id.starts_with("täglich #1@"));
+}
+
+#[tokio::test]
+async fn a_wrong_port_is_named_with_tls_too() {
+    let files = SecurityFiles::create(&[]);
+    let server = Server::start_with(files.options(&[])).await;
+    let ca = format!("--ca={}", files.path("ca.pem").display());
+
+    for (address, expected) in [(server.http(), "is a management port"), (server.rest(), "is a REST port")] {
+        let text = printed(&kubemq(&["queues", "list", "--address", &address, &ca]).await, 1);
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[tokio::test]
+async fn a_pasted_file_gets_a_warning_for_its_other_sections() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let body = json!({"yaml": "x-target: &echo {kind: echo}
+authentication: {enable: true}
+bindings: [{name: a, source: {kind: events, properties: {channel: a}}, target: *echo}]"});
+    let expected = "`authentication` (line 2) has no effect: only `bindings` is applied";
+
+    assert_eq!(api.ok("PUT", "/bindings/a?dryRun", &body).await["status"]["error"], expected);
+    api.ok("PUT", "/bindings/a", &body).await;
+    server.wait_for_log(expected).await;
 }

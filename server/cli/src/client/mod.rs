@@ -182,12 +182,18 @@ impl Connection {
                 }
                 _ => Ok(channel),
             },
-            Ok(Ok((channel, Err(status)))) => match wrong_port::diagnose(runtime, endpoint.uri()).await {
-                Some(advice) => Err(Failure::Failed(advice)),
+            Ok(Ok((channel, Err(status)))) => {
+                if let Some(advice) = Box::pin(wrong_port::diagnose(runtime, endpoint.uri(), &channel, &status)).await {
+                    return Err(Failure::Failed(advice));
+                }
+
                 // A status without a local cause came from a server, which may simply not allow this client to ping.
-                None if status.source().is_none() => Ok(channel),
-                None => Err(Failure::Failed(format!("no broker responds at {address} ({})", chain(&status)))),
-            },
+                let Some(cause) = status.source() else { return Ok(channel) };
+                Err(Failure::Failed(format!(
+                    "no broker responds at {address} ({}); check that this is its gRPC port, {DEFAULT_PORT} by default",
+                    chain(cause)
+                )))
+            }
             Ok(Err(failure)) => Err(failure),
             Err(_) => Err(Failure::Failed(format!(
                 "no response from {address} within {} s; set the broker's address with --address or \

@@ -3,10 +3,18 @@
 
 use std::time::Duration;
 
+use kubemq_api::PROCESS_HEADER;
 use kubemq_runtime::Runtime;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tonic::transport::Uri;
+use tonic::body::Body;
+use tonic::codegen::http::Request;
+use tonic::codegen::http::header::CONTENT_TYPE;
+use tonic::transport::{Channel, Uri};
+use tonic::{Code, Status};
+use tower::ServiceExt as _;
+
+use super::{CONNECT_TIMEOUT, DEFAULT_PORT};
 
 /// Timeout of the probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -17,10 +25,33 @@ const MAX_PROBE_BYTES: usize = 1024;
 /// The start of the alert with which a TLS server responds to plaintext.
 const TLS_ALERT: &str = "\u{15}\u{3}";
 
-/// Probes `uri` with an HTTP request and returns a hint on how to reach the gRPC port, or `None` if the probe reveals
-/// nothing.
-pub(super) async fn diagnose(runtime: &Runtime, uri: &Uri) -> Option<String> {
-    advice(&probe(runtime, uri).await?, uri.host()?, uri.port_u16()?)
+/// Probes `uri` with an HTTP request after a ping on `channel` has failed. Returns a hint on how to reach the gRPC
+/// port, or `None` if the probe reveals nothing.
+pub(super) async fn diagnose(runtime: &Runtime, uri: &Uri, channel: &Channel, ping: &Status) -> Option<String> {
+    let host = uri.host()?;
+    let port = uri.port_u16()?;
+    if uri.scheme_str() != Some("https") {
+        return advice(&probe(runtime, uri).await?, host, port);
+    }
+
+    // A response that is not gRPC has this code.
+    if ping.code() != Code::Internal {
+        return None;
+    }
+
+    let purpose = runtime.clock.timeout(CONNECT_TIMEOUT, purpose(channel.clone())).await.ok()??;
+    Some(format!("{host}:{port} is a {purpose} port, but this command needs the gRPC port ({DEFAULT_PORT} by default)"))
+}
+
+/// Recognizes a broker's HTTP ports without a token. Anything else may be a proxy that has only denied the ping.
+async fn purpose(channel: Channel) -> Option<&'static str> {
+    let request = Request::get("/health").body(Body::empty()).ok()?;
+    let response = channel.oneshot(request).await.ok()?;
+    if response.headers().contains_key(PROCESS_HEADER) {
+        return Some("management");
+    }
+
+    response.headers().get(CONTENT_TYPE)?.as_bytes().starts_with(b"application/json").then_some("REST")
 }
 
 /// Returns whether `uri` asks for plaintext, but its port uses TLS.
@@ -61,7 +92,7 @@ fn advice(head: &str, host: &str, port: u16) -> Option<String> {
             )
         }
         None => {
-            format!("{host}:{port} speaks HTTP, not gRPC; the default gRPC port of a broker is {}", super::DEFAULT_PORT)
+            format!("{host}:{port} speaks HTTP, not gRPC; the default gRPC port of a broker is {DEFAULT_PORT}")
         }
     })
 }

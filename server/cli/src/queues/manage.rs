@@ -10,6 +10,7 @@ use super::{Session, queue_stats, seconds};
 use crate::channels;
 use crate::client::{await_response, check_error};
 use crate::flags::integer;
+use crate::hints;
 use crate::output::{self, CommandOutcome, Failure, Format, units};
 
 /// Show a queue's statistics
@@ -161,6 +162,7 @@ impl Session {
         let queue = info.queues.into_iter().find(|queue| queue.name == name);
         if queue.is_none() {
             output::note(format_args!("there is no queue '{name}' that this client may see"));
+            hints::explain(self, Kind::Queue, name, None).await;
         }
         Ok(queue)
     }
