@@ -92,7 +92,11 @@ impl<'a> ConfigReader<'a> {
     }
 
     fn warn(&mut self, Entry { name, line, .. }: &Entry, text: &str) {
-        self.warnings.push(format!("{}: `{name}` (line {line}): {text}", self.context));
+        let location = match self.origin {
+            Origin::File(_) => format!(" (line {line})"),
+            Origin::Api(_) => String::new(),
+        };
+        self.warnings.push(format!("{}: `{name}`{location}: {text}", self.context));
     }
 
     /// Returns a parsed value, or records its error at the key in `line`.
@@ -276,7 +280,9 @@ impl<'a> ConfigReader<'a> {
             seen.push((field.name, entry));
             match self.text(field, name, tree) {
                 Ok(text) => {
-                    if let Some(warning) = misreading(field, &text) {
+                    // A warning may quote the value, and a caller of the API must not see a secret.
+                    let is_secret = self.is_from_api() && secrets::is_referred_to(tree);
+                    if !is_secret && let Some(warning) = misreading(field, &text) {
                         self.warn(entry, &warning);
                     }
                     texts.insert(name.to_ascii_lowercase(), text);

@@ -73,6 +73,7 @@ pub(super) struct Definition {
     /// Why this node cannot run it, and the phase to show.
     pub(super) obstacle: Option<(Phase, String)>,
     has_secrets: bool,
+    warnings: Vec<String>,
 }
 
 impl Loaded {
@@ -118,15 +119,21 @@ impl Loaded {
         let read = |(name, revision): (String, u64)| {
             let Document { spec } = Document::decode(documents.get(&BINDINGS.key(&name))?);
             let definition = match api::read(&name, &spec, &kubemq_drivers::REGISTRY, secrets) {
-                Ok(ApiBinding { binding, missing_secrets, has_secrets }) => {
+                Ok(ApiBinding { binding, missing_secrets, has_secrets, warnings }) => {
                     let conflict = check::route_conflict(&binding, &from_files).map(|text| (Phase::Invalid, text));
                     let missing = (!missing_secrets.is_empty()).then(|| (Phase::Waiting, missing_secrets.join("; ")));
-                    Definition { revision, binding: Some(binding), obstacle: conflict.or(missing), has_secrets }
+                    Definition {
+                        revision,
+                        binding: Some(binding),
+                        obstacle: conflict.or(missing),
+                        has_secrets,
+                        warnings,
+                    }
                 }
                 Err(fields) => {
                     let texts: Vec<String> = fields.into_iter().map(|field| field.text).collect();
                     let obstacle = Some((Phase::Invalid, texts.join("; ")));
-                    Definition { revision, binding: None, obstacle, has_secrets: true }
+                    Definition { revision, binding: None, obstacle, has_secrets: true, warnings: Vec::new() }
                 }
             };
             Some((name, definition))
@@ -143,7 +150,7 @@ impl Loaded {
                 continue;
             }
 
-            for warning in definition.binding.iter().flat_map(check::warnings) {
+            for warning in &definition.warnings {
                 tracing::warn!("{warning}");
             }
         }

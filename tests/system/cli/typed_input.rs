@@ -151,3 +151,14 @@ bindings: [{name: a, source: {kind: events, properties: {channel: a}}, target: *
     api.ok("PUT", "/bindings/a", &body).await;
     server.wait_for_log(expected).await;
 }
+
+#[tokio::test]
+async fn a_binding_from_the_api_gets_a_warning_for_a_missing_unit() {
+    let server = Server::start().await;
+    let file = "bindings: [{name: a, target: {kind: echo}, source: {kind: queue, properties: {channel: a, wait_timeout: 77}}}]";
+    let expected = "`wait_timeout`: 77 has no unit";
+
+    let applied = printed(&run(&server, &["bindings", "apply", "-"], file).await, 0);
+    assert!(applied.contains(expected), "{applied}");
+    server.wait_for_log(expected).await;
+}

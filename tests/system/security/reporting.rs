@@ -174,3 +174,21 @@ async fn authentication_in_an_ignored_file_or_variable_shows_in_the_overview() {
     assert!(summary.contains("check the indentation") && summary.contains("AUTHENTICATION_ENABLED"), "{summary}");
     assert!(!summary.contains("AUTHORIZATION_ENABLED"), "{summary}");
 }
+
+/// Nodes up to 0.6.0 verify only with the mark, and may still be in the cluster.
+#[tokio::test]
+async fn a_token_is_signed_with_the_byte_order_mark_of_its_key() {
+    let files = SecurityFiles::create(&[]);
+    let plain = files.read("token.key");
+    let marked = format!("\u{feff}{plain}");
+    std::fs::write(files.path("policy.json"), policy("shop").to_string()).unwrap();
+    std::fs::write(files.path("token.key"), &marked).unwrap();
+    let token = files.token("root");
+
+    for (key, status) in [(marked, 200), (plain, 401)] {
+        std::fs::write(files.path("token.key"), key).unwrap();
+        let server = Server::start_with(with_policy_file(&files, "policy.json")).await;
+        let admin = Api::of(&server).with_header("Authorization", &token);
+        assert_eq!(admin.call("GET", "/overview", &Value::Null).await.status, status);
+    }
+}

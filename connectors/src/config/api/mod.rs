@@ -34,6 +34,8 @@ pub struct ApiBinding {
     pub missing_secrets: Vec<String>,
     /// Whether it refers to any secret.
     pub has_secrets: bool,
+    /// What is valid, but probably not what was meant.
+    pub warnings: Vec<String>,
 }
 
 /// An invalid field of a definition.
@@ -68,7 +70,9 @@ pub fn read(
     let Some(binding) = binding else {
         return Err(problems.into_iter().map(|problem| pointers.locate(problem)).collect());
     };
-    Ok(ApiBinding { binding, missing_secrets: secrets.missing.take(), has_secrets: secrets.is_used.get() })
+
+    let warnings = [reader.warnings, check::warnings(&binding)].concat();
+    Ok(ApiBinding { binding, missing_secrets: secrets.missing.take(), has_secrets: secrets.is_used.get(), warnings })
 }
 
 impl ApiBinding {

@@ -329,7 +329,7 @@ async fn check(call: &Call, name: String, spec: Spec, warnings: Vec<String>) -> 
         require_feature(&call.session, Feature::WorkControl).await?;
     }
     let phase = if read.missing_secrets.is_empty() { Phase::Starting } else { Phase::Waiting };
-    let remarks = [read.missing_secrets, warnings, kubemq_connectors::check::warnings(&read.binding)].concat();
+    let remarks = [read.missing_secrets, warnings, read.warnings].concat();
     Ok(BindingStatus {
         state: phase.name().to_owned(),
         error: Some(remarks.join("; ")).filter(|text| !text.is_empty()),

@@ -58,10 +58,10 @@ pub fn sign(claims: &Value, algorithm: SignatureAlgorithm, key: &str) -> Result<
     signatures::install_provider();
     let pem = without_bom(key).as_bytes();
     let key = match algorithm.0.family() {
-        // Trim the secret in the same way as the server does.
+        // Trim the secret in the same way as the server does. A byte order mark stays, because nodes up to 0.6.0 need it.
         AlgorithmFamily::Hmac => {
             let secrets = super::key_list::split(key, algorithm.0);
-            EncodingKey::from_secret(without_bom(&secrets[0]).trim_end_matches(['\r', '\n']).as_bytes())
+            EncodingKey::from_secret(secrets[0].trim_end_matches(['\r', '\n']).as_bytes())
         }
         AlgorithmFamily::Rsa => EncodingKey::from_rsa_pem(pem),
         AlgorithmFamily::Ec => EncodingKey::from_ec_pem(pem),
