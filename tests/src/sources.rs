@@ -67,7 +67,7 @@ impl Setting {
             Some(Self { names })
         };
 
-        text.match_indices(" {\n        name: ").filter_map(parse).collect()
+        text.match_indices(" {\n        name: \"").filter_map(parse).collect()
     }
 
     /// Returns whether code sets this key, as `"key=value"` or through an environment variable.
