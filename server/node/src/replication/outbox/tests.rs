@@ -37,6 +37,8 @@ async fn publishers_get_backpressure() {
     ] {
         // A batch of the node's own maintenance would take a part of the window.
         clock.timeout(TIMEOUT, outbox.idle()).await.unwrap();
+        // On a busy machine, its latency would also shrink the window.
+        outbox.inner.lock().commit_latency = Duration::ZERO;
 
         let mut submitted = Vec::new();
         for _ in 0..in_flight + batches {
