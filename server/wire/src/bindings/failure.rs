@@ -22,6 +22,7 @@ pub(super) fn classify(error: Error) -> Failure {
             | Unavailable::DiskStalled
             | Unavailable::CatchingUp
             | Unavailable::ShuttingDown
+            | Unavailable::TooLarge
             | Unavailable::ReplacementTimedOut
             | Unavailable::Unknown
             | Unavailable::OffsetReset,
@@ -66,7 +67,7 @@ mod tests {
             (Error::Unconfirmed, FailureClass::Unavailable),
             (Unavailable::NotLeader.into(), FailureClass::Unavailable),
             (Unavailable::ShuttingDown.into(), FailureClass::Unavailable),
-            (Unavailable::TooLarge.into(), FailureClass::Permanent),
+            (Unavailable::TooLarge.into(), FailureClass::Unavailable),
             (Unavailable::DiskStalled.into(), FailureClass::Unavailable),
         ];
         for (error, class) in rows {
