@@ -27,7 +27,7 @@ pub mod frame;
 pub mod fuzzing;
 pub(crate) mod heartbeat;
 
-/// A transport reports [progress](Frame::progress) each time that it has sent or received this many bytes.
+/// A transport reports [progress](PeerFrame::progress) each time that it has sent or received this many bytes.
 pub const PROGRESS_BYTES: usize = 128 * 1024;
 
 /// One message between nodes.

@@ -75,7 +75,7 @@ pub enum Feature {
     GroupMembers,
     /// The epoch that Kafka clients see counts the changes of the leader.
     LeaderChanges,
-    /// The setting `on_unclear_error`, and skips with a count.
+    /// The setting `on_unclear_error`, the function `debezium`, and skips with a count.
     WaitingBindings,
 }
 

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 /// The largest request, in bytes, that needs no reservation.
 pub const MAX_UNRESERVED_BYTES: usize = 64 * 1024;
-/// While other requests wait for the budget, one that holds memory must send [`MIN_PROGRESS_BYTES`] in this time.
+/// While other requests wait for the budget, one that holds memory must send `MIN_PROGRESS_BYTES` in this time.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 const MIN_PROGRESS_BYTES: usize = 256 * 1024;
 

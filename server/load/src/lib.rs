@@ -1,8 +1,8 @@
 //! `kubemq bench`: a load generator for any server that implements this API. It measures without coordinated omission.
 //!
-//! Start reading at [`load`]. A load consists of several connections. Each has a [`flow`] that decides when the next
-//! request may be sent and from which time its latency is measured. [`upstream`], [`unary`], [`stored`] and [`events`]
-//! send; [`end_to_end`], [`events`] and [`responder`] receive. The benchmarks in `tests/bench` use the same code as
+//! Start reading at `load`. A load consists of several connections. Each has a `flow` that decides when the next
+//! request may be sent and from which time its latency is measured. `upstream`, `unary`, `stored` and `events`
+//! send; `end_to_end`, `events` and `responder` receive. The benchmarks in `tests/bench` use the same code as
 //! their client.
 
 mod end_to_end;

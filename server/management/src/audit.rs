@@ -17,11 +17,11 @@ pub async fn record(session: &Session, event: AuditEvent) {
     store(session, session.audit_record("", event)).await;
 }
 
-/// Like [`Catalog::put`], and records `event` if the document is written. The caller checks the permission.
+/// Like `Catalog::put`, and records `event` if the document is written. The caller checks the permission.
 ///
 /// # Errors
 ///
-/// As [`Catalog::put`].
+/// As `Catalog::put`.
 pub async fn put_document<T: Serialize + Sync>(
     session: &Session,
     name: &str,

@@ -1,6 +1,6 @@
 //! The one schema for settings: those of the server, of bindings, and of the command line.
 //!
-//! A [`Field`] declares a setting, and its [`Kind`] parses and checks the value. [`file`] reads YAML and TOML into a
+//! A [`Field`] declares a setting, and its [`Kind`] parses and checks the value. `file` reads YAML and TOML into a
 //! [`Tree`], and a [`Resolver`] replaces the references to variables and files in it. This crate does not know which
 //! settings exist.
 

@@ -1,4 +1,4 @@
-//! The management port: health probes, metrics, the [API](api) and the [dashboard](dashboard), and the older routes
+//! The management port: health probes, metrics, the API and the dashboard, and the older routes
 //! for bindings and the cluster.
 //!
 //! It starts first and stops last, so that monitoring can see why a node is not serving.

@@ -1,6 +1,6 @@
 //! The security settings, and the loading of what they name: TLS certificates, token keys and the authorization policy.
 //!
-//! [`start`] builds the [`Security`](kubemq_wire::auth::Security) that checks each call. Certificates, keys and the
+//! `start` builds the [`Security`](kubemq_wire::auth::Security) that checks each call. Certificates, keys and the
 //! policy are reloaded when they change. If the new version is invalid, the previous one stays in use.
 
 mod ca;

@@ -1,4 +1,4 @@
-//! Mutual authentication of nodes, by a shared secret or by [certificates](super::certificates).
+//! Mutual authentication of nodes, by a shared secret or by certificates.
 //!
 //! From the secret, each node derives the key of a CA that exists nowhere else, issues itself a certificate, and
 //! accepts only peers with a certificate from the same CA. Traffic between nodes is therefore encrypted, an attacker

@@ -1,7 +1,7 @@
 //! Reads a binding that was defined through the management API. The definition is JSON in the shape of one item of a
 //! bindings file, and errors point at its fields.
 //!
-//! Such a binding gets nothing from the server but the [secrets](super::secrets) that were put aside for it: no
+//! Such a binding gets nothing from the server but the secrets that were put aside for it: no
 //! variables, no files, and no other client's identity.
 
 use std::collections::BTreeMap;

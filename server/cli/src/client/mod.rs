@@ -1,6 +1,6 @@
 //! How the client commands connect to a broker: address, credentials and limits.
 //!
-//! A command opens one connection and exits if it is lost. Commands that keep watching [reconnect](super::reconnect)
+//! A command opens one connection and exits if it is lost. Commands that keep watching reconnect
 //! instead, to any of the broker's addresses.
 
 use std::error::Error as _;

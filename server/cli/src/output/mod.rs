@@ -1,7 +1,7 @@
 //! The output and exit codes of the client commands. Only this module and the screen of `top` write to standard output.
 //!
 //! Results go to standard output and everything else (progress, errors) to standard error, so that a script can read
-//! them separately. Control characters are [escaped](escape) in both. This module knows nothing about queues.
+//! them separately. Control characters are escaped in both. This module knows nothing about queues.
 
 use std::fmt;
 use std::io::{self, IsTerminal as _, Write};

@@ -1,7 +1,7 @@
-//! Jobs that redrive, move or delete the matching messages of a queue, or deliver or delete its [`delayed`] ones.
+//! Jobs that redrive, move or delete the matching messages of a queue, or deliver or delete its `delayed` ones.
 //!
-//! Any node starts or cancels a job by writing a [`document`]. The leader's [`runner`] then works through the queue,
-//! one [`step`] at a time. Each message is always in exactly one queue, and the counts are exact through failovers.
+//! Any node starts or cancels a job by writing a `document`. The leader's `runner` then works through the queue,
+//! one `step` at a time. Each message is always in exactly one queue, and the counts are exact through failovers.
 
 mod delayed;
 mod document;

@@ -1,7 +1,7 @@
 //! Schedules, which send a message at the times of a cron expression.
 //!
-//! A [`Schedule`] comes from the configuration file or from the catalog; the [`registry`] merges both. The leader's
-//! [`runner`] fires them, and keeps their progress in the catalog's [`documents`].
+//! A [`Schedule`] comes from the configuration file or from the catalog; the `registry` merges both. The leader's
+//! `runner` fires them, and keeps their progress in the catalog's `documents`.
 
 mod cron;
 mod definition;

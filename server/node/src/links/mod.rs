@@ -1,7 +1,7 @@
 //! Links between the nodes of a cluster. Each pair has one stream in each direction, which lets any node serve any
 //! client.
 //!
-//! Each node keeps a [`Link`] open to every other node. It carries the operations of the node's clients and the polls
+//! Each node keeps a `Link` open to every other node. It carries the operations of the node's clients and the polls
 //! of its consumers to the leader, as well as its subscriptions and its responders' responses. Messages are batched on
 //! one stream instead of being separate calls. Durable data goes through Raft and reaches each node through that node's
 //! own log, not over a link.

@@ -5,7 +5,7 @@
 //! subscriber's queue is dropped for that subscriber only. A sender does wait for a full link, as long as the node at
 //! its other end responds. The [`session`](crate::session) layer validates requests and responds to clients.
 //!
-//! Start reading in [`routes`], then [`inbox`] and [`forwarding`].
+//! Start reading in `routes`, then `inbox` and `forwarding`.
 
 mod cache;
 pub(crate) mod counters;

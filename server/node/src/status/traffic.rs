@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 /// The maximum number of channels with their own rows, per pattern and direction.
 pub const MAX_CHANNELS: usize = 1_000;
-/// Clients and channels with longer names are counted under [`OTHERS`].
+/// Clients and channels with longer names are counted under `OTHERS`.
 pub const MAX_LABEL_BYTES: usize = 256;
 /// The label of the row for clients or channels without one of their own.
 pub(crate) const OTHERS: &str = "_other";

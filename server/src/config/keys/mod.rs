@@ -1,7 +1,7 @@
 //! The table of configuration keys: the single source of their names, descriptions, defaults and ranges.
 //!
 //! It drives loading, validation, `config print`, `config example` and the command line. A key that is not listed here
-//! does not exist. KubeMQ keys that have no effect here yet are in [`super::legacy`].
+//! does not exist. KubeMQ keys that have no effect here yet are in `super::legacy`.
 
 use super::key::Key;
 

@@ -1,6 +1,6 @@
 //! Turns HTTP requests with any path and body into messages. An API gateway in front of the broker needs nothing more.
 //!
-//! Bindings with the same address share one [`listener`]. Each has its own [`handler`], which
+//! Bindings with the same address share one `listener`. Each has its own `handler`, which
 //! authenticates callers, limits their rate and builds the responses.
 
 use std::net::SocketAddr;

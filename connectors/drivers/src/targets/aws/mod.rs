@@ -1,4 +1,4 @@
-//! The AWS kinds. Most are a [`Table`] that says how each operation maps to an action of the service.
+//! The AWS kinds. Most are a `Table` that says how each operation maps to an action of the service.
 
 pub mod athena;
 pub mod dynamodb;

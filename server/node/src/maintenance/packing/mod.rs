@@ -1,8 +1,8 @@
 //! The leader rewrites older stored events as compressed [packs](crate::packs), and proposes those like any other body.
 //! Replication, repair, backups and the reclamation of disk space then need no knowledge of them.
 //!
-//! One thread does all of it: it [packs](pack) what is [due], [merges and cleans up](cleanup) packs, and
-//! [compacts](compaction). Its two jobs take turns at one [`Writer`], which has one pack in flight and gives way to clients.
+//! One thread does all of it: it packs what is due, merges and cleans up packs, and
+//! compacts. Its two jobs take turns at one `Writer`, which has one pack in flight and gives way to clients.
 //!
 //! Each pack is checked against its input before it is proposed. The other parts of the design are elsewhere:
 //!

@@ -1,9 +1,9 @@
 //! Retention of stored events by age, count and size, with defaults and per-channel rules, and retention of subscriber
-//! offsets and producer states. See [`idle`](super::idle) for the channels themselves, and
-//! [`shared`] for members whose settings differ.
+//! offsets and producer states. See `idle` for the channels themselves, and
+//! `shared` for members whose settings differ.
 //!
-//! Every ten seconds, the leader takes a [view] of each topic. One pure function makes the [decision] what to trim. Where
-//! the view has no exact figure, it asks for a [lookup] in the index or the log.
+//! Every ten seconds, the leader takes a view of each topic. One pure function makes the decision what to trim. Where
+//! the view has no exact figure, it asks for a lookup in the index or the log.
 
 mod decision;
 mod lookup;

@@ -1,4 +1,4 @@
-//! Sending events and subscribing to them. Live events pass through [`pubsub`](crate::pubsub), and stored ones are read
+//! Sending events and subscribing to them. Live events pass through `pubsub`, and stored ones are read
 //! from the log by a [`subscription`].
 //!
 //! Events that are not stored go to their subscribers at once, and the sender does not learn whether they were

@@ -4,7 +4,7 @@
 //! writes a document, whose revision is the log entry at which the epoch starts. Before the first, the epoch is 0.
 //!
 //! Some clients follow a new leader only if the epoch rises. So Metadata announces the epoch plus the number of
-//! [`LeaderChanges`] in it. All of those numbers stand for the same epoch: none fences a client, or ends at an offset.
+//! `LeaderChanges` in it. All of those numbers stand for the same epoch: none fences a client, or ends at an offset.
 
 use kubemq_broker::{Document, Documents, Feature};
 use serde::{Deserialize, Serialize};

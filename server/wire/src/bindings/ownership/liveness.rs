@@ -51,7 +51,7 @@ impl LiveMembers {
         self.state.lock().last_known = all;
     }
 
-    /// Keeps the members that may still hold messages in the list for another [`RELEASE_MARGIN`]. Call this before
+    /// Keeps the members that may still hold messages in the list for another `RELEASE_MARGIN`. Call this before
     /// [`Self::on_heartbeat`].
     pub fn keep_holders(&self, now: Instant, is_holder: impl Fn(u64) -> bool) {
         for (member, expiry) in &mut self.state.lock().expiries {

@@ -1,4 +1,4 @@
-//! The scenario in which the real binding engine feeds a [`model`] of a table, while its nodes fall silent, its target has
+//! The scenario in which the real binding engine feeds a `model` of a table, while its nodes fall silent, its target has
 //! outages, and some messages are poison.
 
 mod member;

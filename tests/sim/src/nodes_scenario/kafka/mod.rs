@@ -1,6 +1,6 @@
 //! The scenario in which Kafka clients use any node while the leader keeps changing, and the topic gains a partition.
 //!
-//! [`producers`] retry until each batch is acknowledged, and [`members`] consume in groups. In the end every node must
+//! `producers` retry until each batch is acknowledged, and `members` consume in groups. In the end every node must
 //! hold each record once, in the order of its producer, and at the offset that clients saw.
 
 mod members;

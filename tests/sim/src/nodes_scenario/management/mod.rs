@@ -1,7 +1,7 @@
 //! The scenario in which an operator runs jobs and resets offsets while the leader keeps changing.
 //!
 //! Both work in rounds. Each round has its own queues or subscriber, so a request with an unknown outcome cannot affect
-//! the next one. In the end the audit trail must match what happened. Meanwhile, [`schedules`] fire.
+//! the next one. In the end the audit trail must match what happened. Meanwhile, `schedules` fire.
 
 mod jobs;
 mod resets;

@@ -1,4 +1,4 @@
-//! The scenario in which an operator makes [mistakes](mistakes::Mistake) with data directories and addresses, while
+//! The scenario in which an operator makes mistakes with data directories and addresses, while
 //! queue clients work and ordinary faults occur.
 //!
 //! The nodes find their cluster through their peers, as the server's do. The cluster heals between two mistakes,

@@ -1,6 +1,6 @@
 //! The scenario in which clients use channel rules while the leader keeps changing.
 //!
-//! It consists of independent [`Workload`]s, each with its own channels, clients, checks and planted bugs. A seed runs
+//! It consists of independent `Workload`s, each with its own channels, clients, checks and planted bugs. A seed runs
 //! a few of them, which keeps a run short.
 
 mod backoff;

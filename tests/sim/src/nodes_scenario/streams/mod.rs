@@ -1,6 +1,6 @@
 //! The scenario in which the leader packs, compacts and trims topics under faults, while clients read them.
 //!
-//! Each topic has a [`producer`], [`readers`], and a [`model`] of all its events. One is compacted by key, one by a rule,
+//! Each topic has a `producer`, `readers`, and a `model` of all its events. One is compacted by key, one by a rule,
 //! and one is only trimmed. The first and the last gain partitions.
 
 mod final_checks;

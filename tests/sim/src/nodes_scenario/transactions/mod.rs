@@ -1,8 +1,8 @@
 //! The scenario in which Kafka producers run transactions under faults, while the network delays and repeats their
 //! requests.
 //!
-//! [`writers`] and [`processors`] are the applications. Each uses a transactional [`producer`], which talks to the
-//! cluster over a [`link`]. They and the [`readers`] report to the [`model`], which judges by what readers get.
+//! `writers` and `processors` are the applications. Each uses a transactional `producer`, which talks to the
+//! cluster over a `link`. They and the `readers` report to the `model`, which judges by what readers get.
 
 mod final_checks;
 mod link;
