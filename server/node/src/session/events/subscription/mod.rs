@@ -3,8 +3,8 @@
 //! No task runs between the log and a connection. The next events are read once the connection has taken the previous
 //! ones, or a little earlier if they must come from disk. A lagging subscriber therefore slows only itself. A
 //! subscriber's offset follows the events that were delivered over its connections (see `dispatch`).
-//! The leader serves each consumer group, and members on other nodes get their events [from the
-//! leader](super::remote_events). A group's filter is applied there, as the events are read.
+//! The leader serves each consumer group, and members on other nodes get their events from the
+//! leader. A group's filter is applied there, as the events are read.
 
 pub(in crate::session) mod open;
 
