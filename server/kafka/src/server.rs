@@ -9,6 +9,7 @@ use kubemq_listener::accept::{Peer, accept_while_in_service};
 use kubemq_listener::disconnect::Disconnector;
 use kubemq_listener::{Stream, socket_of};
 use kubemq_node::session::Gateway;
+use kubemq_node::types::kafka::Address;
 use kubemq_node::types::log_limiter::LogLimiter;
 use kubemq_runtime::sync::{Semaphore, mpsc, watch};
 use kubemq_wire::admission::Admission;
@@ -22,6 +23,8 @@ use crate::port::{KafkaOptions, MAX_CONCURRENT_COMPRESSIONS, Port};
 
 /// How long a node waits for the cluster to support Kafka clients before it logs that an upgrade is needed.
 const UPGRADE_WAIT: Duration = Duration::from_secs(10);
+/// How long a node waits for its broker id to be saved. After that, it serves with an id that may still change.
+const BROKER_ID_WAIT: Duration = Duration::from_secs(3);
 /// How long a connection waits for a starting node. Clients give up on a silent connection after ten seconds.
 const STARTUP_WAIT: Duration = Duration::from_secs(5);
 /// How long a connection that is turned away may take to send its first request.
@@ -51,6 +54,7 @@ pub fn serve(listener: TcpListener, admission: Arc<Admission>, options: KafkaOpt
         let (open, mut all_closed) = mpsc::channel::<()>(1);
         let accept_options = admission.client_port(auth::Port::Kafka);
         let disconnector = accept_options.disconnector.clone();
+        let starting = announce_start(Arc::clone(&port), &announce);
         let serve = move |stream, peer| async move {
             let _open = open;
             serve_while_available(&port, availability, &disconnector, stream, peer).await;
@@ -58,7 +62,7 @@ pub fn serve(listener: TcpListener, admission: Arc<Admission>, options: KafkaOpt
         tokio::select! {
             biased;
             () = admission.stopping() => {}
-            () = announce_start(&admission, &announce) => {}
+            () = starting => {}
             () = accept_while_in_service(listener, &accept_options, runtime, serve) => {}
         }
         runtime.clock.timeout(DRAIN_TIMEOUT, all_closed.recv()).await.ok();
@@ -102,7 +106,8 @@ async fn reset(port: &Port, stream: Stream) {
 }
 
 /// Announces when the port starts to serve. It returns only if the node fails to start.
-async fn announce_start(admission: &Admission, announce: &watch::Sender<Availability>) {
+async fn announce_start(port: Arc<Port>, announce: &watch::Sender<Availability>) {
+    let admission = &port.admission;
     let Some(gateway) = admission.serving().await else { return };
     if let Some(membership) = admission.membership.get() {
         membership.admitted().await;
@@ -113,6 +118,11 @@ async fn announce_start(admission: &Admission, announce: &watch::Sender<Availabi
         tracing::warn!("the Kafka port stays closed until all nodes are upgraded");
         announce.send(Availability::Unready);
         gateway.wait_for_kafka_support().await;
+    }
+
+    if let Some(host) = port.options.advertised_host.clone() {
+        let address = Address { host, port: port.options.advertised_port };
+        clock.timeout(BROKER_ID_WAIT, gateway.wait_for_broker_id(port.options.listener, &address)).await.ok();
     }
 
     announce.send(Availability::Serving(gateway));

@@ -6,6 +6,7 @@ use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, JoinGroupReques
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
+use tokio::net::TcpSocket;
 
 use super::connection::{Connection, text};
 use super::error_codes::{NOT_COORDINATOR, REBALANCE_IN_PROGRESS};
@@ -106,6 +107,28 @@ async fn a_restored_cluster_lists_only_its_own_brokers() {
     for port in ports.values() {
         assert!(restored.addresses.contains(&format!("127.0.0.1:{port}")), "{port} is not a port of this cluster");
     }
+}
+
+#[tokio::test]
+async fn broker_ids_do_not_change_while_a_new_cluster_starts() {
+    let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::prepare(&[]);
+    let watch = async |address: &str| {
+        let mut ports = BTreeMap::new();
+        let request = MetadataRequest::default().with_topics(Some(Vec::new()));
+        let has_all = async || {
+            let socket = TcpSocket::new_v4().unwrap().connect(address.parse().unwrap()).await.ok()?;
+            for broker in Connection::over(socket).try_call(12, &request).await?.brokers {
+                assert_eq!(*ports.entry(broker.node_id.0).or_insert(broker.port), broker.port);
+            }
+            (ports.len() == 3).then_some(())
+        };
+        wait_until("three brokers", WAIT_TIMEOUT, has_all).await;
+        ports
+    };
+
+    let ((), first, second) = tokio::join!(cluster.start_all(), watch(&addresses[0]), watch(&addresses[1]));
+
+    assert_eq!(first, second);
 }
 
 #[tokio::test]

@@ -1,16 +1,19 @@
 //! The broker id of each advertised address.
 //!
 //! An id must not pass to another address while clients remember it: librdkafka would keep connecting to its coordinator's
-//! old address. So the leader saves the ids in the catalog. Addresses without a saved id get the lowest free ones in sorted
+//! old address. So the nodes save the ids in the catalog. Addresses without a saved id get the lowest free ones in sorted
 //! order, on which all nodes agree, including those of older versions.
+//!
+//! Such an id still changes if another address appears before it is saved. So a node opens its port once its own id is
+//! saved, and then lists only brokers with saved ids.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kubemq_broker::Feature;
+use kubemq_broker::{Documents, Feature, OperationError};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{self, Catalog, CatalogError, KAFKA_BROKERS, RETRY_BACKOFF};
+use crate::catalog::{self, CLUSTER_ID, Catalog, CatalogError, KAFKA_BROKERS, RETRY_BACKOFF};
 use crate::replication::replica::Replica;
 use crate::types::kafka::{Address, Broker, Listener};
 
@@ -33,11 +36,15 @@ struct Entry {
 }
 
 impl BrokerIds {
-    pub(super) fn load(catalog: &Catalog, listener: Listener) -> Self {
-        let cluster = catalog.cluster_id();
-        let saved: Option<Self> = catalog::decode(&catalog.documents(), &document_name(listener));
+    pub(super) fn load(documents: &Documents, listener: Listener) -> Self {
+        let cluster = catalog::decode(documents, CLUSTER_ID);
+        let saved: Option<Self> = catalog::decode(documents, &document_name(listener));
 
         saved.filter(|saved| saved.cluster == cluster).unwrap_or(Self { cluster, entries: Vec::new() })
+    }
+
+    pub(super) fn contains(&self, address: &Address) -> bool {
+        self.entries.iter().any(|entry| entry.address == *address)
     }
 
     /// Gives each of the members' addresses an id, and marks all other addresses as removed.
@@ -73,14 +80,14 @@ impl Entry {
     }
 }
 
-/// Saves each change of the ids while this node is the leader.
+/// Saves each change of the ids. Every node does, because the leader may have no Kafka port.
 pub(super) async fn keep_saved(replica: &Replica, listener: Listener) {
     let catalog = Catalog::new(replica);
     catalog.wait_for(|documents| documents.supports(Feature::SavedBrokerIds)).await;
 
     let mut documents = catalog.watch();
     loop {
-        replica.leadership().wait_until_leader().await;
+        replica.leadership().wait_until_serving().await;
         if let Err(error) = save(replica, listener).await {
             tracing::debug!(%error, "could not save the ids of the Kafka brokers; will retry");
             replica.runtime().clock.sleep(RETRY_BACKOFF).await;
@@ -93,8 +100,9 @@ pub(super) async fn keep_saved(replica: &Replica, listener: Listener) {
 async fn save(replica: &Replica, listener: Listener) -> Result<(), CatalogError> {
     let catalog = Catalog::new(replica);
     let name = document_name(listener);
-    let revision = catalog.documents().get(&name).map_or(0, |document| document.revision);
-    let saved = BrokerIds::load(&catalog, listener);
+    let documents = catalog.documents();
+    let revision = documents.get(&name).map_or(0, |document| document.revision);
+    let saved = BrokerIds::load(&documents, listener);
 
     let mut ids = saved.clone();
     ids.update(catalog.of_members::<Address>(listener.document()).into_values().collect(), replica.time().0);
@@ -102,7 +110,11 @@ async fn save(replica: &Replica, listener: Listener) -> Result<(), CatalogError>
         return Ok(());
     }
 
-    catalog.put(&name, Some(revision), Some(&ids)).await
+    match catalog.put(&name, Some(revision), Some(&ids)).await {
+        // Another node was first. Its write wakes the caller.
+        Err(CatalogError::Rejected(OperationError::Conflict)) => Ok(()),
+        result => result,
+    }
 }
 
 fn document_name(listener: Listener) -> String {

@@ -23,6 +23,14 @@ impl Gateway {
         catalog.wait_for(|documents| documents.supports(Feature::Kafka) && documents.get(CLUSTER_ID).is_some()).await;
     }
 
+    /// Waits until the broker id of this address is saved, if the cluster saves such ids.
+    pub async fn wait_for_broker_id(&self, listener: Listener, address: &Address) {
+        let catalog = Catalog::new(self.replica());
+        if self.pubsub().is_clustered() && catalog.documents().supports(Feature::SavedBrokerIds) {
+            catalog.wait_for(|documents| BrokerIds::load(documents, listener).contains(address)).await;
+        }
+    }
+
     /// Keeps this node's address published for as long as the future is polled. With `None`, withdraws an earlier one
     /// and returns. A standalone node publishes nothing.
     pub async fn advertise_kafka(&self, listener: Listener, address: Option<Address>) {
@@ -61,13 +69,16 @@ impl KafkaMetadata<'_> {
         let replica = self.kafka.replica();
         let catalog = Catalog::new(replica);
         let mut addresses = catalog.of_members::<Address>(self.kafka.listener.document());
-        let mut ids = BrokerIds::load(&catalog, self.kafka.listener);
+        let mut ids = BrokerIds::load(&catalog.documents(), self.kafka.listener);
         if !self.kafka.gateway().pubsub().is_clustered() {
             addresses.clear();
             ids = BrokerIds::default();
         }
 
         let own = addresses.entry(replica.node()).or_insert_with(|| own.clone()).clone();
+        if ids.contains(&own) {
+            addresses.retain(|_, address| ids.contains(address));
+        }
         ids.update(addresses.values().cloned().collect(), replica.time().0);
 
         addresses.retain(|node, _| *node == replica.node() || replica.links().is_open(*node));
