@@ -373,3 +373,20 @@ fn client(values: &Values) -> Result<Client, Failure> {
     }
     http::build(builder)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::parse_url;
+
+    #[test]
+    fn international_host_names_become_punycode() {
+        for (name, expected) in [
+            ("BÜCHER.example", "xn--bcher-kva.example"),
+            ("bu\u{308}cher.example", "xn--bcher-kva.example"),
+            ("faß.example", "xn--fa-hia.example"),
+            ("例え。テスト", "xn--r8jz45g.xn--zckzah"),
+        ] {
+            assert_eq!(parse_url(&format!("https://{name}/hook")).unwrap().host_str(), Some(expected));
+        }
+    }
+}
