@@ -21,7 +21,7 @@ def table(caption, header, lines):
 
 
 def cell(samples, figure):
-    if not samples:
+    if not samples or figure not in samples[0]:
         return "–"
     value = figures.mean(samples, figure)
     return f"{float(f'{value:.3g}'):,.0f}/s" if figure == "rate" else f"{value / 1000:.2f} ms"

@@ -12,6 +12,11 @@ class Load:
     client: str = "Rust"
     # Messages per second of a load that is judged by its latency.
     rate: int | None = None
+    # The batch size for every broker, instead of each one's own.
+    batch: int | None = None
+    # Further flags of the Go client, and its GOGC, which is the same for both sides.
+    flags: tuple = ()
+    gogc: int = 100
 
     @property
     def figure(self):
@@ -20,10 +25,15 @@ class Load:
 
 THROUGHPUT = Load("end-to-end", 1024)
 GO = replace(THROUGHPUT, client="Go")
-SENDER = Load("publish", 1)
+SENDER = Load("publish", 1, batch=1)
 # The messages in flight only fill its queue.
 WORKER = Load("worker", 1024)
-LATENCY = Load("publish", 64, rate=1000)
+LATENCY = Load("publish", 64, rate=1000, batch=1)
+REQUESTS = Load("requests", 64, "Go", batch=1, flags=("-size=256",), gogc=400)
+SENDERS = Load("senders", 1000, "Go", batch=1, flags=("-connections=1000",))
+UNARY_SENDERS = replace(SENDERS, work="unary-senders")
+WORKERS = Load("workers", 2048, "Go", flags=("-connections=1000",))
+FAN_OUT = Load("fan-out", 512, "Go", batch=128, flags=("-connections=100",), gogc=400)
 
 
 @dataclass(frozen=True)
@@ -53,6 +63,11 @@ ROWS = [
     Row("latency", "p99 at 1,000 a second", LATENCY, long_pairs=1),
     Row("latency-queues", "p99 at 1,000 a second, 10,000 queues", LATENCY, long_pairs=1, queues=10_000),
     Row("journal", "One synchronous sender, ext4 with a journal", SENDER, peers=("redis",), has_journal=True),
+    Row("requests", "Request and reply, 64 in flight", REQUESTS, peers=("nats",)),
+    Row("senders", "1,000 synchronous senders, by streams", SENDERS, peers=("redis",)),
+    Row("unary-senders", "1,000 synchronous senders, by unary calls", UNARY_SENDERS, peers=("redis",)),
+    Row("workers", "1,000 workers on one queue", WORKERS, peers=("redis",)),
+    Row("fan-out", "Events delivered to 100 subscribers", FAN_OUT, peers=("nats",)),
     Row("noise-throughput", "Publish + receive + ack, two identical brokers", THROUGHPUT, peers=()),
     Row("noise-sender", "One synchronous sender, two identical brokers", SENDER, peers=()),
     Row("threads", "One synchronous sender, `workerThreads` 7 and 1", SENDER, peers=(), threads=(7, 1)),
