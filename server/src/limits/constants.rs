@@ -283,6 +283,7 @@ pub(super) const KAFKA_PORT: &[(&str, Quantity)] = &[
     ("topics, partitions and other list items in a Kafka request", Count(kafka::MAX_LIST_ITEMS as u64)),
     ("size of a Kafka record batch after decompression", Bytes(kafka::MAX_DECOMPRESSED_BYTES as u64)),
     ("headers in all records of a Kafka record batch", Count(kafka::MAX_BATCH_HEADERS as u64)),
+    ("size of a Kafka record batch that is stored whole", Bytes(kafka::MAX_WHOLE_BATCH_BYTES)),
     ("size of a fetched Kafka batch with several records", Bytes(kafka::MAX_FETCHED_BATCH_BYTES as u64)),
     ("produce requests of one Kafka connection that wait", Count(kafka::MAX_REQUESTS_IN_FLIGHT as u64)),
     ("time for a Kafka client to send its first request and to log in", Time(kafka::LOGIN_TIMEOUT)),
