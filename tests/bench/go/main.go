@@ -46,6 +46,7 @@ var workloads = map[string]func(*meter){
 	"requests":      requests,
 	"produce":       produceRecords,
 	"consume":       consumeRecords,
+	"subscribe":     subscribeToRecords,
 }
 
 func must(err error) {

@@ -7,6 +7,7 @@ import (
 	"log"
 	"math/rand"
 
+	pb "github.com/kubemq-io/protobuf/go"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
@@ -14,6 +15,8 @@ var (
 	codec      = flag.String("codec", "none", "the Kafka producer's compression: none, gzip, snappy, lz4 or zstd")
 	headers    = flag.Int("headers", 0, "the number of headers of a Kafka record; with any, it also has a key")
 	partitions = flag.Int("partitions", 1, "the number of partitions of a Kafka topic")
+	batchBytes = flag.Int("batch-bytes", 1_000_012, "the max size of a Kafka producer's batch")
+	groups     = flag.Int("groups", 0, "the number of consumer groups that read a Kafka topic; with 0, one consumer has none")
 )
 
 const (
@@ -44,7 +47,8 @@ func produceRecords(m *meter) {
 	}
 
 	bodies := jsonBodies()
-	producer := newTopic(kgo.ProducerBatchCompression(compression), kgo.MaxBufferedRecords(max(maxBufferedBytes / *size, 1)))
+	producer := newTopic(kgo.ProducerBatchCompression(compression), kgo.ProducerBatchMaxBytes(int32(*batchBytes)),
+		kgo.MaxBufferedRecords(max(maxBufferedBytes / *size, 1)))
 	confirmed := func(_ *kgo.Record, err error) {
 		must(err)
 		m.messages.Add(1)
@@ -61,11 +65,31 @@ func produceRecords(m *meter) {
 
 // consumeRecords reads an existing Kafka topic from its start.
 func consumeRecords(m *meter) {
-	consumer := newKafkaClient(kgo.ConsumeTopics(*queue))
+	for number := range max(*groups, 1) {
+		options := []kgo.Opt{kgo.ConsumeTopics(*queue)}
+		if *groups > 0 {
+			options = append(options, kgo.ConsumerGroup(fmt.Sprint(*queue, "-", number)))
+		}
+
+		consumer := newKafkaClient(options...)
+		repeat(func() {
+			fetches := consumer.PollFetches(context.Background())
+			must(fetches.Err())
+			m.messages.Add(int64(fetches.NumRecords()))
+		})
+	}
+}
+
+// subscribeToRecords reads an existing Kafka topic from its start, through KubeMQ's API.
+func subscribeToRecords(m *meter) {
+	stream := checked(dialKubeMQ().SubscribeToEvents(context.Background(), &pb.Subscribe{
+		SubscribeTypeData: pb.Subscribe_EventsStore, EventsStoreTypeData: pb.Subscribe_StartFromFirst,
+		ClientID: "subscriber", Channel: *queue,
+	}))
+
 	repeat(func() {
-		fetches := consumer.PollFetches(context.Background())
-		must(fetches.Err())
-		m.messages.Add(int64(fetches.NumRecords()))
+		checked(stream.Recv())
+		m.messages.Add(1)
 	})
 }
 
