@@ -1,4 +1,4 @@
-//! Guarantee: a producer's batch is stored and fetched as it was sent, and every reader sees the same as for single records.
+//! Guarantee: a batch is stored and fetched as it was sent, and every reader sees the same as for single records.
 
 use std::ops::Range;
 
