@@ -97,7 +97,8 @@ fn records_that_clients_might_read_differently_are_not_stored_whole() {
 
 #[test]
 fn only_one_frame_of_a_common_kind_is_stored_whole() {
-    let record = plain_record(100_000);
+    // For less than 128 KiB, the zstd stream below would state its size instead of a window.
+    let record = plain_record(200_000);
     let lz4 = |frame: FrameInfo| {
         let mut encoder = FrameEncoder::with_frame_info(frame.block_size(BlockSize::Max64KB), Vec::new());
         encoder.write_all(&record).unwrap();
