@@ -82,5 +82,5 @@ fn a_rewrite_with_too_many_parts_or_packs_is_malformed() {
 
 #[test]
 fn the_samples_for_fuzzing_are_valid() {
-    assert_eq!(fuzzing::samples().iter().map(|sample| fuzzing::decode(sample)).collect::<Vec<_>>(), [true, true]);
+    assert_eq!(fuzzing::samples().iter().map(|sample| fuzzing::decode(sample)).collect::<Vec<_>>(), [true; 3]);
 }
