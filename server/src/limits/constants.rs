@@ -42,6 +42,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("log lines in ten seconds about denials", Count(node::log_limiter::MAX_LOG_LINES as u64)),
     ("largest message that does not count against", Bytes(listener::ingest::MAX_UNRESERVED_BYTES as u64)),
     ("time in which an upload that holds ingest memory must send 256 KiB", Time(listener::ingest::STALL_TIMEOUT)),
+    ("bytes of one gRPC connection that are joined", Bytes(wire::JOINED_IO_BYTES as u64)),
     ("unread bytes of one gRPC stream (flow-control window)", Bytes(listener::http::GRPC_STREAM_WINDOW_BYTES as u64)),
     ("unread bytes of all gRPC streams on one connection", Bytes(listener::http::GRPC_CONNECTION_WINDOW_BYTES as u64)),
     ("idle time of an HTTP/2 connection other than gRPC", Time(listener::http::KEEP_ALIVE_INTERVAL)),

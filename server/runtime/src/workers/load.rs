@@ -6,6 +6,8 @@ use super::WorkerOptions;
 
 /// How long the load must be low before the tasks return to the main thread.
 const RETURN_DELAY: Duration = Duration::from_secs(1);
+/// Fewer active tasks than this spread only at a higher load.
+const MANY_TASKS: usize = 8;
 /// The load from which a thread counts as saturated.
 const SATURATED_PERCENT: u64 = 90;
 /// Saturation is judged by the average over this time, so that a short pause does not end it.
@@ -65,8 +67,13 @@ impl LoadHistory {
 
     pub(super) fn add(&mut self, sample: Sample) {
         let percent = sample.percent(sample.main_busy + sample.pool_busy, 1);
-        // A lone client that waits for each response can keep a thread busy, but has no work for a second one.
-        let needs_pool = percent >= self.options.spread_percent && sample.active_tasks > 1;
+        // Clients that wait for each other, such as a requester and its responder, keep a thread fairly busy, but have no
+        // work for a second one.
+        let needs_pool = match sample.active_tasks {
+            0 | 1 => false,
+            2..MANY_TASKS => percent >= self.options.spread_percent * 3 / 2,
+            MANY_TASKS.. => percent >= self.options.spread_percent,
+        };
         self.spread_for = if needs_pool { RETURN_DELAY } else { self.spread_for.saturating_sub(sample.duration) };
 
         self.window.duration += sample.duration;
@@ -109,12 +116,14 @@ mod tests {
         let mut history = LoadHistory::new(OPTIONS);
         let steps = [
             (sample(59, 0, 1000), 1),
-            (sample(80, 0, 1), 1),
+            (sample(100, 0, 1), 1),
+            (sample(89, 0, 2), 1),
             (sample(60, 0, 1000), 5),
             (sample(10, 20, 1000), 5),
             (sample(10, 50, 1000), 5),
             (sample(10, 20, 1000), 5),
             (sample(10, 20, 1000), 1),
+            (sample(90, 0, 2), 5),
         ];
 
         for (step, (sample, threads)) in steps.into_iter().enumerate() {
