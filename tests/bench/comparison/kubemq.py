@@ -30,7 +30,7 @@ class KubeMQ(Broker):
         peers = ",".join(f"n{node}=127.0.0.1:{port}" for node, port in enumerate(self.reserve_ports()))
         settings = ["rest.enable=false", *(f"{name}.bindAddress=127.0.0.1" for name in ("grpc", "api", "cluster"))]
         if self.threads:
-            settings.append(f"workerThreads={self.threads}")
+            settings.append(f"workers.maxThreads={self.threads}")
 
         for node, port in enumerate(self.ports):
             arguments = ["--data", self.data(node), "--grpc-port", port, "--http-port", self.http_ports[node]]
