@@ -99,7 +99,7 @@ class KafkaPort(KubeMQ):
         self.wait_for_ports(*self.kafka_ports)
 
     def node_settings(self, node):
-        return ["kafka.enable=true", "kafka.bindAddress=127.0.0.1", f"kafka.port={self.kafka_ports[node]}"]
+        return ["kafka.enable=true", f"kafka.port={self.kafka_ports[node]}"]
 
     def address(self):
         return f"127.0.0.1:{self.kafka_ports[0]}"
