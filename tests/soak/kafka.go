@@ -99,7 +99,6 @@ func (t *topic) connect(options ...kgo.Opt) *kgo.Client {
 		kgo.MetadataMinAge(time.Second),
 		kgo.FetchMaxWait(time.Second),
 	)
-	options = append(options, variedBatches()...)
 	return harness.Must(kgo.NewClient(append(options, t.options...)...))
 }
 

@@ -77,8 +77,6 @@ pub enum Feature {
     LeaderChanges,
     /// The setting `on_unclear_error`, the function `debezium`, and skips with a count.
     WaitingBindings,
-    /// A Kafka batch is stored as one part, as its producer sent it.
-    WholeBatches,
 }
 
 impl Feature {
@@ -115,8 +113,7 @@ impl Feature {
             | Self::DefaultLimits
             | Self::GroupMembers
             | Self::LeaderChanges
-            | Self::WaitingBindings
-            | Self::WholeBatches => 8,
+            | Self::WaitingBindings => 8,
         }
     }
 }

@@ -62,7 +62,5 @@ func poll(received func(body []byte)) {
 		for _, message := range response.Messages {
 			received(message.Body)
 		}
-		// The SDK would keep the messages forever.
-		clear(response.Messages)
 	}
 }

@@ -26,7 +26,6 @@ mod timestamps;
 mod token_groups;
 mod transactions;
 mod transactions_operators;
-mod whole_batches;
 mod whole_groups;
 
 use kubemq_tests::cluster::Cluster;

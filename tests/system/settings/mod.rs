@@ -5,7 +5,6 @@
 mod access;
 mod cluster;
 mod coverage;
-mod go_polls;
 mod keepalive;
 mod messages;
 mod pods;
@@ -15,7 +14,6 @@ mod store;
 mod telemetry;
 mod typed_files;
 mod web_server;
-mod workers;
 
 use kubemq_tests::{Client, Options, Server};
 

@@ -17,4 +17,3 @@ mod random_operations;
 mod rejections;
 mod resume;
 mod transactions;
-mod whole_batches;

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
 use kubemq_broker::BatchCodec;
-use kubemq_node::batches::{LEADER_EPOCH_AT, LENGTH_AT, compressed};
+
+use super::{LEADER_EPOCH_AT, LENGTH_AT, compressed};
 
 /// A smaller batch is sent as it is.
 const MIN_BATCH_BYTES: usize = 256;

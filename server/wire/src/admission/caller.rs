@@ -82,7 +82,6 @@ impl Admission {
             max_lateness: None,
             response_limit: ResponseLimit::default(),
             reports_writes: false,
-            needs_completions: false,
             idempotency_key: None,
             stop: stop.clone(),
             offset_name: None,

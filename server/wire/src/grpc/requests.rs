@@ -1,24 +1,22 @@
 //! Commands and queries: sending requests, subscribing to them, and responding.
 
-use kubemq_node::session::Session;
-use kubemq_proto::kubemq::{Empty, Subscribe};
+use kubemq_proto::kubemq::{Empty, Request as KubemqRequest, Response as KubemqResponse, Subscribe};
 use kubemq_proto::strings::Rejection;
+use tonic::{Request, Response};
 
+use super::queues::consumer_session;
 use super::subscription::Frames;
-use super::{Call, Reply, framed};
+use super::{RpcResult, Session, session};
 
-pub(super) async fn send(mut call: Box<Call>) -> Reply {
+pub(crate) async fn send(mut request: Request<KubemqRequest>) -> RpcResult<KubemqResponse> {
     // The response may be a list of channels, which must fit the client's size limit.
-    call.limit_responses();
-    let request = call.request().await?;
-    let response = call.session.kubemq().request(request).await?;
-    Ok(call.respond(&response))
+    let session = consumer_session(&mut request)?;
+    Ok(Response::new(session.kubemq().request(request.into_inner()).await?))
 }
 
-pub(super) async fn subscribe(mut call: Box<Call>) -> Reply {
-    let subscribe = call.request().await?;
-    let frames = subscribe_to_requests(&call.session, &subscribe).await?;
-    Ok(framed::respond(framed::encoded(frames), call.connection.max_message_bytes))
+pub(crate) async fn subscribe(mut request: Request<Subscribe>) -> RpcResult<Frames> {
+    let session = session(&mut request)?;
+    Ok(Response::new(subscribe_to_requests(&session, &request.into_inner()).await?))
 }
 
 /// Subscribes to commands or queries.
@@ -26,8 +24,7 @@ pub(crate) async fn subscribe_to_requests(session: &Session, subscribe: &Subscri
     Ok(Frames::pubsub(session.kubemq().subscribe_requests(subscribe).await?, session.caller.stop.clone()))
 }
 
-pub(super) async fn respond(mut call: Box<Call>) -> Reply {
-    let response = call.request().await?;
-    call.session.kubemq().respond(response).await?;
-    Ok(call.respond(&Empty {}))
+pub(crate) async fn respond(mut request: Request<KubemqResponse>) -> RpcResult<Empty> {
+    session(&mut request)?.kubemq().respond(request.into_inner()).await?;
+    Ok(Response::new(Empty {}))
 }

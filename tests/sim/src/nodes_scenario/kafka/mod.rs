@@ -23,7 +23,6 @@ use super::clients::{CLIENT, Client};
 use super::{NODES, Nodes, Scenario, Sizes};
 use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
 use crate::faults::{FaultPlan, end_faults, inject_faults};
-use crate::nodes_scenario::batches::only_partition;
 use crate::run::{RunConfig, RunReport};
 use crate::world::Simulation;
 
@@ -207,7 +206,7 @@ async fn fetch(kafka: KafkaSession, (partition, offset): Position) -> KafkaResul
         max_bytes,
         ..FetchRequest::default()
     };
-    only_partition(kafka.reader().fetch(&request).await)
+    kafka.reader().fetch(&request).await.partitions.collect::<Vec<_>>().remove(0)
 }
 
 /// Runs the scenario.

@@ -1,5 +1,6 @@
-//! The last sequence of each key in its partition, among the events that a pass of compaction covers.
+//! The last position of each key among the events that a pass of compaction covers.
 
+use kubemq_broker::Reference;
 use kubemq_runtime::FixedHashMap;
 use ring::digest::{Context, SHA256};
 
@@ -22,4 +23,4 @@ impl KeyHash {
     }
 }
 
-pub(super) type KeyMap = FixedHashMap<KeyHash, u64>;
+pub(super) type KeyMap = FixedHashMap<KeyHash, Reference>;
