@@ -39,10 +39,9 @@ compatibility: lenient
 # the server runs. Values: a list of sections. Environment: KUBEMQ_BINDINGS. Since 0.3.
 # bindings:
 
-# The number of threads that serve clients, peers and bindings. Disk I/O has threads of its own. With 0, it is
-# one for every eight cores that the process may use, and at least 1. More threads make single messages slower,
-# so raise it only if these threads are fully busy, for example with TLS or transforms. Values: 0 to 1024
-# threads. Environment: KUBEMQ_WORKER_THREADS. Since 0.4.
+# A fixed number of threads that serve clients, peers and bindings. Disk I/O has threads of its own. With 0, the
+# number follows the load: a quiet node uses one, which is fastest for single messages, and a busy node uses
+# `workers.maxThreads`. Values: 0 to 1024 threads. Environment: KUBEMQ_WORKER_THREADS. Since 0.4.
 workerThreads: 0
 
 store:
@@ -141,6 +140,12 @@ grpc:
   # extended while the client holds a message under the rule `processingTimeout`. Values: 1 to 86400 seconds.
   # Environment: GRPC_KEEPALIVE_TIMEOUT_SECONDS. Since 0.5.
   keepaliveTimeoutSeconds: 20
+
+  # Whether Go clients get an extra response for each poll that they have settled. kubemq-go 1.9 then frees the
+  # poll's messages and calls its `OnComplete`; otherwise its memory grows without bound. The broker cannot tell
+  # Go clients apart, so turn this on only if all that poll use that SDK. Other languages are not affected.
+  # Values: true or false. Environment: GRPC_COMPLETE_GO_POLLS. Since 0.7.
+  completeGoPolls: false
 
   # The version that a ping reports, as three numbers. Some clients log a warning for a version that they do not
   # know. `kubemq --version` shows the program's real version. Values: text. Environment: GRPC_REPORTED_VERSION.
@@ -750,6 +755,18 @@ health:
   # Keep it well above the slowest flush of a working disk. Values: 1 to 3600 seconds. Environment:
   # HEALTH_STALL_TIMEOUT_SECONDS. Since 0.4.
   stallTimeoutSeconds: 15
+
+workers:
+
+  # The number of worker threads of a busy node, unless `workerThreads` is set. With 0, it is the number of cores
+  # that the process may use, but 1 on two cores. A container's CPU limit counts, and its request does not.
+  # Values: 0 to 1024 threads. Environment: KUBEMQ_WORKERS_MAX_THREADS. Since 0.7.
+  maxThreads: 0
+
+  # The load, as a share of one thread's time, from which a node spreads its connections and bindings over
+  # `workers.maxThreads`. With fewer than eight of them active, it takes 1.5 times this load. With 0, it always
+  # spreads them. Values: 0 to 100 percent. Environment: KUBEMQ_WORKERS_BUSY_PERCENT. Since 0.7.
+  busyPercent: 60
 
 shutdown:
 

@@ -92,12 +92,12 @@ pub(crate) fn timeout<F: Future>(duration: Duration, future: F) -> impl Future<O
     }
 }
 
-/// Starts a task on the runtime of the current one.
+/// Starts a task on the runtime of the current one. It moves to other threads while the node is busy.
 pub(crate) fn spawn(name: &'static str, future: impl Future<Output = ()> + Send + 'static) -> Task<()> {
     let future = future.boxed();
 
     match SCOPE.try_with(Scope::clone) {
-        Ok(scope) => scope.runtime.tasks.spawn(name, OnFailure::Log, SCOPE.scope(scope.clone(), future)),
-        Err(_) => Tasks::tokio().spawn(name, OnFailure::Log, future),
+        Ok(scope) => scope.runtime.tasks.spawn_movable(name, OnFailure::Log, SCOPE.scope(scope.clone(), future)),
+        Err(_) => Tasks::tokio().spawn_movable(name, OnFailure::Log, future),
     }
 }

@@ -99,6 +99,7 @@ func (t *topic) connect(options ...kgo.Opt) *kgo.Client {
 		kgo.MetadataMinAge(time.Second),
 		kgo.FetchMaxWait(time.Second),
 	)
+	options = append(options, variedBatches()...)
 	return harness.Must(kgo.NewClient(append(options, t.options...)...))
 }
 

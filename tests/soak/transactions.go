@@ -13,8 +13,9 @@ import (
 const (
 	paymentPartitions = 3
 	paymentBytes      = 500
-	// Each transaction has this many records in each partition of both topics.
-	recordsPerPartition = 2
+	// Each transaction has this many batches in each partition of both topics.
+	batchesPerPartition = 2
+	recordsPerBatch     = 2
 	abortEvery          = 3
 	// A transaction stays open this long, so that most faults interrupt one and readers wait behind it.
 	openDuration = 400 * time.Millisecond
@@ -90,18 +91,20 @@ func transact(c session, client *kgo.Client, topics []*topic, aborts bool) error
 	}
 
 	transaction := new(ledger.Transaction)
-	for range recordsPerPartition {
+	for range batchesPerPartition {
 		var records []*kgo.Record
 		for _, t := range topics {
 			for index, partition := range t.partitions {
-				records = append(records, &kgo.Record{Topic: t.name, Partition: int32(index), Value: transaction.Add(partition)})
+				for range recordsPerBatch {
+					records = append(records, &kgo.Record{Topic: t.name, Partition: int32(index), Value: transaction.Add(partition)})
+				}
 			}
 		}
 
 		if err := client.ProduceSync(c, records...).FirstErr(); err != nil {
 			return err
 		}
-		c.sleep(openDuration / recordsPerPartition)
+		c.sleep(openDuration / batchesPerPartition)
 	}
 
 	if aborts {

@@ -18,6 +18,8 @@ use crate::wait::{WAIT_TIMEOUT, now, sleep, wait_until};
 
 /// The worker threads of a cluster node. The default on two cores is one, which would hide races between tasks.
 const CLUSTER_WORKER_THREADS: &str = "3";
+/// The worker threads of any node whose load exceeds `KUBEMQ_SPREAD_PERCENT`, if that is set.
+const SPREAD_THREADS: &str = "4";
 
 /// Options for starting the server.
 #[derive(Clone, Debug, Default)]
@@ -268,7 +270,9 @@ impl Server {
         command.arg("--rest-port").arg(self.rest_port.to_string());
         command.args(&self.options.arguments).current_dir(self.directory.path());
         command.env_clear();
-        if self.options.arguments.iter().any(|argument| argument == "--peers") {
+        if let Some(percent) = std::env::var_os("KUBEMQ_SPREAD_PERCENT") {
+            command.env("KUBEMQ_WORKERS_MAX_THREADS", SPREAD_THREADS).env("KUBEMQ_WORKERS_BUSY_PERCENT", percent);
+        } else if self.options.arguments.iter().any(|argument| argument == "--peers") {
             command.env("KUBEMQ_WORKER_THREADS", CLUSTER_WORKER_THREADS);
         }
         // This passes on the library of `tests/stalls`. A test's own shim replaces it.

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::JoinSet;
 use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 
@@ -134,12 +133,12 @@ pub(super) async fn forward(mut source: Box<dyn Source>, intake: Intake) -> Resu
     }
     // The source bounds its items in flight, and so this channel.
     let (items, arrivals) = mpsc::unbounded_channel();
-    // Dropping the set cancels the requests that the source no longer waits for.
-    let mut scheduling = JoinSet::new();
     let rules = if intake.is_target_local { ItemRules::default() } else { source.item_rules() };
     let default_order = if rules.ordering_key.is_some() { Order::SourceKey } else { Order::Unordered };
     let is_collecting = intake.chain.target().batching().is_collecting();
-    scheduling.spawn(Arc::clone(&intake).schedule(arrivals, default_order, source.retries_rejected_items()));
+    let scheduling = Arc::clone(&intake).schedule(arrivals, default_order, source.retries_rejected_items());
+    // Aborting it cancels the requests that the source no longer waits for.
+    let _scheduling = runtime::spawn("binding-source", scheduling).abort_on_drop();
     let sink = Sink::new(move |item| {
         let key = rules.ordering_key.and_then(|key_of| key_of(&item));
         let is_tombstone = rules.is_tombstone.is_some_and(|is_tombstone| is_tombstone(&item));

@@ -158,6 +158,8 @@ pub enum FindingCode {
     RuleCannotAct,
     /// A node ignores security settings, because they are misplaced or not enabled. The subject is the node.
     ProtectionIgnored,
+    /// A node's worker threads have been fully busy for ten seconds or more. The subject is the node.
+    WorkersSaturated,
 }
 
 /// How urgent a problem is.

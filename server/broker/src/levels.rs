@@ -77,6 +77,8 @@ pub enum Feature {
     LeaderChanges,
     /// The setting `on_unclear_error`, the function `debezium`, and skips with a count.
     WaitingBindings,
+    /// A Kafka batch is stored as one part, as its producer sent it.
+    WholeBatches,
 }
 
 impl Feature {
@@ -113,7 +115,8 @@ impl Feature {
             | Self::DefaultLimits
             | Self::GroupMembers
             | Self::LeaderChanges
-            | Self::WaitingBindings => 8,
+            | Self::WaitingBindings
+            | Self::WholeBatches => 8,
         }
     }
 }

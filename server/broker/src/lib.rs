@@ -54,7 +54,7 @@ mod topic;
 mod transactions;
 
 pub use catalog::{Document, Documents, TOPIC_PREFIX};
-pub use channel::{CertainSize, Channel, Location, Lookup, MessageRange, Piece, PieceKind, Totals};
+pub use channel::{BatchSlice, CertainSize, Channel, Location, Lookup, MessageRange, Piece, PieceKind, Totals};
 pub use clock_history::{ClockChange, ClockHistory};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;

@@ -57,6 +57,12 @@ pub const MAX_APPEND_RECORDS: usize = 60_000;
 /// several `Append`s.
 pub const MAX_BATCH_RECORDS: usize = 500_000;
 
+/// Max size of the part of a batch that is stored whole. A run states it in 16 bits.
+pub const MAX_BATCH_PART_BYTES: usize = u16::MAX as usize * BATCH_UNIT_BYTES;
+
+/// The unit in which a run states that size.
+pub(crate) const BATCH_UNIT_BYTES: usize = 64;
+
 /// Max number of partitions of a topic.
 pub const MAX_PARTITIONS: u16 = 1_024;
 

@@ -1,6 +1,7 @@
 //! Indexes a channel's messages as runs. A run is a range of consecutive sequences whose bodies are consecutive parts
-//! of one entry. Runs are kept in blocks of 64, which are shared with snapshots and copied on write. This module counts
-//! the unsettled messages of each block; [`crate::settled`] knows which ones they are.
+//! of one entry, or the records of a Kafka batch that is stored whole, in one part. Runs are kept in blocks of 64, which
+//! are shared with snapshots and copied on write. This module counts the unsettled messages of each block;
+//! [`crate::settled`] knows which ones they are.
 //!
 //! A full block is sealed and never changes again. Its runs may be evicted from memory once both the on-disk index and
 //! a durable snapshot have them. Whether they are resident is not part of the replicated state, and the result of
@@ -14,11 +15,14 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::codec::{append_checksum, take_byte, verify_block};
 use crate::copies::Copies;
-use crate::limits::{ENTRY_BOUND, RUNS_PER_BLOCK};
+use crate::limits::{BATCH_UNIT_BYTES, RUNS_PER_BLOCK};
 use crate::reference::Reference;
 
 /// Format version of a block in the on-disk index.
 const BLOCK_VERSION: u8 = 1;
+
+/// The size of an entry's index in such a block.
+const ENTRY_BYTES: usize = 6;
 
 /// Memory used by a list of runs, excluding the runs.
 const LIST_BYTES: u64 = 48;
@@ -40,10 +44,10 @@ pub(crate) const SEALED_LIST_BYTES: u64 = LIST_BYTES + RUNS_PER_BLOCK as u64 * R
 pub struct Run {
     /// Sequence of the first message.
     pub first_sequence: u64,
-    /// The entry that contains the messages.
-    pub entry: u64,
     /// The part that contains the first message.
-    pub first_part: u16,
+    pub body: Reference,
+    /// If that part is a batch with all the messages: its size, rounded up to whole units. Otherwise 0.
+    pub(crate) batch_units: u16,
     /// Number of messages; never 0.
     pub count: u16,
     /// Total size of the messages.
@@ -53,14 +57,29 @@ pub struct Run {
 const _: () = assert!(size_of::<Run>() == 24, "the memory budget assumes 24 bytes per run");
 
 impl Run {
+    /// Returns the size of the batch that holds all the messages, if there is one. It is slightly rounded up.
+    pub(crate) fn batch_bytes(&self) -> Option<u32> {
+        (self.batch_units > 0).then(|| u32::from(self.batch_units) * BATCH_UNIT_BYTES as u32)
+    }
+
+    /// Returns the first part and, above it, the size of a batch. Snapshots and the digest have both in one number.
+    pub(crate) fn part_and_units(&self) -> u64 {
+        u64::from(self.body.part()) | u64::from(self.batch_units) << u16::BITS
+    }
+
     /// The sequence after the last message.
     pub(crate) fn end(&self) -> u64 {
         self.first_sequence + u64::from(self.count)
     }
 
     /// Returns the body reference of `sequence`, which must be in this run.
-    pub(crate) fn reference(&self, sequence: u64) -> Reference {
-        Reference::new(self.entry, self.first_part + (sequence - self.first_sequence) as u16)
+    #[must_use]
+    pub fn reference(&self, sequence: u64) -> Reference {
+        if self.batch_units > 0 {
+            return self.body;
+        }
+
+        Reference::new(self.body.entry(), self.body.part() + (sequence - self.first_sequence) as u16)
     }
 
     /// Returns the body reference of the last message.
@@ -180,15 +199,8 @@ pub(crate) struct SealedBlock {
 }
 
 impl Runs {
-    /// Appends a message. If that seals a block, the callback is used to get the size of each run's unsettled messages.
-    pub(crate) fn push(
-        &mut self,
-        sequence: u64,
-        body: Reference,
-        bytes: u32,
-        unsettled: impl Fn(&Run) -> u64,
-    ) -> Option<SealedBlock> {
-        let run = Run { first_sequence: sequence, entry: body.entry(), first_part: body.part(), count: 1, bytes };
+    /// Appends messages. If that seals a block, the callback is used to get the size of each run's unsettled messages.
+    pub(crate) fn push(&mut self, run: Run, unsettled: impl Fn(&Run) -> u64) -> Option<SealedBlock> {
         let mut sealed = None;
         if let Some(open) = &mut self.open {
             let joins = open.last().and_then(|before| joined(before, &run));
@@ -198,20 +210,20 @@ impl Runs {
                     (Some(joined), Some(before)) => *before = joined,
                     _ => runs.push(run),
                 }
-                self.open_unsettled += 1;
+                self.open_unsettled += u32::from(run.count);
                 return None;
             }
             sealed = self.seal(unsettled);
         }
         self.open = Some(Arc::new(vec![run]));
-        self.open_unsettled = 1;
+        self.open_unsettled = run.count.into();
         sealed
     }
 
     fn seal(&mut self, unsettled: impl Fn(&Run) -> u64) -> Option<SealedBlock> {
         let runs = self.open.take()?;
         let bytes = runs.iter().map(unsettled).sum();
-        let (first_sequence, last_entry) = (runs.first()?.first_sequence, runs.last()?.entry);
+        let (first_sequence, last_entry) = (runs.first()?.first_sequence, runs.last()?.body.entry());
         let (block, checksum) = encode_run_block(&runs);
         self.sealed.insert(
             first_sequence,
@@ -467,14 +479,15 @@ impl Runs {
         }
         let (mut unsettled_count, mut size, mut body) = (0, 0, None);
         for run in &runs {
-            let is_well_formed = run.count > 0 && run.first_part.checked_add(run.count - 1).is_some();
+            let is_well_formed =
+                run.count > 0 && (run.batch_units > 0 || run.body.part().checked_add(run.count - 1).is_some());
             let starts_in_range = run.first_sequence >= end && run.first_sequence < next;
             let ends_in_range = starts_in_range && u64::from(run.count) <= next - run.first_sequence;
-            let is_in_order = run.entry >= entry && body < Some(run.reference(run.first_sequence));
-            if !is_well_formed || !ends_in_range || run.entry >= ENTRY_BOUND || !is_in_order {
+            let is_in_order = run.body.entry() >= entry && body < Some(run.body);
+            if !is_well_formed || !ends_in_range || !is_in_order {
                 return None;
             }
-            (end, entry, body) = (run.end(), run.entry, Some(run.last_body()));
+            (end, entry, body) = (run.end(), run.body.entry(), Some(run.last_body()));
             let (count, bytes) = unsettled(run);
             unsettled_count += count;
             size += bytes;
@@ -526,11 +539,16 @@ fn measure(runs: &[Run], first: u64, end: u64) -> (u32, u64) {
 
 /// Merges two runs into one, if `after` continues where `before` ends.
 fn joined(before: &Run, after: &Run) -> Option<Run> {
-    let same = before.entry == after.entry && before.end() == after.first_sequence;
-    if !same || before.first_part.checked_add(before.count)? != after.first_part {
+    let same = before.body.entry() == after.body.entry() && before.end() == after.first_sequence;
+    let has_batch = before.batch_units > 0 || after.batch_units > 0;
+    if !same || has_batch || before.body.part().checked_add(before.count)? != after.body.part() {
         return None;
     }
-    Some(Run { count: before.count.checked_add(1)?, bytes: before.bytes.checked_add(after.bytes)?, ..*before })
+    Some(Run {
+        count: before.count.checked_add(after.count)?,
+        bytes: before.bytes.checked_add(after.bytes)?,
+        ..*before
+    })
 }
 
 /// Encodes a block for the on-disk index: version, count, runs, checksum. Also returns the low half of the checksum,
@@ -541,8 +559,9 @@ pub(crate) fn encode_run_block(runs: &[Run]) -> (Bytes, u32) {
     out.put_u8(runs.len() as u8);
     for run in runs {
         out.put_u64_le(run.first_sequence);
-        out.put_u64_le(run.entry);
-        out.put_u16_le(run.first_part);
+        out.put_uint_le(run.body.entry(), ENTRY_BYTES);
+        out.put_u16_le(run.batch_units);
+        out.put_u16_le(run.body.part());
         out.put_u16_le(run.count);
         out.put_u32_le(run.bytes);
     }
@@ -566,10 +585,13 @@ pub fn decode_run_block(block: &Bytes) -> Option<Vec<Run>> {
 
 fn take_run(from: &mut Bytes) -> Option<Run> {
     use bytes::Buf;
+
+    let first_sequence = from.try_get_u64_le().ok()?;
+    let entry = from.try_get_uint_le(ENTRY_BYTES).ok()?;
     Some(Run {
-        first_sequence: from.try_get_u64_le().ok()?,
-        entry: from.try_get_u64_le().ok()?,
-        first_part: from.try_get_u16_le().ok()?,
+        first_sequence,
+        batch_units: from.try_get_u16_le().ok()?,
+        body: Reference::new(entry, from.try_get_u16_le().ok()?),
         count: from.try_get_u16_le().ok()?,
         bytes: from.try_get_u32_le().ok()?,
     })

@@ -47,12 +47,20 @@ pub(crate) struct CompressedBatch {
     pub(crate) end: u64,
 }
 
+/// An estimate of how much less of the log a channel's unpacked events take because batches are stored whole.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Savings {
+    pub(crate) parts: u64,
+    pub(crate) bytes: u64,
+}
+
 /// The Kafka-specific state of a channel that is a topic or a partition.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TopicState {
     pub(crate) layout: Layout,
     pub(crate) times: TimeIndex,
     pub(crate) last_compressed: Option<CompressedBatch>,
+    pub(crate) savings: Savings,
     /// The first record of each open transaction, by its sequence.
     pub(crate) open: BTreeMap<u64, FirstRecord>,
     /// The sequence below which events were trimmed. `None` until records are aborted.

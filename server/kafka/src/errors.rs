@@ -1,5 +1,6 @@
 //! The error codes that only this crate sends, and conversions of the session's errors.
 
+use kubemq_node::batches::BatchError;
 use kubemq_node::types::kafka::{ErrorCode, KafkaResult};
 
 pub(crate) const NONE: i16 = 0;
@@ -31,4 +32,13 @@ pub(crate) fn code<T>(result: &KafkaResult<T>) -> i16 {
 /// Returns the error message of a result.
 pub(crate) fn message<T>(result: &KafkaResult<T>) -> Option<String> {
     result.as_ref().err().map(ToString::to_string)
+}
+
+/// Returns the code with which a batch is rejected.
+pub(crate) fn of_batch(error: BatchError) -> i16 {
+    match error {
+        BatchError::Checksum | BatchError::Truncated => CORRUPT_MESSAGE,
+        BatchError::OldFormat | BatchError::Invalid(_) => INVALID_RECORD,
+        BatchError::TooManyItems | BatchError::TooLarge => MESSAGE_TOO_LARGE,
+    }
 }

@@ -1,11 +1,12 @@
 //! Samples and entry points for `tests/fuzz`.
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use kubemq_broker::BatchCodec;
+use kubemq_node::batches::compression::decompress;
+use kubemq_node::batches::{self, CheckedBatch, NewBatch, WholeBatch};
 use kubemq_node::types::kafka::Record;
+use kubemq_proto::kafka::encode_event;
 
-use crate::batch::compression::decompress;
-use crate::batch::{self, CheckedBatch};
 use crate::consumer;
 use crate::protocol::codec::Field;
 use crate::protocol::{self, Api, Header};
@@ -45,22 +46,47 @@ pub fn batch(mut random: impl FnMut() -> u64) -> Vec<u8> {
         })
         .collect();
     let codec = BatchCodec::from_number((random() % 6) as u8);
-    batch::compressed(&batch::encode(&records, count, false), codec).unwrap_or_default()
+    batches::compressed(&batches::encode(&records, count, false), codec).unwrap_or_default()
 }
 
 /// Decodes a batch, after correcting its length and checksum so that mutations reach the records. Returns `None` if it
-/// is rejected, and otherwise whether its records survive a round trip.
+/// is rejected, and otherwise whether its records survive a round trip, and being stored whole.
 #[must_use]
 pub fn read_batch(bytes: &[u8]) -> Option<bool> {
-    let decode = |bytes: Bytes| {
-        let batch = CheckedBatch::parse(&bytes).ok()?;
-        let records = match batch.codec {
-            Some(codec) => decompress(codec, &batch.payload, MAX_DECOMPRESSED_BYTES).ok()?.into(),
-            None => batch.payload.clone(),
-        };
-        Some(batch.check_records(records).ok()?.decode())
+    open(&Bytes::copy_from_slice(bytes));
+    let (batch, plain) = open(&batches::compressed(bytes, None)?.into())?;
+    let whole = NewBatch::of(&batch, &plain);
+    let Ok(checked) = batch.check_records(plain) else {
+        // An invalid batch must not be stored.
+        return whole.map(|_| false);
     };
-    decode(Bytes::copy_from_slice(bytes));
-    let records = decode(batch::compressed(bytes, None)?.into())?;
-    Some(decode(batch::encode(&records, records.len() as i64, false)) == Some(records))
+
+    let records = checked.decode();
+    let again = open(&batches::encode(&records, records.len() as i64, false));
+    let again = again.and_then(|(batch, plain)| batch.check_records(plain).ok());
+    Some(
+        again.is_some_and(|again| again.decode() == records) && whole.is_none_or(|whole| holds(&whole.batch, &records)),
+    )
+}
+
+/// Returns a batch and its uncompressed records.
+fn open(bytes: &Bytes) -> Option<(CheckedBatch, Bytes)> {
+    let batch = CheckedBatch::parse(bytes).ok()?;
+    let records = match batch.codec {
+        Some(codec) => decompress(codec, &batch.payload, MAX_DECOMPRESSED_BYTES).ok()?.into(),
+        None => batch.payload.clone(),
+    };
+    Some((batch, records))
+}
+
+/// Returns whether a stored batch gives these records, and the events that they would have been stored as.
+fn holds(batch: &WholeBatch, records: &[Record]) -> bool {
+    let expected = records.iter().map(|record| {
+        let mut event = BytesMut::new();
+        encode_event(record, true, &mut event);
+        event.freeze()
+    });
+    let events = batch.events().and_then(|events| events.get(0..records.len()));
+
+    events.is_ok_and(|events| expected.eq(events)) && batch.records().is_ok_and(|stored| stored == records)
 }

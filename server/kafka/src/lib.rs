@@ -10,7 +10,7 @@
 //! | `server` | Accepts connections while the node can serve them, and drains them at shutdown |
 //! | `connection` | Frames, the order of requests and responses, and SASL |
 //! | `handlers` | One function for each API |
-//! | `batch`, `consumer` | Record batches and compression; the subscriptions and assignments of consumers |
+//! | `batch`, `consumer` | The records of a fetch response; the subscriptions and assignments of consumers |
 //! | `protocol`, `errors`, `port` | Requests and responses in every version; error codes; what all connections share |
 //!
 //! Start reading in `connection`.

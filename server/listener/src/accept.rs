@@ -62,6 +62,8 @@ pub struct Options {
     pub handshake_timeout: Duration,
     /// Tells the port's protocol when to close its open connections, and when to turn new ones down.
     pub disconnector: Disconnector,
+    /// Whether its connections move to other threads while the node is busy.
+    pub is_movable: bool,
 }
 
 impl Options {
@@ -75,6 +77,7 @@ impl Options {
             tls: None,
             handshake_timeout: HANDSHAKE_TIMEOUT,
             disconnector: Disconnector::default(),
+            is_movable: true,
         }
     }
 }
@@ -120,7 +123,7 @@ pub async fn accept<F>(
         socket.set_nodelay(true).ok();
         let (serve, tls, timeout) = (serve.clone(), options.tls.clone(), options.handshake_timeout);
         let clock = runtime.clock.clone();
-        runtime.tasks.spawn(options.name, OnFailure::Log, async move {
+        let connection = async move {
             let _permit = permit;
             let stream = match tls {
                 None => Stream::Left(socket),
@@ -139,7 +142,13 @@ pub async fn accept<F>(
                 Stream::Left(_) => None,
             };
             serve(stream, Peer { address, certificate, is_loopback_port }).await;
-        });
+        };
+
+        if options.is_movable {
+            runtime.tasks.spawn_movable(options.name, OnFailure::Log, connection);
+        } else {
+            runtime.tasks.spawn(options.name, OnFailure::Log, connection);
+        }
     }
 }
 

@@ -21,8 +21,10 @@
 //! | `dispatch` | The [`SharedState`]: the replicated state with its deliveries and polls, behind a private lock |
 //! | [`policy`] | Permissions, channel rules, routes and filters |
 //! | [`types`], [`packs`] | Small types that several layers share; the format of compressed events |
+//! | [`batches`] | Kafka's record batches, and how they are stored |
 //! | [`status`] | What a node knows about its health, traffic and clients |
 
+pub mod batches;
 pub mod catalog;
 pub mod coordinator;
 mod dispatch;

@@ -5,17 +5,19 @@
 //! executor, so that whole nodes replay deterministically from one seed. This crate has no global state and knows
 //! nothing about messages.
 //!
-//! Start reading in [`clock`], then [`task`].
+//! Start reading in [`clock`], then [`task`]. [`workers`] has the threads of a real server.
 
 mod backoff;
 pub mod chain;
 pub mod clock;
+pub mod group;
 pub mod hash;
 pub mod latency;
 mod platform;
 pub mod random;
 pub mod sync;
 pub mod task;
+pub mod workers;
 
 pub use backoff::Backoff;
 pub use chain::chain;

@@ -14,6 +14,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use crate::sync::watch;
+use crate::workers::{WorkerLoad, Workers};
 
 /// What happens to the node when a task fails, which means that it panics or cannot be started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +29,14 @@ pub enum OnFailure {
 pub trait Spawner: Send + Sync + 'static {
     /// Runs `future` as a concurrent task.
     fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Box<dyn Abort>;
+    /// Runs `future` as a concurrent task that may move to other threads.
+    fn spawn_movable(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Box<dyn Abort> {
+        self.spawn(name, future)
+    }
+    /// Returns how busy the threads are, if that is measured.
+    fn load(&self) -> Option<WorkerLoad> {
+        None
+    }
     /// Runs `future` on a dedicated thread, where it may block. Fails if the thread cannot be created.
     fn spawn_thread(&self, name: &'static str, future: BoxFuture<'static, ()>) -> io::Result<()>;
     /// Runs `work`, which may block for a while, off the threads that serve the network.
@@ -68,7 +77,7 @@ impl Tasks {
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this module implements the task interface")]
     pub fn tokio() -> Self {
-        Self::new(Tokio(tokio::runtime::Handle::current()))
+        Self::new(Tokio { handle: tokio::runtime::Handle::current(), workers: Workers::current() })
     }
 
     /// Runs `future` as a concurrent task. Dropping the returned [`Task`] leaves it running.
@@ -80,6 +89,24 @@ impl Tasks {
     ) -> Task<T> {
         let (guarded, result) = self.guard(name, on_failure, future);
         Task { result, abort: Some(self.spawner.spawn(name, guarded)) }
+    }
+
+    /// Like [`Self::spawn`], for a connection or a binding. The task [moves to other threads](crate::workers) while the
+    /// node is busy.
+    pub fn spawn_movable<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        on_failure: OnFailure,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Task<T> {
+        let (guarded, result) = self.guard(name, on_failure, future);
+        Task { result, abort: Some(self.spawner.spawn_movable(name, guarded)) }
+    }
+
+    /// Returns how busy the worker threads are. It is all zero outside a real server.
+    #[must_use]
+    pub fn load(&self) -> WorkerLoad {
+        self.spawner.load().unwrap_or_default()
     }
 
     /// Runs `future` on a dedicated thread, where it may block. It cannot be aborted.
@@ -163,7 +190,9 @@ impl Tasks {
     }
 }
 
-fn panic_message(panic: &(dyn Any + Send)) -> &str {
+/// Returns the text of a panic.
+#[must_use]
+pub fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let static_text = panic.downcast_ref::<&'static str>().copied();
     static_text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }
@@ -222,21 +251,41 @@ pub async fn abort_all(tasks: Vec<AbortOnDrop<()>>) {
     }
 }
 
-struct Tokio(tokio::runtime::Handle);
+struct Tokio {
+    handle: tokio::runtime::Handle,
+    workers: Option<Arc<Workers>>,
+}
 
 #[expect(clippy::disallowed_methods, reason = "this module implements the task interface")]
 impl Spawner for Tokio {
     fn spawn(&self, _name: &'static str, future: BoxFuture<'static, ()>) -> Box<dyn Abort> {
-        Box::new(self.0.spawn(future).abort_handle())
+        Box::new(self.handle.spawn(future).abort_handle())
+    }
+
+    fn spawn_movable(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Box<dyn Abort> {
+        match &self.workers {
+            Some(workers) => Box::new(workers.spawn_movable(future)),
+            None => self.spawn(name, future),
+        }
+    }
+
+    fn load(&self) -> Option<WorkerLoad> {
+        self.workers.as_deref().map(Workers::load)
     }
 
     fn spawn_thread(&self, name: &'static str, future: BoxFuture<'static, ()>) -> io::Result<()> {
-        let handle = self.0.clone();
+        let handle = self.handle.clone();
         std::thread::Builder::new().name(name.to_owned()).spawn(move || handle.block_on(future)).map(drop)
     }
 
     fn spawn_blocking(&self, _name: &'static str, work: Box<dyn FnOnce() + Send>) {
-        drop(self.0.spawn_blocking(work));
+        drop(self.handle.spawn_blocking(work));
+    }
+}
+
+impl Abort for futures_util::future::AbortHandle {
+    fn abort(&self) {
+        futures_util::future::AbortHandle::abort(self);
     }
 }
 

@@ -93,7 +93,7 @@ pub(crate) async fn serve(
         let shared = shared.clone();
         move || routes(shared)
     });
-    let open: Open = Arc::new(move |io, peer| {
+    let open: Open = Arc::new(move |io, peer, _| {
         let router = router.clone();
         let info = security.connection_info(&peer);
         let handler: Handler = Box::new(move |mut request: http::Request| {

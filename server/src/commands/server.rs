@@ -1,11 +1,11 @@
 //! `kubemq server`: runs the broker.
 
-use std::num::NonZeroUsize;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
 
 use kubemq_cli::output;
 use kubemq_listener::{bind, loopback};
+use kubemq_runtime::workers::Executor;
 use kubemq_runtime::{Runtime, chain};
 use kubemq_wire::telemetry;
 use kubemq_wire::telemetry::lines::{LogBuffer, LogWriterThread};
@@ -81,25 +81,21 @@ impl Server {
     }
 
     fn run_with(config: Config, stops_with_stdin: bool) -> ExitCode {
-        let workers = config.worker_threads.map_or_else(default_worker_threads, NonZeroUsize::get);
-        let mut executor = tokio::runtime::Builder::new_multi_thread();
-        let executor = executor.enable_all().worker_threads(workers).thread_name("kubemq").build();
-        let executor = match executor {
+        let executor = match Executor::start(config.workers) {
             Ok(executor) => executor,
             Err(error) => {
                 output::note(format_args!("error: could not start: {error}"));
                 return ExitCode::from(EXIT_STATE_FAILED);
             }
         };
-        let ended = executor.block_on(async {
+        // Tasks that are still running afterward have nothing left to persist.
+        let ended = executor.run(async {
             let runtime = Runtime::real();
             let log_writer = LogWriterThread::start(&runtime);
             let ended = Box::pin(Self::serve(config, stops_with_stdin, &runtime, log_writer.lines())).await;
             log_writer.finish(&runtime.clock).await;
             ended
         });
-        // Tasks that are still running have nothing left to persist.
-        executor.shutdown_background();
         match ended {
             Ok(Ended::Stopped) => ExitCode::SUCCESS,
             Ok(Ended::NeedsRestart) => {
@@ -135,15 +131,6 @@ impl Server {
         }
         Err(exit_code(&stopped))
     }
-}
-
-/// A message passes through several tasks. With more than one worker they wake each other's threads, which slows a single
-/// sender, so only large machines get more.
-fn default_worker_threads() -> usize {
-    const CORES_PER_WORKER: usize = 8;
-
-    let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    (cores / CORES_PER_WORKER).max(1)
 }
 
 /// Replaces this process with a new one that has the same id, arguments and environment. Returns only if that fails.

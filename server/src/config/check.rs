@@ -10,6 +10,7 @@ use kubemq_node::maintenance::retention::{Retention, RetentionLimits};
 use kubemq_node::pubsub;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
+use kubemq_runtime::workers::WorkerOptions;
 use kubemq_schema::{Tree, reference};
 use kubemq_storage::log::SyncPolicy;
 use kubemq_wire::rest::{self, Origins};
@@ -145,6 +146,7 @@ impl Checked {
                 version: self.text(&keys::GRPC_VERSION),
                 keepalive_interval: Duration::from_secs(self.number(&keys::GRPC_KEEPALIVE_INTERVAL)),
                 keepalive_timeout: Duration::from_secs(self.number(&keys::GRPC_KEEPALIVE_TIMEOUT)),
+                completes_go_polls: self.is_on(&keys::GRPC_COMPLETE_GO_POLLS),
             },
             rest: self.rest(),
             kafka: None,
@@ -176,7 +178,7 @@ impl Checked {
             rules: FileList::default(),
             schedules: FileList::default(),
             stall_timeout: Duration::from_secs(self.number(&keys::STALL_TIMEOUT)),
-            worker_threads: NonZeroUsize::new(self.size(&keys::WORKER_THREADS)),
+            workers: self.workers(),
             skips_invalid_bindings: self.is_on(&keys::SKIP_INVALID_BINDINGS),
             shutdown_delay: Duration::from_secs(self.number(&keys::SHUTDOWN_DELAY)),
             grace: Duration::from_secs(self.number(&keys::GRACE)),
@@ -189,6 +191,24 @@ impl Checked {
 
     fn compatibility_mode(&self, key: &Key) -> CompatibilityMode {
         if self.text(key) == "strict" { CompatibilityMode::Strict } else { CompatibilityMode::Lenient }
+    }
+
+    fn workers(&self) -> WorkerOptions {
+        let spread_percent = self.number(&keys::WORKERS_BUSY_PERCENT);
+        let fixed_threads = self.size(&keys::WORKER_THREADS);
+        if fixed_threads > 0 {
+            return WorkerOptions { main_threads: fixed_threads, pool_threads: 0, spread_percent };
+        }
+
+        // This respects a cgroup's CPU limit.
+        let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
+        let max_threads = match self.size(&keys::MAX_WORKER_THREADS) {
+            // A pool of one thread only adds wake-ups.
+            0 if cores < 3 => 1,
+            0 => cores,
+            threads => threads,
+        };
+        WorkerOptions { main_threads: 1, pool_threads: max_threads - 1, spread_percent }
     }
 
     fn rest(&self) -> RestListener {

@@ -10,7 +10,6 @@ pub mod flags;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -21,6 +20,7 @@ use kubemq_node::policy::rules::Rule;
 use kubemq_node::pubsub;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
+use kubemq_runtime::workers::WorkerOptions;
 use kubemq_schema::Tree;
 use kubemq_storage::log::SyncPolicy;
 use kubemq_wire::rest;
@@ -126,8 +126,8 @@ pub struct Config {
     pub schedules: FileList<Schedule>,
     /// How long a disk, a follower or a connection between nodes must be stalled before that counts as a fault.
     pub stall_timeout: Duration,
-    /// The number of worker threads. `None` means that it follows the number of cores.
-    pub worker_threads: Option<NonZeroUsize>,
+    /// The worker threads.
+    pub workers: WorkerOptions,
     /// How long the node keeps serving after SIGTERM.
     pub shutdown_delay: Duration,
     /// The total time allowed for shutdown.
@@ -154,6 +154,8 @@ pub struct Grpc {
     pub keepalive_interval: Duration,
     /// How long it may then take to respond.
     pub keepalive_timeout: Duration,
+    /// Whether Go clients are told which of their polls are settled.
+    pub completes_go_polls: bool,
 }
 
 /// The HTTP management API.

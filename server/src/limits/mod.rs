@@ -13,8 +13,10 @@ use crate::quantity::with_commas;
 use crate::reference::LIMITS;
 
 /// Numeric keys that are defaults or intervals, not limits.
-const NOT_LIMITS: [&str; 10] = [
+const NOT_LIMITS: [&str; 12] = [
     "workerThreads",
+    "workers.maxThreads",
+    "workers.busyPercent",
     "cluster.electionTimeoutMilliseconds",
     "cluster.protocol",
     "cluster.size",

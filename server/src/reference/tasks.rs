@@ -28,7 +28,7 @@ pub(super) const TASKS: &[Task] = &[
         title: "Run a node",
         introduction: "A node starts without any settings. In production, put its data directory on a disk that \
             outlives the process. See [Operations](operations.md).",
-        names: &["host", "store.storePath", "workerThreads", "shutdown"],
+        names: &["host", "store.storePath", "workerThreads", "workers", "shutdown"],
     },
     Task {
         title: "Accept gRPC and REST clients",

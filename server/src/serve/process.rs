@@ -122,6 +122,7 @@ impl Process {
             management_port: addresses.http.port(),
             keepalive_interval: config.grpc.keepalive_interval,
             keepalive_timeout: config.grpc.keepalive_timeout,
+            completes_go_polls: config.grpc.completes_go_polls,
             ..grpc::GrpcOptions::default()
         };
         let setup = admin::Setup {

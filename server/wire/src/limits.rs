@@ -8,6 +8,7 @@ pub use crate::bindings::stored::MAX_FETCH_BYTES;
 pub use crate::grpc::downstream::MAX_BUFFERED_RESPONSES as MAX_DOWNSTREAM_RESPONSES;
 pub use crate::grpc::events::MAX_BUFFERED_RESULTS as MAX_EVENT_RESULTS;
 pub use crate::grpc::incoming::READ_TIMEOUT;
+pub use crate::grpc::joined_io::BUFFER_BYTES as JOINED_IO_BYTES;
 pub use crate::grpc::queue_stream::MAX_BUFFERED_RESPONSES as MAX_QUEUE_STREAM_RESPONSES;
 pub use crate::grpc::server::DRAIN_TIMEOUT;
 pub use crate::grpc::upstream::MAX_BUFFERED_GROUPS as MAX_UPSTREAM_RESPONSE_GROUPS;

@@ -106,6 +106,18 @@ class Broker:
     def cpu_seconds(self):
         return sum(machine.cpu_seconds(f"/proc/{process.pid}") for process in self.processes)
 
+    def thread_seconds(self):
+        """Returns the CPU time of each thread, by its id and name."""
+        seconds = {}
+        for process in self.processes:
+            for thread in Path(f"/proc/{process.pid}/task").iterdir():
+                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
+                    seconds[thread.name, (thread / "comm").read_text()] = machine.cpu_seconds(thread)
+        return seconds
+
+    def written_bytes(self):
+        return sum(machine.written_bytes(process.pid) for process in self.processes)
+
     def compiler_seconds(self):
         """Returns the CPU time of its just-in-time compiler."""
         return 0

@@ -30,17 +30,20 @@ class KubeMQ(Broker):
         peers = ",".join(f"n{node}=127.0.0.1:{port}" for node, port in enumerate(self.reserve_ports()))
         settings = ["rest.enable=false", *(f"{name}.bindAddress=127.0.0.1" for name in ("grpc", "api", "cluster"))]
         if self.threads:
-            settings.append(f"workerThreads={self.threads}")
+            settings.append(f"workers.maxThreads={self.threads}")
 
         for node, port in enumerate(self.ports):
             arguments = ["--data", self.data(node), "--grpc-port", port, "--http-port", self.http_ports[node]]
-            arguments += [f"--set={setting}" for setting in settings]
+            arguments += [f"--set={setting}" for setting in settings + self.node_settings(node)]
             if self.nodes > 1:
                 arguments += ["--name", f"n{node}", "--peers", peers]
             self.spawn(self.program, "server", *arguments)
 
         self.wait_for_ports(*self.ports, *self.http_ports)
         machine.wait_for("a leader", self.leader_address)
+
+    def node_settings(self, node):
+        return []
 
     def request(self, node, method, path):
         request = urllib.request.Request(f"http://127.0.0.1:{self.http_ports[node]}{path}", method=method)
@@ -83,3 +86,20 @@ class KubeMQ(Broker):
 
     def files(self):
         return set(self.data(0).glob("snapshots/*.snapshot")), set(self.data(0).glob("log/*.seg"))
+
+
+class KafkaPort(KubeMQ):
+    """This broker, for Kafka's clients."""
+
+    system = "kafka"
+
+    def start(self):
+        self.kafka_ports = self.reserve_ports()
+        super().start()
+        self.wait_for_ports(*self.kafka_ports)
+
+    def node_settings(self, node):
+        return ["kafka.enable=true", f"kafka.port={self.kafka_ports[node]}"]
+
+    def address(self):
+        return f"127.0.0.1:{self.kafka_ports[0]}"

@@ -43,6 +43,11 @@ def cpu_seconds(task):
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_SECOND
 
 
+def written_bytes(pid):
+    """Returns how much a process has written to disks."""
+    return int(re.search(r"^write_bytes: (\d+)", Path(f"/proc/{pid}/io").read_text(), re.MULTILINE)[1])
+
+
 def busy_seconds():
     """Returns the time that all cores have spent working or waiting for a disk."""
     user, nice, system, _idle, waiting = map(int, Path("/proc/stat").read_text().split()[1:6])

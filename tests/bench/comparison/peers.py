@@ -1,9 +1,7 @@
 """The other brokers, each set to flush before it acknowledges. tests/bench/README.md gives the reasons for the rest."""
 
-import contextlib
 import os
 import re
-from pathlib import Path
 
 from . import machine
 from .broker import INSTALLED, RUST_CLIENTS, Broker
@@ -143,13 +141,7 @@ class Kafka(Broker):
         }
 
     def compiler_seconds(self):
-        seconds = 0
-        for process in self.processes:
-            for thread in Path(f"/proc/{process.pid}/task").iterdir():
-                with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                    if "Compiler" in (thread / "comm").read_text():
-                        seconds += machine.cpu_seconds(thread)
-        return seconds
+        return sum(seconds for (_, name), seconds in self.thread_seconds().items() if "Compiler" in name)
 
     def has_topics(self):
         return any(self.directory.glob("data-*/bench-*"))

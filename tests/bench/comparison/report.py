@@ -4,12 +4,13 @@ from . import figures
 from .broker import ROOT
 from .machine import Failure
 from .peers import BY_SYSTEM
-from .rows import THROUGHPUT, WORKER
+from .rows import BROKER_ROWS, CLIENT_ROWS, THROUGHPUT, WORKER
 
 PAGE = ROOT / "deploy/manual/performance.md"
 DETAILS_PAGE = ROOT / "tests/bench/RESULTS.md"
 MAX_WARM_COMPILER_SHARE = 0.15
 START_MARKER = "<!-- Start of the results that tests/bench/compare generates. -->\n"
+CLIENTS_MARKER = "<!-- Start of the results for many clients that tests/bench/compare generates. -->\n"
 END_MARKER = "<!-- End of the generated results. -->\n"
 
 
@@ -21,7 +22,7 @@ def table(caption, header, lines):
 
 
 def cell(samples, figure):
-    if not samples:
+    if not samples or figure not in samples[0]:
         return "–"
     value = figures.mean(samples, figure)
     return f"{float(f'{value:.3g}'):,.0f}/s" if figure == "rate" else f"{value / 1000:.2f} ms"
@@ -112,7 +113,7 @@ def conditions(results):
 def cost_cells(row, samples):
     latencies = ["–" if row.load == WORKER else cell(samples, figure) for figure in ("p50_us", "p99_us")]
     counters = ("broker_seconds", "compiler_seconds", "client_seconds")
-    times = [f"{1e6 * figures.per_message(samples, counter):,.1f}" for counter in counters]
+    times = [microseconds(samples, counter) for counter in counters]
     batch = 1 if row.load == WORKER else samples[0]["batch"]
     return [str(batch), *latencies, *times, f"{figures.per_message(samples, 'flushes'):.3f}"]
 
@@ -141,7 +142,57 @@ def costs(results):
     return table(caption, header, lines)
 
 
+def microseconds(samples, counter):
+    return f"{1e6 * figures.per_message(samples, counter):,.1f}"
+
+
+def clients_summary(results):
+    if not results:
+        return ""
+
+    peers = []
+    threads = []
+    for row, result in results.items():
+        sides = result["short"]
+        own, other, ratio = pair_cells(row, sides)
+        broker = " / ".join(microseconds(side, "broker_seconds") for side in sides)
+        if row.peers:
+            client = " / ".join(microseconds(side, "client_seconds") for side in sides)
+            # The first word leaves out JetStream, which these rows do not use.
+            other = f"{result['other'].split()[0]}: {other}"
+            peers.append([row.title, runs(result, "short"), own, other, ratio, broker, client])
+        else:
+            busiest = microseconds(sides[0], "busiest_thread_seconds")
+            threads.append([row.title, runs(result, "short"), own, other, ratio, broker, busiest])
+
+    return (
+        table(
+            "**Against other brokers.** CPU times are in µs per message, for this broker / the other.",
+            ["Work", "Pairs", "This broker", "Other broker", "Ratio", "Broker's CPU", "Client's CPU"],
+            peers,
+        )
+        + table(
+            "**With the defaults of eight cores,** against one worker thread on the same machine.",
+            ["Work", "Pairs", "Up to eight", "One", "Ratio", "Broker's CPU", "Busiest of the eight"],
+            threads,
+        )
+        + java_caveat(results)
+        + conditions(results)
+    )
+
+
+def only(rows, results):
+    return {row: result for row, result in results.items() if row in rows}
+
+
 def summary(results):
+    return brokers_summary(only(BROKER_ROWS, results)) + clients_summary(only(CLIENT_ROWS, results))
+
+
+def brokers_summary(results):
+    if not results:
+        return ""
+
     return (
         against_peers(results, "long", "**Long runs.** For a p99, a ratio below 1 is better.")
         + against_peers(results, "short", "**Short runs,** with the 95 % confidence interval of each ratio.")
@@ -165,11 +216,19 @@ def two_programs(results):
     )
 
 
+def replace_section(page, start_marker, text):
+    before, _, rest = page.read_text().partition(start_marker)
+    _, marker, after = rest.partition(END_MARKER)
+    if not marker:
+        raise Failure(f"{page} has lost the comments that mark its generated part")
+    page.write_text(f"{before}{start_marker}\n{text}{END_MARKER}{after}")
+
+
 def write(results):
-    details = costs({row: result for row, result in results.items() if row.peers}) + conditions(results)
-    for page, text in [(PAGE, summary(results)), (DETAILS_PAGE, details)]:
-        before, _, rest = page.read_text().partition(START_MARKER)
-        _, marker, after = rest.partition(END_MARKER)
-        if not marker:
-            raise Failure(f"{page} has lost the comments that mark its generated part")
-        page.write_text(f"{before}{START_MARKER}\n{text}{END_MARKER}{after}")
+    """Replaces the sections that have saved rows."""
+    if brokers := only(BROKER_ROWS, results):
+        details = costs({row: result for row, result in brokers.items() if row.peers}) + conditions(brokers)
+        replace_section(PAGE, START_MARKER, brokers_summary(brokers))
+        replace_section(DETAILS_PAGE, START_MARKER, details)
+    if clients := only(CLIENT_ROWS, results):
+        replace_section(PAGE, CLIENTS_MARKER, clients_summary(clients))

@@ -2,7 +2,7 @@
 
 import contextlib
 import sys
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from . import figures, machine, peers
 from .broker import Broker
@@ -30,7 +30,10 @@ class Side:
 
 def sides_of(broker, load):
     """Returns the broker with each batch size that is worth trying."""
-    batches = {"publish": (1,), "worker": broker.batches[:1], "end-to-end": broker.batches}[load.work]
+    if load.batch:
+        return [Side(broker, load.batch)]
+
+    batches = broker.batches if load.work == "end-to-end" else broker.batches[:1]
     return [Side(broker, batch) for batch in batches]
 
 
@@ -88,7 +91,7 @@ class Runner:
             broker.fill("idle", row.queues, row.queues)
 
         # Take the log past its first segments.
-        measure(broker, THROUGHPUT, broker.batches[0], 2 * self.options.seconds)
+        measure(broker, replace(THROUGHPUT, client=row.load.client), broker.batches[0], 2 * self.options.seconds)
         return sides_of(broker, row.load)[0]
 
     def start_peer(self, stack, directory, row, system):
@@ -102,16 +105,16 @@ class Runner:
 
         self.shared[system] = self.shared_resources.enter_context(broker)
         if system == "kafka":
-            self.warm_up_java(broker)
+            self.warm_up_java(broker, row.load.client)
         return broker
 
-    def warm_up_java(self, broker):
+    def warm_up_java(self, broker, client):
         seconds = self.options.java_seconds * broker.nodes / JAVA_WARM_UP_STEPS
         for _ in range(JAVA_WARM_UP_STEPS):
-            sample = measure(broker, JAVA_WARM_UP, 1, seconds)
+            sample = measure(broker, replace(JAVA_WARM_UP, client=client), 1, seconds)
             compiler_cores = sample["compiler_seconds"] / seconds
             note(f"  warm-up of Kafka: {sample['rate']:,.0f}/s, with {compiler_cores:.2f} cores compiling")
-        measure(broker, THROUGHPUT, broker.batches[0], 2 * self.options.seconds)
+        measure(broker, replace(THROUGHPUT, client=client), broker.batches[0], 2 * self.options.seconds)
 
     def run_screening(self, row, brokers):
         """Returns the side to pair with, and each peer's samples with its best batch size."""

@@ -12,23 +12,29 @@ import (
 // A new topic may not have a leader at first, and by default the client would wait seconds to ask again.
 const metadataBackoff = 100 * time.Millisecond
 
-// kafka is franz-go with one partition. Its consumer commits every five seconds, which is the default.
+// kafka is franz-go. Its consumer commits every five seconds, which is the default.
 type kafka struct {
 	producer *kgo.Client
 }
 
 func connectKafka() client {
 	// No other client compresses the bodies, which are nearly identical. ProduceSync does not wait for the linger time.
-	producer, err := kgo.NewClient(kgo.SeedBrokers(*address), kgo.DefaultProduceTopic(*queue),
-		kgo.MetadataMinAge(metadataBackoff), kgo.ProducerBatchCompression(kgo.NoCompression()))
-	must(err)
+	return kafka{newTopic(kgo.ProducerBatchCompression(kgo.NoCompression()))}
+}
+
+func newKafkaClient(options ...kgo.Opt) *kgo.Client {
+	return checked(kgo.NewClient(append(options, kgo.SeedBrokers(*address), kgo.MetadataMinAge(metadataBackoff))...))
+}
+
+// newTopic creates the topic and returns a producer for it.
+func newTopic(options ...kgo.Opt) *kgo.Client {
+	producer := newKafkaClient(append(options, kgo.DefaultProduceTopic(*queue))...)
 
 	request := kmsg.NewPtrCreateTopicsRequest()
-	request.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: *queue, NumPartitions: 1, ReplicationFactor: 1}}
-	response, err := request.RequestWith(context.Background(), producer)
-	must(err)
+	request.Topics = []kmsg.CreateTopicsRequestTopic{{Topic: *queue, NumPartitions: int32(*partitions), ReplicationFactor: 1}}
+	response := checked(request.RequestWith(context.Background(), producer))
 	must(kerr.ErrorForCode(response.Topics[0].ErrorCode))
-	return kafka{producer}
+	return producer
 }
 
 func (k kafka) publish(bodies [][]byte) {
@@ -40,10 +46,7 @@ func (k kafka) publish(bodies [][]byte) {
 }
 
 func (kafka) consume(received func(body []byte)) {
-	consumer, err := kgo.NewClient(kgo.SeedBrokers(*address), kgo.ConsumerGroup(*queue), kgo.ConsumeTopics(*queue),
-		kgo.MetadataMinAge(metadataBackoff))
-	must(err)
-
+	consumer := newKafkaClient(kgo.ConsumerGroup(*queue), kgo.ConsumeTopics(*queue))
 	for {
 		fetches := consumer.PollFetches(context.Background())
 		must(fetches.Err())

@@ -62,5 +62,7 @@ func poll(received func(body []byte)) {
 		for _, message := range response.Messages {
 			received(message.Body)
 		}
+		// The SDK would keep the messages forever.
+		clear(response.Messages)
 	}
 }

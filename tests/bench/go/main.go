@@ -1,12 +1,10 @@
-// Command load publishes, receives and acknowledges with a broker's usual Go client, for the benchmarks.
+// Command load runs one workload of the benchmarks with a broker's Go client.
 //
-// Each batch in flight has a goroutine that waits for its confirmation. The program prints an empty line at the end of
-// the warm-up, and one line of JSON at the end of the measurement.
+// It prints an empty line at the start of the measurement, and one line of JSON at its end.
 package main
 
 import (
 	"crypto/rand"
-	"encoding/binary"
 	"encoding/json"
 	"flag"
 	"fmt"
@@ -14,8 +12,6 @@ import (
 	"log"
 	"os"
 	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 )
 
@@ -29,48 +25,28 @@ var (
 	warmUp   = flag.Duration("warm-up", time.Second, "how long to run before measuring")
 	duration = flag.Duration("duration", 5*time.Second, "how long to measure")
 
-	started = time.Now()
+	work        = flag.String("work", "end-to-end", "the workload: a key of the map workloads")
+	connections = flag.Int("connections", 1, "the number of senders, workers or subscribers")
+	count       = flag.Int("count", 0, "measure this many messages, without a warm-up, instead of for -duration")
 )
 
-// The warm-up begins once a message has been received, which may take this long.
-const firstMessageTimeout = time.Minute
+const (
+	// How long the first message may take, and all of -count.
+	waitTimeout  = time.Minute
+	waitInterval = 2 * time.Millisecond
+)
 
-// A client is connected to a broker on which the queue exists.
-type client interface {
-	// publish returns once the broker has confirmed all the messages.
-	publish(bodies [][]byte)
-	// consume passes each body to received and acknowledges it. It never returns.
-	consume(received func(body []byte))
-}
-
-var clients = map[string]func() client{
-	"kubemq":   connectKubeMQ,
-	"redis":    connectRedis,
-	"nats":     connectNATS,
-	"rabbitmq": connectRabbitMQ,
-	"kafka":    connectKafka,
-}
-
-// meter collects the time from the send of each message to its receipt.
-type meter struct {
-	sync.Mutex
-	latencies []time.Duration
-}
-
-func (m *meter) record(body []byte) {
-	latency := time.Since(started) - time.Duration(binary.LittleEndian.Uint64(body))
-
-	m.Lock()
-	defer m.Unlock()
-	m.latencies = append(m.latencies, latency)
-}
-
-func (m *meter) take() []time.Duration {
-	m.Lock()
-	defer m.Unlock()
-	taken := m.latencies
-	m.latencies = nil
-	return taken
+// A workload connects, starts goroutines that report to the meter, and returns.
+var workloads = map[string]func(*meter){
+	"end-to-end":    endToEnd,
+	"senders":       senders,
+	"unary-senders": senders,
+	"workers":       workers,
+	"fan-out":       fanOut,
+	"requests":      requests,
+	"produce":       produceRecords,
+	"consume":       consumeRecords,
+	"subscribe":     subscribeToRecords,
 }
 
 func must(err error) {
@@ -79,85 +55,95 @@ func must(err error) {
 	}
 }
 
-// fetchSize returns how many messages a consumer requests at a time.
-func fetchSize() int {
-	return max(*inFlight/2, 1)
+func checked[T any](value T, err error) T {
+	must(err)
+	return value
 }
 
-// stampedBatch returns bodies that start with the current time.
-func stampedBatch(template []byte) [][]byte {
-	body := slices.Clone(template)
-	binary.LittleEndian.PutUint64(body, uint64(time.Since(started)))
-	return slices.Repeat([][]byte{body}, *batch)
-}
-
-// start keeps the messages in flight until the program exits.
-func start(broker client, m *meter) {
-	template := make([]byte, *size)
-	rand.Read(template)
-
-	senders := *inFlight / *batch
-	window := make(chan struct{}, senders)
-	for range senders {
-		go func() {
-			for {
-				window <- struct{}{}
-				broker.publish(stampedBatch(template))
-			}
-		}()
+// forSystem returns the choice for -system.
+func forSystem[T any](choices map[string]T) T {
+	choice, isKnown := choices[*system]
+	if !isKnown {
+		log.Fatalf("the workload %q has no client for the broker %q", *work, *system)
 	}
+	return choice
+}
 
-	var received atomic.Int64
-	go broker.consume(func(body []byte) {
-		m.record(body)
-		if received.Add(1)%int64(*batch) == 0 {
-			<-window
+func randomBody() []byte {
+	body := make([]byte, *size)
+	rand.Read(body)
+	return body
+}
+
+// repeat calls step in a new goroutine until the program exits.
+func repeat(step func()) {
+	go func() {
+		for {
+			step()
 		}
-	})
+	}()
 }
 
-func report(latencies []time.Duration, took time.Duration) {
-	if len(latencies) == 0 {
-		log.Fatal("no message completed after the warm-up")
+func waitForMessages(m *meter, messages int) {
+	deadline := time.Now().Add(waitTimeout)
+	for m.messages.Load() < int64(messages) {
+		if time.Now().After(deadline) {
+			log.Fatalf("only %d of %d messages completed within %v", m.messages.Load(), messages, waitTimeout)
+		}
+		time.Sleep(waitInterval)
+	}
+}
+
+// measure reports the messages that complete during wait.
+func measure(m *meter, wait func()) {
+	m.takeLatencies()
+	before := m.messages.Load()
+	from := time.Now()
+	wait()
+
+	messages := m.messages.Load() - before
+	if messages == 0 {
+		log.Fatal("no message completed during the measurement")
 	}
 
-	slices.Sort(latencies)
-	must(json.NewEncoder(os.Stdout).Encode(map[string]any{
-		"messages": len(latencies),
-		"seconds":  took.Seconds(),
-		"p50_us":   latencies[len(latencies)/2].Microseconds(),
-		"p99_us":   latencies[len(latencies)*99/100].Microseconds(),
-		"p999_us":  latencies[len(latencies)*999/1000].Microseconds(),
-	}))
+	report := map[string]any{"messages": messages, "seconds": time.Since(from).Seconds()}
+	if latencies := m.takeLatencies(); len(latencies) > 0 {
+		slices.Sort(latencies)
+		report["p50_us"] = latencies[len(latencies)/2].Microseconds()
+		report["p99_us"] = latencies[len(latencies)*99/100].Microseconds()
+		report["p999_us"] = latencies[len(latencies)*999/1000].Microseconds()
+	}
+	must(json.NewEncoder(os.Stdout).Encode(report))
 }
 
 func main() {
 	flag.Parse()
-	connect, isKnown := clients[*system]
+	start, isKnown := workloads[*work]
 	if !isKnown {
-		log.Fatalf("unknown broker %q", *system)
+		log.Fatalf("unknown workload %q", *work)
 	}
 
 	if *batch < 1 || *inFlight%*batch != 0 {
 		log.Fatal("-in-flight must be a multiple of -batch")
 	}
 
-	watchdog := time.AfterFunc(firstMessageTimeout, func() { log.Fatal("no message completed within a minute") })
 	var m meter
-	start(connect(), &m)
-	for len(m.take()) == 0 {
-		time.Sleep(10 * time.Millisecond)
-	}
+	watchdog := time.AfterFunc(waitTimeout, func() { log.Fatal("timed out while connecting") })
+	start(&m)
 	watchdog.Stop()
 
-	time.Sleep(*warmUp)
-	m.take()
-	from := time.Now()
-	fmt.Println()
-	time.Sleep(*duration)
-	report(m.take(), time.Since(from))
+	if *count > 0 {
+		// The broker works ahead of the first message, and the caller must count that cost too.
+		fmt.Println()
+		waitForMessages(&m, 1)
+		measure(&m, func() { waitForMessages(&m, *count) })
+	} else {
+		waitForMessages(&m, 1)
+		time.Sleep(*warmUp)
+		fmt.Println()
+		measure(&m, func() { time.Sleep(*duration) })
+	}
 
 	// The caller reads this process's CPU time, and then closes its input.
-	_, err := io.Copy(io.Discard, os.Stdin)
-	must(err)
+	checked(io.Copy(io.Discard, os.Stdin))
 }

@@ -97,7 +97,11 @@ pub(crate) fn operation(random: &Random) -> Operation {
         11 => Operation::OpenCursor { channel, subscriber, start: Start::At(random.below(30)) },
         12 => Operation::FailDelivery { channel: id, sequences },
         13 => Operation::Raise {
-            level: if random.below(4) == 0 { Feature::WorkControl.level() } else { Feature::StartPositions.level() },
+            level: match random.below(4) {
+                0 => Feature::WorkControl.level(),
+                1 => Feature::StartPositions.level(),
+                _ => Feature::WholeBatches.level(),
+            },
         },
         14 => {
             let item = |sequence| Deferral { sequence, deliveries: 2, delay_ms: random.below(2) * 3_000 };
@@ -155,10 +159,12 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
         0 | 1 => {
             let id =
                 is_set().then(|| BatchId { producer: random.below(3), epoch: 0, sequence: random.below(2) as u32 });
+            let whole_bytes = is_set().then(|| random.u64() as u32);
             KafkaOperation::Append(Append {
                 topic,
                 partition,
-                count: 1,
+                count: if whole_bytes.is_some() { random.below(9) as u16 } else { 1 },
+                whole_bytes,
                 timestamp_ms: is_set().then(|| random.u64()),
                 id,
                 codec: BatchCodec::from_number(random.below(8) as u8),
@@ -251,6 +257,11 @@ pub(crate) fn state(random: &Random) -> State {
 fn with_followers(operation: Operation) -> Vec<Bytes> {
     let head = operation.to_bytes();
     let follower = match operation {
+        Operation::Kafka(operation)
+            if matches!(*operation, KafkaOperation::Append(Append { whole_bytes: Some(_), .. })) =>
+        {
+            PackOperation::Part("batch".into()).into()
+        }
         Operation::Kafka(operation) if matches!(*operation, KafkaOperation::Append(_)) => Operation::Publish {
             kind: Kind::EventsStore,
             channel: Name::new(NAMES[0]).expect("the name is valid"),

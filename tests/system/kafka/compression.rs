@@ -2,10 +2,10 @@
 
 use std::io::{Read as _, Write as _};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use kafka_protocol::messages::ApiVersionsRequest;
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
-use kafka_protocol::records::{Compression, Record, RecordBatchDecoder, RecordBatchEncoder, RecordEncodeOptions};
+use kafka_protocol::records::{Compression, RecordBatchDecoder};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
 
@@ -13,7 +13,7 @@ use super::connection::{Connection, text};
 use super::raw::*;
 use super::{KafkaCluster, address, start};
 
-const CODECS: [(&str, Compression); 4] = [
+pub(super) const CODECS: [(&str, Compression); 4] = [
     ("gzip", Compression::Gzip),
     ("snappy", Compression::Snappy),
     ("lz4", Compression::Lz4),
@@ -22,7 +22,7 @@ const CODECS: [(&str, Compression); 4] = [
 /// The number of records in each batch. Two batches are large enough to be compressed on another thread.
 const BATCH_RECORDS: usize = 100;
 
-fn compress(input: &[u8], codec: Compression) -> Vec<u8> {
+pub(super) fn compress(input: &[u8], codec: Compression) -> Vec<u8> {
     match codec {
         Compression::None => input.to_vec(),
         Compression::Gzip => {
@@ -59,22 +59,9 @@ fn value(offset: usize) -> String {
 /// Appends a batch to partition 0.
 async fn produce(kafka: &mut Connection, topic: &str, compression: Compression) {
     let first = kafka.offset(topic, 0, LATEST).await.unwrap();
-    let numbered = |number: usize| Record {
-        offset: number as i64,
-        sequence: number as i32 - 1,
-        ..record(&value(first as usize + number))
-    };
-    let records: Vec<Record> = (0..BATCH_RECORDS).map(numbered).collect();
+    let records = (0..BATCH_RECORDS).map(|number| record(&value(first as usize + number))).collect();
 
-    let mut batch = BytesMut::new();
-    let options = RecordEncodeOptions { version: 2, compression };
-    let compressor = |input: &mut BytesMut, output: &mut BytesMut, codec| {
-        output.extend(compress(input, codec));
-        Ok(())
-    };
-    RecordBatchEncoder::encode_with_custom_compression(&mut batch, &records, &options, Some(compressor)).unwrap();
-
-    assert_eq!(kafka.produce(topic, 0, batch.freeze()).await, Ok(first));
+    assert_eq!(kafka.produce(topic, 0, compressed_batch(records, compression)).await, Ok(first));
 }
 
 /// Fetches partition 0 from `offset` to its end, checks the records, and returns the codec of their batch.
@@ -94,7 +81,7 @@ async fn fetched_codec(kafka: &mut Connection, version: i16, topic: &str, offset
     batch.compression
 }
 
-async fn open_as(software: &str, address: &str) -> Connection {
+pub(super) async fn open_as(software: &str, address: &str) -> Connection {
     let mut kafka = Connection::open(address).await;
     kafka.call(3, &ApiVersionsRequest::default().with_client_software_name(text(software))).await;
     kafka

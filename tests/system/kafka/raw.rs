@@ -19,7 +19,7 @@ use kafka_protocol::records::{
 use kubemq_tests::wait::{WAIT_TIMEOUT, wall};
 use kubemq_tests::wait_until;
 
-use super::compression::decompress;
+use super::compression::{compress, decompress};
 use super::connection::{Connection, text};
 
 pub(super) const LATEST: i64 = -1;
@@ -44,15 +44,23 @@ pub(super) fn record(value: &str) -> Record {
 }
 
 /// Encodes one batch, which has the producer and the sequence of its first record.
-pub(super) fn batch(mut records: Vec<Record>) -> Bytes {
+pub(super) fn batch(records: Vec<Record>) -> Bytes {
+    compressed_batch(records, Compression::None)
+}
+
+pub(super) fn compressed_batch(mut records: Vec<Record>, compression: Compression) -> Bytes {
     let first_sequence = records[0].sequence;
     for (number, record) in (0..).zip(&mut records) {
         record.offset = number.into();
         record.sequence = first_sequence + number;
     }
     let mut bytes = BytesMut::new();
-    let options = RecordEncodeOptions { version: 2, compression: Compression::None };
-    RecordBatchEncoder::encode(&mut bytes, &records, &options).unwrap();
+    let options = RecordEncodeOptions { version: 2, compression };
+    let compressor = |input: &mut BytesMut, output: &mut BytesMut, codec| {
+        output.extend_from_slice(&compress(input, codec));
+        Ok(())
+    };
+    RecordBatchEncoder::encode_with_custom_compression(&mut bytes, &records, &options, Some(compressor)).unwrap();
     bytes.freeze()
 }
 

@@ -5,7 +5,7 @@ use kafka_protocol::messages::txn_offset_commit_request::{
     TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
 use kafka_protocol::messages::*;
-use kafka_protocol::records::Record;
+use kafka_protocol::records::{Compression, Record};
 use kubemq_tests::api::Api;
 use kubemq_tests::stored::from_first;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -31,6 +31,7 @@ pub(super) struct Producer {
     epoch: i16,
     /// The next sequence in each partition.
     sequences: std::collections::BTreeMap<(String, i32), i32>,
+    pub(super) compression: Compression,
 }
 
 fn is_retriable(error_code: i16) -> bool {
@@ -53,7 +54,14 @@ impl Producer {
         .await;
 
         assert_eq!(response.error_code, 0);
-        Self { kafka, name: text(name), id: response.producer_id, epoch: response.producer_epoch, sequences: [].into() }
+        Self {
+            kafka,
+            name: text(name),
+            id: response.producer_id,
+            epoch: response.producer_epoch,
+            sequences: [].into(),
+            compression: Compression::None,
+        }
     }
 
     async fn add_partition(&mut self, version: i16, topic: &str, partition: i32) -> i16 {
@@ -78,7 +86,7 @@ impl Producer {
             sequence: *next,
             ..record(value)
         });
-        let request = produce_request(topic, partition, batch(records.collect()));
+        let request = produce_request(topic, partition, compressed_batch(records.collect(), self.compression));
 
         let offset = produced(&self.kafka.call(9, &request.with_transactional_id(Some(self.name.clone()))).await)?;
         *next += values.len() as i32;

@@ -21,7 +21,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
-const UNCHANGED_METRICS: [&str; 50] = [
+const UNCHANGED_METRICS: [&str; 52] = [
     // Tested in `api/conditions.rs`.
     "kubemq_condition",
     "kubemq_events_compacted_total",
@@ -53,6 +53,9 @@ const UNCHANGED_METRICS: [&str; 50] = [
     // Tested in `cluster/health.rs`.
     "kubemq_node_problem",
     "kubemq_clock_skew_seconds",
+    // Tested in `settings/workers.rs`.
+    "kubemq_worker_threads",
+    "kubemq_worker_busy_ratio",
     // Tested in `cluster/identity.rs`.
     "kubemq_diverged_directories",
     // Tracing is off here; see traces.rs.

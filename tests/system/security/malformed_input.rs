@@ -264,3 +264,19 @@ async fn streams_that_are_opened_and_dropped_leave_nothing_behind() {
     }
     assert_unharmed(&server, sockets).await;
 }
+
+#[tokio::test]
+async fn a_request_may_be_compressed_only_with_gzip() {
+    let server = Server::start().await;
+    let client = Client::connect(&server.grpc()).await;
+
+    let mut request = tonic::Request::new(message("compressed", "snappy"));
+    request.metadata_mut().insert("grpc-encoding", "snappy".parse().unwrap());
+    let status = client.api.clone().send_queue_message(request).await.unwrap_err();
+    assert_eq!(status.code(), Code::Unimplemented);
+    assert_eq!(status.metadata().get("grpc-accept-encoding").unwrap(), "gzip,identity");
+
+    let mut compressing = client.api.clone().send_compressed(tonic::codec::CompressionEncoding::Gzip);
+    compressing.send_queue_message(message("compressed", "gzip")).await.unwrap();
+    assert_eq!(bodies(&client.take("compressed", 1).await), ["gzip"]);
+}

@@ -5,6 +5,7 @@
 mod access;
 mod cluster;
 mod coverage;
+mod go_polls;
 mod keepalive;
 mod messages;
 mod pods;
@@ -14,6 +15,7 @@ mod store;
 mod telemetry;
 mod typed_files;
 mod web_server;
+mod workers;
 
 use kubemq_tests::{Client, Options, Server};
 

@@ -1,6 +1,7 @@
 //! One channel: which messages it holds and where their bodies are in the log. A channel only stores and settles
 //! messages; [`crate::state`] handles moves, timers and limits.
 
+mod batches;
 mod packs;
 mod sizes;
 mod transactions;
@@ -8,6 +9,7 @@ mod transactions;
 use std::ops::Range;
 use std::sync::Arc;
 
+pub use self::batches::BatchSlice;
 pub use self::sizes::{CertainSize, Piece, PieceKind};
 use crate::copies::{Copies, MessageCopy, RemovedCopies};
 use crate::cursors::{Cursors, SubscriberKey};
@@ -110,9 +112,37 @@ pub struct MessageRange {
     pub count: u16,
     /// Total size of the messages.
     pub bytes: u64,
+    /// Set if the first part is a batch that holds all of them. Otherwise each has its own part.
+    pub batch: Option<BatchSlice>,
 }
 
 impl MessageRange {
+    /// Returns the part that contains the first message.
+    #[must_use]
+    pub fn body(&self) -> Reference {
+        Reference::new(self.entry, self.first_part)
+    }
+
+    /// Returns the parts that contain the messages.
+    #[must_use]
+    pub fn parts(&self) -> Range<u16> {
+        self.first_part..self.first_part + if self.batch.is_some() { 1 } else { self.count }
+    }
+
+    /// Returns the positions of the messages among all those in their [parts](Self::parts).
+    #[must_use]
+    pub fn records(&self) -> Range<usize> {
+        let first = self.batch.map_or(0, |batch| usize::from(batch.first));
+
+        first..first + usize::from(self.count)
+    }
+
+    /// Returns whether the messages are some records of a batch, but not all.
+    #[must_use]
+    pub fn is_partial_batch(&self) -> bool {
+        self.batch.is_some_and(|batch| self.count < batch.total)
+    }
+
     /// Returns the sequences of the messages.
     #[must_use]
     pub fn sequences(&self) -> Range<u64> {
@@ -391,7 +421,7 @@ impl Channel {
             Lookup::Evicted(block) => return Lookup::Evicted(block),
             Lookup::Missing => return Lookup::Missing,
         };
-        let one = MessageRange { first_sequence, entry, first_part, count: 1, bytes };
+        let one = MessageRange { first_sequence, entry, first_part, count: 1, bytes, batch: None };
         if copy.is_some() {
             return Lookup::Found(one);
         }
@@ -400,6 +430,7 @@ impl Channel {
         Lookup::Found(MessageRange {
             count: (end - first_sequence) as u16,
             bytes: run.share(first_sequence, end),
+            batch: BatchSlice::of(run, first_sequence),
             ..one
         })
     }
@@ -410,7 +441,7 @@ impl Channel {
     pub fn first_from_entry(&self, entry: u64) -> Lookup<u64> {
         let block = self.runs.block_from_entry(entry);
         let Some(runs) = self.runs.of_block(block) else { return block.map_or(Lookup::Missing, Lookup::Evicted) };
-        let first = runs.iter().find(|run| run.entry >= entry).map_or(self.next, |run| run.first_sequence);
+        let first = runs.iter().find(|run| run.body.entry() >= entry).map_or(self.next, |run| run.first_sequence);
         Lookup::Found(first.max(self.first_unpacked()))
     }
 
@@ -471,10 +502,16 @@ impl Channel {
     /// Stores a message whose body is at `body` in the log.
     pub(crate) fn store(&mut self, body: Reference, bytes: u32) -> (u64, Option<SealedBlock>) {
         let sequence = self.next;
+        (sequence, self.store_run(Run { first_sequence: sequence, body, batch_units: 0, count: 1, bytes }))
+    }
+
+    #[inline]
+    fn store_run(&mut self, run: Run) -> Option<SealedBlock> {
         let settled = &self.settled;
-        let sealed = self.runs.push(sequence, body, bytes, |run| unsettled_in(settled, run).1);
-        self.record_stored(u64::from(bytes));
-        (sequence, sealed)
+        let sealed = self.runs.push(run, |run| unsettled_in(settled, run).1);
+
+        self.record_stored(run.count.into(), run.bytes.into());
+        sealed
     }
 
     /// Stores a copy and assigns its sequence.
@@ -483,13 +520,13 @@ impl Channel {
         let bytes = u64::from(copy.bytes);
         self.ordered += u32::from(copy.is_ordered());
         self.copies.push(MessageCopy { sequence, ..copy });
-        self.record_stored(bytes);
+        self.record_stored(1, bytes);
         sequence
     }
 
-    fn record_stored(&mut self, bytes: u64) {
-        self.next += 1;
-        self.waiting += 1;
+    fn record_stored(&mut self, count: u64, bytes: u64) {
+        self.next += count;
+        self.waiting += count;
         self.waiting_bytes = self.waiting_bytes.saturating_add(bytes);
     }
 
@@ -525,6 +562,7 @@ impl Channel {
             let RemovedCopies { count: copies, bytes: copy_bytes, ordered } = self.copies.settle(from, to);
             self.ordered -= ordered;
             debug_assert_eq!(runs + copies, to - from, "every unsettled sequence is in a run or a copy");
+            self.reduce_savings(to - from, run_bytes + copy_bytes);
             self.waiting = self.waiting.saturating_sub(to - from);
             self.waiting_bytes = self.waiting_bytes.saturating_sub(run_bytes + copy_bytes);
             removed.count = removed.count.saturating_add(to - from);

@@ -19,6 +19,8 @@ pub(super) const MOVE_CURSOR_VERSION: u8 = 2;
 pub(super) const APPEND_VERSION: u8 = 2;
 /// The format version of an append that is part of a transaction, which needs level 6.
 pub(super) const TRANSACTIONAL_APPEND_VERSION: u8 = 3;
+/// The format version of an append whose records are in one part, which needs level 8.
+pub(super) const WHOLE_APPEND_VERSION: u8 = 4;
 /// The format version of a commit that is part of a transaction, which needs level 6.
 pub(super) const TRANSACTIONAL_CURSOR_VERSION: u8 = 2;
 
@@ -80,7 +82,7 @@ pub(super) fn latest_version(code: u8) -> u8 {
         RELEASE => RELEASE_VERSION,
         DROP => DROP_VERSION,
         MOVE_CURSOR => MOVE_CURSOR_VERSION,
-        APPEND => TRANSACTIONAL_APPEND_VERSION,
+        APPEND => WHOLE_APPEND_VERSION,
         SET_CURSOR => TRANSACTIONAL_CURSOR_VERSION,
         _ => VERSION,
     }

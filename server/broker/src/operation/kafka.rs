@@ -4,7 +4,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::codes::{
     APPEND, APPEND_VERSION, FORGET_PRODUCERS, NEW_COORDINATOR, NEW_PRODUCER, SET_CURSOR, SET_GROUP, SET_TOPIC,
-    TRANSACTIONAL_APPEND_VERSION, TRANSACTIONAL_CURSOR_VERSION, TRIM_AFTER_SPLIT, VERSION,
+    TRANSACTIONAL_APPEND_VERSION, TRANSACTIONAL_CURSOR_VERSION, TRIM_AFTER_SPLIT, VERSION, WHOLE_APPEND_VERSION,
 };
 use super::{OffsetSender, TransactionOperation};
 use crate::codec::{
@@ -15,13 +15,13 @@ use crate::groups::Group;
 use crate::limits::{MAX_APPEND_RECORDS, MAX_COMMIT_METADATA_BYTES, MAX_GROUP_MEMBERS, MAX_PARTITIONS};
 use crate::name::{ChannelId, Name};
 
-/// Stands for the codec of a transactional batch that was not compressed.
+/// Stands for the codec of a batch that was not compressed.
 const NO_CODEC: u8 = 0;
 
 /// A replicated change to a Kafka topic, producer or consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KafkaOperation {
-    /// Stores the publishes that follow it in the same batch as one record batch.
+    /// Stores the records that follow it in the same batch: a publish for each, or one part for all.
     Append(Append),
     /// Issues a producer id.
     NewProducer {
@@ -99,15 +99,18 @@ impl BatchCodec {
     }
 }
 
-/// The head of a record batch. If it is rejected or a retry, its publishes are skipped.
+/// The head of a record batch. If it is rejected or a retry, its records are skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Append {
     /// The topic's channel.
     pub topic: ChannelId,
     /// The partition.
     pub partition: u16,
-    /// The number of publishes that follow. They must differ only in their messages.
+    /// The number of records.
     pub count: u16,
+    /// If the records follow as one part, which the state never decodes: their size as events. That needs level 8.
+    /// Otherwise they follow as publishes, which must differ only in their messages.
+    pub whole_bytes: Option<u32>,
     /// The greatest timestamp of the records, in milliseconds; `None` if they have the time of their entry.
     pub timestamp_ms: Option<u64>,
     /// `None` unless the producer is idempotent.
@@ -161,6 +164,7 @@ impl KafkaOperation {
     /// Returns how many of the operations after this one must be in the same batch.
     pub(crate) fn followers(&self) -> u16 {
         match self {
+            Self::Append(Append { whole_bytes: Some(_), .. }) => 1,
             Self::Append(append) => append.count,
             Self::SetTopic(change) => change.followers,
             _ => 0,
@@ -169,6 +173,7 @@ impl KafkaOperation {
 
     pub(super) fn encode(&self, out: &mut BytesMut) {
         let version = match self {
+            Self::Append(Append { whole_bytes: Some(_), .. }) => WHOLE_APPEND_VERSION,
             Self::Append(Append { is_transactional: true, .. }) => TRANSACTIONAL_APPEND_VERSION,
             Self::Append(Append { codec: Some(_), .. }) => APPEND_VERSION,
             Self::SetCursor(SetCursor { sender: Some(_), .. }) => TRANSACTIONAL_CURSOR_VERSION,
@@ -179,7 +184,17 @@ impl KafkaOperation {
             numbers.iter().for_each(|number| put_number(out, *number));
         };
         match self {
-            Self::Append(Append { topic, partition, count, timestamp_ms, id, codec, applied, .. }) => {
+            Self::Append(Append {
+                topic,
+                partition,
+                count,
+                whole_bytes,
+                timestamp_ms,
+                id,
+                codec,
+                is_transactional,
+                applied,
+            }) => {
                 put_head(APPEND, &[topic.0, (*partition).into(), (*count).into()]);
                 put_optional(out, *timestamp_ms, put_number);
                 put_optional(out, *id, |out, id| {
@@ -190,7 +205,10 @@ impl KafkaOperation {
                 if version >= APPEND_VERSION {
                     out.put_u8(codec.map_or(NO_CODEC, |codec| codec as u8));
                 }
-                if version == TRANSACTIONAL_APPEND_VERSION {
+                if let Some(bytes) = whole_bytes {
+                    put_number(out, (*bytes).into());
+                    put_optional(out, is_transactional.then_some(*applied), put_number);
+                } else if *is_transactional {
                     put_number(out, *applied);
                 }
             }
@@ -259,22 +277,31 @@ fn take_append(from: &mut Bytes, version: u8) -> Result<Append, DecodeError> {
     let take_id = |from: &mut Bytes| -> Result<BatchId, DecodeError> {
         Ok(BatchId { producer: take_number(from)?, epoch: take_number_u16(from)?, sequence: take_number_u32(from)? })
     };
-    let append = Append {
+    let mut append = Append {
         topic: ChannelId(take_number(from)?),
         partition: take_number_u16(from)?,
         count: take_number_u16(from)?,
+        whole_bytes: None,
         timestamp_ms: take_optional(from, take_number)?,
         id: take_optional(from, take_id)?,
         codec: if version >= APPEND_VERSION { take_codec(from, version)? } else { None },
         is_transactional: version == TRANSACTIONAL_APPEND_VERSION,
         applied: if version == TRANSACTIONAL_APPEND_VERSION { take_number(from)? } else { 0 },
     };
+
+    if version == WHOLE_APPEND_VERSION {
+        append.whole_bytes = Some(take_number_u32(from)?);
+        if let Some(applied) = take_optional(from, take_number)? {
+            append.is_transactional = true;
+            append.applied = applied;
+        }
+    }
     if usize::from(append.count) > MAX_APPEND_RECORDS { Err(DecodeError::TooMany) } else { Ok(append) }
 }
 
 fn take_codec(from: &mut Bytes, version: u8) -> Result<Option<BatchCodec>, DecodeError> {
     match take_byte(from)? {
-        NO_CODEC if version == TRANSACTIONAL_APPEND_VERSION => Ok(None),
+        NO_CODEC if version >= TRANSACTIONAL_APPEND_VERSION => Ok(None),
         number => BatchCodec::from_number(number).map(Some).ok_or(DecodeError::Number),
     }
 }

@@ -21,7 +21,7 @@ pub enum PackOperation {
     Add(AddPack),
     /// Replaces neighboring packs with one, or with none.
     Replace(ReplacePacks),
-    /// A part of the pack that the operation before it stores. Alone, it is rejected.
+    /// A part of the pack, or the whole Kafka batch, that the operation before it stores. Alone, it is rejected.
     Part(Bytes),
     /// Prepares a trim that cuts through packed events.
     SplitSpan(SplitSpan),

@@ -96,8 +96,8 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
     let (open, unsettled) = channel.runs.open();
     sum.word(u64::from(unsettled));
     for run in open {
-        let counts = [u64::from(run.first_part), u64::from(run.count), u64::from(run.bytes)];
-        [run.first_sequence, run.entry].into_iter().chain(counts).for_each(|number| sum.word(number));
+        let counts = [run.part_and_units(), u64::from(run.count), u64::from(run.bytes)];
+        [run.first_sequence, run.body.entry()].into_iter().chain(counts).for_each(|number| sum.word(number));
     }
     sum.word(channel.cursors.len() as u64);
     for (subscriber, cursor) in channel.cursors.iter() {

@@ -29,7 +29,7 @@ use crate::copies::MessageCopy;
 use crate::effect::{OperationError, Outcome};
 use crate::levels::{Feature, NEWEST_LEVEL};
 use crate::limits::{
-    BITS_PER_BLOCK, COPIES_PER_BLOCK, Limits, MAX_CURSORS_PER_CHANNEL, RUNS_PER_BLOCK, TIMERS_PER_BLOCK,
+    BITS_PER_BLOCK, COPIES_PER_BLOCK, ENTRY_BOUND, Limits, MAX_CURSORS_PER_CHANNEL, RUNS_PER_BLOCK, TIMERS_PER_BLOCK,
 };
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::ProducerEpoch;
@@ -617,15 +617,17 @@ impl EncodedRuns {
 
         let mut rest = &self.rest[..];
         let first_sequence = self.end.checked_add(take_number(&mut rest).ok()?)?;
-        let entry = self.entry.checked_add(take_number(&mut rest).ok()?)?;
-        let first_part = take_number_u16(&mut rest).ok()?;
+        let entry = self.entry.checked_add(take_number(&mut rest).ok()?).filter(|entry| *entry < ENTRY_BOUND)?;
+        let part_and_units = take_number_u32(&mut rest).ok()?;
+        let body = Reference::new(entry, part_and_units as u16);
+        let batch_units = (part_and_units >> u16::BITS) as u16;
         let count = take_number_u16(&mut rest).ok()?;
         let bytes = take_number_u32(&mut rest).ok()?;
 
         self.rest.advance(self.rest.len() - rest.len());
         self.end = first_sequence.checked_add(u64::from(count))?;
         self.entry = entry;
-        Some(Run { first_sequence, entry, first_part, count, bytes })
+        Some(Run { first_sequence, body, batch_units, count, bytes })
     }
 
     /// Returns all remaining runs, or `None` if one is malformed.

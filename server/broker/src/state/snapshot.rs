@@ -113,12 +113,12 @@ impl Snapshot {
         ReferenceWalk::new(self.state.clone())
     }
 
-    /// Returns the number of bodies that are referenced: one for each unpacked or delayed message, and the parts of packs.
+    /// Estimates the number of bodies that are referenced: those of unpacked and delayed messages, and the parts of packs.
     #[must_use]
     pub fn bodies(&self) -> u64 {
         let of_channel = |channel: &Channel| {
             let pack_parts: u64 = channel.packs().iter().map(|pack| u64::from(pack.parts)).sum();
-            channel.unpacked_count() + channel.totals().delayed + pack_parts
+            channel.unpacked_parts() + channel.totals().delayed + pack_parts
         };
 
         self.state.channels_from(ChannelId::default()).map(of_channel).sum()
@@ -600,11 +600,11 @@ fn put_runs(out: &mut BytesMut, runs: &[Run], sealed: Option<u64>) {
         put_number(out, bytes);
     }
     put_number(out, runs.len() as u64);
-    let mut before = Run { first_sequence: 0, entry: 0, first_part: 0, count: 0, bytes: 0 };
+    let mut before = Run { first_sequence: 0, body: Reference::default(), batch_units: 0, count: 0, bytes: 0 };
     for run in runs {
         put_number(out, run.first_sequence - before.end());
-        put_number(out, run.entry - before.entry);
-        put_number(out, u64::from(run.first_part));
+        put_number(out, run.body.entry() - before.body.entry());
+        put_number(out, run.part_and_units());
         put_number(out, u64::from(run.count));
         put_number(out, u64::from(run.bytes));
         before = *run;

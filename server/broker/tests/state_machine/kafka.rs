@@ -52,11 +52,12 @@ pub(crate) fn set_topic(
     broker.apply_all(&operations).0[0]
 }
 
-fn batch(topic: ChannelId, partition: u16, count: u16, id: Option<BatchId>) -> Vec<Operation> {
+pub(crate) fn batch(topic: ChannelId, partition: u16, count: u16, id: Option<BatchId>) -> Vec<Operation> {
     let append = KafkaOperation::Append(Append {
         topic,
         partition,
         count,
+        whole_bytes: None,
         timestamp_ms: Some(5),
         id,
         codec: None,
@@ -472,6 +473,7 @@ fn append_compressed(broker: &mut Broker, partition: u16, codec: BatchCodec) -> 
         topic,
         partition,
         count: 2,
+        whole_bytes: None,
         timestamp_ms: None,
         id: None,
         codec: Some(codec),

@@ -17,3 +17,4 @@ mod random_operations;
 mod rejections;
 mod resume;
 mod transactions;
+mod whole_batches;

@@ -41,6 +41,7 @@ fn each_send_gets_its_own_rejection_and_the_rest_of_the_batch_is_applied() {
         topic: ChannelId(9),
         partition: 0,
         count: 1,
+        whole_bytes: None,
         timestamp_ms: None,
         id: None,
         codec: None,

@@ -15,6 +15,7 @@ use crate::common::Random;
 use crate::corrupt_bytes::{apply, restored_after_bit_flips, snapshot_bytes};
 use crate::kafka::{append, commit, committed, event, id_of, key, offsets, restart, set_group, set_topic};
 use crate::operations::{Broker, name};
+use crate::whole_batches::stored_whole;
 
 const ORIGIN: RequestOrigin = RequestOrigin { connection: 77, applied: 0 };
 const FENCED: Outcome = Outcome::Rejected(OperationError::StaleProducerEpoch);
@@ -74,6 +75,7 @@ fn batch(topic: ChannelId, partition: u16, producer: ProducerEpoch, sequence: u3
         topic,
         partition,
         count,
+        whole_bytes: None,
         timestamp_ms: None,
         id,
         codec: None,
@@ -419,6 +421,7 @@ fn the_producer_states_of_open_transactions_are_limited_and_never_evicted() {
             topic: id,
             partition: 0,
             count: 1,
+            whole_bytes: None,
             timestamp_ms: None,
             id: batch,
             codec: None,
@@ -485,6 +488,7 @@ fn random_transactions_match_a_model() {
     for seed in 0..20 {
         let mut random = Random::new(seed);
         let mut broker = with_topic(1);
+        broker.apply(Operation::Raise { level: Feature::WholeBatches.level() });
         let model = |producer| Modeled { producer, next_sequences: BTreeMap::new(), records: Vec::new() };
         let mut all = ["a", "b", "c"].map(|id| (id, model(open(&mut broker, id))));
         let mut kept: Vec<u64> = Vec::new();
@@ -499,10 +503,11 @@ fn random_transactions_match_a_model() {
                 0..10 => {
                     let count = 1 + random.below(90) as u16;
                     let sequence = own.next_sequences.entry(partition).or_default();
-                    assert!(matches!(
-                        send(&mut broker, own.producer, partition, *sequence, count),
-                        Outcome::Stored { .. }
-                    ));
+                    let mut operations = batch(topic(&broker).id(), partition, own.producer, *sequence, count);
+                    if random.once_in(2) {
+                        operations = stored_whole(&operations);
+                    }
+                    assert!(matches!(broker.apply_all(&operations).0[0], Outcome::Stored { .. }));
                     *sequence += u32::from(count);
                     own.records.extend(next..next + u64::from(count));
                     kept.extend(next..next + u64::from(count));
@@ -545,6 +550,8 @@ fn a_corrupt_snapshot_with_transactions_is_rejected_or_gives_a_working_state() {
         send(&mut broker, producer, 0, sequence, 2);
         send_offset(&mut broker, producer, "g", 1);
     }
+    broker.apply(Operation::Raise { level: Feature::WholeBatches.level() });
+    broker.apply_all(&stored_whole(&batch(topic(&broker).id(), 1, first, 0, 9)));
     broker.apply(end(second, false));
 
     let bytes = snapshot_bytes(&broker.state);

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Buf as _, Bytes};
 use kubemq_broker::BatchCodec;
-
-use super::{LEADER_EPOCH_AT, LENGTH_AT, compressed};
+use kubemq_node::batches::{LEADER_EPOCH_AT, LENGTH_AT, compressed};
 
 /// A smaller batch is sent as it is.
 const MIN_BATCH_BYTES: usize = 256;

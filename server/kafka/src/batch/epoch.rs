@@ -1,11 +1,10 @@
 //! Sets the leader epoch of encoded batches. Their checksums do not cover it.
 
 use bytes::{Buf as _, Bytes, BytesMut};
-
-use super::{LEADER_EPOCH_AT, LENGTH_AT, MAGIC_AT};
+use kubemq_node::batches::{LEADER_EPOCH_AT, LENGTH_AT, MAGIC_AT};
 
 /// Copies nothing unless `batches` is shared.
-pub(crate) fn with_leader_epoch(batches: Bytes, epoch: i32) -> Bytes {
+pub(super) fn with_leader_epoch(batches: Bytes, epoch: i32) -> Bytes {
     let mut batches = BytesMut::from(batches);
 
     let mut start = 0_usize;

@@ -4,11 +4,12 @@ use kafka_protocol::records::{
 };
 use kubemq_broker::BatchCodec;
 use kubemq_broker::limits::MAX_BATCH_RECORDS;
-use kubemq_node::types::kafka::{ProducerSequence, Record};
+use kubemq_node::batches::compression::decompress;
+use kubemq_node::batches::*;
+use kubemq_node::types::kafka::Record;
 
-use super::compression::decompress;
-use super::write::seal;
 use super::*;
+use crate::errors;
 
 fn records() -> Vec<Record> {
     let headers = vec![("b".to_owned(), Some("1".into())), ("a".to_owned(), None)];
@@ -100,7 +101,7 @@ fn invalid_batches_get_kafkas_error_codes() {
         ("a producer without a sequence", changed(RECORDS_AT - 18, 0), 87),
     ];
     for (case, batch, code) in rows {
-        assert_eq!(decode(batch).map_err(BatchError::code), Err(code), "{case}");
+        assert_eq!(decode(batch).map_err(errors::of_batch), Err(code), "{case}");
     }
 }
 

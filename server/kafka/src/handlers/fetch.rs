@@ -4,19 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kubemq_broker::BatchCodec;
+use kubemq_node::batches::{MARKER_PRODUCER_ID, MalformedBatch};
 use kubemq_node::kafka::KafkaSession;
-use kubemq_node::types::kafka::{self, Isolation, KafkaResult, OffsetQuery};
+use kubemq_node::types::kafka::{self, Isolation, OffsetQuery};
 
 use super::{Context, Library, Response, partition};
+use crate::batch::FetchedRecords;
+use crate::errors;
 use crate::port::IDLE_TIMEOUT;
 use crate::protocol::Header;
 use crate::protocol::messages::{
     AbortedTransaction, FetchPartition, FetchRequest, FetchResponse, FetchTopic, FetchedPartition, FetchedTopic,
     ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic, ListedOffset, ListedTopic,
 };
-use crate::{batch, errors};
 
 /// The timestamps that stand for the ends of a partition.
 const LATEST: i64 = -1;
@@ -30,7 +31,7 @@ const LATEST_TIERED: i64 = -5;
 /// The first version of Fetch whose clients read zstd.
 const ZSTD_VERSION: i16 = 10;
 /// Up to this size, compressing a response takes about as long as handing it to another thread.
-const MAX_INLINE_COMPRESSION_BYTES: usize = 8 * 1024;
+const MAX_INLINE_COMPRESSION_BYTES: u64 = 8 * 1024;
 
 /// Returns `None` if the thread that compresses the response has failed.
 pub(super) async fn fetch(context: &Context<'_>, header: &Header, mut request: FetchRequest) -> Option<Response> {
@@ -68,26 +69,32 @@ pub(super) async fn fetch(context: &Context<'_>, header: &Header, mut request: F
     };
     let fetched = session.reader().fetch(&query).await;
 
-    let epoch = session.reader().leader_epoch();
-    let mut codecs = Vec::new();
-    let mut results = fetched.partitions.inspect(|result| {
-        codecs.push(result.as_ref().ok().and_then(|read| codec(read, context.library, header.version)));
-    });
-    let topics = request.topics.into_iter().map(|topic| FetchedTopic {
-        topic_id: topic.topic_id,
-        topic: topic.topic,
-        partitions: topic
-            .partitions
-            .iter()
-            .zip(&mut results)
-            .map(|(wanted, result)| encode(wanted, result, epoch))
-            .collect(),
-    });
-    let topics = topics.collect();
+    let mut results = fetched.partitions;
+    let mut topics = Vec::with_capacity(request.topics.len());
+    let mut records = Vec::with_capacity(query.partitions.len());
+    for topic in request.topics {
+        let mut partitions = Vec::with_capacity(topic.partitions.len());
+        for (wanted, result) in topic.partitions.iter().zip(&mut results) {
+            let mut partition = FetchedPartition {
+                partition_index: wanted.partition,
+                error_code: errors::code(&result),
+                ..FetchedPartition::default()
+            };
+            records.push(match result {
+                Ok(read) => {
+                    let codec = codec(&read, context.library, header.version);
+                    prepare(&mut partition, wanted.fetch_offset, read, codec)
+                }
+                Err(_) => Ok(FetchedRecords::default()),
+            });
+            partitions.push(partition);
+        }
+        topics.push(FetchedTopic { topic_id: topic.topic_id, topic: topic.topic, partitions });
+    }
     // This frees the stored events, so that the compressed copies take their place in the reserved memory.
     drop(results);
 
-    let mut responses = compress(context, topics, codecs).await?;
+    let mut responses = add_records(context, topics, records).await?;
     responses.extend(unresolved);
     let response = FetchResponse { responses, ..FetchResponse::default() };
     Some(Response { pieces: header.encode_response(&response), memory: fetched.memory })
@@ -103,23 +110,24 @@ fn isolation(level: i8) -> Isolation {
     if level == 0 { Isolation::ReadUncommitted } else { Isolation::ReadCommitted }
 }
 
-/// Compresses the records of a response. `codecs` has one item for each of its partitions.
-async fn compress(
+/// Compresses `records`, which has one item for each partition of a response, and puts them into it.
+async fn add_records(
     context: &Context<'_>,
     mut topics: Vec<FetchedTopic>,
-    codecs: Vec<Option<BatchCodec>>,
+    records: Vec<Result<FetchedRecords, MalformedBatch>>,
 ) -> Option<Vec<FetchedTopic>> {
-    let partitions = topics.iter().flat_map(|topic| &topic.partitions).zip(&codecs);
-    let bytes: usize = partitions.filter(|(_, codec)| codec.is_some()).map(|(it, _)| it.records.len()).sum();
+    let bytes: u64 = records.iter().flatten().map(FetchedRecords::codec_bytes).sum();
+    let epoch = context.kafka.reader().leader_epoch();
 
     let compressor = Arc::clone(&context.compressor);
     let work = move || {
         let mut compressor = compressor.lock();
-        let mut codecs = codecs.into_iter();
+        let mut records = records.into_iter();
         for FetchedTopic { topic, partitions, .. } in &mut topics {
-            for partition in partitions {
-                if let Some(codec) = codecs.next().flatten() {
-                    partition.records = compressor.compress(topic, codec, std::mem::take(&mut partition.records));
+            for (partition, records) in partitions.iter_mut().zip(&mut records) {
+                match records.and_then(|records| records.finish(&mut compressor, topic, epoch)) {
+                    Ok(pieces) => partition.records = pieces,
+                    Err(MalformedBatch) => partition.error_code = errors::CORRUPT_MESSAGE,
                 }
             }
         }
@@ -164,31 +172,28 @@ async fn resolve_topic_ids(session: &KafkaSession, request: &mut FetchRequest) -
     unresolved
 }
 
-fn encode(wanted: &FetchPartition, result: KafkaResult<kafka::FetchedPartition>, epoch: i32) -> FetchedPartition {
-    let error_code = errors::code(&result);
-    let response = FetchedPartition { partition_index: wanted.partition, error_code, ..FetchedPartition::default() };
-    let Ok(read) = result else { return response };
+/// Fills in a partition's response to a fetch from `offset`, and returns its records.
+fn prepare(
+    response: &mut FetchedPartition,
+    offset: i64,
+    read: kafka::FetchedPartition,
+    codec: Option<BatchCodec>,
+) -> Result<FetchedRecords, MalformedBatch> {
+    response.high_watermark = read.high_watermark;
+    response.last_stable_offset = read.last_stable_offset;
+    response.log_start_offset = read.log_start_offset;
 
-    let mut aborted_transactions = Vec::new();
-    let records = if read.next_offset <= wanted.fetch_offset {
-        Bytes::new()
-    } else if read.records.is_empty() && read.has_aborts {
-        // Kafka lists the transaction of every abort marker, and aiokafka 0.7 fails at a marker without one.
-        let first_offset = wanted.fetch_offset;
-        aborted_transactions.push(AbortedTransaction { producer_id: batch::MARKER_PRODUCER_ID, first_offset });
-        batch::abort_marker(read.next_offset)
-    } else {
-        batch::encode(&read.records, read.next_offset, read.is_log_append_time)
-    };
-
-    FetchedPartition {
-        high_watermark: read.high_watermark,
-        last_stable_offset: read.last_stable_offset,
-        log_start_offset: read.log_start_offset,
-        aborted_transactions,
-        records: batch::with_leader_epoch(records, epoch),
-        ..response
+    if read.next_offset <= offset {
+        return Ok(FetchedRecords::default());
     }
+    if read.records.is_empty() && read.batches.is_empty() && read.has_aborts {
+        // Kafka lists the transaction of every abort marker, and aiokafka 0.7 fails at a marker without one.
+        response
+            .aborted_transactions
+            .push(AbortedTransaction { producer_id: MARKER_PRODUCER_ID, first_offset: offset });
+        return Ok(FetchedRecords::abort_marker(read.next_offset));
+    }
+    FetchedRecords::new(read, codec)
 }
 
 pub(super) async fn list_offsets(session: &KafkaSession, mut request: ListOffsetsRequest) -> ListOffsetsResponse {

@@ -1,15 +1,16 @@
 //! Produce.
 
 use bytes::Bytes;
+use kubemq_broker::limits::MAX_BATCH_PART_BYTES;
 use kubemq_broker::{BatchCodec, Kind};
 use kubemq_listener::ingest::Reservation;
+use kubemq_node::batches::compression::{DecompressError, decompress};
+use kubemq_node::batches::{BatchError, CheckedBatch, MAX_DECOMPRESSED_BYTES, NewBatch};
 use kubemq_node::kafka::PendingProduce;
 use kubemq_node::status::traffic::Side;
 use kubemq_node::types::kafka::{ProduceBatch, TopicPartition};
 
 use super::{Context, Response, partition};
-use crate::batch::compression::{DecompressError, decompress};
-use crate::batch::{BatchError, CheckedBatch, MAX_DECOMPRESSED_BYTES, RecordBytes};
 use crate::errors;
 use crate::protocol::Header;
 use crate::protocol::messages::{ProduceRequest, ProduceResponse, ProducedPartition, ProducedTopic};
@@ -20,6 +21,11 @@ const SUBMIT_BYTES: usize = 4 * 1024 * 1024;
 /// factor.
 const EXPANSION_FACTOR: usize = 8;
 const MIN_DECOMPRESSION_BYTES: usize = 16 * 1024;
+/// The most that clients put into a batch by default. Repetitive records of this size should not need a second attempt.
+const USUAL_BATCH_BYTES: usize = 1024 * 1024;
+/// A batch with fewer uncompressed bytes is stored as single records. Its readers would spend more on its header and
+/// its codec than on those.
+const MIN_WHOLE_BATCH_BYTES: usize = 2 * 1024;
 
 /// A produce request whose batches are in the outbox.
 pub(crate) struct Producing {
@@ -73,7 +79,7 @@ pub(crate) async fn submit(
                 Some((code, reason)) => Err((code, reason.to_owned())),
                 None => {
                     let decoding = decoder.decode(partition(&topic.name, data.index), data.records.unwrap_or_default());
-                    decoding.await.map_err(|error| (error.code(), error.to_string()))
+                    decoding.await.map_err(|error| (errors::of_batch(error), error.to_string()))
                 }
             };
             let mut result = ProducedPartition { index: data.index, ..ProducedPartition::default() };
@@ -136,26 +142,41 @@ struct Decoder<'a> {
 
 impl Decoder<'_> {
     async fn decode(&mut self, to: TopicPartition, bytes: Bytes) -> Result<ProduceBatch, BatchError> {
+        let used_before = self.used;
         let batch = CheckedBatch::parse(&bytes)?;
         let uncompressed = match batch.codec {
             Some(codec) => Box::pin(self.decompress(codec, &batch.payload)).await?,
             None => batch.payload.clone(),
         };
-        let records: RecordBytes = batch.check_records(uncompressed)?;
-        self.make_available(records.memory_bytes).await;
-        self.used += records.memory_bytes;
-        Ok(ProduceBatch {
+        let mut decoded = ProduceBatch {
             to,
             producer: batch.producer,
             is_transactional: batch.is_transactional,
             wire_bytes: bytes.len(),
             codec: batch.codec,
-            records: records.decode(),
-        })
+            ..ProduceBatch::default()
+        };
+
+        // Alone and uncompressed, a record gains nothing from its batch.
+        let is_worthwhile = uncompressed.len() >= MIN_WHOLE_BATCH_BYTES && (batch.count > 1 || batch.codec.is_some());
+        if is_worthwhile && self.context.kafka.producer().stores_whole_batches(&decoded.to.topic) {
+            self.make_available(bytes.len().min(MAX_BATCH_PART_BYTES)).await;
+            decoded.whole = NewBatch::of(&batch, &uncompressed);
+        }
+        if decoded.whole.is_some() {
+            // Only the copy of the batch remains.
+            self.used = used_before + bytes.len();
+            return Ok(decoded);
+        }
+
+        let records = batch.check_records(uncompressed)?;
+        self.make_available(records.memory_bytes).await;
+        self.used += records.memory_bytes;
+        Ok(ProduceBatch { records: records.decode(), ..decoded })
     }
 
     async fn decompress(&mut self, codec: BatchCodec, input: &Bytes) -> Result<Bytes, DecompressError> {
-        let mut max_bytes = input.len();
+        let mut max_bytes = input.len().max((4 * input.len()).min(USUAL_BATCH_BYTES / EXPANSION_FACTOR));
         loop {
             max_bytes = (max_bytes * EXPANSION_FACTOR).clamp(MIN_DECOMPRESSION_BYTES, MAX_DECOMPRESSED_BYTES);
             self.make_available(2 * max_bytes).await;

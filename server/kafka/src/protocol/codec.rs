@@ -10,7 +10,7 @@ pub const MAX_LIST_ITEMS: usize = 100_000;
 /// The max length of a string, in every version.
 const MAX_STRING_BYTES: usize = i16::MAX as usize;
 /// Byte strings of at least this size are not copied into a response.
-const MIN_SHARED_BYTES: usize = 16 * 1024;
+const MIN_SHARED_BYTES: usize = 2 * 1024;
 
 /// Why a request cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -128,6 +128,14 @@ impl Writer {
         }
     }
 
+    fn bytes(&mut self, bytes: &Bytes) {
+        if bytes.len() < MIN_SHARED_BYTES {
+            self.current.put_slice(bytes);
+        } else {
+            self.finished.extend([self.current.split().freeze(), bytes.clone()]);
+        }
+    }
+
     /// Ends a structure.
     pub(crate) fn no_tagged_fields(&mut self) {
         if self.format.is_flexible {
@@ -143,7 +151,7 @@ impl Writer {
 }
 
 /// Appends an unsigned varint.
-pub(crate) fn put_varint(buffer: &mut BytesMut, mut value: u64) {
+fn put_varint(buffer: &mut BytesMut, mut value: u64) {
     while value >= 0x80 {
         buffer.put_u8(value as u8 | 0x80);
         value >>= 7;
@@ -262,16 +270,34 @@ impl Prefixed for Bytes {
 
     fn write_prefixed(&self, writer: &mut Writer) {
         writer.length(Self::WIDTH, Some(self.len()));
-        if self.len() < MIN_SHARED_BYTES {
-            writer.current.put_slice(self);
-        } else {
-            writer.finished.extend([writer.current.split().freeze(), self.clone()]);
-        }
+        writer.bytes(self);
     }
 
     #[cfg(any(test, feature = "fuzzing"))]
     fn sample_contents(random: &mut impl FnMut() -> u64, version: i16) -> Self {
         String::sample_contents(random, version).into()
+    }
+}
+
+/// A byte string that is not contiguous in memory.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Pieces(pub(crate) Vec<Bytes>);
+
+impl Prefixed for Pieces {
+    const WIDTH: Width = Width::Long;
+
+    fn read_contents(reader: &mut Reader, length: usize) -> Result<Self, DecodeError> {
+        Ok(Self(vec![reader.take(length)?]))
+    }
+
+    fn write_prefixed(&self, writer: &mut Writer) {
+        writer.length(Self::WIDTH, Some(self.0.iter().map(Bytes::len).sum()));
+        self.0.iter().for_each(|piece| writer.bytes(piece));
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
+    fn sample_contents(random: &mut impl FnMut() -> u64, version: i16) -> Self {
+        Self(vec![Bytes::sample_contents(random, version)])
     }
 }
 

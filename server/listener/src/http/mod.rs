@@ -21,8 +21,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use kubemq_runtime::group::{Group, GroupHandle};
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Clock, Runtime};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -72,8 +73,8 @@ const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
 pub type Request = axum::http::Request<Incoming>;
 /// Handles the requests of one connection.
 pub type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
-/// Sets up a new connection. Returns its byte stream, possibly wrapped, and its handler.
-pub type Open = Arc<dyn Fn(HttpStream, Peer) -> (Box<dyn Io>, Handler) + Send + Sync>;
+/// Sets up a new connection, which runs in the given group. Returns its byte stream, possibly wrapped, and its handler.
+pub type Open = Arc<dyn Fn(HttpStream, Peer, &GroupHandle) -> (Box<dyn Io>, Handler) + Send + Sync>;
 
 /// A byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -119,11 +120,13 @@ impl Server {
         let weak_is_open = is_open.downgrade();
         let clock = runtime.clock.clone();
         let disconnector = options.disconnector.clone();
-        let shared = Arc::new(Shared { builder: builder(is_grpc), is_grpc, open, clock, stopping, disconnector });
-        let serve = move |stream, peer| async move {
-            if let Some(_is_open) = weak_is_open.upgrade() {
-                shared.serve_connection(stream, peer).await;
-            }
+        let shared = Arc::new(Shared { is_grpc, open, clock, stopping, disconnector });
+        let serve = move |stream, peer| {
+            in_group(|group| async move {
+                if let Some(_is_open) = weak_is_open.upgrade() {
+                    shared.serve_connection(stream, peer, group).await;
+                }
+            })
         };
         let accepting = async {
             let listener = listener;
@@ -145,7 +148,6 @@ impl Server {
 
 /// What the connections of a server share.
 struct Shared {
-    builder: Builder<TokioExecutor>,
     is_grpc: bool,
     open: Open,
     clock: Clock,
@@ -153,14 +155,32 @@ struct Shared {
     disconnector: Disconnector,
 }
 
-fn builder(is_grpc: bool) -> Builder<TokioExecutor> {
-    let mut builder = Builder::new(TokioExecutor::new());
+/// Returns a new group, whose first member serves a connection.
+fn in_group<F: Future<Output = ()> + Send + 'static>(serve: impl FnOnce(GroupHandle) -> F) -> Group {
+    let group = Group::default();
+    group.handle().spawn("connection", serve(group.handle().clone()).boxed());
+    group
+}
+
+/// Runs the requests of an HTTP/2 connection in its group.
+#[derive(Clone)]
+struct GroupExecutor(GroupHandle);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for GroupExecutor {
+    fn execute(&self, request: F) {
+        self.0.spawn("request", request.boxed());
+    }
+}
+
+fn builder(is_grpc: bool, group: GroupHandle) -> Builder<GroupExecutor> {
+    let mut builder = Builder::new(GroupExecutor(group));
     builder.http1().timer(TokioTimer::new()).header_read_timeout(HEADER_READ_TIMEOUT);
     let mut http2 = builder.http2();
     http2.timer(TokioTimer::new()).max_header_list_size(MAX_HEADER_LIST_BYTES);
 
     if is_grpc {
         http2
+            .auto_date_header(false)
             .initial_stream_window_size(GRPC_STREAM_WINDOW_BYTES)
             .initial_connection_window_size(GRPC_CONNECTION_WINDOW_BYTES)
             .max_frame_size(GRPC_MAX_FRAME_BYTES)
@@ -199,13 +219,14 @@ impl Shared {
         self.clock.timeout(EARLY_CALL_TIMEOUT, opening::read_to_first_call(stream, &opening)).await.ok()?.ok()
     }
 
-    async fn serve_connection(&self, mut stream: Stream, peer: Peer) {
+    async fn serve_connection(&self, mut stream: Stream, peer: Peer, group: GroupHandle) {
         // Each connection polls its own token, so that they do not contend for one lock.
         let clock = &self.clock;
         let stopping = self.stopping.child_token();
         let Some(Some(opening)) = stopping.run_until_cancelled(self.read_opening(&mut stream)).await else { return };
         let [has_request, lingers]: [Arc<AtomicBool>; 2] = Default::default();
-        let (io, handler) = (self.open)(HttpStream::new(stream, opening, Arc::clone(&lingers), clock.clone()), peer);
+        let (io, handler) =
+            (self.open)(HttpStream::new(stream, opening, Arc::clone(&lingers), clock.clone()), peer, &group);
         let note_request = Arc::clone(&has_request);
         let service = service_fn(move |request: Request| {
             note_request.store(true, Ordering::Relaxed);
@@ -219,7 +240,8 @@ impl Shared {
                 Ok::<_, Infallible>(response)
             })
         });
-        let mut serving = Box::pin(self.builder.serve_connection_with_upgrades(TokioIo::new(io), service));
+        let builder = builder(self.is_grpc, group);
+        let mut serving = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(io), service));
         // The HTTP/2 library has no timeout for a connection that only acknowledges pings.
         let stays_unused = async {
             if !self.is_grpc {

@@ -12,11 +12,12 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use kubemq_runtime::group::GroupHandle;
 use kubemq_runtime::sync::Semaphore;
 use kubemq_runtime::{OnFailure, Runtime};
 use tokio::net::UnixListener;
 
-use super::{Handler, Io, Request, builder};
+use super::{Handler, Io, Request, builder, in_group};
 use crate::accept::ACCEPT_BACKOFF;
 
 /// A listening Unix socket that only the user of this process can connect to.
@@ -66,15 +67,15 @@ impl PrivateSocket {
                 continue;
             }
 
-            let serving = serve_connection(Box::new(stream), Arc::clone(&handler));
+            let serving = in_group(|group| serve_connection(Box::new(stream), Arc::clone(&handler), group));
             drop(runtime.tasks.spawn("socket-connection", OnFailure::Log, serving.map(move |()| drop(permit))));
         }
     }
 }
 
-async fn serve_connection(io: Box<dyn Io>, handler: Arc<Handler>) {
+async fn serve_connection(io: Box<dyn Io>, handler: Arc<Handler>, group: GroupHandle) {
     let service = service_fn(move |request: Request| handler(request).map(Ok::<_, Infallible>));
-    let builder = builder(false);
+    let builder = builder(false, group);
 
     let result = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(io), service)).await;
     if let Err(error) = result {

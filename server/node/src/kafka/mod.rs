@@ -9,8 +9,8 @@
 //!
 //! | Subject | How it works | Where |
 //! |---|---|---|
-//! | Records | Each record is an ordinary stored event, with its key, timestamp and headers as tags | `proto/src/kafka` |
-//! | Batches | An `Append` operation precedes the publishes of a batch. The state machine checks the producer's sequence, so a retry may use any node. A batch is never split, and a large one gets its own log entry | `server/broker/src/state/kafka` |
+//! | Records | For native readers, a record is a stored event with its key, timestamp and headers as tags. In the log, it usually stays in its producer's batch | `proto/src/kafka`, `batches` |
+//! | Batches | An `Append` operation precedes the records of a batch. The state machine checks the producer's sequence, so a retry may use any node. A batch is never split, and a large one gets its own log entry | `server/broker/src/state/kafka` |
 //! | Partitions | With several partitions, an event is stored once and indexed twice: in the channel `T`, and in its partition's channel `T~p`. Lists leave those out, and rules and the policy use the name `T` | `server/broker/src/topic.rs` |
 //! | Growth | Records from before a topic grew are indexed only in `T`. While partition 0 holds them, `retention.bytes` trims `T` after them | `server/broker/src/state/kafka/split.rs` |
 //! | Leader epochs | A restore or a recovery writes a catalog document. Its log entry is where the epoch starts in every partition. Metadata adds the number of leader changes since then | `types/kafka/epochs.rs` |

@@ -1,4 +1,5 @@
-//! Producing: each record batch becomes an `Append`, followed by one publish for each record.
+//! Producing: each record batch becomes an `Append`, followed by the [whole batch](crate::batches) or by one publish
+//! for each record.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -15,6 +16,7 @@ use kubemq_runtime::UnixNanos;
 use super::connection::KafkaConnection;
 use super::unconfirmed::BatchKey;
 use super::{KafkaSession, locate, parts, signed, timestamp_of, unknown_partition};
+use crate::batches::NewBatch;
 use crate::policy::access::Action;
 use crate::replication::outbox::LeaderScope;
 use crate::session::notices::Rejected;
@@ -51,6 +53,14 @@ struct SubmittedBatch {
     is_log_append_time: bool,
     /// `None` unless the producer is idempotent.
     origin: Option<(KafkaConnection, BatchKey)>,
+}
+
+/// The operations that store a batch.
+struct Encoded {
+    operations: Vec<Bytes>,
+    event_bytes: usize,
+    /// About how much of the disk the records take.
+    stored_bytes: usize,
 }
 
 /// The calls that store records.
@@ -116,6 +126,12 @@ impl KafkaProducer<'_> {
         self.check_wire_size(&ProduceBatch { to, wire_bytes, ..ProduceBatch::default() }, max_bytes)
     }
 
+    /// Returns whether a topic takes [`ProduceBatch::whole`] as it is. Otherwise that has to be decoded again.
+    #[must_use]
+    pub fn stores_whole_batches(self, topic: &str) -> bool {
+        self.kafka.replica().supports(Feature::WholeBatches) && !self.kafka.config(topic).is_log_append_time()
+    }
+
     /// Queues batches after those of earlier calls, once the outbox has capacity. The result completes when they are
     /// committed.
     pub async fn produce(self, batches: Vec<ProduceBatch>) -> PendingProduce {
@@ -131,7 +147,7 @@ impl KafkaProducer<'_> {
             let submitted = self
                 .check_sequence(&batch)
                 .and_then(|applied| barrier.clone().and_then(|()| self.submit(&batch, applied)));
-            submitted.inspect_err(|_| count_rejected(self.kafka.gateway(), batch.records.len()))
+            submitted.inspect_err(|_| count_rejected(self.kafka.gateway(), batch.count()))
         };
         let batches: Vec<_> = batches.into_iter().map(submit).collect();
         let results = Vec::with_capacity(batches.len());
@@ -183,7 +199,7 @@ impl KafkaProducer<'_> {
         self.kafka.session.record_send(&self.kafka.client, Kind::EventsStore, name);
         let config = self.kafka.config(name);
         self.check_batch(batch, config.max_batch_bytes(self.kafka.defaults.max_batch_bytes))?;
-        if config.is_compacted() && batch.records.iter().any(|record| record.key.is_none()) {
+        if config.is_compacted() && batch.has_keyless() {
             return Err(ErrorCode::InvalidRecord.because("a compacted topic accepts only records with a key"));
         }
         let is_log_append_time = config.is_log_append_time();
@@ -198,19 +214,27 @@ impl KafkaProducer<'_> {
 
         let key = id.map(|id| BatchKey::new(topic, partition, id));
         let codec = batch.codec.filter(|_| self.kafka.replica().supports(Feature::KafkaBatches));
-        let head = Append { topic, partition, count: 0, timestamp_ms: None, id, codec, is_transactional, applied };
-        let mut operations = Vec::with_capacity(batch.records.len() + batch.records.len().div_ceil(MAX_APPEND_RECORDS));
-        let bytes = self.encode_records(batch, !is_log_append_time, &mut operations)?;
-        if !self.kafka.replica().may_submit(bytes) {
+        let head = Append {
+            topic,
+            partition,
+            count: 0,
+            whole_bytes: None,
+            timestamp_ms: None,
+            id,
+            codec,
+            is_transactional,
+            applied,
+        };
+        let Encoded { operations, event_bytes, stored_bytes } = self.encode(batch, head, !is_log_append_time)?;
+        if !self.kafka.replica().may_submit(stored_bytes) {
             return Err(no_space(self.kafka.gateway(), &batch.to.topic, &self.kafka.client, &Error::NoSpace));
         }
-        parts::insert_heads(&mut operations, head, &batch.records, !is_log_append_time);
 
         self.warn_of_dedup(name);
         Ok(SubmittedBatch {
             submitted: self.kafka.replica().outbox().submit(operations, self.kafka.lane, LeaderScope::Any),
-            records: batch.records.len(),
-            bytes,
+            records: batch.count(),
+            bytes: event_bytes,
             row: self.kafka.gateway().traffic().row(Kind::EventsStore, Side::Send, name, &self.kafka.client),
             log_start_offset,
             is_log_append_time,
@@ -228,35 +252,63 @@ impl KafkaProducer<'_> {
         // Below this level, the state does not remember enough parts to recognize every retry.
         let allows_parts = self.kafka.replica().supports(Feature::KafkaBatches);
         let max_records = if allows_parts { MAX_BATCH_RECORDS } else { MAX_APPEND_RECORDS };
-        match batch.records.len() {
+        match batch.count() {
             0 => Err(ErrorCode::InvalidRecord.because("the batch has no records")),
             count if count <= max_records => Ok(()),
             _ => Err(self.too_large(batch, format!("the batch has more than {max_records} records"))),
         }
     }
 
-    /// Appends a publish for each record. Returns the size of the events.
+    fn encode(self, batch: &ProduceBatch, head: Append, with_timestamps: bool) -> KafkaResult<Encoded> {
+        let Some(whole) = &batch.whole else {
+            return self.encode_records(batch, head, &batch.records, with_timestamps);
+        };
+        if with_timestamps && self.kafka.replica().supports(Feature::WholeBatches) {
+            return self.encode_whole(batch, head, whole);
+        }
+
+        let records = whole.batch.records().map_err(|error| ErrorCode::InvalidRecord.because(error.to_string()))?;
+        self.encode_records(batch, head, &records, with_timestamps)
+    }
+
+    fn encode_whole(self, batch: &ProduceBatch, head: Append, whole: &NewBatch) -> KafkaResult<Encoded> {
+        self.check_deliverable(batch, whole.max_event_bytes)?;
+
+        let append = Append {
+            count: whole.batch.count(),
+            whole_bytes: Some(whole.batch.event_bytes()),
+            timestamp_ms: Some(whole.max_timestamp.max(0).unsigned_abs()),
+            ..head
+        };
+        Ok(Encoded {
+            operations: vec![Operation::from(KafkaOperation::Append(append)).to_bytes(), whole.batch.part().clone()],
+            event_bytes: whole.batch.event_bytes() as usize,
+            stored_bytes: whole.batch.part().len(),
+        })
+    }
+
+    /// Encodes a publish for each record.
     fn encode_records(
         self,
         batch: &ProduceBatch,
+        head: Append,
+        records: &[Record],
         with_timestamps: bool,
-        operations: &mut Vec<Bytes>,
-    ) -> KafkaResult<usize> {
+    ) -> KafkaResult<Encoded> {
+        let mut operations = Vec::with_capacity(records.len() + records.len().div_ceil(MAX_APPEND_RECORDS));
         let mut header = BytesMut::new();
         let name = Name::new(&batch.to.topic).map_err(|_| unknown_partition())?;
         put_publish_header(&mut header, Kind::EventsStore, &name, 0, 0, None);
-        let estimate: usize = batch.records.iter().map(|record| header.len() + estimated_bytes(record)).sum();
+
+        let estimate: usize = records.iter().map(|record| header.len() + estimated_bytes(record)).sum();
         let mut out = BytesMut::with_capacity(estimate.min(MAX_STORED_BATCH_BYTES));
         let mut bytes = 0;
-        for record in &batch.records {
+        for record in records {
             out.put_slice(&header);
             encode_event(record, with_timestamps, &mut out);
             let event_bytes = out.len() - header.len();
             bytes += event_bytes;
-            // Native subscribers must be able to receive each event.
-            if !self.kafka.session.events().is_deliverable(event_bytes) {
-                return Err(self.too_large(batch, "a record exceeds the broker's grpc.bodyLimit".to_owned()));
-            }
+            self.check_deliverable(batch, event_bytes)?;
             if bytes > MAX_STORED_BATCH_BYTES {
                 return Err(
                     self.too_large(batch, format!("the stored batch would exceed {MAX_STORED_BATCH_BYTES} bytes"))
@@ -264,7 +316,17 @@ impl KafkaProducer<'_> {
             }
             operations.push(out.split().freeze());
         }
-        Ok(bytes)
+
+        parts::insert_heads(&mut operations, head, records, with_timestamps);
+        Ok(Encoded { operations, event_bytes: bytes, stored_bytes: bytes })
+    }
+
+    /// Native subscribers must be able to receive each event.
+    fn check_deliverable(self, batch: &ProduceBatch, event_bytes: usize) -> KafkaResult<()> {
+        if !self.kafka.session.events().is_deliverable(event_bytes) {
+            return Err(self.too_large(batch, "a record exceeds the broker's grpc.bodyLimit".to_owned()));
+        }
+        Ok(())
     }
 
     fn check_wire_size(self, batch: &ProduceBatch, max_bytes: usize) -> KafkaResult<()> {

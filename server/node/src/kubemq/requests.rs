@@ -17,7 +17,8 @@ impl Api<'_> {
     /// If the request is invalid or not allowed, or no response arrived in time.
     pub async fn request(self, request: Request) -> Result<Response, Rejection> {
         if request.channel == MANAGEMENT_CHANNEL {
-            return self.manage(request).await;
+            // Boxed, so that its large future is not part of every request.
+            return Box::pin(self.manage(request)).await;
         }
         validate::request_type(&request).inspect_err(|_| self.0.count_rejected(Kind::Commands, Side::Send))?;
         Ok(self.0.requests().request(request.into()).await?.into())

@@ -1,4 +1,4 @@
-//! A block of a pack. It has a column for each number of its events, and then their bytes. Numbers that rise are stored as
+//! A block of events. It has a column for each of their numbers, and then their bytes. Numbers that rise are stored as
 //! differences, which compress to almost nothing.
 
 use std::ops::Range;
@@ -9,11 +9,12 @@ use prost::encoding::{decode_varint, encode_varint};
 use zstd::bulk::Compressor;
 
 use super::{
-    BlockInfo, EVENT_OVERHEAD_BYTES, MAX_BLOCK_BYTES, MAX_COMPRESSED_BYTES, PackError, PackedEvent, content_of,
+    BlockFormat, BlockInfo, EVENT_OVERHEAD_BYTES, MAX_BLOCK_BYTES, MAX_COMPRESSED_BYTES, PackError, PackedEvent,
+    content_of,
 };
 
 const COMPRESSION_LEVEL: i32 = 3;
-const MALFORMED: PackError = PackError::Malformed("block");
+pub(super) const MALFORMED: PackError = PackError::Malformed("block");
 
 /// How to get and set one number of an event.
 struct Column {
@@ -42,7 +43,6 @@ pub(super) fn encode_block(
     events: &[&PackedEvent],
     compressor: &mut Compressor<'_>,
 ) -> Result<(BlockInfo, Bytes), PackError> {
-    let last = events.last().ok_or(MALFORMED)?;
     let plain = encode_events(events);
 
     let mut compressed = None;
@@ -52,18 +52,30 @@ pub(super) fn encode_block(
     }
     let part = Bytes::from([&PACK_PART_HEADER[..], compressed.as_deref().unwrap_or(&plain)].concat());
 
-    let info = BlockInfo {
+    let format = if compressed.is_some() { BlockFormat::Zstd } else { BlockFormat::Plain };
+    Ok((describe(events, format, plain.len() as u64, &part)?, part))
+}
+
+/// Describes the part of a block with these events, which has `bytes` before compression.
+pub(super) fn describe(
+    events: &[&PackedEvent],
+    format: BlockFormat,
+    bytes: u64,
+    part: &Bytes,
+) -> Result<BlockInfo, PackError> {
+    let last = events.last().ok_or(MALFORMED)?;
+
+    Ok(BlockInfo {
         partition: last.partition,
         topic_sequences: range_of(events.iter().map(|event| event.topic_sequence)),
         partition_sequences: range_of(events.iter().map(|event| event.partition_sequence)),
         last_body: last.body,
         last_time: last.time,
         count: events.len() as u64,
-        bytes: plain.len() as u64,
+        bytes,
         stored_bytes: part.len() as u64,
-        is_compressed: compressed.is_some(),
-    };
-    Ok((info, part))
+        format,
+    })
 }
 
 fn encode_events(events: &[&PackedEvent]) -> BytesMut {
@@ -94,21 +106,16 @@ fn range_of(sequences: impl Iterator<Item = u64> + Clone) -> Range<u64> {
     sequences.clone().min().unwrap_or(0)..sequences.max().map_or(0, |last| last.saturating_add(1))
 }
 
-/// Decodes the part of a block. Whatever the input, it allocates at most [`MAX_COMPRESSED_BYTES`] and the list of events.
-///
-/// # Errors
-///
-/// If the part is not the block that `info` describes.
-pub fn decode_block(info: &BlockInfo, part: &Bytes) -> Result<Vec<PackedEvent>, PackError> {
+pub(super) fn decode(info: &BlockInfo, part: &Bytes) -> Result<Vec<PackedEvent>, PackError> {
     let max_bytes = if info.count == 1 { MAX_COMPRESSED_BYTES } else { MAX_BLOCK_BYTES };
-    let is_bounded =
-        info.count <= MAX_BLOCK_BYTES / EVENT_OVERHEAD_BYTES && (info.bytes <= max_bytes || !info.is_compressed);
-    if !is_bounded || part.len() as u64 != info.stored_bytes {
+    let is_bounded = info.count <= MAX_BLOCK_BYTES / EVENT_OVERHEAD_BYTES
+        && (info.bytes <= max_bytes || info.format == BlockFormat::Plain);
+    if !is_bounded {
         return Err(MALFORMED);
     }
 
     let mut plain = content_of(part)?;
-    if info.is_compressed {
+    if info.format == BlockFormat::Zstd {
         let capacity = usize::try_from(info.bytes).map_err(|_| MALFORMED)?;
         plain = zstd::bulk::decompress(&plain, capacity).map_err(|_| MALFORMED)?.into();
     }

@@ -12,6 +12,24 @@ use super::{PackError, content_of};
 /// The version of the format of the directory and its blocks.
 const VERSION: u64 = 1;
 
+/// How a block is encoded.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum BlockFormat {
+    /// Events without compression.
+    #[default]
+    Plain = 0,
+    /// Events in a zstd frame.
+    Zstd = 1,
+    /// A [whole batch](crate::batches). None exists below protocol level 8.
+    Batch = 2,
+}
+
+impl BlockFormat {
+    fn from_number(number: u64) -> Option<Self> {
+        [Self::Plain, Self::Zstd, Self::Batch].into_iter().find(|format| *format as u64 == number)
+    }
+}
+
 /// What a pack's directory says about one block.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BlockInfo {
@@ -31,8 +49,8 @@ pub struct BlockInfo {
     pub bytes: u64,
     /// The size of its part.
     pub stored_bytes: u64,
-    /// Whether it is a zstd frame. Otherwise it is stored as it is.
-    pub is_compressed: bool,
+    /// How it is encoded.
+    pub format: BlockFormat,
 }
 
 impl BlockInfo {
@@ -58,7 +76,7 @@ impl BlockInfo {
             self.count,
             self.bytes,
             self.stored_bytes,
-            self.is_compressed.into(),
+            self.format as u64,
         ]
     }
 
@@ -72,7 +90,7 @@ impl BlockInfo {
             count: take_at_most(from, u32::MAX.into())?,
             bytes: take_at_most(from, u32::MAX.into())?,
             stored_bytes: take_at_most(from, u32::MAX.into())?,
-            is_compressed: take_at_most(from, 1)? == 1,
+            format: BlockFormat::from_number(take(from)?)?,
         })
     }
 }

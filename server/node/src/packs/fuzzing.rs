@@ -1,9 +1,11 @@
 //! The entry point and the samples for fuzzing the decoder of packs.
 
 use bytes::Bytes;
-use kubemq_broker::Reference;
+use kubemq_broker::{BatchCodec, Reference};
+use kubemq_proto::kafka::Record;
 
-use super::{DecodedPack, EncodedPack, PackedEvent};
+use super::{Batches, DecodedPack, EncodedPack, PackedEvent};
+use crate::batches::NewBatch;
 
 /// Decodes a directory and a block, the first preceded by its length in one byte. Returns whether they are valid.
 #[must_use]
@@ -14,7 +16,7 @@ pub fn decode(input: &[u8]) -> bool {
     DecodedPack::decode(&[directory, block, directory].map(Bytes::copy_from_slice)).is_ok()
 }
 
-/// Returns valid inputs for [`decode`]: a block that is too small to compress, and one that is compressed.
+/// Returns valid inputs for [`decode`]: a block that is too small to compress, one that is compressed, and a batch.
 #[must_use]
 pub fn samples() -> Vec<Vec<u8>> {
     let event = |number: u64| PackedEvent {
@@ -29,8 +31,23 @@ pub fn samples() -> Vec<Vec<u8>> {
 
     let sample = |count: u64| {
         let events: Vec<PackedEvent> = (1..=count).map(event).collect();
-        let parts = EncodedPack::encode(&events, vec![1, count + 1]).ok()?.parts;
-        Some([&[u8::try_from(parts[0].len()).ok()?], &parts[0][..], &parts[1][..]].concat())
+        input_of(&EncodedPack::encode(&events, vec![1, count + 1]).ok()?.parts)
     };
-    [1, 40].into_iter().filter_map(sample).collect()
+    [1, 40].into_iter().filter_map(sample).chain(batch_sample()).collect()
+}
+
+fn batch_sample() -> Option<Vec<u8>> {
+    let record = Record { value: Some(vec![0; 32 << 10].into()), ..Record::default() };
+    let batch = NewBatch::from_records(&[record.clone(), record], Some(BatchCodec::Zstd))?.batch;
+    let numbered = (1..).zip(batch.events().ok()?.get(0..2).ok()?);
+    let events: Vec<PackedEvent> = numbered
+        .map(|(topic_sequence, bytes)| PackedEvent { topic_sequence, bytes, ..PackedEvent::default() })
+        .collect();
+
+    let batches = Batches::from([(Reference::default(), batch)]);
+    input_of(&EncodedPack::with_batches(&events, &batches, Vec::new()).ok()?.parts)
+}
+
+fn input_of(parts: &[Bytes]) -> Option<Vec<u8>> {
+    Some([&[u8::try_from(parts[0].len()).ok()?], &parts[0][..], &parts[1][..]].concat())
 }

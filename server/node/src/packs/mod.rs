@@ -3,7 +3,9 @@
 //! A pack is stored as consecutive parts of one log entry: its [`Directory`], its blocks, and the directory again, so
 //! that one corrupt part costs at most one block. A block holds events of one partition, or events that no partition
 //! channel indexes. The directory has the size and the ranges of each block, so a reader decodes only what it needs.
+//! A block is either a list of events or a producer's whole batch. Both need nothing but the directory to be read.
 
+mod batch_block;
 mod block;
 mod directory;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -16,17 +18,21 @@ use std::collections::BTreeMap;
 use bytes::{Buf as _, Bytes};
 use kubemq_broker::{PACK_PART_HEADER, Reference};
 
-pub use self::block::decode_block;
-pub use self::directory::{BlockInfo, Directory};
+pub use self::directory::{BlockFormat, BlockInfo, Directory};
+pub use crate::batches::EVENT_OVERHEAD_BYTES;
+use crate::batches::{MAX_WHOLE_BATCH_BYTES, WholeBatch};
 
-/// The max [weight](PackedEvent::weight) of a block, unless it holds one larger event.
+/// The max [weight](PackedEvent::weight) of a block, unless it holds one larger event or batch.
 pub const MAX_BLOCK_BYTES: u64 = 256 << 10;
 /// The max weight of a pack, unless it holds one larger event.
 pub const MAX_PACK_BYTES: u64 = 4 << 20;
 /// An event that is larger than this is packed without compression, which bounds the memory of the decoder.
 pub const MAX_COMPRESSED_BYTES: u64 = 16 << 20;
-/// What an event weighs in addition to its bytes. It bounds the number of events in a block, and covers their numbers.
-pub const EVENT_OVERHEAD_BYTES: u64 = 64;
+
+const _: () = assert!(MAX_WHOLE_BATCH_BYTES <= MAX_PACK_BYTES, "no batch is divided between packs");
+
+/// The batches that some events came from, by their positions in the log.
+pub type Batches = BTreeMap<Reference, WholeBatch>;
 
 /// Why a pack cannot be encoded or decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -45,7 +51,8 @@ pub enum PackError {
 /// An event in a pack.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PackedEvent {
-    /// Where it was first stored in the log. That orders the events of a topic and of all its partitions.
+    /// Where it was first stored in the log. That orders the events of a topic and of all its partitions, except that
+    /// those of a batch share it.
     pub body: Reference,
     /// When it was stored, in nanoseconds of cluster time.
     pub time: u64,
@@ -81,6 +88,22 @@ impl PackedEvent {
     }
 }
 
+/// Decodes the part of a block. Whatever the input, it allocates at most [`MAX_COMPRESSED_BYTES`] and the list of events.
+///
+/// # Errors
+///
+/// If the part is not the block that `info` describes.
+pub fn decode_block(info: &BlockInfo, part: &Bytes) -> Result<Vec<PackedEvent>, PackError> {
+    if part.len() as u64 != info.stored_bytes {
+        return Err(block::MALFORMED);
+    }
+
+    match info.format {
+        BlockFormat::Plain | BlockFormat::Zstd => block::decode(info, part),
+        BlockFormat::Batch => batch_block::decode(info, part),
+    }
+}
+
 /// A whole pack in memory.
 #[derive(Clone, Debug, Default)]
 pub struct DecodedPack {
@@ -112,6 +135,7 @@ impl DecodedPack {
     pub fn into_events(self) -> Vec<PackedEvent> {
         let mut events: Vec<PackedEvent> = self.blocks.into_iter().flatten().collect();
 
+        // The sort is stable. Of a batch, the events that its partition has trimmed come first, and so do their blocks.
         events.sort_by_key(|event| event.body);
         events
     }
@@ -133,13 +157,29 @@ impl EncodedPack {
     ///
     /// If compression fails, or the comparison does.
     pub fn encode(events: &[PackedEvent], partition_ends: Vec<u64>) -> Result<Self, PackError> {
-        let blocks = split_into_blocks(events);
+        Self::with_batches(events, &Batches::new(), partition_ends)
+    }
+
+    /// Like [`Self::encode`], but large batches stay whole.
+    ///
+    /// # Errors
+    ///
+    /// The same.
+    pub fn with_batches(
+        events: &[PackedEvent],
+        batches: &Batches,
+        partition_ends: Vec<u64>,
+    ) -> Result<Self, PackError> {
+        let blocks = split_into_blocks(events, batches);
         let mut compressor = block::compressor()?;
         let mut directory = Directory { partition_ends, blocks: Vec::with_capacity(blocks.len()) };
         let mut parts = vec![Bytes::new()];
 
-        for events in &blocks {
-            let (info, part) = block::encode_block(events, &mut compressor)?;
+        for NewBlock { events, batch } in &blocks {
+            let (info, part) = match batch {
+                Some(batch) => batch_block::encode(batch, events, &mut compressor)?,
+                None => block::encode_block(events, &mut compressor)?,
+            };
             directory.blocks.push(info);
             parts.push(part);
         }
@@ -147,8 +187,8 @@ impl EncodedPack {
         parts.push(parts[0].clone());
 
         let decoded = DecodedPack::decode(&parts)?;
-        let is_same =
-            decoded.directory == directory && decoded.blocks.iter().flatten().eq(blocks.into_iter().flatten());
+        let is_same = decoded.directory == directory
+            && decoded.blocks.iter().flatten().eq(blocks.into_iter().flat_map(|block| block.events));
         if is_same { Ok(Self { parts, decoded }) } else { Err(PackError::Mismatch) }
     }
 
@@ -159,8 +199,14 @@ impl EncodedPack {
     }
 }
 
-/// Returns the events of each block, by partition and then in order.
-fn split_into_blocks(events: &[PackedEvent]) -> Vec<Vec<&PackedEvent>> {
+/// The events of a block, and their batch if that is stored in their place.
+struct NewBlock<'a> {
+    events: Vec<&'a PackedEvent>,
+    batch: Option<&'a WholeBatch>,
+}
+
+/// Returns the blocks, by partition and then in order.
+fn split_into_blocks<'a>(events: &'a [PackedEvent], batches: &'a Batches) -> Vec<NewBlock<'a>> {
     let mut by_partition: BTreeMap<Option<u16>, Vec<&PackedEvent>> = BTreeMap::new();
     for event in events {
         by_partition.entry(event.partition).or_default().push(event);
@@ -168,18 +214,38 @@ fn split_into_blocks(events: &[PackedEvent]) -> Vec<Vec<&PackedEvent>> {
 
     let mut blocks = Vec::new();
     for events in by_partition.values() {
-        let mut rest = events.as_slice();
-        while !rest.is_empty() {
-            let (block, later) = rest.split_at(count_within(rest.iter().copied(), MAX_BLOCK_BYTES));
-            blocks.push(block.to_vec());
-            rest = later;
+        let mut loose = Vec::new();
+        for events in events.chunk_by(|one, next| one.body == next.body) {
+            match batches.get(&events[0].body) {
+                Some(batch) if batch_block::suits(batch, events) => {
+                    add_event_blocks(&mut blocks, &std::mem::take(&mut loose));
+                    blocks.push(NewBlock { events: events.to_vec(), batch: Some(batch) });
+                }
+                _ => loose.extend_from_slice(events),
+            }
         }
+        add_event_blocks(&mut blocks, &loose);
     }
     blocks
 }
 
+fn add_event_blocks<'a>(blocks: &mut Vec<NewBlock<'a>>, mut events: &[&'a PackedEvent]) {
+    while !events.is_empty() {
+        let (block, later) = events.split_at(count_within(events.iter().copied(), MAX_BLOCK_BYTES));
+        blocks.push(NewBlock { events: block.to_vec(), batch: None });
+        events = later;
+    }
+}
+
+/// Returns how many of the first events make a pack, and at least 1. It does not end within a batch.
+pub(crate) fn count_for_pack(events: &[PackedEvent]) -> usize {
+    let fitting = count_within(events, MAX_PACK_BYTES);
+
+    events.get(fitting).map_or(fitting, |next| events.partition_point(|event| event.body < next.body))
+}
+
 /// Returns how many of the first events weigh at most `max_bytes` together, and at least 1.
-pub(crate) fn count_within<'a>(events: impl IntoIterator<Item = &'a PackedEvent>, max_bytes: u64) -> usize {
+fn count_within<'a>(events: impl IntoIterator<Item = &'a PackedEvent>, max_bytes: u64) -> usize {
     let mut weight = 0;
     let fitting = events.into_iter().take_while(|event| {
         weight += event.weight();

@@ -29,7 +29,7 @@ fn a_block_holds_one_partition_up_to_its_size() {
 
     let blocks = &pack.decoded.directory.blocks;
     assert_eq!(blocks.iter().map(|block| block.partition.unwrap()).collect::<Vec<_>>(), [0, 0, 1, 1]);
-    assert!(blocks.iter().all(|block| block.is_compressed && block.bytes <= MAX_BLOCK_BYTES));
+    assert!(blocks.iter().all(|block| block.format == BlockFormat::Zstd && block.bytes <= MAX_BLOCK_BYTES));
     assert_eq!(blocks[0].partition_sequences.end, blocks[1].partition_sequences.start);
     assert!(pack.stored_bytes() < 3_000 * 200 / 10);
 }
@@ -38,7 +38,7 @@ fn a_block_holds_one_partition_up_to_its_size() {
 fn empty_incompressible_and_huge_events_are_kept_as_they_are() {
     let random = Random::from_seed(1);
     let noise = |_| (0..50_000).flat_map(|_| random.u64().to_le_bytes()).collect();
-    let is_compressed = |pack: EncodedPack| pack.decoded.directory.blocks[0].is_compressed;
+    let is_compressed = |pack: EncodedPack| pack.decoded.directory.blocks[0].format == BlockFormat::Zstd;
 
     round_trip(&events(10_000, 1, |_| Vec::new()));
     assert!(!is_compressed(round_trip(&events(1, 1, noise))));
@@ -82,5 +82,5 @@ fn a_rewrite_with_too_many_parts_or_packs_is_malformed() {
 
 #[test]
 fn the_samples_for_fuzzing_are_valid() {
-    assert_eq!(fuzzing::samples().iter().map(|sample| fuzzing::decode(sample)).collect::<Vec<_>>(), [true, true]);
+    assert_eq!(fuzzing::samples().iter().map(|sample| fuzzing::decode(sample)).collect::<Vec<_>>(), [true; 3]);
 }

@@ -131,7 +131,8 @@ impl StateMachine for Machine {
         // The size of the delayed messages is not recorded, so they count with the channel's mean size.
         let of_channel = |channel: &Channel| {
             let totals = channel.totals();
-            channel.unpacked_bytes() + channel.pack_bytes() + totals.delayed * (totals.sent_bytes / totals.sent.max(1))
+            let delayed_bytes = totals.delayed * (totals.sent_bytes / totals.sent.max(1));
+            channel.unpacked_stored_bytes() + channel.pack_bytes() + delayed_bytes
         };
 
         Some(

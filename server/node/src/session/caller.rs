@@ -111,6 +111,8 @@ pub struct Caller {
     pub response_limit: ResponseLimit,
     /// Whether the transport reports when a response is written. If so, a receive acknowledges its messages only then.
     pub reports_writes: bool,
+    /// Whether the caller must be told when a transaction is complete.
+    pub needs_completions: bool,
     /// The de-duplication key of the call, for messages without one.
     pub idempotency_key: Option<IdempotencyKey>,
     /// The name of the caller's offsets in stored events, if that is not its client id. Only bindings set this.

@@ -7,7 +7,7 @@ use std::future::{Future as _, poll_fn};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 
 use futures_util::future::BoxFuture;
 use kubemq_runtime::latency::Latency;
@@ -82,11 +82,22 @@ impl Stop {
     /// Waits until the signal is raised. Cancel safe.
     pub async fn raised(&self) {
         let mut notified = std::pin::pin!(self.0.notify.notified());
-        // Registered before the flag is read, so that a signal raised in between is not missed.
-        notified.as_mut().enable();
-        if !self.is_raised() {
-            notified.await;
-        }
+        let mut registered: Option<Waker> = None;
+
+        // `notified` exists before the flag is read, so a signal raised in between is not missed.
+        poll_fn(|cx| {
+            if self.is_raised() {
+                return Poll::Ready(());
+            }
+
+            // Every stream polls this for each message, and polling `notified` takes a lock that they all share.
+            if registered.as_ref().is_some_and(|waker| waker.will_wake(cx.waker())) {
+                return Poll::Pending;
+            }
+            registered = Some(cx.waker().clone());
+            notified.as_mut().poll(cx)
+        })
+        .await;
     }
 }
 

@@ -29,6 +29,8 @@ pub struct NodeReport {
     pub is_index_full: bool,
     /// Whether keys use so much memory that sends with a key are rejected.
     pub is_full_of_keys: bool,
+    /// How long its worker threads have been fully busy.
+    pub workers_saturated_for: Duration,
     /// When the certificates that the node uses expire.
     pub certificates: Vec<CertificateExpiry>,
     /// Whether its keys and its policy are in force.

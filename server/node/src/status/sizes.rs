@@ -9,7 +9,7 @@ pub struct Sizes {
     pub original: u64,
     /// Their size in the log.
     pub stored: u64,
-    /// The size of those that are not packed, which counts toward both other figures.
+    /// The original size of those that are not packed.
     pub unpacked: u64,
 }
 
@@ -17,9 +17,9 @@ impl Sizes {
     /// Measures a channel. A pack counts as stored until all its events are gone.
     #[must_use]
     pub fn of(channel: &Channel) -> Self {
-        let unpacked = channel.unpacked_bytes();
+        let stored = channel.pack_bytes().saturating_add(channel.unpacked_stored_bytes());
 
-        Self { original: channel.waiting_bytes(), stored: channel.pack_bytes().saturating_add(unpacked), unpacked }
+        Self { original: channel.waiting_bytes(), stored, unpacked: channel.unpacked_bytes() }
     }
 
     /// Estimates a partition's share of its topic. An empty record counts as one byte.
@@ -30,14 +30,16 @@ impl Sizes {
             // Aborted records leave gaps.
             let first = sequences.start.max(channel.first_unpacked()).min(sequences.end);
             let count = channel.waiting_after(first - 1).saturating_sub(channel.waiting_after(sequences.end - 1));
-            let scaled = u128::from(channel.unpacked_bytes()) * u128::from(count);
-            let unpacked = scaled.div_ceil(channel.unpacked_count().max(1).into());
-            let unpacked = u64::try_from(unpacked).unwrap_or(u64::MAX).max(count);
+            let share_of = |bytes: u64| {
+                let share = (u128::from(bytes) * u128::from(count)).div_ceil(channel.unpacked_count().max(1).into());
+                u64::try_from(share).unwrap_or(u64::MAX).max(count)
+            };
+            let unpacked = share_of(channel.unpacked_bytes());
             let packed = channel.packed_size_of(sequences);
 
             sizes.add(Self {
                 original: packed.bytes.saturating_add(unpacked),
-                stored: packed.stored.saturating_add(unpacked),
+                stored: packed.stored.saturating_add(share_of(channel.unpacked_stored_bytes())),
                 unpacked,
             });
         }

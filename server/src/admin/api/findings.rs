@@ -27,6 +27,8 @@ use crate::config::reload::reload_errors;
 pub(super) const MAX_SUBJECTS: usize = 5;
 /// How long messages may wait without a consumer before that is reported.
 const MAX_UNATTENDED_AGE: Duration = Duration::from_secs(60);
+/// How long the worker threads may be fully busy before that is reported.
+const MAX_SATURATION: Duration = Duration::from_secs(10);
 /// Less free disk space than this is reported, for a node that does not say whether its disk is low.
 const LOW_DISK_BYTES: u64 = 1 << 30;
 /// How long the nodes may take to list their bindings. It outlasts the wait for a silent node, so that the others count.
@@ -82,6 +84,7 @@ pub(super) fn of_cluster(cluster: &Cluster, reports: &Reports, names: &NodeNames
     }
     for (node, report) in reports.latest() {
         findings.extend(of_capacity(names.of(*node), report));
+        findings.extend(of_workers(names.of(*node), report));
         findings.extend(of_diverged_data(&names.of(*node), report));
     }
     if cluster.on_hold {
@@ -146,6 +149,19 @@ fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
 
     let summary = format!("Node {name} {problem}.");
     Some(Finding { subject: Some(name), ..finding(FindingCode::DiskFull, severity, summary, advice) })
+}
+
+fn of_workers(name: String, report: &NodeReport) -> Option<Finding> {
+    if report.workers_saturated_for < MAX_SATURATION {
+        return None;
+    }
+
+    let seconds = report.workers_saturated_for.as_secs();
+    let summary =
+        format!("The worker threads of node {name} have been fully busy for {seconds} s, so calls wait for them.");
+    let advice = "Give it more cores and raise `workerThreads` or `workers.maxThreads` if you have set them, send in \
+                  batches, or connect some clients to other nodes.";
+    Some(Finding { subject: Some(name), ..finding(FindingCode::WorkersSaturated, Severity::Warning, summary, advice) })
 }
 
 /// Reports each directory in which a node has set aside a log that differs from the cluster's.

@@ -1,11 +1,11 @@
-//! The metrics of a node's health, its clock and its certificates.
+//! The metrics of a node's health, its worker threads, its clock and its certificates.
 
 use kubemq_node::session::Gateway;
 use kubemq_node::status::health::HealthProblem;
 use kubemq_node::status::resync::Resync;
 use prometheus::proto::{MetricFamily, MetricType};
 
-use super::families::{family, gauge, metric, seconds};
+use super::families::{family, gauge, gauge_metric, metric, seconds};
 
 /// Returns the families that are not empty.
 pub(super) fn families(gateway: &Gateway) -> Vec<MetricFamily> {
@@ -43,8 +43,23 @@ pub(super) fn families(gateway: &Gateway) -> Vec<MetricFamily> {
         ),
     ];
     families.extend(resync_families(gateway));
+    families.extend(worker_families(gateway));
     families.retain(|family| !family.get_metric().is_empty());
     families
+}
+
+fn worker_families(gateway: &Gateway) -> [MetricFamily; 2] {
+    let load = gateway.runtime().tasks.load();
+
+    [
+        gauge("kubemq_worker_threads", "worker threads in use, which follow the load", &[], load.threads as u64),
+        family(
+            "kubemq_worker_busy_ratio",
+            "share of the last second in which the main worker thread or, if higher, the others had work",
+            MetricType::GAUGE,
+            vec![gauge_metric(&[], load.busy_percent as f64 / 100.0)],
+        ),
+    ]
 }
 
 fn resync_families(gateway: &Gateway) -> [MetricFamily; 2] {

@@ -55,6 +55,18 @@ keys! {
         since: "0.5",
     }
 
+    GRPC_COMPLETE_GO_POLLS {
+        name: "grpc.completeGoPolls",
+        aliases: &[],
+        env: &["GRPC_COMPLETE_GO_POLLS"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether Go clients get an extra response for each poll that they have settled. kubemq-go 1.9 then frees the \
+             poll's messages and calls its `OnComplete`; otherwise its memory grows without bound. The broker cannot tell \
+             Go clients apart, so turn this on only if all that poll use that SDK. Other languages are not affected.",
+        since: "0.7",
+    }
+
     GRPC_VERSION {
         name: "grpc.reportedVersion",
         aliases: &[],

@@ -95,10 +95,33 @@ keys! {
         env: &["KUBEMQ_WORKER_THREADS"],
         kind: Kind::Number { min: 0, max: 1024, unit: "threads" },
         default: "0",
-        doc: "The number of threads that serve clients, peers and bindings. Disk I/O has threads of its own. With 0, it \
-             is one for every eight cores that the process may use, and at least 1. More threads make single messages \
-             slower, so raise it only if these threads are fully busy, for example with TLS or transforms.",
+        doc: "A fixed number of threads that serve clients, peers and bindings. Disk I/O has threads of its own. With 0, \
+             the number follows the load: a quiet node uses one, which is fastest for single messages, and a busy node \
+             uses `workers.maxThreads`.",
         since: "0.4",
+    }
+
+    MAX_WORKER_THREADS {
+        name: "workers.maxThreads",
+        aliases: &[],
+        env: &["KUBEMQ_WORKERS_MAX_THREADS"],
+        kind: Kind::Number { min: 0, max: 1024, unit: "threads" },
+        default: "0",
+        doc: "The number of worker threads of a busy node, unless `workerThreads` is set. With 0, it is the number of \
+             cores that the process may use, but 1 on two cores. A container's CPU limit counts, and its request does not.",
+        since: "0.7",
+    }
+
+    WORKERS_BUSY_PERCENT {
+        name: "workers.busyPercent",
+        aliases: &[],
+        env: &["KUBEMQ_WORKERS_BUSY_PERCENT"],
+        kind: Kind::Number { min: 0, max: 100, unit: "percent" },
+        default: "60",
+        doc: "The load, as a share of one thread's time, from which a node spreads its connections and bindings over \
+             `workers.maxThreads`. With fewer than eight of them active, it takes 1.5 times this load. With 0, it always \
+             spreads them.",
+        since: "0.7",
     }
 
     SHUTDOWN_DELAY {

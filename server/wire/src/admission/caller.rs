@@ -82,6 +82,7 @@ impl Admission {
             max_lateness: None,
             response_limit: ResponseLimit::default(),
             reports_writes: false,
+            needs_completions: false,
             idempotency_key: None,
             stop: stop.clone(),
             offset_name: None,

@@ -38,7 +38,8 @@ async fn unauthenticated_callers_reach_only_public_grpc_methods() {
     // Services that libraries add, and paths that may be added in the future.
     paths.extend(["v1", "v1alpha"].map(|v| format!("/grpc.reflection.{v}.ServerReflection/ServerReflectionInfo")));
     paths.extend(["/any.Service/Method", "/kubemq.kubemq/Ping/", "/grpc.health.v1.HealthX/Check"].map(str::to_owned));
-    let calls = Calls::new(admission, Routes::default(), 1 << 20);
+    let options = grpc::GrpcOptions::default();
+    let calls = Calls::new(admission, Routes::default(), &options, Default::default(), Default::default());
     let probes = join_all(paths.iter().map(|path| {
         let request = Request::post(path.as_str()).body(Body::empty()).unwrap();
         let calls = calls.clone();

@@ -152,6 +152,11 @@ impl AcceptanceTracker {
         });
     }
 
+    /// Returns whether the next byte that the library writes starts a frame.
+    pub(super) fn is_between_sent_frames(&self) -> bool {
+        self.sent.filled == 0
+    }
+
     /// Scans the next bytes from the client.
     pub(super) fn scan_received(&mut self, bytes: &[u8]) {
         let Self { received, value, streams, .. } = self;

@@ -1,29 +1,31 @@
 //! Runs every gRPC call: [admission](crate::admission) first, then the limits of its request, the deadline, and panic
 //! recovery so that a bug does not take down the connection.
 
-use std::any::Any;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use kubemq_listener::ingest::MAX_UNRESERVED_BYTES;
-use kubemq_node::session::events::subscription::WriteProgress;
+use kubemq_node::session::{Caller, Deadline};
 use kubemq_proto::strings::Rejection;
+use kubemq_runtime::group::GroupHandle;
+use kubemq_runtime::task::panic_message;
 use tonic::Status;
 use tonic::body::Body;
-use tonic::codegen::http::{HeaderValue, Request, Response};
+use tonic::codegen::http::{Extensions, HeaderMap, HeaderValue, Request, Response};
+use tonic::metadata::MetadataValue;
 use tonic::service::Routes;
 use tower::ServiceExt as _;
 
-use super::UnwrittenResponses;
-use super::framed::FramedResponses;
-use super::incoming::{KeptMemory, MessageReader, Rules, UploadTurns};
-use super::outgoing::{PendingAck, SendingBody};
-use super::queues::InOrder;
-use super::subscription::WriteTrackingBody;
+use super::call::{Call, Reply, header};
+use super::incoming::{MessageReader, Rules, UploadTurns};
+use super::server::GrpcOptions;
+use super::{dispatch, queues};
 use crate::admission::elements::RepeatedFields;
 use crate::admission::{Admission, IncomingCall, MAX_CONTROL_REQUEST_BYTES};
+use crate::auth::ConnectionInfo;
 
 /// The path prefix of the API. Reflection is outside it and is served in every phase.
 const SERVICE_PATH: &str = "/kubemq.kubemq/";
@@ -36,6 +38,7 @@ const CLIENT_STREAMING_METHODS: [&str; 4] =
 const SETTLING_METHODS: [&str; 2] = ["QueuesDownstream", "StreamQueueMessage"];
 /// The unary methods whose message stays in memory until it is stored.
 const STORING_METHODS: [&str; 3] = ["SendEvent", "SendQueueMessage", "SendQueueMessagesBatch"];
+const ENCODING_HEADER: &str = "grpc-encoding";
 const STATUS_HEADER: &str = "grpc-status";
 /// `OUT_OF_RANGE`: the status for an oversized message.
 const OUT_OF_RANGE: &[u8] = b"11";
@@ -43,113 +46,141 @@ const OUT_OF_RANGE: &[u8] = b"11";
 const RESOURCE_EXHAUSTED: HeaderValue = HeaderValue::from_static("8");
 
 /// Runs the calls of one connection.
-#[derive(Clone)]
 pub(crate) struct Calls {
-    admission: Arc<Admission>,
+    pub(super) admission: Arc<Admission>,
+    pub(super) group: GroupHandle,
+    pub(super) info: ConnectionInfo,
+    /// The same, in the form that admission takes.
+    pub(super) extensions: Extensions,
+    pub(super) max_message_bytes: usize,
+    pub(super) completes_go_polls: bool,
+    /// The services other than the API.
     routes: Routes,
-    max_message_bytes: usize,
     turns: UploadTurns,
 }
 
 impl Calls {
-    pub(crate) fn new(admission: Arc<Admission>, routes: Routes, max_message_bytes: usize) -> Self {
-        Self { turns: UploadTurns::new(&admission.ingest), admission, routes, max_message_bytes }
+    pub(crate) fn new(
+        admission: Arc<Admission>,
+        routes: Routes,
+        options: &GrpcOptions,
+        info: ConnectionInfo,
+        group: GroupHandle,
+    ) -> Arc<Self> {
+        let mut extensions = Extensions::new();
+        extensions.insert(info.clone());
+
+        Arc::new(Self {
+            turns: UploadTurns::new(&admission.ingest),
+            max_message_bytes: options.max_message_bytes,
+            completes_go_polls: options.completes_go_polls,
+            admission,
+            group,
+            info,
+            extensions,
+            routes,
+        })
     }
 
     /// Runs a call and returns its response.
-    pub(crate) async fn handle(self, request: Request<Body>) -> Response<Body> {
-        self.run(request).await.unwrap_or_else(error_response)
+    pub(crate) async fn handle(self: Arc<Self>, mut request: Request<Body>) -> Response<Body> {
+        let reply = self.run(&mut request).await;
+        with_expected_code(reply.unwrap_or_else(Status::into_http))
     }
 
-    async fn run(self, request: Request<Body>) -> Result<Response<Body>, Rejection> {
-        let Self { admission, routes, max_message_bytes, turns } = self;
-        let (mut parts, body) = request.into_parts();
-        InOrder::route(&mut parts);
+    async fn run(self: &Arc<Self>, request: &mut Request<Body>) -> Reply {
+        let admission = &self.admission;
+        let body = std::mem::take(request.body_mut());
+        let headers = std::mem::take(request.headers_mut());
 
-        let path = parts.uri.path();
-        let method = path.strip_prefix(SERVICE_PATH);
+        let path = request.uri().path();
+        let in_order = queues::in_order_pattern(path);
+        let method = if in_order.is_some() { Some(queues::BATCH_METHOD) } else { path.strip_prefix(SERVICE_PATH) };
         let is_public = PUBLIC_PATHS.iter().any(|open| path == *open || open.ends_with('/') && path.starts_with(open));
-        let call = IncomingCall { method, headers: &parts.headers, extensions: &parts.extensions, is_public };
+        let incoming = IncomingCall { method, headers: &headers, extensions: &self.extensions, is_public };
 
-        let (deadline, expires_at, session) = if let Some(method) = method {
-            let session = admission.admit(&call).await?;
-            // These calls may outlive the credentials, so that the client can settle the messages that it holds.
-            let expires_at = if SETTLING_METHODS.contains(&method) {
-                session.caller.settlement_deadline()
-            } else {
-                session.caller.credentials_expire_at
-            };
-            (session.caller.deadline, expires_at, Some(session))
-        } else {
-            let caller = admission.authenticate(&call).await?;
-            (caller.deadline, caller.credentials_expire_at, None)
+        let Some(method) = method else {
+            let caller = Box::new(admission.authenticate(&incoming).await?);
+            *request.body_mut() = self.reader(body, &incoming, &caller).into_body();
+            *request.headers_mut() = headers;
+
+            let routed = self.routes.clone().oneshot(std::mem::take(request)).map(|Ok(response)| Ok(response)).boxed();
+            return self.supervise(routed, caller.deadline).await;
         };
 
-        let clock = &admission.runtime.clock;
-        let _call = (admission.calls.enter(), method.and_then(|method| admission.durations.begin(method, clock)));
+        let session = admission.admit(&incoming).await?;
+        let _timer = admission.durations.begin(method, &admission.runtime.clock);
+        check_encoding(&headers)?;
 
-        let is_api_stream = method.is_some_and(|method| CLIENT_STREAMING_METHODS.contains(&method));
-        let fields = method.and_then(RepeatedFields::of);
+        let deadline = session.caller.deadline;
+        let reader = self.reader(body, &incoming, &session.caller);
+        let call = Box::new(Call { connection: Arc::clone(self), session, headers, reader });
+        let handler = match in_order {
+            Some(pattern) => queues::send_in_order(call, pattern).boxed(),
+            None => dispatch(method, call),
+        };
+        self.supervise(handler, deadline).await
+    }
+
+    fn reader(&self, body: Body, call: &IncomingCall<'_>, caller: &Caller) -> MessageReader {
+        let is_one_of = |methods: &[&str]| call.method.is_some_and(|method| methods.contains(&method));
+        let fields = call.method.and_then(RepeatedFields::of);
         let rules = Rules {
             max_message_bytes: match fields {
-                Some(_) => max_message_bytes,
+                Some(_) => self.max_message_bytes,
                 // An unauthenticated caller must not take memory from the budget.
-                None if is_public => max_message_bytes.min(MAX_UNRESERVED_BYTES),
-                None => max_message_bytes.min(MAX_CONTROL_REQUEST_BYTES),
+                None if call.is_public => self.max_message_bytes.min(MAX_UNRESERVED_BYTES),
+                None => self.max_message_bytes.min(MAX_CONTROL_REQUEST_BYTES),
             },
             fields: fields.unwrap_or_default(),
             // The only other service that needs authentication is reflection, which streams.
-            is_stream: is_api_stream || (method.is_none() && !is_public),
-            is_gzip: parts.headers.get("grpc-encoding").is_some_and(|encoding| encoding == "gzip"),
+            is_stream: is_one_of(&CLIENT_STREAMING_METHODS) || (call.method.is_none() && !call.is_public),
+            is_gzip: header(call.headers, ENCODING_HEADER) == "gzip",
         };
 
-        let memory = KeptMemory::default();
-        let keeps_memory = method.is_some_and(|method| STORING_METHODS.contains(&method));
-        // The reader is dropped with the request's body. This clone keeps the memory reserved until the call returns.
-        let _kept = keeps_memory.then(|| Arc::clone(&memory));
-        let reservation = admission.ingest.reservation();
-        let chunk = Bytes::new();
-        let reader = MessageReader {
+        // These calls may outlive the credentials, so that the client can settle the messages that it holds.
+        let expires_at =
+            if is_one_of(&SETTLING_METHODS) { caller.settlement_deadline() } else { caller.credentials_expire_at };
+        MessageReader {
             body,
-            chunk,
+            chunk: Bytes::new(),
             rules,
-            reservation,
-            previous: memory,
-            keeps_memory,
-            turns,
-            clock: clock.clone(),
-        };
-
-        let messages = reader.messages(expires_at);
-        let body = if is_api_stream {
-            parts.extensions.insert(messages.into_extension());
-            Body::empty()
-        } else {
-            messages.into_body()
-        };
-        if let Some(session) = session {
-            parts.extensions.insert(session);
+            reservation: self.admission.ingest.reservation(),
+            previous: None,
+            keeps_memory: is_one_of(&STORING_METHODS),
+            turns: self.turns.clone(),
+            clock: self.admission.runtime.clock.clone(),
+            expires_at,
         }
+    }
 
-        let outcome = AssertUnwindSafe(routes.oneshot(Request::from_parts(parts, body))).catch_unwind();
+    /// Runs a handler until the call's deadline, and counts the call as in progress meanwhile.
+    async fn supervise(&self, handler: BoxFuture<'static, Reply>, deadline: Deadline) -> Reply {
+        let _in_progress = self.admission.calls.enter();
+        let clock = &self.admission.runtime.clock;
+
+        let outcome = AssertUnwindSafe(handler).catch_unwind();
         let outcome = match deadline.expires_at() {
             None => outcome.await,
             Some(deadline) => clock.timeout_at(deadline, outcome).await.map_err(|_| Rejection::DeadlineExceeded)?,
         };
 
-        // The router's error type is `Infallible`, so only a panic is left to handle.
-        let Ok(response) = outcome.map_err(|panic| {
+        outcome.unwrap_or_else(|panic| {
             tracing::error!(panic = panic_message(&*panic), "a call panicked");
-            Rejection::Crashed
-        })?;
-
-        let response = send_framed(with_expected_code(response), max_message_bytes);
-        Ok(track_writes(hold_reservations(response)))
+            Err(Rejection::Crashed.into())
+        })
     }
 }
 
-fn error_response(rejection: Rejection) -> Response<Body> {
-    Status::from(rejection).into_http()
+fn check_encoding(headers: &HeaderMap) -> Result<(), Status> {
+    let encoding = header(headers, ENCODING_HEADER);
+    if matches!(encoding, "" | "identity" | "gzip") {
+        return Ok(());
+    }
+
+    let mut status = Status::unimplemented(format!("Content is compressed with `{encoding}` which isn't supported"));
+    status.metadata_mut().insert("grpc-accept-encoding", MetadataValue::from_static("gzip,identity"));
+    Err(status)
 }
 
 fn with_expected_code(mut response: Response<Body>) -> Response<Body> {
@@ -159,33 +190,6 @@ fn with_expected_code(mut response: Response<Body>) -> Response<Body> {
         *status = RESOURCE_EXHAUSTED;
     }
     response
-}
-
-/// Gives a stream whose responses are already encoded its real body.
-fn send_framed(mut response: Response<Body>, max_message_bytes: usize) -> Response<Body> {
-    let Some(responses) = response.extensions_mut().remove::<FramedResponses>() else { return response };
-    response.map(|_| responses.into_body(max_message_bytes))
-}
-
-/// Makes responses that carry messages hold their memory reservation until they are written to the connection.
-fn hold_reservations(mut response: Response<Body>) -> Response<Body> {
-    let Some(unwritten) = response.extensions_mut().remove::<UnwrittenResponses>() else { return response };
-    let response = match response.extensions_mut().remove::<PendingAck>() {
-        Some(deferred_ack) => response.map(|body| Body::new(deferred_ack.attach_to(body))),
-        None => response,
-    };
-    response.map(|body| Body::new(SendingBody::new(body, unwritten)))
-}
-
-/// Makes a stream of stored events report when the events are written to the connection.
-fn track_writes(mut response: Response<Body>) -> Response<Body> {
-    let Some(written) = response.extensions_mut().remove::<WriteProgress>() else { return response };
-    response.map(|body| Body::new(WriteTrackingBody::new(body, written)))
-}
-
-fn panic_message(panic: &(dyn Any + Send)) -> &str {
-    let static_text = panic.downcast_ref::<&'static str>().copied();
-    static_text.or_else(|| panic.downcast_ref::<String>().map(String::as_str)).unwrap_or("no message")
 }
 
 #[cfg(test)]

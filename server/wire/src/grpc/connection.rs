@@ -7,9 +7,9 @@
 //! a connection is therefore reported after a short delay, so that the streams that were closed before it can finish
 //! first.
 //!
-//! To learn what has reached the client, we insert our own pings between the HTTP/2 library's frames. A ping goes in
-//! the same write as the data that it follows, so that even a client that disconnects immediately has read it. The
-//! library ignores the acks of these pings.
+//! To learn what has reached the client, we insert our own pings between the HTTP/2 library's frames. A ping is
+//! [joined](super::joined_io) with the data that it follows, so that even a client that disconnects immediately has read
+//! it. The library ignores the acks of these pings.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -26,6 +26,7 @@ use kubemq_node::types::connection::{Connection, Pinger};
 use super::acceptance::AcceptanceTracker;
 use super::dead_clients::{DeadClientDetector, Endpoints};
 use super::frames::{self, ClientFrame, Scanner};
+use super::window_probes::{PROBE_ACK, WindowProbes};
 use crate::admission::{Connections, OpenConnection};
 use crate::auth::ConnectionInfo;
 
@@ -43,6 +44,7 @@ pub(crate) struct MonitoredConnection<T> {
     received_goaway: bool,
     ping: Ping,
     pinger: Pinger,
+    probes: WindowProbes,
     dead_client_detector: Option<(DeadClientDetector, Endpoints)>,
     /// Runs while a ping is unacknowledged, and resolves to whether the client is dead.
     dead_client_check: Option<BoxFuture<'static, bool>>,
@@ -50,7 +52,7 @@ pub(crate) struct MonitoredConnection<T> {
     close_state: CloseState,
 }
 
-/// The latest ping, and how many of its bytes remain to be written.
+/// The latest ping or ack that we insert, and how many of its bytes remain to be written.
 #[derive(Default)]
 struct Ping {
     frame: [u8; frames::HEAD_BYTES],
@@ -60,10 +62,6 @@ struct Ping {
 impl Ping {
     fn rest(&self) -> &[u8] {
         &self.frame[self.frame.len() - self.remaining..]
-    }
-
-    fn has_begun(&self) -> bool {
-        (1..self.frame.len()).contains(&self.remaining)
     }
 }
 
@@ -89,6 +87,7 @@ impl<T> MonitoredConnection<T> {
             received_goaway: false,
             ping: Ping::default(),
             pinger: Pinger::default(),
+            probes: WindowProbes::default(),
             dead_client_detector: None,
             dead_client_check: None,
             is_client_dead: false,
@@ -145,12 +144,9 @@ impl<T> MonitoredConnection<T> {
         });
     }
 
-    /// Prepares a ping if one should follow the current write.
+    /// Prepares a ping if one should follow what was written.
     fn prepare_ping(&mut self, cx: &mut Context<'_>) {
-        self.connection.set_reading(false);
-        if self.ping.remaining == 0
-            && let Poll::Ready(number) = self.pinger.poll(&self.connection, cx)
-        {
+        if let Poll::Ready(number) = self.pinger.poll(&self.connection, cx) {
             self.acceptance.record_ping(number);
             let frame = frames::ping(number);
             self.ping = Ping { frame, remaining: frame.len() };
@@ -233,29 +229,19 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
         bufs: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         ready!(self.poll_close_delay(cx));
-        if self.ping.has_begun() {
-            ready!(self.poll_ping(cx));
-        }
-        self.prepare_ping(cx);
+        ready!(self.poll_ping(cx));
 
         let this = &mut *self;
-        let result = match bufs {
-            // The library writes whole frames: a header plus whatever it encoded itself, followed by the payload.
-            [head, data @ ..] if data.len() < 2 && this.ping.remaining > 0 && this.io.is_write_vectored() => {
-                let wanted: usize = bufs.iter().map(|buf| buf.len()).sum();
-                let data = data.first().map_or(&[][..], |data| data);
-                let with_ping = [IoSlice::new(head), IoSlice::new(data), IoSlice::new(this.ping.rest())];
-                let written = ready!(Pin::new(&mut this.io).poll_write_vectored(cx, &with_ping));
-                // The library does not know of the ping, so it must not be told of those bytes.
-                written.map(|written| {
-                    this.ping.remaining -= written.saturating_sub(wanted);
-                    written.min(wanted)
-                })
-            }
-            _ => ready!(Pin::new(&mut this.io).poll_write_vectored(cx, bufs)),
-        };
+        this.connection.set_reading(false);
+        if this.acceptance.is_between_sent_frames()
+            && bufs.first().is_some_and(|frames| this.probes.holds_back(frames, &this.clock))
+        {
+            return Poll::Ready(Ok(PROBE_ACK.len()));
+        }
 
+        let result = ready!(Pin::new(&mut this.io).poll_write_vectored(cx, bufs));
         let mut written = *result.as_ref().unwrap_or(&0);
+        self.probes.record_sent(written);
         for buf in bufs {
             let bytes = &buf[..written.min(buf.len())];
             self.acceptance.scan_sent(bytes);
@@ -270,8 +256,16 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // The library flushes only between frames.
+        self.connection.set_reading(false);
+        ready!(self.poll_ping(cx));
         self.prepare_ping(cx);
         ready!(self.poll_ping(cx));
+
+        if self.probes.take_due_ack(cx) {
+            self.ping = Ping { frame: PROBE_ACK, remaining: PROBE_ACK.len() };
+            ready!(self.poll_ping(cx));
+        }
         Pin::new(&mut self.io).poll_flush(cx)
     }
 
@@ -282,6 +276,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::frames::tests::frames;
@@ -319,6 +314,38 @@ mod tests {
         assert!(monitored.write(b"x").await.is_err());
         drop(monitored);
         assert!(!connection.is_lost());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_ack_of_a_window_probe_waits_for_data_or_for_a_second() {
+        let (io, mut client) = tokio::io::duplex(1 << 20);
+        let mut monitored = MonitoredConnection::new(io, Clock::real(), Connections::default());
+        let mut pass = async |bytes: &[u8]| {
+            monitored.write_all(bytes).await.unwrap();
+            monitored.flush().await.unwrap();
+            let mut sent = Vec::with_capacity(1 << 20);
+            client.read_buf(&mut sent).now_or_never();
+            sent
+        };
+        let frame = |kind, payload: &[u8]| frames(&[(kind, payload)]).split_off(PREFACE_BYTES);
+        let keepalive_ack = frame(frames::PING, &[0; 8]);
+        let large = frame(0, &[0; 40_000]);
+
+        assert_eq!(pass(&PROBE_ACK).await, b"");
+        assert_eq!(pass(&keepalive_ack).await, keepalive_ack);
+        assert_eq!(pass(&large).await, [&large[..], &PROBE_ACK].concat());
+
+        assert_eq!(pass(&large).await, large);
+        assert_eq!(pass(&PROBE_ACK).await, PROBE_ACK, "a busy connection needs its probes");
+
+        assert_eq!(pass(&PROBE_ACK).await, b"");
+        Clock::real().sleep(Duration::from_secs(2)).await;
+        assert_eq!(pass(b"").await, PROBE_ACK);
+
+        monitored.write_all(&frame(0, &PROBE_ACK)[..frames::HEADER_BYTES]).await.unwrap();
+        monitored.write_all(&PROBE_ACK).await.unwrap();
+        let sent = client.read(&mut [0; 64]).await.unwrap();
+        assert_eq!(sent, frames::HEADER_BYTES + PROBE_ACK.len(), "a payload is no ack");
     }
 
     #[tokio::test]

@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_node::kubemq::downstream;
-use kubemq_proto::kubemq::{QueuesDownstreamRequest, QueuesDownstreamResponse};
-use tonic::{Request, Streaming};
+use tonic::body::Body;
+use tonic::codegen::http::Response;
 
-use super::outgoing::detect_size_rejection;
-use super::queues::consumer_session;
-use super::{Outgoing, Placeholder, RpcResult, WithMessages, framed, incoming};
-use crate::admission::Admission;
+use super::call::{decoded, header};
+use super::outgoing::{Outgoing, detect_size_rejection};
+use super::{Call, UnwrittenResponses, framed};
 
 /// The max number of responses buffered for the connection. Each may hold many messages.
 pub const MAX_BUFFERED_RESPONSES: usize = 4;
@@ -22,29 +21,32 @@ const ASYNC_PYTHON_MAX_LATENESS: Duration = Duration::from_secs(60);
 /// The same for other clients. The Go SDK gives up first, after a second.
 const MAX_LATENESS: Duration = Duration::from_millis(900);
 
-pub(crate) fn open(
-    admission: &Arc<Admission>,
-    mut request: Request<Streaming<QueuesDownstreamRequest>>,
-) -> RpcResult<Placeholder<QueuesDownstreamResponse>> {
-    let mut session = consumer_session(&mut request)?;
-    session.caller.max_lateness = Some(max_lateness(&request));
+pub(super) fn open(mut call: Call) -> Response<Body> {
+    call.limit_responses();
+    let Call { connection, mut session, reader, headers } = call;
+    let agent = header(&headers, "user-agent");
+    session.caller.max_lateness = Some(max_lateness(agent));
+    session.caller.needs_completions = connection.completes_go_polls && agent.contains("grpc-go/");
 
-    let durations = Arc::clone(&admission.durations.downstream);
-    let requests = detect_size_rejection(incoming::requests(request)?, &session.caller);
+    let durations = Arc::clone(&connection.admission.durations.downstream);
+    let requests = detect_size_rejection(decoded(reader.messages()), &session.caller);
 
     let stop = session.caller.stop.clone();
     let drive = |responses| async move { downstream::serve(&session, requests, responses, durations).await };
-    let responses = Outgoing::start(admission, "downstream", MAX_BUFFERED_RESPONSES, stop, drive);
-    Ok(framed::respond(WithMessages::respond(responses)))
+    let responses = Outgoing::start(&connection, "downstream", MAX_BUFFERED_RESPONSES, stop, drive);
+
+    let unwritten = UnwrittenResponses::default();
+    let responses = unwritten.clone().collect_from(responses);
+    unwritten.hold_in(framed::respond(responses, connection.max_message_bytes))
 }
 
-fn max_lateness<T>(request: &Request<T>) -> Duration {
-    let agent = request.metadata().get("user-agent").and_then(|text| text.to_str().ok());
-
-    match agent {
-        Some(agent) if agent.contains("grpc-python-asyncio") => ASYNC_PYTHON_MAX_LATENESS,
-        Some(agent) if agent.contains("grpc-python") => PYTHON_MAX_LATENESS,
-        _ => MAX_LATENESS,
+fn max_lateness(agent: &str) -> Duration {
+    if agent.contains("grpc-python-asyncio") {
+        ASYNC_PYTHON_MAX_LATENESS
+    } else if agent.contains("grpc-python") {
+        PYTHON_MAX_LATENESS
+    } else {
+        MAX_LATENESS
     }
 }
 
@@ -59,10 +61,7 @@ mod tests {
             ("grpc-python-asyncio/1.68.0", 60_000),
             ("grpc-go/1.63.2", 900),
         ] {
-            let mut request = Request::new(());
-            request.metadata_mut().insert("user-agent", agent.parse().unwrap());
-
-            assert_eq!(max_lateness(&request), Duration::from_millis(millis));
+            assert_eq!(max_lateness(agent), Duration::from_millis(millis));
         }
     }
 }

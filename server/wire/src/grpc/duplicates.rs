@@ -1,7 +1,11 @@
 //! Tells a sender which of its messages were duplicates. KubeMQ's responses have no field for that.
 
 use kubemq_node::kubemq::Sent;
-use tonic::Response;
+use prost::Message;
+use tonic::body::Body;
+use tonic::codegen::http::Response;
+
+use super::Call;
 
 /// The response header. It has a `1` for each duplicate and a `0` for each other message, up to the last duplicate.
 const HEADER: &str = "kubemq-duplicates";
@@ -9,12 +13,12 @@ const HEADER: &str = "kubemq-duplicates";
 const MAX_REPORTED_MESSAGES: usize = 1024;
 
 /// Returns the response to a send. It has the header only if there is a duplicate.
-pub(super) fn respond<T>(Sent { response, duplicates, .. }: Sent<T>) -> Response<T> {
-    let mut response = Response::new(response);
+pub(super) fn respond(call: &Call, Sent { response, duplicates, .. }: Sent<impl Message>) -> Response<Body> {
+    let mut response = call.respond(&response);
     if let Some(last) = duplicates.iter().rfind(|index| **index < MAX_REPORTED_MESSAGES) {
         let mark = |index| if duplicates.binary_search(&index).is_ok() { '1' } else { '0' };
         if let Ok(marks) = (0..=*last).map(mark).collect::<String>().parse() {
-            response.metadata_mut().insert(HEADER, marks);
+            response.headers_mut().insert(HEADER, marks);
         }
     }
     response

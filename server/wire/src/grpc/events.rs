@@ -4,50 +4,53 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use kubemq_node::kubemq::{events, wants_stored_events};
+use kubemq_node::session::Session;
 use kubemq_node::session::events::subscription::WriteProgress;
-use kubemq_proto::kubemq::{Event, Result as EventResult, Subscribe};
+use kubemq_proto::kubemq::Subscribe;
 use kubemq_proto::strings::Rejection;
 use kubemq_proto::subscribe::MAX_EVENTS_KEY;
-use tonic::{Request, Response, Streaming};
+use tonic::body::Body;
+use tonic::codegen::http::Response;
 
-use super::queues::consumer_session;
-use super::subscription::Frames;
-use super::{Outgoing, RpcResult, Session, duplicates, incoming, session};
-use crate::admission::Admission;
+use super::call::decoded;
+use super::outgoing::Outgoing;
+use super::subscription::{Frames, WriteTrackingBody};
+use super::{Call, Reply, duplicates, framed};
 
 /// The max number of results buffered for the connection.
 pub const MAX_BUFFERED_RESULTS: usize = 1024;
 
-pub(crate) async fn send(mut request: Request<Event>) -> RpcResult<EventResult> {
-    let session = session(&mut request)?;
-    let event = request.into_inner();
-    Ok(duplicates::respond(session.kubemq().send_event_detailed(event).await?))
+pub(super) async fn send(mut call: Box<Call>) -> Reply {
+    let event = call.request().await?;
+    let sent = call.session.kubemq().send_event_detailed(event).await?;
+    Ok(duplicates::respond(&call, sent))
 }
 
-pub(crate) fn open(
-    admission: &Arc<Admission>,
-    mut request: Request<Streaming<Event>>,
-) -> RpcResult<Outgoing<EventResult>> {
-    let session = session(&mut request)?;
-    let durations = Arc::clone(&admission.durations.events);
-    let requests = incoming::requests(request)?;
+pub(super) fn open(call: Call) -> Response<Body> {
+    let Call { connection, session, reader, .. } = call;
+    let durations = Arc::clone(&connection.admission.durations.events);
+    let requests = decoded(reader.messages());
 
     let stop = session.caller.stop.clone();
     let drive = |results| async move { events::serve(&session, requests, results, durations).await };
-    Ok(Response::new(Outgoing::start(admission, "events", MAX_BUFFERED_RESULTS, stop, drive)))
+    let results = Outgoing::start(&connection, "events", MAX_BUFFERED_RESULTS, stop, drive);
+    framed::respond(framed::encoded(results), connection.max_message_bytes)
 }
 
-pub(crate) async fn subscribe(mut request: Request<Subscribe>) -> RpcResult<Frames> {
-    let session = consumer_session(&mut request)?;
+pub(super) async fn subscribe(mut call: Box<Call>) -> Reply {
+    call.limit_responses();
     let max_events =
-        request.metadata().get(MAX_EVENTS_KEY).map(|max_events| max_events.to_str().ok()?.parse::<NonZeroU64>().ok());
+        call.headers.get(MAX_EVENTS_KEY).map(|max_events| max_events.to_str().ok()?.parse::<NonZeroU64>().ok());
     let max_events = max_events.map(|max_events| max_events.ok_or(Rejection::MaxEvents));
-    let (frames, written) = subscribe_to_events(&session, &request.into_inner(), max_events).await?;
-    let mut response = Response::new(frames);
-    if let Some(written) = written {
-        response.extensions_mut().insert(written);
-    }
-    Ok(response)
+
+    let subscribe = call.request().await?;
+    let (frames, written) = subscribe_to_events(&call.session, &subscribe, max_events).await?;
+
+    let response = framed::respond(framed::encoded(frames), call.connection.max_message_bytes);
+    Ok(match written {
+        Some(written) => response.map(|body| Body::new(WriteTrackingBody::new(body, written))),
+        None => response,
+    })
 }
 
 /// Subscribes to events. For stored events, it applies the optional max count and also returns the tracker of which

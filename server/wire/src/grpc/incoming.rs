@@ -2,11 +2,9 @@
 //!
 //! Tonic would allocate each message from its declared length, decompress it without a budget, decode any number of
 //! elements, and keep its largest buffer for the lifetime of a stream. So messages are assembled here, within the
-//! node's [ingest budget](kubemq_listener::ingest). A stream's handler takes them [directly](requests); a unary call
-//! passes its complete message on to tonic.
+//! node's [ingest budget](kubemq_listener::ingest).
 
 use std::io::Read as _;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
@@ -14,7 +12,7 @@ use std::time::Duration;
 use bytes::{Buf as _, Bytes};
 use flate2::bufread::GzDecoder;
 use futures_util::stream::{self, BoxStream};
-use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use http_body::Frame;
 use http_body_util::{BodyExt as _, StreamBody};
 use kubemq_listener::ingest::{IngestBudget, MAX_UNRESERVED_BYTES, Reservation};
@@ -23,9 +21,8 @@ use kubemq_proto::framed::PREFIX_BYTES;
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::sync::{OwnedSemaphorePermit, Semaphore};
 use kubemq_runtime::{Clock, Instant};
-use parking_lot::Mutex;
 use tonic::body::Body;
-use tonic::{Code, Request, Status, Streaming};
+use tonic::{Code, Status};
 
 use crate::admission::elements::{MAX_UNSCANNED_BYTES, RepeatedFields, protobuf_memory};
 
@@ -67,9 +64,6 @@ pub(super) struct Rules {
     pub(super) is_gzip: bool,
 }
 
-/// Where a call keeps the memory of its message until it ends.
-pub(super) type KeptMemory = Arc<Mutex<Option<Reservation>>>;
-
 /// Reads the messages of one call.
 pub(super) struct MessageReader {
     pub(super) body: Body,
@@ -79,22 +73,55 @@ pub(super) struct MessageReader {
     /// The memory of the message that is arriving.
     pub(super) reservation: Reservation,
     /// The memory of the previous message. Unless the call keeps it, it is released when the next one is read.
-    pub(super) previous: KeptMemory,
+    pub(super) previous: Option<Reservation>,
     pub(super) keeps_memory: bool,
     pub(super) turns: UploadTurns,
     pub(super) clock: Clock,
+    /// When the caller's credentials expire. Reading fails from then on.
+    pub(super) expires_at: Option<Instant>,
 }
 
 impl MessageReader {
-    /// Returns the messages. They end with an error when the caller's credentials expire.
-    pub(super) fn messages(self, expires_at: Option<Instant>) -> Messages {
+    /// Returns the message of a call that has only one, once the client has ended its request.
+    pub(super) async fn only_message<T: prost::Message + Default>(&mut self) -> Result<T, Status> {
+        let Some(expires_at) = self.expires_at else { return self.read_to_end().await };
+
         let clock = self.clock.clone();
-        let reads = stream::try_unfold(Box::new(self), async |mut reader| match reader.next().await {
-            Ok(Some(message)) => Ok(Some(((message, reader.take_small_messages()), reader))),
-            Ok(None) => Ok(None),
-            // To a handler, a canceled call looks like one that the client has closed.
-            Err(status) if status.code() == Code::Cancelled => Ok(None),
-            Err(status) => Err(status),
+        match clock.timeout_at(expires_at, self.read_to_end()).await {
+            Ok(message) if clock.now() < expires_at => message,
+            _ => Err(Rejection::from(Error::CredentialsExpired).into()),
+        }
+    }
+
+    /// Returns the first message, and discards any others.
+    async fn read_to_end<T: prost::Message + Default>(&mut self) -> Result<T, Status> {
+        let mut first = None;
+        while let Some(message) = end_if_canceled(self.next().await)? {
+            first.get_or_insert(T::decode(message).map_err(malformed)?);
+        }
+
+        // Even an empty slice may keep the connection's buffer alive.
+        self.chunk = Bytes::new();
+        first.ok_or_else(|| Status::internal("Missing request message."))
+    }
+
+    /// Returns a request body from which one of tonic's services decodes the messages.
+    pub(super) fn into_body(self) -> Body {
+        let frames = self.messages().map_ok(|message| {
+            let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
+            let prefix = Bytes::from([&[0][..], &length].concat());
+            stream::iter([prefix, message].map(|bytes| Ok::<_, Status>(Frame::data(bytes))))
+        });
+        Body::new(StreamBody::new(frames.try_flatten()))
+    }
+
+    /// Returns the complete, uncompressed messages.
+    pub(super) fn messages(self) -> Requests<Bytes> {
+        let clock = self.clock.clone();
+        let expires_at = self.expires_at;
+        let reads = stream::try_unfold(Box::new(self), async |mut reader| {
+            let message = end_if_canceled(reader.next().await)?;
+            Ok::<_, Status>(message.map(|message| ((message, reader.take_small_messages()), reader)))
         });
 
         let mut reads = reads.boxed();
@@ -108,10 +135,10 @@ impl MessageReader {
             }),
         });
 
-        let Some(expires_at) = expires_at else { return Messages(messages.boxed()) };
+        let Some(expires_at) = expires_at else { return messages.boxed() };
         let mut timer = None;
         let mut has_expired = false;
-        Messages(Box::pin(stream::poll_fn(move |cx| {
+        Box::pin(stream::poll_fn(move |cx| {
             if has_expired {
                 return Poll::Ready(None);
             }
@@ -126,13 +153,13 @@ impl MessageReader {
 
             has_expired = true;
             Poll::Ready(Some(Err(Rejection::from(Error::CredentialsExpired).into())))
-        })))
+        }))
     }
 
     /// Takes the small messages that arrived together with the previous one, so that each costs no call of `next`.
     fn take_small_messages(&mut self) -> SmallMessages {
         // Only `next` releases the memory of the previous message.
-        if self.chunk.is_empty() || self.previous.lock().is_some() {
+        if self.chunk.is_empty() || self.previous.is_some() {
             return SmallMessages::default();
         }
         SmallMessages::split_from(&mut self.chunk, self.rules.max_message_bytes)
@@ -140,7 +167,7 @@ impl MessageReader {
 
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
         if !self.keeps_memory {
-            self.previous.lock().take();
+            self.previous = None;
         }
         if self.chunk.is_empty() && !self.fill(self.rules.is_stream).await? {
             return Ok(None);
@@ -170,7 +197,7 @@ impl MessageReader {
         let elements = protobuf_memory(&message, self.rules.fields);
         self.reservation.add(elements.map_err(|error| Status::out_of_range(error.to_string()))?).await;
         if !self.reservation.is_empty() {
-            *self.previous.lock() = Some(self.reservation.take());
+            self.previous = Some(self.reservation.take());
         }
         Ok(Some(message))
     }
@@ -238,45 +265,12 @@ impl MessageReader {
     }
 }
 
-/// The complete, uncompressed messages of a call.
-pub(super) struct Messages(BoxStream<'static, Result<Bytes, Status>>);
+/// The requests of a stream.
+pub(super) type Requests<T> = BoxStream<'static, Result<T, Status>>;
 
-impl Messages {
-    /// Returns a request body from which tonic decodes the messages.
-    pub(super) fn into_body(self) -> Body {
-        let frames = self.0.map_ok(|message| {
-            let length = u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes();
-            let prefix = Bytes::from([&[0][..], &length].concat());
-            stream::iter([prefix, message].map(|bytes| Ok::<_, Status>(Frame::data(bytes))))
-        });
-        Body::new(StreamBody::new(frames.try_flatten()))
-    }
-
-    /// Returns the request extension from which [`requests`] takes the messages.
-    pub(super) fn into_extension(self) -> StreamMessages {
-        StreamMessages(Arc::new(Mutex::new(Some(self))))
-    }
-}
-
-/// The messages of a client-streaming call, as a request extension.
-#[derive(Clone)]
-pub(super) struct StreamMessages(Arc<Mutex<Option<Messages>>>);
-
-/// The decoded requests of a stream.
-pub(super) type Requests<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-/// Returns the requests of a client-streaming call. Every admitted one has them.
-pub(super) fn requests<T>(call: Request<Streaming<T>>) -> Result<Requests<T>, Rejection>
-where
-    T: prost::Message + Default + 'static,
-{
-    Ok(Box::pin(encoded_requests(call)?.map(|message| T::decode(message?).map_err(malformed))))
-}
-
-/// Like [`requests`], for a handler that decodes them itself.
-pub(super) fn encoded_requests<T>(mut call: Request<Streaming<T>>) -> Result<Requests<Bytes>, Rejection> {
-    let messages = call.extensions_mut().remove().and_then(|StreamMessages(messages)| messages.lock().take());
-    Ok(messages.ok_or(Rejection::NotReady)?.0)
+/// To a handler, a canceled call looks like one that the client has closed.
+fn end_if_canceled(read: Result<Option<Bytes>, Status>) -> Result<Option<Bytes>, Status> {
+    read.or_else(|status| if status.code() == Code::Cancelled { Ok(None) } else { Err(status) })
 }
 
 /// Returns the status for a request that does not decode.
@@ -326,7 +320,7 @@ mod tests {
     }
 
     /// Returns a stream's messages, and a function that sends bytes to it.
-    fn call(budget: &IngestBudget, expires_in: Option<Duration>) -> (Messages, impl Fn(&[u8]) + use<>) {
+    fn call(budget: &IngestBudget, expires_in: Option<Duration>) -> (Requests<Bytes>, impl Fn(&[u8]) + use<>) {
         let (sender, mut received) = mpsc::channel::<Vec<u8>>(64);
         let frames = stream::poll_fn(move |cx| received.poll_recv(cx));
         let clock = Clock::real();
@@ -341,16 +335,17 @@ mod tests {
                 is_gzip: true,
             },
             reservation: budget.reservation(),
-            previous: KeptMemory::default(),
+            previous: None,
             keeps_memory: false,
             turns: UploadTurns::new(budget),
             clock,
+            expires_at,
         };
-        (reader.messages(expires_at), move |bytes: &[u8]| sender.try_send(bytes.to_vec()).unwrap())
+        (reader.messages(), move |bytes: &[u8]| sender.try_send(bytes.to_vec()).unwrap())
     }
 
-    fn next_length(messages: &mut Messages) -> Option<Result<usize, Code>> {
-        Some(messages.0.next().now_or_never()??.map(|message| message.len()).map_err(|status| status.code()))
+    fn next_length(messages: &mut Requests<Bytes>) -> Option<Result<usize, Code>> {
+        Some(messages.next().now_or_never()??.map(|message| message.len()).map_err(|status| status.code()))
     }
 
     #[tokio::test]
@@ -380,7 +375,7 @@ mod tests {
             cuts.sort_unstable();
             let (messages, send) = call(&IngestBudget::default(), None);
             cuts.windows(2).for_each(|cut| send(&bytes[cut[0]..cut[1]]));
-            let mut received: Vec<_> = messages.0.collect().await;
+            let mut received: Vec<_> = messages.collect().await;
             assert_eq!(received.pop().unwrap().unwrap_err().code(), Code::Internal);
             assert!(received.into_iter().map(Result::unwrap).eq(sent), "seed {seed}");
         }

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 
 use kubemq_api::{IDENTITY_HEADER, MANAGEMENT_PORT_HEADER, OUTAGE_HEADER, PROCESS_HEADER};
-use kubemq_proto::kubemq::{Empty, PingResult, QueuesInfoRequest, QueuesInfoResponse};
-use tonic::metadata::MetadataValue;
-use tonic::{Request, Response};
+use kubemq_proto::kubemq::{Empty, PingResult};
+use tonic::metadata::{MetadataMap, MetadataValue};
 
-use super::queues::consumer_session;
-use super::{RpcResult, unavailable};
+use super::{Call, Reply, unavailable};
 use crate::admission::{Admission, IncomingCall};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -28,28 +26,37 @@ pub(crate) fn ping(admission: &Arc<Admission>) -> PingResult {
 
 /// Returns the response to a ping over gRPC. It tells the command line where this process's management port is,
 /// whether to prefer another node and, on request, which client it is.
-pub(super) async fn ping_response(admission: &Arc<Admission>, request: Request<Empty>) -> RpcResult<PingResult> {
-    let mut response = Response::new(ping(admission));
-    response.metadata_mut().insert(MANAGEMENT_PORT_HEADER, admission.server_info.management_port.into());
-    response.metadata_mut().insert(PROCESS_HEADER, admission.server_info.started.0.into());
+pub(super) async fn ping_response(mut call: Box<Call>) -> Reply {
+    let headers = std::mem::take(&mut call.headers);
+    let Empty {} = call.request().await?;
+    let admission = &call.connection.admission;
+
+    let mut metadata = MetadataMap::new();
+    metadata.insert(MANAGEMENT_PORT_HEADER, admission.server_info.management_port.into());
+    metadata.insert(PROCESS_HEADER, admission.server_info.started.0.into());
 
     if let Some(reason) = admission.outage().and_then(|outage| outage.to_string().parse().ok()) {
-        response.metadata_mut().insert(OUTAGE_HEADER, reason);
+        metadata.insert(OUTAGE_HEADER, reason);
     }
 
-    if request.metadata().contains_key(IDENTITY_HEADER) {
-        let headers = request.metadata().clone().into_headers();
-        let call = IncomingCall { method: None, headers: &headers, extensions: request.extensions(), is_public: false };
-        let caller = admission.authenticate(&call).await?;
+    if headers.contains_key(IDENTITY_HEADER) {
+        let extensions = &call.connection.extensions;
+        let incoming = IncomingCall { method: None, headers: &headers, extensions, is_public: false };
+        let caller = admission.authenticate(&incoming).await?;
 
         // An anonymous caller gets an empty name.
         let client = caller.identity.client().unwrap_or_default();
-        response.metadata_mut().insert_bin(IDENTITY_HEADER, MetadataValue::from_bytes(client.as_bytes()));
+        metadata.insert_bin(IDENTITY_HEADER, MetadataValue::from_bytes(client.as_bytes()));
     }
+
+    let mut response = call.respond(&ping(admission));
+    response.headers_mut().extend(metadata.into_headers());
     Ok(response)
 }
 
-pub(crate) async fn queues_info(mut request: Request<QueuesInfoRequest>) -> RpcResult<QueuesInfoResponse> {
-    let result = consumer_session(&mut request)?.kubemq().queues_info(request.into_inner()).await;
-    result.map(Response::new).map_err(unavailable)
+pub(super) async fn queues_info(mut call: Box<Call>) -> Reply {
+    call.limit_responses();
+    let request = call.request().await?;
+    let response = call.session.kubemq().queues_info(request).await.map_err(unavailable)?;
+    Ok(call.respond(&response))
 }

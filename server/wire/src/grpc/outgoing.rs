@@ -7,58 +7,55 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use futures_util::{Stream, TryStreamExt as _};
+use futures_util::{FutureExt as _, Stream, TryStreamExt as _};
 use http_body::Frame;
 use kubemq_node::session::stream::{Ended, Stop};
 use kubemq_node::session::{Caller, DeferredAck, Error, MemoryReservation, Transfer};
 use kubemq_proto::strings::Rejection;
-use kubemq_runtime::OnFailure;
-use kubemq_runtime::sync::mpsc;
-use kubemq_runtime::task::Task;
+use kubemq_runtime::sync::{mpsc, oneshot};
 use parking_lot::Mutex;
 use tonic::body::Body;
-use tonic::{Code, Response, Status};
+use tonic::codegen::http::Response;
+use tonic::{Code, Status};
 
+use super::calls::Calls;
 use super::incoming::Requests;
-use crate::admission::{Admission, CallGuard};
+use crate::admission::CallGuard;
 
 /// The chunk size for a response whose transfer is tracked.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The responses that a stream's driver produces. The driver runs in its own task, so that reading and writing overlap.
+/// The responses that a stream's driver produces. The driver runs separately, so that reading and writing overlap.
 ///
 /// Dropping this tells the driver that the client is gone. The call counts as in progress until then, so that a node
 /// that is shutting down also waits for the last responses to be sent.
 pub(crate) struct Outgoing<T> {
     responses: mpsc::Receiver<T>,
-    driver: Option<Task<Result<Ended, Status>>>,
+    driver: Option<oneshot::Receiver<Result<Ended, Status>>>,
     stop: Stop,
     _call_guard: CallGuard,
 }
 
 impl<T: Send + 'static> Outgoing<T> {
     /// Spawns the driver with a response channel of the given capacity. `stop` is the signal that ends it.
-    pub(crate) fn start<F, D>(
-        admission: &Arc<Admission>,
-        name: &'static str,
-        capacity: usize,
-        stop: Stop,
-        drive: D,
-    ) -> Self
+    pub(crate) fn start<F, D>(connection: &Calls, name: &'static str, capacity: usize, stop: Stop, drive: D) -> Self
     where
         F: Future<Output = Result<Ended, Status>> + Send + 'static,
         D: FnOnce(mpsc::Sender<T>) -> F,
     {
         let (sender, responses) = mpsc::channel(capacity);
         // The driver and the response stream can each outlive the other, so each counts as a call in progress.
-        let call_guard = admission.calls.enter();
-        let driver = drive(sender);
-        let driver = admission.runtime.tasks.spawn(name, OnFailure::Log, async move {
-            let _call_guard = call_guard;
-            driver.await
-        });
+        let calls = &connection.admission.calls;
+        let call_guard = calls.enter();
 
-        Self { responses, driver: Some(driver), stop, _call_guard: admission.calls.enter() }
+        let (report_end, driver) = oneshot::channel();
+        let driving = drive(sender).map(move |ended| {
+            report_end.send(ended).ok();
+            drop(call_guard);
+        });
+        connection.group.spawn(name, driving.boxed());
+
+        Self { responses, driver: Some(driver), stop, _call_guard: calls.enter() }
     }
 }
 
@@ -112,6 +109,22 @@ impl UnwrittenResponses {
         self.0.lock().add(reservation);
     }
 
+    /// Makes the bytes of a response hold these reservations until they are written to the connection.
+    pub(super) fn hold_in(self, response: Response<Body>) -> Response<Body> {
+        response.map(|body| Body::new(SendingBody { body, unwritten: self, rest: Bytes::new(), transfers: Vec::new() }))
+    }
+
+    /// Takes over the reservation of each response that passes.
+    pub(super) fn collect_from<T>(
+        self,
+        responses: Outgoing<(T, MemoryReservation)>,
+    ) -> impl Stream<Item = Result<T, Status>> + Unpin {
+        responses.map_ok(move |(response, reservation)| {
+            self.add(reservation);
+            response
+        })
+    }
+
     /// Attaches the reservations of all responses so far to their encoded bytes, until those are dropped.
     pub(crate) fn attach_to(&self, bytes: Bytes) -> Bytes {
         let reservation = std::mem::take(&mut *self.0.lock());
@@ -128,18 +141,12 @@ impl UnwrittenResponses {
 ///
 /// A response whose transfer is tracked is sent in chunks. The transport polls for the last chunk only when nearly all
 /// others are written, which never happens if the client stops reading.
-pub(crate) struct SendingBody {
+struct SendingBody {
     body: Body,
     unwritten: UnwrittenResponses,
     /// The unsent part of a tracked response.
     rest: Bytes,
     transfers: Vec<Transfer>,
-}
-
-impl SendingBody {
-    pub(crate) fn new(body: Body, unwritten: UnwrittenResponses) -> Self {
-        Self { body, unwritten, rest: Bytes::new(), transfers: Vec::new() }
-    }
 }
 
 impl http_body::Body for SendingBody {
@@ -176,36 +183,6 @@ impl http_body::Body for SendingBody {
     }
 }
 
-/// A stream of responses that carry messages, with their memory reservations.
-pub(crate) struct WithMessages<T> {
-    responses: Outgoing<(T, MemoryReservation)>,
-    unwritten: UnwrittenResponses,
-}
-
-impl<T> WithMessages<T> {
-    /// Builds the gRPC response that streams them.
-    pub(crate) fn respond(responses: Outgoing<(T, MemoryReservation)>) -> Response<Self> {
-        let unwritten = UnwrittenResponses::default();
-        let mut response = Response::new(Self { responses, unwritten: unwritten.clone() });
-        response.extensions_mut().insert(unwritten);
-        response
-    }
-}
-
-impl<T> Stream for WithMessages<T> {
-    type Item = Result<T, Status>;
-
-    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let next = ready!(Pin::new(&mut self.responses).poll_next(cx));
-        Poll::Ready(next.map(|response| {
-            response.map(|(response, reservation)| {
-                self.unwritten.add(reservation);
-                response
-            })
-        }))
-    }
-}
-
 /// Wraps a stream's requests to record when the client aborts the stream because a response was too large. Client
 /// libraries signal that in the reset code.
 pub(crate) fn detect_size_rejection<T>(
@@ -223,35 +200,17 @@ where
     })
 }
 
-/// The deferred ack of a unary response.
-#[derive(Clone)]
-pub(crate) struct PendingAck(Arc<Mutex<Option<DeferredAck>>>);
-
-impl From<DeferredAck> for PendingAck {
-    fn from(deferred_ack: DeferredAck) -> Self {
-        Self(Arc::new(Mutex::new(Some(deferred_ack))))
-    }
-}
-
-impl PendingAck {
-    /// Wraps a body so that its trailers wait for the deferred ack.
-    pub(crate) fn attach_to(self, body: Body) -> DeferredAckBody {
-        let deferred_ack = self.0.lock().take();
-        DeferredAckBody {
-            body,
-            trailers: None,
-            deferred_ack: Box::pin(async move {
-                if let Some(deferred_ack) = deferred_ack {
-                    deferred_ack.resolve().await;
-                }
-            }),
-        }
-    }
+/// Wraps the body of a unary response so that its trailers wait for the deferred ack.
+pub(super) fn with_deferred_ack(body: Body, deferred_ack: DeferredAck) -> Body {
+    let deferred_ack = Box::pin(async move {
+        deferred_ack.resolve().await;
+    });
+    Body::new(DeferredAckBody { body, trailers: None, deferred_ack })
 }
 
 /// A response with a deferred ack. A client that rejects the response does so before the trailers arrive, which drops
 /// this value and with it the ack.
-pub(crate) struct DeferredAckBody {
+struct DeferredAckBody {
     body: Body,
     trailers: Option<Frame<Bytes>>,
     deferred_ack: BoxFuture<'static, ()>,

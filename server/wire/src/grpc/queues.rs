@@ -2,20 +2,15 @@
 
 use kubemq_connectors::Pattern;
 use kubemq_connectors::remote::{ENQUEUE_IN_ORDER, STORE_EVENTS_IN_ORDER};
-use kubemq_node::session::{ResponseLimit, Session};
+use kubemq_node::session::{ObservedSizes, ResponseLimit};
 use kubemq_node::types::acceptance::SizeCheck;
-use kubemq_proto::kubemq::{
-    AckAllQueueMessagesRequest, AckAllQueueMessagesResponse, QueueMessage, QueueMessagesBatchRequest,
-    QueueMessagesBatchResponse, ReceiveQueueMessagesRequest, ReceiveQueueMessagesResponse, SendQueueMessageResult,
-};
-use kubemq_proto::strings::Rejection;
-use tonic::codegen::http::Uri;
-use tonic::codegen::http::request::Parts;
-use tonic::{Request, Response};
+use tonic::codegen::http::HeaderMap;
 
-use super::outgoing::PendingAck;
-use super::{RpcResult, UnwrittenResponses, duplicates, session, unavailable};
-use crate::auth::ConnectionInfo;
+use super::call::header;
+use super::outgoing::with_deferred_ack;
+use super::{Call, Reply, UnwrittenResponses, duplicates, unavailable};
+
+pub(super) const BATCH_METHOD: &str = "SendQueueMessagesBatch";
 
 /// The header in which a client can declare the largest response that it accepts, in bytes.
 const MAX_RESPONSE_HEADER: &str = "kubemq-largest-answer";
@@ -40,86 +35,68 @@ const LIBRARIES: [(&str, Option<(&str, SizeCheck)>); 6] = [
 /// The headers by which a proxy that terminates HTTP/2 shows itself.
 const PROXY_HEADERS: [&str; 4] = ["x-forwarded-for", "x-forwarded-proto", "forwarded", "via"];
 
-/// Marks a batch that a bridge sends in strict order, with the pattern of its messages.
-#[derive(Clone, Copy)]
-pub(super) struct InOrder(Pattern);
-
-impl InOrder {
-    /// Turns a call of a method for such batches into a marked `SendQueueMessagesBatch`, whose messages, limits and
-    /// metrics it shares. KubeMQ's service definition does not have these methods.
-    pub(super) fn route(call: &mut Parts) {
-        let pattern = match call.uri.path() {
-            ENQUEUE_IN_ORDER => Pattern::Queue,
-            STORE_EVENTS_IN_ORDER => Pattern::EventsStore,
-            _ => return,
-        };
-
-        call.uri = Uri::from_static("/kubemq.kubemq/SendQueueMessagesBatch");
-        call.extensions.insert(Self(pattern));
+/// Returns the pattern of the messages, if `path` is that of a batch which a bridge sends in strict order. KubeMQ's service
+/// definition does not have these methods. They share the messages, limits and metrics of [`BATCH_METHOD`].
+pub(super) fn in_order_pattern(path: &str) -> Option<Pattern> {
+    match path {
+        ENQUEUE_IN_ORDER => Some(Pattern::Queue),
+        STORE_EVENTS_IN_ORDER => Some(Pattern::EventsStore),
+        _ => None,
     }
 }
 
-pub(crate) async fn send(mut request: Request<QueueMessage>) -> RpcResult<SendQueueMessageResult> {
-    let result = session(&mut request)?.kubemq().send_detailed(request.into_inner()).await;
-    result.map(duplicates::respond).map_err(unavailable)
+pub(super) async fn send(mut call: Box<Call>) -> Reply {
+    let message = call.request().await?;
+    let sent = call.session.kubemq().send_detailed(message).await.map_err(unavailable)?;
+    Ok(duplicates::respond(&call, sent))
 }
 
-pub(crate) async fn send_batch(
-    mut request: Request<QueueMessagesBatchRequest>,
-) -> RpcResult<QueueMessagesBatchResponse> {
-    let session = session(&mut request)?;
-    if let Some(InOrder(pattern)) = request.extensions_mut().remove() {
-        let result = Box::pin(session.kubemq().store_in_order(pattern, request.into_inner())).await;
-        return result.map(Response::new).map_err(unavailable);
+pub(super) async fn send_batch(mut call: Box<Call>) -> Reply {
+    let batch = call.request().await?;
+    let sent = call.session.kubemq().send_batch_detailed(batch).await.map_err(unavailable)??;
+    Ok(duplicates::respond(&call, sent))
+}
+
+pub(super) async fn send_in_order(mut call: Box<Call>, pattern: Pattern) -> Reply {
+    let batch = call.request().await?;
+    let response = call.session.kubemq().store_in_order(pattern, batch).await.map_err(unavailable)?;
+    Ok(call.respond(&response))
+}
+
+pub(super) async fn receive(mut call: Box<Call>) -> Reply {
+    call.limit_responses();
+    let request = call.request().await?;
+    let (received, reservation, deferred_ack) = call.session.kubemq().receive(request).await.map_err(unavailable)?;
+
+    let mut response = call.respond(&received);
+    if let Some(deferred_ack) = deferred_ack {
+        response = response.map(|body| with_deferred_ack(body, deferred_ack));
     }
 
-    let result = session.kubemq().send_batch_detailed(request.into_inner()).await;
-    Ok(duplicates::respond(result.map_err(unavailable)??))
-}
-
-pub(crate) async fn receive(
-    mut request: Request<ReceiveQueueMessagesRequest>,
-) -> RpcResult<ReceiveQueueMessagesResponse> {
-    let result = consumer_session(&mut request)?.kubemq().receive(request.into_inner()).await;
-    let (received, reservation, deferred_ack) = result.map_err(unavailable)?;
-    let mut response = Response::new(received);
     let unwritten = UnwrittenResponses::default();
     unwritten.add(reservation);
-    response.extensions_mut().insert(unwritten);
-    if let Some(deferred_ack) = deferred_ack {
-        response.extensions_mut().insert(PendingAck::from(deferred_ack));
-    }
-    Ok(response)
+    Ok(unwritten.hold_in(response))
 }
 
-pub(crate) async fn ack_all(
-    mut request: Request<AckAllQueueMessagesRequest>,
-) -> RpcResult<AckAllQueueMessagesResponse> {
-    let result = session(&mut request)?.kubemq().ack_all_messages(request.into_inner()).await;
-    result.map(Response::new).map_err(unavailable)
+pub(super) async fn ack_all(mut call: Box<Call>) -> Reply {
+    let request = call.request().await?;
+    let response = call.session.kubemq().ack_all_messages(request).await.map_err(unavailable)?;
+    Ok(call.respond(&response))
 }
 
-/// Returns the session of a consumer, including the largest response that it accepts.
-pub(crate) fn consumer_session<T>(request: &mut Request<T>) -> Result<Session, Rejection> {
-    let mut session = session(request)?;
-    session.caller.response_limit = response_limit(request);
-    Ok(session)
-}
-
-fn response_limit<T>(request: &Request<T>) -> ResponseLimit {
-    let text = |name: &str| request.metadata().get(name).and_then(|text| text.to_str().ok());
-    let seen = || request.extensions().get::<ConnectionInfo>().cloned().unwrap_or_default().seen;
-    if let Some(bytes) = text(MAX_RESPONSE_HEADER).and_then(|bytes| bytes.parse().ok()) {
-        return ResponseLimit::declared(bytes, seen());
+/// Returns the largest response that a client accepts.
+pub(super) fn response_limit(headers: &HeaderMap, seen: &ObservedSizes) -> ResponseLimit {
+    if let Ok(bytes) = header(headers, MAX_RESPONSE_HEADER).parse() {
+        return ResponseLimit::declared(bytes, seen.clone());
     }
 
     // Applications put their own name before the library's.
-    let mut products = text("user-agent").unwrap_or_default().split(' ');
+    let mut products = header(headers, "user-agent").split(' ');
     let library = products.find_map(|product| LIBRARIES.iter().find(|(name, _)| product.starts_with(name)));
     match library {
         Some((_, Some((setting, check)))) => {
-            let is_direct = !PROXY_HEADERS.iter().any(|name| request.metadata().contains_key(*name));
-            ResponseLimit::unless_raised(setting, is_direct.then_some(*check), seen())
+            let is_direct = !PROXY_HEADERS.iter().any(|name| headers.contains_key(*name));
+            ResponseLimit::unless_raised(setting, is_direct.then_some(*check), seen.clone())
         }
         _ => ResponseLimit::default(),
     }
@@ -141,13 +118,14 @@ mod tests {
             ("grpc-node-js/1.10", false),
             ("curl/8.0", false),
         ];
+        let seen = ObservedSizes::default();
         for (agent, expected) in rows {
-            let mut request = Request::new(());
-            request.metadata_mut().insert("user-agent", agent.parse().unwrap());
-            assert_eq!(response_limit(&request).is_known(), expected, "{agent}");
-            request.metadata_mut().insert(MAX_RESPONSE_HEADER, "1000000".parse().unwrap());
-            assert!(response_limit(&request).is_known(), "the client declared its limit");
+            let mut headers = HeaderMap::new();
+            headers.insert("user-agent", agent.parse().unwrap());
+            assert_eq!(response_limit(&headers, &seen).is_known(), expected, "{agent}");
+            headers.insert(MAX_RESPONSE_HEADER, "1000000".parse().unwrap());
+            assert!(response_limit(&headers, &seen).is_known(), "the client declared its limit");
         }
-        assert!(!response_limit(&Request::new(())).is_known());
+        assert!(!response_limit(&HeaderMap::new(), &seen).is_known());
     }
 }

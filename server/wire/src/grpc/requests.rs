@@ -1,22 +1,24 @@
 //! Commands and queries: sending requests, subscribing to them, and responding.
 
-use kubemq_proto::kubemq::{Empty, Request as KubemqRequest, Response as KubemqResponse, Subscribe};
+use kubemq_node::session::Session;
+use kubemq_proto::kubemq::{Empty, Subscribe};
 use kubemq_proto::strings::Rejection;
-use tonic::{Request, Response};
 
-use super::queues::consumer_session;
 use super::subscription::Frames;
-use super::{RpcResult, Session, session};
+use super::{Call, Reply, framed};
 
-pub(crate) async fn send(mut request: Request<KubemqRequest>) -> RpcResult<KubemqResponse> {
+pub(super) async fn send(mut call: Box<Call>) -> Reply {
     // The response may be a list of channels, which must fit the client's size limit.
-    let session = consumer_session(&mut request)?;
-    Ok(Response::new(session.kubemq().request(request.into_inner()).await?))
+    call.limit_responses();
+    let request = call.request().await?;
+    let response = call.session.kubemq().request(request).await?;
+    Ok(call.respond(&response))
 }
 
-pub(crate) async fn subscribe(mut request: Request<Subscribe>) -> RpcResult<Frames> {
-    let session = session(&mut request)?;
-    Ok(Response::new(subscribe_to_requests(&session, &request.into_inner()).await?))
+pub(super) async fn subscribe(mut call: Box<Call>) -> Reply {
+    let subscribe = call.request().await?;
+    let frames = subscribe_to_requests(&call.session, &subscribe).await?;
+    Ok(framed::respond(framed::encoded(frames), call.connection.max_message_bytes))
 }
 
 /// Subscribes to commands or queries.
@@ -24,7 +26,8 @@ pub(crate) async fn subscribe_to_requests(session: &Session, subscribe: &Subscri
     Ok(Frames::pubsub(session.kubemq().subscribe_requests(subscribe).await?, session.caller.stop.clone()))
 }
 
-pub(crate) async fn respond(mut request: Request<KubemqResponse>) -> RpcResult<Empty> {
-    session(&mut request)?.kubemq().respond(request.into_inner()).await?;
-    Ok(Response::new(Empty {}))
+pub(super) async fn respond(mut call: Box<Call>) -> Reply {
+    let response = call.request().await?;
+    call.session.kubemq().respond(response).await?;
+    Ok(call.respond(&Empty {}))
 }

@@ -6,19 +6,17 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_listener::http::{self, Handler, Open, Server};
-use kubemq_proto::kubemq::kubemq_server::KubemqServer;
 use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::watch;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpListener;
 use tonic::body::Body;
-use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 
-use super::Service;
 use super::calls::Calls;
 use super::connection::MonitoredConnection;
 use super::dead_clients::DeadClientDetector;
+use super::joined_io::JoinedIo;
 use super::keepalive::Keepalive;
 use crate::admission::{Admission, Connections, Durations, IngestBudget, Phase, ServerInfo};
 use crate::auth::{Port, Security};
@@ -59,6 +57,8 @@ pub struct GrpcOptions {
     pub keepalive_interval: Duration,
     /// How long it may then take to respond.
     pub keepalive_timeout: Duration,
+    /// Whether Go clients are told which of their polls are settled.
+    pub completes_go_polls: bool,
 }
 
 impl Default for GrpcOptions {
@@ -73,6 +73,7 @@ impl Default for GrpcOptions {
             management_port: 0,
             keepalive_interval: http::KEEP_ALIVE_INTERVAL,
             keepalive_timeout: http::KEEP_ALIVE_TIMEOUT,
+            completes_go_polls: false,
         }
     }
 }
@@ -105,11 +106,7 @@ pub fn serve(
     admission: Arc<Admission>,
     other_services: Routes,
 ) -> BoxFuture<'static, ()> {
-    let service = KubemqServer::new(Service { admission: Arc::clone(&admission) })
-        .max_decoding_message_size(options.max_message_bytes)
-        .max_encoding_message_size(options.max_message_bytes)
-        .accept_compressed(CompressionEncoding::Gzip);
-    let open = open_connection(Arc::clone(&admission), other_services.add_service(service).prepare(), options);
+    let open = open_connection(Arc::clone(&admission), other_services.prepare(), options);
     let server = Server { listener, options: admission.client_port(Port::Grpc), is_grpc: true, open };
     server.serve(admission.runtime.clone(), drain(admission))
 }
@@ -136,22 +133,24 @@ fn open_connection(admission: Arc<Admission>, routes: Routes, options: GrpcOptio
     let KeepaliveSettings { idle_time, interval, max_probes } = TCP_KEEPALIVE;
     let keepalive = TcpKeepalive::new().with_time(idle_time).with_interval(interval).with_retries(max_probes);
     let dead_client_detector = DeadClientDetector::new(admission.runtime.clone(), idle_time + interval * max_probes);
-    Arc::new(move |stream, peer| {
+    Arc::new(move |stream, peer, group| {
         let socket = stream.socket();
         SockRef::from(socket).set_tcp_keepalive(&keepalive).ok();
         let endpoints = socket.local_addr().ok().zip(socket.peer_addr().ok());
 
         let clock = admission.runtime.clock.clone();
-        let stream = MonitoredConnection::new(stream, clock.clone(), options.connections.clone())
+        let stream = MonitoredConnection::new(JoinedIo::new(stream, group), clock.clone(), options.connections.clone())
             .with_dead_client_detection(&dead_client_detector, endpoints);
         let info = stream.info(admission.security.connection_info(&peer));
         let connection = info.connection.clone();
         let stream = Keepalive::new(stream, connection, clock, options.keepalive_interval, options.keepalive_timeout);
 
-        let calls = Calls::new(Arc::clone(&admission), routes.clone(), options.max_message_bytes);
-        let handler: Handler = Box::new(move |mut request: http::Request| {
-            request.extensions_mut().insert(info.clone());
-            calls.clone().handle(request.map(Body::new)).map(|response| response.map(axum::body::Body::new)).boxed()
+        let calls = Calls::new(Arc::clone(&admission), routes.clone(), &options, info, group.clone());
+        let handler: Handler = Box::new(move |request: http::Request| {
+            Arc::clone(&calls)
+                .handle(request.map(Body::new))
+                .map(|response| response.map(axum::body::Body::new))
+                .boxed()
         });
         (Box::new(stream), handler)
     })

@@ -3,25 +3,23 @@
 use std::sync::Arc;
 
 use kubemq_node::kubemq::upstream;
-use kubemq_proto::kubemq::{QueuesUpstreamRequest, QueuesUpstreamResponse};
-use tonic::{Request, Response, Streaming};
+use tonic::body::Body;
+use tonic::codegen::http::Response;
 
-use super::{Outgoing, Placeholder, RpcResult, framed, incoming, session};
-use crate::admission::Admission;
+use super::outgoing::Outgoing;
+use super::{Call, framed, incoming};
 
 /// The max number of groups of responses that are buffered for the connection. A group answers up to 1,024 requests.
 pub const MAX_BUFFERED_GROUPS: usize = 4;
 
-pub(crate) fn open(
-    admission: &Arc<Admission>,
-    mut request: Request<Streaming<QueuesUpstreamRequest>>,
-) -> RpcResult<Placeholder<QueuesUpstreamResponse>> {
-    let session = session(&mut request)?;
-    let durations = Arc::clone(&admission.durations.upstream);
-    let requests = incoming::encoded_requests(request)?;
+pub(super) fn open(call: Call) -> Response<Body> {
+    let Call { connection, session, reader, .. } = call;
+    let durations = Arc::clone(&connection.admission.durations.upstream);
+    let requests = reader.messages();
 
     let stop = session.caller.stop.clone();
     let drive =
         |responses| async move { upstream::serve(&session, requests, responses, durations, incoming::malformed).await };
-    Ok(framed::respond(Response::new(Outgoing::start(admission, "upstream", MAX_BUFFERED_GROUPS, stop, drive))))
+    let responses = Outgoing::start(&connection, "upstream", MAX_BUFFERED_GROUPS, stop, drive);
+    framed::respond(responses, connection.max_message_bytes)
 }

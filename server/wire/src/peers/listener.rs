@@ -73,6 +73,8 @@ fn accept_options(sockets: &Sockets, runtime: &Runtime) -> accept::Options {
     accept::Options {
         disconnector: Disconnector::default(),
         name: "peer",
+        // Heartbeats must not wait behind clients.
+        is_movable: false,
         reserved_fds: FDS_RESERVED_FROM_PEERS,
         max_connections: MAX_CONNECTIONS,
         tls: sockets.secret().port_tls(AuthFailures::new(runtime.clock.clone())),

@@ -119,7 +119,7 @@ pub fn serve(listener: TcpListener, admission: Arc<Admission>, options: RestOpti
 fn open_connection(admission: Arc<Admission>, options: RestOptions) -> Open {
     let security = admission.security.clone();
     let shared = LazyLock::new(move || Endpoints::new(admission, options));
-    Arc::new(move |io, peer| {
+    Arc::new(move |io, peer, _| {
         let endpoints = shared.clone();
         let info = security.connection_info(&peer);
         let flushes = FlushCounter::default();

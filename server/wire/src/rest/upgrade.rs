@@ -94,7 +94,7 @@ impl Upgrade {
         let Self { connection, accept_key, has_protocol_token, rest, expires_at } = self;
         let tasks = rest.admission.runtime.tasks.clone();
         let open = rest.admission.web_sockets.enter();
-        tasks.spawn("web-socket", OnFailure::Log, async move {
+        tasks.spawn_movable("web-socket", OnFailure::Log, async move {
             // The upgrade fails if the client has disconnected.
             if let Ok(connection) = connection.await {
                 serve(Socket::new(connection, &rest, expires_at).await).await;

@@ -5,6 +5,7 @@
 //! [`oracle`](crate::oracle), which tracks where each message may be, or to the [event oracle](crate::stored_events),
 //! which tracks the sequence of each event.
 
+mod batches;
 pub mod bindings;
 #[cfg(test)]
 mod claims;

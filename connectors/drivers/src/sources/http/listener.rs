@@ -129,7 +129,7 @@ impl Listener {
 
     /// Returns the function that sets up each connection.
     fn connections(self: Arc<Self>) -> Open {
-        Arc::new(move |stream, peer| {
+        Arc::new(move |stream, peer, _| {
             let listener = Arc::clone(&self);
             let caller = peer.address.to_canonical();
             let certificate = peer.certificate.as_ref().map(client_name);

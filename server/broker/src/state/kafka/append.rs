@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
 use crate::levels::Feature;
+use crate::limits::MAX_BATCH_PART_BYTES;
 use crate::name::{ChannelId, Kind};
 use crate::operation::{Append, BatchId, Operation, ProducerEpoch};
 use crate::options::RecordOptions;
@@ -13,19 +14,63 @@ use crate::state::{ApplyContext, State};
 use crate::time_index::{EventTimes, Span};
 use crate::topic::CompressedBatch;
 
+/// The records that follow an [`Append`].
+#[derive(Clone, Copy)]
+enum Records<'a> {
+    /// One publish for each, whose message starts after `header_bytes`.
+    Publishes {
+        publishes: &'a [Bytes],
+        header_bytes: usize,
+    },
+    Whole(WholeBatch),
+}
+
+/// Records in one part.
+#[derive(Clone, Copy)]
+struct WholeBatch {
+    part_bytes: usize,
+    count: u16,
+    event_bytes: u32,
+}
+
+impl<'a> Records<'a> {
+    fn of(append: &Append, followers: &'a [Bytes]) -> Option<Self> {
+        let Some(event_bytes) = append.whole_bytes else {
+            return Some(Self::Publishes { publishes: followers, header_bytes: common_header(followers)? });
+        };
+
+        let batch = WholeBatch { part_bytes: followers.first()?.len(), count: append.count, event_bytes };
+        (batch.count > 0 && batch.part_bytes <= MAX_BATCH_PART_BYTES).then_some(Self::Whole(batch))
+    }
+
+    fn event_bytes(self) -> u64 {
+        match self {
+            Self::Publishes { publishes, header_bytes } => message_sizes(publishes, header_bytes).map(u64::from).sum(),
+            Self::Whole(batch) => batch.event_bytes.into(),
+        }
+    }
+}
+
+fn message_sizes(publishes: &[Bytes], header_bytes: usize) -> impl Iterator<Item = u32> {
+    publishes.iter().map(move |publish| u32::try_from(publish.len() - header_bytes).unwrap_or(u32::MAX))
+}
+
 impl State {
     pub(super) fn append(
         &mut self,
         at: Reference,
         append: Append,
-        publishes: &[Bytes],
+        followers: &[Bytes],
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
         let Append { topic, partition, count, timestamp_ms, id, codec, is_transactional, .. } = append;
         if codec.is_some() || is_transactional {
             self.documents.require(Feature::KafkaBatches)?;
         }
-        let header_bytes = common_header(publishes).ok_or(OperationError::Malformed)?;
+        if append.whole_bytes.is_some() {
+            self.documents.require(Feature::WholeBatches)?;
+        }
+        let records = Records::of(&append, followers).ok_or(OperationError::Malformed)?;
         let channel = self.partition_id(topic, partition)?;
         if let Some(first) = self.check_producer(&append)? {
             return Ok(Outcome::AlreadyAppended { sequence: first.stored_as, time: first.time });
@@ -34,17 +79,21 @@ impl State {
         let producer = id.map(|id| (ProducerKey { topic, partition, producer: id.producer }, id));
         let time = context.time;
         let first = Reference::new(at.entry(), at.part() + 1);
-        let sizes = || publishes.iter().map(|publish| u32::try_from(publish.len() - header_bytes).unwrap_or(u32::MAX));
         self.update_channel(topic, |topic| topic.explicit = true);
         let mut sequence = 0;
         for target in [topic].into_iter().chain(Some(channel).filter(|channel| *channel != topic)) {
-            sequence = self.store_events(target, first, sizes(), context);
+            sequence = match records {
+                Records::Publishes { publishes, header_bytes } => {
+                    self.store_events(target, first, message_sizes(publishes, header_bytes), context)
+                }
+                Records::Whole(batch) => self.store_batch(target, first, batch, context),
+            };
             if let Some((key, _)) = producer.filter(|_| is_transactional) {
                 self.add_records(key, target, first, sequence..sequence + u64::from(count));
             }
         }
 
-        self.index_times(channel, sequence, sizes().map(u64::from).sum(), EventTimes::of(timestamp_ms, time));
+        self.index_times(channel, sequence, records.event_bytes(), EventTimes::of(timestamp_ms, time));
         if let Some(codec) = codec {
             let batch = CompressedBatch { codec, end: sequence + u64::from(count) };
             self.update_channel(channel, |channel| channel.topic_mut().last_compressed = Some(batch));
@@ -140,6 +189,22 @@ impl State {
             }
             sequence
         });
+        context.mark_ready(id);
+        sequence.unwrap_or_default()
+    }
+
+    /// Stores the records of the part `body`. Returns the first sequence.
+    fn store_batch(&mut self, id: ChannelId, body: Reference, batch: WholeBatch, context: &mut ApplyContext) -> u64 {
+        let sequence = self.update_channel(id, |channel| {
+            let sequence = channel.next_sequence();
+            channel.last_activity = context.time;
+            if let Some(block) = channel.store_batch(body, batch.part_bytes, batch.count, batch.event_bytes) {
+                let key = BlockKey::Runs { channel: id, first_sequence: block.first_sequence };
+                context.effects.push(Effect::Sealed { key, block: block.bytes });
+            }
+            sequence
+        });
+
         context.mark_ready(id);
         sequence.unwrap_or_default()
     }

@@ -212,7 +212,10 @@ impl Channel {
                 Lookup::Evicted(block) => return Lookup::Evicted(block),
                 Lookup::Found(_) | Lookup::Missing => return Lookup::Found(sequence),
             };
-            let earlier = part.saturating_sub(range.first_part).min(range.count);
+            let earlier = match part.saturating_sub(range.first_part) {
+                1.. if range.batch.is_some() => range.count,
+                parts => parts.min(range.count),
+            };
             sequence = range.first_sequence + u64::from(earlier);
             if earlier < range.count {
                 return Lookup::Found(sequence);

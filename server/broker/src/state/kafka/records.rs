@@ -16,7 +16,7 @@ use crate::producers::{ProducerKey, ProducerState, StoredBatch};
 use crate::state::State;
 use crate::state::records::{Records, put_numbers};
 use crate::time_index::{EventTimes, Span};
-use crate::topic::{CompressedBatch, Layout};
+use crate::topic::{CompressedBatch, Layout, Savings};
 
 /// The records that belong to a channel. They follow its cursors.
 pub(crate) const TOPIC: u8 = 20;
@@ -36,6 +36,8 @@ const PARTITIONED: u8 = 1;
 const PARTITION_OF: u8 = 2;
 /// Starts the last compressed batch, which precedes the layout. No topic has one below level 6.
 const LAST_COMPRESSED: u8 = 3;
+/// Starts the savings, which come next. No topic has any below level 8.
+const SAVINGS: u8 = 4;
 
 impl Records {
     pub(crate) fn of_channel(channel: &Channel) -> Self {
@@ -46,6 +48,10 @@ impl Records {
         if let Some(CompressedBatch { codec, end }) = topic.last_compressed {
             out.put_slice(&[LAST_COMPRESSED, codec as u8]);
             put_number(out, end);
+        }
+        if topic.savings != Savings::default() {
+            out.put_u8(SAVINGS);
+            put_numbers(out, [topic.savings.parts, topic.savings.bytes]);
         }
         match &topic.layout {
             Layout::Single => out.put_u8(SINGLE),
@@ -127,6 +133,10 @@ fn read_topic(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
         let codec = BatchCodec::from_number(take_byte(record).ok()?)?;
         let end = take_number(record).ok().filter(|end| sequences.contains(end))?;
         topic.last_compressed = Some(CompressedBatch { codec, end });
+        kind = take_byte(record).ok()?;
+    }
+    if kind == SAVINGS {
+        topic.savings = Savings { parts: take_number(record).ok()?, bytes: take_number(record).ok()? };
         kind = take_byte(record).ok()?;
     }
 

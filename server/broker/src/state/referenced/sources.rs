@@ -151,6 +151,15 @@ impl ChannelRuns {
             };
 
             if let Some((first, end)) = self.channel.unsettled_ranges(from, run.end()).next() {
+                if let Some(bytes) = run.batch_bytes() {
+                    return Some(ReferencedRange {
+                        entry: run.body.entry(),
+                        first_part: run.body.part(),
+                        count: 1,
+                        bytes,
+                    });
+                }
+
                 self.partial = (end < run.end()).then_some((run, end));
                 return Some(range(run.reference(first), (end - first) as u16, run.share(first, end), &self.channel));
             }

@@ -206,7 +206,7 @@ impl Index {
                 for offset in 0..run.count {
                     if let Some(location) = channel.locate(run.first_sequence + u64::from(offset)).found() {
                         assert!(location.copy.is_none());
-                        assert_eq!((location.entry, location.part), (run.entry, run.first_part + offset));
+                        assert_eq!((location.entry, location.part), (run.body.entry(), run.body.part() + offset));
                         unsettled += 1;
                     }
                 }

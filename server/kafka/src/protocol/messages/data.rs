@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::protocol::codec::{DecodeError, Field, Reader, Writer, structures};
+use crate::protocol::codec::{DecodeError, Field, Pieces, Reader, Writer, structures};
 
 structures! {
     ProduceRequest { transactional_id: Option<String>, acks: i16, timeout_ms: i32, topic_data: Vec<ProduceTopic> }
@@ -62,7 +62,7 @@ structures! {
         log_start_offset: i64 [5..] = -1,
         aborted_transactions: Vec<AbortedTransaction>,
         preferred_read_replica: i32 [11..] = -1,
-        records: Bytes,
+        records: Pieces,
     }
     AbortedTransaction { producer_id: i64, first_offset: i64 }
 

@@ -41,7 +41,8 @@ impl Fixture {
     async fn put(&self, partition: i32, key: &str, value: Option<&str>) -> Keyed {
         let bytes = |text: &str| Bytes::from(text.to_owned());
         let records = vec![Record { key: Some(bytes(key)), value: value.map(bytes), ..Record::default() }];
-        let offset = self.produce(ProduceBatch { to: at(partition), records, ..ProduceBatch::default() }).await;
+        let batch = ProduceBatch { to: at(partition), records, ..ProduceBatch::default() };
+        let offset = self.produce(in_some_form(batch, self.topic(Channel::next_sequence))).await;
 
         (offset.unwrap(), key.to_owned(), value.map(str::to_owned))
     }

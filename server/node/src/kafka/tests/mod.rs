@@ -11,13 +11,16 @@ mod retention_model;
 mod tenants;
 mod topics;
 mod transactions;
+mod whole_batches;
 
 use std::future::poll_fn;
 use std::time::Duration;
 
+use kubemq_broker::BatchCodec;
 use kubemq_storage::fs::MemoryDisk;
 
 use super::*;
+use crate::batches::NewBatch;
 use crate::node::tests::{options, start_with};
 use crate::node::{Node, Options};
 use crate::policy::rules::Rule;
@@ -44,6 +47,23 @@ fn record(value: &str, timestamp: i64) -> Record {
 fn batch(partition: i32, values: &[&str]) -> ProduceBatch {
     let records = values.iter().map(|value| record(value, 1)).collect();
     ProduceBatch { to: at(partition), records, ..ProduceBatch::default() }
+}
+
+/// Has a batch stored whole.
+fn whole(batch: ProduceBatch, codec: Option<BatchCodec>) -> ProduceBatch {
+    ProduceBatch { whole: Some(NewBatch::from_records(&batch.records, codec).unwrap()), codec, ..batch }
+}
+
+/// Depending on `choice`, has a batch stored whole with one of the codecs or none, or as single records.
+fn in_some_form(batch: ProduceBatch, choice: u64) -> ProduceBatch {
+    if choice % 7 > 4 {
+        return batch;
+    }
+
+    // Unoptimized codecs are slow.
+    let bytes: usize = batch.records.iter().filter_map(|record| record.value.as_ref()).map(Bytes::len).sum();
+    let codec = if bytes < 50_000 { BatchCodec::from_number((choice % 7) as u8) } else { None };
+    ProduceBatch { whole: NewBatch::from_records(&batch.records, codec), codec, ..batch }
 }
 
 fn pairs(pairs: &[(&str, &str)]) -> Vec<(String, String)> {
@@ -76,7 +96,7 @@ fn fetch_request(from: &[(i32, i64)], max_wait: Duration) -> FetchRequest {
 
 fn values(fetched: &FetchedPartition) -> Vec<String> {
     let text = |record: &Record| String::from_utf8(record.value.clone().unwrap_or_default().to_vec()).unwrap();
-    fetched.records.iter().map(text).collect()
+    fetched.clone().decoded().unwrap().records.iter().map(text).collect()
 }
 
 fn event(channel: &str, body: &str, tags: &[(&str, &str)]) -> Message {
@@ -140,6 +160,7 @@ impl Fixture {
             .partitions
             .next()
             .unwrap()
+            .map(|fetched| fetched.decoded().unwrap())
     }
 
     async fn find(&self, partition: i32, query: OffsetQuery) -> FoundOffset {

@@ -9,7 +9,7 @@ use crate::packs::MAX_PACK_BYTES;
 
 /// What the readers of one channel see.
 #[derive(Debug, PartialEq)]
-struct View {
+pub(super) struct View {
     /// The start, the first and last sequences, the number of events, and the lag at some offsets.
     figures: Vec<Option<u64>>,
     /// The sequence, time and bytes of each event.
@@ -36,7 +36,7 @@ impl Fixture {
         self.kafka.read(|state| query(state.topic("t").unwrap()))
     }
 
-    async fn submit(&self, operation: impl Into<Operation>) {
+    pub(super) async fn submit(&self, operation: impl Into<Operation>) {
         self.node.replica().submit(vec![operation.into().to_bytes()]).await.unwrap();
     }
 
@@ -102,7 +102,7 @@ impl Fixture {
     }
 
     /// Returns the views of the topic's channel and of its partitions, and what Kafka consumers fetch.
-    async fn views(&self) -> (Vec<View>, Vec<Vec<String>>) {
+    pub(super) async fn views(&self) -> (Vec<View>, Vec<Vec<String>>) {
         let mut views = Vec::new();
         for id in self.topic(|topic| [&[topic.id()], topic.partition_ids()].concat()) {
             views.push(self.view(id).await);
@@ -117,10 +117,14 @@ impl Fixture {
 
     /// Produces `count` records of about 200 bytes.
     pub(super) async fn fill(&self, partition: i32, count: u64) {
+        self.produce(self.numbered(partition, count)).await.unwrap();
+    }
+
+    pub(super) fn numbered(&self, partition: i32, count: u64) -> ProduceBatch {
         let end = self.topic(Channel::next_sequence);
         let values: Vec<String> = (end..end + count).map(|number| format!("{number:0200}")).collect();
 
-        self.produce(batch(partition, &values.iter().map(String::as_str).collect::<Vec<_>>())).await.unwrap();
+        batch(partition, &values.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
     async fn change_at_random(&self, random: &Random) {
@@ -140,7 +144,10 @@ impl Fixture {
                 self.kafka.admin().delete_records(&at(partition), random.below(end as u64 + 1) as i64).await.unwrap();
             }
             5..=9 => self.store(event("t", "native", &[("kafka.partition", &partition.to_string())])).await.unwrap(),
-            _ => self.fill(partition, 1 + random.below(40)).await,
+            _ => {
+                let batch = self.numbered(partition, 1 + random.below(40));
+                self.produce(in_some_form(batch, self.topic(Channel::next_sequence))).await.unwrap();
+            }
         }
     }
 }

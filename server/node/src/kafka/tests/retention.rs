@@ -28,7 +28,7 @@ pub(super) fn noise(random: &Random, bytes: usize) -> Vec<u8> {
     all
 }
 
-fn keyed(key: &str, value: impl Into<Bytes>) -> Record {
+pub(super) fn keyed(key: &str, value: impl Into<Bytes>) -> Record {
     Record { key: Some(key.to_owned().into()), value: Some(value.into()), ..Record::default() }
 }
 

@@ -275,7 +275,7 @@ impl History {
             self.model.records.push(Stored { partition, offset: 0, time: 0, bytes: 0, noise: random_bytes, zeros });
         }
 
-        let batch = ProduceBatch { records, ..batch(partition as i32, &[]) };
+        let batch = in_some_form(ProduceBatch { records, ..batch(partition as i32, &[]) }, first as u64);
         let base_offset = match &mut self.transaction {
             Some(transaction) if is_transactional => transaction.send(&self.fixture, batch).await,
             _ => self.fixture.produce(batch).await.unwrap(),

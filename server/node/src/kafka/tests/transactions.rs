@@ -46,7 +46,7 @@ impl Producer {
         let producer = Some(ProducerSequence { id: self.identity.id, epoch: self.identity.epoch, sequence: *next });
         *next += batch.records.len() as i32;
 
-        let batch = ProduceBatch { producer, is_transactional: true, ..batch };
+        let batch = in_some_form(ProduceBatch { producer, is_transactional: true, ..batch }, *next as u64);
         self.kafka.producer().produce(vec![batch]).await.await.remove(0).map(|appended| appended.base_offset)
     }
 
@@ -88,7 +88,7 @@ fn committed_request(partition: i32, offset: i64, max_wait: Duration) -> FetchRe
 impl Fixture {
     async fn fetch_committed(&self, partition: i32, offset: i64) -> FetchedPartition {
         let request = committed_request(partition, offset, Duration::ZERO);
-        self.kafka.reader().fetch(&request).await.partitions.next().unwrap().unwrap()
+        self.kafka.reader().fetch(&request).await.partitions.next().unwrap().unwrap().decoded().unwrap()
     }
 
     async fn find_committed(&self, query: OffsetQuery) -> i64 {

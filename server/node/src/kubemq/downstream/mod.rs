@@ -16,6 +16,8 @@
 //!
 //! Once the caller's credentials have expired, every Get fails, and the stream ends when its transactions are closed.
 
+mod completions;
+
 use std::collections::VecDeque;
 use std::future::Future as _;
 use std::pin::Pin;
@@ -37,6 +39,7 @@ use kubemq_proto::{downstream, id};
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Instant, OnFailure};
 
+use self::completions::Completions;
 use super::queues::check_empty;
 use super::settlement::{self, Settling, empty_response};
 use super::{remote_settlement, validate};
@@ -84,6 +87,7 @@ where
         last_client_id: String::new(),
         latencies,
         transactions,
+        completions: Completions::default(),
         settling: VecDeque::new(),
         settled: 0,
         submitted: 0,
@@ -137,6 +141,11 @@ where
         if let Some(get) = stream.pop_ready_get() {
             if let Err(ended) = sender.send(stream.build_response(get)).await {
                 return Ok(ended);
+            }
+            for notice in stream.completion_notices() {
+                if let Err(ended) = sender.send((Framed::of(&notice), MemoryReservation::default())).await {
+                    return Ok(ended);
+                }
             }
             continue;
         }
@@ -217,6 +226,7 @@ struct Downstream {
     last_client_id: String,
     latencies: Arc<StreamLatencies>,
     transactions: StreamTransactions,
+    completions: Completions,
     /// Uncommitted settlements in order, each with its response and start time.
     settling: VecDeque<(PendingSettlement, Response, Instant)>,
     /// The numbers of settlements submitted and applied since the stream began.
@@ -644,6 +654,12 @@ impl Downstream {
         }
     }
 
+    fn completion_notices(&mut self) -> Vec<Response> {
+        // After a notice, the client would not report the error of a settlement.
+        let is_settling = |id: &str| self.settling.iter().any(|(_, response, _)| response.transaction_id == id);
+        self.completions.take_notices(|id| !self.transactions.awaits_settlement(id) && !is_settling(id))
+    }
+
     fn build_response(&mut self, mut get: Get) -> (Framed, MemoryReservation) {
         let now = self.now();
         self.latencies.gets.observe(now.since(get.began));
@@ -674,6 +690,9 @@ impl Downstream {
             self.deferred_acks.extend(deferred_ack.map(|deferred_ack| deferred_ack.with_messages(held)));
         }
 
+        if self.session.caller.needs_completions && get.held.is_some() {
+            self.completions.track(get.response.transaction_id.clone());
+        }
         if !get.response.is_error {
             self.transactions.open(&get.response.transaction_id, get.consumer.into_client(), get.held, now);
         }

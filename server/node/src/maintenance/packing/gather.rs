@@ -7,10 +7,12 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 
 use kubemq_broker::{Channel, ChannelId, MessageRange, Operation, Reference};
+use kubemq_storage::log::PartRead;
 
 use super::due::Due;
 use super::error::PackingError;
-use crate::packs::{EVENT_OVERHEAD_BYTES, PackedEvent};
+use crate::batches::WholeBatch;
+use crate::packs::{Batches, EVENT_OVERHEAD_BYTES, PackedEvent};
 use crate::replication::reads::bodies::{RangeRead, read_in_log_order};
 use crate::replication::reads::body_recovery::Recovered;
 use crate::replication::replica::Replica;
@@ -19,9 +21,16 @@ use crate::replication::replica::Replica;
 const LOOKUP_BYTES: u64 = 32 << 10;
 
 /// The oldest unpacked events of a topic.
+#[derive(Default)]
 pub(super) struct Gathered {
     /// They have neither times nor bytes until they are [read](read_bodies).
     pub(super) events: Vec<PackedEvent>,
+    /// Where they are in the log. The sequences and sizes of these ranges mean nothing.
+    ranges: Vec<MessageRange>,
+    /// The batches among their bodies, once those are read.
+    pub(super) batches: Batches,
+    /// An estimate of their weight.
+    pub(super) weight: u64,
     /// The first unpacked sequence of the topic's channel.
     pub(super) topic_start: u64,
     /// The id and the first unpacked sequence of each partition channel.
@@ -30,7 +39,32 @@ pub(super) struct Gathered {
     pub(super) has_more: bool,
 }
 
-/// Walks over the unpacked events of one channel.
+impl Gathered {
+    /// Adds an event, which is at `at`.
+    fn push(&mut self, event: PackedEvent, at: MessageRange) {
+        let is_continued = |last: &MessageRange| match at.batch {
+            Some(_) => last.body() == at.body() && last.records().end == at.records().start,
+            None => last.batch.is_none() && last.entry == at.entry && last.parts().end == at.first_part,
+        };
+
+        match self.ranges.last_mut() {
+            Some(last) if is_continued(last) => last.count += 1,
+            _ => self.ranges.push(at),
+        }
+        self.events.push(event);
+        self.weight += at.bytes + EVENT_OVERHEAD_BYTES;
+    }
+}
+
+/// Where an event is in the log.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Position {
+    body: Reference,
+    /// The number of events before it in that part.
+    record: usize,
+}
+
+/// Walks over the unpacked events of one channel. It looks up a batch at once, so a trim cannot leave a gap in one.
 struct Cursor {
     channel: ChannelId,
     partition: Option<u16>,
@@ -46,20 +80,20 @@ impl Cursor {
     }
 
     /// Returns the position of the next event.
-    async fn peek(&mut self, replica: &Replica) -> Result<Option<Reference>, PackingError> {
+    async fn peek(&mut self, replica: &Replica) -> Result<Option<Position>, PackingError> {
         if self.ranges.is_empty() {
             self.ranges =
                 replica.index().unpacked_ranges(self.channel, self.next..u64::MAX, LOOKUP_BYTES).await?.into();
             self.next = self.ranges.back().map_or(self.next, |last| last.sequences().end);
         }
 
-        Ok(self.ranges.front().map(|range| Reference::new(range.entry, range.first_part)))
+        Ok(self.ranges.front().map(|range| Position { body: range.body(), record: range.records().start }))
     }
 
-    /// Adds the next event's sequence to `event`. Returns an estimate of its size.
-    fn take(&mut self, event: &mut PackedEvent) -> u64 {
-        let Some(range) = self.ranges.front_mut() else { return 0 };
-        let bytes = range.bytes / u64::from(range.count);
+    /// Adds the next event's sequence to `event`. Returns where it is, with an estimate of its size.
+    fn take(&mut self, event: &mut PackedEvent) -> Option<MessageRange> {
+        let range = self.ranges.front_mut()?;
+        let taken = MessageRange { count: 1, bytes: range.bytes / u64::from(range.count), ..*range };
         if self.partition.is_some() {
             event.partition = self.partition;
             event.partition_sequence = range.first_sequence;
@@ -71,15 +105,18 @@ impl Cursor {
             self.ranges.pop_front();
         } else {
             range.first_sequence += 1;
-            range.first_part += 1;
             range.count -= 1;
-            range.bytes -= bytes;
+            range.bytes -= taken.bytes;
+            match &mut range.batch {
+                Some(batch) => batch.first += 1,
+                None => range.first_part += 1,
+            }
         }
-        bytes
+        Some(taken)
     }
 }
 
-/// Finds the oldest due events of a topic, with a weight of about `max_bytes`.
+/// Finds the oldest due events of a topic, with a weight of about `max_bytes`. They do not end within a batch.
 pub(super) async fn gather(replica: &Replica, due: &Due, max_bytes: u64) -> Result<Gathered, PackingError> {
     let found = replica.shared_state().read(|state| {
         let topic = state.topic_by_id(due.topic.id)?;
@@ -95,11 +132,11 @@ pub(super) async fn gather(replica: &Replica, due: &Due, max_bytes: u64) -> Resu
     });
     let (mut cursors, split, packed_before, before) = found.ok_or(PackingError::Outdated)?;
     let partitions = cursors[1..].iter().map(|cursor| (cursor.channel, cursor.next)).collect();
-    let mut gathered = Gathered { events: Vec::new(), topic_start: cursors[0].next, partitions, has_more: false };
+    let mut gathered = Gathered { topic_start: cursors[0].next, partitions, ..Gathered::default() };
 
     let mut heads = BinaryHeap::new();
     for (index, cursor) in cursors.iter_mut().enumerate() {
-        heads.extend(cursor.peek(replica).await?.map(|body| Reverse((body, index))));
+        heads.extend(cursor.peek(replica).await?.map(|position| Reverse((position, index))));
     }
 
     // An earlier proposal with an unknown outcome may just have been applied. The starts would then be too low, and
@@ -110,22 +147,25 @@ pub(super) async fn gather(replica: &Replica, due: &Due, max_bytes: u64) -> Resu
 
     // Retention measures the events from before the topic grew apart from the others, so no pack has both.
     let is_unsplit = |event: &PackedEvent| split.is_some_and(|split| (1..split).contains(&event.topic_sequence));
-    let mut bytes = 0;
-    while let Some(&Reverse((body, _))) = heads.peek().filter(|Reverse((body, _))| *body < before) {
-        let mut event = PackedEvent { body, ..PackedEvent::default() };
-        let mut event_bytes = 0;
-        while let Some(&Reverse((_, index))) = heads.peek().filter(|Reverse((other, _))| *other == body) {
+    while let Some(&Reverse((position, _))) = heads.peek().filter(|Reverse((next, _))| next.body < before) {
+        let mut event = PackedEvent { body: position.body, ..PackedEvent::default() };
+        let mut at = None;
+        while let Some(&Reverse((_, index))) = heads.peek().filter(|Reverse((other, _))| *other == position) {
             heads.pop();
-            event_bytes = cursors[index].take(&mut event);
-            heads.extend(cursors[index].peek(replica).await?.map(|body| Reverse((body, index))));
+            at = cursors[index].take(&mut event);
+            heads.extend(cursors[index].peek(replica).await?.map(|next| Reverse((next, index))));
         }
+        let at = at.ok_or(PackingError::Outdated)?;
 
-        bytes += event_bytes + EVENT_OVERHEAD_BYTES;
-        if gathered.events.first().is_some_and(|first| bytes > max_bytes || is_unsplit(first) != is_unsplit(&event)) {
+        let is_full = gathered.weight + at.bytes + EVENT_OVERHEAD_BYTES > max_bytes;
+        if let Some(last) = gathered.events.last()
+            && last.body != event.body
+            && (is_full || is_unsplit(last) != is_unsplit(&event))
+        {
             gathered.has_more = true;
             break;
         }
-        gathered.events.push(event);
+        gathered.push(event, at);
     }
     Ok(gathered)
 }
@@ -134,42 +174,32 @@ fn last_packed(topic: &Channel) -> Option<Reference> {
     topic.packs().back().map(|pack| pack.summary.last_body)
 }
 
-/// Reads the times and the bytes of the events of several topics, in one pass over the log. Returns a result for each.
-pub(super) async fn read_bodies(replica: &Replica, topics: &mut [&mut [PackedEvent]]) -> Vec<Result<(), PackingError>> {
-    let ranges: Vec<Vec<MessageRange>> = topics.iter().map(|events| ranges_of(events)).collect();
-    let all: Vec<&MessageRange> = ranges.iter().flatten().collect();
+/// Reads the times and the bytes of the events of several topics, in one pass over the log. A topic that fails gets
+/// its error in their place.
+pub(super) async fn read_bodies(replica: &Replica, topics: &mut [Result<Gathered, PackingError>]) {
+    let all: Vec<&MessageRange> = topics.iter().flatten().flat_map(|gathered| &gathered.ranges).collect();
     let mut reads = read_in_log_order(replica.log(), &all, u64::MAX).await.into_iter();
 
-    let mut results = Vec::with_capacity(topics.len());
-    for (events, ranges) in topics.iter_mut().zip(&ranges) {
-        let own = reads.by_ref().take(ranges.len()).collect();
-        results.push(fill(replica, events, ranges, own).await);
+    for topic in topics {
+        let Ok(gathered) = topic else { continue };
+        let own = reads.by_ref().take(gathered.ranges.len()).collect();
+        if let Err(error) = fill(replica, gathered, own).await {
+            *topic = Err(error);
+        }
     }
-    results
 }
 
-/// Returns the positions of the events, with neighbors joined. The sequences and sizes of the ranges mean nothing.
-fn ranges_of(events: &[PackedEvent]) -> Vec<MessageRange> {
-    let are_neighbors = |one: &PackedEvent, next: &PackedEvent| one.body.word() + 1 == next.body.word();
-    let range = |events: &[PackedEvent]| MessageRange {
-        first_sequence: 0,
-        entry: events[0].body.entry(),
-        first_part: events[0].body.part(),
-        count: u16::try_from(events.len()).unwrap_or(u16::MAX),
-        bytes: 0,
-    };
+async fn fill(replica: &Replica, gathered: &mut Gathered, reads: Vec<RangeRead>) -> Result<(), PackingError> {
+    let mut events = gathered.events.as_mut_slice();
 
-    events.chunk_by(are_neighbors).map(range).collect()
-}
-
-async fn fill(
-    replica: &Replica,
-    mut events: &mut [PackedEvent],
-    ranges: &[MessageRange],
-    reads: Vec<RangeRead>,
-) -> Result<(), PackingError> {
-    for (range, read) in ranges.iter().zip(reads) {
+    for (range, read) in gathered.ranges.iter().zip(reads) {
         let own = events.split_off_mut(..usize::from(range.count)).unwrap_or_default();
+        if range.batch.is_some() {
+            let batch = fill_from_batch(replica, own, range, read).await;
+            gathered.batches.insert(range.body(), batch.map_err(|error| error.about(own[0].topic_sequence))?);
+            continue;
+        }
+
         let RangeRead::Read(read) = read else {
             for event in own {
                 let part =
@@ -186,11 +216,29 @@ async fn fill(
     Ok(())
 }
 
-/// Reads a part, from another node if necessary. Unlike a reader, it never skips one.
-pub(super) async fn read_exactly(
+/// Decodes a batch into its events, and returns it. It bypasses the cache of the readers.
+async fn fill_from_batch(
     replica: &Replica,
-    part: Reference,
-) -> Result<kubemq_storage::log::PartRead, PackingError> {
+    events: &mut [PackedEvent],
+    range: &MessageRange,
+    read: RangeRead,
+) -> Result<WholeBatch, PackingError> {
+    let part = match read {
+        RangeRead::Read(mut read) => PartRead { time: read.time, bytes: read.bytes.pop().unwrap_or_default() },
+        RangeRead::Failed | RangeRead::OverLimit => read_exactly(replica, range.body()).await?,
+    };
+
+    let batch = WholeBatch::parse(part.bytes).map_err(|error| unreadable(range.body(), &error))?;
+    let contents = batch.events().and_then(|all| all.get(range.records()));
+    for (event, bytes) in events.iter_mut().zip(contents.map_err(|error| unreadable(range.body(), &error))?) {
+        event.time = part.time;
+        event.bytes = bytes;
+    }
+    Ok(batch)
+}
+
+/// Reads a part, from another node if necessary. Unlike a reader, it never skips one.
+pub(super) async fn read_exactly(replica: &Replica, part: Reference) -> Result<PartRead, PackingError> {
     match Box::pin(replica.recover_body(part, || true)).await? {
         Recovered::Read(read) => Ok(read),
         Recovered::Unreferenced => Err(PackingError::Outdated),

@@ -8,7 +8,7 @@
 //!
 //! | Subject | How it works | Where |
 //! |---|---|---|
-//! | Format | Consecutive parts of one entry: a directory, zstd blocks of one partition each, and the directory again | `packs` |
+//! | Format | Consecutive parts of one entry: a directory, zstd blocks with the events of one partition or with one Kafka batch, and the directory again | `packs` |
 //! | State | Packs cover a prefix of the channel, and replace its runs. The state has a row for each pack and counts for spans of sequences, but neither keys nor gaps. It never decodes a pack, so a trim carries the count up to its cut | `server/broker/src/packed.rs`, `state/packs` |
 //! | Reading | A partition finds its pack by a binary search over directories. A pack that was replaced during a read is looked up again | `replication/reads/packs` |
 //! | Retention | One pure function decides what to trim. Where the state has only an average, it asks for a lookup in the index or the log. `retention.bytes` counts only packs | `maintenance/retention` |

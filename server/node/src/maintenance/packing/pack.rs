@@ -10,7 +10,7 @@ use super::gather::{Gathered, gather, read_bodies};
 use super::tally::Tally;
 use super::writer::{Writer, describe};
 use super::{Packer, nanos};
-use crate::packs::{EncodedPack, MAX_BLOCK_BYTES, MAX_PACK_BYTES, PackedEvent, count_within};
+use crate::packs::{Batches, EncodedPack, MAX_BLOCK_BYTES, PackedEvent, count_for_pack};
 use crate::status::packing::PackJob;
 
 /// About how much is read in one pass over the log, and held in memory until it is packed.
@@ -63,33 +63,45 @@ impl Packer {
             writer.hurry();
         }
 
-        let mut gathered = Vec::with_capacity(window.len());
-        for due in window {
-            gathered.push(gather(&self.replica, due, quota).await);
-        }
-
-        let mut events: Vec<&mut [PackedEvent]> =
-            gathered.iter_mut().map(|it| it.as_mut().map(|it| it.events.as_mut_slice()).unwrap_or_default()).collect();
-        let reads = read_bodies(&self.replica, &mut events).await;
-
         let mut results = Vec::with_capacity(window.len());
-        for ((due, gathered), read) in window.iter().zip(gathered).zip(reads) {
-            results.push(match read.and(gathered) {
-                Ok(gathered) => self.store(writer, due, gathered).await,
-                Err(error) => Err(error),
-            });
+        while results.len() < window.len() {
+            let rest = &window[results.len()..];
+            for (due, gathered) in rest.iter().zip(self.read_some(rest, quota).await) {
+                results.push(match gathered {
+                    Ok(gathered) => self.store(writer, due, gathered).await,
+                    Err(error) => Err(error),
+                });
+            }
         }
         results
     }
 
+    /// Reads the events of the first topics. A batch or a large event may exceed its topic's quota, so not all may fit.
+    async fn read_some(&self, topics: &[Due], quota: u64) -> Vec<Result<Gathered, PackingError>> {
+        let mut all = Vec::with_capacity(topics.len());
+        let mut weight = 0;
+
+        for due in topics {
+            let gathered = gather(&self.replica, due, quota).await;
+            weight += gathered.as_ref().map_or(0, |gathered| gathered.weight);
+            all.push(gathered);
+            if weight > SWEEP_WINDOW_BYTES {
+                break;
+            }
+        }
+
+        read_bodies(&self.replica, &mut all).await;
+        all
+    }
+
     /// Stores a topic's gathered events as packs. Returns whether it has more.
     async fn store(&self, writer: &mut Writer, due: &Due, gathered: Gathered) -> Result<bool, PackingError> {
-        let Gathered { events, topic_start, partitions, has_more } = gathered;
+        let Gathered { events, batches, topic_start, partitions, has_more, .. } = gathered;
         let mut topic_end = topic_start;
         let mut partition_ends: Vec<u64> = partitions.iter().map(|(_, start)| *start).collect();
         let mut rest = events.as_slice();
 
-        while let Some(events @ [first, ..]) = rest.split_off(..count_within(rest, MAX_PACK_BYTES)) {
+        while let Some(events @ [first, ..]) = rest.split_off(..count_for_pack(rest)) {
             for event in events {
                 topic_end = topic_end.max(event.topic_sequence + 1);
                 if let Some(end) = event.partition.and_then(|number| partition_ends.get_mut(usize::from(number))) {
@@ -97,8 +109,11 @@ impl Packer {
                 }
             }
 
-            let pack = EncodedPack::encode(events, partition_ends.clone())?;
-            if !due.is_required && !self.is_worthwhile(due, events, &pack).await? {
+            let pack = EncodedPack::with_batches(events, &batches, partition_ends.clone())?;
+            if !due.is_required
+                && !compresses(log_bytes(events, &batches), &pack)
+                && !self.is_worthwhile(due, events).await?
+            {
                 let until = self.replica.time().0.saturating_add(nanos(INCOMPRESSIBLE_BACKOFF));
                 self.replica.packing().mark_incompressible(due.topic.id, until);
                 return Ok(false);
@@ -122,11 +137,8 @@ impl Packer {
         Ok(has_more)
     }
 
-    /// Returns whether a pack saves enough to be written.
-    async fn is_worthwhile(&self, due: &Due, events: &[PackedEvent], pack: &EncodedPack) -> Result<bool, PackingError> {
-        if compresses(events, pack) {
-            return Ok(true);
-        }
+    /// Returns whether a pack that saves no disk space is written all the same.
+    async fn is_worthwhile(&self, due: &Due, events: &[PackedEvent]) -> Result<bool, PackingError> {
         if self.replica.log().is_disk_low() || self.replica.lacks_disk_space() {
             return Ok(false);
         }
@@ -144,13 +156,21 @@ impl Packer {
         let read = self.replica.events().read(&plan).await.or_error()?;
         let contents = read.events.into_iter().filter_map(|event| event.event);
         let events: Vec<PackedEvent> = contents.map(|bytes| PackedEvent { bytes, ..PackedEvent::default() }).collect();
-        Ok(compresses(&events, &EncodedPack::encode(&events, Vec::new())?))
+        Ok(compresses(log_bytes(&events, &Batches::new()), &EncodedPack::encode(&events, Vec::new())?))
     }
 }
 
-fn compresses(events: &[PackedEvent], pack: &EncodedPack) -> bool {
-    let bytes: u64 = events.iter().map(|event| event.bytes.len() as u64).sum();
+/// Returns how much of the log these events take before they are packed.
+fn log_bytes(events: &[PackedEvent], batches: &Batches) -> u64 {
+    let bytes_of_part = |events: &[PackedEvent]| match batches.get(&events[0].body) {
+        Some(batch) => batch.part().len() as u64,
+        None => events.iter().map(|event| event.bytes.len() as u64).sum(),
+    };
 
+    events.chunk_by(|one, next| one.body == next.body).map(bytes_of_part).sum()
+}
+
+fn compresses(bytes: u64, pack: &EncodedPack) -> bool {
     pack.stored_bytes() * 100 < bytes * INCOMPRESSIBLE_PERCENT
 }
 

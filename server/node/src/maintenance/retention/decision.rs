@@ -39,7 +39,7 @@ impl Events {
 }
 
 /// What only the index or the log can tell. A *position* is the word of a body's reference, which orders the events of a
-/// topic and of all its partitions.
+/// topic and of all its partitions. The events of a batch share one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Question {
     /// A sequence that separates the events that were stored before `time` from the others, which start there.
@@ -50,6 +50,9 @@ pub(super) enum Question {
     LastEvent { channel: ChannelId, upto: u64 },
     /// The position of the first of these events, or [`NO_POSITION`] if there is none.
     FirstPosition(Events),
+    /// The sequence that the first event `of` another channel has in `channel`, or 0 if it has none. There is no answer if
+    /// that event is no longer the one at `position`.
+    Counterpart { channel: ChannelId, of: Events, position: u64 },
     /// The original size of the `count` events of a partial block.
     BlockBytes { events: Events, count: u64 },
     /// The size of the compressed blocks that lie wholly among these events.
@@ -164,15 +167,18 @@ impl Decider<'_> {
         }
 
         let last = self.last_event(own, upto)?;
-        let position = self.ask(Question::FirstPosition(Events::of(own, &(last..last + 1))))?;
+        let of = Events::of(own, &(last..last + 1));
+        let position = self.ask(Question::FirstPosition(of))?;
         if position == NO_POSITION {
             return None;
         }
 
         // All questions are asked before the first missing answer ends this.
         let follow = |partition: &ChannelView| {
-            let first_kept = self.ask(Question::FirstFrom { channel: partition.id, position: position + 1 })?;
-            Some(Cut { channel: partition.id, upto: first_kept.saturating_sub(1) })
+            let channel = partition.id;
+            let first_from = self.ask(Question::FirstFrom { channel, position });
+            let counterpart = self.ask(Question::Counterpart { channel, of, position });
+            Some(Cut { channel, upto: first_from?.saturating_sub(1).max(counterpart?) })
         };
         let cuts: Vec<Option<Cut>> = partitions.iter().map(follow).collect();
         cuts.into_iter().collect()
@@ -294,14 +300,17 @@ impl Decider<'_> {
         }
 
         let holding = partitions.iter().filter(|partition| !partition.sequences.is_empty());
-        let positions: Vec<Option<u64>> =
-            holding.map(|it| self.ask(Question::FirstPosition(Events::of(it, &it.sequences)))).collect();
+        let held = holding.map(|partition| Events::of(partition, &partition.sequences));
 
         // A missing answer sorts first.
-        let first_kept = match positions.into_iter().min().unwrap_or(Some(NO_POSITION)) {
-            Some(NO_POSITION) => Some(own.sequences.end),
-            Some(position) => self.ask(Question::FirstFrom { channel: own.id, position }),
-            None => None,
+        let oldest = held.map(|events| (self.ask(Question::FirstPosition(events)), events)).min();
+        let first_kept = match oldest {
+            None | Some((Some(NO_POSITION), _)) => Some(own.sequences.end),
+            Some((Some(position), of)) => {
+                let first_from = self.ask(Question::FirstFrom { channel: own.id, position });
+                first_from.max(self.ask(Question::Counterpart { channel: own.id, of, position }))
+            }
+            Some((None, _)) => None,
         };
         self.cut(own.id, first_kept.unwrap_or(0).saturating_sub(1));
     }

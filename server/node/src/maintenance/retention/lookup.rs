@@ -58,6 +58,9 @@ impl Lookups {
                 let first = first.filter(|first| first.sequence < events.end);
                 first.map_or(NO_POSITION, |first| Reference::new(first.entry, first.part).word())
             }
+            Question::Counterpart { channel, of, position } => {
+                return Box::pin(counterpart(replica, channel, of, Reference::from_word(position))).await;
+            }
             Question::BlockBytes { events, .. } => exact_size(replica, events.channel, events.sequences()).await?,
             Question::PackedBytes(events) => replica.packs().stored_bytes(events.channel, events.sequences()).await?,
             Question::CutBlock { events, room } => cut_block(replica, events, room).await?,
@@ -117,6 +120,34 @@ impl Lookups {
         self.oldest.extend(oldest.map(|oldest| (id, (first, oldest))));
         Ok(oldest)
     }
+}
+
+/// Answers [`Question::Counterpart`]. It looks into the packs last, because the event may be packed at any moment.
+async fn counterpart(
+    replica: &Replica,
+    channel: ChannelId,
+    of: Events,
+    body: Reference,
+) -> Result<Option<u64>, Unavailable> {
+    let index = replica.index();
+    let first = index.unpacked_ranges(of.channel, of.sequences(), 1).await?.pop().filter(|first| first.body() == body);
+
+    if let Some(first) = first {
+        let from = index.first_from_body(channel, body.entry(), body.part()).await?;
+        if let Some(own) = index.unpacked_ranges(channel, from..u64::MAX, 1).await?.pop()
+            && own.body() == body
+            && own.records().contains(&first.records().start)
+        {
+            return Ok(Some(own.first_sequence + (first.records().start - own.records().start) as u64));
+        }
+    }
+
+    Ok(match replica.packs().first_events(of.channel, of.sequences(), 1).await?.pop() {
+        Some(found) if found.event.body == body => {
+            Some(replica.packs().sequence_in(channel, &found.event).unwrap_or(0))
+        }
+        _ => first.is_some().then_some(0),
+    })
 }
 
 /// Walks back from the newest event of a block. This takes the block's index, and usually one entry of the log.

@@ -1,7 +1,5 @@
 //! Reads many message bodies from this node's log in one pass.
 
-use std::ops::Range;
-
 use bytes::{Bytes, BytesMut};
 use kubemq_broker::MessageRange;
 use kubemq_storage::log::{Log, PartSpan, PartsRead};
@@ -42,7 +40,8 @@ pub(crate) async fn read_in_log_order(log: &Log, ranges: &[&MessageRange], max_b
     results
 }
 
-/// Returns where the first messages are in the log: at least one, and then as many as fit into about `max_bytes`.
+/// Returns where the first messages of a queue are in the log: at least one, and then as many as fit into about
+/// `max_bytes`.
 pub(crate) fn ranges_of<'a>(messages: impl IntoIterator<Item = &'a Reserved>, max_bytes: u64) -> Vec<MessageRange> {
     let mut ranges: Vec<MessageRange> = Vec::new();
     let mut total = 0;
@@ -53,11 +52,18 @@ pub(crate) fn ranges_of<'a>(messages: impl IntoIterator<Item = &'a Reserved>, ma
         }
 
         match ranges.last_mut() {
-            Some(last) if last.entry == entry && parts(last).end == part && last.sequences().end == sequence => {
+            Some(last) if last.entry == entry && last.parts().end == part && last.sequences().end == sequence => {
                 last.count += 1;
                 last.bytes += bytes;
             }
-            _ => ranges.push(MessageRange { first_sequence: sequence, entry, first_part: part, count: 1, bytes }),
+            _ => ranges.push(MessageRange {
+                first_sequence: sequence,
+                entry,
+                first_part: part,
+                count: 1,
+                bytes,
+                batch: None,
+            }),
         }
 
         // The index does not know the size of a delayed message.
@@ -70,11 +76,7 @@ pub(crate) fn ranges_of<'a>(messages: impl IntoIterator<Item = &'a Reserved>, ma
 }
 
 fn span(range: &MessageRange) -> PartSpan {
-    PartSpan { entry: range.entry, parts: parts(range) }
-}
-
-pub(in crate::replication) fn parts(range: &MessageRange) -> Range<u16> {
-    range.first_part..range.first_part + range.count
+    PartSpan { entry: range.entry, parts: range.parts() }
 }
 
 pub(super) fn total_bytes(bodies: &[Bytes]) -> usize {

@@ -264,7 +264,7 @@ impl IndexLookup<'_> {
     }
 
     /// Returns where the first events with these sequences are: at least one if there are any, and then as many as fit
-    /// into about `max_bytes`.
+    /// into about `max_bytes`. That limit does not cut a batch.
     pub(super) async fn plan(
         self,
         id: ChannelId,
@@ -386,7 +386,7 @@ fn plan_of(channel: &Channel, sequences: &Range<u64>, max_bytes: u64) -> Lookup<
 
     // The count and the size limit the read. Its sequences must not, because gaps may be longer than their average.
     let packed = PackedRange { sequences: sequences.start..end, ..packed };
-    Lookup::Found(ReadPlan { channel: channel.id(), packed: Some(packed), ranges })
+    Lookup::Found(ReadPlan { packed: Some(packed), ..ReadPlan::unpacked(channel.id(), ranges) })
 }
 
 /// Returns the ranges of [`IndexLookup::unpacked_ranges`], as far as their index blocks are in memory.
@@ -399,7 +399,8 @@ fn ranges_of(channel: &Channel, mut sequences: Range<u64>, mut bytes: u64) -> Lo
             _ => break,
         };
         let each = range.bytes.div_ceil(range.count.into()).max(1);
-        let count = u64::from(range.count).min(sequences.end - range.first_sequence).min(bytes.div_ceil(each));
+        let affordable = if range.batch.is_some() { u64::MAX } else { bytes.div_ceil(each) };
+        let count = u64::from(range.count).min(sequences.end - range.first_sequence).min(affordable);
         sequences.start = range.first_sequence + count;
         bytes = bytes.saturating_sub(count * each);
         let size = range.bytes.min(count * each);

@@ -5,6 +5,7 @@ use std::ops::Range;
 use kubemq_broker::{ChannelId, MessageRange, Operation};
 
 use super::bodies::{RangeRead, read_in_log_order};
+use crate::batches::BatchEvents;
 use crate::replication::replica::{Replica, Unavailable};
 
 /// Returns the size of the unpacked messages among `sequences`, which lie in one block of runs. It reads the runs that
@@ -23,6 +24,11 @@ pub(crate) async fn exact_size(replica: &Replica, id: ChannelId, sequences: Rang
 /// Reads the size of each message of a range from the log. Returns `None` if one of them cannot be read.
 pub(crate) async fn read_sizes(replica: &Replica, range: &MessageRange) -> Option<Vec<u64>> {
     let RangeRead::Read(read) = read_in_log_order(replica.log(), &[range], u64::MAX).await.pop()? else { return None };
+
+    if range.batch.is_some() {
+        let events = BatchEvents::decode(read.bytes.first()?.clone()).ok()?.get(range.records()).ok()?;
+        return Some(events.iter().map(|event| event.len() as u64).collect());
+    }
 
     let sizes = read.bytes.iter().map(|part| match Operation::decode_message(part) {
         Ok(Some(Operation::Publish { message, .. })) => Some(message.len() as u64),

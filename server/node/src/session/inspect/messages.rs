@@ -1,7 +1,7 @@
 //! Reading stored messages without delivering them. The management layer checks permissions before it calls this.
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, Delayed, Kind, MoveItem, Operation, Stored};
+use kubemq_broker::{Delayed, Kind, MoveItem, Operation, Stored};
 use kubemq_proto::frame::Frame;
 use kubemq_storage::Error as StorageError;
 use prost::Message as _;
@@ -9,8 +9,6 @@ use prost::Message as _;
 use super::Inspector;
 use crate::dispatch::Reserved;
 use crate::replication::corruption::Unreadable;
-use crate::replication::reads::bodies::ranges_of;
-use crate::replication::reads::events::ReadPlan;
 use crate::session::receive::entry_reader::Buffers;
 use crate::session::receive::prefetch::{PREFETCH_BYTES, Prefetch};
 use crate::session::{Delivery, Encoded, Enqueue, Unavailable};
@@ -44,40 +42,37 @@ impl Inspector<'_> {
         Ok(deliveries)
     }
 
+    /// Reads the first of these events, which are neighbors in their channel in either order.
     async fn read_events(self, events: &[Reserved]) -> Result<Vec<Option<Delivery>>, Unavailable> {
         let Some(first) = events.first() else { return Ok(Vec::new()) };
-        let first_unpacked = self
-            .gateway
-            .replica()
-            .shared_state()
-            .read(|state| state.channel_by_id(first.channel).map(Channel::first_unpacked));
-        let packed = events.iter().take_while(|event| Some(event.sequence) < first_unpacked).count();
-        if packed > 0 {
-            return self.read_packed_events(&events[..packed]).await;
+        let mut bytes = 0;
+        let fitting = events.iter().take_while(|event| {
+            bytes += event.bytes;
+            bytes <= PREFETCH_BYTES
+        });
+        let events = &events[..fitting.count().max(1)];
+        let last = &events[events.len() - 1];
+
+        let reader = self.gateway.replica().events();
+        let mut unread = first.sequence.min(last.sequence)..first.sequence.max(last.sequence) + 1;
+        let mut found = Vec::with_capacity(events.len());
+        while !unread.is_empty() {
+            let plan = reader.plan(first.channel, unread.clone(), PREFETCH_BYTES).await?;
+            let read = match reader.read(&plan).await.or_error() {
+                Ok(read) => read,
+                Err(error) if unread.contains(&first.sequence) => return Err(error),
+                Err(_) => break,
+            };
+            unread.start = read.next_sequence().unwrap_or(unread.end);
+            found.extend(read.events);
         }
 
-        let plan = ReadPlan::unpacked(first.channel, ranges_of(events, PREFETCH_BYTES));
-        let read = self.gateway.replica().events().read(&plan).await.or_error()?;
-
         // A search keeps only its matches, which must not keep the others in memory.
-        let needs_copies = read.events.len() > 1;
-        let deliveries = events.iter().zip(read.events).map(|(location, event)| {
-            let bytes = if needs_copies { Bytes::copy_from_slice(&event.event?) } else { event.event? };
+        let deliveries = events.iter().take_while(|event| event.sequence < unread.start).map(|location| {
+            let event = &found[found.binary_search_by_key(&location.sequence, |it| it.sequence).ok()?];
+            let bytes =
+                if events.len() > 1 { Bytes::copy_from_slice(event.event.as_ref()?) } else { event.event.clone()? };
             Some(Delivery::new(location, event.time, 0, bytes))
-        });
-        Ok(deliveries.collect())
-    }
-
-    /// Reads the first of these events, which are neighbors in their channel in either order.
-    async fn read_packed_events(self, events: &[Reserved]) -> Result<Vec<Option<Delivery>>, Unavailable> {
-        let count: usize = ranges_of(events, PREFETCH_BYTES).iter().map(|range| usize::from(range.count)).sum();
-        let Some((first, last)) = events.first().zip(events[..count].last()) else { return Ok(Vec::new()) };
-        let sequences = first.sequence.min(last.sequence)..first.sequence.max(last.sequence) + 1;
-        let found = self.gateway.replica().packs().all_events(first.channel, sequences).await?;
-
-        let deliveries = events[..count].iter().map(|location| {
-            let event = &found[found.binary_search_by_key(&location.sequence, |found| found.sequence).ok()?].event;
-            Some(Delivery::new(location, event.time, 0, Bytes::copy_from_slice(&event.bytes)))
         });
         Ok(deliveries.collect())
     }

@@ -55,6 +55,7 @@ impl Inspector<'_> {
             lacks_inodes: replica.log().inodes() != Inodes::Enough,
             is_index_full: replica.index_memory().is_full(),
             is_full_of_keys: replica.index_memory().is_full_of_keys(),
+            workers_saturated_for: self.gateway.runtime().tasks.load().saturated_for,
             certificates: replica.certificates().all(),
             protections: replica.protections().report(),
             quarantines: replica.quarantines().all(),

@@ -1,13 +1,13 @@
 //! The transactions of all streams of this node by id, and their deadlines under `processingTimeout`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::Kind;
-use kubemq_runtime::Instant;
 use kubemq_runtime::sync::Notify;
+use kubemq_runtime::{FixedHashMap, Instant};
 use parking_lot::Mutex;
 
 use crate::policy::rules::Rules;
@@ -51,7 +51,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Table {
-    by_id: BTreeMap<Arc<str>, Entry>,
+    by_id: FixedHashMap<Arc<str>, Entry>,
     deadlines: BTreeSet<(Instant, Arc<str>)>,
     /// When the deadlines are checked next, unless an earlier one is signaled.
     next_check: Option<Instant>,

@@ -10,7 +10,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use kubemq_broker::{ChannelId, Outcome};
-use kubemq_runtime::Instant;
+use kubemq_runtime::{FixedHashMap, Instant};
 use parking_lot::Mutex;
 
 use super::Settler;
@@ -32,7 +32,7 @@ pub struct StreamTransactions {
     identity: Identity,
     address: Option<IpAddr>,
     connection: Connection,
-    known: BTreeMap<Arc<str>, SharedTransaction>,
+    known: FixedHashMap<Arc<str>, SharedTransaction>,
     /// In the order in which they were opened.
     order: VecDeque<Arc<str>>,
     /// The number of transactions at which closed ones are next evicted.
@@ -56,7 +56,7 @@ impl StreamTransactions {
             identity: caller.identity.clone(),
             address: caller.address,
             connection: caller.connection.clone(),
-            known: BTreeMap::new(),
+            known: FixedHashMap::default(),
             order: VecDeque::new(),
             evict_at: MAX_REMEMBERED,
             settlement_times: BTreeMap::new(),
@@ -119,6 +119,12 @@ impl StreamTransactions {
     /// Returns whether a transaction belongs to this stream.
     pub(crate) fn contains(&self, id: &str) -> bool {
         self.known.contains_key(id)
+    }
+
+    /// Returns whether the client may still settle a transaction of this stream, even if too late.
+    pub(crate) fn awaits_settlement(&self, id: &str) -> bool {
+        let transaction = self.known.get(id).map(|transaction| transaction.lock());
+        transaction.is_some_and(|transaction| !transaction.is_closed() || transaction.timed_out_in.is_some())
     }
 
     /// Returns whether the client holds no message any more.

@@ -25,10 +25,11 @@ pub use self::groups::{
 };
 pub use self::port::{Listener, TopicDefaults};
 pub use self::records::{
-    Appended, FetchPartition, FetchRequest, FetchedPartition, FoundOffset, OffsetQuery, ProduceBatch, ProducerSequence,
+    Appended, FetchPartition, FetchRequest, FetchedBatch, FetchedPartition, FoundOffset, OffsetQuery, ProduceBatch,
 };
 pub use self::topics::{
     Address, Broker, Cluster, ConfigChange, ConfigEntry, ConfigType, GroupOverview, NewTopic, PartitionOverview, Topic,
     TopicOverview, TopicPartition,
 };
 pub use self::transactions::{Isolation, TransactionDescription, TransactionPhase, TransactionalProducer};
+pub use crate::batches::ProducerSequence;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kubemq_broker::BatchCodec;
 
 use super::{Isolation, Record, TopicPartition};
+use crate::batches::{MalformedBatch, NewBatch, ProducerSequence, WholeBatch};
 
 /// The records of one partition in a produce request. If they fit into one log entry, they get consecutive
 /// offsets or none is stored.
@@ -22,17 +23,21 @@ pub struct ProduceBatch {
     pub codec: Option<BatchCodec>,
     /// The decompressed records, with absolute timestamps. Their offsets are ignored.
     pub records: Vec<Record>,
+    /// The batch as it was sent. If it is set, `records` are ignored.
+    pub whole: Option<NewBatch>,
 }
 
-/// What identifies a batch of an idempotent producer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ProducerSequence {
-    /// The producer id.
-    pub id: i64,
-    /// The producer epoch.
-    pub epoch: i16,
-    /// The sequence of the first record.
-    pub sequence: i32,
+impl ProduceBatch {
+    pub(crate) fn count(&self) -> usize {
+        self.whole.as_ref().map_or(self.records.len(), |whole| whole.batch.count().into())
+    }
+
+    pub(crate) fn has_keyless(&self) -> bool {
+        match &self.whole {
+            Some(whole) => whole.has_keyless,
+            None => self.records.iter().any(|record| record.key.is_none()),
+        }
+    }
 }
 
 /// A batch that was stored, now or by an earlier attempt.
@@ -86,6 +91,8 @@ pub struct FetchedPartition {
     /// The records, by ascending offset. There is a gap where records were aborted or compacted, or where no node can
     /// read one.
     pub records: Vec<Record>,
+    /// Further records, in batches that were not decoded, by ascending offset. They may lie between the others.
+    pub batches: Vec<FetchedBatch>,
     /// The offset at which the consumer continues. If it is beyond the requested offset, the response needs a batch
     /// whose last offset is just before it, even without records.
     pub next_offset: i64,
@@ -97,6 +104,32 @@ pub struct FetchedPartition {
     pub codec: Option<BatchCodec>,
     /// Whether the topic's `compression.type` names that codec. Otherwise it is that of the producers.
     pub topic_sets_codec: bool,
+}
+
+impl FetchedPartition {
+    /// Moves the records of the batches to the others.
+    ///
+    /// # Errors
+    ///
+    /// If a batch cannot be decoded.
+    pub fn decoded(mut self) -> Result<Self, MalformedBatch> {
+        for FetchedBatch { offset, batch } in std::mem::take(&mut self.batches) {
+            let records = batch.records()?.into_iter();
+            self.records.extend(records.map(|record| Record { offset: offset + record.offset, ..record }));
+        }
+
+        self.records.sort_by_key(|record| record.offset);
+        Ok(self)
+    }
+}
+
+/// Consecutive records as they are stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct FetchedBatch {
+    /// The offset of the first one.
+    pub offset: i64,
+    /// The records.
+    pub batch: WholeBatch,
 }
 
 /// Which offset of a partition a client looks for.

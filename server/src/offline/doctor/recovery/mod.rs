@@ -14,8 +14,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, Operation, RestoreError, SnapshotLoader, State,
+    BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, MessageRange, Operation, PACK_PART_HEADER,
+    RestoreError, SnapshotLoader, State,
 };
+use kubemq_node::batches::BatchEvents;
 use kubemq_node::types::wall_clock::WallClock;
 use kubemq_raft::{ClockOffset, Envelope};
 use kubemq_runtime::{Runtime, chain};
@@ -39,7 +41,7 @@ pub(super) struct RecoveredMessage<'a> {
     pub(super) channel: &'a str,
     /// `None` for a delayed message.
     pub(super) sequence: Option<u64>,
-    /// How many messages it stands for. That is 1, except for an unreadable part of a pack.
+    /// How many messages it stands for. That is 1, except for an unreadable batch or part of a pack.
     pub(super) count: u64,
     /// When a delayed message is due, in nanoseconds.
     pub(super) due: Option<u64>,
@@ -191,6 +193,18 @@ async fn visit_channel<E>(
             continue;
         }
 
+        if let Some(range) = channel.next_range(sequence).found().filter(|range| range.batch.is_some()) {
+            from = range.sequences().end;
+            for packed::Recovered { sequence, count, content } in recover_batch(salvage, &range).await {
+                visit(RecoveredMessage {
+                    sequence: Some(sequence),
+                    count,
+                    ..RecoveredMessage::new(channel, content, clock)
+                })?;
+            }
+            continue;
+        }
+
         let message = RecoveredMessage::new(channel, content(salvage, location.entry, location.part).await, clock);
         visit(RecoveredMessage { sequence: Some(sequence), copy: location.copy, ..message })?;
     }
@@ -241,6 +255,27 @@ async fn content(salvage: &mut Salvage, entry: u64, part: u16) -> Result<Content
         Ok(_) => Err(format!("part {part} of entry {entry} is not a message")),
         Err(error) => Err(error.to_string()),
     }
+}
+
+/// Returns the records of a Kafka batch that is stored whole, or one item for all of them if it is unreadable.
+async fn recover_batch(salvage: &mut Salvage, range: &MessageRange) -> Vec<packed::Recovered> {
+    let read = salvage.part(range.entry, range.first_part).await.map_err(|error| chain(&error).to_string());
+    let recovered = read.and_then(|PartRead { time, bytes }| {
+        let events = BatchEvents::decode(bytes).and_then(|events| events.get(range.records()));
+        let numbered = range.sequences().zip(events.map_err(|error| error.to_string())?);
+
+        let contents = numbered.map(|(sequence, message)| packed::Recovered {
+            sequence,
+            count: 1,
+            content: Ok(Content { time, expiration_ms: 0, message }),
+        });
+        Ok(contents.collect())
+    });
+
+    recovered.unwrap_or_else(|reason| {
+        let content = Err(format!("a batch with {} records: {reason}", range.count));
+        vec![packed::Recovered { sequence: range.first_sequence, count: range.count.into(), content }]
+    })
 }
 
 /// Replays a log that may have gaps.
@@ -308,7 +343,9 @@ impl Replay {
     /// Blanks the operations on packs. After a loss, a pack may replace other events than it holds. Without it, its events
     /// are read from their earlier copies, which stay in the log until a snapshot no longer needs them.
     fn skip_packs(&mut self, index: u64, operations: &mut [Bytes]) {
-        for operation in operations.iter_mut().filter(|it| matches!(Operation::decode(it), Ok(Operation::Pack(_)))) {
+        // A part does nothing by itself, and may be a Kafka batch.
+        let heads = operations.iter_mut().filter(|it| !it.starts_with(&PACK_PART_HEADER));
+        for operation in heads.filter(|it| matches!(Operation::decode(it), Ok(Operation::Pack(_)))) {
             operation.clear();
             if !std::mem::replace(&mut self.skips_packs, true) {
                 self.warn(format!("packs from entry {index} on are ignored: events that compaction removed reappear"));

@@ -10,7 +10,7 @@ use kubemq_storage::log::Salvage;
 
 use super::Content;
 
-/// A packed event, or several that are unreadable for one reason.
+/// An event of a pack or a batch, or several that are unreadable for one reason.
 pub(super) struct Recovered {
     /// For unreadable events, the first sequence that they may have.
     pub(super) sequence: u64,

@@ -23,6 +23,7 @@ use super::clients::{CLIENT, Client};
 use super::{NODES, Nodes, Scenario, Sizes};
 use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
 use crate::faults::{FaultPlan, end_faults, inject_faults};
+use crate::nodes_scenario::batches::only_partition;
 use crate::run::{RunConfig, RunReport};
 use crate::world::Simulation;
 
@@ -206,7 +207,7 @@ async fn fetch(kafka: KafkaSession, (partition, offset): Position) -> KafkaResul
         max_bytes,
         ..FetchRequest::default()
     };
-    kafka.reader().fetch(&request).await.partitions.collect::<Vec<_>>().remove(0)
+    only_partition(kafka.reader().fetch(&request).await)
 }
 
 /// Runs the scenario.

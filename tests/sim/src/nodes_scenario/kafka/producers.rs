@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kubemq_broker::BatchCodec;
 use kubemq_node::kafka::KafkaSession;
 use kubemq_node::session::Message;
 use kubemq_node::types::kafka::{ErrorCode, Isolation, OffsetQuery, ProduceBatch, ProducerSequence, Record};
 
 use super::{CALL_TIMEOUT, CLIENT, KafkaClient, PARTITIONS, Position, TOPIC, at, is_retriable};
+use crate::nodes_scenario::batches::in_some_form;
 use crate::run::PlantedBug;
 
 /// The max number of unacknowledged batches, as in Kafka's clients.
@@ -50,15 +50,8 @@ impl KafkaClient {
         };
         let is_numbered = self.client.scenario.planted_bug != PlantedBug::UnnumberedRetry;
         let producer = is_numbered.then_some(ProducerSequence { id, epoch: 0, sequence });
-        ProduceBatch {
-            to: at(partition),
-            producer,
-            is_transactional: false,
-            wire_bytes: 0,
-            // The codec changes from batch to batch, and some batches have none.
-            codec: BatchCodec::from_number((sequence % 5) as u8),
-            records: (sequence..*next_sequence).map(record).collect(),
-        }
+        let records = (sequence..*next_sequence).map(record).collect();
+        in_some_form(ProduceBatch { to: at(partition), producer, records, ..ProduceBatch::default() })
     }
 
     /// Sends batches of one partition in a pipeline. Returns the offset after the last.

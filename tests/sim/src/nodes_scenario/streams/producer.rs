@@ -5,6 +5,7 @@ use kubemq_node::types::kafka::{ConfigChange, ErrorCode, NewTopic, ProduceBatch,
 
 use super::model::{Cleanup, TOMBSTONE_TTL_MILLIS};
 use super::{MAX_PARTITIONS, StreamClient};
+use crate::nodes_scenario::batches::in_some_form;
 
 /// Half of the records have one of a few keys, and the others one of many, so that last values are of every age.
 const HOT_KEYS: u64 = 6;
@@ -83,12 +84,12 @@ impl StreamClient {
             let value = (!has_tombstones || rng.below(5) > 0).then(|| self.value());
             self.stream.model.lock().sending(partition, key, value, self.now())
         };
-        let batch = ProduceBatch {
+        let batch = in_some_form(ProduceBatch {
             to: self.at(partition),
             producer: Some(ProducerSequence { id, epoch: 0, sequence: offset as i32 }),
             records: (0..count).map(record).collect(),
             ..ProduceBatch::default()
-        };
+        });
 
         let appended = self.client.until_done(|kafka| {
             let batch = batch.clone();

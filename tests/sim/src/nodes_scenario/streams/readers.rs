@@ -16,6 +16,7 @@ use super::super::clients::CLIENT;
 use super::super::kafka::is_retriable;
 use super::model::View;
 use super::{CALL_TIMEOUT, StreamClient};
+use crate::nodes_scenario::batches::only_partition;
 
 const GROUP: &str = "readers";
 
@@ -55,7 +56,7 @@ impl StreamClient {
         let fetching = self.client.scenario.cluster.call(node, CALL_TIMEOUT, |running| async move {
             let min_entry = read_state(&running, State::entry);
             let kafka = running.node.session().kafka(CLIENT);
-            let fetched = kafka.reader().fetch(&request).await.partitions.collect::<Vec<_>>().remove(0);
+            let fetched = only_partition(kafka.reader().fetch(&request).await);
             (fetched, min_entry, read_state(&running, State::entry))
         });
         let (fetched, min_entry, max_entry) = fetching.await?;

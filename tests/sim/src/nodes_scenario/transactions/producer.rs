@@ -14,6 +14,7 @@ use kubemq_node::types::kafka::{
 use super::link::{Link, Request};
 use super::model::{RecordId, TransactionId};
 use super::{Actor, Partition};
+use crate::nodes_scenario::batches::in_some_form;
 use crate::run::PlantedBug;
 
 /// The longest `transaction.timeout.ms` of any producer.
@@ -46,7 +47,7 @@ pub(super) struct Producer {
 
 /// Returns the request that stores a batch, and responds with its first offset.
 pub(super) fn produce_request(batch: ProduceBatch) -> Request<i64> {
-    Request::new(batch, |kafka, batch| async move {
+    Request::new(in_some_form(batch), |kafka, batch| async move {
         kafka.producer().produce(vec![batch]).await.await.remove(0).map(|appended| appended.base_offset)
     })
 }

@@ -14,6 +14,7 @@ use super::super::clients::CLIENT;
 use super::super::kafka::is_retriable;
 use super::model::{Log, Process, RecordId};
 use super::{Actor, CALL_TIMEOUT, INPUT, Partition, TOPICS};
+use crate::nodes_scenario::batches::only_partition;
 
 /// The native group, which reads [`INPUT`].
 const GROUP: &str = "readers";
@@ -55,7 +56,7 @@ impl Actor {
             FetchRequest { partitions, max_wait: Duration::from_millis(50), min_bytes: 1, max_bytes, isolation };
         let fetching = self.cluster().call(node, CALL_TIMEOUT, |running| async move {
             let kafka = running.node.session().kafka(CLIENT);
-            kafka.reader().fetch(&request).await.partitions.collect::<Vec<_>>().remove(0)
+            only_partition(kafka.reader().fetch(&request).await)
         });
 
         let context = |reason| format!("{reason} (a {isolation:?} fetch of {from:?} from {offset} at node {node})");

@@ -1,6 +1,5 @@
-//! The last position of each key among the events that a pass of compaction covers.
+//! The last sequence of each key in its partition, among the events that a pass of compaction covers.
 
-use kubemq_broker::Reference;
 use kubemq_runtime::FixedHashMap;
 use ring::digest::{Context, SHA256};
 
@@ -23,4 +22,4 @@ impl KeyHash {
     }
 }
 
-pub(super) type KeyMap = FixedHashMap<KeyHash, Reference>;
+pub(super) type KeyMap = FixedHashMap<KeyHash, u64>;

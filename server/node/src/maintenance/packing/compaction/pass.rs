@@ -1,6 +1,6 @@
 //! One pass of compaction over a topic.
 //!
-//! It packs the dirty events, maps their keys to their last positions, rewrites the packs that change, and then advances
+//! It packs the dirty events, maps their keys to their last sequences, rewrites the packs that change, and then advances
 //! the clean point. Every step is committed by itself, so after a failover the next leader simply repeats the pass.
 //!
 //! Packs are rewritten oldest first, and a pass ends at its first failure. When it keeps a tombstone, every older value
@@ -140,10 +140,10 @@ impl<'a> Pass<'a> {
             let loaded = LoadedPack::load(&self.packer.replica, self.compacted.topic.id, pack).await?;
             let layout = self.layout()?;
             for event in loaded.events.iter().take_while(|event| event.time < dirty.time) {
-                if let Some((partition, _)) = layout.locate(event)
+                if let Some((partition, sequence)) = layout.locate(event)
                     && let Some(keyed) = self.compacted.settings.key.key_of(&event.bytes)
                 {
-                    self.keys.insert(KeyHash::new(partition, &keyed.key), event.body);
+                    self.keys.insert(KeyHash::new(partition, &keyed.key), sequence);
                 }
             }
 
@@ -260,14 +260,14 @@ impl<'a> Pass<'a> {
         let Some(keyed) = self.compacted.settings.key.key_of(&event.bytes) else { return keep_unmarked };
 
         let last_of_key = self.keys.get(&KeyHash::new(partition, &keyed.key)).copied();
-        if last_of_key.is_some_and(|last| last > event.body) {
+        if last_of_key.is_some_and(|last| last > sequence) {
             return Verdict::Remove;
         }
 
         // Without a partition's last event, a consumer would not see that it has reached the end.
         let is_last = layout.last.get(usize::from(partition)).is_none_or(|last| sequence >= *last);
         let is_marked = event.tombstone_time > 0;
-        let has_no_older_values = last_of_key == Some(event.body)
+        let has_no_older_values = last_of_key == Some(sequence)
             || (event.topic_sequence < self.clean && (event.topic_sequence > 0 || is_marked));
 
         if !keyed.is_tombstone || is_last || !has_no_older_values {

@@ -5,6 +5,7 @@
 //! error. It is skipped only if its channel no longer has it, or if it is lost on every node, which is logged and
 //! counted (see [`corruption`](crate::replication::corruption)).
 
+mod batched;
 mod packed;
 #[cfg(test)]
 mod tests;
@@ -17,6 +18,7 @@ use kubemq_storage::log::PartsRead;
 
 use super::bodies::{self, RangeRead};
 use super::body_recovery::{Body, Recovered};
+use crate::batches::WholeBatch;
 use crate::dispatch::StoredEvent;
 use crate::replication::replica::{Replica, Unavailable};
 
@@ -27,12 +29,20 @@ pub(crate) struct ReadPlan {
     /// The packed events, which come first. A read that ends among them reads none of the others.
     pub(crate) packed: Option<PackedRange>,
     pub(crate) ranges: Vec<MessageRange>,
+    /// A batch of up to this uncompressed size is not decoded, if all its records are wanted.
+    pub(crate) max_whole_bytes: u64,
 }
 
 impl ReadPlan {
     /// Returns the plan for events that are not packed.
     pub(crate) fn unpacked(channel: ChannelId, ranges: Vec<MessageRange>) -> Self {
-        Self { channel, packed: None, ranges }
+        Self { channel, packed: None, ranges, max_whole_bytes: 0 }
+    }
+
+    /// Returns whether a range is read in one pass with the others. A batch of which only some records are wanted is
+    /// larger than their reserved memory, and usually decoded already.
+    fn is_read_together(range: &MessageRange) -> bool {
+        !range.is_partial_batch()
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -75,12 +85,29 @@ impl ReadPlan {
     }
 }
 
+/// A batch that was not decoded.
+#[derive(Debug)]
+pub(crate) struct ReadBatch {
+    /// The sequence of its first record.
+    pub(crate) sequence: u64,
+    pub(crate) batch: WholeBatch,
+}
+
+impl ReadBatch {
+    /// Returns the sequence after its last record.
+    pub(crate) fn end(&self) -> u64 {
+        self.sequence + u64::from(self.batch.count())
+    }
+}
+
 /// The events of a plan, or the first of them.
 #[derive(Debug, Default)]
 pub(crate) struct Events {
     /// One for each planned sequence, in order. One that is skipped has no content, and among packed events it stands for
     /// all sequences since the one before it.
     pub(crate) events: Vec<StoredEvent>,
+    /// In order. They take the place of their events, as far as [`ReadPlan::max_whole_bytes`] allows.
+    pub(crate) batches: Vec<ReadBatch>,
     /// Why the following event cannot be read now.
     pub(crate) error: Option<Unavailable>,
 }
@@ -88,7 +115,11 @@ pub(crate) struct Events {
 impl Events {
     /// Returns the sequence at which the next read continues, unless nothing was read.
     pub(crate) fn next_sequence(&self) -> Option<u64> {
-        self.events.last().map(|last| last.sequence + 1)
+        self.events.last().map(|last| last.sequence + 1).max(self.batches.last().map(ReadBatch::end))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.events.is_empty() && self.batches.is_empty()
     }
 
     /// Adds a gap.
@@ -102,7 +133,7 @@ impl Events {
     /// Fails only if there is no event before the error. Otherwise the next read meets the error again.
     pub(crate) fn or_error(self) -> Result<Self, Unavailable> {
         match self.error {
-            Some(error) if self.events.is_empty() => Err(error),
+            Some(error) if self.is_empty() => Err(error),
             _ => Ok(self),
         }
     }
@@ -112,7 +143,7 @@ impl Events {
 #[derive(Default)]
 pub(crate) struct CachedEvents {
     pub(crate) events: Vec<StoredEvent>,
-    /// The size of those that do not share that memory, because they are too small a part of it.
+    /// The size of those that do not share that memory, because they were decoded or are too small a part of it.
     pub(crate) copied_bytes: u64,
 }
 
@@ -127,7 +158,7 @@ impl EventReader<'_> {
     }
 
     /// Plans to read the first events with these sequences: at least one if there are any, and then as many as fit into
-    /// about `max_bytes`.
+    /// about `max_bytes`. That limit does not cut a batch.
     pub(crate) async fn plan(
         self,
         channel: ChannelId,
@@ -142,8 +173,16 @@ impl EventReader<'_> {
         let mut cached = CachedEvents::default();
         let mut taken = 0;
         for range in plan.ranges.iter().filter(|_| plan.packed.is_none()) {
+            if range.batch.is_some() {
+                let Some(events) = self.batch_in_memory(range) else { break };
+                cached.events.extend(events);
+                cached.copied_bytes += range.bytes;
+                taken += 1;
+                continue;
+            }
+
             let Some(entry) = self.0.log().cached_entry(range.entry) else { break };
-            let parts: Option<Vec<Bytes>> = bodies::parts(range).map(|part| entry.part(part)).collect();
+            let parts: Option<Vec<Bytes>> = range.parts().map(|part| entry.part(part)).collect();
             let Some(mut parts) = parts else { break };
 
             let bytes = bodies::total_bytes(&parts);
@@ -168,33 +207,42 @@ impl EventReader<'_> {
     /// Reads several plans in one pass over the log, and returns a result for each. Planned sizes are averages, so the
     /// pass also ends once it has read about `max_bytes`.
     pub(crate) async fn read_all(self, plans: &[&ReadPlan], max_bytes: u64) -> Vec<Events> {
-        let ranges: Vec<&MessageRange> = plans.iter().flat_map(|plan| &plan.ranges).collect();
+        let ranges = plans.iter().flat_map(|plan| &plan.ranges);
+        let ranges: Vec<&MessageRange> = ranges.filter(|range| ReadPlan::is_read_together(range)).collect();
         let mut reads = bodies::read_in_log_order(self.0.log(), &ranges, max_bytes).await.into_iter();
 
         let mut all = Vec::with_capacity(plans.len());
         for plan in plans {
-            let own = reads.by_ref().take(plan.ranges.len()).collect();
+            let own =
+                plan.ranges.iter().map(|range| if ReadPlan::is_read_together(range) { reads.next() } else { None });
+            let own = own.collect();
             all.push(self.assemble(plan, own).await);
         }
 
         all
     }
 
-    async fn assemble(self, plan: &ReadPlan, reads: Vec<RangeRead>) -> Events {
+    async fn assemble(self, plan: &ReadPlan, reads: Vec<Option<RangeRead>>) -> Events {
         let mut read = Events::default();
         if let Some(packed) = &plan.packed {
-            read = Box::pin(self.read_packed(plan.channel, packed)).await;
+            read = Box::pin(self.read_packed(plan, packed)).await;
             if read.next_sequence() != Some(packed.sequences.end) {
                 return read;
             }
         }
 
-        read.events.reserve(plan.ranges.iter().map(|range| usize::from(range.count)).sum());
+        let single = plan.ranges.iter().filter(|range| range.batch.is_none());
+        read.events.reserve(single.map(|range| usize::from(range.count)).sum());
         for (range, range_read) in plan.ranges.iter().zip(reads) {
             match range_read {
-                RangeRead::Read(parts) => read.events.extend(decode_range(range, parts)),
-                RangeRead::OverLimit => break,
-                RangeRead::Failed => {
+                Some(RangeRead::OverLimit) => break,
+                range_read if range.batch.is_some() => {
+                    if let Err(error) = Box::pin(self.add_batch(plan, range, range_read, &mut read)).await {
+                        return Events { error: Some(error), ..read };
+                    }
+                }
+                Some(RangeRead::Read(parts)) => read.events.extend(decode_range(range, parts)),
+                Some(RangeRead::Failed) | None => {
                     for sequence in range.sequences() {
                         match Box::pin(self.recover(plan.channel, sequence)).await {
                             Ok(event) => read.events.push(event),

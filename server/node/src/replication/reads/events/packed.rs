@@ -1,8 +1,8 @@
 //! Turns packed events into the result of a read.
 
-use kubemq_broker::{ChannelId, PackedRange};
+use kubemq_broker::PackedRange;
 
-use super::{EventReader, Events};
+use super::{EventReader, Events, ReadBatch, ReadPlan};
 use crate::dispatch::StoredEvent;
 use crate::replication::reads::bodies;
 
@@ -12,15 +12,32 @@ const MAX_STEPS: usize = 1024;
 impl EventReader<'_> {
     /// Reads the first events of a range: at least one if there are any, then up to its count, and until they have twice
     /// its size.
-    pub(super) async fn read_packed(self, channel: ChannelId, range: &PackedRange) -> Events {
+    pub(super) async fn read_packed(self, plan: &ReadPlan, range: &PackedRange) -> Events {
+        let channel = plan.channel;
         let mut read = Events::default();
         let mut sequences = range.sequences.clone();
-        let mut count = usize::try_from(range.count).unwrap_or(usize::MAX);
+        let planned_count = usize::try_from(range.count).unwrap_or(usize::MAX);
+        let mut count = planned_count;
         let mut bytes = range.bytes.saturating_mul(2).max(1);
 
         for _ in 0..MAX_STEPS {
             if sequences.is_empty() || count == 0 || bytes == 0 {
                 break;
+            }
+
+            if let Some(block) = self.0.packs().batch_block(channel, &sequences, plan.max_whole_bytes).await {
+                // The next read gets it whole.
+                if block.count() > count && count < planned_count {
+                    break;
+                }
+                if let Some(batch) = self.0.packs().read_batch(&block).await {
+                    count = count.saturating_sub(block.count());
+                    bytes = bytes.saturating_sub(batch.event_bytes().into());
+                    read.skip(sequences.start..block.sequences.start);
+                    read.batches.push(ReadBatch { sequence: block.sequences.start, batch });
+                    sequences.start = block.sequences.end;
+                    continue;
+                }
             }
 
             let step = match self.0.packs().step(channel, sequences.clone(), count).await {

@@ -1,11 +1,12 @@
-//! The decoded directories and blocks that were used last. A subscriber reads a block in several steps.
+//! The decoded directories, blocks and batches that were used last. A subscriber reads each in several steps.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kubemq_broker::Reference;
 use parking_lot::Mutex;
 
+use crate::batches::BatchEvents;
 use crate::packs::{BlockInfo, Directory, PackedEvent};
 
 /// The cache gets this fraction of the index's limit, in addition to that limit.
@@ -14,14 +15,21 @@ const INDEX_FRACTION: u64 = 8;
 pub const MIN_PACK_CACHE_BYTES: u64 = 8 << 20;
 /// The greatest capacity.
 pub const MAX_PACK_CACHE_BYTES: u64 = 64 << 20;
+/// How much stays of the parts that were read to their end, for readers that follow closely.
+const MAX_FINISHED_BYTES: u64 = 4 << 20;
 /// The memory of an item in the cache's own maps.
 const ITEM_BYTES: u64 = 160;
 
 /// A decoded part.
 #[derive(Clone)]
-pub(super) enum Decoded {
+pub(in crate::replication::reads) enum Decoded {
     Directory(Arc<Directory>),
     Block(Arc<Vec<PackedEvent>>),
+    /// A batch that is in no pack, and the time of its entry.
+    Batch {
+        time: u64,
+        events: Arc<BatchEvents>,
+    },
 }
 
 impl Decoded {
@@ -31,6 +39,7 @@ impl Decoded {
                 directory.blocks.len() * size_of::<BlockInfo>() + size_of_val(directory.partition_ends.as_slice())
             }
             Self::Block(events) => events.iter().map(|event| size_of::<PackedEvent>() + event.bytes.len()).sum(),
+            Self::Batch { events, .. } => events.memory_bytes(),
         };
 
         ITEM_BYTES + bytes as u64
@@ -41,9 +50,10 @@ struct Item {
     decoded: Decoded,
     bytes: u64,
     last_use: u64,
+    is_finished: bool,
 }
 
-/// A bounded cache of the decoded directories and blocks of packs.
+/// A bounded cache of the decoded directories and blocks of packs, and of decoded batches.
 pub(crate) struct PackCache {
     capacity: u64,
     contents: Mutex<Contents>,
@@ -55,6 +65,9 @@ struct Contents {
     by_last_use: BTreeMap<u64, Reference>,
     uses: u64,
     bytes: u64,
+    /// The parts that were read to their end, oldest first, with their sizes.
+    finished: VecDeque<(Reference, u64)>,
+    finished_bytes: u64,
 }
 
 impl PackCache {
@@ -65,7 +78,7 @@ impl PackCache {
         Self { capacity, contents: Mutex::default() }
     }
 
-    pub(super) fn get(&self, part: Reference) -> Option<Decoded> {
+    pub(in crate::replication::reads) fn get(&self, part: Reference) -> Option<Decoded> {
         let mut contents = self.contents.lock();
         let item = contents.remove(part)?;
         let decoded = item.decoded.clone();
@@ -74,21 +87,41 @@ impl PackCache {
         Some(decoded)
     }
 
-    pub(super) fn insert(&self, part: Reference, decoded: Decoded) {
+    pub(in crate::replication::reads) fn insert(&self, part: Reference, decoded: Decoded) {
         let bytes = decoded.bytes();
-        if bytes > self.capacity / 2 {
+        // The events of the largest batch take a little more than half of the least capacity.
+        if bytes > self.capacity / 4 * 3 {
             return;
         }
 
         let mut contents = self.contents.lock();
         contents.remove(part);
-        contents.add(part, Item { decoded, bytes, last_use: 0 });
+        contents.add(part, Item { decoded, bytes, last_use: 0, is_finished: false });
 
         while contents.bytes > self.capacity
             && let Some((_, oldest)) = contents.by_last_use.pop_first()
         {
             contents.remove(oldest);
         }
+    }
+
+    /// Records that a reader has reached the end of a part. It then leaves early, so that a replay reuses the same memory
+    /// and displaces nothing.
+    pub(in crate::replication::reads) fn finish(&self, part: Reference) {
+        let mut contents = self.contents.lock();
+        let Some(item) = contents.items.get_mut(&part).filter(|item| !item.is_finished) else { return };
+        item.is_finished = true;
+        let bytes = item.bytes;
+
+        while contents.finished_bytes + bytes > MAX_FINISHED_BYTES
+            && let Some((oldest, oldest_bytes)) = contents.finished.pop_front()
+        {
+            contents.finished_bytes -= oldest_bytes;
+            contents.remove(oldest);
+        }
+
+        contents.finished.push_back((part, bytes));
+        contents.finished_bytes += bytes;
     }
 }
 
@@ -129,5 +162,10 @@ mod tests {
         let kept: Vec<u64> = cache.contents.lock().items.keys().map(|part| part.entry()).collect();
         assert_eq!(kept, [1, 15, 16, 17, 18, 19, 20]);
         assert!(cache.contents.lock().bytes <= MIN_PACK_CACHE_BYTES);
+
+        for entry in [15, 16, 17, 18, 19, 19] {
+            cache.finish(Reference::new(entry, 0));
+        }
+        assert!(cache.contents.lock().items.keys().map(|part| part.entry()).eq([1, 17, 18, 19, 20]));
     }
 }

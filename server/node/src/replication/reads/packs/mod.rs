@@ -8,6 +8,7 @@ pub(crate) mod cache;
 mod measure;
 mod parts;
 mod search;
+mod whole;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -110,6 +111,11 @@ impl PackReader<'_> {
             sequences.start = last.sequence + 1;
             all.extend(events);
         }
+    }
+
+    /// Returns a packed event's sequence in a channel of its topic, if that had it when it was packed.
+    pub(crate) fn sequence_in(self, channel: ChannelId, event: &PackedEvent) -> Option<u64> {
+        event.sequence_in(self.read(channel, |_| ())?.0.partition)
     }
 
     /// Runs a query on a channel, unless that was deleted.

@@ -29,7 +29,7 @@ pub(crate) struct TopicPack {
 }
 
 impl TopicPack {
-    fn part(&self, index: usize) -> Reference {
+    pub(super) fn part(&self, index: usize) -> Reference {
         Reference::from_word(self.pack.body.word() + index as u64)
     }
 }

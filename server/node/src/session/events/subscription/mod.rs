@@ -236,7 +236,7 @@ impl StoredSubscription {
         self.batch_events = FETCH_EVENTS.min(2 * self.batch_events);
 
         let filter = self.filter();
-        let mut plan = ReadPlan { channel, packed, ranges };
+        let mut plan = ReadPlan { packed, ..ReadPlan::unpacked(channel, ranges) };
         let cached = replica.events().take_cached(&mut plan);
         self.member.add(generation, filtered(cached.events, filter.as_deref()), budget.reserve(cached.copied_bytes));
 

@@ -515,7 +515,8 @@ impl SharedBuffer {
         let is_dedicated = need >= DEDICATED_BUFFER_THRESHOLD;
         if is_dedicated {
             own.reserve(need);
-        } else if self.bytes.capacity() < need {
+        } else if !self.bytes.try_reclaim(need) {
+            // A stream that sends one message at a time reuses its small buffer, and never gets here again.
             self.size = (2 * self.size).clamp(need, MAX_SHARED_BUFFER_BYTES);
             self.bytes.reserve(self.size);
         }

@@ -1,34 +1,69 @@
 //! The four codecs.
 
+use std::cell::RefCell;
 use std::io::{Read, Write as _};
 
 use kubemq_broker::BatchCodec;
 use lz4_flex::frame::{BlockSize, FrameEncoder, FrameInfo};
 use zstd::zstd_safe::zstd_sys::ZSTD_ErrorCode;
-use zstd::zstd_safe::{self, is_error_kind};
+use zstd::zstd_safe::{DCtx, is_error_kind};
 
-/// The start of snappy data in the framing of Java's library. Two version numbers follow it.
-const XERIAL_MAGIC: &[u8] = b"\x82SNAPPY\0";
+use super::framing::{XERIAL_MAGIC, lz4_blocks};
+
 const XERIAL_HEADER_BYTES: usize = 16;
-/// Records are compressed again for each fetch, so speed matters more than the last few percent.
+/// A fetch waits for the compression, so speed matters more than the last few percent.
 const ZSTD_LEVEL: i32 = 1;
 const GZIP_LEVEL: u32 = 1;
 
+thread_local! {
+    /// Creating a context takes about as long as decompressing a small batch.
+    static ZSTD_CONTEXT: RefCell<DCtx<'static>> = RefCell::new(DCtx::create());
+}
+
 /// Why records cannot be decompressed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DecompressError {
+pub enum DecompressError {
+    /// The input is not valid for its codec.
     Corrupt,
+    /// The output exceeds the limit.
     TooLarge,
 }
 
 /// Decompresses `input`, unless the result exceeds `max_bytes`. It uses about twice that much memory.
-pub(crate) fn decompress(codec: BatchCodec, input: &[u8], max_bytes: usize) -> Result<Vec<u8>, DecompressError> {
+///
+/// # Errors
+///
+/// If it does, or the input is corrupt.
+pub fn decompress(codec: BatchCodec, input: &[u8], max_bytes: usize) -> Result<Vec<u8>, DecompressError> {
     match codec {
         BatchCodec::Gzip => read_all(flate2::bufread::MultiGzDecoder::new(input), max_bytes),
         BatchCodec::Snappy => snappy(input, max_bytes),
         BatchCodec::Lz4 => read_all(lz4_flex::frame::FrameDecoder::new(input), max_bytes),
         BatchCodec::Zstd => zstd(input, max_bytes),
     }
+}
+
+/// Decompresses input that was checked before it was stored, and whose output has `bytes`.
+pub(super) fn decompress_stored(codec: BatchCodec, input: &[u8], bytes: usize) -> Option<Vec<u8>> {
+    if codec != BatchCodec::Lz4 {
+        return decompress(codec, input, bytes).ok();
+    }
+
+    // The decoder of frames would clear a buffer of the largest block size, often 4 MiB, and copy the output once more.
+    let mut output = vec![0; bytes];
+    let mut filled = 0;
+    for block in lz4_blocks(input)? {
+        let free = &mut output[filled..];
+        if block.is_compressed {
+            filled += lz4_flex::block::decompress_into(block.bytes, free).ok()?;
+        } else {
+            free.get_mut(..block.bytes.len())?.copy_from_slice(block.bytes);
+            filled += block.bytes.len();
+        }
+    }
+
+    output.truncate(filled);
+    Some(output)
 }
 
 fn read_all(decoder: impl Read, max_bytes: usize) -> Result<Vec<u8>, DecompressError> {
@@ -69,7 +104,7 @@ fn snappy_block(block: &[u8], output: &mut Vec<u8>, max_bytes: usize) -> Result<
 /// a frame states.
 fn zstd(input: &[u8], max_bytes: usize) -> Result<Vec<u8>, DecompressError> {
     let mut output = Vec::with_capacity(max_bytes);
-    zstd_safe::decompress(&mut output, input).map_err(|code| {
+    ZSTD_CONTEXT.with_borrow_mut(|context| context.decompress(&mut output, input)).map_err(|code| {
         let is_too_large = is_error_kind(code, ZSTD_ErrorCode::ZSTD_error_dstSize_tooSmall);
         if is_too_large { DecompressError::TooLarge } else { DecompressError::Corrupt }
     })?;
@@ -79,7 +114,8 @@ fn zstd(input: &[u8], max_bytes: usize) -> Result<Vec<u8>, DecompressError> {
 }
 
 /// Compresses `input` in a form that every client reads.
-pub(crate) fn compress(codec: BatchCodec, input: &[u8]) -> Option<Vec<u8>> {
+#[must_use]
+pub fn compress(codec: BatchCodec, input: &[u8]) -> Option<Vec<u8>> {
     match codec {
         BatchCodec::Gzip => {
             let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::new(GZIP_LEVEL));

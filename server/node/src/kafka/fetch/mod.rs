@@ -1,5 +1,7 @@
 //! Fetching: reads records from this node's log, without a cursor.
 
+mod space;
+
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::ops::Range;
@@ -7,10 +9,11 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use kubemq_broker::{BatchCodec, ChannelId, Kind, Partition, State};
+use kubemq_broker::{BatchCodec, ChannelId, Kind, Partition, Size, State};
 use kubemq_proto::kafka::decode_event;
 use kubemq_runtime::sync::Notify;
 
+use self::space::{RECORD_OVERHEAD_BYTES, Space};
 use super::{KafkaSession, Located, locate, signed, storage_error, topic_denied};
 use crate::dispatch::StoredEvent;
 use crate::policy::access::Action;
@@ -19,13 +22,13 @@ use crate::session::MemoryReservation;
 use crate::session::permit::Permit;
 use crate::status::traffic::Side;
 use crate::types::kafka::epochs::LeaderEpochs;
-use crate::types::kafka::{ErrorCode, FetchPartition, FetchRequest, FetchedPartition, Isolation, KafkaResult, Record};
+use crate::types::kafka::{
+    ErrorCode, FetchPartition, FetchRequest, FetchedBatch, FetchedPartition, Isolation, KafkaResult, Record,
+};
 use crate::types::wall_clock::WallClock;
 
 /// The longest that a fetch waits, whatever the client asks for.
 const MAX_FETCH_WAIT: Duration = Duration::from_secs(600);
-/// The memory of a record in addition to its stored bytes.
-const RECORD_OVERHEAD_BYTES: u64 = size_of::<Record>() as u64;
 
 /// The result of a fetch.
 pub struct Fetched<'a> {
@@ -109,31 +112,6 @@ struct Planned {
     plan: ReadPlan,
 }
 
-/// How much more a response may hold.
-struct Space {
-    /// Within the client's limit.
-    bytes: u64,
-    /// Within the response budget.
-    memory: u64,
-    /// The first record may exceed both.
-    is_empty: bool,
-}
-
-impl Space {
-    /// Takes the space for an event, if it also fits into the `partition_bytes` that its partition has left.
-    fn take(&mut self, bytes: u64, partition_bytes: &mut u64) -> bool {
-        let fits = bytes <= self.bytes.min(*partition_bytes) && bytes + RECORD_OVERHEAD_BYTES <= self.memory;
-        if !fits && !self.is_empty {
-            return false;
-        }
-        self.is_empty = false;
-        self.bytes = self.bytes.saturating_sub(bytes);
-        self.memory = self.memory.saturating_sub(bytes + RECORD_OVERHEAD_BYTES);
-        *partition_bytes = partition_bytes.saturating_sub(bytes);
-        true
-    }
-}
-
 /// The calls that read records and find their offsets.
 #[derive(Clone, Copy)]
 pub struct KafkaReader<'a> {
@@ -171,7 +149,7 @@ impl<'a> KafkaReader<'a> {
         let plans: Vec<&ReadPlan> = planned.iter().flatten().map(|planned| &planned.plan).collect();
         let mut reads = self.kafka.replica().events().read_all(&plans, 2 * memory.bytes()).await.into_iter();
 
-        let mut space = Space { bytes: max_bytes, memory: allowance, is_empty: true };
+        let mut space = Space::new(max_bytes, allowance);
         let available: Vec<_> = planned.into_iter().map(|planned| planned.map(|it| it.available)).collect();
         let partitions = request.partitions.iter().zip(available).map(move |(wanted, available)| {
             let available = available?;
@@ -253,8 +231,7 @@ impl<'a> KafkaReader<'a> {
         available: Vec<KafkaResult<Available>>,
         max_bytes: u64,
     ) -> Vec<KafkaResult<Planned>> {
-        let mut space =
-            Space { bytes: max_bytes, memory: self.kafka.gateway().response_budget().allowance(), is_empty: true };
+        let mut space = Space::new(max_bytes, self.kafka.gateway().response_budget().allowance());
         let mut all = Vec::with_capacity(available.len());
         for (wanted, mut available) in request.partitions.iter().zip(available) {
             if let Ok(unsplit) = &available
@@ -301,17 +278,15 @@ impl<'a> KafkaReader<'a> {
 
     async fn plan_partition(self, available: Available, max_bytes: u64, space: &mut Space) -> KafkaResult<Planned> {
         let channel = available.channel;
-        let bytes = max_bytes.min(space.bytes).min(space.memory).max(u64::from(space.is_empty));
+        let bytes = space.for_partition(max_bytes);
         if available.sequences.is_empty() || bytes == 0 {
             return Ok(Planned { available, plan: ReadPlan::unpacked(channel, Vec::new()) });
         }
 
         let plan = self.kafka.replica().events().plan(channel, available.sequences.clone(), bytes).await;
-        let plan = plan.map_err(|error| storage_error(&error))?;
+        let mut plan = plan.map_err(|error| storage_error(&error))?;
 
-        space.bytes = space.bytes.saturating_sub(plan.bytes(0));
-        space.memory = space.memory.saturating_sub(plan.bytes(RECORD_OVERHEAD_BYTES));
-        space.is_empty &= plan.is_empty();
+        space.take_plan(&mut plan, max_bytes);
         Ok(Planned { available, plan })
     }
 
@@ -319,7 +294,9 @@ impl<'a> KafkaReader<'a> {
     async fn reserve(self, planned: &[KafkaResult<Planned>], memory: &mut MemoryReservation) -> u64 {
         let sizes = || {
             let ranges = planned.iter().flatten().flat_map(|planned| planned.plan.sizes());
-            ranges.flat_map(|(count, bytes)| (0..count).map(move |_| bytes.div_ceil(count) + RECORD_OVERHEAD_BYTES))
+            ranges.flat_map(|(count, bytes)| {
+                std::iter::repeat_n(bytes.div_ceil(count) + RECORD_OVERHEAD_BYTES, count as usize)
+            })
         };
 
         let budget = self.kafka.gateway().response_budget();
@@ -350,32 +327,22 @@ impl<'a> KafkaReader<'a> {
         if available.is_aborted {
             return FetchedPartition { next_offset: signed(available.sequences.end - 1), ..fetched };
         }
-        if read.events.is_empty() || self.was_trimmed(available, read) {
+        if read.is_empty() || self.was_trimmed(available, read) {
             return fetched;
         }
 
         let clock = self.kafka.replica().wall_clock();
         let mut partition_bytes = wanted.max_bytes;
-        let mut bytes = 0;
-        fetched.records.reserve(read.events.len());
-        for event in &read.events {
-            let size = event.event.as_ref().map_or(0, |stored| stored.len() as u64);
-            if event.event.is_some() && !space.take(size, &mut partition_bytes) {
-                break;
-            }
-            bytes += size;
-            fetched.next_offset = signed(event.sequence);
-            fetched.records.extend(to_record(event, &clock));
-        }
+        let taken = fill(&mut fetched, read, &clock, |bytes| space.take(bytes, &mut partition_bytes));
 
-        if !fetched.records.is_empty() {
+        if taken.count > 0 {
             let topic = wanted.from.topic.as_str();
             let config = self.kafka.config(topic);
             fetched.is_log_append_time = config.is_log_append_time();
             fetched.codec = config.codec(available.codec);
             fetched.topic_sets_codec = config.codec(None).is_some();
             let row = self.kafka.gateway().traffic().row(Kind::EventsStore, Side::Receive, topic, &self.kafka.client);
-            row.add(fetched.records.len() as u64, bytes, self.kafka.gateway().runtime().clock.wall());
+            row.add(taken.count, taken.bytes, self.kafka.gateway().runtime().clock.wall());
         }
         fetched
     }
@@ -383,7 +350,9 @@ impl<'a> KafkaReader<'a> {
     /// Returns whether events are missing because they were removed during the fetch. The next fetch reports that.
     fn was_trimmed(self, available: &Available, read: &Events) -> bool {
         let first = available.sequences.start;
-        let has_gap = (first..).zip(&read.events).any(|(expected, it)| it.sequence != expected || it.event.is_none());
+        let single = read.events.iter().filter(|it| it.event.is_some()).count() as u64;
+        let batched: u64 = read.batches.iter().map(|it| u64::from(it.batch.count())).sum();
+        let has_gap = read.next_sequence() != Some(first + single + batched);
 
         has_gap && self.kafka.replica().events().start(available.channel).is_none_or(|start| start > first)
     }
@@ -393,7 +362,47 @@ impl<'a> KafkaReader<'a> {
 fn cut_to(planned: &mut [KafkaResult<Planned>], mut memory: u64) {
     for Planned { plan, .. } in planned.iter_mut().flatten() {
         memory = plan.cut_to(memory, RECORD_OVERHEAD_BYTES);
+        // The planned size of packed records is an average.
+        plan.max_whole_bytes = plan.max_whole_bytes.min(2 * plan.bytes(RECORD_OVERHEAD_BYTES));
     }
+}
+
+/// Adds events and batches in order, for as long as `take_space` accepts their sizes. Returns their amount as events.
+fn fill(
+    fetched: &mut FetchedPartition,
+    read: &Events,
+    clock: &WallClock,
+    mut take_space: impl FnMut(u64) -> bool,
+) -> Size {
+    let mut taken = Size::default();
+    let mut events = read.events.iter().peekable();
+    let mut batches = read.batches.iter().peekable();
+    fetched.records.reserve(read.events.len());
+
+    loop {
+        if let Some(next) = batches.next_if(|it| events.peek().is_none_or(|event| it.sequence < event.sequence)) {
+            if !take_space(next.batch.plain_bytes()) {
+                break;
+            }
+            taken.count += u64::from(next.batch.count());
+            taken.bytes += u64::from(next.batch.event_bytes());
+            fetched.next_offset = signed(next.end()) - 1;
+            fetched.batches.push(FetchedBatch { offset: signed(next.sequence) - 1, batch: next.batch.clone() });
+            continue;
+        }
+
+        let Some(event) = events.next() else { break };
+        let size = event.event.as_ref().map_or(0, |stored| stored.len() as u64);
+        if event.event.is_some() && !take_space(size) {
+            break;
+        }
+        taken.bytes += size;
+        fetched.next_offset = signed(event.sequence);
+        fetched.records.extend(to_record(event, clock));
+    }
+
+    taken.count += fetched.records.len() as u64;
+    taken
 }
 
 /// Returns the record of an event, unless it is skipped.

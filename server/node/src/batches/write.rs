@@ -2,14 +2,14 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kubemq_broker::BatchCodec;
-use kubemq_node::types::kafka::Record;
+use kubemq_proto::kafka::Record;
+use prost::encoding::encode_varint;
 
 use super::compression::compress;
 use super::{
     ATTRIBUTES_AT, CHECKSUM_AT, CONTROL_BIT, LEADER_EPOCH_AT, LENGTH_AT, LOG_APPEND_TIME_BIT, MAGIC, PRODUCER_AT,
     RECORDS_AT, TRANSACTIONAL_BIT,
 };
-use crate::protocol::codec::put_varint;
 
 /// The most that a record's length, attributes and deltas take.
 const MAX_RECORD_PREFIX_BYTES: usize = 21;
@@ -17,10 +17,11 @@ const MAX_RECORD_PREFIX_BYTES: usize = 21;
 /// 131,070 records, which is the most that older versions of Sarama accept.
 pub const MAX_FETCHED_BATCH_BYTES: usize = 1 << 20;
 /// The producer id of abort markers, which no producer has.
-pub(crate) const MARKER_PRODUCER_ID: i64 = 0;
+pub const MARKER_PRODUCER_ID: i64 = 0;
 
 /// Encodes records so that the consumer continues at `next_offset`, also if there is a gap before it.
-pub(crate) fn encode(records: &[Record], next_offset: i64, is_log_append_time: bool) -> Bytes {
+#[must_use]
+pub fn encode(records: &[Record], next_offset: i64, is_log_append_time: bool) -> Bytes {
     let size: usize = records.iter().map(|record| MAX_RECORD_PREFIX_BYTES + contents_bytes(record)).sum();
     let mut buffer = BytesMut::with_capacity(RECORDS_AT + size);
     let attributes = if is_log_append_time { LOG_APPEND_TIME_BIT } else { 0 };
@@ -46,7 +47,8 @@ pub(crate) fn encode(records: &[Record], next_offset: i64, is_log_append_time: b
 ///
 /// The consumer has got none of that transaction's records, so the marker only moves its position. KafkaJS does not
 /// move on after an empty batch.
-pub(crate) fn abort_marker(next_offset: i64) -> Bytes {
+#[must_use]
+pub fn abort_marker(next_offset: i64) -> Bytes {
     // The key is a version and the type, and the value a version and the coordinator's epoch.
     let key = Some(Bytes::from_static(&[0; 4]));
     let value = Some(Bytes::from_static(&[0; 6]));
@@ -74,26 +76,46 @@ fn fitting<'a>(records: impl Iterator<Item = &'a Record>) -> usize {
     fitting.count().max(1)
 }
 
+/// The header of a batch without a producer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Header {
+    pub(super) offsets: std::ops::Range<i64>,
+    pub(super) attributes: i16,
+    pub(super) base_timestamp: i64,
+    pub(super) max_timestamp: i64,
+    pub(super) count: usize,
+}
+
+impl Header {
+    /// Leaves the length and the checksum to [`seal`].
+    pub(super) fn put(&self, buffer: &mut BytesMut) {
+        buffer.put_i64(self.offsets.start);
+        buffer.put_i32(0);
+        let leader_epoch = -1;
+        buffer.put_i32(leader_epoch);
+        buffer.put_u8(MAGIC);
+        buffer.put_u32(0);
+
+        buffer.put_i16(self.attributes);
+        buffer.put_i32(i32::try_from(self.offsets.end - 1 - self.offsets.start).unwrap_or(i32::MAX));
+        buffer.put_i64(self.base_timestamp);
+        buffer.put_i64(self.max_timestamp);
+        // No producer id, epoch and sequence.
+        buffer.put_bytes(0xff, 8 + 2 + 4);
+        buffer.put_i32(self.count as i32);
+    }
+}
+
 fn put_batch(buffer: &mut BytesMut, records: &[Record], offsets: std::ops::Range<i64>, attributes: i16) {
     let start = buffer.len();
+    let base_offset = offsets.start;
     let base_timestamp = records.first().map_or(-1, |record| record.timestamp);
-    buffer.put_i64(offsets.start);
-    // The length and the checksum are filled in at the end.
-    buffer.put_i32(0);
-    let leader_epoch = -1;
-    buffer.put_i32(leader_epoch);
-    buffer.put_u8(MAGIC);
-    buffer.put_u32(0);
-    buffer.put_i16(attributes);
-    buffer.put_i32(i32::try_from(offsets.end - 1 - offsets.start).unwrap_or(i32::MAX));
-    buffer.put_i64(base_timestamp);
-    buffer.put_i64(records.iter().map(|record| record.timestamp).max().unwrap_or(-1));
-    // No producer id, epoch and sequence.
-    buffer.put_bytes(0xff, 8 + 2 + 4);
-    buffer.put_i32(records.len() as i32);
+    let max_timestamp = records.iter().map(|record| record.timestamp).max().unwrap_or(-1);
+    Header { offsets, attributes, base_timestamp, max_timestamp, count: records.len() }.put(buffer);
+
     for record in records {
         let timestamp_delta = record.timestamp.wrapping_sub(base_timestamp);
-        let offset_delta = record.offset - offsets.start;
+        let offset_delta = record.offset - base_offset;
         let length = 1 + signed_bytes(timestamp_delta) + signed_bytes(offset_delta) + contents_bytes(record);
         put_signed(buffer, length as i64);
         buffer.put_u8(0);
@@ -111,7 +133,7 @@ fn put_batch(buffer: &mut BytesMut, records: &[Record], offsets: std::ops::Range
 }
 
 /// Sets the length and the checksum of a batch.
-pub(super) fn seal(batch: &mut [u8]) {
+pub fn seal(batch: &mut [u8]) {
     let length = (batch.len() - LEADER_EPOCH_AT) as u32;
     batch[LENGTH_AT..LEADER_EPOCH_AT].copy_from_slice(&length.to_be_bytes());
     let checksum = crc32c::crc32c(&batch[ATTRIBUTES_AT..]);
@@ -137,7 +159,7 @@ fn signed_bytes(value: i64) -> usize {
 }
 
 fn put_signed(buffer: &mut BytesMut, value: i64) {
-    put_varint(buffer, zigzag(value));
+    encode_varint(zigzag(value), buffer);
 }
 
 fn put_nullable(buffer: &mut BytesMut, bytes: Option<&[u8]>) {
@@ -146,7 +168,8 @@ fn put_nullable(buffer: &mut BytesMut, bytes: Option<&[u8]>) {
 }
 
 /// Compresses an encoded batch and seals it.
-pub(crate) fn compressed(batch: &[u8], codec: Option<BatchCodec>) -> Option<Vec<u8>> {
+#[must_use]
+pub fn compressed(batch: &[u8], codec: Option<BatchCodec>) -> Option<Vec<u8>> {
     let (header, records) = batch.split_at_checked(RECORDS_AT)?;
     let mut batch = header.to_vec();
     match codec {
