@@ -14,10 +14,12 @@
 //! |---|---|
 //! | [`limits`] | Re-exports the fixed limits of all layers, for the manual |
 //! | [`log`], [`snapshot`], [`index`] | The log, snapshot files, and the index blocks that have left memory |
+//! | [`bucket`] | The interface of an object store, and a directory that serves as one |
 //! | [`fs`] | The disk interface |
 //! | [`error`] | The error type |
 //! | `platform` | What differs between Linux and macOS |
 
+pub mod bucket;
 pub mod error;
 pub mod fs;
 pub mod index;

@@ -1,0 +1,1 @@
+//! Buckets in S3, Google Cloud Storage and Azure Blob Storage.
