@@ -4,9 +4,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::{OptionFuture, join_all, join3};
 use kubemq_listener::bind::{BindError, listen};
-use kubemq_listener::http::PrivateSocket;
+use kubemq_listener::http::{CLOSE_TIMEOUT, PrivateSocket};
 use kubemq_node::membership::Verdict;
 use kubemq_node::node::Node;
 use kubemq_node::types::kafka::Listener;
@@ -209,9 +209,15 @@ impl Process {
                 engine.stop(grace / 2).await;
             }
         };
+        let ports = async {
+            // The node needs the rest of the period to hand over the leadership.
+            let timeout = (grace * 3 / 4).max(grpc::DRAIN_TIMEOUT + CLOSE_TIMEOUT);
+            if self.runtime.clock.timeout(timeout, join3(grpc, rest, kafka)).await.is_err() {
+                tracing::warn!("shutdown cut off responses to slow clients; raise shutdown.graceSeconds to avoid this");
+            }
+        };
         let stopping = async {
-            // The runtime has logged a task that ended without a result.
-            let (_grpc, _rest, _kafka, ()) = tokio::join!(grpc, rest, kafka, bindings);
+            tokio::join!(ports, bindings);
             Box::pin(node.stop()).await;
         };
         let has_stopped = self.runtime.clock.timeout(grace.saturating_sub(EXIT_MARGIN), stopping).await.is_ok();

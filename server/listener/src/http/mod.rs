@@ -4,6 +4,7 @@
 //! idles between requests, or if it ignores HTTP/2 pings. The time for a request's body is up to its handler: see
 //! [`body`](crate::body).
 
+mod closing;
 mod opening;
 mod private_socket;
 mod stream;
@@ -31,6 +32,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
+pub use self::closing::CLOSE_TIMEOUT;
+use self::closing::MAX_CLOSE_TIME;
 pub use self::private_socket::PrivateSocket;
 pub use self::stream::{HttpStream, LINGER_TIMEOUT};
 use crate::Stream;
@@ -49,8 +52,6 @@ pub const MAX_HEADER_LIST_BYTES: u32 = 48 * 1024;
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(30);
 /// How long the client may take to acknowledge that ping.
 pub const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a connection may stay open after the server has stopped or told it to close.
-pub const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The flow-control window of one gRPC stream.
 pub const GRPC_STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
@@ -142,7 +143,7 @@ impl Server {
             () = accepting => {}
         }
         drop((stop_connections, is_open));
-        runtime.clock.timeout(CLOSE_TIMEOUT, all_closed.recv()).await.ok();
+        runtime.clock.timeout(MAX_CLOSE_TIME, all_closed.recv()).await.ok();
     }
 }
 
@@ -225,8 +226,10 @@ impl Shared {
         let stopping = self.stopping.child_token();
         let Some(Some(opening)) = stopping.run_until_cancelled(self.read_opening(&mut stream)).await else { return };
         let [has_request, lingers]: [Arc<AtomicBool>; 2] = Default::default();
-        let (io, handler) =
-            (self.open)(HttpStream::new(stream, opening, Arc::clone(&lingers), clock.clone()), peer, &group);
+        let stream = HttpStream::new(stream, opening, Arc::clone(&lingers), clock.clone());
+        let sent = stream.sent.clone();
+        let (io, handler) = (self.open)(stream, peer, &group);
+
         let note_request = Arc::clone(&has_request);
         let service = service_fn(move |request: Request| {
             note_request.store(true, Ordering::Relaxed);
@@ -257,7 +260,7 @@ impl Shared {
             true = stays_unused => return,
             _ = must_close => {
                 serving.as_mut().graceful_shutdown();
-                clock.timeout(CLOSE_TIMEOUT, serving).await.unwrap_or(Ok(()))
+                sent.wait_while_sending(clock, serving).await.unwrap_or(Ok(()))
             }
         };
         if let Err(error) = result {

@@ -16,6 +16,7 @@ use kubemq_runtime::{Clock, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
+use super::closing::SentBytes;
 use crate::Stream;
 
 /// How long the rest of a rejected request is discarded, in total and without new input.
@@ -26,6 +27,7 @@ const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct HttpStream {
     stream: Stream,
     opening: Bytes,
+    pub(super) sent: SentBytes,
     /// Whether the client may still be sending when the connection is shut down.
     lingers: Arc<AtomicBool>,
     clock: Clock,
@@ -36,7 +38,7 @@ pub struct HttpStream {
 
 impl HttpStream {
     pub(super) fn new(stream: Stream, opening: Bytes, lingers: Arc<AtomicBool>, clock: Clock) -> Self {
-        Self { stream, opening, lingers, clock, linger_until: None, linger_timer: None }
+        Self { stream, opening, sent: SentBytes::default(), lingers, clock, linger_until: None, linger_timer: None }
     }
 
     /// Returns the underlying socket.
@@ -76,7 +78,9 @@ impl AsyncRead for HttpStream {
 
 impl AsyncWrite for HttpStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, buf)
+        let written = ready!(Pin::new(&mut self.stream).poll_write(cx, buf))?;
+        self.sent.add(written);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_write_vectored(
@@ -84,7 +88,9 @@ impl AsyncWrite for HttpStream {
         cx: &mut Context<'_>,
         bufs: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
+        let written = ready!(Pin::new(&mut self.stream).poll_write_vectored(cx, bufs))?;
+        self.sent.add(written);
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {
