@@ -331,6 +331,10 @@ mod tests {
         let keepalive_ack = frame(frames::PING, &[0; 8]);
         let large = frame(0, &[0; 40_000]);
 
+        for _ in 0..crate::grpc::window_probes::PROMPT_ACKS {
+            assert_eq!(pass(&PROBE_ACK).await, PROBE_ACK, "a new connection measures its round trip");
+        }
+
         assert_eq!(pass(&PROBE_ACK).await, b"");
         assert_eq!(pass(&keepalive_ack).await, keepalive_ack);
         assert_eq!(pass(&large).await, [&large[..], &PROBE_ACK].concat());

@@ -19,10 +19,13 @@ pub(super) const PROBE_ACK: [u8; HEAD_BYTES] = [0, 0, 8, PING, ACK_FLAG, 0, 0, 0
 const BYTES_PER_ACK: usize = 32 * 1024;
 /// It is also due after this time.
 const MAX_ACK_DELAY: Duration = Duration::from_secs(1);
+/// The client averages the round trips of its first probes, so one late ack would keep its window small for long.
+pub(super) const PROMPT_ACKS: u8 = 10;
 
 /// The probes of one connection.
 #[derive(Default)]
 pub(super) struct WindowProbes {
+    prompt_acks: u8,
     sent_bytes: usize,
     /// Set while an ack is held back.
     delay: Option<BoxFuture<'static, ()>>,
@@ -39,7 +42,8 @@ impl WindowProbes {
             return false;
         }
 
-        if self.sent_bytes >= BYTES_PER_ACK {
+        if self.prompt_acks < PROMPT_ACKS || self.sent_bytes >= BYTES_PER_ACK {
+            self.prompt_acks = self.prompt_acks.saturating_add(1);
             self.sent_bytes = 0;
             return false;
         }
@@ -53,7 +57,8 @@ impl WindowProbes {
 
         let is_due = self.sent_bytes >= BYTES_PER_ACK || delay.as_mut().poll(cx).is_ready();
         if is_due {
-            *self = Self::default();
+            self.sent_bytes = 0;
+            self.delay = None;
         }
         is_due
     }
