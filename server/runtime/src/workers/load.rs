@@ -88,12 +88,14 @@ impl LoadHistory {
         let window = std::mem::take(&mut self.window);
         let main = window.percent(window.main_busy, self.options.main_threads);
         let pool = window.percent(window.pool_busy, self.options.pool_threads);
+        let was_saturated = self.load.busy_percent >= SATURATED_PERCENT;
         self.load.busy_percent = main.max(pool).min(100);
 
         if self.load.busy_percent >= SATURATED_PERCENT {
             // A process that was frozen has one very long window.
             self.load.saturated_for += SATURATION_WINDOW;
-        } else {
+        } else if !was_saturated {
+            // One low window proves nothing: a thread reports its busy time in lumps, which may count for the next one.
             self.load.saturated_for = Duration::ZERO;
         }
     }
@@ -143,7 +145,9 @@ mod tests {
     fn the_main_thread_or_the_whole_pool_can_be_saturated() {
         let mut history = LoadHistory::new(OPTIONS);
 
-        for (main, pool, seconds) in [(95, 100, 1), (20, 380, 2), (80, 300, 0), (100, 0, 1)] {
+        for (main, pool, seconds) in
+            [(95, 100, 1), (20, 380, 2), (76, 0, 2), (100, 0, 3), (80, 300, 3), (80, 300, 0), (100, 0, 1)]
+        {
             history.add(sample(main, pool, 1000));
             history.add(sample(main, pool, 1000));
             assert_eq!(history.load().saturated_for.as_secs(), seconds);
