@@ -15,7 +15,7 @@
 //! | `health` | Detects stalled disks, lagging followers and broken connections; hands over leadership, and takes the node out of service |
 //! | [`maintenance`], [`pubsub`], [`membership`] | Background work; messages that bypass the log; founding and joining |
 //! | [`coordinator`] | Runs the coordinator of Kafka groups on the leader, and takes requests to it from any node |
-//! | [`catalog`] | Replicated documents, with a watch |
+//! | [`catalog`], [`backups`] | Replicated documents, with a watch; the backups in the bucket, which hold back deletions |
 //! | [`replication`] | The outbox, the state machine, leader changes, and the local or remote leader |
 //! | [`links`] | Links to the other nodes, typed requests and broadcasts |
 //! | `dispatch` | The [`SharedState`]: the replicated state with its deliveries and polls, behind a private lock |
@@ -24,6 +24,7 @@
 //! | [`batches`] | Kafka's record batches, and how they are stored |
 //! | [`status`] | What a node knows about its health, traffic and clients |
 
+pub mod backups;
 pub mod batches;
 pub mod catalog;
 pub mod coordinator;
