@@ -277,6 +277,9 @@ pub enum Rejection {
     /// A stored message could not be read back.
     #[error("a stored message could not be read")]
     Unreadable,
+    /// The bucket cannot deliver offloaded events now. The text names their object.
+    #[error("offloaded events could not be read: {0}")]
+    Offloaded(String),
     /// A partition of a topic can be neither written nor deleted.
     #[error(
         "the channel is a partition (TOPIC~NUMBER) and can only be read; send to TOPIC with the tag kafka.partition \
@@ -368,6 +371,7 @@ impl Rejection {
             | Self::ReplacementTimedOut
             | Self::Shutdown
             | Self::NotPassedOn
+            | Self::Offloaded(_)
             | Self::OffsetReset => Code::Unavailable,
             Self::DeadlineExceeded | Self::UploadStalled => Code::DeadlineExceeded,
             Self::StreamClosedForShutdown | Self::StreamClosedForOutage(_) => Code::Aborted,

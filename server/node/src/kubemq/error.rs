@@ -78,6 +78,7 @@ impl From<Unavailable> for Rejection {
             Unavailable::Unknown => Self::OutcomeUnknown,
             Unavailable::OffsetReset => Self::OffsetReset,
             Unavailable::Unreadable(_) => Self::Unreadable,
+            Unavailable::Offloaded(cause) => Self::Offloaded(cause.into()),
         }
     }
 }

@@ -65,6 +65,9 @@ pub enum Unavailable {
     /// Stored data could not be read, and it cannot be skipped.
     #[error("a stored message could not be read: {0}")]
     Unreadable(String),
+    /// The bucket cannot deliver offloaded events now. They are never skipped.
+    #[error("offloaded events could not be read: {0}")]
+    Offloaded(Box<str>),
     /// A subscription to stored events has ended because an operator reset or deleted its offset.
     #[error("the subscriber's offset was reset")]
     OffsetReset,

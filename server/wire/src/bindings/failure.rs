@@ -25,6 +25,7 @@ pub(super) fn classify(error: Error) -> Failure {
             | Unavailable::TooLarge
             | Unavailable::ReplacementTimedOut
             | Unavailable::Unknown
+            | Unavailable::Offloaded(_)
             | Unavailable::OffsetReset,
         )
         | Error::Interrupted
@@ -60,6 +61,7 @@ mod tests {
             (Error::MessageTooLarge, FailureClass::Permanent),
             (Error::AccessDenied, FailureClass::Retryable),
             (Error::RequestTimedOut, FailureClass::Retryable),
+            (Unavailable::Offloaded("no bucket".into()).into(), FailureClass::Unavailable),
             (Error::NoSpace, FailureClass::Unavailable),
             (Error::LargerThanQueue(1), FailureClass::Permanent),
             (Error::QueueFull, FailureClass::Unavailable),

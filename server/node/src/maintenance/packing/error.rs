@@ -38,6 +38,10 @@ impl PackingError {
 
 impl From<Unavailable> for PackingError {
     fn from(error: Unavailable) -> Self {
-        if matches!(error, Unavailable::Unreadable(_)) { Self::Unreadable(error.to_string()) } else { Self::Outdated }
+        if matches!(error, Unavailable::Unreadable(_) | Unavailable::Offloaded(_)) {
+            Self::Unreadable(error.to_string())
+        } else {
+            Self::Outdated
+        }
     }
 }
