@@ -75,6 +75,8 @@ pub enum Feature {
     GroupMembers,
     /// The epoch that Kafka clients see counts the changes of the leader.
     LeaderChanges,
+    /// Packs whose blocks are in a bucket, and the rule `offloadAfter`.
+    Offloading,
     /// The setting `on_unclear_error`, the function `debezium`, and skips with a count.
     WaitingBindings,
     /// A Kafka batch is stored as one part, as its producer sent it.
@@ -115,6 +117,7 @@ impl Feature {
             | Self::DefaultLimits
             | Self::GroupMembers
             | Self::LeaderChanges
+            | Self::Offloading
             | Self::WaitingBindings
             | Self::WholeBatches => 8,
         }

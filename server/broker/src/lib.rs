@@ -15,6 +15,7 @@
 //! | `effect`, `copies`, `packed_sizes` | The results of applying an entry; the messages that were stored again; the sizes of packed events |
 //! | `operation` | The changes that entries contain, and their encoding |
 //! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index`, `clock_history`, `pack`, `pending_offsets` | Values that operations and the state share |
+//! | `objects` | The objects of offloaded packs |
 //! | `codec` | The encoding of numbers and strings |
 //! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history` | Names, locations in the log, and marks on sequences |
 //! | [`limits`], `levels` | Constants |
@@ -33,6 +34,7 @@ mod keys;
 mod levels;
 pub mod limits;
 mod name;
+mod objects;
 mod operation;
 mod options;
 mod origins;
@@ -64,10 +66,11 @@ pub use groups::{Group, Groups};
 pub use levels::{FIRST_LEVEL, Feature, NEWEST_LEVEL};
 pub use limits::Limits;
 pub use name::{AUDIT_CHANNEL, ChannelId, Kind, Name, NameError};
+pub use objects::{OBJECT_FOLDER, ObjectId, PackObject, RetiredObject, UnusedObjects};
 pub use operation::{
     AddPack, Append, BatchCodec, BatchId, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode, NewPack,
-    OffsetSender, Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks, RequestOrigin,
-    SetCursor, SetTopic, SplitSpan, Step, TransactionOperation, put_publish_header,
+    Offload, OffsetSender, Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks,
+    RequestOrigin, SetCursor, SetTopic, SplitSpan, Step, TransactionOperation, put_publish_header,
 };
 pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};
 pub use origins::BatchView;

@@ -72,6 +72,9 @@ pub const MAX_PACK_PARTS: u16 = 4_096;
 /// Max number of packs that one rewrite replaces.
 pub const MAX_REPLACED_PACKS: usize = 64;
 
+/// Max number of deleted objects that one operation reports.
+pub const MAX_FORGOTTEN_OBJECTS: usize = 256;
+
 /// Max number of topics with a configuration of their own, each of which is a catalog document.
 pub const MAX_TOPIC_DOCUMENTS: usize = 5_000;
 

@@ -7,6 +7,7 @@ use std::ops::{Add, Range};
 use bytes::{Bytes, BytesMut};
 
 use crate::codec::{Malformed, put_number, take_number, take_number_u32};
+use crate::objects::PackObject;
 use crate::reference::Reference;
 
 /// The amount of some packed events.
@@ -114,6 +115,19 @@ impl PackSummary {
         })
     }
 
+    /// Returns what this pack and the next one cover together.
+    pub(crate) fn join(self, next: Self) -> Self {
+        let tombstone_times = [self.tombstone_time, next.tombstone_time].into_iter().filter(|time| *time > 0);
+
+        Self {
+            first: if self.first < self.end { self.first } else { next.first },
+            first_time: self.first_time,
+            tombstone_time: tombstone_times.min().unwrap_or(0),
+            bytes: self.bytes.saturating_add(next.bytes),
+            ..next
+        }
+    }
+
     /// Returns whether this pack may come after `before`.
     pub(crate) fn follows(&self, before: &Self) -> bool {
         before.end <= self.first && before.last_body < self.last_body
@@ -131,6 +145,8 @@ pub struct Pack {
     pub stored_bytes: u32,
     /// What it covers.
     pub summary: PackSummary,
+    /// Where its blocks are if it is offloaded. Its parts are then only the two copies of its directory.
+    pub object: Option<PackObject>,
 }
 
 /// Packed events of one channel that are to be read.

@@ -4,6 +4,7 @@
 
 use std::collections::VecDeque;
 
+use crate::objects::ObjectId;
 use crate::pack::{CleanPoint, Pack};
 use crate::packed_sizes::{PackedSizes, SizeSpan, reserve_one};
 use crate::reference::Reference;
@@ -15,11 +16,22 @@ pub(crate) struct Packed {
     packs: VecDeque<Pack>,
     /// The size of `packs` in the log.
     pack_bytes: u64,
+    /// `None` until a pack is offloaded.
+    pub(crate) offloaded: Option<Box<Offloaded>>,
     /// Where the last event that was ever packed was first stored. It outlives that event's pack.
     pub(crate) last_body: Reference,
     pub(crate) clean_point: CleanPoint,
     /// The number of events that compaction has removed.
     pub(crate) compacted: u64,
+}
+
+/// The totals of a topic's offloaded packs.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Offloaded {
+    pub(crate) count: u64,
+    pub(crate) bytes: u64,
+    /// The objects of packs that were just removed. The state retires them after each change of the channel.
+    pub(crate) released: Vec<ObjectId>,
 }
 
 impl Packed {
@@ -33,8 +45,22 @@ impl Packed {
 
     /// Replaces `count` packs from `index` on.
     pub(crate) fn splice(&mut self, index: usize, count: usize, new: Option<Pack>) {
-        let removed: u64 = self.packs.drain(index..index + count).map(|pack| u64::from(pack.stored_bytes)).sum();
-        self.pack_bytes -= removed;
+        for pack in self.packs.drain(index..index + count) {
+            self.pack_bytes -= u64::from(pack.stored_bytes);
+
+            if let Some(object) = pack.object {
+                let offloaded = self.offloaded.get_or_insert_default();
+                offloaded.count -= 1;
+                offloaded.bytes -= object.bytes();
+                offloaded.released.push(object.id);
+            }
+        }
+
+        if let Some(object) = new.and_then(|pack| pack.object) {
+            let offloaded = self.offloaded.get_or_insert_default();
+            offloaded.count += 1;
+            offloaded.bytes += object.bytes();
+        }
 
         if let Some(pack) = new {
             self.pack_bytes += u64::from(pack.stored_bytes);

@@ -138,7 +138,7 @@ fn memory_stays_within_its_budgets() {
     assert_near("run", runs);
 
     let pack = packs(1, 1_025);
-    assert!(pack.real <= 84, "a pack takes {} bytes", pack.real);
+    assert!(pack.real <= 111, "a pack takes {} bytes", pack.real);
     assert_near("pack", pack);
     assert_near("first pack of a channel", packs(2_000, 1));
 

@@ -5,8 +5,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::{Channel, Removed};
+use crate::objects::{ObjectId, PackObject};
 use crate::pack::{CleanPoint, Pack, PackedRange, Size};
-use crate::packed::Packed;
+use crate::packed::{Offloaded, Packed};
 use crate::packed_sizes::SizeSpan;
 use crate::topic::Layout;
 
@@ -23,6 +24,36 @@ impl Channel {
     #[must_use]
     pub fn pack_bytes(&self) -> u64 {
         self.packed.as_ref().map_or(0, |packed| packed.pack_bytes())
+    }
+
+    /// Returns the objects of the packs that are offloaded.
+    pub fn objects(&self) -> impl Iterator<Item = PackObject> + '_ {
+        self.packs().iter().filter_map(|pack| pack.object)
+    }
+
+    /// Returns the number of [`Channel::objects`].
+    #[must_use]
+    pub fn object_count(&self) -> u64 {
+        self.offloaded().map_or(0, |offloaded| offloaded.count)
+    }
+
+    /// Returns the size of [`Channel::objects`] in the bucket.
+    #[must_use]
+    pub fn offloaded_bytes(&self) -> u64 {
+        self.offloaded().map_or(0, |offloaded| offloaded.bytes)
+    }
+
+    fn offloaded(&self) -> Option<&Offloaded> {
+        self.packed.as_ref()?.offloaded.as_deref()
+    }
+
+    /// Returns the objects whose packs were removed since the last call, if there are any.
+    #[inline]
+    pub(crate) fn take_released_objects(&mut self) -> Option<Vec<ObjectId>> {
+        if self.offloaded()?.released.is_empty() {
+            return None;
+        }
+        Some(std::mem::take(&mut self.packed_mut().offloaded.as_mut()?.released))
     }
 
     /// Returns the amount of the retained events that are packed.

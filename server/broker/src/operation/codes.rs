@@ -71,8 +71,12 @@ pub(super) const ABORT_TRANSACTION: u8 = 44;
 pub(super) const FORGET_IDLE_TRANSACTIONS: u8 = 45;
 pub(super) const FORGET_TRANSACTIONS: u8 = 46;
 pub(super) const REJECT: u8 = 47;
+pub(super) const BEGIN_UPLOAD: u8 = 48;
+pub(super) const OFFLOAD: u8 = 49;
+pub(super) const ABANDON_UPLOADS: u8 = 50;
+pub(super) const FORGET_OBJECTS: u8 = 51;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = REJECT;
+pub(super) const LAST_CODE: u8 = FORGET_OBJECTS;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

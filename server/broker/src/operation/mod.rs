@@ -18,7 +18,9 @@ use bytes::Bytes;
 pub use self::chain::Step;
 pub use self::encode::put_publish_header;
 pub use self::kafka::{Append, BatchCodec, BatchId, KafkaOperation, SetCursor, SetTopic};
-pub use self::pack::{AddPack, Freed, NewPack, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SplitSpan};
+pub use self::pack::{
+    AddPack, Freed, NewPack, Offload, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SplitSpan,
+};
 pub use self::transaction::{OffsetSender, ProducerEpoch, RequestOrigin, TransactionOperation};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};

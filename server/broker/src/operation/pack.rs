@@ -1,13 +1,18 @@
-//! The operations that store and replace [packs](crate::pack), with their encoding. All of them need level 6.
+//! The operations that store and replace [packs](crate::pack), with their encoding.
 
 use std::ops::Range;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::codes::{ADD_PACK, PACK_PART, REPLACE_PACKS, SET_CLEAN_POINT, SPLIT_SPAN, VERSION};
+use super::codes::{
+    ABANDON_UPLOADS, ADD_PACK, BEGIN_UPLOAD, FORGET_OBJECTS, OFFLOAD, PACK_PART, REPLACE_PACKS, SET_CLEAN_POINT,
+    SPLIT_SPAN, VERSION,
+};
 use crate::codec::{DecodeError, put_number, put_optional, take_count, take_number, take_number_u16, take_optional};
-use crate::limits::{MAX_PACK_PARTS, MAX_PARTITIONS, MAX_REPLACED_PACKS, MAX_SEQUENCE_RANGES};
+use crate::levels::Feature;
+use crate::limits::{MAX_FORGOTTEN_OBJECTS, MAX_PACK_PARTS, MAX_PARTITIONS, MAX_REPLACED_PACKS, MAX_SEQUENCE_RANGES};
 use crate::name::ChannelId;
+use crate::objects::{ObjectId, PackObject};
 use crate::pack::{CleanPoint, PackSummary, Size};
 use crate::reference::Reference;
 
@@ -32,6 +37,36 @@ pub enum PackOperation {
         /// The new clean point.
         point: CleanPoint,
     },
+    /// Records an object's name before its upload, so that a failed upload leaves nothing unknown in the bucket.
+    BeginUpload(ObjectId),
+    /// Replaces neighboring packs with one whose blocks are in an object.
+    Offload(Offload),
+    /// Retires the objects of unfinished uploads.
+    AbandonUploads {
+        /// Uploads that began at this time or later continue.
+        before: u64,
+    },
+    /// Reports that retired objects were deleted. Only the oldest [`MAX_FORGOTTEN_OBJECTS`] are considered.
+    ForgetObjects(Vec<ObjectId>),
+}
+
+/// The end of an upload. It is rejected as a conflict if a pack or the topic's document has changed, or if the upload
+/// was abandoned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Offload {
+    /// The topic's channel.
+    pub topic: ChannelId,
+    /// The revision that the topic's document must have, where 0 means that it has none.
+    pub revision: u64,
+    /// The first part of each pack, in their order.
+    pub replaced: Vec<Reference>,
+    /// The object that has their blocks.
+    pub object: PackObject,
+}
+
+impl Offload {
+    /// The number of parts that follow the operation. Each is a copy of the object's directory.
+    pub const PARTS: u16 = 2;
 }
 
 /// A pack whose parts follow the operation in the same batch.
@@ -74,7 +109,8 @@ pub struct PackShare {
 pub struct ReplacePacks {
     /// The topic's channel.
     pub topic: ChannelId,
-    /// The revision that the topic's document must have, where 0 means that it has none. A compaction states it.
+    /// The revision that the topic's document must have, where 0 means that it has none. A compaction states it,
+    /// and is also rejected while the topic has offloaded packs.
     pub revision: Option<u64>,
     /// The first part of each pack, in their order.
     pub replaced: Vec<Reference>,
@@ -116,7 +152,25 @@ impl PackOperation {
         match self {
             Self::Add(add) => add.pack.parts,
             Self::Replace(replace) => replace.pack.map_or(0, |pack| pack.parts),
-            Self::Part(_) | Self::SplitSpan(_) | Self::SetCleanPoint { .. } => 0,
+            Self::Offload(_) => Offload::PARTS,
+            Self::Part(_)
+            | Self::SplitSpan(_)
+            | Self::SetCleanPoint { .. }
+            | Self::BeginUpload(_)
+            | Self::AbandonUploads { .. }
+            | Self::ForgetObjects(_) => 0,
+        }
+    }
+
+    /// Returns the feature whose level the operation needs.
+    pub(crate) fn feature(&self) -> Feature {
+        match self {
+            Self::Add(_) | Self::Replace(_) | Self::Part(_) | Self::SplitSpan(_) | Self::SetCleanPoint { .. } => {
+                Feature::Packs
+            }
+            Self::BeginUpload(_) | Self::Offload(_) | Self::AbandonUploads { .. } | Self::ForgetObjects(_) => {
+                Feature::Offloading
+            }
         }
     }
 
@@ -135,6 +189,27 @@ impl PackOperation {
             Self::SetCleanPoint { topic, point } => {
                 out.put_slice(&[SET_CLEAN_POINT, VERSION]);
                 put_numbers(out, [topic.0, point.sequence, point.key_source]);
+            }
+            Self::BeginUpload(id) => {
+                out.put_slice(&[BEGIN_UPLOAD, VERSION]);
+                id.encode(out);
+            }
+            Self::Offload(Offload { topic, revision, replaced, object }) => {
+                out.put_slice(&[OFFLOAD, VERSION]);
+                put_numbers(out, [topic.0, *revision]);
+                put_references(out, replaced);
+                object.encode(out);
+            }
+            Self::AbandonUploads { before } => {
+                out.put_slice(&[ABANDON_UPLOADS, VERSION]);
+                put_number(out, *before);
+            }
+            Self::ForgetObjects(ids) => {
+                out.put_slice(&[FORGET_OBJECTS, VERSION]);
+                put_number(out, ids.len() as u64);
+                for id in ids {
+                    id.encode(out);
+                }
             }
         }
     }
@@ -156,6 +231,17 @@ impl PackOperation {
                 topic: ChannelId(take_number(from)?),
                 point: CleanPoint { sequence: take_number(from)?, key_source: take_number(from)? },
             },
+            BEGIN_UPLOAD => Self::BeginUpload(ObjectId::decode(from)?),
+            OFFLOAD => Self::Offload(Offload {
+                topic: ChannelId(take_number(from)?),
+                revision: take_number(from)?,
+                replaced: take_list(from, MAX_REPLACED_PACKS, take_reference)?,
+                object: PackObject::decode(from)?,
+            }),
+            ABANDON_UPLOADS => Self::AbandonUploads { before: take_number(from)? },
+            FORGET_OBJECTS => {
+                Self::ForgetObjects(take_list(from, MAX_FORGOTTEN_OBJECTS, |from| Ok(ObjectId::decode(from)?))?)
+            }
             other => return Err(DecodeError::UnknownCode(other)),
         })
     }
@@ -163,6 +249,13 @@ impl PackOperation {
 
 fn put_numbers<const N: usize>(out: &mut BytesMut, numbers: [u64; N]) {
     numbers.into_iter().for_each(|number| put_number(out, number));
+}
+
+fn put_references(out: &mut BytesMut, references: &[Reference]) {
+    put_number(out, references.len() as u64);
+    for reference in references {
+        put_number(out, reference.word());
+    }
 }
 
 fn put_pack(out: &mut BytesMut, pack: NewPack) {
@@ -187,10 +280,7 @@ fn put_replace(out: &mut BytesMut, replace: &ReplacePacks) {
     put_number(out, replace.topic.0);
     put_optional(out, replace.revision, put_number);
 
-    put_number(out, replace.replaced.len() as u64);
-    for body in &replace.replaced {
-        put_number(out, body.word());
-    }
+    put_references(out, &replace.replaced);
     put_optional(out, replace.pack, put_pack);
 
     put_number(out, replace.freed.len() as u64);

@@ -6,6 +6,7 @@ use crate::groups::Group;
 use crate::levels::NEWEST_LEVEL;
 use crate::limits::{ENTRY_BOUND, MAX_PACK_PARTS};
 use crate::name::NameError;
+use crate::objects::{ObjectId, PackObject};
 use crate::options::{Cause, Death, Dedup, DeliveryOrder, RecordOptions};
 use crate::pack::{CleanPoint, PackSummary, Size};
 use crate::reference::Reference;
@@ -41,6 +42,7 @@ fn examples() -> Vec<Operation> {
         tombstone_time: 11,
         bytes: u32::MAX,
     };
+    let object = ObjectId { time: 9, random: u64::MAX };
     let pack = NewPack { parts: MAX_PACK_PARTS, summary };
     vec![
         Operation::Publish {
@@ -246,6 +248,16 @@ fn examples() -> Vec<Operation> {
             .into(),
         PackOperation::SetCleanPoint { topic: ChannelId(5), point: CleanPoint { sequence: 9, key_source: u64::MAX } }
             .into(),
+        PackOperation::BeginUpload(object).into(),
+        PackOperation::Offload(Offload {
+            topic: ChannelId(5),
+            revision: 3,
+            replaced: vec![Reference::new(8, 2), Reference::new(9, 1)],
+            object: PackObject::new(object, u32::MAX.into()).unwrap(),
+        })
+        .into(),
+        PackOperation::AbandonUploads { before: 7 }.into(),
+        PackOperation::ForgetObjects(vec![object, ObjectId::default()]).into(),
         Operation::LimitChannels { channels: 1 << 40 },
         Operation::Put { name: name("a/b"), revision: None, value: Bytes::from_static(b"{}") },
         Operation::Put { name: name("a/b"), revision: Some(0), value: Bytes::new() },

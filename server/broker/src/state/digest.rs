@@ -46,6 +46,7 @@ pub(crate) fn digest(state: &State) -> u64 {
         }
     }
     add_records(&mut sum, clock::records(state));
+    add_records(&mut sum, packs::records::of_unused(&state.unused_objects));
     state.keys.add_to(&mut sum);
     add_records(&mut sum, Records::of_producers(state));
     for (name, group) in state.groups().iter() {

@@ -41,6 +41,7 @@ use crate::keys::Keys;
 use crate::levels::Feature;
 use crate::limits::{ENTRY_BOUND, Limits};
 use crate::name::{ChannelId, Kind, Names};
+use crate::objects::UnusedObjects;
 use crate::operation::Operation;
 use crate::origins::{BatchView, Origins};
 use crate::reference::Reference;
@@ -63,6 +64,7 @@ pub struct State {
     pub(crate) documents: Documents,
     pub(crate) keys: Keys,
     pub(crate) kafka: KafkaState,
+    pub(crate) unused_objects: UnusedObjects,
 }
 
 /// Collects the effects of one call of `apply`.
@@ -102,6 +104,7 @@ impl State {
             documents: Documents::default(),
             keys: Keys::default(),
             kafka: KafkaState::default(),
+            unused_objects: UnusedObjects::default(),
         }
     }
 
@@ -400,6 +403,7 @@ impl State {
             documents: self.documents.clone(),
             keys: self.keys.clone(),
             kafka: self.kafka.clone(),
+            unused_objects: self.unused_objects.clone(),
         })
     }
 

@@ -31,6 +31,12 @@ impl State {
         let result = change(channel);
         let after = ChannelMemory::of(channel);
         self.channel_memory.replace(before, after);
+
+        if let Some(released) = channel.take_released_objects() {
+            for id in released {
+                self.unused_objects.retire(id, self.time);
+            }
+        }
         Some(result)
     }
 
@@ -359,6 +365,9 @@ impl State {
             names.remove(channel.name());
         }
         self.keys.dedup.forget_channel(id);
+        for object in channel.objects() {
+            self.unused_objects.retire(object.id, self.time);
+        }
         if channel.kind() == Kind::EventsStore {
             self.remove_topic(&channel, context);
         }

@@ -13,7 +13,7 @@ use super::expiries::{Expiries, Expiring, ExpiryKey};
 use super::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC};
 use super::kafka::transactions::records::{self as transactions, ENDINGS, OFFSETS, OWN_START, PENDING_OFFSETS};
 use super::memory::ChannelMemory;
-use super::packs::records::{self as packs, PACKED, PACKS};
+use super::packs::records::{self as packs, OFFLOADED_PACKS, PACKED, PACKS, RETIRED_OBJECTS, UPLOADS};
 use super::snapshot::{
     BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL,
     GENERATIONS, HEADER, MAGIC, OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, START_HISTORIES, TIMER_BLOCK, TIMERS,
@@ -243,7 +243,7 @@ fn read_header(header: &mut Bytes) -> Result<(u8, State), RestoreError> {
 fn belongs_to_channel(tag: u8) -> bool {
     let is_common = matches!(tag, FULL | PARTIAL | CURSORS | GENERATIONS | START_HISTORIES | RUNS | COPIES);
     let is_of_queue = matches!(tag, FAILED_DELIVERIES | BACKOFFS);
-    let is_of_topic = matches!(tag, TOPIC..=COMMITS | PACKED..=PACKS | OWN_START..=PENDING_OFFSETS);
+    let is_of_topic = matches!(tag, TOPIC..=COMMITS | PACKED..=PACKS | OFFLOADED_PACKS | OWN_START..=PENDING_OFFSETS);
 
     is_common || is_of_queue || is_of_topic
 }
@@ -300,7 +300,12 @@ impl PartialState {
             DOCUMENT => read_document(record, &mut self.state.documents).ok_or(RestoreError::Record(tag)),
             CLOCK_CHANGES => clock::read(record, &mut self.state).ok_or(RestoreError::Record(tag)),
             TOPIC..=COMMITS => kafka::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
-            PACKED..=PACKS => packs::read(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
+            UPLOADS | RETIRED_OBJECTS => {
+                packs::read_unused(tag, record, &mut self.state.unused_objects).ok_or(RestoreError::Record(tag))
+            }
+            PACKED..=PACKS | OFFLOADED_PACKS => {
+                packs::read(tag, record, self.channel()?).ok_or(RestoreError::Record(tag))
+            }
             COUNTERS..=MEMBER_PART => self.kafka.read(tag, record, &mut self.state).ok_or(RestoreError::Record(tag)),
             OWN_START..=PENDING_OFFSETS => {
                 transactions::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag))

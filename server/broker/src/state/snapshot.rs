@@ -5,7 +5,8 @@
 //! A record consists of its length, its tag and its content. The stream starts with a header and ends with a checksum
 //! of everything before it. Each channel is written as its header, its settled set, its cursors, its blocks of runs and
 //! its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists, the
-//! origins, the catalog, the clock's changes, the keys, and Kafka's producers, groups and transactions.
+//! origins, the catalog, the clock's changes, the unused objects, the keys, and Kafka's producers, groups and
+//! transactions.
 
 use std::collections::btree_map;
 use std::sync::Arc;
@@ -28,6 +29,7 @@ use crate::effect::{BlockKey, OperationError, Outcome};
 use crate::levels::Feature;
 use crate::limits::{MAX_SNAPSHOT_CHUNK_BYTES, MAX_SNAPSHOT_RECORD_BYTES};
 use crate::name::ChannelId;
+use crate::objects::PackObject;
 use crate::options::Arrival;
 use crate::origins::Origin;
 use crate::reference::Reference;
@@ -71,7 +73,7 @@ pub(crate) const GENERATIONS: u8 = 16;
 pub(crate) const BACKOFFS: u8 = 17;
 pub(crate) const DEDUP_KEYS: u8 = 18;
 pub(crate) const DELAYED_OPTIONS: u8 = 19;
-// The tags from 20 to 28 are in `kafka::records`, 30 to 32 in `packs::records`, 33 to 39 in
+// The tags from 20 to 28 are in `kafka::records`, 30 to 32 and 49 to 51 in `packs::records`, 33 to 39 in
 // `kafka::transactions::records`, and 48 in `clock`.
 pub(crate) const START_HISTORIES: u8 = 29;
 
@@ -111,6 +113,11 @@ impl Snapshot {
     #[must_use]
     pub fn referenced(&self) -> ReferenceWalk {
         ReferenceWalk::new(self.state.clone())
+    }
+
+    /// Returns the objects of all offloaded packs.
+    pub fn objects(&self) -> impl Iterator<Item = PackObject> + '_ {
+        self.state.objects()
     }
 
     /// Estimates the number of bodies that are referenced: those of unpacked and delayed messages, and the parts of packs.
@@ -289,6 +296,7 @@ impl SnapshotChunks {
                 self.origins();
                 self.documents();
                 self.records(clock::records(&self.state));
+                self.records(packs::records::of_unused(&self.state.unused_objects));
                 Stage::Keys(0)
             }
             Stage::Keys(shard) => self.keys(shard),

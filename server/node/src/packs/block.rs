@@ -75,6 +75,7 @@ pub(super) fn describe(
         bytes,
         stored_bytes: part.len() as u64,
         format,
+        object: None,
     })
 }
 

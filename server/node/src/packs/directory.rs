@@ -11,6 +11,8 @@ use super::{PackError, content_of};
 
 /// The version of the format of the directory and its blocks.
 const VERSION: u64 = 1;
+/// The version for an offloaded pack, in which an [`ObjectBlock`] for each block follows the list of blocks.
+const OBJECT_VERSION: u64 = 2;
 
 /// How a block is encoded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,9 +53,65 @@ pub struct BlockInfo {
     pub stored_bytes: u64,
     /// How it is encoded.
     pub format: BlockFormat,
+    /// Set for all blocks of an offloaded pack.
+    pub object: Option<ObjectBlock>,
+}
+
+/// What the directory adds for an offloaded block, so that it can be verified, and measured without a download.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ObjectBlock {
+    /// Where it starts in the object.
+    pub offset: u64,
+    /// The CRC-32C of its part.
+    pub checksum: u32,
+    /// The original size of its events.
+    pub event_bytes: u64,
+    /// The number of its events that have a sequence in the topic's channel.
+    pub topic_count: u64,
+    /// The original size of those.
+    pub topic_bytes: u64,
+    /// When its first event was stored.
+    pub first_time: u64,
+    /// Where its first event was first stored in the log.
+    pub first_body: Reference,
+}
+
+impl ObjectBlock {
+    /// Most numbers are stored as differences, which are small.
+    fn numbers(&self, info: &BlockInfo) -> [u64; 6] {
+        [
+            self.checksum.into(),
+            self.event_bytes,
+            info.count - self.topic_count,
+            self.event_bytes - self.topic_bytes,
+            info.last_time.wrapping_sub(self.first_time),
+            info.last_body.word().wrapping_sub(self.first_body.word()),
+        ]
+    }
+
+    fn decode(from: &mut Bytes, info: &BlockInfo, offset: u64) -> Option<Self> {
+        let checksum = u32::try_from(take(from)?).ok()?;
+        let event_bytes = take_at_most(from, u32::MAX.into())?;
+
+        Some(Self {
+            offset,
+            checksum,
+            event_bytes,
+            topic_count: info.count.checked_sub(take(from)?)?,
+            topic_bytes: event_bytes.checked_sub(take(from)?)?,
+            first_time: info.last_time.wrapping_sub(take(from)?),
+            first_body: Reference::from_word(info.last_body.word().wrapping_sub(take(from)?)),
+        })
+    }
 }
 
 impl BlockInfo {
+    /// Returns where it is in its object, if it is offloaded.
+    #[must_use]
+    pub fn object_range(&self) -> Option<Range<u64>> {
+        self.object.map(|object| object.offset..object.offset + self.stored_bytes)
+    }
+
     /// Returns its sequences in the channel of a partition, or for `None` in that of the topic.
     #[must_use]
     pub fn sequences_in(&self, partition: Option<u16>) -> Range<u64> {
@@ -91,6 +149,7 @@ impl BlockInfo {
             bytes: take_at_most(from, u32::MAX.into())?,
             stored_bytes: take_at_most(from, u32::MAX.into())?,
             format: BlockFormat::from_number(take(from)?)?,
+            object: None,
         })
     }
 }
@@ -112,10 +171,17 @@ impl Directory {
         self.partition_ends.get(usize::from(partition)).copied().unwrap_or(0)
     }
 
+    /// Returns the compressed size of all blocks. In an object, that is where they end.
+    #[must_use]
+    pub fn block_bytes(&self) -> u64 {
+        self.blocks.iter().map(|block| block.stored_bytes).sum()
+    }
+
     pub(super) fn encode(&self) -> Bytes {
+        let is_offloaded = self.blocks.iter().any(|block| block.object.is_some());
         let mut out = BytesMut::new();
         out.put_slice(&PACK_PART_HEADER);
-        encode_varint(VERSION, &mut out);
+        encode_varint(if is_offloaded { OBJECT_VERSION } else { VERSION }, &mut out);
 
         encode_varint(self.partition_ends.len() as u64, &mut out);
         for end in &self.partition_ends {
@@ -124,6 +190,9 @@ impl Directory {
 
         encode_varint(self.blocks.len() as u64, &mut out);
         for number in self.blocks.iter().flat_map(BlockInfo::numbers) {
+            encode_varint(number, &mut out);
+        }
+        for number in self.blocks.iter().filter_map(|block| Some(block.object?.numbers(block))).flatten() {
             encode_varint(number, &mut out);
         }
         out.freeze()
@@ -141,13 +210,21 @@ impl Directory {
     }
 
     fn decode_content(from: &mut Bytes) -> Option<Self> {
-        take(from).filter(|version| *version == VERSION)?;
+        let version = take(from).filter(|version| [VERSION, OBJECT_VERSION].contains(version))?;
 
         let partitions = take_at_most(from, MAX_PARTITIONS.into())?;
         let partition_ends = (0..partitions).map(|_| take(from)).collect::<Option<_>>()?;
 
         let blocks = take_at_most(from, MAX_PACK_PARTS.into())?;
-        let blocks = (0..blocks).map(|_| BlockInfo::decode(from)).collect::<Option<_>>()?;
+        let mut blocks: Vec<BlockInfo> = (0..blocks).map(|_| BlockInfo::decode(from)).collect::<Option<_>>()?;
+
+        if version == OBJECT_VERSION {
+            let mut offset = 0;
+            for block in &mut blocks {
+                block.object = Some(ObjectBlock::decode(from, block, offset)?);
+                offset += block.stored_bytes;
+            }
+        }
         Some(Self { partition_ends, blocks })
     }
 }

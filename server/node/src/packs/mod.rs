@@ -4,12 +4,15 @@
 //! that one corrupt part costs at most one block. A block holds events of one partition, or events that no partition
 //! channel indexes. The directory has the size and the ranges of each block, so a reader decodes only what it needs.
 //! A block is either a list of events or a producer's whole batch. Both need nothing but the directory to be read.
+//!
+//! An offloaded pack has only the two copies of its directory in the log. Its blocks are in an [object](EncodedObject).
 
 mod batch_block;
 mod block;
 mod directory;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
+mod object;
 #[cfg(test)]
 mod tests;
 
@@ -18,7 +21,8 @@ use std::collections::BTreeMap;
 use bytes::{Buf as _, Bytes};
 use kubemq_broker::{PACK_PART_HEADER, Reference};
 
-pub use self::directory::{BlockFormat, BlockInfo, Directory};
+pub use self::directory::{BlockFormat, BlockInfo, Directory, ObjectBlock};
+pub use self::object::{EncodedObject, MAX_TRAILER_BYTES, ObjectBuilder};
 pub use crate::batches::EVENT_OVERHEAD_BYTES;
 use crate::batches::{MAX_WHOLE_BATCH_BYTES, WholeBatch};
 
@@ -40,6 +44,9 @@ pub enum PackError {
     /// The bytes are not what the format or the directory says.
     #[error("a pack has a malformed {0}")]
     Malformed(&'static str),
+    /// Bytes from a bucket are not those that were uploaded.
+    #[error("the checksum does not match")]
+    Checksum,
     /// The compression library failed.
     #[error("could not compress a block")]
     Compression,
@@ -88,15 +95,28 @@ impl PackedEvent {
     }
 }
 
+/// Checks the length of a block's part, and its checksum if it is offloaded. The log has checksums of its own.
+///
+/// # Errors
+///
+/// If either differs from what `info` says.
+pub fn verify_block(info: &BlockInfo, part: &[u8]) -> Result<(), PackError> {
+    if part.len() as u64 != info.stored_bytes {
+        return Err(block::MALFORMED);
+    }
+    if info.object.is_some_and(|object| object.checksum != crc32c::crc32c(part)) {
+        return Err(PackError::Checksum);
+    }
+    Ok(())
+}
+
 /// Decodes the part of a block. Whatever the input, it allocates at most [`MAX_COMPRESSED_BYTES`] and the list of events.
 ///
 /// # Errors
 ///
 /// If the part is not the block that `info` describes.
 pub fn decode_block(info: &BlockInfo, part: &Bytes) -> Result<Vec<PackedEvent>, PackError> {
-    if part.len() as u64 != info.stored_bytes {
-        return Err(block::MALFORMED);
-    }
+    verify_block(info, part)?;
 
     match info.format {
         BlockFormat::Plain | BlockFormat::Zstd => block::decode(info, part),

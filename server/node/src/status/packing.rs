@@ -1,4 +1,4 @@
-//! What the leader has yet to pack and compact. Only the leader does that work, so on other nodes this is empty.
+//! What the leader has yet to pack, compact and offload. Only the leader does that work, so on other nodes this is empty.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,11 +16,15 @@ pub enum PackJob {
     Cleanup,
     /// Removing the older values of keys.
     Compaction,
+    /// Moving packs to the bucket.
+    Offloading,
+    /// Deleting the objects that are no longer needed from the bucket.
+    Deletion,
 }
 
 impl PackJob {
     /// All jobs.
-    pub const ALL: [Self; 3] = [Self::Packing, Self::Cleanup, Self::Compaction];
+    pub const ALL: [Self; 5] = [Self::Packing, Self::Cleanup, Self::Compaction, Self::Offloading, Self::Deletion];
 
     /// The job's name in metrics and logs.
     #[must_use]
@@ -29,6 +33,8 @@ impl PackJob {
             Self::Packing => "packing",
             Self::Cleanup => "cleanup",
             Self::Compaction => "compaction",
+            Self::Offloading => "offloading",
+            Self::Deletion => "deletion",
         }
     }
 }

@@ -9,6 +9,8 @@ pub struct Sizes {
     pub original: u64,
     /// Their size in the log.
     pub stored: u64,
+    /// Their size in the bucket. For a partition it is 0, and `stored` includes it.
+    pub offloaded: u64,
     /// The original size of those that are not packed.
     pub unpacked: u64,
 }
@@ -19,7 +21,12 @@ impl Sizes {
     pub fn of(channel: &Channel) -> Self {
         let stored = channel.pack_bytes().saturating_add(channel.unpacked_stored_bytes());
 
-        Self { original: channel.waiting_bytes(), stored, unpacked: channel.unpacked_bytes() }
+        Self {
+            original: channel.waiting_bytes(),
+            stored,
+            offloaded: channel.offloaded_bytes(),
+            unpacked: channel.unpacked_bytes(),
+        }
     }
 
     /// Estimates a partition's share of its topic. An empty record counts as one byte.
@@ -40,6 +47,7 @@ impl Sizes {
             sizes.add(Self {
                 original: packed.bytes.saturating_add(unpacked),
                 stored: packed.stored.saturating_add(share_of(channel.unpacked_stored_bytes())),
+                offloaded: 0,
                 unpacked,
             });
         }
@@ -50,6 +58,7 @@ impl Sizes {
     pub fn add(&mut self, other: Self) {
         self.original = self.original.saturating_add(other.original);
         self.stored = self.stored.saturating_add(other.stored);
+        self.offloaded = self.offloaded.saturating_add(other.offloaded);
         self.unpacked = self.unpacked.saturating_add(other.unpacked);
     }
 }

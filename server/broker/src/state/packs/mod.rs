@@ -1,6 +1,7 @@
 //! Applies the [operations](PackOperation) that store and replace packs. It checks that the list of packs stays in
 //! order, and trusts the proposer for their contents.
 
+mod offload;
 pub(crate) mod records;
 
 use std::collections::BTreeMap;
@@ -11,7 +12,6 @@ use bytes::Bytes;
 use super::{ApplyContext, State};
 use crate::channel::Channel;
 use crate::effect::{OperationError, Outcome};
-use crate::levels::Feature;
 use crate::name::ChannelId;
 use crate::operation::{AddPack, NewPack, PACK_PART_HEADER, PackOperation, ReplacePacks, SplitSpan};
 use crate::pack::{Pack, Size};
@@ -43,7 +43,7 @@ impl State {
         parts: &[Bytes],
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.documents.require(Feature::Packs)?;
+        self.documents.require(operation.feature())?;
         let are_parts = parts.iter().all(|part| part.starts_with(&PACK_PART_HEADER));
         if parts.len() != usize::from(operation.followers()) || !are_parts {
             return Err(OperationError::Malformed);
@@ -65,6 +65,14 @@ impl State {
                 self.topic_by_id(*topic).filter(is_packed).ok_or(OperationError::Conflict)?;
                 self.update_channel(*topic, |topic| topic.packed_mut().clean_point = *point);
             }
+            PackOperation::BeginUpload(id) => {
+                if !self.unused_objects.begin_upload(*id) {
+                    return Err(OperationError::Conflict);
+                }
+            }
+            PackOperation::Offload(offload) => self.offload(at, offload, parts)?,
+            PackOperation::AbandonUploads { before } => self.unused_objects.abandon_uploads(*before, context.time),
+            PackOperation::ForgetObjects(deleted) => self.unused_objects.forget(deleted),
             PackOperation::Part(_) => return Err(OperationError::Malformed),
         }
         Ok(Outcome::Recorded)
@@ -107,6 +115,10 @@ impl State {
     fn replace_packs(&mut self, replace: &ReplacePacks, pack: Option<Pack>) -> Result<(), OperationError> {
         let topic = self.topic_by_id(replace.topic).ok_or(OperationError::Conflict)?;
         if replace.revision.is_some_and(|revision| revision != self.topic_revision(topic.name())) {
+            return Err(OperationError::Conflict);
+        }
+        // A compaction could remove a tombstone while an object still has an older value of its key.
+        if replace.revision.is_some() && topic.object_count() > 0 {
             return Err(OperationError::Conflict);
         }
 
@@ -177,7 +189,13 @@ fn stored_pack(at: Reference, new: NewPack, parts: &[Bytes]) -> Result<Pack, Ope
     let stored_bytes =
         stored_bytes.filter(|_| new.summary.first <= new.summary.end).ok_or(OperationError::Malformed)?;
 
-    Ok(Pack { body: Reference::new(at.entry(), at.part() + 1), parts: new.parts, stored_bytes, summary: new.summary })
+    Ok(Pack {
+        body: Reference::new(at.entry(), at.part() + 1),
+        parts: new.parts,
+        stored_bytes,
+        summary: new.summary,
+        object: None,
+    })
 }
 
 /// Returns the index of the first of these packs, if the topic has them all in a row.
