@@ -69,6 +69,8 @@ pub enum Feature {
     Admission,
     /// A schedule's name may have any character except `/`.
     AnyScheduleName,
+    /// A bucket, for offloaded events and scheduled backups.
+    Buckets,
     /// Each node records its default receive limit.
     DefaultLimits,
     /// A link announces each member of a pub/sub group, and reports the requests that were dropped.
@@ -114,6 +116,7 @@ impl Feature {
             | Self::StreamReplacement => 7,
             Self::Admission
             | Self::AnyScheduleName
+            | Self::Buckets
             | Self::DefaultLimits
             | Self::GroupMembers
             | Self::LeaderChanges

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kubemq_broker::{Name, OperationError, Step};
-use kubemq_node::catalog::{CatalogError, HOLD};
+use kubemq_node::catalog::{CatalogError, HOLD, put_operation};
 use kubemq_node::session::{Caller, Gateway, Session};
 
 use crate::audit::{self, AuditEvent};
@@ -64,7 +64,13 @@ async fn store(session: &Session, is_on_hold: bool) -> Result<bool, CatalogError
     if was_on_hold == is_on_hold {
         return Ok(false);
     }
+
+    let mut steps = vec![Step::Run(put_operation(HOLD, None, is_on_hold.then_some(&true))?)];
+    if is_on_hold {
+        steps.extend(session.gateway().bucket_owner().suspension().map(Step::Run));
+    }
+
     let event = AuditEvent::new(if is_on_hold { "cluster.hold" } else { "cluster.resume" }, "cluster");
-    audit::put_document(session, HOLD, None, is_on_hold.then_some(&true), event).await?;
+    audit::commit(session, steps, event).await?;
     Ok(true)
 }

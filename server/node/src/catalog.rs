@@ -9,6 +9,7 @@
 //! | `cluster/brokers/LISTENER` | The Kafka broker id of each advertised address |
 //! | `cluster/receive-limits/COUNT` | Exists if a node has had this default receive limit |
 //! | `cluster/hold` | Exists while the cluster is on hold |
+//! | `bucket/claim`, `bucket/suspended` | The cluster's claim to its bucket, and that a hold has suspended it |
 //! | `jobs/…` | Running and ended jobs |
 //! | `members/ID/KIND` | What a member publishes about itself. The leader removes those of former members |
 //! | `bindings/NAME` | A binding that was defined through the API |
@@ -278,7 +279,7 @@ impl Catalog {
     }
 }
 
-fn member_document(member: u64, kind: &str) -> String {
+pub(crate) fn member_document(member: u64, kind: &str) -> String {
     format!("{MEMBERS}{member}/{kind}")
 }
 

@@ -15,6 +15,7 @@
 //! | `health` | Detects stalled disks, lagging followers and broken connections; hands over leadership, and takes the node out of service |
 //! | [`maintenance`], [`pubsub`], [`membership`] | Background work; messages that bypass the log; founding and joining |
 //! | [`coordinator`] | Runs the coordinator of Kafka groups on the leader, and takes requests to it from any node |
+//! | [`ownership`] | Whether this cluster may write to its bucket and delete from it |
 //! | [`catalog`], [`backups`] | Replicated documents, with a watch; the backups in the bucket, which hold back deletions |
 //! | [`replication`] | The outbox, the state machine, leader changes, and the local or remote leader |
 //! | [`links`] | Links to the other nodes, typed requests and broadcasts |
@@ -37,6 +38,7 @@ pub mod links;
 pub mod maintenance;
 pub mod membership;
 pub mod node;
+pub mod ownership;
 pub mod packs;
 pub mod policy;
 pub mod pubsub;

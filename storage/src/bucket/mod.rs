@@ -1,9 +1,19 @@
 //! The interface of an object store, which holds backups and offloaded events.
 
+mod directory;
+
 use std::ops::Range;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+
+pub use self::directory::DirectoryBucket;
+
+/// A request to a bucket fails after this long without progress.
+pub const BUCKET_STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of objects that [`list_all`] requests at once.
+const PAGE_OBJECTS: usize = 5000;
 
 /// Why a request to a bucket failed. No such error is fatal, and none contains credentials.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -17,6 +27,14 @@ pub enum BucketError {
     /// Any other failure. A write may have taken effect.
     #[error("the bucket is unavailable: {0}")]
     Unavailable(String),
+}
+
+impl BucketError {
+    /// Returns the error of a request that has exceeded [`BUCKET_STALL_TIMEOUT`].
+    #[must_use]
+    pub fn stalled() -> Self {
+        Self::Unavailable(format!("the request made no progress for {} seconds", BUCKET_STALL_TIMEOUT.as_secs()))
+    }
 }
 
 /// An entry of a listing.
@@ -42,4 +60,26 @@ pub trait Bucket: Send + Sync + 'static {
 
     /// Lists the objects directly in a folder, ordered by name: at most `max` of those whose names come after `after`.
     async fn list(&self, folder: &str, after: &str, max: usize) -> Result<Vec<ObjectInfo>, BucketError>;
+}
+
+/// Lists all objects directly in a folder, ordered by name.
+///
+/// # Errors
+///
+/// If a request fails, or the folder has more than `max` objects.
+pub async fn list_all(bucket: &dyn Bucket, folder: &str, max: usize) -> Result<Vec<ObjectInfo>, BucketError> {
+    let mut objects: Vec<ObjectInfo> = Vec::new();
+    loop {
+        let after = objects.last().map_or("", |object| object.name.as_str());
+        let page = bucket.list(folder, after, PAGE_OBJECTS).await?;
+        let is_last = page.len() < PAGE_OBJECTS;
+        objects.extend(page);
+
+        if objects.len() > max {
+            return Err(BucketError::Unavailable(format!("the folder {folder} has more than {max} objects")));
+        }
+        if is_last {
+            return Ok(objects);
+        }
+    }
 }

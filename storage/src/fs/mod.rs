@@ -48,6 +48,10 @@ pub trait Disk: Send + Sync + 'static {
     async fn create(&self, path: &Path) -> Result<Arc<dyn File>, Error>;
     /// Opens an existing file for reading and writing.
     async fn open(&self, path: &Path) -> Result<Arc<dyn File>, Error>;
+    /// Opens an existing file that will only be read, which also works on a read-only mount.
+    async fn open_read_only(&self, path: &Path) -> Result<Arc<dyn File>, Error> {
+        self.open(path).await
+    }
     /// Renames a file, replacing any file with the new name. Durable after [`Disk::sync_dir`].
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), Error>;
     /// Removes a file. Open handles can still read it. Durable after [`Disk::sync_dir`].

@@ -53,6 +53,11 @@ impl Disk for RealDisk {
         Ok(Arc::new(RealFile::new(file.map_err(|error| Error::disk("open", path, error))?, path)))
     }
 
+    async fn open_read_only(&self, path: &Path) -> Result<Arc<dyn File>, Error> {
+        let file = fs::File::open(path).map_err(|error| Error::disk("open", path, error))?;
+        Ok(Arc::new(RealFile::new(file, path)))
+    }
+
     async fn rename(&self, from: &Path, to: &Path) -> Result<(), Error> {
         fs::rename(from, to).map_err(|error| Error::disk("rename", from, error))
     }

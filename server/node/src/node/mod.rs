@@ -40,6 +40,7 @@ use crate::replication::replica::Replica;
 use crate::session::{Caller, Gateway, Session};
 use crate::status::certificates::CertificateExpiries;
 use crate::status::protections::ProtectionStatus;
+use crate::types::bucket::BucketOptions;
 
 /// How long a stopping node waits for submitted operations to be committed.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,6 +91,8 @@ pub struct Options {
     pub rules: Vec<Rule>,
     /// Whether clients can send one message to several channels, and the routing table.
     pub routing: Routing,
+    /// The bucket for offloaded events and scheduled backups.
+    pub bucket: Option<BucketOptions>,
     /// The rate and frequency of scrubbing.
     pub scrub: ScrubOptions,
     /// How long a disk, a follower or a connection between nodes must be stalled before that counts as a fault.
@@ -126,6 +129,7 @@ impl Options {
             key_bytes: 256 << 20,
             rules: Vec::new(),
             routing: Routing::default(),
+            bucket: None,
             scrub: ScrubOptions::default(),
             stall_timeout: STALL_TIMEOUT,
             certificates: CertificateExpiries::default(),

@@ -45,6 +45,7 @@ use crate::maintenance::retention::shared::SharedRetention;
 use crate::maintenance::transactions::expire_transactions;
 use crate::membership::routes::Routes;
 use crate::membership::{Identity, Membership, Standing, level, new_node_id, profile};
+use crate::ownership::{BucketOwner, keep_ownership};
 use crate::policy::rules::Rules;
 use crate::pubsub::PubSub;
 use crate::replication::corruption::CorruptionTracker;
@@ -61,6 +62,7 @@ use crate::session::settle::timeouts::enforce_processing_timeouts;
 use crate::session::{Gateway, Settings};
 use crate::status::packing::PackingStatus;
 use crate::status::quarantine::Quarantines;
+use crate::types::bucket::BucketHandle;
 
 /// How long a standalone node may take to replay its log.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
@@ -253,6 +255,7 @@ impl GatewayParts {
         );
         let replica = Replica::new(ReplicaParts {
             node: id,
+            bucket: options.bucket.clone().map(|bucket| BucketHandle::new(bucket, runtime.clock.clone())),
             runtime,
             raft,
             log,
@@ -375,7 +378,7 @@ impl OpenedNode {
             tasks.extend(extra.in_cluster.into_iter().map(|(name, task)| critical(name, task)));
             tasks.extend([
                 critical("shared-retention", Box::pin(retention.clone().publish(replica()))),
-                critical("former-members", Box::pin(Catalog::new(node.replica()).remove_former_members())),
+                critical("former-members", Box::pin(remove_outdated_documents(replica()))),
                 critical("leader-changes", Box::pin(count_leader_changes(replica()))),
             ]);
         }
@@ -383,6 +386,10 @@ impl OpenedNode {
         tasks.push(critical("health", Box::pin(monitor)));
         tasks.push(critical("timeouts", Box::pin(enforce_processing_timeouts(node.gateway().clone()))));
         tasks.push(critical("kafka-groups", Box::pin(node.gateway().coordinator().clone().run())));
+
+        if let Some(bucket) = node.replica().bucket() {
+            tasks.push(critical("bucket-owner", Box::pin(keep_ownership(replica(), bucket.clone()))));
+        }
 
         let receive_limit = options.queue.max_receive_count.unsigned_abs();
         if receive_limit != DEFAULT_MAX_RECEIVE_COUNT.unsigned_abs() {
@@ -418,6 +425,13 @@ impl OpenedNode {
             Formation::Bootstrap(_) | Formation::Join | Formation::Discover(_) => Ok(()),
         }
     }
+}
+
+async fn remove_outdated_documents(replica: Replica) {
+    if replica.bucket().is_none() {
+        BucketOwner::new(&replica).withdraw_access().await;
+    }
+    Catalog::new(&replica).remove_former_members().await;
 }
 
 async fn follow_leadership(replica: Replica, membership: Option<Membership>) {

@@ -31,6 +31,7 @@ use crate::status::packing::PackingStatus;
 use crate::status::protections::ProtectionStatus;
 use crate::status::quarantine::Quarantines;
 use crate::status::service::{Outage, ServiceState};
+use crate::types::bucket::BucketHandle;
 use crate::types::wall_clock::{WallClock, past_wall_time};
 
 /// A follower that has heard nothing from its leader for this long has none, even if their link is still open.
@@ -105,6 +106,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) runtime: Runtime,
     pub(crate) raft: Node,
     pub(crate) log: Log,
+    pub(crate) bucket: Option<BucketHandle>,
     pub(crate) shared_state: SharedState,
     pub(crate) links: Links,
     pub(crate) outbox: Arc<Outbox>,
@@ -133,6 +135,12 @@ impl Replica {
     #[must_use]
     pub fn runtime(&self) -> &Runtime {
         &self.0.runtime
+    }
+
+    /// Returns this node's bucket, if it has one.
+    #[must_use]
+    pub fn bucket(&self) -> Option<&BucketHandle> {
+        self.0.bucket.as_ref()
     }
 
     /// Returns the id of this node.

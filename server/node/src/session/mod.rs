@@ -51,6 +51,7 @@ use kubemq_runtime::sync::{Semaphore, SyncArc};
 use crate::catalog::Catalog;
 use crate::coordinator::GroupCoordinator;
 use crate::maintenance::retention::shared::SharedRetention;
+use crate::ownership::BucketOwner;
 use crate::policy::routing::Routing;
 use crate::pubsub::PubSub;
 use crate::replication::interface::{BackupSource, ClusterClock, NodeStatus, Proposer, StateReader};
@@ -62,6 +63,7 @@ pub use crate::replication::replica::Unavailable;
 use crate::status::clients::Clients;
 pub use crate::status::report::Holder;
 use crate::status::traffic::Traffic;
+use crate::types::bucket::BucketHandle;
 pub use crate::types::codec::Encoded;
 use crate::types::log_limiter::LogLimiter;
 pub use crate::types::message::{
@@ -228,6 +230,18 @@ impl Gateway {
     #[must_use]
     pub fn catalog(&self) -> Catalog {
         Catalog::new(&self.0.replica)
+    }
+
+    /// Returns this node's bucket, if it has one.
+    #[must_use]
+    pub fn bucket(&self) -> Option<&BucketHandle> {
+        self.0.replica.bucket()
+    }
+
+    /// Returns the handle that decides whether this cluster owns the bucket.
+    #[must_use]
+    pub fn bucket_owner(&self) -> BucketOwner {
+        BucketOwner::new(&self.0.replica)
     }
 
     /// Returns the id of this node.

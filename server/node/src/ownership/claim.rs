@@ -1,0 +1,112 @@
+//! What the catalog and the bucket record about the bucket's owner, and what follows from comparing them.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kubemq_storage::bucket::{Bucket as _, BucketError};
+use serde::{Deserialize, Serialize};
+
+use crate::types::bucket::{BucketHandle, NotOwner};
+
+/// The name of the marker in the bucket.
+pub const MARKER: &str = "owner.json";
+/// More than any marker has.
+const MARKER_READ_BYTES: u64 = 4096;
+/// A former leader's write of the marker may arrive late, so earlier tokens remain valid.
+const KEPT_TOKENS: usize = 16;
+
+/// The cluster's claim to the bucket, in the catalog.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Claim {
+    /// Random, and new with every adoption.
+    pub(super) id: String,
+    /// The id of the cluster that made the claim.
+    pub(super) cluster: String,
+    /// The cluster time of the adoption, or 0 if the bucket had no owner before.
+    pub(super) adopted_at: u64,
+    /// The latest tokens, oldest first. A token is committed before it is written.
+    pub(super) tokens: Vec<String>,
+    /// Whether a marker has been read back, so that its absence is a fault.
+    pub(super) is_written: bool,
+    /// The id of each member's data directory.
+    pub(super) directories: BTreeMap<u64, u64>,
+}
+
+impl Claim {
+    /// Adds a token. The one that is in the bucket stays, however many writes fail.
+    pub(super) fn add_token(&mut self, token: String, marker: Option<&Marker>) {
+        self.tokens.push(token);
+        if self.tokens.len() > KEPT_TOKENS {
+            let is_oldest_in_use = marker.is_some_and(|marker| marker.token == self.tokens[0]);
+            self.tokens.remove(usize::from(is_oldest_in_use));
+        }
+    }
+
+    /// Returns the marker with the newest token.
+    pub(super) fn marker(&self) -> Marker {
+        let token = self.tokens.last().cloned().unwrap_or_default();
+        Marker { cluster: self.cluster.clone(), claim: self.id.clone(), token }
+    }
+
+    /// Checks that the marker is one of this claim.
+    pub(super) fn check(&self, marker: Option<&Marker>) -> Result<(), NotOwner> {
+        match marker {
+            Some(marker) if !self.tokens.contains(&marker.token) => Err(NotOwner::Foreign),
+            _ if !self.is_written => Err(NotOwner::Unconfirmed),
+            Some(_) => Ok(()),
+            None => Err(NotOwner::MarkerMissing),
+        }
+    }
+}
+
+/// The object that names the bucket's owner. The default names none, so every cluster takes it for another's.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Marker {
+    pub(super) cluster: String,
+    pub(super) claim: String,
+    pub(super) token: String,
+}
+
+impl Marker {
+    pub(super) async fn read(bucket: &BucketHandle) -> Result<Option<Self>, BucketError> {
+        match bucket.get(MARKER, 0..MARKER_READ_BYTES).await {
+            Ok(json) => Ok(Some(serde_json::from_slice(&json).unwrap_or_default())),
+            Err(BucketError::NotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    pub(super) async fn write(&self, bucket: &BucketHandle) -> Result<(), BucketError> {
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        bucket.put(MARKER, Bytes::from(json)).await
+    }
+}
+
+/// What a member publishes about its access to the bucket.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct MemberAccess {
+    /// Whether it found the cluster's marker.
+    pub(super) has_read_marker: bool,
+    pub(super) directory: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_writes_never_push_out_the_token_that_is_in_the_bucket() {
+        let mut claim = Claim { is_written: true, ..Claim::default() };
+        claim.add_token("written".to_owned(), None);
+        let marker = claim.marker();
+
+        for attempt in 0..3 * KEPT_TOKENS {
+            claim.add_token(attempt.to_string(), Some(&marker));
+        }
+
+        assert_eq!(claim.tokens.len(), KEPT_TOKENS);
+        assert_eq!(claim.check(Some(&marker)), Ok(()));
+        assert_eq!(claim.check(Some(&Marker::default())), Err(NotOwner::Foreign));
+        assert_eq!(claim.check(None), Err(NotOwner::MarkerMissing));
+    }
+}

@@ -1,0 +1,187 @@
+//! The task that checks the marker on every node, and renews it on the leader.
+
+use std::mem::discriminant;
+use std::time::Duration;
+
+use kubemq_broker::{Documents, Feature};
+use kubemq_runtime::{Backoff, Instant};
+use kubemq_storage::bucket::BucketError;
+
+use super::claim::{Claim, Marker, MemberAccess};
+use super::{ACCESS, BucketOwner, CLAIM, Observation};
+use crate::catalog::{CLUSTER_ID, HOLD, MEMBERS, member_document};
+use crate::replication::replica::Replica;
+use crate::types::bucket::{BucketHandle, NotOwner};
+
+/// The least time between two checks, and the first backoff after a failed one.
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Runs until the node stops.
+pub(crate) async fn keep_ownership(replica: Replica, bucket: BucketHandle) {
+    let owner = BucketOwner::new(&replica);
+    let access = MemberAccess { has_read_marker: false, directory: bucket.options().directory_id };
+    Keeper { replica, owner, bucket, access, has_owned: false, renewal: None, unwritten: None }.run().await;
+}
+
+struct Keeper {
+    replica: Replica,
+    owner: BucketOwner,
+    bucket: BucketHandle,
+    access: MemberAccess,
+    /// Whether the cluster has owned the bucket since this node started. An outdated clone never has.
+    has_owned: bool,
+    renewal: Option<Renewal>,
+    /// A marker whose token this node has committed, but could not write.
+    unwritten: Option<Marker>,
+}
+
+/// When this node last wrote a token.
+#[derive(Clone, Copy)]
+struct Renewal {
+    leadership: u64,
+    at: Instant,
+}
+
+impl Keeper {
+    async fn run(mut self) {
+        let catalog = self.owner.catalog();
+        let clock = self.replica.runtime().clock.clone();
+        let interval = self.bucket.options().check_interval;
+        let mut backoff = Backoff::new(RETRY_BACKOFF, interval.max(RETRY_BACKOFF));
+
+        catalog.wait_for(|documents| documents.supports(Feature::Buckets) && documents.get(CLUSTER_ID).is_some()).await;
+        loop {
+            self.replica.leadership().wait_until_serving().await;
+            let seen = revisions(&catalog.documents());
+            let ownership = self.check().await;
+            if ownership.is_ok() {
+                self.has_owned = true;
+                backoff.reset();
+            }
+
+            let delay = if ownership.is_ok() { interval } else { backoff.next_delay() };
+            self.record(ownership);
+            self.publish_access().await;
+
+            clock.sleep(RETRY_BACKOFF).await;
+            clock.timeout(delay, catalog.wait_for(move |documents| revisions(documents) != seen)).await.ok();
+        }
+    }
+
+    async fn check(&mut self) -> Result<(), NotOwner> {
+        let observation = self.owner.observe().await?;
+        let verdict = observation.claim.check(observation.marker.as_ref());
+        self.access.has_read_marker = verdict.is_ok();
+
+        self.owner.check_documents()?;
+        if !self.replica.leadership().is_leader() {
+            return verdict;
+        }
+
+        match verdict {
+            Ok(()) | Err(NotOwner::Unconfirmed) => self.maintain(observation).await,
+            Err(reason) => {
+                // Only a clone writes an unknown token under this cluster's claim. Neither knows which is the original.
+                let is_clone = observation.marker.as_ref().is_some_and(|marker| marker.claim == observation.claim.id);
+                if is_clone && self.has_owned {
+                    Marker::default().write(&self.bucket).await?;
+                }
+                Err(reason)
+            }
+        }
+    }
+
+    /// Claims an unclaimed bucket, or keeps the claim and the marker up to date.
+    async fn maintain(&mut self, mut observation: Observation) -> Result<(), NotOwner> {
+        if observation.marker.is_none() || self.is_renewal_due() {
+            self.renew(observation).await?;
+            observation = self.owner.observe().await?;
+        }
+
+        let mut claim = Claim { is_written: true, ..observation.claim.clone() };
+        claim.check(observation.marker.as_ref())?;
+
+        self.record_directories(&mut claim);
+        if claim != observation.claim {
+            self.commit(&claim, observation.revision).await?;
+        }
+
+        self.access.has_read_marker = true;
+        Ok(())
+    }
+
+    fn is_renewal_due(&self) -> bool {
+        let Some(renewal) = self.renewal else { return true };
+        let age = self.replica.runtime().clock.now().since(renewal.at);
+
+        renewal.leadership != self.replica.leadership().leaderships() || age >= self.bucket.options().token_interval
+    }
+
+    async fn renew(&mut self, observation: Observation) -> Result<(), NotOwner> {
+        let leadership = self.replica.leadership().leaderships();
+        let mut claim = if observation.revision == 0 { self.owner.new_claim()? } else { observation.claim };
+
+        if self.unwritten != Some(claim.marker()) {
+            claim.add_token(self.owner.new_token(), observation.marker.as_ref());
+            self.commit(&claim, observation.revision).await?;
+            self.unwritten = Some(claim.marker());
+
+            // The commit may have taken long enough for another cluster to adopt the bucket.
+            if Marker::read(&self.bucket).await? != observation.marker {
+                return Err(NotOwner::Unconfirmed);
+            }
+        }
+
+        claim.marker().write(&self.bucket).await?;
+        self.unwritten = None;
+        self.renewal = Some(Renewal { leadership, at: self.replica.runtime().clock.now() });
+        Ok(())
+    }
+
+    /// Records the members' directories. This node's is the original, so a member with another one was only moved.
+    fn record_directories(&self, claim: &mut Claim) {
+        let mut members = self.owner.catalog().of_members::<MemberAccess>(ACCESS);
+        members.insert(self.replica.node(), self.access.clone());
+
+        claim.directories = members.into_iter().filter_map(|(id, access)| Some((id, access.directory?))).collect();
+    }
+
+    async fn commit(&self, claim: &Claim, revision: u64) -> Result<(), NotOwner> {
+        self.owner.catalog().put(CLAIM, Some(revision), Some(claim)).await.map_err(|_| NotOwner::Unconfirmed)
+    }
+
+    fn record(&mut self, ownership: Result<(), NotOwner>) {
+        if matches!(ownership, Err(NotOwner::Bucket(BucketError::Denied(_)))) {
+            self.access.has_read_marker = false;
+        }
+
+        let url = self.bucket.url();
+        match (&self.bucket.ownership(), &ownership) {
+            (Ok(()), Ok(())) | (_, Err(NotOwner::Unconfirmed | NotOwner::OnHold)) => {}
+            (Err(previous), Err(reason)) if discriminant(previous) == discriminant(reason) => {}
+            (_, Err(reason)) => tracing::warn!(url, %reason, "this node cannot offload events or write backups"),
+            (Err(_), Ok(())) => tracing::info!(url, "this cluster owns the bucket"),
+        }
+        self.bucket.set_ownership(ownership);
+    }
+
+    async fn publish_access(&self) {
+        let catalog = self.owner.catalog();
+        let node = self.replica.node();
+        if catalog.of_member::<MemberAccess>(node, ACCESS).as_ref() == Some(&self.access) {
+            return;
+        }
+
+        if let Err(error) = catalog.put(&member_document(node, ACCESS), None, Some(&self.access)).await {
+            tracing::debug!(%error, "could not publish this node's access to the bucket; will retry");
+        }
+    }
+}
+
+/// Returns a value that changes with the documents on which a check depends.
+fn revisions(documents: &Documents) -> [u64; 3] {
+    let accesses = documents.list(MEMBERS).filter(|(name, _)| name.ends_with(ACCESS));
+    let access_revisions: u64 = accesses.map(|(_, document)| document.revision).sum();
+
+    [documents.revision(CLAIM), documents.revision(HOLD), access_revisions]
+}

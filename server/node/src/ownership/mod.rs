@@ -1,0 +1,199 @@
+//! Which cluster may write to a bucket and delete from it. Any cluster may read.
+//!
+//! A copy of a data directory has the original's state, and would delete objects that the original needs. So the bucket
+//! holds a marker with a random token, which the leader replaces when it is elected and at intervals.
+//!
+//! | The data was | How that is detected |
+//! |---|---|
+//! | Restored or recovered | The cluster's id is not the one in the claim |
+//! | Put on hold | The hold suspends the claim |
+//! | Copied file by file | The data directory's id is not the one in the claim |
+//! | Cloned with its volume, before the latest token | The clone does not know the token |
+//! | Cloned since then | The original finds the clone's token and voids the marker, which stops both |
+//!
+//! In each case, only [`BucketOwner::adopt`] makes the cluster the owner.
+
+mod claim;
+mod keeper;
+
+use kubemq_broker::{Documents, Feature, Operation, Step};
+
+pub use self::claim::MARKER;
+use self::claim::{Claim, Marker, MemberAccess};
+pub(crate) use self::keeper::keep_ownership;
+use crate::catalog::{CLUSTER_ID, Catalog, decode, put_operation};
+use crate::replication::replica::Replica;
+use crate::types::bucket::{BucketHandle, NotOwner};
+
+/// The document with the cluster's claim.
+const CLAIM: &str = "bucket/claim";
+/// The document that exists from a hold until the next adoption.
+const SUSPENDED: &str = "bucket/suspended";
+/// The kind of member document that holds a [`MemberAccess`].
+const ACCESS: &str = "bucket";
+
+/// Decides whether this cluster owns its bucket. Cheap to create and to clone.
+#[derive(Clone)]
+pub struct BucketOwner(Replica);
+
+/// The marker, and the claim as of a moment after the marker was read.
+struct Observation {
+    marker: Option<Marker>,
+    claim: Claim,
+    revision: u64,
+}
+
+impl BucketOwner {
+    /// Returns the handle of a replica.
+    #[must_use]
+    pub fn new(replica: &Replica) -> Self {
+        Self(replica.clone())
+    }
+
+    /// Returns whether the cluster owned the bucket at this node's latest check.
+    #[must_use]
+    pub fn is_owner(&self) -> bool {
+        self.ownership().is_ok()
+    }
+
+    /// Like [`Self::is_owner`], with the reason.
+    ///
+    /// # Errors
+    ///
+    /// [`NotOwner`] if the cluster must not write or delete.
+    pub fn ownership(&self) -> Result<(), NotOwner> {
+        let bucket = self.bucket()?;
+        self.check_documents()?;
+        bucket.ownership()
+    }
+
+    /// Reads the marker, and checks that the cluster owns the bucket now.
+    ///
+    /// # Errors
+    ///
+    /// [`NotOwner`] if the cluster must not write or delete.
+    pub async fn confirm(&self) -> Result<(), NotOwner> {
+        let observation = self.observe().await?;
+        self.check_documents()?;
+        observation.claim.check(observation.marker.as_ref())
+    }
+
+    /// Returns the members that have not found the marker, and so could not read offloaded events.
+    #[must_use]
+    pub fn members_without_access(&self) -> Vec<u64> {
+        let published = self.catalog().of_members::<MemberAccess>(ACCESS);
+        let status = self.0.raft().status();
+
+        let mut members: Vec<u64> = status.members().map(|(id, _)| id).collect();
+        members.retain(|id| !published.get(id).is_some_and(|access| access.has_read_marker));
+        members
+    }
+
+    /// Makes this cluster the owner. The previous owner stops writing and deleting.
+    ///
+    /// # Errors
+    ///
+    /// [`NotOwner`] if the bucket or the leader is unavailable. The call can be repeated.
+    pub async fn adopt(&self) -> Result<(), NotOwner> {
+        let bucket = self.bucket()?;
+        let observation = self.observe().await?;
+
+        // The earlier tokens stay valid, because the leader may be writing one of them.
+        let mut claim = Claim { tokens: observation.claim.tokens, adopted_at: self.0.time().0, ..self.new_claim()? };
+        claim.add_token(self.new_token(), observation.marker.as_ref());
+
+        // The marker comes first, so that a failed adoption lifts no suspension.
+        claim.marker().write(bucket).await?;
+        claim.is_written = true;
+
+        let puts = [put_operation(CLAIM, None, Some(&claim)), put_operation::<()>(SUSPENDED, None, None)];
+        let steps: Vec<Step> = puts.into_iter().flatten().map(Step::Run).collect();
+        self.catalog().commit(&Operation::Chain { steps }).await.map_err(|_| NotOwner::Unconfirmed)?;
+
+        let observation = self.observe().await?;
+        let ownership = observation.claim.check(observation.marker.as_ref());
+        bucket.set_ownership(ownership.clone());
+        ownership
+    }
+
+    /// Returns the operation that suspends the cluster's claim until the next adoption, if it has a claim.
+    #[must_use]
+    pub fn suspension(&self) -> Option<Operation> {
+        self.catalog().documents().get(CLAIM)?;
+        put_operation(SUSPENDED, None, Some(&true)).ok()
+    }
+
+    /// Returns the cluster time of the latest adoption, or 0 if there was none.
+    #[must_use]
+    pub fn adopted_at(&self) -> u64 {
+        claim_in(&self.catalog().documents()).adopted_at
+    }
+
+    /// Removes what this node published while it had a bucket.
+    pub(crate) async fn withdraw_access(&self) {
+        self.catalog().withdraw(ACCESS).await;
+    }
+
+    fn bucket(&self) -> Result<&BucketHandle, NotOwner> {
+        self.0.bucket().ok_or(NotOwner::NoBucket)
+    }
+
+    fn catalog(&self) -> Catalog {
+        Catalog::new(&self.0)
+    }
+
+    fn new_token(&self) -> String {
+        let random = &self.0.runtime().random;
+        format!("{:016x}{:016x}", random.u64(), random.u64())
+    }
+
+    fn new_claim(&self) -> Result<Claim, NotOwner> {
+        let catalog = self.catalog();
+        if !catalog.documents().supports(Feature::Buckets) {
+            return Err(NotOwner::NotUpgraded);
+        }
+
+        let cluster = catalog.cluster_id().ok_or(NotOwner::Unconfirmed)?;
+        Ok(Claim { id: self.new_token(), cluster, ..Claim::default() })
+    }
+
+    async fn observe(&self) -> Result<Observation, NotOwner> {
+        let was_written = claim_in(&self.catalog().documents()).is_written;
+        let marker = Marker::read(self.bucket()?).await?;
+
+        // In this order, the claim has every token that a leader of this cluster can have written.
+        let documents = self.0.read(|state| state.documents().clone()).await.map_err(|_| NotOwner::Unconfirmed)?;
+        let claim = claim_in(&documents);
+        if marker.is_none() && claim.is_written && !was_written {
+            return Err(NotOwner::Unconfirmed);
+        }
+
+        Ok(Observation { marker, claim, revision: documents.revision(CLAIM) })
+    }
+
+    /// Makes the checks that need no marker.
+    fn check_documents(&self) -> Result<(), NotOwner> {
+        let catalog = self.catalog();
+        let documents = catalog.documents();
+        if catalog.is_on_hold() {
+            return Err(NotOwner::OnHold);
+        }
+        if !documents.supports(Feature::Buckets) {
+            return Err(NotOwner::NotUpgraded);
+        }
+
+        let Some(claim) = decode::<Claim>(&documents, CLAIM) else { return Ok(()) };
+        let directories = claim.directories.get(&self.0.node()).zip(self.bucket()?.options().directory_id);
+        let is_copy = directories.is_some_and(|(claimed, actual)| *claimed != actual);
+        let is_restored = decode::<String>(&documents, CLUSTER_ID).as_ref() != Some(&claim.cluster);
+        if is_copy || is_restored || documents.get(SUSPENDED).is_some() {
+            return Err(NotOwner::NotAdopted);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the cluster's claim, or one without tokens.
+fn claim_in(documents: &Documents) -> Claim {
+    decode(documents, CLAIM).unwrap_or_default()
+}
