@@ -47,6 +47,9 @@ pub mod packs {
         MAX_COMPACTION_KEYS, MIN_PACK_BYTES, MIN_PACKED_RETENTION, SWEEP_WINDOW_BYTES,
     };
     pub use crate::packs::{MAX_BLOCK_BYTES, MAX_COMPRESSED_BYTES, MAX_PACK_BYTES};
+    pub use crate::replication::reads::chunks::{
+        DOWNLOAD_WAIT_TIMEOUT, MAX_CHUNK_CACHE_BYTES, MAX_DOWNLOADS, MAX_PENDING_DOWNLOADS, MIN_CHUNK_CACHE_BYTES,
+    };
     pub use crate::replication::reads::packs::cache::{MAX_PACK_CACHE_BYTES, MIN_PACK_CACHE_BYTES};
 }
 

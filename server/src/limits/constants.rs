@@ -112,6 +112,11 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("keys in one pass of compaction", Count(node::packs::MAX_COMPACTION_KEYS as u64)),
     ("cache of decoded blocks", Bytes(node::packs::MAX_PACK_CACHE_BYTES)),
     ("the same cache with a small `limits.index`", Bytes(node::packs::MIN_PACK_CACHE_BYTES)),
+    ("cache of downloaded events", Bytes(node::packs::MAX_CHUNK_CACHE_BYTES)),
+    ("the download cache with a small `limits.index`", Bytes(node::packs::MIN_CHUNK_CACHE_BYTES)),
+    ("concurrent downloads of offloaded events", Count(node::packs::MAX_DOWNLOADS)),
+    ("downloads that are running or queued", Count(node::packs::MAX_PENDING_DOWNLOADS)),
+    ("time that a read waits for a download", Time(node::packs::DOWNLOAD_WAIT_TIMEOUT)),
     // Events, commands and queries
     ("cached routes from channels to their subscribers", Count(node::routes::ROUTES_PER_GENERATION as u64)),
     ("bytes in the name of a channel whose route is cached", Count(node::routes::MAX_CACHED_SUBJECT_BYTES as u64)),

@@ -234,6 +234,11 @@ async fn first_shown_since(gateway: &Gateway, scan: Scan, wall_time: u64) -> Res
 /// log's index of times, this also works for a queue that has gaps and copies.
 async fn first_stored_since(gateway: &Gateway, scan: Scan, time: u64) -> Result<u64, Unavailable> {
     let Scan { kind, channel, .. } = scan;
+    // Bisecting would download offloaded events, however recent the time is.
+    if kind == Kind::EventsStore {
+        return gateway.state().index().first_event_from(channel, time).await;
+    }
+
     let end = gateway.state().read_local(|state| state.channel_by_id(channel).map(|it| it.next_sequence()));
     let mut low = 1;
     let mut high = end.unwrap_or(1);

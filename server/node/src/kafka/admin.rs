@@ -132,7 +132,7 @@ impl KafkaAdmin<'_> {
 
         let mut trims = Vec::new();
         for (channel, upto) in ends {
-            let preparation = Box::pin(self.kafka.replica().packs().prepare_trim(channel, upto)).await;
+            let preparation = Box::pin(self.kafka.replica().packs().prepare_trim_with_fallback(channel, upto)).await;
             trims.extend(preparation.map_err(|error| super::storage_error(&error))?);
             trims.push(Operation::Trim { channel, upto });
         }

@@ -96,6 +96,7 @@ impl KafkaReader<'_> {
         let reader = self.kafka.replica().events();
         loop {
             let plan = reader.plan(channel, sequences.clone(), FETCH_BYTES).await?;
+            reader.download(&plan).await?;
             let _memory = self.kafka.gateway().response_budget().reserve(plan.bytes(0));
             let read = reader.read(&plan).await.or_error()?;
             let Some(next) = read.next_sequence() else { return Ok(()) };

@@ -124,6 +124,7 @@ impl KafkaReader<'_> {
                 return Ok(Some(FoundOffset { offset: signed(sequences.start) - 1, timestamp: search.timestamp }));
             }
 
+            reader.download(&plan).await?;
             let _memory = self.kafka.gateway().response_budget().reserve(plan.bytes(0));
             let read = reader.read(&plan).await.or_error()?;
             let Some(next) = read.next_sequence() else { return Ok(None) };

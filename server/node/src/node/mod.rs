@@ -36,6 +36,7 @@ use crate::policy::access::Access;
 use crate::policy::routing::Routing;
 use crate::policy::rules::Rule;
 use crate::pubsub;
+use crate::replication::reads::chunks::ChunkCacheOptions;
 use crate::replication::replica::Replica;
 use crate::session::{Caller, Gateway, Session};
 use crate::status::certificates::CertificateExpiries;
@@ -80,6 +81,8 @@ pub struct Options {
     pub state: Limits,
     /// The limit on channels that this node sets while it leads. `None` keeps the current one.
     pub max_channels: Option<u64>,
+    /// The sizes of the cache for offloaded events.
+    pub chunk_cache: ChunkCacheOptions,
     /// The maximum memory for the index of stored messages, in bytes.
     pub index_bytes: u64,
     /// The target size of the index in memory. The remainder up to the maximum is for growth until the next snapshot,
@@ -124,6 +127,7 @@ impl Options {
             compatibility: CompatibilityMode::default(),
             state: Limits::default(),
             max_channels: None,
+            chunk_cache: ChunkCacheOptions::default(),
             index_bytes: 256 << 20,
             index_goal_bytes: 128 << 20,
             key_bytes: 256 << 20,

@@ -56,6 +56,7 @@ use crate::replication::leader::{LeaderConnection, Local};
 use crate::replication::leadership::{LeaderRouting, Leadership};
 use crate::replication::machine::Machine;
 use crate::replication::outbox::Outbox;
+use crate::replication::reads::chunks::ChunkCache;
 use crate::replication::reads::packs::cache::PackCache;
 use crate::replication::replica::{Replica, ReplicaParts};
 use crate::session::settle::timeouts::enforce_processing_timeouts;
@@ -253,9 +254,12 @@ impl GatewayParts {
             routing,
             Arc::clone(&outbox),
         );
+
+        let bucket = options.bucket.clone().map(|bucket| BucketHandle::new(bucket, runtime.clock.clone()));
         let replica = Replica::new(ReplicaParts {
             node: id,
-            bucket: options.bucket.clone().map(|bucket| BucketHandle::new(bucket, runtime.clock.clone())),
+            chunks: ChunkCache::new(bucket.clone(), runtime.clone(), options.chunk_cache, options.index_bytes),
+            bucket,
             runtime,
             raft,
             log,

@@ -17,6 +17,7 @@ use super::disk_space::DiskSpace;
 use super::index_memory::IndexMemory;
 use super::leadership::Leadership;
 use super::outbox::{COMMON, LeaderScope, Outbox, Submitted};
+use super::reads::chunks::ChunkCache;
 use super::reads::events::EventReader;
 use super::reads::index::IndexLookup;
 use super::reads::packs::PackReader;
@@ -114,6 +115,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) memory: IndexMemory,
     pub(crate) corruption: CorruptionTracker,
     pub(crate) pack_cache: PackCache,
+    pub(crate) chunks: ChunkCache,
     pub(crate) packing: PackingStatus,
     pub(crate) documents: watch::Receiver<Documents>,
     pub(crate) rules: Rules,
@@ -177,6 +179,10 @@ impl Replica {
         PackReader(self)
     }
 
+    pub(super) fn chunks(&self) -> &ChunkCache {
+        &self.0.chunks
+    }
+
     pub(super) fn pack_cache(&self) -> &PackCache {
         &self.0.pack_cache
     }
@@ -188,12 +194,18 @@ impl Replica {
     }
 
     /// Returns when a message was stored, unless the disk fails or hangs. Operators must get the other figures then.
+    /// An offloaded event is not downloaded, so it may get the time at which its block starts.
     pub async fn stored_at_for_display(&self, channel: ChannelId, sequence: u64) -> Option<u64> {
         if self.0.log.read_stalled_for() >= DISPLAY_READ_TIMEOUT / 2 {
             return None;
         }
 
-        let reading = self.index().stored_at(channel, sequence);
+        let reading = async {
+            match Box::pin(self.packs().event_bounds(channel, sequence..u64::MAX, channel)).await? {
+                Some(offloaded) => Ok(Some(offloaded.time)),
+                None => self.index().stored_at(channel, sequence).await,
+            }
+        };
         self.0.runtime.clock.timeout(DISPLAY_READ_TIMEOUT, reading).await.ok()?.ok()?
     }
 

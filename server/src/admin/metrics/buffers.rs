@@ -47,6 +47,7 @@ pub(super) fn usage(
         gateway.state().view(|view| (view.state().index_bytes(), view.state().channel_count(), *view.state().limits()));
     let key_bytes = gateway.state().view(|view| view.state().key_bytes());
     let (in_flight, max_in_flight) = gateway.state().view(|view| view.in_flight());
+    let (bucket_cache_bytes, max_bucket_cache_bytes) = gateway.status().bucket_cache_usage();
     let groups = gateway.coordinator().usage();
 
     vec![
@@ -66,6 +67,7 @@ pub(super) fn usage(
         Buffer { name: "read_ahead_bytes", used: log.read_ahead_bytes, limit: log.max_read_ahead_bytes },
         Buffer { name: "tail_cache_bytes", used: log.tail_bytes, limit: log.max_tail_bytes },
         Buffer { name: "page_cache_bytes", used: log.page_cache_bytes, limit: log.max_page_cache_bytes },
+        Buffer { name: "bucket_cache_bytes", used: bucket_cache_bytes, limit: max_bucket_cache_bytes },
         Buffer::new("log_lines_bytes", lines.0, lines.1),
         Buffer::new("in_flight", in_flight, max_in_flight),
         Buffer { name: "index_bytes", used: index, limit: gateway.status().index_memory().max_bytes() },

@@ -288,6 +288,12 @@ impl StoredConsumer for StoredEvents {
         });
         // Nothing is awaited after the first event arrives, so canceling this call loses no event.
         self.clock.timeout(wait, filling).await.ok();
+
+        // The events before an unreadable object are delivered. The next call gets the error again.
+        if matches!(frames[..], [_, .., Err(session::Error::Unavailable(session::Unavailable::Offloaded(_)))]) {
+            frames.pop();
+        }
+
         let mut deliveries = Vec::with_capacity(frames.len());
         for frame in frames {
             let event = frame.map_err(classify)?.into_event().map_err(Failure::retryable)?;

@@ -1,5 +1,6 @@
 //! Fetching: reads records from this node's log, without a cursor.
 
+mod offloaded;
 mod space;
 
 use std::collections::BTreeMap;
@@ -62,6 +63,8 @@ struct Available {
     is_aborted: bool,
     /// The codec that producers have used from the requested offset on.
     codec: Option<BatchCodec>,
+    /// Whether the first record may be in the bucket, and is not known to be downloaded. Nothing is read while it is set.
+    awaits_bucket: bool,
 }
 
 impl Available {
@@ -94,6 +97,8 @@ impl Available {
             has_aborts,
             is_aborted: has_aborts && first < end && channel.next_retained(first).is_none_or(|next| next >= end),
             codec: channel.codec_from(first),
+            awaits_bucket: first < end.min(channel.first_unpacked())
+                && state.pack_owner(channel).is_some_and(|(topic, _)| topic.object_count() > 0),
         })
     }
 }
@@ -138,7 +143,10 @@ impl<'a> KafkaReader<'a> {
         }
         *self.kafka.consuming.lock() =
             permits.values().flatten().filter_map(|permit| permit.consumer.clone()).collect();
-        let available = self.wait_for_records(request, &mut permits).await;
+        let mut available = self.wait_for_records(request, &mut permits).await;
+        if available.iter().flatten().any(|available| available.awaits_bucket) {
+            Box::pin(self.wait_for_bucket(request, &mut available)).await;
+        }
 
         let max_bytes = request.max_bytes.min(self.kafka.session.limits().max_response_bytes);
         let mut planned = self.plan(request, available, max_bytes).await;
@@ -236,9 +244,10 @@ impl<'a> KafkaReader<'a> {
         for (wanted, mut available) in request.partitions.iter().zip(available) {
             if let Ok(unsplit) = &available
                 && unsplit.channel != unsplit.tail
+                && !unsplit.awaits_bucket
                 && let Some(later) = Box::pin(self.after_compacted_extent(wanted, unsplit, request.isolation)).await
             {
-                available = later;
+                available = later.map(|later| Available { awaits_bucket: false, ..later });
             }
 
             all.push(match available {
@@ -279,7 +288,7 @@ impl<'a> KafkaReader<'a> {
     async fn plan_partition(self, available: Available, max_bytes: u64, space: &mut Space) -> KafkaResult<Planned> {
         let channel = available.channel;
         let bytes = space.for_partition(max_bytes);
-        if available.sequences.is_empty() || bytes == 0 {
+        if available.sequences.is_empty() || available.awaits_bucket || bytes == 0 {
             return Ok(Planned { available, plan: ReadPlan::unpacked(channel, Vec::new()) });
         }
 

@@ -19,6 +19,7 @@ use std::ops::Range;
 use kubemq_broker::{ChannelId, Piece, PieceKind};
 
 use super::view::{ChannelView, PartitionLimit, Room, TopicView};
+use crate::replication::reads::packs::Precision;
 
 /// The events of a channel from the sequence `first` up to the one before `end`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +47,7 @@ pub(super) enum Question {
     FirstSince { channel: ChannelId, time: u64 },
     /// The same for a position.
     FirstFrom { channel: ChannelId, position: u64 },
-    /// The sequence of the last event up to `upto`, or 0 if there is none.
+    /// The sequence of the last event up to `upto` at which a trim may end, or 0 if there is none.
     LastEvent { channel: ChannelId, upto: u64 },
     /// The position of the first of these events, or [`NO_POSITION`] if there is none.
     FirstPosition(Events),
@@ -341,7 +342,8 @@ impl Decider<'_> {
         }
 
         let may_have_gap_after_split = channel.id == self.topic.own.id && !self.topic.partitions.is_empty();
-        if !channel.is_compacted && !channel.has_aborts && !may_have_gap_after_split {
+        let may_have_gaps = channel.is_compacted || channel.has_aborts || may_have_gap_after_split;
+        if !may_have_gaps && self.topic.precision == Precision::Events {
             return Some(upto);
         }
         self.ask(Question::LastEvent { channel: channel.id, upto }).filter(|last| *last >= channel.sequences.start)
@@ -372,6 +374,8 @@ mod tests {
             split: None,
             max_gap_end: 0,
             has_trimmed_partition: false,
+            has_objects: false,
+            precision: Precision::Events,
             revision: Revision::default(),
             expired_before: None,
             room: None,

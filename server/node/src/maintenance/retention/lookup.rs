@@ -10,6 +10,7 @@ use super::view::Room;
 use crate::packs::MAX_PACK_BYTES;
 use crate::replication::reads::entry_times::EntryTimes;
 use crate::replication::reads::message_sizes::{exact_size, read_sizes};
+use crate::replication::reads::packs::{Precision, Target};
 use crate::replication::replica::{Replica, Unavailable};
 
 /// A span up to this original size is measured again before it is cut.
@@ -41,9 +42,19 @@ impl Lookups {
     }
 
     /// Returns `None` if the events have changed too much for an answer.
-    pub(super) async fn answer(&mut self, replica: &Replica, question: Question) -> Result<Option<u64>, Unavailable> {
-        let index = replica.index();
+    pub(super) async fn answer(
+        &mut self,
+        replica: &Replica,
+        question: Question,
+        precision: Precision,
+    ) -> Result<Option<u64>, Unavailable> {
+        if precision == Precision::Sections
+            && let Some(answer) = Box::pin(self.answer_without_bucket(replica, question)).await?
+        {
+            return Ok(Some(answer));
+        }
 
+        let index = replica.index();
         let answer = match question {
             Question::FirstSince { channel, time } => self.first_since(replica, channel, time).await?,
             Question::FirstFrom { channel, position } => {
@@ -65,10 +76,44 @@ impl Lookups {
             Question::PackedBytes(events) => replica.packs().stored_bytes(events.channel, events.sequences()).await?,
             Question::CutBlock { events, room } => cut_block(replica, events, room).await?,
             Question::CutSpan { events, count, bytes, room } => {
-                return Box::pin(cut_span(replica, events, Size { count, bytes, stored: 0 }, room)).await;
+                return Box::pin(cut_span(replica, events, Size { count, bytes, stored: 0 }, room, precision)).await;
             }
         };
         Ok(Some(answer))
+    }
+
+    /// Returns `None` if the usual answer takes no download either.
+    async fn answer_without_bucket(
+        &mut self,
+        replica: &Replica,
+        question: Question,
+    ) -> Result<Option<u64>, Unavailable> {
+        let packs = replica.packs();
+
+        match question {
+            Question::FirstSince { channel, time } => {
+                match packs.seek(channel, Target::Time(time), Precision::Sections).await? {
+                    Some(first) => Ok(Some(first)),
+                    None => replica.index().search_by_time(channel, time, &mut self.times).await.map(Some),
+                }
+            }
+            Question::FirstFrom { channel, position } => {
+                packs.seek(channel, Target::Body(Reference::from_word(position)), Precision::Sections).await
+            }
+            Question::LastEvent { channel, upto } => packs.last_boundary(channel, upto).await.map(Some),
+            Question::FirstPosition(of) => {
+                let first = packs.event_bounds(of.channel, of.sequences(), of.channel).await?;
+                Ok(first.map(|first| first.body.word()))
+            }
+            Question::Counterpart { channel, of, position } => {
+                let first = packs.event_bounds(of.channel, of.sequences(), channel).await?;
+                Ok(first.map(|first| if first.body.word() == position { first.counterpart } else { 0 }))
+            }
+            Question::BlockBytes { .. }
+            | Question::PackedBytes(_)
+            | Question::CutBlock { .. }
+            | Question::CutSpan { .. } => Ok(None),
+        }
     }
 
     async fn first_since(&mut self, replica: &Replica, channel: ChannelId, time: u64) -> Result<u64, Unavailable> {
@@ -179,20 +224,30 @@ async fn cut_block(replica: &Replica, events: Events, mut room: Room) -> Result<
 }
 
 /// Walks forward from the oldest event of a span, because a large span loses only a small part at each check.
-async fn cut_span(replica: &Replica, events: Events, stated: Size, room: Room) -> Result<Option<u64>, Unavailable> {
+async fn cut_span(
+    replica: &Replica,
+    events: Events,
+    stated: Size,
+    room: Room,
+    precision: Precision,
+) -> Result<Option<u64>, Unavailable> {
     let contents =
         || read(replica, events.channel, |channel| (channel.next_retained(events.first), channel.compacted()));
     let before = contents();
 
     let is_trusted = stated.bytes > MAX_REMEASURED_SPAN_BYTES && before == Some((Some(events.first), 0));
-    let held = if is_trusted { stated } else { replica.packs().measure(events.channel, events.sequences()).await? };
+    let held = if is_trusted {
+        stated
+    } else {
+        replica.packs().measure(events.channel, events.sequences(), precision).await?.size
+    };
 
     let excess = Size {
         count: held.count.saturating_sub(room.events),
         bytes: room.bytes.map_or(0, |bytes| held.bytes.saturating_sub(bytes)),
         stored: 0,
     };
-    let last = replica.packs().last_to_remove(events.channel, events.sequences(), excess).await?;
+    let last = replica.packs().last_to_remove(events.channel, events.sequences(), excess, precision).await?;
     Ok((contents() == before).then_some(last))
 }
 

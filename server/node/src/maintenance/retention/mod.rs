@@ -4,6 +4,9 @@
 //!
 //! Every ten seconds, the leader takes a view of each topic. One pure function makes the decision what to trim. Where
 //! the view has no exact figure, it asks for a lookup in the index or the log.
+//!
+//! Of offloaded events, only the blocks at a cut are downloaded. If the bucket fails or is slow, the topic is cut between
+//! blocks instead, which its directories suffice for.
 
 mod decision;
 mod lookup;
@@ -23,6 +26,7 @@ use self::shared::{MemberSettings, SharedRetention};
 use self::view::{Revision, TopicView};
 use crate::catalog::Catalog;
 use crate::policy::wildcard;
+use crate::replication::reads::packs::{EXACT_LOOKUP_TIMEOUT, Precision};
 use crate::replication::replica::{Replica, Unavailable};
 use crate::types::kafka::config::TopicConfig;
 
@@ -30,6 +34,9 @@ use crate::types::kafka::config::TopicConfig;
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The backoff while a member has not published its settings.
 const UNKNOWN_SETTINGS_BACKOFF: Duration = Duration::from_millis(500);
+
+/// With more partitions, offloaded events are always cut between blocks. An exact cut would download most of an object.
+const MAX_EXACT_PARTITIONS: usize = 16;
 
 /// How long the state of an idempotent producer is kept after its last batch.
 pub const PRODUCER_TTL: Duration = Duration::from_secs(24 * 3600);
@@ -131,22 +138,58 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
     let limits_for = |name: &str, config: &TopicConfig| retention.topic_limits(name, config);
     let topics = replica.shared_state().read(|state| view_topics(state, limits_for, now));
     known.retain_only(&topics);
+    let (offloaded, local): (Vec<TopicView>, Vec<TopicView>) = topics.into_iter().partition(|topic| topic.has_objects);
 
     let mut decisions = Vec::new();
-    for topic in &topics {
-        decisions.push((topic.own.id, Box::pin(known.decide(replica, topic)).await));
+    for topic in &local {
+        match Box::pin(known.decide(replica, topic)).await {
+            Ok(decision) => decisions.push((topic, decision)),
+            Err(error) => report_failed_read(topic.own.id, &error),
+        }
     }
 
     let mut operations = Vec::new();
     for (topic, decision) in decisions {
         match trim_operations(replica, topic, decision).await {
-            Ok(trims) => operations.extend(trims.iter().map(Operation::to_bytes)),
-            Err(error) => report_failed_read(topic, &error),
+            Ok(trims) => operations.extend(trims),
+            Err(error) => report_failed_read(topic.own.id, &error),
         }
     }
     operations.extend(stale_offset_removals(replica, retention.offset_ttl(), now));
     operations.extend(producer_expiry(replica, now));
+    propose(replica, operations).await;
 
+    if !offloaded.is_empty() {
+        let operations = Box::pin(offloaded_trims(replica, known, offloaded)).await;
+        propose(replica, operations).await;
+    }
+}
+
+/// Returns the operations for topics with offloaded events. They share one deadline for the bucket.
+async fn offloaded_trims(replica: &Replica, known: &mut Known, topics: Vec<TopicView>) -> Vec<Bytes> {
+    let clock = &replica.runtime().clock;
+    let deadline = clock.now() + EXACT_LOOKUP_TIMEOUT;
+    let mut operations = Vec::new();
+
+    for mut topic in topics {
+        if topic.partitions.len() <= MAX_EXACT_PARTITIONS
+            && clock.now() < deadline
+            && let Ok(Ok(trims)) = clock.timeout_at(deadline, known.trims(replica, &topic)).await
+        {
+            operations.extend(trims);
+            continue;
+        }
+
+        topic.precision = Precision::Sections;
+        match known.trims(replica, &topic).await {
+            Ok(trims) => operations.extend(trims),
+            Err(error) => report_failed_read(topic.own.id, &error),
+        }
+    }
+    operations
+}
+
+async fn propose(replica: &Replica, operations: Vec<Bytes>) {
     if !operations.is_empty()
         && let Err(error) = replica.propose(operations).await
     {
@@ -168,7 +211,7 @@ fn view_topics(state: &State, limits_for: impl Fn(&str, &TopicConfig) -> Retenti
 #[derive(Default)]
 pub(crate) struct Known {
     /// The answers on which each topic's last decision rested.
-    answers: BTreeMap<ChannelId, (Revision, Answers)>,
+    answers: BTreeMap<ChannelId, (Revision, Precision, Answers)>,
     lookups: Lookups,
 }
 
@@ -180,11 +223,18 @@ impl Known {
         self.lookups.retain_only(&ids);
     }
 
-    /// Answers the questions about a topic until there is a decision.
-    async fn decide(&mut self, replica: &Replica, topic: &TopicView) -> Decision {
-        let (revision, mut earlier) = self.answers.remove(&topic.own.id).unwrap_or_default();
+    async fn trims(&mut self, replica: &Replica, topic: &TopicView) -> Result<Vec<Bytes>, Unavailable> {
+        let decision = Box::pin(self.decide(replica, topic)).await?;
+
+        trim_operations(replica, topic, decision).await
+    }
+
+    /// Answers the questions about a topic until there is a decision. Fails only if the bucket does.
+    async fn decide(&mut self, replica: &Replica, topic: &TopicView) -> Result<Decision, Unavailable> {
+        let (revision, precision, mut earlier) = self.answers.remove(&topic.own.id).unwrap_or_default();
+        let is_current = revision == topic.revision && precision == topic.precision;
         // The question for a block's size names its messages, so that answer cannot become stale.
-        earlier.retain(|question, _| revision == topic.revision || matches!(question, Question::BlockBytes { .. }));
+        earlier.retain(|question, _| is_current || matches!(question, Question::BlockBytes { .. }));
 
         // The questions about one view are finite, and none is asked twice.
         let mut answers = Answers::new();
@@ -197,10 +247,14 @@ impl Known {
             for question in questions {
                 let answer = match earlier.remove(&question).flatten() {
                     Some(answer) => Some(answer),
-                    None => self.lookups.answer(replica, question).await.unwrap_or_else(|error| {
-                        report_failed_read(topic.own.id, &error);
-                        None
-                    }),
+                    None => match self.lookups.answer(replica, question, topic.precision).await {
+                        Ok(answer) => answer,
+                        Err(error @ Unavailable::Offloaded(_)) => return Err(error),
+                        Err(error) => {
+                            report_failed_read(topic.own.id, &error);
+                            None
+                        }
+                    },
                 };
                 answers.insert(question, answer);
             }
@@ -209,9 +263,9 @@ impl Known {
         // The next check asks about another time.
         answers.retain(|question, _| !matches!(question, Question::FirstSince { .. }));
         if !answers.is_empty() {
-            self.answers.insert(topic.own.id, (topic.revision, answers));
+            self.answers.insert(topic.own.id, (topic.revision, topic.precision, answers));
         }
-        decision
+        Ok(decision)
     }
 }
 
@@ -220,22 +274,19 @@ fn report_failed_read(topic: ChannelId, error: &Unavailable) {
 }
 
 /// Returns the operations that carry out a decision.
-async fn trim_operations(
-    replica: &Replica,
-    topic: ChannelId,
-    decision: Decision,
-) -> Result<Vec<Operation>, Unavailable> {
+async fn trim_operations(replica: &Replica, view: &TopicView, decision: Decision) -> Result<Vec<Bytes>, Unavailable> {
+    let topic = view.own.id;
     let mut operations = Vec::new();
 
     for (channel, upto) in decision.trims {
-        operations.extend(Box::pin(replica.packs().prepare_trim(channel, upto)).await?);
+        operations.extend(Box::pin(replica.packs().prepare_trim(channel, upto, view.precision)).await?);
         operations.push(Operation::Trim { channel, upto });
     }
     if let Some(upto) = decision.after_split {
-        operations.extend(Box::pin(replica.packs().prepare_trim(topic, upto)).await?);
+        operations.extend(Box::pin(replica.packs().prepare_trim(topic, upto, view.precision)).await?);
         operations.push(KafkaOperation::TrimAfterSplit { topic, upto }.into());
     }
-    Ok(operations)
+    Ok(operations.iter().map(Operation::to_bytes).collect())
 }
 
 /// Returns the cluster time that lies `age` before `now`.

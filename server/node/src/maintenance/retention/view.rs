@@ -5,6 +5,7 @@ use std::ops::Range;
 use kubemq_broker::{Channel, ChannelId, Feature, Piece, State};
 
 use super::{RetentionLimits, time_before};
+use crate::replication::reads::packs::Precision;
 
 /// How much may stay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,6 +69,9 @@ pub(super) struct TopicView {
     pub(super) max_gap_end: u64,
     /// Whether a partition's channel has ever dropped an event.
     pub(super) has_trimmed_partition: bool,
+    pub(super) has_objects: bool,
+    /// How closely its offloaded events are examined, and so where a trim may end among them.
+    pub(super) precision: Precision,
     pub(super) revision: Revision,
     /// Events that were stored before this cluster time are too old.
     pub(super) expired_before: Option<u64>,
@@ -93,9 +97,10 @@ impl TopicView {
             || limits.bytes.is_some_and(|bytes| topic.may_exceed(bytes));
         let room = may_exceed.then(|| Room { events: limits.events.unwrap_or(u64::MAX), bytes: limits.bytes });
 
+        let pack_bytes = topic.pack_bytes() + topic.offloaded_bytes();
         let partition_limit = match partition_bytes {
             Some(limit) if !state.documents().supports(Feature::Packs) => Some(PartitionLimit::Original(limit)),
-            Some(limit) if topic.pack_bytes() >= limit => Some(PartitionLimit::Packed(limit)),
+            Some(limit) if pack_bytes >= limit => Some(PartitionLimit::Packed(limit)),
             _ => None,
         };
         let detail = match partition_limit {
@@ -114,7 +119,9 @@ impl TopicView {
             split,
             max_gap_end: topic.max_gap_end(),
             has_trimmed_partition: state.partition_channels(topic).any(|channel| channel.totals().expired > 0),
-            revision: Revision { next_sequence: topic.next_sequence(), events, pack_bytes: topic.pack_bytes() },
+            has_objects: topic.object_count() > 0,
+            precision: Precision::Events,
+            revision: Revision { next_sequence: topic.next_sequence(), events, pack_bytes },
             expired_before: limits.age.map(|age| time_before(now, age)),
             room,
             partition_limit,

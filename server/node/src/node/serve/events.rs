@@ -1,16 +1,21 @@
 //! Serves stored events to a group member at another node. Its subscription is on this node, the leader.
 
 use std::future::poll_fn;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, OptionFuture};
 use kubemq_proto::kubemq::Subscribe;
 use kubemq_runtime::sync::mpsc;
 
 use crate::dispatch::StoredEvent;
 use crate::links::Outgoing;
 use crate::links::message::{EventHeader, Events, MemberCredit, ServerMessage, decode_spans};
-use crate::session::{Caller, Gateway};
+use crate::session::{Caller, Gateway, Unavailable};
 use crate::types::connection::Connection;
+
+/// How long a subscription stays open after the bucket has failed, because the member joins again as soon as it ends.
+const BUCKET_RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Subscribes on behalf of the member and sends it events within its credit, until it leaves or the subscription ends.
 pub(super) async fn serve(
@@ -31,7 +36,9 @@ pub(super) async fn serve(
     };
     let written = subscription.write_progress();
     let mut credit = 0;
+    let mut backoff: Option<BoxFuture<'static, ()>> = None;
     loop {
+        let may_read = credit > 0 && backoff.is_none();
         let first = tokio::select! {
             biased;
             grant = grants.recv() => {
@@ -50,8 +57,14 @@ pub(super) async fn serve(
                 }
                 continue;
             }
-            event = poll_fn(|cx| subscription.poll_event(cx)), if credit > 0 => event,
+            Some(()) = OptionFuture::from(backoff.as_mut()) => return,
+            event = poll_fn(|cx| subscription.poll_event(cx)), if may_read => event,
         };
+        if matches!(first, Err(Unavailable::Offloaded(_))) {
+            backoff = Some(gateway.runtime().clock.sleep(BUCKET_RETRY_BACKOFF));
+            continue;
+        }
+
         let Ok(first) = first else { return };
         let mut events = vec![first];
         while (events.len() as u64) < credit

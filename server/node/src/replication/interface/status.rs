@@ -67,6 +67,12 @@ impl<'a> NodeStatus<'a> {
         self.0.index_memory()
     }
 
+    /// Returns the memory that holds downloads of offloaded events, and its limit.
+    #[must_use]
+    pub fn bucket_cache_usage(self) -> (u64, u64) {
+        self.0.chunks().usage()
+    }
+
     /// Returns the corruption that was found and repaired on this node.
     #[must_use]
     pub fn corruption(self) -> &'a CorruptionTracker {

@@ -9,7 +9,7 @@ use kubemq_broker::{Channel, ChannelId, DelayedPage, DelayedPosition, Lookup, Me
 use super::bodies::{RangeRead, read_in_log_order};
 use super::entry_times::EntryTimes;
 use super::events::ReadPlan;
-use super::packs::{FoundEvent, Target};
+use super::packs::{FoundEvent, Precision, Target};
 use crate::dispatch::Reserved;
 use crate::replication::replica::{Replica, Unavailable};
 
@@ -70,7 +70,7 @@ impl IndexLookup<'_> {
     ) -> Result<u64, Unavailable> {
         loop {
             let packed_end = self.packed_end(channel);
-            if let Some(found) = Box::pin(self.0.packs().seek(channel, Target::Time(time))).await? {
+            if let Some(found) = Box::pin(self.0.packs().seek(channel, Target::Time(time), Precision::Events)).await? {
                 return Ok(found);
             }
 
@@ -291,7 +291,8 @@ impl IndexLookup<'_> {
         loop {
             let packed_end = self.packed_end(channel);
             if let Some(found) =
-                Box::pin(self.0.packs().seek(channel, Target::Body(Reference::new(entry, part)))).await?
+                Box::pin(self.0.packs().seek(channel, Target::Body(Reference::new(entry, part)), Precision::Events))
+                    .await?
             {
                 return Ok(found);
             }

@@ -14,9 +14,13 @@
 //! and then reads. All partitions of a fetch share one pass in log order (`replication/reads/bodies.rs`), as do the
 //! messages of a receive from an old backlog (`session/receive/prefetch.rs`). An event that cannot be read is looked up
 //! again, then requested from the other nodes. It is skipped only if it was removed, or is lost on every node.
+//!
+//! Offloaded blocks come through a cache of downloads (`replication/reads/chunks`). The caller waits for its first ones
+//! before it reserves memory, and the read ends where it would have to wait again.
 
 pub(crate) mod bodies;
 pub(crate) mod body_recovery;
+pub mod chunks;
 pub(crate) mod entry_times;
 pub(crate) mod events;
 pub mod index;

@@ -67,6 +67,11 @@ impl Inspector<'_> {
             found.extend(read.events);
         }
 
+        // An export or a search continues after these events. Its next read reports any failure.
+        if first.sequence < last.sequence {
+            Box::pin(self.gateway.replica().packs().request(first.channel, &(unread.start..u64::MAX))).await.ok();
+        }
+
         // A search keeps only its matches, which must not keep the others in memory.
         let deliveries = events.iter().take_while(|event| event.sequence < unread.start).map(|location| {
             let event = &found[found.binary_search_by_key(&location.sequence, |it| it.sequence).ok()?];

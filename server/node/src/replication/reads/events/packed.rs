@@ -5,13 +5,25 @@ use kubemq_broker::PackedRange;
 use super::{EventReader, Events, ReadBatch, ReadPlan};
 use crate::dispatch::StoredEvent;
 use crate::replication::reads::bodies;
+use crate::replication::replica::Unavailable;
 
 /// How many packs or blocks one read visits. It then returns what it has, which may be only a gap.
 const MAX_STEPS: usize = 1024;
 
 impl EventReader<'_> {
+    /// Waits until the first events of a plan are downloaded, if they are offloaded. A caller does this before it reserves
+    /// memory, so that a slow bucket does not starve the other consumers.
+    pub(crate) async fn download(self, plan: &ReadPlan) -> Result<(), Unavailable> {
+        let Some(packed) = &plan.packed else { return Ok(()) };
+
+        match Box::pin(self.0.packs().request(plan.channel, &packed.sequences)).await? {
+            Some(downloads) => Box::pin(self.0.packs().wait_for(downloads)).await,
+            None => Ok(()),
+        }
+    }
+
     /// Reads the first events of a range: at least one if there are any, then up to its count, and until they have twice
-    /// its size.
+    /// its size. Once it has an event, it does not wait for the bucket.
     pub(super) async fn read_packed(self, plan: &ReadPlan, range: &PackedRange) -> Events {
         let channel = plan.channel;
         let mut read = Events::default();
@@ -23,6 +35,14 @@ impl EventReader<'_> {
         for _ in 0..MAX_STEPS {
             if sequences.is_empty() || count == 0 || bytes == 0 {
                 break;
+            }
+
+            if count < planned_count {
+                match self.0.packs().request(channel, &sequences).await {
+                    Ok(Some(downloads)) if !downloads.have_succeeded() => break,
+                    Ok(_) => {}
+                    Err(error) => return Events { error: Some(error), ..read },
+                }
             }
 
             if let Some(block) = self.0.packs().batch_block(channel, &sequences, plan.max_whole_bytes).await {

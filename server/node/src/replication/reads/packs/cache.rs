@@ -20,6 +20,20 @@ const MAX_FINISHED_BYTES: u64 = 4 << 20;
 /// The memory of an item in the cache's own maps.
 const ITEM_BYTES: u64 = 160;
 
+/// Identifies an item of the cache.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::replication::reads) struct Key {
+    pub(super) part: Reference,
+    /// An offloaded block has no part, so a block has the part of its directory and its index there.
+    pub(super) block: Option<usize>,
+}
+
+impl From<Reference> for Key {
+    fn from(part: Reference) -> Self {
+        Self { part, block: None }
+    }
+}
+
 /// A decoded part.
 #[derive(Clone)]
 pub(in crate::replication::reads) enum Decoded {
@@ -61,12 +75,12 @@ pub(crate) struct PackCache {
 
 #[derive(Default)]
 struct Contents {
-    items: BTreeMap<Reference, Item>,
-    by_last_use: BTreeMap<u64, Reference>,
+    items: BTreeMap<Key, Item>,
+    by_last_use: BTreeMap<u64, Key>,
     uses: u64,
     bytes: u64,
     /// The parts that were read to their end, oldest first, with their sizes.
-    finished: VecDeque<(Reference, u64)>,
+    finished: VecDeque<(Key, u64)>,
     finished_bytes: u64,
 }
 
@@ -78,16 +92,18 @@ impl PackCache {
         Self { capacity, contents: Mutex::default() }
     }
 
-    pub(in crate::replication::reads) fn get(&self, part: Reference) -> Option<Decoded> {
+    pub(in crate::replication::reads) fn get(&self, key: impl Into<Key>) -> Option<Decoded> {
+        let key = key.into();
         let mut contents = self.contents.lock();
-        let item = contents.remove(part)?;
+        let item = contents.remove(key)?;
         let decoded = item.decoded.clone();
 
-        contents.add(part, item);
+        contents.add(key, item);
         Some(decoded)
     }
 
-    pub(in crate::replication::reads) fn insert(&self, part: Reference, decoded: Decoded) {
+    pub(in crate::replication::reads) fn insert(&self, key: impl Into<Key>, decoded: Decoded) {
+        let key = key.into();
         let bytes = decoded.bytes();
         // The events of the largest batch take a little more than half of the least capacity.
         if bytes > self.capacity / 4 * 3 {
@@ -95,8 +111,8 @@ impl PackCache {
         }
 
         let mut contents = self.contents.lock();
-        contents.remove(part);
-        contents.add(part, Item { decoded, bytes, last_use: 0, is_finished: false });
+        contents.remove(key);
+        contents.add(key, Item { decoded, bytes, last_use: 0, is_finished: false });
 
         while contents.bytes > self.capacity
             && let Some((_, oldest)) = contents.by_last_use.pop_first()
@@ -107,9 +123,10 @@ impl PackCache {
 
     /// Records that a reader has reached the end of a part. It then leaves early, so that a replay reuses the same memory
     /// and displaces nothing.
-    pub(in crate::replication::reads) fn finish(&self, part: Reference) {
+    pub(in crate::replication::reads) fn finish(&self, key: impl Into<Key>) {
+        let key = key.into();
         let mut contents = self.contents.lock();
-        let Some(item) = contents.items.get_mut(&part).filter(|item| !item.is_finished) else { return };
+        let Some(item) = contents.items.get_mut(&key).filter(|item| !item.is_finished) else { return };
         item.is_finished = true;
         let bytes = item.bytes;
 
@@ -120,22 +137,22 @@ impl PackCache {
             contents.remove(oldest);
         }
 
-        contents.finished.push_back((part, bytes));
+        contents.finished.push_back((key, bytes));
         contents.finished_bytes += bytes;
     }
 }
 
 impl Contents {
-    fn add(&mut self, part: Reference, item: Item) {
+    fn add(&mut self, key: Key, item: Item) {
         self.uses += 1;
         self.bytes += item.bytes;
 
-        self.by_last_use.insert(self.uses, part);
-        self.items.insert(part, Item { last_use: self.uses, ..item });
+        self.by_last_use.insert(self.uses, key);
+        self.items.insert(key, Item { last_use: self.uses, ..item });
     }
 
-    fn remove(&mut self, part: Reference) -> Option<Item> {
-        let item = self.items.remove(&part)?;
+    fn remove(&mut self, key: Key) -> Option<Item> {
+        let item = self.items.remove(&key)?;
 
         self.by_last_use.remove(&item.last_use);
         self.bytes -= item.bytes;
@@ -159,13 +176,13 @@ mod tests {
             cache.get(Reference::new(1, 0)).unwrap();
         }
 
-        let kept: Vec<u64> = cache.contents.lock().items.keys().map(|part| part.entry()).collect();
+        let kept: Vec<u64> = cache.contents.lock().items.keys().map(|key| key.part.entry()).collect();
         assert_eq!(kept, [1, 15, 16, 17, 18, 19, 20]);
         assert!(cache.contents.lock().bytes <= MIN_PACK_CACHE_BYTES);
 
         for entry in [15, 16, 17, 18, 19, 19] {
             cache.finish(Reference::new(entry, 0));
         }
-        assert!(cache.contents.lock().items.keys().map(|part| part.entry()).eq([1, 17, 18, 19, 20]));
+        assert!(cache.contents.lock().items.keys().map(|key| key.part.entry()).eq([1, 17, 18, 19, 20]));
     }
 }

@@ -2,12 +2,14 @@
 //!
 //! Packs may be replaced between any two steps, so the reader keeps sequences and positions in the log, never indexes
 //! into a list of packs. A sequence is missing from a result only if it was trimmed or compacted, or if its block is lost
-//! on every node, which is logged and counted.
+//! on every node, which is logged and counted. An offloaded block never counts as lost.
 
 pub(crate) mod cache;
 mod measure;
+mod offloaded;
 mod parts;
 mod search;
+mod sections;
 mod whole;
 
 use std::ops::Range;
@@ -17,6 +19,7 @@ use kubemq_broker::{Channel, ChannelId, Reference};
 
 pub(crate) use self::parts::{Loaded, TopicPack};
 pub(crate) use self::search::Target;
+pub(crate) use self::sections::{EXACT_LOOKUP_TIMEOUT, Precision};
 use crate::packs::{BlockInfo, Directory, PackedEvent};
 use crate::replication::replica::{Replica, Unavailable};
 
@@ -49,6 +52,9 @@ struct Holder {
     /// The sequence from which the channel's events are in later packs.
     end: u64,
 }
+
+/// A block with its index in the directory.
+type IndexedBlock<'a> = (usize, &'a BlockInfo);
 
 /// A handle for reading events from a replica's packs.
 #[derive(Clone, Copy)]
@@ -217,17 +223,9 @@ impl PackReader<'_> {
         mut wanted: Range<u64>,
         max: usize,
     ) -> Result<Option<Step>, Unavailable> {
-        let all = holder.directory.iter().flat_map(|directory| directory.blocks.iter().enumerate());
-        let mut infos: Vec<(usize, &BlockInfo)> =
-            all.filter(|(_, info)| overlap(&info.sequences_in(owner.partition), &wanted)).collect();
-
-        // The blocks of one partition are in order, so the first one suffices. Those of several are interleaved.
-        if let [(_, first), _, ..] = infos[..]
-            && infos.iter().all(|(_, info)| info.partition == first.partition)
-        {
-            wanted.end = first.sequences_in(owner.partition).end;
-            infos.truncate(1);
-        }
+        let directory = holder.directory.as_deref();
+        let infos = directory.map(|it| blocks_of_step(it, owner.partition, &mut wanted, max)).unwrap_or_default();
+        self.start_downloads(holder.at, &infos);
 
         let mut blocks = Vec::with_capacity(infos.len());
         for (index, info) in infos {
@@ -242,6 +240,43 @@ impl PackReader<'_> {
         let retained = retained.map(|(_, retained)| retained).unwrap_or_default();
         Ok(Some(select(&blocks, owner.partition, &retained, wanted.end, max)))
     }
+}
+
+/// Returns the blocks that may have events among `wanted`, ordered by their first sequences.
+fn blocks_among<'a>(directory: &'a Directory, partition: Option<u16>, wanted: &Range<u64>) -> Vec<IndexedBlock<'a>> {
+    let all = directory.blocks.iter().enumerate();
+    let mut blocks: Vec<IndexedBlock> =
+        all.filter(|(_, info)| overlap(&info.sequences_in(partition), wanted)).collect();
+
+    blocks.sort_by_key(|(_, info)| info.sequences_in(partition).start);
+    blocks
+}
+
+/// Returns the blocks for reading up to `max` events, and shortens `wanted` to what they cover. These are the first block
+/// and those that are interleaved with it. They were packed together, so they hold at most one local pack's events.
+fn blocks_of_step<'a>(
+    directory: &'a Directory,
+    partition: Option<u16>,
+    wanted: &mut Range<u64>,
+    max: usize,
+) -> Vec<IndexedBlock<'a>> {
+    let mut blocks = blocks_among(directory, partition, wanted);
+    let Some(mut covered) = blocks.first().map(|(_, info)| info.sequences_in(partition)) else { return blocks };
+    let limit = covered.start.max(wanted.start).saturating_add(max as u64);
+
+    let mut count = 0;
+    for (_, info) in &blocks {
+        let sequences = info.sequences_in(partition);
+        if sequences.start >= covered.end.min(limit) {
+            wanted.end = sequences.start;
+            break;
+        }
+        covered.end = covered.end.max(sequences.end);
+        count += 1;
+    }
+
+    blocks.truncate(count);
+    blocks
 }
 
 fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {

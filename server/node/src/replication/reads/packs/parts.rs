@@ -1,4 +1,4 @@
-//! Loads the directories and blocks of packs: from the cache, from this node's log, or from another node.
+//! Loads the directories and blocks of packs: from the cache, from this node's log, from another node or from the bucket.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kubemq_broker::{ChannelId, Pack, Reference};
 
 use super::PackReader;
-use super::cache::Decoded;
+use super::cache::{Decoded, Key};
 use crate::packs::{BlockInfo, Directory, PackError, PackedEvent, decode_block};
 use crate::replication::corruption::Unreadable;
 use crate::replication::reads::body_recovery::{Body, Recovered};
@@ -32,10 +32,14 @@ impl TopicPack {
     pub(super) fn part(&self, index: usize) -> Reference {
         Reference::from_word(self.pack.body.word() + index as u64)
     }
+
+    pub(super) fn block_key(&self, index: usize) -> Key {
+        Key { part: self.pack.body, block: Some(index) }
+    }
 }
 
 impl PackReader<'_> {
-    /// Loads the directory of a pack, from its second copy if the first is lost.
+    /// Loads the directory of a pack, from its second copy if the first is lost. An object has a third.
     pub(crate) async fn directory(self, at: TopicPack) -> Result<Loaded<Arc<Directory>>, Unavailable> {
         if let Some(Decoded::Directory(directory)) = self.0.pack_cache().get(at.part(0)) {
             return Ok(Loaded::Found(directory));
@@ -54,6 +58,11 @@ impl PackReader<'_> {
             failure.get_or_insert(cause);
         }
 
+        if let Some(object) = at.pack.object {
+            let directory = Box::pin(self.download_directory(at, object)).await?;
+            return Ok(directory.map_or(Loaded::Replaced, |directory| Loaded::Found(self.remember(at, directory))));
+        }
+
         let sequences = at.pack.summary.first..at.pack.summary.end;
         let count =
             self.read(at.topic, |topic| topic.packed_size_of(sequences).count).map_or(1, |(_, count)| count.max(1));
@@ -69,24 +78,29 @@ impl PackReader<'_> {
     }
 
     /// Loads the block with this index in the pack's directory.
-    pub(super) async fn block(
+    pub(crate) async fn block(
         self,
         at: TopicPack,
         index: usize,
         info: &BlockInfo,
     ) -> Result<Loaded<Arc<Vec<PackedEvent>>>, Unavailable> {
-        let part = at.part(1 + index);
-        if let Some(Decoded::Block(events)) = self.0.pack_cache().get(part) {
+        if let Some(Decoded::Block(events)) = self.0.pack_cache().get(at.block_key(index)) {
             return Ok(Loaded::Found(events));
         }
 
+        let found = |events: Vec<PackedEvent>| {
+            let events = Arc::new(events);
+            self.0.pack_cache().insert(at.block_key(index), Decoded::Block(Arc::clone(&events)));
+            Loaded::Found(events)
+        };
+        if let Some(object) = at.pack.object {
+            return Ok(Box::pin(self.download_block(at, object.id, info)).await?.map_or(Loaded::Replaced, found));
+        }
+
+        let part = at.part(1 + index);
         let cause = match self.read_part(at, part).await? {
             Recovered::Read(read) => match self.decode(info.clone(), read.bytes).await? {
-                Ok(events) => {
-                    let events = Arc::new(events);
-                    self.0.pack_cache().insert(part, Decoded::Block(Arc::clone(&events)));
-                    return Ok(Loaded::Found(events));
-                }
+                Ok(events) => return Ok(found(events)),
                 Err(error) => malformed(error),
             },
             Recovered::Unreferenced => return Ok(Loaded::Replaced),
@@ -97,22 +111,25 @@ impl PackReader<'_> {
         self.0.skip_lost(body, &cause).map(|()| Loaded::Lost)
     }
 
-    async fn decode(self, info: BlockInfo, part: Bytes) -> Result<Result<Vec<PackedEvent>, PackError>, Unavailable> {
+    pub(super) async fn decode(
+        self,
+        info: BlockInfo,
+        part: Bytes,
+    ) -> Result<Result<Vec<PackedEvent>, PackError>, Unavailable> {
         let decoding = self.0.runtime().tasks.spawn_blocking("pack-decode", move || decode_block(&info, &part));
 
         decoding.await.map_err(|_| Unavailable::Unreadable("the task that decodes a pack has stopped".to_owned()))
     }
 
     async fn read_part(self, at: TopicPack, part: Reference) -> Result<Recovered, Unavailable> {
-        let is_referenced = || {
-            self.0.shared_state().read(|state| {
-                let Some(packs) = state.channel_by_id(at.topic).map(|topic| topic.packs()) else { return false };
-                let index = packs.partition_point(|pack| pack.summary.last_body < at.pack.summary.last_body);
-                packs.get(index) == Some(&at.pack)
-            })
-        };
+        Box::pin(self.0.recover_body(part, || self.is_referenced(at))).await
+    }
 
-        Box::pin(self.0.recover_body(part, is_referenced)).await
+    /// Returns whether the topic still has the pack.
+    pub(super) fn is_referenced(self, at: TopicPack) -> bool {
+        let current = self.first_pack(at.topic, |pack| pack.last_body < at.pack.summary.last_body);
+
+        current.is_some_and(|current| current.pack == at.pack)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use kubemq_broker::{Channel, ChannelId, Reference};
 
-use super::{FoundEvent, Loaded, Owner, PackReader, TopicPack};
+use super::{FoundEvent, Loaded, Owner, PackReader, Precision, TopicPack, blocks_among};
 use crate::replication::replica::Unavailable;
 
 /// What a search looks for: the first event at or after it.
@@ -27,7 +27,12 @@ impl Target {
 impl PackReader<'_> {
     /// Returns the sequence that separates the events before `target` from the others, or `None` if no packed sequence
     /// follows it. Where a part of a pack is lost, the result errs toward the start.
-    pub(crate) async fn seek(self, channel: ChannelId, target: Target) -> Result<Option<u64>, Unavailable> {
+    pub(crate) async fn seek(
+        self,
+        channel: ChannelId,
+        target: Target,
+        precision: Precision,
+    ) -> Result<Option<u64>, Unavailable> {
         loop {
             let Some((owner, Some(packed))) = self.read(channel, Channel::packed_sequences) else { return Ok(None) };
             let Some(at) = self.first_pack(owner.topic, |pack| !target.is_reached(pack.last_time, pack.last_body))
@@ -42,14 +47,20 @@ impl PackReader<'_> {
                 return Ok(Some(packed.start));
             }
 
-            if let Some(found) = self.seek_in(owner, at, target).await? {
+            if let Some(found) = self.seek_in(owner, at, target, precision).await? {
                 return Ok(Some(found.max(packed.start)).filter(|found| *found < packed.end));
             }
         }
     }
 
     /// Searches the first pack that reaches the target. Returns `None` if it has been replaced.
-    async fn seek_in(self, owner: Owner, at: TopicPack, target: Target) -> Result<Option<u64>, Unavailable> {
+    async fn seek_in(
+        self,
+        owner: Owner,
+        at: TopicPack,
+        target: Target,
+        precision: Precision,
+    ) -> Result<Option<u64>, Unavailable> {
         let directory = match self.directory(at).await? {
             Loaded::Found(directory) => directory,
             Loaded::Replaced => return Ok(None),
@@ -57,9 +68,23 @@ impl PackReader<'_> {
         };
         let mut found = owner.partition.map_or(at.pack.summary.end, |partition| directory.partition_end(partition));
 
-        for (index, info) in directory.blocks.iter().enumerate() {
+        let mut blocks = blocks_among(&directory, owner.partition, &(1..found));
+        blocks.retain(|(_, info)| target.is_reached(info.last_time, info.last_body));
+
+        // An offloaded block is downloaded only if the target lies inside it.
+        for (_, info) in &blocks {
+            if let Some(block) = info.object
+                && (precision == Precision::Sections || target.is_reached(block.first_time, block.first_body))
+            {
+                found = found.min(info.sequences_in(owner.partition).start);
+            }
+        }
+        blocks.retain(|(_, info)| info.sequences_in(owner.partition).start < found);
+        self.start_downloads(at, &blocks);
+
+        for (index, info) in blocks {
             let sequences = info.sequences_in(owner.partition);
-            if sequences.is_empty() || sequences.start >= found || !target.is_reached(info.last_time, info.last_body) {
+            if sequences.start >= found {
                 continue;
             }
 

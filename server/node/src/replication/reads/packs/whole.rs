@@ -3,15 +3,17 @@
 
 use std::ops::Range;
 
-use kubemq_broker::{ChannelId, Reference};
+use kubemq_broker::ChannelId;
 
-use super::PackReader;
+use super::{PackReader, TopicPack};
 use crate::batches::WholeBatch;
-use crate::packs::BlockFormat;
+use crate::packs::{BlockFormat, BlockInfo, verify_block};
 
 /// A block that is a whole batch.
 pub(crate) struct BatchBlock {
-    part: Reference,
+    at: TopicPack,
+    index: usize,
+    info: BlockInfo,
     pub(crate) sequences: Range<u64>,
 }
 
@@ -47,12 +49,29 @@ impl PackReader<'_> {
         }
 
         let (_, retained) = self.read(channel, |channel| channel.retained_packed(sequences.clone()))?;
-        (retained.first() == Some(&sequences)).then(|| BatchBlock { part: holder.at.part(1 + index), sequences })
+        (retained.first() == Some(&sequences)).then(|| BatchBlock {
+            at: holder.at,
+            index,
+            info: info.clone(),
+            sequences,
+        })
     }
 
     pub(crate) async fn read_batch(self, block: &BatchBlock) -> Option<WholeBatch> {
-        let read = self.0.log().read_part(block.part.entry(), block.part.part()).await.ok()?;
+        let bytes = if let Some(object) = block.at.pack.object {
+            // A block that is decoded already was not requested, and reading its events needs no download.
+            if self.0.pack_cache().get(block.at.block_key(block.index)).is_some() {
+                return None;
+            }
 
-        WholeBatch::parse(read.bytes).ok().filter(|batch| usize::from(batch.count()) == block.count())
+            let bytes = self.0.chunks().read(object.id, &block.info.object_range()?).await.ok()?;
+            verify_block(&block.info, &bytes).ok()?;
+            bytes
+        } else {
+            let part = block.at.part(1 + block.index);
+            self.0.log().read_part(part.entry(), part.part()).await.ok()?.bytes
+        };
+
+        WholeBatch::parse(bytes).ok().filter(|batch| usize::from(batch.count()) == block.count())
     }
 }

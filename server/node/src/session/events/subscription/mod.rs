@@ -29,7 +29,7 @@ use crate::session::traces::SubscriptionTracer;
 use crate::session::{Encoded, Error, Gateway, ResponseLimit, Unavailable};
 use crate::status::traffic::TrafficRow;
 use crate::types::connection::Connection;
-use crate::types::response_budget::SMALL_RESPONSE_BYTES;
+use crate::types::response_budget::{MemoryReservation, SMALL_RESPONSE_BYTES};
 
 /// How many events a subscription fetches at a time.
 pub const FETCH_EVENTS: u64 = 1024;
@@ -246,15 +246,24 @@ impl StoredSubscription {
         true
     }
 
-    /// Starts reading events from disk into the member's buffer.
-    fn start_reading(&mut self, plan: ReadPlan, generation: u64, filter: Option<Arc<Filter>>) {
-        let memory = self.gateway.0.response_budget.reserve(plan.bytes(EVENT_OVERHEAD_BYTES));
-        let replica = self.gateway.replica().clone();
+    /// Starts reading events from the disk or the bucket into the member's buffer.
+    fn start_reading(&mut self, mut plan: ReadPlan, generation: u64, filter: Option<Arc<Filter>>) {
+        let gateway = self.gateway.clone();
         let member = Arc::clone(&self.member);
+        let is_local = plan.packed.is_none() || !gateway.replica().packs().has_objects(plan.channel);
+        let reserved = is_local.then(|| gateway.0.response_budget.reserve(plan.bytes(EVENT_OVERHEAD_BYTES)));
 
         self.is_lagging = true;
         self.reading = Some(Box::pin(async move {
-            let read = replica.events().read(&plan).await;
+            let memory = match reserved {
+                Some(memory) => memory,
+                None => match download_and_reserve(&gateway, &mut plan).await {
+                    Ok(memory) => memory,
+                    Err(error) => return ReadOutcome::Failed(error),
+                },
+            };
+
+            let read = gateway.replica().events().read(&plan).await;
             let unread = unread_part(plan, generation, read.next_sequence());
             let is_buffered = member.add(generation, filtered(read.events, filter.as_deref()), memory);
 
@@ -273,6 +282,18 @@ impl StoredSubscription {
         let settings = replica.rules().resolve(Kind::EventsStore, replica.topic_of(channel))?;
         settings.filter_for(subscriber.name()).filter(|_| subscriber.is_group()).cloned()
     }
+}
+
+/// Waits for the bucket, then shortens the plan to what the response budget allows by now, and reserves its memory.
+async fn download_and_reserve(gateway: &Gateway, plan: &mut ReadPlan) -> Result<MemoryReservation, Unavailable> {
+    gateway.replica().events().download(plan).await?;
+
+    let budget = &gateway.0.response_budget;
+    if let Some(packed) = &mut plan.packed {
+        let one_event = packed.bytes / packed.count.max(1);
+        packed.bytes = packed.bytes.min(budget.allowance().max(SMALL_RESPONSE_BYTES).max(one_event));
+    }
+    Ok(budget.reserve(plan.bytes(EVENT_OVERHEAD_BYTES)))
 }
 
 /// Returns the packed events of a plan from `next` on, if there are any.

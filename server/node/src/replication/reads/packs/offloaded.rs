@@ -1,0 +1,239 @@
+//! Gets the blocks of offloaded packs from the [chunk cache](crate::replication::reads::chunks), and decides what to
+//! download ahead of a reader. A block that cannot be read is an error for as long as its topic has the pack.
+
+use std::collections::BTreeSet;
+use std::fmt::Display;
+use std::ops::Range;
+use std::sync::Arc;
+
+use futures_util::future::try_join_all;
+use kubemq_broker::{ChannelId, ObjectId, PackObject};
+
+use super::{Holder, IndexedBlock, Loaded, Owner, PackReader, TopicPack, blocks_among, blocks_of_step};
+use crate::packs::{BlockInfo, Directory, MAX_TRAILER_BYTES, PackError, PackedEvent};
+use crate::replication::reads::chunks::{Download, DownloadError, Extent, MAX_DOWNLOADS};
+use crate::replication::replica::Unavailable;
+
+/// How many chunks are downloaded ahead of a sequential reader.
+const PREFETCH_CHUNKS: usize = 12;
+
+/// Some sequences of a channel, and the offloaded pack that holds them.
+pub(super) struct InObject {
+    pub(super) owner: Owner,
+    pub(super) directory: Arc<Directory>,
+    pub(super) sequences: Range<u64>,
+    at: TopicPack,
+    object: ObjectId,
+}
+
+/// The downloads that one step of a read needs.
+pub(crate) struct Downloads {
+    at: TopicPack,
+    object: ObjectId,
+    missing: Vec<Download<()>>,
+}
+
+impl Downloads {
+    pub(crate) fn have_succeeded(&self) -> bool {
+        self.missing.is_empty()
+    }
+}
+
+impl PackReader<'_> {
+    /// Returns whether the topic of a channel has offloaded packs.
+    pub(crate) fn has_objects(self, channel: ChannelId) -> bool {
+        self.0.shared_state().read(|state| {
+            let owner = state.channel_by_id(channel).and_then(|channel| state.pack_owner(channel));
+            owner.is_some_and(|(topic, _)| topic.object_count() > 0)
+        })
+    }
+
+    /// Returns whether the first of these events is known to be offloaded.
+    pub(crate) async fn is_offloaded(self, channel: ChannelId, sequences: &Range<u64>) -> bool {
+        matches!(self.find_object(channel, sequences).await, Ok(Some(_)))
+    }
+
+    /// Finds the pack with the first retained one of these sequences. Returns `None` unless it is offloaded.
+    pub(super) async fn find_object(
+        self,
+        channel: ChannelId,
+        sequences: &Range<u64>,
+    ) -> Result<Option<InObject>, Unavailable> {
+        if !self.has_objects(channel) {
+            return Ok(None);
+        }
+
+        let first = self.read(channel, |channel| {
+            channel.next_retained(sequences.start).filter(|first| *first < sequences.end.min(channel.first_unpacked()))
+        });
+        let Some((owner, Some(first))) = first else { return Ok(None) };
+
+        let holder = Box::pin(self.holder(owner, first)).await?;
+        let Some(Holder { at, directory: Some(directory), end }) = holder else { return Ok(None) };
+        let sequences = first..end.min(sequences.end);
+        Ok(at.pack.object.map(|object| InObject { owner, directory, sequences, at, object: object.id }))
+    }
+
+    /// Starts the downloads for a sequential reader's next step, and prefetches what follows. It does not wait for the
+    /// bucket. Returns `None` if the first of these events is not offloaded.
+    pub(crate) async fn request(
+        self,
+        channel: ChannelId,
+        sequences: &Range<u64>,
+    ) -> Result<Option<Downloads>, Unavailable> {
+        let Some(found) = self.find_object(channel, sequences).await? else { return Ok(None) };
+        let InObject { owner, directory, mut sequences, at, object } = found;
+
+        let blocks = blocks_of_step(&directory, owner.partition, &mut sequences, usize::MAX);
+        let chunks = self.chunks_of(object, &self.undecoded_ranges(at, &blocks));
+        let requested = match self.0.chunks().request(chunks.iter().copied()) {
+            Ok(requested) => requested,
+            Err(error) => return self.fail_unless_replaced(at, object, &error),
+        };
+
+        if requested.is_new {
+            let ahead = Box::pin(self.chunks_ahead(owner, at, sequences.end, chunks)).await;
+            self.0.chunks().prefetch(&ahead);
+        }
+        Ok(Some(Downloads { at, object, missing: requested.missing }))
+    }
+
+    /// Waits for requested downloads. They continue if this call is canceled.
+    pub(crate) async fn wait_for(self, downloads: Downloads) -> Result<(), Unavailable> {
+        let Downloads { at, object, missing } = downloads;
+        let waits: Vec<_> = missing.into_iter().map(|download| self.0.chunks().wait(download)).collect();
+
+        match try_join_all(waits).await {
+            Ok(_) => Ok(()),
+            Err(error) => self.fail_unless_replaced::<()>(at, object, &error).map(drop),
+        }
+    }
+
+    /// Returns the chunks that a reader needs from the sequence `from` on, in that order, except those in `known`.
+    async fn chunks_ahead(
+        self,
+        owner: Owner,
+        mut at: TopicPack,
+        from: u64,
+        mut known: BTreeSet<Extent>,
+    ) -> Vec<Extent> {
+        let mut ahead = Vec::new();
+
+        for _ in 0..=PREFETCH_CHUNKS {
+            let Some(object) = at.pack.object else { break };
+            let Ok(Loaded::Found(directory)) = self.directory(at).await else { break };
+
+            let blocks = blocks_among(&directory, owner.partition, &(from..u64::MAX));
+            for range in blocks.iter().filter_map(|(_, info)| info.object_range()) {
+                ahead.extend(self.0.chunks().chunks_of(object.id, &range).filter(|chunk| known.insert(*chunk)));
+                if ahead.len() >= PREFETCH_CHUNKS {
+                    return ahead;
+                }
+            }
+
+            let Some(next) = self.first_pack(at.topic, |pack| pack.last_body <= at.pack.summary.last_body) else {
+                break;
+            };
+            at = next;
+        }
+        ahead
+    }
+
+    /// Starts downloading blocks that are about to be loaded one after another. Loading them reports any failure.
+    pub(super) fn start_downloads(self, at: TopicPack, blocks: &[IndexedBlock<'_>]) {
+        let Some(object) = at.pack.object else { return };
+        let ranges = self.undecoded_ranges(at, blocks);
+
+        // The small blocks of many partitions take fewer requests as chunks.
+        if ranges.len() as u64 > MAX_DOWNLOADS {
+            self.0.chunks().request(self.chunks_of(object.id, &ranges)).ok();
+            return;
+        }
+
+        for range in &ranges {
+            self.0.chunks().start_reading(object.id, range);
+        }
+    }
+
+    fn undecoded_ranges(self, at: TopicPack, blocks: &[IndexedBlock<'_>]) -> Vec<Range<u64>> {
+        let undecoded = blocks.iter().filter(|(index, _)| self.0.pack_cache().get(at.block_key(*index)).is_none());
+
+        undecoded.filter_map(|(_, info)| info.object_range()).collect()
+    }
+
+    fn chunks_of(self, object: ObjectId, ranges: &[Range<u64>]) -> BTreeSet<Extent> {
+        ranges.iter().flat_map(|range| self.0.chunks().chunks_of(object, range)).collect()
+    }
+
+    /// Downloads, verifies and decodes a block. Returns `None` if its pack has been replaced.
+    pub(super) async fn download_block(
+        self,
+        at: TopicPack,
+        object: ObjectId,
+        info: &BlockInfo,
+    ) -> Result<Option<Vec<PackedEvent>>, Unavailable> {
+        let Some(range) = info.object_range() else {
+            return self.fail_unless_replaced(at, object, &PackError::Malformed("directory"));
+        };
+
+        let outcome = match self.0.chunks().read(object, &range).await {
+            Ok(part) => Ok(self.decode(info.clone(), part).await?),
+            Err(error) => Err(error),
+        };
+        self.check_download(at, object, &range, outcome)
+    }
+
+    /// Downloads the copy of the directory that ends an object. Returns `None` if its pack has been replaced.
+    pub(super) async fn download_directory(
+        self,
+        at: TopicPack,
+        object: PackObject,
+    ) -> Result<Option<Directory>, Unavailable> {
+        let range = object.bytes().saturating_sub(MAX_TRAILER_BYTES)..object.bytes();
+        let end = self.0.chunks().read(object.id, &range).await;
+
+        self.check_download(at, object.id, &range, end.map(|end| Directory::from_object_end(&end)))
+    }
+
+    fn check_download<T>(
+        self,
+        at: TopicPack,
+        object: ObjectId,
+        range: &Range<u64>,
+        outcome: Result<Result<T, PackError>, DownloadError>,
+    ) -> Result<Option<T>, Unavailable> {
+        match outcome {
+            Ok(Ok(decoded)) => Ok(Some(decoded)),
+            Ok(Err(error)) => {
+                self.0.chunks().mark_corrupt(object, range);
+                self.fail_unless_replaced(at, object, &format_args!("the object is corrupt: {error}"))
+            }
+            Err(error) => self.fail_unless_replaced(at, object, &error),
+        }
+    }
+
+    /// Logs and returns the error for an unreadable object. Returns `None` if the topic no longer needs it.
+    fn fail_unless_replaced<T>(
+        self,
+        at: TopicPack,
+        object: ObjectId,
+        cause: &dyn Display,
+    ) -> Result<Option<T>, Unavailable> {
+        let Some((_, channel)) = self.read(at.topic, |topic| Arc::clone(topic.name())) else { return Ok(None) };
+        if !self.is_referenced(at) {
+            return Ok(None);
+        }
+
+        let first = at.pack.summary.first;
+        let last = at.pack.summary.end.saturating_sub(1);
+        if let Some(failures) = self.0.chunks().failure_log.admit(self.0.runtime().clock.now(), &at.pack.body.word()) {
+            tracing::warn!(
+                %channel, %object, first, last, %cause, failures,
+                "could not read offloaded events; their consumers cannot continue. Run `kubemq bucket check`"
+            );
+        }
+        Err(Unavailable::Offloaded(
+            format!("object {object}, sequences {first} to {last} of {channel}: {cause}").into(),
+        ))
+    }
+}
