@@ -34,7 +34,7 @@ Settings of queues: maxReceiveCount, deadLetterQueue, maxAge, onExpiry,
   backoff.max, processingTimeout, batchWait, dedupBy, dedupWindow, orderBy,
   priorityBy, deliverAt, delayKey
 Settings of events_store: maxAge, maxMessages, maxBytes, dedupBy, dedupWindow,
-  compactBy, startPosition, filters.GROUP
+  compactBy, offloadAfter, startPosition, filters.GROUP
 Settings of events: filters.GROUP
 Any rule: without, the settings not to take from less specific rules
 

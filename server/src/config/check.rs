@@ -276,7 +276,8 @@ impl Checked {
         // Invalid rules have already been rejected.
         let rules = retention::parse(&self.text(&keys::RETENTION_RULES)).unwrap_or_default();
         let [offsets, idle] = [&keys::OFFSET_RETENTION, &keys::IDLE_CHANNELS].map(|key| nonzero(key).map(minutes));
-        Retention { defaults: all, rules, offset_ttl: offsets, idle }
+        let offload_after = keys::pack_after(&self.text(&keys::OFFLOAD_AFTER)).unwrap_or_default();
+        Retention { defaults: all, rules, offset_ttl: offsets, idle, offload_after }
     }
 
     fn pubsub_limits(&self) -> pubsub::Limits {

@@ -49,7 +49,7 @@ pub(super) fn of_value(key: &Key, tree: &Tree, value: &Value) -> Option<String> 
         of_path(&value.to_string())
     } else if key.secret {
         of_secret(key, tree)
-    } else if key.name == keys::PACK_AFTER.name {
+    } else if key.name == keys::PACK_AFTER.name || key.name == keys::OFFLOAD_AFTER.name {
         quantities::missing_unit(written, "seconds")
     } else if key.name == keys::RETENTION_RULES.name {
         retention::parse(written).ok()?.iter().find_map(|(pattern, _)| of_pattern(pattern))

@@ -126,6 +126,7 @@ pub(super) const TASKS: &[Task] = &[
             "store.flushIntervalMilliseconds",
             "store.segmentSize",
             "store.packAfter",
+            "store.offloadAfter",
             "store.snapshotIdle",
             "store.scrubInterval",
         ],

@@ -207,7 +207,12 @@ impl KafkaAdmin<'_> {
         for _ in 0..MAX_CONFIG_ATTEMPTS {
             let (name, id) = self.writable(topic).await?;
             let (config, revision) = self.kafka.read(|state| TopicConfig::read(state.documents(), topic));
+            let was_compacted = config.is_compacted();
             let config = change(config)?;
+            if config.is_compacted() && !was_compacted {
+                self.check_compactable(id)?;
+            }
+
             let document = Some((revision, document(&config)));
             let change = SetTopic { name, id: Some(id), partitions: None, document, followers: 0 };
             let event = event("topic.configure", topic).with("config", config.explicit());
@@ -226,9 +231,24 @@ impl KafkaAdmin<'_> {
         Err(rejected(OperationError::Conflict))
     }
 
+    fn check_compactable(self, topic: ChannelId) -> KafkaResult<()> {
+        if self.kafka.read(|state| state.channel_by_id(topic).map_or(0, Channel::object_count)) > 0 {
+            let problem =
+                "a topic with offloaded records cannot be compacted; copy them to a new topic, or delete them first";
+            return Err(ErrorCode::InvalidConfig.because(problem));
+        }
+        Ok(())
+    }
+
+    fn is_offloading(self, topic: &str, config: &TopicConfig) -> bool {
+        let settings = self.kafka.gateway().kafka_state().retention.known(self.kafka.replica());
+
+        settings.default_offload_after(topic, config).is_some()
+    }
+
     /// Logs each key once for a topic, because tools such as MirrorMaker set a configuration again and again.
     fn warn_of_ignored_keys(self, topic: &str, config: &TopicConfig) {
-        for key in config.ignored_keys() {
+        for key in config.ignored_keys(self.is_offloading(topic, config)) {
             if self.kafka.gateway().kafka_state().is_new_warning(key, topic) {
                 tracing::warn!(
                     topic,
@@ -283,7 +303,7 @@ impl KafkaAdmin<'_> {
         let limits =
             self.kafka.gateway().kafka_state().retention.known(self.kafka.replica()).topic_limits(topic, config);
         let bytes = limits.bytes.into_iter().chain(config.max_partition_bytes().flatten()).min();
-        let mut entries = config.entries();
+        let mut entries = config.entries(self.is_offloading(topic, config));
         for entry in &mut entries {
             let limit = match entry.name {
                 RETENTION_MS => limits.age.map(|age| age.as_millis().to_string()),

@@ -1,5 +1,8 @@
 //! A topic's partitions and Kafka groups, for operators.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use kubemq_broker::{Channel, Kind, Name, Partition, State, SubscriberKey, TOPIC_PREFIX};
 
 use super::signed;
@@ -74,6 +77,36 @@ impl TopicSettings<'_> {
         }
     }
 
+    /// Returns the age from which a channel's events move to the bucket, if they do.
+    #[must_use]
+    pub fn offload_after(self, topic: &str) -> Option<Duration> {
+        let config = TopicConfig::read(&self.gateway.replica().documents().borrow(), topic).0;
+
+        self.gateway.kafka_state().retention.known(self.gateway.replica()).offload_after(topic, &config)
+    }
+
+    /// Returns the channels whose events retention deletes before they are old enough to be offloaded.
+    #[must_use]
+    pub fn expiring_before_offload(self) -> Vec<String> {
+        let replica = self.gateway.replica();
+        if replica.bucket().is_none() {
+            return Vec::new();
+        }
+
+        let settings = self.gateway.kafka_state().retention.known(replica);
+        let documents = replica.documents().borrow().clone();
+        let names: Vec<Arc<str>> = replica
+            .shared_state()
+            .read(|state| state.channels(Kind::EventsStore).map(|topic| Arc::clone(topic.name())).collect());
+
+        let expiring = names.iter().filter_map(|name| {
+            let (config, _) = TopicConfig::read(&documents, name);
+            let offload_after = settings.offload_after(name, &config)?;
+            (settings.topic_limits(name, &config).age? <= offload_after).then(|| name.to_string())
+        });
+        expiring.collect()
+    }
+
     /// Returns by what a channel is compacted, if it is: `key` for the keys of Kafka records, or else `tags.NAME`.
     #[must_use]
     pub fn compacted_by(self, topic: &str) -> Option<String> {
@@ -113,8 +146,10 @@ impl TopicSettings<'_> {
     #[must_use]
     pub fn ignored_topic_settings(self) -> Vec<(String, Vec<&'static str>)> {
         let documents = self.gateway.replica().documents().borrow().clone();
+        let settings = self.gateway.kafka_state().retention.known(self.gateway.replica());
         let ignored = documents.list(TOPIC_PREFIX).filter_map(|(topic, _)| {
-            let keys = TopicConfig::read(&documents, topic).0.ignored_features();
+            let (config, _) = TopicConfig::read(&documents, topic);
+            let keys = config.ignored_features(settings.default_offload_after(topic, &config).is_some());
             (!keys.is_empty()).then(|| (topic.to_owned(), keys))
         });
 

@@ -1,6 +1,6 @@
 //! A node's background work: it releases delayed messages, drops expired ones, commits offsets, enforces retention,
-//! the bounds of queues and the timeouts of transactions, packs and compacts stored events, scrubs its files, and repairs
-//! corruption from its peers.
+//! the bounds of queues and the timeouts of transactions, packs, compacts and offloads stored events, scrubs its files,
+//! and repairs corruption from its peers.
 
 pub(crate) mod channel_limit;
 pub(crate) mod idle;

@@ -27,7 +27,7 @@ use kubemq_storage::log::Log;
 use self::serve::Server;
 pub use self::start::{ExtraTasks, OpenedNode};
 use crate::health::STALL_TIMEOUT;
-use crate::maintenance::packing::DEFAULT_PACK_AFTER;
+use crate::maintenance::packing::{DEFAULT_PACK_AFTER, OffloadOptions};
 use crate::maintenance::queues::drops::log_drops;
 use crate::maintenance::repair::scrub::{ScrubOptions, Scrubber};
 use crate::maintenance::retention::Retention;
@@ -73,6 +73,8 @@ pub struct Options {
     pub retention: Retention,
     /// The age from which stored events are packed. Without one, only those of compacted channels are.
     pub pack_after: Option<Duration>,
+    /// The sizes and times of offloading.
+    pub offloading: OffloadOptions,
     /// The compatibility mode of subscriptions to stored events.
     pub subscriptions: CompatibilityMode,
     /// Whether everything else behaves as in KubeMQ 2.4.
@@ -123,6 +125,7 @@ impl Options {
             access: Access::default(),
             retention: Retention::default(),
             pack_after: Some(DEFAULT_PACK_AFTER),
+            offloading: OffloadOptions::default(),
             subscriptions: CompatibilityMode::default(),
             compatibility: CompatibilityMode::default(),
             state: Limits::default(),

@@ -400,7 +400,7 @@ impl OpenedNode {
             tasks.push(critical("receive-limit", Box::pin(record_default_limit(replica(), receive_limit))));
         }
 
-        tasks.extend(Packer::new(replica(), options.pack_after, retention).spawn());
+        tasks.extend(Packer::new(replica(), options.pack_after, retention).with_offloading(options.offloading).spawn());
         tasks.into_iter().map(|task| task.abort_on_drop()).collect()
     }
 

@@ -140,11 +140,7 @@ impl DecodedPack {
     ///
     /// If one of them is malformed or missing.
     pub fn decode(parts: &[Bytes]) -> Result<Self, PackError> {
-        let [first, blocks @ .., last] = parts else { return Err(PackError::Malformed("number of parts")) };
-        let directory = Directory::decode(first)?;
-        if first != last || blocks.len() != directory.blocks.len() {
-            return Err(PackError::Malformed("directory"));
-        }
+        let (directory, blocks) = split_parts(parts)?;
 
         let blocks = directory.blocks.iter().zip(blocks).map(|(info, part)| decode_block(info, part));
         Ok(Self { blocks: blocks.collect::<Result<_, _>>()?, directory })
@@ -159,6 +155,16 @@ impl DecodedPack {
         events.sort_by_key(|event| event.body);
         events
     }
+}
+
+/// Returns the directory of a local pack, and the parts of its blocks.
+fn split_parts(parts: &[Bytes]) -> Result<(Directory, &[Bytes]), PackError> {
+    let [first, blocks @ .., last] = parts else { return Err(PackError::Malformed("number of parts")) };
+    let directory = Directory::decode(first)?;
+    if first != last || blocks.len() != directory.blocks.len() {
+        return Err(PackError::Malformed("directory"));
+    }
+    Ok((directory, blocks))
 }
 
 /// A new pack.

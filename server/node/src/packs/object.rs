@@ -5,7 +5,7 @@
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
-use super::{BlockInfo, Directory, ObjectBlock, PackError, PackedEvent, decode_block};
+use super::{BlockInfo, Directory, ObjectBlock, PackError, PackedEvent, decode_block, split_parts};
 
 /// No trailer is larger than this.
 pub const MAX_TRAILER_BYTES: u64 = 1 << 20;
@@ -24,15 +24,26 @@ pub struct EncodedObject {
 #[derive(Default)]
 pub struct ObjectBuilder {
     blocks: Vec<(BlockInfo, Bytes)>,
+    partition_ends: Vec<u64>,
 }
 
 impl ObjectBuilder {
-    /// Adds the next block of the packs.
+    /// Adds the parts of the local pack that follows the others.
     ///
     /// # Errors
     ///
-    /// If the part is not the block that `info` describes.
-    pub fn add(&mut self, info: &BlockInfo, part: Bytes) -> Result<(), PackError> {
+    /// If one of them is malformed or missing.
+    pub fn add_pack(&mut self, parts: &[Bytes]) -> Result<(), PackError> {
+        let (directory, blocks) = split_parts(parts)?;
+
+        for (info, part) in directory.blocks.iter().zip(blocks) {
+            self.add_block(info, part.clone())?;
+        }
+        self.partition_ends = directory.partition_ends;
+        Ok(())
+    }
+
+    fn add_block(&mut self, info: &BlockInfo, part: Bytes) -> Result<(), PackError> {
         let events = decode_block(info, &part)?;
         let first = events.first().ok_or(MALFORMED)?;
         let bytes_of = |event: &PackedEvent| event.bytes.len() as u64;
@@ -52,15 +63,15 @@ impl ObjectBuilder {
         Ok(())
     }
 
-    /// Returns the object, given the `partition_ends` of the last pack.
+    /// Returns the object.
     ///
     /// # Errors
     ///
     /// If it has too many blocks.
-    pub fn finish(mut self, partition_ends: Vec<u64>) -> Result<EncodedObject, PackError> {
+    pub fn finish(mut self) -> Result<EncodedObject, PackError> {
         self.blocks.sort_by_key(|(info, _)| info.partition);
         let (blocks, parts): (Vec<BlockInfo>, Vec<Bytes>) = self.blocks.into_iter().unzip();
-        let directory = Directory { partition_ends, blocks }.encode();
+        let directory = Directory { partition_ends: self.partition_ends, blocks }.encode();
         Directory::decode(&directory)?;
 
         let block_bytes: usize = parts.iter().map(Bytes::len).sum();

@@ -132,8 +132,31 @@ fn settings(call: &Call, kind: Kind, name: &str) -> Vec<ChannelSetting> {
             settings.retain(|setting| setting.name != "compactBy");
             settings.push(topic_setting("cleanup.policy", policy));
         }
+
+        if let Some(offloading) = offload_setting(call, name) {
+            settings.retain(|setting| setting.name != offloading.name);
+            settings.push(offloading);
+        }
     }
     settings
+}
+
+/// Returns the `offloadAfter` that is in force, unless a rule states it or nothing asks for offloading.
+fn offload_setting(call: &Call, name: &str) -> Option<ChannelSetting> {
+    let rules = call.gateway.state().rules().current();
+    let of_rule = rules.resolve(Kind::EventsStore, name).and_then(|settings| settings.offload_after);
+    let configured = of_rule.unwrap_or(call.shared.setup.retention.offload_after)?;
+    let in_force = call.gateway.topic_settings().offload_after(name);
+
+    let source = if in_force != Some(configured) {
+        "topic configuration, compaction or another node"
+    } else if of_rule.is_none() {
+        keys::OFFLOAD_AFTER.name
+    } else {
+        return None;
+    };
+    let value = in_force.map_or_else(|| "off".to_owned(), duration);
+    Some(ChannelSetting { name: "offloadAfter".to_owned(), value, rule: source.to_owned(), pattern: None })
 }
 
 /// Returns the limits that the configuration of a Kafka topic changes or adds.

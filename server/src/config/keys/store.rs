@@ -45,8 +45,21 @@ keys! {
         kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_pack_after },
         default: "5m",
         doc: "The age from which the leader compresses stored events. It does so earlier if disk space or index memory \
-             runs short. With `off`, only compacted channels and topics near their `retention.bytes` are compressed.",
+             runs short. With `off`, only compacted or offloaded channels and topics near their `retention.bytes` are \
+             compressed.",
         since: "0.5",
+    }
+
+    OFFLOAD_AFTER {
+        name: "store.offloadAfter",
+        aliases: &[],
+        env: &["STORE_OFFLOAD_AFTER"],
+        kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_pack_after },
+        default: "off",
+        doc: "The age from which stored events move to the bucket of `bucket.url`. They move earlier if disk space runs \
+             short. Retention still deletes them, so raise `store.maxRetention` too. The rule `offloadAfter` overrides \
+             this for some channels.",
+        since: "0.7",
     }
 
     SNAPSHOT_IDLE {
@@ -209,7 +222,7 @@ keys! {
     }
 }
 
-/// Parses `store.packAfter`. `None` means off.
+/// Parses `store.packAfter` or `store.offloadAfter`. `None` means off.
 pub(crate) fn pack_after(text: &str) -> Result<Option<Duration>, String> {
     if text.eq_ignore_ascii_case("off") || text == "false" {
         return Ok(None);

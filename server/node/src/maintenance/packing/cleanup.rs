@@ -31,12 +31,17 @@ const PACKS_PER_CHECK: usize = 1024;
 pub(super) type Cursors = BTreeMap<ChannelId, Reference>;
 
 pub(super) fn is_small(pack: &Pack) -> bool {
-    u64::from(pack.summary.bytes) < SMALL_PACK_BYTES
+    pack.object.is_none() && u64::from(pack.summary.bytes) < SMALL_PACK_BYTES
 }
 
 impl Packer {
     /// Merges the first small neighbors among a topic's newest packs.
     pub(super) async fn merge_small_packs(&self, writer: &mut Writer, topic: ChannelId) -> Result<(), PackingError> {
+        // A merge would make the upload useless.
+        if self.offloading.is_uploading(topic) {
+            return Ok(());
+        }
+
         let newest: Vec<Pack> = self.replica.shared_state().read(|state| {
             let packs = state.channel_by_id(topic).map(Channel::packs).into_iter();
             packs.flat_map(|packs| packs.range(packs.len().saturating_sub(MERGE_CANDIDATES)..)).copied().collect()
@@ -68,7 +73,7 @@ impl Packer {
 
         let mut failed = Vec::new();
         for (topic, packs) in topics {
-            if let Err(error) = self.clean_up_topic(topic.id, packs).await {
+            if let Err(error) = self.clean_up_topic(&topic, packs).await {
                 self.report(PackJob::Cleanup, &topic, &error);
                 failed.push(topic.id);
             }
@@ -76,20 +81,26 @@ impl Packer {
         self.replica.packing().retain(PackJob::Cleanup, |topic| failed.contains(&topic));
     }
 
-    async fn clean_up_topic(&self, topic: ChannelId, packs: Vec<Pack>) -> Result<(), PackingError> {
+    async fn clean_up_topic(&self, topic: &Topic, packs: Vec<Pack>) -> Result<(), PackingError> {
         let mut writer = self.take_turn().await?;
-        let mut rewrite = Rewrite::new(topic, None);
+        let mut rewrite = Rewrite::new(topic.id, None);
 
         for pack in packs {
-            let Loaded::Found(directory) = self.replica.packs().directory(TopicPack { topic, pack }).await? else {
+            let at = TopicPack { topic: topic.id, pack };
+            let Loaded::Found(directory) = self.replica.packs().directory(at).await? else {
                 rewrite.take().commit(&self.replica, &mut writer).await?;
                 continue;
             };
 
             let total: u64 = directory.blocks.iter().map(|block| block.bytes).sum();
-            let loaded = match self.retained_bytes(topic, &directory).ok_or(PackingError::Outdated)? {
+            let retained: u64 = self.retained_bytes(topic.id, &directory).ok_or(PackingError::Outdated)?.iter().sum();
+            let loaded = match retained {
                 0 => Some(LoadedPack::dead(pack, &directory)),
-                bytes if bytes < total / 2 => Some(LoadedPack::load(&self.replica, topic, pack).await?),
+                _ if pack.object.is_some() => {
+                    self.queue_if_sparse(topic, pack, &directory);
+                    None
+                }
+                bytes if bytes < total / 2 => Some(LoadedPack::load(&self.replica, topic.id, pack).await?),
                 _ => None,
             };
 
@@ -101,8 +112,8 @@ impl Packer {
         rewrite.commit(&self.replica, &mut writer).await
     }
 
-    /// Estimates how much of a pack is retained. It is 0 only if nothing is.
-    fn retained_bytes(&self, topic: ChannelId, directory: &Directory) -> Option<u64> {
+    /// Estimates how much of each block of a pack is retained. It is 0 only if nothing is.
+    pub(super) fn retained_bytes(&self, topic: ChannelId, directory: &Directory) -> Option<Vec<u64>> {
         let share = |channel: &Channel, sequences: &Range<u64>, block: &BlockInfo| {
             let retained: u64 = channel.retained_packed(sequences.clone()).iter().map(|it| it.end - it.start).sum();
             let bytes = (u128::from(block.bytes) * u128::from(retained))
@@ -117,7 +128,7 @@ impl Packer {
                 let in_partition = partition.map_or(0, |it| share(it.channel(), &block.partition_sequences, block));
                 in_partition.max(share(topic, &block.topic_sequences, block))
             };
-            Some(directory.blocks.iter().map(of_block).sum())
+            Some(directory.blocks.iter().map(of_block).collect())
         })
     }
 }

@@ -42,6 +42,8 @@ struct Candidate {
     age: Duration,
     /// The size of those events, if `retention.bytes` is waiting for them.
     uncounted_bytes: Option<u64>,
+    /// Whether they must be packed in order to be offloaded.
+    is_offloaded: bool,
 }
 
 impl Packer {
@@ -60,9 +62,10 @@ impl Packer {
 
         let mut all = Vec::new();
         let mut failed = Vec::new();
-        for Candidate { topic, age, uncounted_bytes } in candidates {
-            let is_required = is_required || uncounted_bytes.is_some();
-            let is_urgent = uncounted_bytes.is_some_and(|bytes| bytes >= MAX_UNCOUNTED_BYTES);
+        for Candidate { topic, age, uncounted_bytes, is_offloaded } in candidates {
+            let is_required = is_required || is_offloaded || uncounted_bytes.is_some();
+            let is_urgent =
+                uncounted_bytes.is_some_and(|bytes| bytes >= MAX_UNCOUNTED_BYTES) || (is_offloaded && needs_space);
             if !is_required && status.is_incompressible(topic.id) {
                 continue;
             }
@@ -151,14 +154,20 @@ fn candidate(
         topic.pack_bytes().saturating_add(unpacked) > limit && unpacked >= MAX_PACK_BYTES.min(limit / 2)
     });
 
-    let age = match pack_after {
+    let offload_after = settings.offload_after(topic.name(), &config);
+    let age = match pack_after.into_iter().chain(offload_after).min() {
         _ if nears_limit => Duration::ZERO,
         Some(_) if needs_space => Duration::ZERO,
         Some(age) if !is_short_lived => age,
-        _ => return None,
+        _ => offload_after?,
     };
     let topic = Topic { id: topic.id(), name: Arc::clone(topic.name()) };
-    Some(Candidate { topic, age, uncounted_bytes: nears_limit.then_some(unpacked) })
+    Some(Candidate {
+        topic,
+        age,
+        uncounted_bytes: nears_limit.then_some(unpacked),
+        is_offloaded: offload_after.is_some(),
+    })
 }
 
 /// Returns the size of a topic's unpacked events. Its partitions may hold some that its own channel has dropped.

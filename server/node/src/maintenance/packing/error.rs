@@ -1,7 +1,13 @@
 //! Why a job on packs stops. Its events then stay as they are.
 
+use std::fmt::Display;
+
+use kubemq_broker::ObjectId;
+use kubemq_storage::bucket::BucketError;
+
 use crate::packs::PackError;
 use crate::replication::replica::Unavailable;
+use crate::types::bucket::NotOwner;
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PackingError {
@@ -19,9 +25,27 @@ pub(super) enum PackingError {
     Format(#[from] PackError),
     #[error("the state rejected a pack: {0}")]
     Rejected(kubemq_broker::OperationError),
+    #[error(transparent)]
+    NotOwner(#[from] NotOwner),
+    #[error("node {0} has not confirmed that it can read the bucket; start it, and check its `bucket` settings")]
+    MemberLacksBucket(u64),
+    #[error("too many objects wait for their deletion; shorten `bucket.deleteDelay`, or keep fewer backups")]
+    TooManyUnusedObjects,
+    #[error("could not {action} the object {id}: {cause}")]
+    Object { action: &'static str, id: ObjectId, cause: String },
+    #[error("could not list the backups that may need the objects: {0}")]
+    UnknownBackups(BucketError),
+    #[error(
+        "offloaded events cannot be compacted; turn compaction off, or remove those events with `maxAge` or a purge"
+    )]
+    HasObjects,
 }
 
 impl PackingError {
+    pub(super) fn object(action: &'static str, id: ObjectId, cause: &dyn Display) -> Self {
+        Self::Object { action, id, cause: cause.to_string() }
+    }
+
     /// Names the event that could not be read.
     pub(super) fn about(self, sequence: u64) -> Self {
         match self {
@@ -32,7 +56,7 @@ impl PackingError {
 
     /// Returns whether the job only waits.
     pub(super) fn is_pause(&self) -> bool {
-        matches!(self, Self::ReclaimPaused | Self::DiskFull)
+        matches!(self, Self::ReclaimPaused | Self::DiskFull | Self::NotOwner(_) | Self::MemberLacksBucket(_))
     }
 }
 

@@ -238,8 +238,13 @@ async fn fill_from_batch(
 }
 
 /// Reads a part, from another node if necessary. Unlike a reader, it never skips one.
-pub(super) async fn read_exactly(replica: &Replica, part: Reference) -> Result<PartRead, PackingError> {
-    match Box::pin(replica.recover_body(part, || true)).await? {
+async fn read_exactly(replica: &Replica, part: Reference) -> Result<PartRead, PackingError> {
+    require_read(part, Box::pin(replica.recover_body(part, || true)).await?)
+}
+
+/// Returns a part that was recovered, or why it was not.
+pub(super) fn require_read(part: Reference, recovered: Recovered) -> Result<PartRead, PackingError> {
+    match recovered {
         Recovered::Read(read) => Ok(read),
         Recovered::Unreferenced => Err(PackingError::Outdated),
         Recovered::Failed(cause) => Err(unreadable(part, &kubemq_runtime::chain(&cause))),

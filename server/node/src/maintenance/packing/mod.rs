@@ -1,8 +1,8 @@
 //! The leader rewrites older stored events as compressed [packs](crate::packs), and proposes those like any other body.
 //! Replication, repair, backups and the reclamation of disk space then need no knowledge of them.
 //!
-//! One thread does all of it: it packs what is due, merges and cleans up packs, and
-//! compacts. Its two jobs take turns at one `Writer`, which has one pack in flight and gives way to clients.
+//! One thread does all of it: it packs what is due, merges and cleans up packs, compacts, and offloads. The jobs
+//! that write packs take turns at one `Writer`, which has one pack in flight and gives way to clients.
 //!
 //! Each pack is checked against its input before it is proposed. The other parts of the design are elsewhere:
 //!
@@ -19,6 +19,7 @@ mod compaction;
 mod due;
 mod error;
 mod gather;
+mod offloading;
 mod pacer;
 mod pack;
 mod rewrite;
@@ -28,7 +29,7 @@ mod writer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::join3;
 use kubemq_broker::{ChannelId, Feature};
 use kubemq_runtime::OnFailure;
 use kubemq_runtime::sync::{Mutex, oneshot};
@@ -36,6 +37,11 @@ use kubemq_runtime::sync::{Mutex, oneshot};
 pub use self::compaction::key_map::MAX_COMPACTION_KEYS;
 pub use self::due::{MIN_PACK_BYTES, MIN_PACKED_RETENTION};
 use self::error::PackingError;
+use self::offloading::Offloading;
+#[cfg(test)]
+pub(crate) use self::offloading::Round;
+pub use self::offloading::{MAX_OBJECT_BYTES, MAX_UNUSED_OBJECTS, MIN_OBJECT_BYTES, OffloadOptions, UPLOAD_TIMEOUT};
+use self::pacer::is_short_of_disk;
 pub use self::pack::SWEEP_WINDOW_BYTES;
 use self::writer::Writer;
 use super::retention::shared::{MemberSettings, SharedRetention};
@@ -46,7 +52,8 @@ use crate::status::packing::PackJob;
 
 /// The default age from which stored events are packed.
 pub const DEFAULT_PACK_AFTER: Duration = Duration::from_secs(300);
-/// How often the leader checks for work. With a shorter age for packing, it checks that often, down to the minimum.
+/// How often the leader checks for work. With a shorter age for packing or offloading, it checks that often, down to
+/// the minimum.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -57,13 +64,15 @@ struct Topic {
     name: Arc<str>,
 }
 
-/// The leader's background worker that packs, merges and compacts stored events.
+/// The leader's background worker that packs, merges, compacts and offloads stored events.
 pub(crate) struct Packer {
     replica: Replica,
-    /// The age from which events are packed. Without one, only those that compaction or `retention.bytes` needs are.
+    /// The age from which events are packed. Without one, only those that compaction, offloading or
+    /// `retention.bytes` needs are.
     pack_after: Option<Duration>,
     retention: SharedRetention,
     writer: Mutex<Writer>,
+    offloading: Offloading,
     /// [`MAX_COMPACTION_KEYS`], unless a test lowers it.
     pub(crate) max_keys: usize,
 }
@@ -79,7 +88,14 @@ impl Packer {
     pub(crate) fn new(replica: Replica, pack_after: Option<Duration>, retention: SharedRetention) -> Self {
         let writer = Mutex::new(Writer::new(replica.clone()));
 
-        Self { replica, pack_after, retention, writer, max_keys: MAX_COMPACTION_KEYS }
+        Self {
+            replica,
+            pack_after,
+            retention,
+            writer,
+            offloading: Offloading::default(),
+            max_keys: MAX_COMPACTION_KEYS,
+        }
     }
 
     /// Starts the thread. A thread cannot be aborted, so the first task stands in for it, and stops it when it is aborted.
@@ -93,10 +109,15 @@ impl Packer {
         });
         let thread = tasks.spawn_thread("packer", OnFailure::Log, async move {
             let _guard = StatusGuard(&self.replica);
+            let jobs = join3(
+                Box::pin(self.keep_packing()),
+                Box::pin(self.keep_compacting()),
+                Box::pin(self.maintain_bucket()),
+            );
             tokio::select! {
                 biased;
                 _ = stopped => {}
-                _ = join(Box::pin(self.keep_packing()), Box::pin(self.keep_compacting())) => {}
+                _ = jobs => {}
             }
         });
         [stopper, thread]
@@ -109,7 +130,7 @@ impl Packer {
 
         loop {
             if !has_more {
-                self.wait_for_next_check(&[PackJob::Packing, PackJob::Cleanup]).await;
+                self.wait_for_next_check(self.check_interval(), &[PackJob::Packing, PackJob::Cleanup]).await;
             }
             has_more = match retention.of_members(&self.replica) {
                 Some(settings) => self.pack_once(&settings, &mut progress).await,
@@ -123,7 +144,7 @@ impl Packer {
         let mut progress = Progress::default();
 
         loop {
-            self.wait_for_next_check(&[PackJob::Compaction]).await;
+            self.wait_for_next_check(self.check_interval(), &[PackJob::Compaction]).await;
             if let Some(settings) = retention.of_members(&self.replica) {
                 self.compact_once(&settings, &mut progress).await;
             }
@@ -133,6 +154,10 @@ impl Packer {
     /// Packs what is due, for about one interval. Returns whether more is due.
     pub(crate) async fn pack_once(&self, settings: &MemberSettings, progress: &mut Progress) -> bool {
         self.clean_up(&mut progress.cleanup).await;
+        if self.replica.bucket().is_none() {
+            // This only reports the channels that are due to be offloaded, and cannot be.
+            self.offload_once(settings).await;
+        }
 
         let deadline = self.replica.runtime().clock.now() + CHECK_INTERVAL;
         let mut due = self.due_for_packing(settings, &mut progress.times).await;
@@ -142,9 +167,17 @@ impl Packer {
         !due.is_empty()
     }
 
+    fn check_interval(&self) -> Duration {
+        if self.replica.bucket().is_some() && is_short_of_disk(&self.replica) {
+            return MIN_CHECK_INTERVAL;
+        }
+
+        let ages = self.pack_after.into_iter().chain(self.retention.own().offload_after);
+        ages.fold(CHECK_INTERVAL, Duration::min).max(MIN_CHECK_INTERVAL)
+    }
+
     /// Waits for an interval, and then until this node may write packs.
-    async fn wait_for_next_check(&self, jobs: &[PackJob]) {
-        let interval = self.pack_after.map_or(CHECK_INTERVAL, |age| age.clamp(MIN_CHECK_INTERVAL, CHECK_INTERVAL));
+    async fn wait_for_next_check(&self, interval: Duration, jobs: &[PackJob]) {
         let catalog = Catalog::new(&self.replica);
         self.replica.runtime().clock.sleep(interval).await;
 

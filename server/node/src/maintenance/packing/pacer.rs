@@ -96,7 +96,12 @@ fn load(entries: u64, bytes: u64, elapsed: Duration) -> f64 {
 
 /// Returns whether sends are going to be rejected unless packing frees disk space or index memory.
 pub(super) fn is_short_of_space(replica: &Replica) -> bool {
-    replica.log().is_disk_low() || replica.lacks_disk_space() || is_short_of_index(replica)
+    is_short_of_disk(replica) || is_short_of_index(replica)
+}
+
+/// Returns whether the disk is nearly full, or soon will be.
+pub(super) fn is_short_of_disk(replica: &Replica) -> bool {
+    replica.log().is_disk_low() || replica.lacks_disk_space()
 }
 
 /// Returns whether half of the index's limit is taken by what cannot be evicted.

@@ -7,6 +7,7 @@ use kubemq_broker::{AddPack, ChannelId, PackOperation, PackShare, PackSummary};
 use super::due::Due;
 use super::error::PackingError;
 use super::gather::{Gathered, gather, read_bodies};
+use super::pacer::is_short_of_disk;
 use super::tally::Tally;
 use super::writer::{Writer, describe};
 use super::{Packer, nanos};
@@ -57,10 +58,12 @@ impl Packer {
         &self,
         writer: &mut Writer,
         window: &[Due],
-        quota: u64,
+        mut quota: u64,
     ) -> Vec<Result<bool, PackingError>> {
         if window.iter().any(|due| due.is_urgent) {
             writer.hurry();
+            // Events that do not compress must still fit, or they would never leave a small disk.
+            quota = quota.min(MIN_QUOTA_BYTES.max(writer.spare_bytes() / 2));
         }
 
         let mut results = Vec::with_capacity(window.len());
@@ -139,7 +142,7 @@ impl Packer {
 
     /// Returns whether a pack that saves no disk space is written all the same.
     async fn is_worthwhile(&self, due: &Due, events: &[PackedEvent]) -> Result<bool, PackingError> {
-        if self.replica.log().is_disk_low() || self.replica.lacks_disk_space() {
+        if is_short_of_disk(&self.replica) {
             return Ok(false);
         }
 

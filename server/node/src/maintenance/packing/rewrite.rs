@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use bytes::Bytes;
 use kubemq_broker::limits::MAX_REPLACED_PACKS;
 use kubemq_broker::{Channel, ChannelId, Freed, Pack, PackOperation, Piece, Reference, ReplacePacks, Size, State};
 
 use super::error::PackingError;
-use super::gather::read_exactly;
+use super::gather::require_read;
 use super::tally::{Share, Tally};
 use super::writer::{Writer, describe};
 use crate::packs::{DecodedPack, Directory, EncodedPack, MAX_PACK_BYTES, PackedEvent};
@@ -34,19 +35,18 @@ struct Removed {
 impl LoadedPack {
     /// Reads and decodes a whole pack. It bypasses the cache of the readers.
     pub(super) async fn load(replica: &Replica, topic: ChannelId, pack: Pack) -> Result<Self, PackingError> {
-        let part = |index: u16| Reference::new(pack.body.entry(), pack.body.part() + index);
-        let directory = match read_exactly(replica, part(0)).await {
-            Ok(directory) => directory.bytes,
-            Err(_) => read_exactly(replica, part(pack.parts - 1)).await?.bytes,
-        };
+        let decoded = DecodedPack::decode(&read_parts(replica, topic, pack).await?)?;
 
-        let mut parts = vec![directory.clone()];
-        for index in 1..pack.parts - 1 {
-            parts.push(read_exactly(replica, part(index)).await?.bytes);
-        }
-        parts.push(directory);
+        Self::new(replica, topic, pack, decoded)
+    }
 
-        let mut decoded = DecodedPack::decode(&parts)?;
+    /// Returns a pack, given at least those of its blocks that have retained events.
+    pub(super) fn new(
+        replica: &Replica,
+        topic: ChannelId,
+        pack: Pack,
+        mut decoded: DecodedPack,
+    ) -> Result<Self, PackingError> {
         forget_trimmed(replica, topic, &mut decoded).ok_or(PackingError::Outdated)?;
         let tally = Tally::of(&decoded);
         let partition_ends = std::mem::take(&mut decoded.directory.partition_ends);
@@ -103,6 +103,41 @@ impl LoadedPack {
     fn weight(&self) -> u64 {
         self.events.iter().map(PackedEvent::weight).sum()
     }
+}
+
+/// Reads all parts of a local pack. One readable copy of its directory suffices.
+pub(super) async fn read_parts(replica: &Replica, topic: ChannelId, pack: Pack) -> Result<Vec<Bytes>, PackingError> {
+    if pack.object.is_some() || !has_pack(replica, topic, &pack) {
+        return Err(PackingError::Outdated);
+    }
+
+    let directory = match read_part(replica, topic, &pack, 0).await {
+        Ok(directory) => directory,
+        Err(_) => read_part(replica, topic, &pack, pack.parts - 1).await?,
+    };
+
+    let mut parts = vec![directory.clone()];
+    for index in 1..pack.parts - 1 {
+        parts.push(read_part(replica, topic, &pack, index).await?);
+    }
+    parts.push(directory);
+    Ok(parts)
+}
+
+async fn read_part(replica: &Replica, topic: ChannelId, pack: &Pack, index: u16) -> Result<Bytes, PackingError> {
+    let part = Reference::new(pack.body.entry(), pack.body.part() + index);
+    let recovered = Box::pin(replica.recover_body(part, || has_pack(replica, topic, pack))).await?;
+
+    Ok(require_read(part, recovered)?.bytes)
+}
+
+/// Returns whether a pack has been neither trimmed nor replaced.
+pub(super) fn has_pack(replica: &Replica, topic: ChannelId, pack: &Pack) -> bool {
+    replica.shared_state().read(|state| {
+        let Some(packs) = state.channel_by_id(topic).map(Channel::packs) else { return false };
+
+        packs.get(packs.partition_point(|other| other.summary.last_body < pack.summary.last_body)) == Some(pack)
+    })
 }
 
 fn channel_of(state: &State, topic: ChannelId, partition: Option<u16>) -> Option<&Channel> {
@@ -175,7 +210,7 @@ impl Rewrite {
     pub(super) fn add(&mut self, mut next: LoadedPack) {
         // A few survivors must not keep their whole blocks in memory, for up to the max number of packs.
         if next.weight() < u64::from(next.pack.summary.bytes) / 2 {
-            next.events.iter_mut().for_each(|event| event.bytes = bytes::Bytes::copy_from_slice(&event.bytes));
+            next.events.iter_mut().for_each(|event| event.bytes = Bytes::copy_from_slice(&event.bytes));
         }
 
         self.weight += next.weight();

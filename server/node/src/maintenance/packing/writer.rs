@@ -20,13 +20,14 @@ const MIN_FREE_SEGMENTS: u64 = 2;
 pub(super) struct Writer {
     replica: Replica,
     pacer: Pacer,
-    /// The size of the packs that were written to a nearly full disk, and the size of the log before the last one.
+    /// The size of the packs that were written to a nearly full disk and not offloaded since, and the size of the log
+    /// before the last one.
     bytes_on_full_disk: u64,
     log_bytes: u64,
 }
 
 impl Packer {
-    /// Waits for the writer. No other job changes a pack until the result is dropped.
+    /// Waits for the writer. No other job writes a local pack until the result is dropped.
     pub(super) async fn take_turn(&self) -> Result<MutexGuard<'_, Writer>, PackingError> {
         let mut writer = self.writer.lock().await;
         if !self.replica.leadership().is_leader() || Catalog::new(&self.replica).is_on_hold() {
@@ -36,6 +37,7 @@ impl Packer {
             return Err(PackingError::ReclaimPaused);
         }
 
+        writer.bytes_on_full_disk = writer.bytes_on_full_disk.saturating_sub(self.offloading.take_released_bytes());
         writer.pacer.start_turn(&self.replica);
         Ok(writer)
     }
@@ -52,26 +54,18 @@ impl Writer {
         operation: PackOperation,
         pack: Option<EncodedPack>,
     ) -> Result<(), PackingError> {
-        if Catalog::new(&self.replica).is_on_hold() {
-            return Err(PackingError::Outdated);
-        }
-
         let is_rewrite = matches!(operation, PackOperation::Replace(_));
-        let mut operations: Vec<Bytes> = vec![Operation::from(operation).to_bytes()];
+        let mut parts = Vec::new();
         let mut commit = Commit::default();
         if let Some(pack) = pack {
             self.reserve_disk_space(pack.stored_bytes(), is_rewrite)?;
             commit.stored_bytes = pack.stored_bytes();
             commit.bytes = pack.decoded.directory.blocks.iter().map(|block| block.bytes).sum();
-            operations.extend(pack.parts);
+            parts = pack.parts;
         }
 
         let started = self.replica.runtime().clock.now();
-        match self.replica.propose(operations).await?.first() {
-            Some(Outcome::Rejected(OperationError::Conflict)) => return Err(PackingError::Outdated),
-            Some(Outcome::Rejected(error)) => return Err(PackingError::Rejected(*error)),
-            _ => {}
-        }
+        propose(&self.replica, operation, parts).await?;
 
         commit.duration = self.replica.runtime().clock.now().since(started);
         self.pacer.end_step(&self.replica, Some(commit)).await;
@@ -88,10 +82,17 @@ impl Writer {
         self.pacer.end_step(&self.replica, None).await;
     }
 
+    /// Returns the size of the largest pack that the disk has space for.
+    pub(super) fn spare_bytes(&self) -> u64 {
+        let log = self.replica.log();
+
+        log.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(MIN_FREE_SEGMENTS * log.segment_bytes()))
+    }
+
     /// A pack takes space at once, and frees more only when the segments of its events are reclaimed.
     fn reserve_disk_space(&mut self, bytes: u64, is_rewrite: bool) -> Result<(), PackingError> {
         let log = self.replica.log();
-        if log.free_bytes().is_some_and(|free| free < bytes + MIN_FREE_SEGMENTS * log.segment_bytes()) {
+        if bytes > self.spare_bytes() {
             return Err(PackingError::DiskFull);
         }
         if !self.replica.lacks_disk_space() {
@@ -113,6 +114,24 @@ impl Writer {
         self.bytes_on_full_disk += bytes;
         self.log_bytes = log_bytes;
         Ok(())
+    }
+}
+
+/// Commits an operation with the parts that follow it, if this node still leads.
+pub(super) async fn propose(
+    replica: &Replica,
+    operation: PackOperation,
+    mut parts: Vec<Bytes>,
+) -> Result<(), PackingError> {
+    if Catalog::new(replica).is_on_hold() {
+        return Err(PackingError::Outdated);
+    }
+
+    parts.insert(0, Operation::from(operation).to_bytes());
+    match replica.propose(parts).await?.first() {
+        Some(Outcome::Rejected(OperationError::Conflict)) => Err(PackingError::Outdated),
+        Some(Outcome::Rejected(error)) => Err(PackingError::Rejected(*error)),
+        _ => Ok(()),
     }
 }
 

@@ -82,6 +82,9 @@ pub struct Retention {
     pub offset_ttl: Option<Duration>,
     /// How long an empty, unused channel that was not created explicitly is kept. `None` keeps such channels forever.
     pub idle: Option<Duration>,
+    /// The age from which events move to the bucket, where a channel's rule sets none. `None` keeps them on the disks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offload_after: Option<Duration>,
 }
 
 impl Default for Retention {
@@ -90,7 +93,7 @@ impl Default for Retention {
         let month = Duration::from_secs(30 * 24 * 3600);
         let day = Duration::from_secs(24 * 3600);
         let defaults = RetentionLimits { age: Some(week), ..RetentionLimits::default() };
-        Self { defaults, rules: Vec::new(), offset_ttl: Some(month), idle: Some(day) }
+        Self { defaults, rules: Vec::new(), offset_ttl: Some(month), idle: Some(day), offload_after: None }
     }
 }
 

@@ -119,6 +119,26 @@ impl MemberSettings {
         is_agreed.then(|| config.compaction(KeySource::Tag(tag)))
     }
 
+    /// Returns the age from which a channel's events move to the bucket, if they do.
+    pub(crate) fn offload_after(&self, channel: &str, config: &TopicConfig) -> Option<Duration> {
+        config.local_retention(self.default_offload_after(channel, config)?)
+    }
+
+    /// Returns that age without `local.retention.ms`, which has an effect only if there is one.
+    pub(crate) fn default_offload_after(&self, channel: &str, config: &TopicConfig) -> Option<Duration> {
+        if config.asks_for_compaction() {
+            return None;
+        }
+
+        let of_store = self.0.iter().map(|member| member.offload_after).reduce(most_generous).flatten();
+        let under_rules = self.1.iter().map(|rules| match rules.resolve(Kind::EventsStore, channel) {
+            Some(rule) if rule.compact_by.is_some() => None,
+            Some(rule) => rule.offload_after.unwrap_or(of_store),
+            None => of_store,
+        });
+        under_rules.reduce(most_generous).unwrap_or(of_store)
+    }
+
     pub(super) fn offset_ttl(&self) -> Option<Duration> {
         self.0.iter().map(|member| member.offset_ttl).reduce(most_generous).flatten()
     }
@@ -153,6 +173,35 @@ mod tests {
         assert_eq!(members.limits_for("orders"), limits(Some(7), None));
         assert_eq!(members.limits_for("audit"), limits(Some(90), Some(100)));
         assert_eq!((members.idle(), members.offset_ttl()), (None, Retention::default().offset_ttl));
+    }
+
+    #[test]
+    fn the_latest_age_for_offloading_counts_and_a_topic_cannot_turn_it_on() {
+        let age = |stores: &[Option<u64>], specs: &[&str], config: &[(&str, &str)]| {
+            let member =
+                |age: &Option<u64>| Retention { offload_after: age.map(Duration::from_secs), ..Retention::default() };
+            let rules = |spec: &&str| {
+                let rule = crate::policy::rules::Rule::new("events_store", "a", serde_json::from_str(spec).unwrap());
+                Arc::new(RuleSet::default().with_file_rules(vec![rule.unwrap()]))
+            };
+            let config: Vec<_> = config.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+
+            let members = MemberSettings(stores.iter().map(member).collect(), specs.iter().map(rules).collect());
+            members.offload_after("a", &TopicConfig::of(&config).unwrap()).map(|age| age.as_secs())
+        };
+
+        assert_eq!(age(&[Some(5), Some(9)], &[], &[]), Some(9));
+        assert_eq!(age(&[Some(5), None], &[], &[]), None);
+        assert_eq!(age(&[None], &[r#"{"offloadAfter": "2s"}"#], &[]), Some(2));
+        assert_eq!(age(&[Some(5)], &[r#"{"offloadAfter": "2s"}"#, r#"{"maxAge": "1h"}"#], &[]), Some(5));
+        assert_eq!(age(&[Some(5)], &[r#"{"offloadAfter": "off"}"#], &[]), None);
+        assert_eq!(age(&[Some(5)], &[r#"{"compactBy": "tags.id"}"#], &[]), None);
+        assert_eq!(age(&[Some(5)], &[], &[("cleanup.policy", "compact,delete")]), None);
+
+        for (value, expected) in [("3000", Some(3)), ("-1", None), ("-2", Some(5))] {
+            assert_eq!(age(&[Some(5)], &[], &[("local.retention.ms", value)]), expected);
+            assert_eq!(age(&[None], &[], &[("local.retention.ms", value)]), None);
+        }
     }
 
     #[test]

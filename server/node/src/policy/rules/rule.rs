@@ -90,6 +90,12 @@ impl Rule {
         if rule.spec.contains_key("orderBy") && rule.spec.contains_key("priorityBy") {
             return Err(RuleError::new("priorityBy", "a rule cannot have both orderBy and priorityBy; remove one"));
         }
+        if settings.compact_by.is_some() && settings.offload_after.flatten().is_some() {
+            return Err(RuleError::new(
+                "offloadAfter",
+                "a compacted channel is never offloaded; remove this or compactBy",
+            ));
+        }
         if settings.dead_letters_expired && settings.dead_letter_queue.is_none() {
             return Err(RuleError::new("onExpiry", "dead_letter needs a deadLetterQueue in the same rule"));
         }
@@ -121,6 +127,9 @@ impl Rule {
     #[must_use]
     pub fn feature(&self) -> Feature {
         let names = |setting: &str| self.spec.contains_key(setting) || self.without().any(|name| name == setting);
+        if names("offloadAfter") {
+            return Feature::Offloading;
+        }
         if names("compactBy") {
             return Feature::Packs;
         }

@@ -42,7 +42,7 @@ const QUEUES: &[Kind] = &[Kind::Queue];
 const STORED: &[Kind] = &[Kind::Queue, Kind::EventsStore];
 
 /// The name of each setting, and the kinds of channels that can have it.
-pub const SETTINGS: [(&str, &[Kind]); 21] = [
+pub const SETTINGS: [(&str, &[Kind]); 22] = [
     ("maxReceiveCount", QUEUES),
     ("deadLetterQueue", QUEUES),
     ("maxAge", STORED),
@@ -61,6 +61,7 @@ pub const SETTINGS: [(&str, &[Kind]); 21] = [
     ("deliverAt", QUEUES),
     ("delayKey", QUEUES),
     ("compactBy", &[Kind::EventsStore]),
+    ("offloadAfter", &[Kind::EventsStore]),
     ("startPosition", &[Kind::EventsStore]),
     ("filters", &[Kind::Events, Kind::EventsStore]),
     ("without", &[Kind::Queue, Kind::EventsStore, Kind::Events]),
@@ -102,6 +103,8 @@ pub struct Settings {
     pub delay_key: Option<Tag>,
     /// `compactBy`.
     pub compact_by: Option<Tag>,
+    /// `offloadAfter`, which is `Some(None)` if it is `off`.
+    pub offload_after: Option<Option<Duration>>,
     /// `startPosition`.
     pub start_position: StartPolicy,
     /// `filters` by group pattern. A filter wins over those after it.
@@ -255,6 +258,7 @@ impl Settings {
             "deliverAt" => self.deliver_at = Some(tag()?),
             "delayKey" => self.delay_key = Some(tag()?),
             "compactBy" => self.compact_by = Some(tag()?),
+            "offloadAfter" => self.offload_after = Some(offload_after(value)?),
             "startPosition" => self.start_position = start_policy(value)?,
             "filters" => self.filters = filters(value)?,
             // It decides which settings are merged, and is none of them.
@@ -291,6 +295,16 @@ fn tag(value: &Value, rule: &Arc<str>) -> Result<Tag, String> {
         Some(name) if !name.is_empty() => Ok(Tag { name: name.to_owned(), rule: Arc::clone(rule) }),
         _ => Err(format!("{text:?} does not name a tag: write tags.NAME")),
     }
+}
+
+fn offload_after(value: &Value) -> Result<Option<Duration>, String> {
+    // Some YAML tools turn `off` into false.
+    if value == "off" || value.as_bool() == Some(false) {
+        return Ok(None);
+    }
+
+    let age = duration(value, Duration::from_secs(1)..=DAY.saturating_mul(365));
+    age.map(Some).map_err(|problem| problem + "; to keep the events on the disks, use off")
 }
 
 fn count(value: &Value, max: u64) -> Result<u64, String> {

@@ -92,6 +92,13 @@ fn an_error_names_the_key_and_the_allowed_values() {
         ("queues", "a", json!({"without": ["maxage"]}), "without: \"maxage\" is not a setting of queues, did you"),
         ("queues", "a", json!({"without": ["without"]}), "without: \"without\" is not a setting of queues"),
         ("queues", "a", json!({"without": ["maxAge"], "maxAge": "1s"}), "without: the rule also sets maxAge"),
+        ("events_store", "a", json!({"offloadAfter": "400d"}), "offloadAfter: 400d is not between 1s and 365d"),
+        (
+            "events_store",
+            "a",
+            json!({"offloadAfter": "1h", "compactBy": "tags.a"}),
+            "offloadAfter: a compacted channel",
+        ),
         ("queues", "a", json!({"batchWait": "2d"}), "batchWait: 2d is not between 0ns and 1d"),
         ("queues", "a", json!({"processingTimeout": "8d"}), "processingTimeout: 8d is not between 1s and 7d"),
         ("queues", "a", json!({"orderBy": "customer"}), "orderBy: \"customer\" does not name a tag: write tags.NAME"),

@@ -25,6 +25,8 @@ const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
 const MIN_COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
 const MIN_DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
+const LOCAL_RETENTION_MS: &str = "local.retention.ms";
+const REMOTE_STORAGE: &str = "remote.storage.enable";
 const SEGMENT_BYTES: &str = "segment.bytes";
 const SEGMENT_MS: &str = "segment.ms";
 /// Stored beside a cleanup policy that this release has set. Release 0.4.0 accepted `compact` and kept every value, so its
@@ -83,7 +85,7 @@ const KEYS: [(&str, &str, Values); 40] = [
     ("index.interval.bytes", "4096", Values::Int(0)),
     ("leader.replication.throttled.replicas", "", Values::List(&[])),
     ("local.retention.bytes", "-2", Values::Long(-2)),
-    ("local.retention.ms", "-2", Values::Long(-2)),
+    (LOCAL_RETENTION_MS, "-2", Values::Long(-2)),
     (MAX_COMPACTION_LAG_MS, MAX_LONG, Values::Long(1)),
     ("max.decompressed.message.bytes", "2147483639", Values::Int(0)),
     (MAX_MESSAGE_BYTES, "1048588", Values::Int(0)),
@@ -101,7 +103,7 @@ const KEYS: [(&str, &str, Values); 40] = [
     ("remote.copy.lag.ms", "0", Values::Long(-1)),
     ("remote.log.copy.disable", "false", Values::Boolean),
     ("remote.log.delete.on.disable", "false", Values::Boolean),
-    ("remote.storage.enable", "false", Values::Boolean),
+    (REMOTE_STORAGE, "false", Values::Boolean),
     (RETENTION_BYTES, "-1", Values::Long(i64::MIN)),
     (RETENTION_MS, "604800000", Values::Long(-1)),
     (SEGMENT_BYTES, "1073741824", Values::Int(14)),
@@ -145,6 +147,11 @@ impl Values {
         };
         if is_valid { Ok(()) } else { Err(expected) }
     }
+}
+
+/// Returns whether a key has an effect, given whether offloading is on for the topic.
+fn has_effect(key: &str, is_offloading: bool) -> bool {
+    EFFECTIVE_KEYS.contains(&key) || (is_offloading && key == LOCAL_RETENTION_MS)
 }
 
 fn items(list: &str) -> impl Iterator<Item = &str> {
@@ -234,30 +241,32 @@ impl TopicConfig {
     }
 
     /// Returns the keys that have no effect, although they differ from their defaults.
-    pub(crate) fn ignored_keys(&self) -> Vec<&'static str> {
+    pub(crate) fn ignored_keys(&self, is_offloading: bool) -> Vec<&'static str> {
         let changed = KEYS
             .iter()
             .filter(|(name, default, _)| self.0.get(*name).is_some_and(|it| !it.eq_ignore_ascii_case(default)));
 
-        changed.map(|(name, ..)| *name).filter(|name| !EFFECTIVE_KEYS.contains(name)).collect()
+        // A topic that asks for remote storage gets it where offloading is on.
+        let is_honored = |name: &str| has_effect(name, is_offloading) || (is_offloading && name == REMOTE_STORAGE);
+        changed.map(|(name, ..)| *name).filter(|name| !is_honored(name)).collect()
     }
 
     /// Returns the ignored keys with which Kafka would store or accept other records.
-    pub(crate) fn ignored_features(&self) -> Vec<&'static str> {
-        let mut keys = self.ignored_keys();
+    pub(crate) fn ignored_features(&self, is_offloading: bool) -> Vec<&'static str> {
+        let mut keys = self.ignored_keys(is_offloading);
 
         keys.retain(|name| FEATURE_PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
         keys
     }
 
     /// Returns all keys, with their defaults where they are not set.
-    pub(crate) fn entries(&self) -> Vec<ConfigEntry> {
+    pub(crate) fn entries(&self, is_offloading: bool) -> Vec<ConfigEntry> {
         let entry = |&(name, default, values): &(&'static str, &str, Values)| ConfigEntry {
             name,
             value: self.0.get(name).map_or(default, String::as_str).to_owned(),
             value_type: values.value_type(),
             is_explicit: self.0.contains_key(name),
-            has_effect: EFFECTIVE_KEYS.contains(&name),
+            has_effect: has_effect(name, is_offloading),
         };
         KEYS.iter().map(entry).collect()
     }
@@ -332,6 +341,14 @@ impl TopicConfig {
     /// Returns `retention.bytes` if it is set, which is then `None` for no limit.
     pub(crate) fn max_partition_bytes(&self) -> Option<Option<u64>> {
         self.limit(RETENTION_BYTES)
+    }
+
+    /// Returns for how long records stay on the disks of a topic that is offloaded, or `None` for no limit.
+    pub(crate) fn local_retention(&self, default: Duration) -> Option<Duration> {
+        match self.number::<i64>(LOCAL_RETENTION_MS) {
+            -2 => Some(default),
+            milliseconds => u64::try_from(milliseconds).ok().map(Duration::from_millis),
+        }
     }
 
     fn limit(&self, name: &str) -> Option<Option<u64>> {

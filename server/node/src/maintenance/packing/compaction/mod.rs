@@ -87,6 +87,10 @@ impl Packer {
     /// Returns the events that a pass is to cover, if they make one due.
     async fn dirty_events(&self, compacted: &Compacted, times: &mut EntryTimes) -> Result<Option<Dirty>, PackingError> {
         let Compacted { topic: Topic { id, .. }, settings, .. } = compacted;
+        if self.read_topic(*id, Channel::object_count)? > 0 {
+            return Err(PackingError::HasObjects);
+        }
+
         let overdue_time = self.time_ago(settings.max_lag);
         let applied = self.replica.shared_state().read(State::entry);
 

@@ -1,0 +1,111 @@
+//! Deletes retired objects once their delay has passed and no backup in the bucket can name them.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kubemq_broker::limits::MAX_FORGOTTEN_OBJECTS;
+use kubemq_broker::{ChannelId, ObjectId, PackOperation, RetiredObject};
+use kubemq_storage::bucket::Bucket as _;
+
+use super::MAX_WAIT_FACTOR;
+use crate::backups::deletion_horizon;
+use crate::catalog::Catalog;
+use crate::maintenance::packing::error::PackingError;
+use crate::maintenance::packing::writer::propose;
+use crate::maintenance::packing::{Packer, Topic};
+use crate::ownership::BucketOwner;
+use crate::status::packing::PackJob;
+use crate::types::bucket::BucketHandle;
+
+/// The kind of member document that holds a node's `bucket.deleteDelay`.
+const DELAY_DOCUMENT: &str = "delete-delay";
+/// How many objects are deleted at once, after one check of the ownership.
+const CONCURRENT_DELETIONS: usize = 16;
+
+impl Packer {
+    pub(super) async fn publish_delete_delay(&self, bucket: &BucketHandle) {
+        Catalog::new(&self.replica).keep_published(DELAY_DOCUMENT, &bucket.delete_delay()).await;
+    }
+
+    pub(super) async fn keep_deleting(&self, bucket: &BucketHandle) {
+        loop {
+            let interval = self.offload_interval();
+            let interval = bucket.delete_delay().clamp(interval, interval * MAX_WAIT_FACTOR);
+
+            self.wait_for_next_check(interval, &[PackJob::Deletion]).await;
+            self.delete_once(bucket).await;
+        }
+    }
+
+    /// Rewrites sparse objects, abandons old uploads, and deletes all objects that are due.
+    pub(crate) async fn delete_once(&self, bucket: &BucketHandle) {
+        let mut failed = Box::pin(self.rewrite_sparse_objects(bucket)).await;
+
+        if let Err(error) = Box::pin(self.delete_due_objects(bucket)).await {
+            let subject = Topic { id: ChannelId::default(), name: "unused objects".into() };
+            self.report(PackJob::Deletion, &subject, &error);
+            failed.push(subject.id);
+        }
+        self.replica.packing().retain(PackJob::Deletion, |topic| failed.contains(&topic));
+    }
+
+    async fn delete_due_objects(&self, bucket: &BucketHandle) -> Result<(), PackingError> {
+        let before = self.time_ago(self.offloading.options.upload_timeout);
+        let oldest = self.replica.shared_state().read(|state| state.unused_objects().uploads().first().copied());
+        if oldest.is_some_and(|upload| upload.time < before) {
+            propose(&self.replica, PackOperation::AbandonUploads { before }, Vec::new()).await?;
+        }
+
+        loop {
+            let due = self.due_for_deletion(bucket).await?;
+            for ids in due.chunks(CONCURRENT_DELETIONS) {
+                self.delete_objects(bucket, ids).await?;
+            }
+            if due.len() < MAX_FORGOTTEN_OBJECTS {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the oldest objects that may be deleted.
+    async fn due_for_deletion(&self, bucket: &BucketHandle) -> Result<Vec<ObjectId>, PackingError> {
+        // The longest delay counts, so that one node with a wrong setting deletes nothing early.
+        let delays = Catalog::new(&self.replica).of_members::<Duration>(DELAY_DOCUMENT);
+        let cutoff = self.time_ago(delays.into_values().fold(bucket.delete_delay(), Duration::max));
+
+        // The previous owner's backup files may name objects that this cluster retired long ago.
+        if BucketOwner::new(&self.replica).adopted_at() > cutoff {
+            return Ok(Vec::new());
+        }
+
+        let (expired, documents) = self.replica.shared_state().read(|state| {
+            let oldest = state.unused_objects().retired().iter().take(MAX_FORGOTTEN_OBJECTS);
+            let expired: Vec<RetiredObject> = oldest.filter(|object| object.time <= cutoff).copied().collect();
+            (expired, state.documents().clone())
+        });
+        if expired.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let horizon = deletion_horizon(&documents, bucket).await.map_err(PackingError::UnknownBackups)?;
+        Ok(expired.iter().filter(|object| object.time < horizon).map(|object| object.id).collect())
+    }
+
+    async fn delete_objects(&self, bucket: &BucketHandle, ids: &[ObjectId]) -> Result<(), PackingError> {
+        BucketOwner::new(&self.replica).confirm().await?;
+
+        let deletions: Vec<_> = ids.iter().map(|id| delete_object(bucket, *id)).collect();
+        let results = join_all(deletions).await;
+
+        let deleted: Vec<ObjectId> = results.iter().flatten().copied().collect();
+        if !deleted.is_empty() {
+            propose(&self.replica, PackOperation::ForgetObjects(deleted), Vec::new()).await?;
+        }
+        results.into_iter().find_map(Result::err).map_or(Ok(()), Err)
+    }
+}
+
+async fn delete_object(bucket: &BucketHandle, id: ObjectId) -> Result<ObjectId, PackingError> {
+    bucket.delete(&id.name()).await.map_err(|error| PackingError::object("delete", id, &error))?;
+    Ok(id)
+}
