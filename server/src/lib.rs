@@ -12,7 +12,7 @@
 //! | [`serve`], [`offline`], [`reference`](mod@reference) | What a process needs around a node; the commands for a stopped node's files; the reference pages of the manual |
 //! | `temporary_dir` | The directory of a temporary broker |
 //! | [`admin`] | The management port: probes, metrics, the API and the dashboard |
-//! | [`bindings`] | Decides which bindings run on this node |
+//! | [`bindings`], [`bucket`] | Decides which bindings run on this node; opens a bucket by its URL |
 //! | [`config`], `viewer` | The settings; what a caller of the management port may see |
 //! | [`cluster`] | The credentials and the administration of a cluster |
 //! | [`auth`], [`data_dir`] | Loads certificates, keys and the policy; locks and checks the data directory |
@@ -22,6 +22,7 @@ pub mod admin;
 mod allocator;
 pub mod auth;
 pub mod bindings;
+pub mod bucket;
 pub mod cluster;
 pub mod commands;
 pub mod config;

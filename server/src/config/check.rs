@@ -17,6 +17,7 @@ use kubemq_wire::rest::{self, Origins};
 use kubemq_wire::telemetry::{LogFormat, Logging};
 
 use super::bindings::Bindings;
+use super::bucket::BucketSettings;
 use super::key::{self, Key, Kind, Value};
 use super::list::FileList;
 use super::load::{Origin, Problem, RawConfig};
@@ -78,6 +79,7 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
     let security = security::options(&checked, &mut problems);
     warnings.extend(security::warnings(&checked, &security));
     warnings.extend(super::routing::warning(&checked));
+    problems.extend(BucketSettings::read(&checked).problem());
     let cluster = cluster::cluster(&checked, &mut problems);
     let kafka = super::kafka::listener(&checked, cluster.as_ref(), &mut problems);
     if !problems.is_empty() {
@@ -140,6 +142,7 @@ impl Checked {
                 interval: Duration::from_secs(self.number(&keys::SCRUB_INTERVAL)),
             },
             flush: self.flush(),
+            bucket: BucketSettings::read(&self),
             grpc: Grpc {
                 address: self.address(&keys::GRPC_BIND, &keys::GRPC_PORT),
                 body_limit: self.size(&keys::GRPC_BODY),

@@ -28,12 +28,14 @@ use kubemq_wire::telemetry::Logging;
 use kubemq_wire::telemetry::traces::TraceOptions;
 
 use self::bindings::Bindings;
+use self::bucket::BucketSettings;
 use self::key::{Key, Value};
 use self::list::FileList;
 use crate::auth;
 use crate::cluster::Cluster;
 
 pub mod bindings;
+pub mod bucket;
 mod check;
 mod cluster;
 mod environment;
@@ -84,6 +86,8 @@ pub struct Config {
     pub scrub: ScrubOptions,
     /// When the log is fsynced, which determines what an acknowledgment guarantees.
     pub flush: SyncPolicy,
+    /// The bucket for scheduled backups and offloaded events.
+    pub bucket: BucketSettings,
     /// The gRPC interface.
     pub grpc: Grpc,
     /// The REST interface.

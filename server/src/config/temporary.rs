@@ -13,6 +13,8 @@ use super::load::{Origin, Problem, RawConfig, RawValue};
 use super::{environment, keys};
 
 const LOOPBACK: &str = "127.0.0.1";
+/// The prefixes of the keys that need a bucket.
+const BUCKET_KEYS: [&str; 3] = ["bucket.", "backup.", "store.offloadAfter"];
 
 /// Returns only the variables with our prefix. Adds a warning if any of the others has the name of a setting.
 pub(super) fn own_variables(
@@ -41,6 +43,12 @@ pub(super) fn apply(raw: &mut RawConfig, data: &Path) {
         }
     }
     set(raw, &keys::DATA, &data.to_string_lossy());
+
+    let bucket_origin = raw.values.get(keys::BUCKET_URL.name).map(|given| given.origin.clone());
+    if let Some(origin @ (Origin::File(_) | Origin::Environment(_))) = bucket_origin {
+        discard(raw, &keys::BUCKET_URL, &origin);
+        raw.values.retain(|name, _| !BUCKET_KEYS.iter().any(|prefix| name.starts_with(*prefix)));
+    }
 
     // A container needs another address, which only a flag may give.
     for key in [&keys::GRPC_BIND, &keys::API_BIND] {

@@ -58,6 +58,12 @@ pub(super) const TASKS: &[Task] = &[
         ],
     },
     Task {
+        title: "Use a bucket",
+        introduction: "A bucket holds scheduled backups, and the stored events that should not stay on the disks. Give \
+            all nodes the same settings. See [Buckets](buckets.md).",
+        names: &["bucket"],
+    },
+    Task {
         title: "Set the defaults and bounds of queues",
         introduction: "Clients choose their own delays, timeouts and batch sizes. These settings bound what they can \
             ask for, and apply where they ask for nothing.",

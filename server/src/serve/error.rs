@@ -16,6 +16,9 @@ use crate::data_dir::DataDirError;
 /// Why the server failed to start, or stopped serving.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
+    /// The client of the bucket could not be set up.
+    #[error("cannot use the bucket: {0}")]
+    Bucket(String),
     /// The security configuration is unusable.
     #[error(transparent)]
     Security(#[from] SecurityError),
@@ -88,6 +91,7 @@ impl ServerError {
         match self {
             Self::Bind(_)
             | Self::AdminSocket(_)
+            | Self::Bucket(_)
             | Self::Security(_)
             | Self::Secret(_)
             | Self::Routing(_)

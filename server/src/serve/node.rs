@@ -54,8 +54,10 @@ pub(super) async fn start(
     let protections = security.status().clone();
     let election_timeout = cluster.as_ref().map(|(cluster, _)| cluster.election_timeout);
     let access = security.access().clone();
+    let bucket = crate::bucket::of_node(&config.bucket, &environment.data, runtime).map_err(ServerError::Bucket)?;
     let options = Options {
         routing,
+        bucket,
         certificates,
         protections,
         access,

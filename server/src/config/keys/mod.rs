@@ -27,6 +27,7 @@ macro_rules! keys {
     };
 }
 
+mod bucket;
 mod cluster;
 mod kafka;
 mod limits;
@@ -37,6 +38,7 @@ mod security;
 mod store;
 mod telemetry;
 
+pub use self::bucket::*;
 pub use self::cluster::*;
 pub use self::kafka::*;
 pub use self::limits::*;
@@ -51,6 +53,7 @@ pub use self::telemetry::*;
 pub fn all() -> impl Iterator<Item = &'static Key> {
     [
         store::SECTION,
+        bucket::SECTION,
         listeners::SECTION,
         kafka::SECTION,
         security::SECTION,

@@ -1,0 +1,237 @@
+//! The settings of the bucket.
+
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use axum::http::Uri;
+
+use super::check::Checked;
+use super::key::{Key, Kind};
+use super::keys;
+use super::load::Problem;
+
+pub(super) const URL_KIND: Kind = Kind::Custom { values: "an s3://, gs://, az:// or file:// URL", parse: parse_url };
+pub(super) const ENDPOINT_KIND: Kind = Kind::Custom { values: "an http:// or https:// URL", parse: parse_endpoint };
+
+const URL_FORMS: &str =
+    "the URL must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY";
+/// URLs are logged and displayed.
+const NO_CREDENTIALS: &str = "the URL must not contain a login or a query: use bucket.key and bucket.secret";
+
+/// The values of the `bucket` keys.
+#[derive(Clone, Default)]
+pub struct BucketSettings {
+    /// The node's bucket, if it has one.
+    pub url: Option<String>,
+    /// The address of a compatible store.
+    pub endpoint: Option<String>,
+    /// The region in S3.
+    pub region: Option<String>,
+    /// The access key id or the storage account.
+    pub key: Option<String>,
+    /// The secret.
+    pub secret: Option<String>,
+    /// Whether credentials may come from the environment or the metadata service.
+    pub uses_role: bool,
+    /// How long objects remain after the cluster has stopped using them.
+    pub delete_delay: Duration,
+}
+
+impl fmt::Debug for BucketSettings {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("BucketSettings").field("url", &self.url).finish_non_exhaustive()
+    }
+}
+
+/// What a bucket's URL names.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Location {
+    /// A directory, by its absolute path.
+    Directory(PathBuf),
+    /// A part of a bucket in a service.
+    Cloud {
+        /// `s3`, `gs` or `az`.
+        scheme: String,
+        /// The bucket or container.
+        bucket: String,
+        /// The prefix, without a `/` at either end.
+        prefix: String,
+    },
+}
+
+impl Location {
+    /// No error quotes the URL, which may contain credentials.
+    fn parse(url: &str) -> Result<Self, &'static str> {
+        let (scheme, rest) = url.split_once("://").ok_or(URL_FORMS)?;
+        let scheme = scheme.to_ascii_lowercase();
+        match scheme.as_str() {
+            "file" if rest.starts_with('/') => return Ok(Self::Directory(PathBuf::from(rest))),
+            "file" => return Err("the URL must have an absolute path, and so three slashes: file:///mnt/kubemq"),
+            "s3" | "gs" | "az" => {}
+            _ => return Err(URL_FORMS),
+        }
+        if rest.contains(['@', '?']) {
+            return Err(NO_CREDENTIALS);
+        }
+
+        let path = rest.trim_end_matches('/');
+        if !path.split('/').all(is_plain_name) {
+            return Err(
+                "each name in the URL must consist of letters, digits and `-_.=`; a server's address belongs in \
+                        bucket.endpoint",
+            );
+        }
+
+        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
+        Ok(Self::Cloud { scheme, bucket: bucket.to_owned(), prefix: prefix.to_owned() })
+    }
+}
+
+fn is_plain_name(name: &str) -> bool {
+    !matches!(name, "" | "." | "..") && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte))
+}
+
+impl BucketSettings {
+    pub(super) fn read(checked: &Checked) -> Self {
+        let optional = |key: &Key| Some(checked.text(key)).filter(|text| !text.is_empty());
+
+        Self {
+            url: optional(&keys::BUCKET_URL),
+            endpoint: optional(&keys::BUCKET_ENDPOINT),
+            region: optional(&keys::BUCKET_REGION),
+            key: optional(&keys::BUCKET_KEY),
+            secret: optional(&keys::BUCKET_SECRET),
+            uses_role: checked.is_on(&keys::BUCKET_USE_ROLE),
+            delete_delay: Duration::from_secs(checked.number(&keys::BUCKET_DELETE_DELAY)),
+        }
+    }
+
+    /// Returns why the node cannot use its bucket with these settings.
+    pub(super) fn problem(&self) -> Option<Problem> {
+        let text = self.locate(self.url.as_ref()?).err()?;
+        Some(Problem { location: format!("`{}`", keys::BUCKET_URL.name), text })
+    }
+
+    /// Parses a bucket's URL, and checks that this program and these settings can reach it.
+    pub(crate) fn locate(&self, url: &str) -> Result<Location, String> {
+        let location = Location::parse(url)?;
+        if let Location::Cloud { scheme, .. } = &location {
+            if !cfg!(feature = "cloud-buckets") {
+                return Err(missing_feature(scheme));
+            }
+            self.check_credentials(scheme)?;
+        }
+        Ok(location)
+    }
+
+    fn check_credentials(&self, scheme: &str) -> Result<(), &'static str> {
+        match (&self.secret, self.uses_role) {
+            (Some(_), true) => return Err("set either bucket.secret or bucket.useRole, not both"),
+            (None, false) => {
+                return Err("the bucket needs credentials: set bucket.key and bucket.secret (KUBEMQ_BUCKET_KEY and \
+                            KUBEMQ_BUCKET_SECRET), or bucket.useRole for those of the machine or pod");
+            }
+            _ => {}
+        }
+        if self.region.as_ref().is_some_and(|region| !is_plain_name(region)) {
+            return Err("bucket.region must be the code of a region, such as eu-west-1");
+        }
+
+        match (scheme, &self.key) {
+            ("s3", None) if !self.uses_role => Err("S3 needs the access key id in bucket.key"),
+            ("s3", Some(_)) if self.uses_role => Err("set either bucket.key or bucket.useRole, not both"),
+            ("gs", Some(_)) => Err("Google takes no bucket.key; for an HMAC key, use s3:// with bucket.endpoint"),
+            ("az", key) if !key.as_deref().is_some_and(is_plain_name) => {
+                Err("Azure needs the name of the storage account in bucket.key")
+            }
+            (_, Some(key)) if !key.bytes().all(|byte| byte.is_ascii_graphic()) => {
+                Err("bucket.key must be one word of ASCII characters")
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Returns the error of a program that was built without the clients of the services.
+pub(crate) fn missing_feature(scheme: &str) -> String {
+    format!(
+        "this build supports only file:// buckets; for {scheme}://, use a package or an image, or build with \
+         `--features cloud-buckets`"
+    )
+}
+
+fn parse_url(text: &str) -> Result<String, String> {
+    if !text.is_empty() {
+        Location::parse(text)?;
+    }
+    Ok(text.to_owned())
+}
+
+fn parse_endpoint(text: &str) -> Result<String, String> {
+    if text.contains(['@', '?', '#']) {
+        return Err(NO_CREDENTIALS.to_owned());
+    }
+
+    let has_scheme = text.starts_with("http://") || text.starts_with("https://");
+    if text.is_empty() || has_scheme && text.parse::<Uri>().is_ok() && reqwest::Url::parse(text).is_ok() {
+        return Ok(text.trim_end_matches('/').to_owned());
+    }
+    Err("must be an http:// or https:// URL, such as https://minio.example.com:9000".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{Config, Sources};
+
+    fn load(variables: &str) -> Result<Config, String> {
+        let pairs = variables.split(' ').filter_map(|pair| pair.split_once('='));
+        let environment = pairs.map(|(name, value)| (format!("KUBEMQ_BUCKET_{name}"), value.to_owned())).collect();
+
+        Config::load(&Sources { environment, ..Sources::default() }).map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn a_url_names_a_bucket_and_a_prefix() {
+        let expected = Location::Cloud { scheme: "s3".into(), bucket: "b".into(), prefix: "x/y".into() };
+
+        assert_eq!(Location::parse("S3://b/x/y/"), Ok(expected));
+        assert_eq!(Location::parse("file:///mnt/a b"), Ok(Location::Directory("/mnt/a b".into())));
+    }
+
+    #[test]
+    fn mistakes_are_rejected_without_showing_credentials() {
+        let with_feature = |text| if cfg!(feature = "cloud-buckets") { text } else { "--features cloud-buckets" };
+
+        for (variables, expected) in [
+            ("URL=/mnt/bucket", "file:///DIRECTORY"),
+            ("URL=file://mnt/bucket", "three slashes"),
+            ("URL=s3://me:hush@b", "must not contain a login"),
+            ("URL=az://c?sig=hush", "must not contain a login"),
+            ("URL=s3://localhost:9000/b", "belongs in bucket.endpoint"),
+            ("URL=s3://b/../c", "each name"),
+            ("URL=s3://", "each name"),
+            ("ENDPOINT=http://me:hush@localhost", "must not contain a login"),
+            ("ENDPOINT=localhost:9000", "must be an http://"),
+            ("URL=s3://b", with_feature("needs credentials")),
+            ("URL=s3://b SECRET=hush", with_feature("access key id")),
+            ("URL=s3://b SECRET=hush USE_ROLE=true", with_feature("not both")),
+            ("URL=s3://b SECRET=hush KEY=hush\nhush", with_feature("one word")),
+            ("URL=s3://b SECRET=hush KEY=hush REGION=a/b", with_feature("code of a region")),
+            ("URL=az://c SECRET=hush", with_feature("storage account")),
+        ] {
+            let error = load(variables).unwrap_err();
+            assert!(error.contains(expected) && !error.contains("hush"), "{variables}: {error}");
+        }
+    }
+
+    #[test]
+    fn the_configuration_does_not_show_credentials() {
+        let config = load("URL=file:///b KEY=hush SECRET=hush").unwrap();
+
+        assert_eq!(config.bucket.secret.as_deref(), Some("hush"));
+        assert_eq!(config.bucket.delete_delay, kubemq_node::types::bucket::DEFAULT_DELETE_DELAY);
+        assert!(!format!("{config:?}").contains("hush"));
+    }
+}

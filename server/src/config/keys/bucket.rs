@@ -1,0 +1,81 @@
+//! Keys for the bucket. Their variables have our prefix, because other programs use names such as `BUCKET_URL`.
+
+use crate::config::key::Kind;
+
+keys! {
+    BUCKET_URL {
+        name: "bucket.url",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_URL"],
+        kind: crate::config::bucket::URL_KIND,
+        default: "",
+        doc: "The bucket for scheduled backups and offloaded events: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
+             az://CONTAINER/PREFIX or file:///DIRECTORY. Each cluster needs its own prefix. In a cluster, a directory \
+             must be a mount that all nodes share.",
+        since: "0.7",
+    }
+
+    BUCKET_ENDPOINT {
+        name: "bucket.endpoint",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_ENDPOINT"],
+        kind: crate::config::bucket::ENDPOINT_KIND,
+        default: "",
+        doc: "The address of a compatible store, such as https://minio.example.com:9000. If empty, the provider's own \
+             service is used.",
+        since: "0.7",
+    }
+
+    BUCKET_REGION {
+        name: "bucket.region",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_REGION"],
+        kind: Kind::Text,
+        default: "",
+        doc: "The region of an S3 bucket. If empty, it is us-east-1, or with `bucket.useRole` the value of AWS_REGION.",
+        since: "0.7",
+    }
+
+    BUCKET_KEY {
+        name: "bucket.key",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_KEY"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "The access key id for S3, or the name of the storage account for Azure. Google needs none.",
+        since: "0.7",
+    }
+
+    BUCKET_SECRET {
+        name: "bucket.secret",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_SECRET"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "The secret access key for S3, the JSON key of a service account for Google, or the account key or a SAS \
+             token for Azure.",
+        since: "0.7",
+    }
+
+    BUCKET_USE_ROLE {
+        name: "bucket.useRole",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_USE_ROLE"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether the credentials come from the provider's environment variables, a workload identity or the \
+             machine's metadata service, instead of `bucket.secret`.",
+        since: "0.7",
+    }
+
+    BUCKET_DELETE_DELAY {
+        name: "bucket.deleteDelay",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_DELETE_DELAY"],
+        kind: Kind::Number { min: 0, max: 3650 * 24 * 3600, unit: "seconds" },
+        default: "7d",
+        doc: "How long offloaded events stay in the bucket after they have expired or were deleted. A backup file that \
+             is older than this may name objects that are gone. Scheduled backups keep their objects regardless.",
+        since: "0.7",
+    }
+}
