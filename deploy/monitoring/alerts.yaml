@@ -71,10 +71,25 @@ groups:
           time() - max by (namespace, job) (
             max_over_time(kubemq_backup_last_success_timestamp_seconds{job=~".+"}[14d]) > 0
           ) > 26 * 3600
+          unless on (namespace, job) kubemq_scheduled_backup_timestamp_seconds{job=~".+"} > 0
         labels: {severity: warning}
         annotations:
           summary: The last backup is more than a day old
           description: "The last complete backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+      - alert: KubeMQBackupFailing
+        expr: max by (namespace, job) (kubemq_scheduled_backup_failing{job=~".+"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Scheduled backups are failing
+          description: "{{ $labels.job }} cannot save backups into its bucket, or delete old ones. Its overview says why."
+      - alert: KubeMQBackupLate
+        expr: max by (namespace, job) (kubemq_scheduled_backup_late{job=~".+"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A scheduled backup is late
+          description: "{{ $labels.job }} has no backup in its bucket as recent as `backup.interval` requires."
 
   - name: kubemq-storage
     rules:

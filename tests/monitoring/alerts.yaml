@@ -158,6 +158,8 @@ tests:
       - {series: 'kubemq_backup_last_success_timestamp_seconds{job="never"}', values: 0x29}
       - {series: 'kubemq_backup_last_success_timestamp_seconds{job="daily", instance="a"}', values: 60x29}
       - {series: 'kubemq_backup_last_success_timestamp_seconds{job="daily", instance="b"}', values: 0x23 86400x5}
+      - {series: 'kubemq_backup_last_success_timestamp_seconds{job="scheduled"}', values: 60x29}
+      - {series: 'kubemq_scheduled_backup_timestamp_seconds{job="scheduled"}', values: 60+3600x29}
     promql_expr_test:
       - eval_time: 25h
         expr: *firing
@@ -165,6 +167,21 @@ tests:
         expr: *firing
         exp_samples:
           - {value: 1, labels: '{alertname="KubeMQBackupTooOld", job="k"}'}
+
+  - name: scheduled backups that keep failing or are late; not a single failure
+    interval: 1m
+    input_series:
+      - {series: 'kubemq_scheduled_backup_failing{job="k", instance="a"}', values: 1x20}
+      - {series: 'kubemq_scheduled_backup_failing{job="once"}', values: 0x14 1x5}
+      - {series: 'kubemq_scheduled_backup_late{job="k", instance="a"}', values: 0x9 1x10}
+    promql_expr_test:
+      - eval_time: 14m
+        expr: *firing
+      - eval_time: 17m
+        expr: *firing
+        exp_samples:
+          - {value: 1, labels: '{alertname="KubeMQBackupFailing", job="k"}'}
+          - {value: 1, labels: '{alertname="KubeMQBackupLate", job="k"}'}
 
   - name: disk and index
     interval: 1m

@@ -5,6 +5,7 @@
 //! an older command line works with a newer broker.
 
 mod audit;
+mod backups;
 mod bindings;
 mod channels;
 mod clients;
@@ -23,6 +24,7 @@ mod transfer;
 mod transform;
 
 pub use audit::*;
+pub use backups::*;
 pub use bindings::*;
 pub use channels::*;
 pub use clients::*;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ChannelKind;
+use crate::{Backups, ChannelKind};
 
 /// The state of the whole broker. Totals and history count only the channels that the caller may see.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -23,6 +23,8 @@ pub struct Overview {
     pub totals: OverviewTotals,
     /// Up to an hour of samples, the oldest first. Empty if a policy limits what the caller sees.
     pub history: Vec<Sample>,
+    /// The scheduled backups, or null if they are off.
+    pub backups: Option<Backups>,
     /// Whether the node had no leader and responded from its own state, which may be outdated.
     pub stale: bool,
     /// The names of the nodes that did not respond.
@@ -114,6 +116,10 @@ pub enum FindingCode {
     CertificateExpiring,
     /// The cluster was restored or started on hold, and has not been resumed.
     OnHold,
+    /// The last attempt at a scheduled backup failed.
+    BackupFailing,
+    /// A scheduled backup should be complete by now.
+    BackupLate,
     /// Nodes differ in a setting that matters, or in their policy.
     SettingsDiffer,
     /// A node cannot load its changed configuration file, its policy or its keys. The subject is the node.

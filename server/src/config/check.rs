@@ -76,6 +76,7 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
     let mut checked = Checked { settings };
     checked.apply_strict_defaults();
     checked.fit_defaults(available_memory.unwrap_or(u64::MAX));
+    problems.extend(super::backup::problem(&checked));
     let security = security::options(&checked, &mut problems);
     warnings.extend(security::warnings(&checked, &security));
     warnings.extend(super::routing::warning(&checked));
@@ -168,6 +169,7 @@ impl Checked {
             routing: super::routing::options(&self),
             cluster: None,
             starts_on_hold: self.is_on(&keys::HOLD),
+            backups: super::backup::schedule(&self),
             memory: Memory {
                 tail_cache_bytes: self.number(&keys::TAIL_CACHE),
                 page_cache_bytes: self.number(&keys::PAGE_CACHE),

@@ -13,6 +13,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kubemq_management::backup::BackupSchedule;
 use kubemq_management::schedules::Schedule;
 use kubemq_node::maintenance::repair::scrub::ScrubOptions;
 use kubemq_node::maintenance::retention::Retention;
@@ -34,6 +35,7 @@ use self::list::FileList;
 use crate::auth;
 use crate::cluster::Cluster;
 
+mod backup;
 pub mod bindings;
 pub mod bucket;
 mod check;
@@ -118,6 +120,8 @@ pub struct Config {
     pub cluster: Option<Cluster>,
     /// Whether the node puts the broker on hold when it starts.
     pub starts_on_hold: bool,
+    /// When backups are saved into the bucket.
+    pub backups: BackupSchedule,
     /// Memory and disk limits.
     pub memory: Memory,
     /// The bindings that connect channels to external systems.

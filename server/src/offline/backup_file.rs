@@ -4,8 +4,8 @@
 use std::fs::File;
 use std::path::Path;
 
-use kubemq_cli::output::{self, Failure, Format};
-use kubemq_management::backup::{KindTotals, Summary};
+use kubemq_cli::output::{self, Failure, Format, units};
+use kubemq_management::backup::{KindTotals, OffloadedTotals, Summary};
 use kubemq_runtime::chain;
 
 use super::progress::{Meter, MeteredInput};
@@ -30,11 +30,23 @@ pub(crate) fn to_timestamp(seconds: u64) -> jiff::Timestamp {
     i64::try_from(seconds).ok().and_then(|seconds| jiff::Timestamp::from_second(seconds).ok()).unwrap_or_default()
 }
 
+/// Tells the operator that a backup file is not enough by itself.
+pub(crate) fn note_offloaded(offloaded: Option<OffloadedTotals>) {
+    let Some(OffloadedTotals { objects, bytes }) = offloaded else { return };
+
+    output::note(format_args!(
+        "This backup does not contain {} of offloaded events. It names {} in the cluster's bucket, which may be deleted \
+         once the backup is older than `bucket.deleteDelay`.",
+        units::size(bytes),
+        units::count(objects, "object")
+    ));
+}
+
 pub(crate) fn show(summary: &Summary, format: Format) -> std::io::Result<()> {
     if format == Format::Json {
         return output::json(summary);
     }
-    let Summary { header, bytes, queues, events_store } = summary;
+    let Summary { header, bytes, queues, events_store, .. } = summary;
     let cluster = header.cluster_id.map(|id| format!(" from cluster {id}")).unwrap_or_default();
     let time = to_timestamp(header.saved_at);
     let version = &header.version;

@@ -3,6 +3,7 @@
 //! A command that talks to a running node belongs in [`commands`](crate::commands).
 
 pub(crate) mod backup_file;
+pub(crate) mod backup_source;
 pub mod doctor;
 pub(crate) mod progress;
 pub(crate) mod recover;
@@ -20,6 +21,10 @@ use kubemq_storage::log;
 use crate::config::Config;
 use crate::config::flags::Settings;
 use crate::permissions;
+
+/// What a restored or recovered cluster needs before it uses its bucket again.
+const ADOPT_ADVICE: &str = "Keep the `bucket.*` settings. The new cluster reads offloaded events, but saves no backups and \
+                            offloads nothing until you run `kubemq bucket adopt`. Do that only if the old cluster is gone.";
 
 /// Loads the configuration and returns it with its data directory.
 pub(crate) fn load(settings: Settings, runtime: &Runtime) -> Result<(Config, Directory), Failure> {

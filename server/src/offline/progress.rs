@@ -1,9 +1,12 @@
 //! Shows on standard error how far a backup command is: in one line on a terminal, and in occasional lines in a log.
 
-use std::io::{self, IsTerminal as _, Read};
+use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use kubemq_cli::output::{self, Progress, units};
+use kubemq_management::backup::{BackupError, Input};
 use kubemq_runtime::{Clock, Instant};
 
 const TERMINAL_INTERVAL: Duration = Duration::from_millis(100);
@@ -47,18 +50,20 @@ impl Meter {
 
 /// A backup that reports how much of it has been read.
 pub(crate) struct MeteredInput {
-    pub(crate) input: Box<dyn Read + Send>,
+    pub(crate) input: Box<dyn Input>,
     /// 0 for a pipe.
     pub(crate) size: u64,
     pub(crate) meter: Meter,
 }
 
-impl Read for MeteredInput {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let read = self.input.read(buffer)?;
+impl Input for MeteredInput {
+    fn next_bytes(&mut self) -> BoxFuture<'_, Result<Bytes, BackupError>> {
+        Box::pin(async move {
+            let bytes = self.input.next_bytes().await?;
 
-        let percent = ((self.meter.bytes + read as u64) * 100).checked_div(self.size);
-        self.meter.advance(read, percent);
-        Ok(read)
+            let percent = ((self.meter.bytes + bytes.len() as u64) * 100).checked_div(self.size);
+            self.meter.advance(bytes.len(), percent);
+            Ok(bytes)
+        })
     }
 }

@@ -85,6 +85,9 @@ impl Recover {
             "recovered as cluster {id}. Start this node as before, and the others with empty data directories. Never \
              start the former members on their old directories: two of them would form a second cluster."
         ))?;
+        if config.bucket.url.is_some() {
+            output::line(offline::ADOPT_ADVICE)?;
+        }
         if config.cluster.is_some_and(|cluster| cluster.plan.is_replica) {
             output::line(
                 "This node is a replica, so add it to --peers on the others. Otherwise they form an empty cluster if \

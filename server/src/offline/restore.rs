@@ -13,8 +13,8 @@ use kubemq_raft::Error as RaftError;
 use kubemq_storage::fs::small;
 use serde_json::json;
 
-use super::backup_file::{failed, open, show};
-use super::progress::Meter;
+use super::backup_file::{failed, show};
+use super::backup_source::BackupSource;
 use crate::data_dir::{self, DataDir, FORMAT_FILE, RESTORING_FILE};
 use crate::offline::{self, failure};
 
@@ -25,10 +25,10 @@ const IGNORED_NAMES: [&str; 2] = ["lock", "lost+found"];
 const SEGMENTS_PER_DISK: u64 = 64;
 const MIN_SEGMENT_BYTES: u64 = 1 << 20;
 
-pub(crate) async fn run(file: PathBuf, directory: Directory, format: Format) -> Result<(), Failure> {
+pub(crate) async fn run(source: BackupSource, directory: Directory, format: Format) -> Result<(), Failure> {
     let data = directory.data.clone();
     let runtime = directory.runtime.clone();
-    let (summary, id) = offline::on_thread(&runtime, restore(file, directory)).await?;
+    let (summary, id) = offline::on_thread(&runtime, restore(source.clone(), directory)).await?;
     if format == Format::Json {
         output::json(&json!({"data": data.to_string_lossy(), "cluster_id": id, "backup": summary}))?;
     } else {
@@ -41,11 +41,19 @@ pub(crate) async fn run(file: PathBuf, directory: Directory, format: Format) -> 
          Messages that were consumed after the backup are delivered again, and the sequence numbers that were assigned \
          after it are assigned again."
     ));
+    if source.is_in_bucket() || !summary.objects.is_empty() {
+        output::note(format_args!("{}", offline::ADOPT_ADVICE));
+    }
+
+    // Everything else is restored, so this is no reason to leave the operator without a cluster.
+    if let Err(problem) = source.check_objects(&summary).await {
+        output::note(format_args!("warning: {problem}"));
+    }
     Ok(())
 }
 
-async fn restore(file: PathBuf, mut directory: Directory) -> Result<(Summary, ClusterId), Failure> {
-    let mut input = open(&file, Meter::new("restoring", &directory.runtime.clock))?;
+async fn restore(source: BackupSource, mut directory: Directory) -> Result<(Summary, ClusterId), Failure> {
+    let mut input = source.open("restoring", &directory.runtime).await?;
     directory.disk.create_dir_all(&directory.data).await.map_err(failure)?;
 
     let free = directory.disk.free_space(&directory.data).await.map_err(failure)?;
@@ -59,8 +67,9 @@ async fn restore(file: PathBuf, mut directory: Directory) -> Result<(Summary, Cl
     let restoring = async {
         remove_contents(data).map_err(|error| failed(data, &error))?;
         small::write(&**disk, data, RESTORING_FILE, String::new()).await.map_err(failure)?;
-        let restored =
-            backup::restore(&mut input, &directory).await.map_err(|error| restore_failure(&file, data, &error))?;
+        let restored = backup::restore(&mut input, &directory)
+            .await
+            .map_err(|error| restore_failure(&source.name, data, &error))?;
         data_dir::ignore_in_git(&**disk, data).await;
         data_dir::write_format(&**disk, data).await.map_err(failure)?;
         small::remove(&**disk, &data.join(RESTORING_FILE)).await.map_err(failure)?;

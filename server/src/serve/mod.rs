@@ -149,8 +149,9 @@ fn attach(
     let security = &admission.security;
     let spans = Arc::<SpanCounters>::default();
     let traces = start_traces(config, node, &spans);
-    let schedules = handles.management.get_or_init(|| management).schedules.clone();
-    handles.metrics.get_or_init(|| Metrics::new(node, schedules.clone(), grpc_options, lines, admission, spans));
+    let management = handles.management.get_or_init(|| management);
+    let schedules = management.schedules.clone();
+    handles.metrics.get_or_init(|| Metrics::new(node, management, grpc_options, lines, admission, spans));
     let members = member.map(|member| member.members.clone());
     if let Some(members) = &members {
         admission.membership.get_or_init(|| members.membership().clone());

@@ -67,6 +67,7 @@ pub(super) async fn start(
         access: security.access().clone(),
         schedules: config.schedules.items.clone(),
         starts_on_hold: config.starts_on_hold,
+        backups: config.backups,
     };
     let starting = Box::pin(async {
         if let Some((cluster, listener)) = cluster.filter(|_| is_in_cluster) {

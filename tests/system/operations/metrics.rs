@@ -48,6 +48,11 @@ const UNCHANGED_METRICS: [&str; 52] = [
     "kubemq_backup_last_success_timestamp_seconds",
     "kubemq_cluster_tolerated_failures",
     "kubemq_on_hold",
+    // Tested in `operations/scheduled_backups.rs`.
+    "kubemq_scheduled_backup_timestamp_seconds",
+    "kubemq_scheduled_backup_bytes",
+    "kubemq_scheduled_backup_failing",
+    "kubemq_scheduled_backup_late",
     // Tested in `cluster/resync.rs`.
     "kubemq_backup_sent_bytes_total",
     // Tested in `cluster/health.rs`.

@@ -2,17 +2,17 @@
 //!
 //! The state is loaded with all its blocks evicted, so it takes no more memory than on the node that saved it.
 
-use std::io::{ErrorKind, Read};
 use std::ops::Range;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{Kind, SnapshotLoader, State, WalkStep};
+use kubemq_storage::bucket::ObjectInfo;
 use serde::Serialize;
 
-use super::BackupError;
-use super::format::{BATCH_BYTES, Decoder, FormatError, Header, Record};
+use super::format::{Decoder, FormatError, Header, Record};
 use super::seen::{SeenBodies, SortedBodies, position};
 use super::spool::{Scratch, Spool};
+use super::{BackupError, Input, OffloadedTotals, offloaded};
 
 /// What a backup holds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -26,6 +26,9 @@ pub struct Summary {
     pub queues: KindTotals,
     /// Its channels of stored events.
     pub events_store: KindTotals,
+    /// The offloaded objects that it names.
+    #[serde(skip)]
+    pub objects: Vec<ObjectInfo>,
 }
 
 /// The totals of the channels of one kind.
@@ -51,7 +54,7 @@ impl KindTotals {
 /// # Errors
 ///
 /// [`BackupError`] if it cannot be read or could not be restored.
-pub fn verify(input: &mut (dyn Read + Send), scratch: Scratch) -> BoxFuture<'_, Result<Summary, BackupError>> {
+pub fn verify(input: &mut dyn Input, scratch: Scratch) -> BoxFuture<'_, Result<Summary, BackupError>> {
     Box::pin(async move {
         let mut reader = CheckingReader::new(input, scratch);
         while reader.next_record().await?.is_some() {}
@@ -59,10 +62,38 @@ pub fn verify(input: &mut (dyn Read + Send), scratch: Scratch) -> BoxFuture<'_, 
     })
 }
 
+/// Reads a backup only as far as its state goes.
+pub(super) async fn read_state(input: &mut dyn Input) -> Result<State, BackupError> {
+    let mut decoder = Decoder::default();
+    let mut state = SnapshotLoader::new(0);
+
+    while let Some(record) = read_record(input, &mut decoder).await? {
+        match record {
+            Record::Header(_) | Record::Meta(_) => {}
+            Record::State(chunk) => state.push(chunk)?,
+            Record::Bodies(_) => break,
+        }
+    }
+    Ok(state.finish()?)
+}
+
+async fn read_record(input: &mut dyn Input, decoder: &mut Decoder) -> Result<Option<Record>, BackupError> {
+    loop {
+        if let Some(record) = decoder.next_record()? {
+            return Ok(Some(record));
+        }
+
+        let bytes = input.next_bytes().await?;
+        if bytes.is_empty() {
+            return Ok(None);
+        }
+        decoder.push(&bytes);
+    }
+}
+
 /// Returns the records of a backup, and collects what the final check needs.
 pub(super) struct CheckingReader<'a> {
-    input: &'a mut (dyn Read + Send),
-    buffer: Vec<u8>,
+    input: &'a mut dyn Input,
     decoder: Decoder,
     header: Option<Header>,
     state: SnapshotLoader,
@@ -74,10 +105,9 @@ pub(super) struct CheckingReader<'a> {
 }
 
 impl<'a> CheckingReader<'a> {
-    pub(super) fn new(input: &'a mut (dyn Read + Send), scratch: Scratch) -> Self {
+    pub(super) fn new(input: &'a mut dyn Input, scratch: Scratch) -> Self {
         Self {
             input,
-            buffer: vec![0; BATCH_BYTES],
             decoder: Decoder::default(),
             header: None,
             state: SnapshotLoader::new(0),
@@ -89,17 +119,7 @@ impl<'a> CheckingReader<'a> {
 
     /// Returns the next record, or `None` at the end of the input.
     pub(super) async fn next_record(&mut self) -> Result<Option<Record>, BackupError> {
-        let record = loop {
-            if let Some(record) = self.decoder.next_record()? {
-                break record;
-            }
-            match self.input.read(&mut self.buffer) {
-                Ok(0) => return Ok(None),
-                Ok(read) => self.decoder.push(&self.buffer[..read]),
-                Err(error) if error.kind() == ErrorKind::Interrupted => {}
-                Err(error) => return Err(error.into()),
-            }
-        };
+        let Some(record) = read_record(self.input, &mut self.decoder).await? else { return Ok(None) };
 
         match &record {
             Record::Header(header) => self.header = Some(header.clone()),
@@ -131,7 +151,8 @@ impl<'a> CheckingReader<'a> {
 
         let queues = KindTotals::of(&state, Kind::Queue);
         let events_store = KindTotals::of(&state, Kind::EventsStore);
-        Ok(Summary { header, bytes, queues, events_store })
+        let header = Header { offloaded: OffloadedTotals::of(&state), ..header };
+        Ok(Summary { header, bytes, queues, events_store, objects: offloaded::objects(&state) })
     }
 }
 

@@ -11,7 +11,10 @@ use kubemq_raft::batch::MAX_OPERATION_BYTES;
 use kubemq_storage::log::Body;
 use serde::{Deserialize, Serialize};
 
+use super::OffloadedTotals;
+
 const MAGIC: &[u8; 14] = b"kubemq backup\n";
+/// The version of the records. The state has its own protocol level, by which an older program rejects what it lacks.
 const VERSION: u32 = 1;
 const PREFIX_BYTES: usize = MAGIC.len() + 4;
 const RECORD_HEADER_BYTES: usize = 1 + 4 + 4 + 4;
@@ -27,7 +30,7 @@ const BODIES: u8 = 4;
 const END: u8 = 5;
 
 /// The first record, which is JSON.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
     /// The version of the program that saved the backup.
     pub version: String,
@@ -42,6 +45,9 @@ pub struct Header {
     /// About how many bodies follow the state. Versions up to 0.4.0 did not record it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub messages: Option<u64>,
+    /// The events that are in a bucket instead, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offloaded: Option<OffloadedTotals>,
 }
 
 /// Why bytes are not a complete and intact backup.
@@ -142,9 +148,9 @@ pub struct Decoder {
     checksum: u32,
     /// The kind of the last record, or 0 before the first.
     last_kind: u8,
-    /// How many bodies [`Self::check`] has seen, and how many the header announced.
+    /// The header and the number of bodies that [`Self::check`] has seen.
+    header: Header,
     bodies: u64,
-    expected_bodies: u64,
 }
 
 impl Decoder {
@@ -158,7 +164,7 @@ impl Decoder {
 
         while let Some(record) = self.next_record()? {
             match record {
-                Record::Header(header) => self.expected_bodies = header.messages.unwrap_or(0),
+                Record::Header(header) => self.header = header,
                 Record::Bodies(bodies) => self.bodies += bodies.len() as u64,
                 Record::Meta(_) | Record::State(_) => {}
             }
@@ -169,7 +175,15 @@ impl Decoder {
     /// Returns the percentage of the messages that has been checked, if the backup says how many it has.
     #[must_use]
     pub fn percent_checked(&self) -> Option<u64> {
-        (self.bodies.min(self.expected_bodies) * 100).checked_div(self.expected_bodies)
+        let expected = self.header.messages?;
+
+        (self.bodies.min(expected) * 100).checked_div(expected)
+    }
+
+    /// Returns how much of the checked backup's events is in a bucket.
+    #[must_use]
+    pub fn offloaded(&self) -> Option<OffloadedTotals> {
+        self.header.offloaded
     }
 
     /// Returns the size of the backup, once all input has been passed in.

@@ -2,21 +2,39 @@
 //!
 //! A backup holds the replicated state as of one log entry, followed by the message bodies that the state references.
 //! [`save`] streams one from a running node. [`verify`], [`restore`] and [`recover`] work offline and do blocking I/O,
-//! so call them on a dedicated thread.
+//! so call them on a dedicated thread. [`ScheduledBackups`] go into the bucket, and a [`Download`] reads one from there.
+//! A backup names the objects of offloaded events, but does not contain them.
 
 mod check;
+mod download;
 mod format;
+mod input;
+mod manifest;
 mod offline;
+mod offloaded;
+mod retry;
 mod save;
+mod scheduled;
 mod seen;
 mod spool;
 
+pub use kubemq_node::backups::{BackupId, list};
+use kubemq_node::catalog::CatalogError;
 use kubemq_node::session::Unavailable;
+use kubemq_node::types::bucket::NotOwner;
+use kubemq_storage::bucket::BucketError;
 
 pub use self::check::{KindTotals, Summary, verify};
+pub use self::download::{Download, named_objects};
 pub use self::format::{Decoder, FormatError, Header};
+pub use self::input::Input;
+pub use self::manifest::{Manifest, PIECE_BYTES};
 pub use self::offline::{Directory, Survivor, recover, restore};
+pub use self::offloaded::{OffloadedTotals, missing_objects};
+pub use self::retry::MAX_PIECE_ATTEMPTS;
 pub use self::save::{STALL_TIMEOUT, save};
+pub(crate) use self::scheduled::run_backups;
+pub use self::scheduled::{BackupSchedule, BackupStatus, MAX_KEPT_BACKUPS, ScheduledBackups};
 pub use self::spool::{MAX_SPOOL_MEMORY_BYTES, Scratch};
 
 /// Why a backup could not be saved, verified or restored.
@@ -57,6 +75,41 @@ pub enum BackupError {
     /// The log or a snapshot cannot be used.
     #[error(transparent)]
     Raft(#[from] kubemq_raft::Error),
+    /// The bucket cannot be used.
+    #[error(transparent)]
+    Bucket(#[from] BucketError),
+    /// A request for a piece or a manifest failed.
+    #[error("cannot {action} {name}")]
+    Object {
+        /// What was requested.
+        action: &'static str,
+        /// The object.
+        name: String,
+        /// The cause.
+        source: BucketError,
+    },
+    /// A piece or a manifest is not what was written.
+    #[error("the object {0} is corrupt")]
+    CorruptObject(String),
+    /// The cluster must not write to the bucket.
+    #[error(transparent)]
+    NotOwner(#[from] NotOwner),
+    /// The progress of a scheduled backup cannot be committed.
+    #[error("cannot record the backup in the cluster's state")]
+    Catalog(#[from] CatalogError),
+    /// The leader needs the disk space that a backup keeps it from reclaiming.
+    #[error("the backup was canceled because the leader's disk is filling up; free some space or grow the disk")]
+    DiskShortage,
+    /// Old backups remain in the bucket.
+    #[error("the backup is complete, but old ones were not deleted")]
+    Expiry(#[source] Box<BackupError>),
+}
+
+impl BackupError {
+    /// Returns a function that adds the object's name to the error of a request.
+    fn object(action: &'static str, name: &str) -> impl FnOnce(BucketError) -> Self {
+        move |source| Self::Object { action, name: name.to_owned(), source }
+    }
 }
 
 #[cfg(test)]

@@ -3,7 +3,6 @@
 //! The new cluster has a new id, and so has the node, so members of the old cluster can never work with it.
 
 use std::collections::BTreeMap;
-use std::io::Read;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -22,7 +21,7 @@ use kubemq_storage::snapshot::Snapshots;
 
 use super::check::CheckingReader;
 use super::format::{FormatError, Record};
-use super::{BackupError, Scratch, Summary};
+use super::{BackupError, Input, Scratch, Summary};
 
 /// A data directory on which no node runs.
 pub struct Directory {
@@ -74,7 +73,7 @@ impl Directory {
 /// [`BackupError`] if the backup fails [verification](super::verify) or cannot be written. The directory then holds
 /// partial files, which the caller must remove.
 pub fn restore<'a>(
-    input: &'a mut (dyn Read + Send),
+    input: &'a mut dyn Input,
     directory: &'a Directory,
 ) -> BoxFuture<'a, Result<(Summary, ClusterId), BackupError>> {
     Box::pin(async move {

@@ -11,8 +11,8 @@ use kubemq_runtime::{Instant, OnFailure, Task};
 use kubemq_storage::Error as StorageError;
 use kubemq_storage::log::PartRead;
 
-use super::BackupError;
 use super::format::{Encoder, Header};
+use super::{BackupError, OffloadedTotals};
 
 /// How long a download may make no progress. The node reclaims no disk space while a backup runs.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,6 +30,14 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 pub async fn save(
     gateway: &Gateway,
 ) -> Result<(mpsc::Receiver<Bytes>, Task<Result<Header, BackupError>>), Unavailable> {
+    start_saving(gateway, Some(STALL_TIMEOUT)).await
+}
+
+/// Like [`save`]. Without a timeout, the task waits for as long as the receiver exists.
+pub(super) async fn start_saving(
+    gateway: &Gateway,
+    stall_timeout: Option<Duration>,
+) -> Result<(mpsc::Receiver<Bytes>, Task<Result<Header, BackupError>>), Unavailable> {
     let cluster_id = gateway.state().read(|state| catalog::decode(state.documents(), CLUSTER_ID)).await?;
     let runtime = gateway.runtime();
     let export = gateway.backup_source().export();
@@ -40,6 +48,7 @@ pub async fn save(
         entry: export.entry,
         digest: export.digest,
         messages: Some(export.estimated_parts),
+        offloaded: gateway.state().read_local(OffloadedTotals::of),
     };
 
     let (sender, pieces) = mpsc::channel(QUEUED_PIECES);
@@ -47,6 +56,7 @@ pub async fn save(
         gateway: gateway.clone(),
         encoder: Encoder::default(),
         sender,
+        stall_timeout,
         messages: 0,
         total_messages: export.estimated_parts,
         last_logged: runtime.clock.now(),
@@ -59,6 +69,7 @@ struct Saver {
     gateway: Gateway,
     encoder: Encoder,
     sender: mpsc::Sender<Bytes>,
+    stall_timeout: Option<Duration>,
     messages: u64,
     total_messages: u64,
     last_logged: Instant,
@@ -133,7 +144,10 @@ impl Saver {
             self.last_logged = now;
         }
 
-        let sent = self.gateway.runtime().clock.timeout(STALL_TIMEOUT, self.sender.send(piece)).await;
-        sent.ok().and_then(Result::ok).ok_or(BackupError::Canceled)
+        let sent = match self.stall_timeout {
+            Some(timeout) => self.gateway.runtime().clock.timeout(timeout, self.sender.send(piece)).await.ok(),
+            None => Some(self.sender.send(piece).await),
+        };
+        sent.and_then(Result::ok).ok_or(BackupError::Canceled)
     }
 }

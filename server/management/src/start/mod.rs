@@ -5,11 +5,14 @@ mod arrival_tests;
 #[cfg(test)]
 mod kafka_tests;
 
+use std::sync::Arc;
+
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_node::node::{ExtraTasks, Node, OpenedNode, StartError};
 use kubemq_node::policy::access::Access;
 
+use crate::backup::{BackupSchedule, ScheduledBackups, run_backups};
 use crate::browse::Browser;
 use crate::definitions::Definitions;
 use crate::inventory::ReportCache;
@@ -27,6 +30,8 @@ pub struct Options {
     pub schedules: Vec<Schedule>,
     /// Whether the node puts the broker on hold.
     pub starts_on_hold: bool,
+    /// When backups are saved into the bucket.
+    pub backups: BackupSchedule,
 }
 
 /// The state of one node's management layer. Clones share it.
@@ -42,10 +47,12 @@ pub struct Management {
     pub rules: Definitions,
     /// The schedules.
     pub schedules: Schedules,
+    /// The scheduled backups.
+    pub backups: ScheduledBackups,
 }
 
 impl Management {
-    /// Starts a node with the tasks that run jobs and schedules. They stop with the node.
+    /// Starts a node with the tasks that run jobs, schedules and backups. They stop with the node.
     ///
     /// # Errors
     ///
@@ -67,17 +74,22 @@ impl Management {
         if options.starts_on_hold {
             tasks.always.push(("hold", hold::start(&gateway).boxed()));
         }
+        if let Some(bucket) = gateway.bucket() {
+            tasks
+                .always
+                .push(("backups", run_backups(gateway.clone(), Arc::new(bucket.clone()), options.backups).boxed()));
+        }
+
+        let backups = ScheduledBackups::new(&gateway, options.backups);
         let scanner = Scanner::default();
         let browser = Browser::new(scanner.clone());
-        let management = Self { scanner, browser, reports: ReportCache::default(), rules, schedules };
+        let management = Self { scanner, browser, reports: ReportCache::default(), rules, schedules, backups };
         Box::pin(async { Ok((node.start(tasks).await?, management)) })
     }
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::sync::Arc;
-
     use kubemq_node::node::{self, NodeResources};
     use kubemq_raft::network::NoPeers;
     use kubemq_runtime::Runtime;

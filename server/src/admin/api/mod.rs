@@ -10,6 +10,7 @@
 mod arguments;
 mod audit;
 pub(crate) mod backup;
+mod backup_status;
 mod binding_channels;
 mod binding_transform;
 mod bindings;

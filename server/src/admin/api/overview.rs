@@ -8,7 +8,7 @@ use super::channel_list::ChannelsView;
 use super::extract::Json;
 use super::findings::{self, Suspects};
 use super::routes::{Routes, routes};
-use super::{Call, cluster, protections, time, transactions};
+use super::{Call, backup_status, cluster, protections, time, transactions};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -40,6 +40,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     let stale = view.inventory.is_stale;
     let names = call.node_names();
     let cluster = cluster::describe(&call, status, reports, stale);
+    let backups = backup_status::describe(&call);
     let mut problems = findings::of_cluster(&cluster, reports, &names);
     problems.extend(findings::of_removal(&call));
     problems.extend(findings::of_clocks(&call, &names));
@@ -48,6 +49,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(findings::of_files(&call, &names));
     problems.extend(findings::of_rules(&call));
     problems.extend(findings::of_schedules(&call));
+    problems.extend(backups.as_ref().and_then(backup_status::problem));
     problems.extend(findings::of_kafka_groups(call.gateway.coordinator().usage()));
     problems.extend(transactions::findings(&call, &mut suspects.omitted));
     problems.extend(bindings);
@@ -63,6 +65,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
         problems,
         totals,
         history: if call.session.caller.access.is_limited() { Vec::new() } else { call.shared.history.of_broker() },
+        backups,
         stale,
         missing: names.of_all(&reports.missing),
     })

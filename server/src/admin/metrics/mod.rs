@@ -5,6 +5,7 @@
 //! is no global registry: each node has its own [`Metrics`].
 
 mod ages;
+mod backups;
 pub(crate) mod bindings;
 mod buffers;
 mod channels;
@@ -23,6 +24,8 @@ mod transactions;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kubemq_management::Management;
+use kubemq_management::backup::ScheduledBackups;
 use kubemq_management::schedules::Schedules;
 use kubemq_node::maintenance::repair::scrub::Scrubber;
 use kubemq_node::node::Node;
@@ -56,6 +59,7 @@ pub struct Metrics {
 struct MetricSources {
     gateway: Gateway,
     schedules: Schedules,
+    backups: ScheduledBackups,
     raft: Raft,
     log: Log,
     index: IndexWriter,
@@ -80,7 +84,7 @@ impl Metrics {
     #[must_use]
     pub fn new(
         node: &Node,
-        schedules: Schedules,
+        management: &Management,
         grpc: &grpc::GrpcOptions,
         lines: &LogBuffer,
         admission: &Arc<Admission>,
@@ -88,7 +92,8 @@ impl Metrics {
     ) -> Self {
         let sources = MetricSources {
             gateway: node.gateway().clone(),
-            schedules,
+            schedules: management.schedules.clone(),
+            backups: management.backups.clone(),
             raft: node.raft().clone(),
             log: node.log().clone(),
             index: node.index().clone(),
@@ -140,6 +145,7 @@ impl Metrics {
                 families.extend(sources.transactions());
                 families.extend(sources.histograms());
                 families.extend(schedules::families(&sources.schedules));
+                families.extend(backups::families(sources.backups.status().as_ref()));
                 families.extend(spans::families(&sources.spans));
                 families
             }

@@ -1,7 +1,8 @@
-//! `kubemq backup`: saves, verifies and restores backups.
+//! `kubemq backup`: saves, lists, verifies and restores backups.
 #![expect(clippy::disallowed_types, reason = "reads and writes the user's files; never runs in a node")]
 
 mod destination;
+mod list;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -22,13 +23,14 @@ use self::destination::Destination;
 use super::help;
 use crate::config::flags::Settings;
 use crate::offline;
-use crate::offline::backup_file::{failed, open, show, to_timestamp};
+use crate::offline::backup_file::{failed, note_offloaded, show, to_timestamp};
+use crate::offline::backup_source::{BackupSource, SourceArguments, as_url};
 use crate::offline::progress::Meter;
 
 /// How long the node may send nothing. It may have to fetch a corrupt message from another node.
 const IDLE_TIMEOUT: Duration = STALL_TIMEOUT.saturating_mul(2);
 
-/// Save, verify and restore backups
+/// Save, list, verify and restore backups
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kubemq backup save kubemq.backup
@@ -36,10 +38,14 @@ const IDLE_TIMEOUT: Duration = STALL_TIMEOUT.saturating_mul(2);
   kubemq backup save - | gzip > kubemq.backup.gz
   kubemq backup verify kubemq.backup
   kubemq backup restore kubemq.backup --data /var/lib/kubemq
+  kubemq backup list s3://acme/kubemq --config /etc/kubemq/config.yaml
+  kubemq backup restore s3://acme/kubemq --config /etc/kubemq/config.yaml
 
 A backup holds the whole cluster at one point in time: all messages, subscriber
 offsets and pauses, and the rules, schedules and bindings that were defined
 through the API. It holds no configuration file, and it is not encrypted.
+Offloaded events stay in the bucket: a backup only names their objects. To save
+backups into the bucket, set backup.interval on the server.
 
 Exit codes: 0 success, 1 failed or corrupt, 2 usage error.")]
 pub struct BackupArguments {
@@ -60,23 +66,34 @@ enum BackupCommand {
         #[arg(long, value_name = "N")]
         keep: Option<NonZeroUsize>,
     },
+    /// List the scheduled backups in a bucket, the oldest first
+    #[command(args = help::hidden_connection_flags())]
+    List {
+        /// The bucket with its prefix, as in `bucket.url`
+        #[arg(value_name = "URL")]
+        bucket: String,
+        /// Configuration file with the bucket's endpoint and credentials, as for `kubemq server`
+        #[arg(long, value_name = "FILE", value_parser = kubemq_cli::flags::path())]
+        config: Option<PathBuf>,
+    },
     /// Check that a backup is complete and intact, and print what it holds
     #[command(args = help::hidden_connection_flags())]
     Verify {
-        /// The backup, or `-` for standard input
-        #[arg(value_parser = kubemq_cli::flags::path())]
-        file: PathBuf,
+        #[command(flatten)]
+        source: SourceArguments,
+        /// Configuration file with the bucket's endpoint and credentials, as for `kubemq server`
+        #[arg(long, value_name = "FILE", value_parser = kubemq_cli::flags::path())]
+        config: Option<PathBuf>,
     },
     /// Restore a backup into an empty data directory, as the first node of a new cluster
     #[command(args = help::hidden_connection_flags())]
     Restore {
-        /// The backup, or `-` for standard input
-        #[arg(value_parser = kubemq_cli::flags::path())]
-        file: PathBuf,
+        #[command(flatten)]
+        source: SourceArguments,
         /// The data directory [default: the configured one, ./kubemq-data]
         #[arg(long, value_name = "DIR")]
         data: Option<String>,
-        /// Configuration file that sets the data directory, as for `kubemq server`
+        /// Configuration file that sets the data directory and the bucket's credentials, as for `kubemq server`
         #[arg(long, value_name = "FILE", value_parser = kubemq_cli::flags::path())]
         config: Option<PathBuf>,
     },
@@ -90,14 +107,18 @@ impl BackupArguments {
         management::run(connection, async |management| {
             match command {
                 BackupCommand::Save { path, keep } => save(management, &path, keep).await?,
-                BackupCommand::Verify { file } => {
+                BackupCommand::List { bucket, config } => list::list(management, &bucket, config).await?,
+                BackupCommand::Verify { source, config } => {
                     let runtime = management.runtime();
-                    let summary = offline::on_thread(runtime, verify(file, runtime.clone())).await?;
+                    let source = source.find(config, runtime).await?;
+                    let summary = offline::on_thread(runtime, verify(source.clone(), runtime.clone())).await?;
+                    source.check_objects(&summary).await?;
                     show(&summary, management.output())?;
                 }
-                BackupCommand::Restore { file, data, config } => {
+                BackupCommand::Restore { source, data, config } => {
+                    let source = source.find(config.clone(), management.runtime()).await?;
                     let (_, directory) = offline::load(Settings::for_data(config, data), management.runtime())?;
-                    offline::restore::run(file, directory, management.output()).await?;
+                    offline::restore::run(source, directory, management.output()).await?;
                 }
             }
             Ok(CommandOutcome::Done)
@@ -106,6 +127,11 @@ impl BackupArguments {
 }
 
 async fn save(management: &Management, path: &Path, keep: Option<NonZeroUsize>) -> Result<(), Failure> {
+    if as_url(path).is_some() {
+        let advice = "this command writes a file; for backups in a bucket, set `backup.interval` on the server";
+        return Err(Failure::Usage(advice.to_owned()));
+    }
+
     let runtime = management.runtime();
     let now = Duration::from_nanos(runtime.clock.wall().0).as_secs();
     let mut destination = Destination::create(path, keep, to_timestamp(now))?;
@@ -130,11 +156,12 @@ async fn save(management: &Management, path: &Path, keep: Option<NonZeroUsize>) 
         (Some(file), Format::Json) => output::json(&json!({"file": file.to_string_lossy(), "bytes": bytes}))?,
         (Some(file), _) => output::line(format_args!("saved {} ({bytes} bytes)", file.display()))?,
     }
+    note_offloaded(decoder.offloaded());
     Ok(())
 }
 
-async fn verify(file: PathBuf, runtime: Runtime) -> Result<Summary, Failure> {
-    let mut input = open(&file, Meter::new("verifying", &runtime.clock))?;
+async fn verify(source: BackupSource, runtime: Runtime) -> Result<Summary, Failure> {
+    let mut input = source.open("verifying", &runtime).await?;
 
     // Other users share the temporary directory.
     rustix::process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
@@ -145,6 +172,6 @@ async fn verify(file: PathBuf, runtime: Runtime) -> Result<Summary, Failure> {
         BackupError::Scratch(_) => {
             Failure::Failed(format!("{}; set TMPDIR to a writable directory with free space", chain(&error)))
         }
-        _ => failed(&file, &error),
+        _ => failed(&source.name, &error),
     })
 }

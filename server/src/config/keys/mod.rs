@@ -28,6 +28,7 @@ macro_rules! keys {
 }
 
 mod bucket;
+mod backup;
 mod cluster;
 mod kafka;
 mod limits;
@@ -39,6 +40,7 @@ mod store;
 mod telemetry;
 
 pub use self::bucket::*;
+pub use self::backup::*;
 pub use self::cluster::*;
 pub use self::kafka::*;
 pub use self::limits::*;
@@ -54,6 +56,7 @@ pub fn all() -> impl Iterator<Item = &'static Key> {
     [
         store::SECTION,
         bucket::SECTION,
+        backup::SECTION,
         listeners::SECTION,
         kafka::SECTION,
         security::SECTION,

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kubemq_broker::Kind;
+use kubemq_management::backup::OffloadedTotals;
 use kubemq_runtime::{Runtime, chain};
 use kubemq_storage::Error;
 use kubemq_storage::fs::Disk;
@@ -56,6 +57,9 @@ pub(super) struct FilesReport {
     pub(super) holds: Vec<KindTotals>,
     /// The number of records of open Kafka transactions, which `holds` leaves out.
     pub(super) uncommitted_records: u64,
+    /// The objects in the bucket. They are not read, and `holds` leaves out their events.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) offloaded: Option<OffloadedTotals>,
     /// Warnings about recovered data that may be wrong.
     pub(super) doubts: Vec<String>,
 }
@@ -230,6 +234,7 @@ async fn examine(
         counted.unwrap_or_else(|never| match never {});
         report.holds = [Kind::Queue, Kind::EventsStore].map(|kind| KindTotals::new(&counts, kind)).to_vec();
         report.uncommitted_records = recovered.uncommitted_records(|_| true);
+        report.offloaded = recovered.offloaded();
         report.doubts = recovered.warnings().to_vec();
     }
     Ok(report)

@@ -25,7 +25,7 @@ use self::advice::FreeSpace;
 use self::disk_speed::FsyncLatency;
 use self::export::ExportLine;
 use self::files::Files;
-use self::recovery::RecoveredState;
+use self::recovery::{ObjectReader, RecoveredState};
 use crate::config::Config;
 use crate::config::flags::{self, Settings};
 
@@ -79,7 +79,8 @@ Writes one line of JSON for each queue message and stored event: its channel,
 kind, sequence, times in Unix nanoseconds, metadata, tags, and base64 body. The
 line for an unreadable message, or for a block of compressed events, gives the
 reason. The records of open Kafka transactions are left out. Warnings about data
-that may be wrong go to standard error. The command changes nothing.
+that may be wrong go to standard error. Offloaded events are read from the
+configured bucket. The command changes nothing.
 
 Exit codes: 0 everything was exported, 1 the files could not be read, 2 usage
 error, 70 some data is missing or may be wrong.")]
@@ -116,7 +117,7 @@ impl Doctor {
         let exit_code = &mut verdict;
         let printed = client::run(|runtime| async move {
             if let Some(DoctorCommand::Export(Export { channels })) = self.command {
-                if !export_messages(&runtime, data, channels).await? {
+                if !export_messages(&runtime, data, &config, channels).await? {
                     *exit_code = ExitCode::from(EXIT_CORRUPT);
                 }
                 return Ok(CommandOutcome::Done);
@@ -143,7 +144,13 @@ async fn diagnose(runtime: &Runtime, data: PathBuf, config: &Config, files_only:
 }
 
 /// Exports the stored messages. Returns whether all were readable and there were no warnings.
-async fn export_messages(runtime: &Runtime, data: PathBuf, channels: Vec<String>) -> Result<bool, Failure> {
+async fn export_messages(
+    runtime: &Runtime,
+    data: PathBuf,
+    config: &Config,
+    channels: Vec<String>,
+) -> Result<bool, Failure> {
+    let objects = ObjectReader::new(config, runtime);
     let task_runtime = runtime.clone();
     let writing = async move {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
@@ -155,10 +162,7 @@ async fn export_messages(runtime: &Runtime, data: PathBuf, channels: Vec<String>
         let (mut written, mut unreadable) = (0_u64, 0_u64);
         let wanted = |channel: &str| channels.is_empty() || channels.iter().any(|wanted| wanted == channel);
         recovered
-            .for_each_message(|item| {
-                if !wanted(item.channel) {
-                    return Ok(());
-                }
+            .for_each_message_of(&wanted, Some(&objects), |item| {
                 let line = ExportLine::new(&item);
                 let count = if line.is_readable() { &mut written } else { &mut unreadable };
                 *count += item.count;
@@ -263,6 +267,13 @@ impl Diagnosis {
                         if *unreadable == 0 { String::new() } else { format!(", {unreadable} UNREADABLE") };
                     output::line(format_args!(
                         "Contents        {channels} {kind} with {messages} messages{unreadable}"
+                    ))?;
+                }
+                if let Some(offloaded) = report.offloaded {
+                    output::line(format_args!(
+                        "Offloaded       {} more in {}, not checked: use `kubemq bucket check`",
+                        units::size(offloaded.bytes),
+                        units::count(offloaded.objects, "object")
                     ))?;
                 }
                 if report.uncommitted_records > 0 {

@@ -4,6 +4,7 @@
 //! Replay continues past unreadable parts of the log. As a result, settled messages may reappear, or messages may get
 //! different sequences. Each such risk is reported once, as a warning, rather than per message. No files are changed.
 
+mod objects;
 mod packed;
 mod released;
 mod uncommitted;
@@ -17,6 +18,7 @@ use kubemq_broker::{
     BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, MessageRange, Operation, PACK_PART_HEADER,
     RestoreError, SnapshotLoader, State,
 };
+use kubemq_management::backup::OffloadedTotals;
 use kubemq_node::batches::BatchEvents;
 use kubemq_node::types::wall_clock::WallClock;
 use kubemq_raft::{ClockOffset, Envelope};
@@ -26,6 +28,7 @@ use kubemq_storage::log::{PartRead, Salvage};
 use kubemq_storage::snapshot::{SnapshotFile, Snapshots};
 use kubemq_storage::{Entry, EntryKind, Error};
 
+pub(super) use self::objects::ObjectReader;
 pub(crate) use self::released::removals_of_released;
 use self::uncommitted::UncommittedRecords;
 
@@ -132,27 +135,42 @@ impl RecoveredState {
         self.uncommitted.count(&self.state, is_wanted)
     }
 
-    /// Visits every stored message in order of channel and sequence, queues first. Delayed messages come last. The
-    /// records of open transactions are left out.
+    pub(super) fn offloaded(&self) -> Option<OffloadedTotals> {
+        OffloadedTotals::of(&self.state)
+    }
+
+    /// Like [`Self::for_each_message_of`], for all channels and without offloaded events.
+    pub(super) async fn for_each_message<E>(
+        &mut self,
+        visit: impl FnMut(RecoveredMessage<'_>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.for_each_message_of(&|_| true, None, visit).await
+    }
+
+    /// Visits the stored messages of the wanted channels in order of channel and sequence, queues first. Delayed messages
+    /// come last. The records of open transactions are left out.
     ///
     /// # Errors
     ///
     /// The first error that the callback returns.
-    pub(super) async fn for_each_message<E>(
+    pub(super) async fn for_each_message_of<E>(
         &mut self,
+        is_wanted: &(dyn Fn(&str) -> bool + Sync),
+        objects: Option<&ObjectReader>,
         mut visit: impl FnMut(RecoveredMessage<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
         for kind in [Kind::Queue, Kind::EventsStore] {
             let mut channels: Vec<&Channel> = self.state.channels(kind).collect();
+            channels.retain(|channel| is_wanted(channel.name()));
             channels.sort_unstable_by_key(|channel| channel.name());
             for channel in channels {
-                visit_channel(&mut self.salvage, channel, &self.uncommitted, &self.clock, &mut visit).await?;
+                visit_channel(&mut self.salvage, objects, channel, &self.uncommitted, &self.clock, &mut visit).await?;
             }
         }
 
         for delayed in self.state.delayed() {
             let Some(channel) = self.state.channel_by_id(delayed.channel) else { continue };
-            if self.salvage.is_released(delayed.entry, delayed.part) {
+            if !is_wanted(channel.name()) || self.salvage.is_released(delayed.entry, delayed.part) {
                 continue;
             }
 
@@ -166,6 +184,7 @@ impl RecoveredState {
 /// Visits a channel's packed events, and then its other messages.
 async fn visit_channel<E>(
     salvage: &mut Salvage,
+    objects: Option<&ObjectReader>,
     channel: &Channel,
     uncommitted: &UncommittedRecords,
     clock: &WallClock,
@@ -176,13 +195,14 @@ async fn visit_channel<E>(
             continue;
         }
 
-        for packed::Recovered { sequence, count, content } in packed::recover(salvage, channel, pack).await {
+        let visit_event = |packed::Recovered { sequence, count, content }| {
             visit(RecoveredMessage {
                 sequence: Some(sequence),
                 count,
                 ..RecoveredMessage::new(channel, content, clock)
-            })?;
-        }
+            })
+        };
+        packed::recover(salvage, objects, channel, pack, visit_event).await?;
     }
 
     let mut from = 1;

@@ -1,0 +1,193 @@
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use kubemq_node::backups::{BackupId, deletion_horizon, list};
+use kubemq_node::node::{self, Node};
+use kubemq_node::types::bucket::BucketOptions;
+use kubemq_runtime::Runtime;
+use kubemq_storage::bucket::{Bucket, BucketError, ObjectInfo};
+use kubemq_storage::fs::MemoryDisk;
+use parking_lot::Mutex;
+
+use super::*;
+use crate::Options;
+use crate::backup::manifest::{backup_of_piece, piece_name};
+use crate::backup::tests::scratch;
+use crate::backup::{Download, verify};
+use crate::start::tests::{options, start_with};
+
+const OFTEN: Option<Duration> = Some(Duration::from_millis(20));
+
+#[derive(Clone, Copy, Default, PartialEq)]
+enum Fault {
+    #[default]
+    None,
+    CorruptsPieces,
+    DeniesDeletes,
+    /// A write of a name that contains this never returns.
+    Hangs(&'static str),
+}
+
+#[derive(Default)]
+struct FaultyBucket {
+    objects: Mutex<BTreeMap<String, Bytes>>,
+    fault: Mutex<Fault>,
+    hung_write: Mutex<Option<String>>,
+}
+
+#[async_trait]
+impl Bucket for FaultyBucket {
+    async fn put(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
+        let fault = *self.fault.lock();
+        let content = match fault {
+            Fault::CorruptsPieces if name.contains("pieces") => content.iter().map(|byte| !byte).collect(),
+            Fault::Hangs(part) if name.contains(part) => {
+                *self.hung_write.lock() = Some(name.to_owned());
+                std::future::pending().await
+            }
+            _ => content,
+        };
+
+        self.objects.lock().insert(name.to_owned(), content);
+        Ok(())
+    }
+
+    async fn get(&self, name: &str, _: Range<u64>) -> Result<Bytes, BucketError> {
+        self.objects.lock().get(name).cloned().ok_or(BucketError::NotFound)
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), BucketError> {
+        if *self.fault.lock() == Fault::DeniesDeletes {
+            return Err(BucketError::Denied("no deletions".to_owned()));
+        }
+
+        self.objects.lock().remove(name);
+        Ok(())
+    }
+
+    async fn list(&self, folder: &str, after: &str, max: usize) -> Result<Vec<ObjectInfo>, BucketError> {
+        let is_listed = |name: &str| name > after && name.rsplit_once('/').is_some_and(|(parent, _)| parent == folder);
+        let objects = self.objects.lock().clone().into_iter().filter(|(name, _)| is_listed(name));
+
+        Ok(objects.take(max).map(|(name, content)| ObjectInfo { name, bytes: content.len() as u64 }).collect())
+    }
+}
+
+#[derive(Default)]
+struct Site {
+    disk: MemoryDisk,
+    bucket: Arc<FaultyBucket>,
+}
+
+impl Site {
+    async fn start(&self, fault: Fault, interval: Option<Duration>) -> (Node, ScheduledBackups) {
+        *self.bucket.fault.lock() = fault;
+        *self.bucket.hung_write.lock() = None;
+        let bucket = Some(BucketOptions::new("memory", self.bucket.clone()));
+        let backups = BackupSchedule { interval, keep: 2, piece_bytes: 200 };
+
+        let (node, management) =
+            start_with(node::Options { bucket, ..options() }, Options { backups, ..Options::default() }, &self.disk)
+                .await;
+        (node, management.backups)
+    }
+
+    /// Runs a node until the condition holds. Returns the listed backups, all of which must be intact.
+    async fn run_until(&self, fault: Fault, condition: impl Fn(BackupStatus) -> bool) -> Vec<BackupId> {
+        let (node, backups) = self.start(fault, OFTEN).await;
+        wait_until(async || condition(backups.status().unwrap())).await;
+        node.stop().await;
+
+        let ids = list(&*self.bucket).await.unwrap();
+        for id in &ids {
+            let mut download = Download::open(self.bucket.clone(), *id, &Runtime::real()).await.unwrap();
+            let summary = verify(&mut download, scratch().await).await.unwrap();
+            assert!(download.manifest().pieces > 1 && download.manifest().bytes == summary.bytes);
+        }
+        ids
+    }
+
+    fn hung_write(&self) -> Option<String> {
+        self.bucket.hung_write.lock().clone()
+    }
+
+    fn backups_with_pieces(&self) -> Vec<BackupId> {
+        let ids: BTreeSet<BackupId> =
+            self.bucket.objects.lock().keys().filter_map(|name| backup_of_piece(name)).collect();
+        ids.into_iter().collect()
+    }
+
+    async fn horizon(&self, node: &Node) -> u64 {
+        let documents = node.gateway().state().read(|state| state.documents().clone()).await.unwrap();
+        deletion_horizon(&documents, &*self.bucket).await.unwrap()
+    }
+}
+
+async fn wait_until(condition: impl AsyncFn() -> bool) {
+    let clock = Runtime::real().clock;
+    let waiting = async {
+        while !condition().await {
+            clock.sleep(Duration::from_millis(5)).await;
+        }
+    };
+    clock.timeout(Duration::from_secs(60), waiting).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_faulty_bucket_is_reported_and_never_costs_a_good_backup() {
+    let site = Site::default();
+    let has_reached = |status: &BackupStatus, number| status.last.as_ref().is_some_and(|last| last.id.number >= number);
+    let reports = |status: &BackupStatus, text: &str| status.error.as_ref().is_some_and(|error| error.contains(text));
+
+    let good = site.run_until(Fault::DeniesDeletes, |it| has_reached(&it, 4) && reports(&it, "no deletions")).await;
+    assert!(good.len() >= 4);
+
+    let after_corruption = site.run_until(Fault::CorruptsPieces, |it| reports(&it, "is corrupt")).await;
+    assert!(after_corruption.starts_with(&good));
+
+    site.run_until(Fault::None, |status| status.last.is_some() && status.error.is_none()).await;
+    let kept = site.run_until(Fault::Hangs("pieces"), |_| site.hung_write().is_some()).await;
+    assert!(kept.len() <= 3, "two, and perhaps one whose expiry the stop interrupted: {kept:?}");
+    assert_eq!(site.backups_with_pieces(), kept);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_next_leader_completes_a_backup_whose_manifest_may_still_arrive() {
+    let site = Site::default();
+    assert!(site.run_until(Fault::Hangs("backups/0"), |_| site.hung_write().is_some()).await.is_empty());
+    let manifest = site.hung_write().unwrap();
+
+    let kept = site.run_until(Fault::Hangs("pieces"), |_| site.hung_write().is_some()).await;
+    assert_eq!(kept.iter().map(|id| id.manifest_name()).collect::<Vec<_>>(), [manifest]);
+}
+
+#[tokio::test]
+async fn a_deposed_leader_leaves_the_pieces_of_its_successor() {
+    let site = Site::default();
+    let ids = [1, 2, 3].map(|number| BackupId { number, random: 0 });
+    for id in ids {
+        site.bucket.objects.lock().extend((0..1_200).map(|index| (piece_name(id, index), Bytes::new())));
+    }
+
+    expiry::expire(&*site.bucket, &ids[..2], 1).await.unwrap();
+    assert_eq!(site.backups_with_pieces(), ids[1..]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn running_and_unknown_backups_hold_back_deletions_and_abandoned_ones_do_not() {
+    let site = Site::default();
+    let (node, backups) = site.start(Fault::Hangs("pieces"), OFTEN).await;
+    wait_until(async || site.hung_write().is_some() && backups.status().unwrap().is_running).await;
+    assert!((1..=node.gateway().time().now().0).contains(&site.horizon(&node).await));
+    node.stop().await;
+
+    let (node, _) = site.start(Fault::None, None).await;
+    wait_until(async || site.horizon(&node).await == u64::MAX).await;
+
+    site.bucket.put(&BackupId { number: 9, random: 9 }.manifest_name(), Bytes::new()).await.unwrap();
+    assert_eq!(site.horizon(&node).await, 0);
+    node.stop().await;
+}

@@ -1,0 +1,38 @@
+//! The metrics of scheduled backups. They come from the catalog, so every node reports the same, also after a restart.
+
+use kubemq_management::backup::BackupStatus;
+use prometheus::proto::MetricFamily;
+
+use super::families::gauge;
+
+/// Without a schedule, all are 0.
+pub(super) fn families(status: Option<&BackupStatus>) -> [MetricFamily; 4] {
+    let last = status.and_then(|status| status.last.as_ref());
+
+    [
+        gauge(
+            "kubemq_scheduled_backup_timestamp_seconds",
+            "Unix time at which the newest complete backup in the bucket started; 0 if there is none",
+            &[],
+            last.map_or(0, |manifest| manifest.header.saved_at),
+        ),
+        gauge(
+            "kubemq_scheduled_backup_bytes",
+            "size of the newest complete backup in the bucket, without offloaded events",
+            &[],
+            last.map_or(0, |manifest| manifest.bytes),
+        ),
+        gauge(
+            "kubemq_scheduled_backup_failing",
+            "1 if the last attempt at a scheduled backup failed",
+            &[],
+            status.is_some_and(|status| status.error.is_some()).into(),
+        ),
+        gauge(
+            "kubemq_scheduled_backup_late",
+            "1 if a newer scheduled backup should be complete by now",
+            &[],
+            status.is_some_and(|status| status.is_late).into(),
+        ),
+    ]
+}
