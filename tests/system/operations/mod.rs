@@ -7,6 +7,7 @@ mod first_start;
 mod metrics;
 mod process;
 mod queue_ages;
+mod scheduled_backups;
 mod temporary;
 mod traces;
 mod volumes;

@@ -106,7 +106,8 @@ async fn a_cluster_that_lost_all_disks_returns_from_its_scheduled_backups() {
 
     // It might be a drill, so it leaves the bucket alone until it has adopted it.
     node.manage(&["cluster", "resume"]).await;
-    let asks_to_adopt = |it: &Value| it["code"] == "backup_failing" && it["summary"].to_string().contains("bucket adopt");
+    let asks_to_adopt =
+        |it: &Value| it["code"] == "backup_failing" && it["summary"].to_string().contains("bucket adopt");
     Api::of(node).get_when("/overview", |it| it["problems"].as_array().unwrap().iter().any(asks_to_adopt)).await;
     assert_eq!(node.metric("kubemq_scheduled_backup_failing"), 1.0);
     assert_eq!(listed_ids(url).await, kept);

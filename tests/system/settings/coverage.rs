@@ -11,6 +11,8 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("authentication.identityClaim", "the_client_id_comes_from_the_brokers_identity_claim"),
     ("authorization.filePath", "open_streams_and_bindings_lose_access_with_a_new_policy"),
     ("authorization.policyData", "purging_or_deleting_a_queue_that_the_policy_hides_fails"),
+    ("backup.interval", "a_cluster_that_lost_all_disks_returns_from_its_scheduled_backups"),
+    ("backup.keep", "a_cluster_that_lost_all_disks_returns_from_its_scheduled_backups"),
     ("bindings", "the_last_node_fails_receives_and_ends_its_connections_on_every_port"),
     ("channels", "a_delayed_message_is_canceled_by_its_key"),
     ("cluster.electionTimeoutMilliseconds", "a_silent_leader_stays_for_the_configured_election_timeout"),

@@ -148,7 +148,8 @@ async fn a_faulty_bucket_is_reported_and_never_costs_a_good_backup() {
     let after_corruption = site.run_until(Fault::CorruptsPieces, |it| reports(&it, "is corrupt")).await;
     assert!(after_corruption.starts_with(&good));
 
-    site.run_until(Fault::None, |status| status.last.is_some() && status.error.is_none()).await;
+    let next = after_corruption.last().unwrap().number + 1;
+    site.run_until(Fault::None, |status| has_reached(&status, next) && status.error.is_none()).await;
     let kept = site.run_until(Fault::Hangs("pieces"), |_| site.hung_write().is_some()).await;
     assert!(kept.len() <= 3, "two, and perhaps one whose expiry the stop interrupted: {kept:?}");
     assert_eq!(site.backups_with_pieces(), kept);
