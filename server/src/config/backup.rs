@@ -8,7 +8,7 @@ use super::load::Problem;
 
 pub(super) fn schedule(checked: &Checked) -> BackupSchedule {
     BackupSchedule {
-        interval: keys::pack_after(&checked.text(&keys::BACKUP_INTERVAL)).unwrap_or_default(),
+        interval: keys::duration_or_off(&checked.text(&keys::BACKUP_INTERVAL)).unwrap_or_default(),
         keep: checked.size(&keys::BACKUP_KEEP),
         ..BackupSchedule::default()
     }

@@ -137,7 +137,7 @@ impl Checked {
             is_temporary: false,
             segment_bytes: self.number(&keys::SEGMENT),
             snapshot_idle: Duration::from_secs(self.number(&keys::SNAPSHOT_IDLE)),
-            pack_after: keys::pack_after(&self.text(&keys::PACK_AFTER)).unwrap_or_default(),
+            pack_after: keys::duration_or_off(&self.text(&keys::PACK_AFTER)).unwrap_or_default(),
             scrub: ScrubOptions {
                 bytes_per_second: self.number(&keys::SCRUB),
                 interval: Duration::from_secs(self.number(&keys::SCRUB_INTERVAL)),
@@ -281,7 +281,7 @@ impl Checked {
         // Invalid rules have already been rejected.
         let rules = retention::parse(&self.text(&keys::RETENTION_RULES)).unwrap_or_default();
         let [offsets, idle] = [&keys::OFFSET_RETENTION, &keys::IDLE_CHANNELS].map(|key| nonzero(key).map(minutes));
-        let offload_after = keys::pack_after(&self.text(&keys::OFFLOAD_AFTER)).unwrap_or_default();
+        let offload_after = keys::duration_or_off(&self.text(&keys::OFFLOAD_AFTER)).unwrap_or_default();
         Retention { defaults: all, rules, offset_ttl: offsets, idle, offload_after }
     }
 

@@ -23,7 +23,8 @@ static ALTERNATIVES: [&[&Key]; 10] = [
 ];
 
 /// A key or the start of keys, and the keys of which they need one.
-static PREREQUISITES: [(&str, &[&Key]); 9] = [
+static PREREQUISITES: [(&str, &[&Key]); 10] = [
+    ("backup.keep", &[&keys::BACKUP_INTERVAL]),
     ("kafka.", &[&keys::KAFKA_ENABLE]),
     ("store.flushIntervalMilliseconds", &[&keys::DURABILITY]),
     ("authorization.autoReload", &[&keys::POLICY_URL]),

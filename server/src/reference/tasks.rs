@@ -60,8 +60,8 @@ pub(super) const TASKS: &[Task] = &[
     Task {
         title: "Use a bucket",
         introduction: "A bucket holds scheduled backups, and the stored events that should not stay on the disks. Give \
-            all nodes the same settings. See [Buckets](buckets.md).",
-        names: &["bucket"],
+            all nodes the same settings. See [Backups and offloading](buckets.md).",
+        names: &["bucket", "backup"],
     },
     Task {
         title: "Set the defaults and bounds of queues",

@@ -4,8 +4,10 @@ use kubemq_node::membership::Profile;
 
 use crate::config::{self, Config};
 
-/// The keys, or prefixes of keys, whose values clients can observe. None of them is secret.
-const COMPARED: [&str; 28] = [
+/// The keys, or prefixes of keys, whose values clients can observe or that must not depend on the leader. None of
+/// them is secret.
+const COMPARED: [&str; 29] = [
+    "backup.",
     "durability",
     "compatibility",
     "queue.",

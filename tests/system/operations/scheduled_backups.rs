@@ -24,10 +24,7 @@ fn options(url: &str, settings: &[&str]) -> Options {
 }
 
 async fn restart_with(server: &mut Server, settings: &[&str]) {
-    if server.is_running() {
-        server.stop().await;
-    }
-
+    server.stop().await;
     server.options().arguments = options("", settings).arguments;
     server.restart().await;
 }

@@ -2,7 +2,7 @@
 
 use kubemq_management::backup::MAX_KEPT_BACKUPS;
 
-use super::store::check_pack_after;
+use super::store::check_duration_or_off;
 use crate::config::key::Kind;
 
 keys! {
@@ -10,7 +10,7 @@ keys! {
         name: "backup.interval",
         aliases: &[],
         env: &["KUBEMQ_BACKUP_INTERVAL"],
-        kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_pack_after },
+        kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_duration_or_off },
         default: "off",
         doc: "How often the leader saves a backup into the bucket, such as `1h`. It needs `bucket.url`. After a backup, \
              the next one waits at least as long as that one took.",

@@ -27,8 +27,8 @@ macro_rules! keys {
     };
 }
 
-mod bucket;
 mod backup;
+mod bucket;
 mod cluster;
 mod kafka;
 mod limits;
@@ -39,8 +39,8 @@ mod security;
 mod store;
 mod telemetry;
 
-pub use self::bucket::*;
 pub use self::backup::*;
+pub use self::bucket::*;
 pub use self::cluster::*;
 pub use self::kafka::*;
 pub use self::limits::*;

@@ -42,7 +42,7 @@ keys! {
         name: "store.packAfter",
         aliases: &[],
         env: &["STORE_PACK_AFTER"],
-        kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_pack_after },
+        kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_duration_or_off },
         default: "5m",
         doc: "The age from which the leader compresses stored events. It does so earlier if disk space or index memory \
              runs short. With `off`, only compacted or offloaded channels and topics near their `retention.bytes` are \
@@ -54,7 +54,7 @@ keys! {
         name: "store.offloadAfter",
         aliases: &[],
         env: &["STORE_OFFLOAD_AFTER"],
-        kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_pack_after },
+        kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_duration_or_off },
         default: "off",
         doc: "The age from which stored events move to the bucket of `bucket.url`. They move earlier if disk space runs \
              short. Retention still deletes them, so raise `store.maxRetention` too. The rule `offloadAfter` overrides \
@@ -222,8 +222,8 @@ keys! {
     }
 }
 
-/// Parses `store.packAfter` or `store.offloadAfter`. `None` means off.
-pub(crate) fn pack_after(text: &str) -> Result<Option<Duration>, String> {
+/// Parses an age or an interval. `None` means off.
+pub(crate) fn duration_or_off(text: &str) -> Result<Option<Duration>, String> {
     if text.eq_ignore_ascii_case("off") || text == "false" {
         return Ok(None);
     }
@@ -233,6 +233,6 @@ pub(crate) fn pack_after(text: &str) -> Result<Option<Duration>, String> {
     age.map(Some).ok_or_else(|| format!("{text:?} is neither off nor a duration from 1s to 365d, such as 90s or 5m"))
 }
 
-fn check_pack_after(text: &str) -> Result<String, String> {
-    Ok(pack_after(text)?.map_or("off", |_| text).to_owned())
+pub(super) fn check_duration_or_off(text: &str) -> Result<String, String> {
+    Ok(duration_or_off(text)?.map_or("off", |_| text).to_owned())
 }
