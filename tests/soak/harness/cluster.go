@@ -103,7 +103,7 @@ func (c Cluster) Max(figure func(*Node) int64) (highest int64) {
 // WaitUntilIdle waits for a period in which the nodes hardly read, write or compute.
 func (c Cluster) WaitUntilIdle(period time.Duration) {
 	const maxPercentOfCore = 10
-	fileBytes := func(node *Node) int64 { return node.BytesRead() + node.counter("io", "wchar") }
+	fileBytes := func(node *Node) int64 { return node.BytesRead() + node.BytesWritten() }
 
 	maxTicks := int64(maxPercentOfCore*period.Seconds()) * int64(len(c))
 

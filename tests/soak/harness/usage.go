@@ -46,6 +46,11 @@ func (n *Node) BytesRead() int64 {
 	return n.counter("io", "rchar")
 }
 
+// BytesWritten returns what the process has written to files.
+func (n *Node) BytesWritten() int64 {
+	return n.counter("io", "wchar")
+}
+
 // BytesReadFromDevice returns what the kernel has read for the process, including read-ahead.
 func (n *Node) BytesReadFromDevice() int64 {
 	return n.counter("io", "read_bytes")

@@ -60,7 +60,7 @@ func main() {
 	}
 
 	if states.has("reclaimed") {
-		enterMountNamespace()
+		harness.EnterMountNamespace("leave `reclaimed` out of --states")
 	}
 	harness.Begin(harness.Options{Program: *program, Directory: *directory, Timeout: waitTimeout})
 

@@ -2,9 +2,6 @@ package main
 
 import (
 	"fmt"
-	"log"
-	"os"
-	"os/exec"
 	"syscall"
 	"time"
 
@@ -12,7 +9,6 @@ import (
 )
 
 const (
-	namespaceVariable = "KUBEMQ_OLD_DATA_NAMESPACE"
 	// A node with the default settings rejects sends below four segments of 64 MiB.
 	shortFreeBytes = 240 * harness.MiB
 	resizeInterval = 200 * time.Millisecond
@@ -20,30 +16,11 @@ const (
 	maxDiskSize = "size=75%"
 )
 
-// enterMountNamespace starts the program again where its mounts are private, and end with it.
-func enterMountNamespace() {
-	if os.Getenv(namespaceVariable) != "" {
-		return
-	}
-
-	arguments := []string{"unshare", "--mount"}
-	if os.Geteuid() != 0 {
-		arguments = append(arguments, "--map-root-user")
-	}
-
-	path, err := exec.LookPath("unshare")
-	if err == nil {
-		err = syscall.Exec(path, append(arguments, os.Args...), append(os.Environ(), namespaceVariable+"=1"))
-	}
-	log.Fatalf("%v; install util-linux, or leave `reclaimed` out of --states", err)
-}
-
 // smallDisk is the path of a tmpfs, which can change its size under a running node.
 type smallDisk string
 
 func mountSmallDisk(path string) smallDisk {
-	harness.Check(os.Mkdir(path, 0o700))
-	harness.Check(syscall.Mount("none", path, "tmpfs", 0, "mode=700,"+maxDiskSize))
+	harness.MountTmpfs(path, maxDiskSize)
 	return smallDisk(path)
 }
 

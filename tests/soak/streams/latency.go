@@ -51,7 +51,7 @@ func measureLatencies() {
 	p99 := func(run latencyRun) float64 { return run.p99 }
 
 	for _, size := range clusterSizes() {
-		with, without := alternate(func(packing string) latencyRun { return runLatency(size, packing, backlog, stream, footprint) })
+		with, without := alternate(packingOn, packingOff, func(packing string) latencyRun { return runLatency(size, packing, backlog, stream, footprint) })
 
 		var total packingActivity
 		for _, run := range with {

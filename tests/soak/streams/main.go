@@ -1,4 +1,4 @@
-// Command streams measures what the packing and the compaction of stored events save and cost. Each figure is a ratio
+// Command streams measures what packing, compacting and offloading stored events save and cost. Each figure is a ratio
 // of two measurements of the same run.
 package main
 
@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"log"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -32,13 +33,18 @@ var (
 	keys     = flag.Int("keys", 1_000_000, "compaction: the number of keys")
 	versions = flag.Int("versions", 20, "compaction: how often each key is written")
 
-	nodes    = flag.String("nodes", "1,3", "rate, latency: the sizes of the clusters")
-	rounds   = flag.Int("rounds", 3, "rate, latency: the runs with packing, and those without")
-	duration = flag.Duration("duration", 6*time.Second, "rate, latency: how long a run is measured, after a warm-up")
+	nodes    = flag.String("nodes", "1,3", "rate, latency, bucket-rate: the sizes of the clusters")
+	rounds   = flag.Int("rounds", 3, "rate, latency, bucket-rate, bucket-replay: the runs of each side")
+	duration = flag.Duration("duration", 6*time.Second, "rate, latency, bucket-rate: how long a run is measured, after a warm-up")
 	maxDisk  = flag.Float64("max-disk", 7, "rate: a run ends early once its nodes have written this many GB together")
 
 	backlogMB  = flag.Int("backlog", 300, "latency: the MB of unpacked events at the start of a run")
 	streamRate = flag.Int("stream-rate", 5000, "latency: the events of 1 KiB that the stream gets each second, from 100")
+
+	seaweedFS  = flag.String("seaweedfs", "", "bucket-*: the absolute path at which tests/services has installed SeaweedFS")
+	diskMiB    = flag.Int("disk", 192, "bucket-faults: the MiB of each node's disk, from 64; the stream is ten times as large")
+	replayMiB  = flag.Int("replay", 512, "bucket-replay: the MiB of events, from 32")
+	historyMiB = flag.Int("history", 128, "bucket-history: the MiB of the shorter history, from 16")
 )
 
 var measurements = map[string]func(){
@@ -47,6 +53,11 @@ var measurements = map[string]func(){
 	"compaction": measureCompaction,
 	"rate":       measureRates,
 	"latency":    measureLatencies,
+
+	"bucket-faults":  measureBucketFaults,
+	"bucket-replay":  measureBucketReplays,
+	"bucket-rate":    measureOffloadingRate,
+	"bucket-history": measureHistory,
 }
 
 func main() {
@@ -54,6 +65,9 @@ func main() {
 	flag.Parse()
 	chosen := strings.Split(*rows, ",")
 	checkFlags(chosen)
+	if slices.Contains(chosen, "bucket-faults") {
+		harness.EnterMountNamespace("leave `bucket-faults` out of --rows")
+	}
 
 	harness.Begin(harness.Options{Program: *program, Directory: *directory, Timeout: waitTimeout})
 	for _, name := range chosen {
@@ -66,7 +80,8 @@ func main() {
 
 func checkFlags(chosen []string) {
 	isPositive := min(*records/unbatchedDivisor, *eventBytes, *keys, *versions, *rounds, *backlogMB) > 0 && *maxDisk > 0
-	if *program == "" || !isPositive || *millions < 0.01 || *duration < time.Second || *streamRate < 100 || flag.NArg() > 0 {
+	fillsObjects := *diskMiB >= 64 && *replayMiB >= 32 && *historyMiB >= 16
+	if *program == "" || !isPositive || !fillsObjects || *millions < 0.01 || *duration < time.Second || *streamRate < 100 || flag.NArg() > 0 {
 		flag.Usage()
 		os.Exit(2)
 	}
@@ -74,7 +89,11 @@ func checkFlags(chosen []string) {
 
 	for _, name := range chosen {
 		if measurements[name] == nil {
-			log.Fatalf("there is no row %q; choose from %s", name, flag.Lookup("rows").DefValue)
+			log.Fatalf("there is no row %q; choose from %s", name, strings.Join(slices.Sorted(maps.Keys(measurements)), ","))
+		}
+
+		if _, err := os.Stat(filepath.Join(*seaweedFS, "bin/weed")); err != nil && strings.HasPrefix(name, "bucket-") {
+			log.Fatalf("%v; run `tests/services install seaweedfs`", err)
 		}
 	}
 

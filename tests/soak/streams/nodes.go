@@ -90,15 +90,15 @@ func settledDisk(node *harness.Node) disk {
 	return disk{data: node.LogBytes() + snapshot + node.DiskBytes("index"), directory: node.DiskBytes(".")}
 }
 
-// alternate measures with and without packing in turns. Every second round reverses the order, to cancel out a drift.
-func alternate[Run any](measure func(packing string) Run) (with, without []Run) {
+// alternate measures with two settings in turns. Every second round reverses the order, to cancel out a drift.
+func alternate[Run any](on, off string, measure func(setting string) Run) (with, without []Run) {
 	for round := range *rounds {
 		if round%2 == 0 {
-			without = append(without, measure(packingOff))
+			without = append(without, measure(off))
 		}
-		with = append(with, measure(packingOn))
+		with = append(with, measure(on))
 		if round%2 == 1 {
-			without = append(without, measure(packingOff))
+			without = append(without, measure(off))
 		}
 	}
 	return with, without

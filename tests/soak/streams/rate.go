@@ -24,6 +24,9 @@ type rateRun struct {
 	eventsPerSecond float64
 	seconds         float64
 	unpackedPercent float64
+	// These include the warm-up.
+	events      int64
+	offloadedMB float64
 }
 
 // measureRates compares the highest publish rate with packing and without.
@@ -39,7 +42,7 @@ func measureRatesOf(bodies string, body func(size int) []byte) {
 	rate := func(run rateRun) float64 { return run.eventsPerSecond }
 
 	for _, size := range clusterSizes() {
-		with, without := alternate(func(packing string) rateRun { return runRate(size, packing, events, footprint) })
+		with, without := alternate(packingOn, packingOff, func(packing string) rateRun { return runRate(size, packing, events, footprint) })
 
 		record(figure{
 			name:    fmt.Sprintf("Publish rate with packing ÷ without, %s, %s bodies of 1 KiB", nodesText(size), bodies),
@@ -57,6 +60,16 @@ func measureRatesOf(bodies string, body func(size int) []byte) {
 func runRate(size int, packing string, events load, footprint footprint) rateRun {
 	cluster := startCluster(size, packing)
 	defer discard(cluster)
+
+	run := publishAtFullRate(cluster, events)
+	run.unpackedPercent = 100 * footprint.unpackedShare(run.events, writtenBytes(cluster.Leader()))
+
+	harness.Note("%s, %s: %.0f events/s for %.1f s, about %.0f %% unpacked",
+		nodesText(size), packing, run.eventsPerSecond, run.seconds, run.unpackedPercent)
+	return run
+}
+
+func publishAtFullRate(cluster harness.Cluster, events load) rateRun {
 	leader := cluster.Leader()
 
 	var confirmed atomic.Int64
@@ -70,7 +83,7 @@ func runRate(size int, packing string, events load, footprint footprint) rateRun
 	// It returns false if the disk's budget ran out first.
 	runFor := func(period time.Duration) bool {
 		for start := time.Now(); time.Since(start) < period; time.Sleep(diskCheckInterval) {
-			if float64(writtenBytes(leader))*float64(size) > *maxDisk*1e9 {
+			if float64(writtenBytes(leader))*float64(len(cluster)) > *maxDisk*1e9 {
 				return false
 			}
 		}
@@ -88,9 +101,7 @@ func runRate(size int, packing string, events load, footprint footprint) rateRun
 	run.eventsPerSecond = float64(confirmed.Load()-before) / run.seconds
 	isOver.Store(true)
 	<-stopped
-	run.unpackedPercent = 100 * footprint.unpackedShare(confirmed.Load(), writtenBytes(leader))
 
-	harness.Note("%s, %s: %.0f events/s for %.1f s, about %.0f %% unpacked",
-		nodesText(size), packing, run.eventsPerSecond, run.seconds, run.unpackedPercent)
+	run.events = confirmed.Load()
 	return run
 }

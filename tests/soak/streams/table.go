@@ -45,6 +45,9 @@ func (f figure) String() string {
 	}
 
 	result := fmt.Sprintf("%.2f", ratio)
+	if ratio > 0 && ratio < 0.1 {
+		result = fmt.Sprintf("%.2g", ratio)
+	}
 	if !isMet {
 		result = "**" + result + "**"
 	}
