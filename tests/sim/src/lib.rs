@@ -3,6 +3,7 @@
 //!
 //! Start reading in [`world`], then [`openraft_runtime`].
 
+mod bucket;
 pub mod cluster;
 mod cuts;
 pub mod disk;

@@ -15,7 +15,7 @@ const USAGE: &str = "usage:
   kubemq-sim run --seed N [--seconds 60] [--scene SCENE] [--plant BUG] [--trace FILE]
   kubemq-sim fixed [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
   kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene SCENE] [--jobs 1] [--failures 1]
-SCENE is nodes, raft, operators, management, rules, kafka, bindings, streams, transactions or disks";
+SCENE is nodes, raft, operators, management, rules, kafka, bindings, streams, transactions, disks or buckets";
 
 struct Arguments {
     command: String,
@@ -131,6 +131,7 @@ fn sweep(arguments: &Arguments) -> anyhow::Result<bool> {
             // Raft alone is faster, and its state machine reveals more.
             3 => Scenario::Raft,
             1 if seed % 8 == 5 => Scenario::Management,
+            1 if seed % 16 == 9 => Scenario::Buckets,
             1 => Scenario::Operators,
             2 if seed % 8 == 6 => Scenario::Rules,
             0 if seed % 8 == 4 => Scenario::Kafka,

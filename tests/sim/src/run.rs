@@ -55,6 +55,12 @@ pub enum PlantedBug {
     NoFence,
     /// A binding that should wait looks ahead.
     Lookahead,
+    /// The reads that verify an upload do not reach the bucket.
+    UnreadUpload,
+    /// The leader deletes objects without regard to the kept backups.
+    IgnoredBackups,
+    /// A restored node takes the bucket while the original cluster runs.
+    SecondOwner,
     /// One of the [bugs](rules::planted_bugs) that the workloads of the `rules` scenario plant.
     Named(&'static str),
 }
@@ -86,6 +92,9 @@ impl PlantedBug {
             Self::UnguardedEnd,
             Self::NoFence,
             Self::Lookahead,
+            Self::UnreadUpload,
+            Self::IgnoredBackups,
+            Self::SecondOwner,
         ];
         let named = rules::planted_bugs().map(|(name, _)| Self::Named(name));
         all.into_iter().chain(named).find(|planted_bug| planted_bug.to_string() == name)
@@ -117,6 +126,9 @@ impl fmt::Display for PlantedBug {
             Self::UnguardedEnd => "unguarded-end",
             Self::NoFence => "no-fence",
             Self::Lookahead => "lookahead",
+            Self::UnreadUpload => "unread-upload",
+            Self::IgnoredBackups => "ignored-backups",
+            Self::SecondOwner => "second-owner",
             Self::Named(name) => name,
         })
     }
@@ -146,6 +158,8 @@ pub enum Scenario {
     Transactions,
     /// Whole nodes on small disks of unequal sizes, and a log that loses its end.
     Disks,
+    /// Whole nodes that offload topics and keep backups in a bucket that fails.
+    Buckets,
 }
 
 impl Scenario {
@@ -163,6 +177,7 @@ impl Scenario {
             Self::Streams,
             Self::Transactions,
             Self::Disks,
+            Self::Buckets,
         ]
         .into_iter()
         .find(|scenario| scenario.to_string() == name)
@@ -182,6 +197,7 @@ impl fmt::Display for Scenario {
             Self::Streams => "streams",
             Self::Transactions => "transactions",
             Self::Disks => "disks",
+            Self::Buckets => "buckets",
         })
     }
 }
@@ -219,7 +235,9 @@ impl RunConfig {
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
             Scenario::Management | Scenario::Kafka => management::fault_plan(self.seed, self.seconds),
             Scenario::Rules => rules::fault_plan(self.seed, self.seconds),
-            Scenario::Streams | Scenario::Transactions => streams::fault_plan(self.seed, self.seconds),
+            Scenario::Streams | Scenario::Transactions | Scenario::Buckets => {
+                streams::fault_plan(self.seed, self.seconds)
+            }
             Scenario::Disks => disks::fault_plan(self.seed, self.seconds),
             Scenario::Bindings => bindings::fault_plan(self.seed, self.seconds),
         })
@@ -274,6 +292,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Streams => streams::run(config),
         Scenario::Transactions => transactions::run(config),
         Scenario::Disks => disks::run(config),
+        Scenario::Buckets => streams::buckets::run(config),
     };
     // With tracing on, the nodes also log, and each log line reads the system clock.
     if let Err(reason) = crate::tripwire::check()

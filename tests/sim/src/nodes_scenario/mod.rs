@@ -54,6 +54,7 @@ use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};
 use parking_lot::Mutex;
 
 use self::operators::Launch;
+use self::streams::buckets::BucketSetup;
 use crate::cluster::{Boot, CONVERGENCE_TIMEOUT, Cluster, Program};
 use crate::cuts::check_progress_under_cuts;
 use crate::faults::{MAX_DRIFT_PPM, end_faults, inject_faults};
@@ -129,13 +130,22 @@ struct Nodes {
     pack_after: Duration,
     /// The disk space that sends must leave free, or 0.
     reserve_bytes: u64,
+    /// Where the nodes offload events and keep backups.
+    bucket: Option<BucketSetup>,
     /// How the operator starts each node. A node without an entry is bootstrapped with fixed ids.
     launches: Mutex<BTreeMap<usize, Launch>>,
 }
 
 impl Nodes {
     fn new(sizes: Sizes) -> Self {
-        Self { sizes, rules: Vec::new(), pack_after: DEFAULT_PACK_AFTER, reserve_bytes: 0, launches: Mutex::default() }
+        Self {
+            sizes,
+            rules: Vec::new(),
+            pack_after: DEFAULT_PACK_AFTER,
+            reserve_bytes: 0,
+            bucket: None,
+            launches: Mutex::default(),
+        }
     }
 }
 
@@ -163,6 +173,7 @@ impl Program for Nodes {
         let (sizes, rules, launch) = (self.sizes, self.rules.clone(), self.launches.lock().get(&boot.node).cloned());
         let pack_after = Some(self.pack_after);
         let reserve_bytes = self.reserve_bytes;
+        let bucket = self.bucket.clone();
         Box::pin(async move {
             let (node, joins) = (boot.node, boot.joins);
             let member = |node| (node as u64, Member { address: address(node) });
@@ -194,6 +205,7 @@ impl Program for Nodes {
                 routing: Routing::enabled(None),
                 ..Options::new("data")
             };
+            let management = bucket.map(|bucket| bucket.configure(node, &mut options)).unwrap_or_default();
             let peers = match launch {
                 Some(launch) => launch.configure(&boot, &mut options).await?,
                 None => boot.network.peers(&boot.incarnation),
@@ -201,7 +213,7 @@ impl Program for Nodes {
             let Boot { runtime, disk, .. } = boot;
             let index = IndexWriter::start(|| Ok((MemoryIndex::new(), OpenOutcome::Fresh)), &runtime);
             let interfaces = NodeResources { runtime: runtime.clone(), disk: Arc::new(disk), peers, index };
-            let node = start_node(options, interfaces).await;
+            let node = start_node(options, management, interfaces).await;
             let (node, management) = node.map_err(|error| kubemq_runtime::chain(&error).to_string())?;
             let verdict = Arc::new(OnceLock::new());
             if let Some(membership) = node.membership().cloned() {
@@ -240,9 +252,13 @@ impl Program for Nodes {
 }
 
 /// Starts a node with its management layer, as the server does.
-async fn start_node(options: Options, resources: NodeResources) -> Result<(Node, Management), StartError> {
+async fn start_node(
+    options: Options,
+    management: kubemq_management::Options,
+    resources: NodeResources,
+) -> Result<(Node, Management), StartError> {
     let node = Node::open_with(kubemq_raft::start_on::<SimRuntime>, options, resources).await?;
-    Management::start(node, kubemq_management::Options::default()).await
+    Management::start(node, management).await
 }
 
 /// The state shared by the scenario's tasks.

@@ -181,6 +181,23 @@ fn streams_replay() {
 }
 
 #[test]
+fn buckets_replay() {
+    assert_eq!(hash_in_subprocess(Scenario::Buckets, 21), hash(Scenario::Buckets, 21));
+}
+
+#[test]
+fn an_unread_upload_a_broken_backup_and_a_second_owner_are_detected() {
+    for (planted_bug, words) in [
+        (PlantedBug::UnreadUpload, "was not read back"),
+        (PlantedBug::IgnoredBackups, "which is gone"),
+        (PlantedBug::SecondOwner, "does not own the bucket"),
+    ] {
+        let (seed, reason) = first_failure(planted_bug, Scenario::Buckets, 3, 5).unwrap();
+        assert!(reason.contains(words), "{planted_bug}, {seed}: {reason}");
+    }
+}
+
+#[test]
 fn transactions_replay() {
     assert_eq!(hash_in_subprocess(Scenario::Transactions, 21), hash(Scenario::Transactions, 21));
 }

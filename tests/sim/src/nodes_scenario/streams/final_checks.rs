@@ -20,16 +20,8 @@ impl StreamClient {
         self.client.scenario.cluster.wait_until_converged().await?;
         let last = self.stream.model.lock().last_sequence();
 
-        // Each record that a node skips or returns is checked against the model.
         for node in self.client.scenario.cluster.nodes() {
-            if self.count_obsolete_records(node).await? > 0 {
-                return Err(format!("node {node} has records that the leader has compacted"));
-            }
-
-            let reading = Reading { from: Some(1), last, lifetime: CONVERGENCE_TIMEOUT, max_delay: Duration::ZERO };
-            if !self.subscribe(node, reading).await {
-                return Err(format!("a subscriber at node {node} did not get the last event"));
-            }
+            self.check_replay(node).await?;
         }
         self.finish_group(last).await?;
 
@@ -42,7 +34,21 @@ impl StreamClient {
         Ok(format!("{last} events from {start}, packed up to {packed}, {compacted} compacted, {stats:?}"))
     }
 
-    async fn read_topic<T>(&self, query: impl FnOnce(&Channel) -> T) -> Result<T, String> {
+    /// Reads the whole topic at a node. Each record that it skips or returns is checked against the model.
+    pub(super) async fn check_replay(&self, node: usize) -> Result<(), String> {
+        if self.count_obsolete_records(node).await? > 0 {
+            return Err(format!("node {node} has records that the leader has compacted"));
+        }
+
+        let last = self.stream.model.lock().last_sequence();
+        let reading = Reading { from: Some(1), last, lifetime: CONVERGENCE_TIMEOUT, max_delay: Duration::ZERO };
+        if !self.subscribe(node, reading).await {
+            return Err(format!("a subscriber at node {node} did not get the last event"));
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_topic<T>(&self, query: impl FnOnce(&Channel) -> T) -> Result<T, String> {
         let scenario = &self.client.scenario;
         let leader = scenario.cluster.running(scenario.leader().await?).ok_or("the leader is down")?;
         let result = leader.node.replica().shared_state().read(|state| state.topic(self.stream.name).map(query));

@@ -3,13 +3,14 @@
 //! Each topic has a `producer`, `readers`, and a `model` of all its events. One is compacted by key, one by a rule,
 //! and one is only trimmed. The first and the last gain partitions.
 
+pub mod buckets;
 mod final_checks;
 mod model;
 mod producer;
 mod readers;
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
@@ -38,6 +39,7 @@ struct Stream {
     cleanup: Cleanup,
     model: Mutex<Model>,
     group: Mutex<GroupHistory>,
+    producer_id: OnceLock<i64>,
 }
 
 #[derive(Default)]
@@ -48,17 +50,24 @@ struct GroupHistory {
 }
 
 impl Stream {
+    fn new(name: &'static str, cleanup: Cleanup) -> Arc<Self> {
+        Arc::new(Self {
+            name,
+            cleanup,
+            model: Mutex::new(Model::new(cleanup)),
+            group: Mutex::default(),
+            producer_id: OnceLock::new(),
+        })
+    }
+
     fn draw_all(random: &Random) -> Vec<Arc<Self>> {
         let retention = match random.below(2) {
             0 => Cleanup::MaxEvents(200 + random.below(600)),
             _ => Cleanup::MaxBytes(10_000 + random.below(30_000)),
         };
-        let stream = |(name, cleanup)| {
-            Arc::new(Self { name, cleanup, model: Mutex::new(Model::new(cleanup)), group: Mutex::default() })
-        };
 
         [("table", Cleanup::CompactByKey), ("profiles", Cleanup::CompactByTag), ("journal", retention)]
-            .map(stream)
+            .map(|(name, cleanup)| Self::new(name, cleanup))
             .into()
     }
 

@@ -39,6 +39,7 @@ impl StreamClient {
     pub(super) async fn produce(self) -> Result<(), String> {
         let id = self.client.until_done(|kafka| async move { kafka.producer().new_producer_id().await }).await;
         let id = id.map_err(|error| format!("a request for a producer id failed: {error}"))?;
+        self.stream.producer_id.get_or_init(|| id);
         let rng = &self.client.rng;
 
         while self.client.is_running() {
@@ -61,6 +62,12 @@ impl StreamClient {
             self.send(id, partition, FINAL_RECORDS, false).await?;
         }
         if self.stream.cleanup.compacts() { Ok(()) } else { self.delete_records(0).await }
+    }
+
+    /// Adds records to the first partition, after [`Self::produce`] has ended.
+    pub(super) async fn append(&self, count: u64) -> Result<(), String> {
+        let id = *self.stream.producer_id.get().ok_or("the producer has not run")?;
+        self.send(id, 0, count, false).await
     }
 
     /// Returns a value of which about a quarter is left after compression.

@@ -32,7 +32,7 @@ pub(super) struct Reading {
     pub(super) max_delay: Duration,
 }
 
-fn read_state<T>(running: &Running, query: impl FnOnce(&State) -> T) -> T {
+pub(super) fn read_state<T>(running: &Running, query: impl FnOnce(&State) -> T) -> T {
     running.node.replica().shared_state().read(query)
 }
 
