@@ -15,8 +15,9 @@ import (
 const (
 	requestDelay      = 30 * time.Millisecond
 	concurrentReplays = 100
-	// The chunk cache of a node with at least 2 GiB of memory.
-	cacheBytes = 256 * harness.MiB
+	// This limit gives the smallest chunk cache.
+	smallIndex = "limits.index=256MiB"
+	cacheBytes = 64 * harness.MiB
 )
 
 var subscriberCount atomic.Int64
@@ -36,8 +37,8 @@ func measureBucketReplays() {
 }
 
 func compareReplays(bodies string, events load, proxy *bucketProxy) (remote, local *harness.Node) {
-	local = startNode(packingOn, promptSnapshots)
-	remote = startNode(bucketSettings(proxy.URL, offloadingOn, promptSnapshots)...)
+	local = startNode(packingOn, promptSnapshots, smallIndex)
+	remote = startNode(bucketSettings(proxy.URL, offloadingOn, promptSnapshots, smallIndex)...)
 	events.send(local, *replayMiB)
 	events.send(remote, *replayMiB)
 	waitUntilOffloaded(remote)
