@@ -7,9 +7,10 @@ use bytes::Bytes;
 use kubemq_broker::{
     AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, Cause, Channel, ChannelId, CleanPoint, Death, Dedup,
     Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, KafkaOperation, KeyHash, Kind, Limits, MoveItem,
-    MoveMode, Name, NewPack, OffsetSender, Operation, PackOperation, PackShare, PackSummary, ProducerEpoch,
-    PublishOptions, RecordOptions, Reference, ReplacePacks, RequestOrigin, Scheduled, Sequences, SetCursor, SetTopic,
-    Size, SplitSpan, Start, StartRequest, State, Stored, SubscriberKey, TimerRef, TransactionOperation,
+    MoveMode, Name, NewPack, ObjectId, Offload, OffsetSender, Operation, PackObject, PackOperation, PackShare,
+    PackSummary, ProducerEpoch, PublishOptions, RecordOptions, Reference, ReplacePacks, RequestOrigin, Scheduled,
+    Sequences, SetCursor, SetTopic, Size, SplitSpan, Start, StartRequest, State, Stored, SubscriberKey, TimerRef,
+    TransactionOperation,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};
@@ -210,9 +211,18 @@ fn pack_operation(random: &Random, topic: ChannelId, channel: Option<&Channel>) 
     let last_body = Reference::new(end, 1);
     let summary = PackSummary { first, end, last_body, tombstone_time: random.below(2), ..PackSummary::default() };
     let size = Size { count: random.below(3), bytes: random.below(40), stored: random.below(9) };
+    let id = ObjectId { time: random.below(2), random: 0 };
 
-    match random.below(9) {
+    match random.below(14) {
         0 => PackOperation::Part("block".into()),
+        9 => PackOperation::AbandonUploads { before: random.below(3) },
+        10 => PackOperation::ForgetObjects(vec![id]),
+        11 | 12 => match last_pack.zip(PackObject::new(id, random.below(2))) {
+            Some((pack, object)) => {
+                PackOperation::Offload(Offload { topic, revision: 0, replaced: vec![pack.body], object })
+            }
+            None => PackOperation::BeginUpload(id),
+        },
         8 => PackOperation::SplitSpan(SplitSpan {
             channel: topic,
             held: channel.map_or(0, |channel| channel.packed_size().count),

@@ -57,6 +57,8 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("store.flushIntervalMilliseconds", "messages_are_acknowledged_before_the_fsync_and_survive_a_kill"),
     ("store.maxQueues", "the_limit_on_channels_is_a_setting"),
     ("store.packAfter", "packing_frees_disk_and_index_and_deleting_a_channel_frees_its_packs"),
+    ("store.offloadAfter", "events_are_offloaded_at_the_configured_age_and_deleted_after_the_longest_delay"),
+    ("bucket.deleteDelay", "events_are_offloaded_at_the_configured_age_and_deleted_after_the_longest_delay"),
     ("store.retention", "stored_events_are_kept_by_age_number_and_size"),
     ("store.segmentSize", "long_backlog_and_many_connections_do_not_stop_the_node"),
     ("store.snapshotIdle", "everything_settled_leaves_two_segments"),

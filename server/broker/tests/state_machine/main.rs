@@ -11,6 +11,7 @@ mod kafka;
 mod keys;
 mod management;
 mod model;
+mod offloading;
 mod operations;
 mod packs;
 mod random_operations;

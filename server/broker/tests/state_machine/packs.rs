@@ -9,11 +9,12 @@ use kubemq_broker::{
 use crate::common::Random;
 use crate::corrupt_bytes::{apply, corrupt, restored_after_bit_flips, snapshot_bytes};
 use crate::kafka::{append, restart, set_topic};
+use crate::offloading::begin;
 use crate::operations::{Broker, name};
 
 const PARTS: u16 = 3;
-const CONFLICT: Outcome = Outcome::Rejected(OperationError::Conflict);
-const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
+pub(crate) const CONFLICT: Outcome = Outcome::Rejected(OperationError::Conflict);
+pub(crate) const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
 
 /// Returns a broker whose topic `t` has `count` events.
 fn filled(level: u32, count: u16) -> Broker {
@@ -24,7 +25,7 @@ fn filled(level: u32, count: u16) -> Broker {
     broker
 }
 
-fn topic(broker: &Broker) -> &Channel {
+pub(crate) fn topic(broker: &Broker) -> &Channel {
     broker.state.topic("t").unwrap()
 }
 
@@ -58,7 +59,7 @@ fn plan(broker: &Broker, end: u64) -> AddPack {
 }
 
 /// Plans to merge neighboring packs, without `count` of their events.
-fn plan_rewrite(broker: &Broker, indexes: std::ops::Range<usize>, count: u64) -> ReplacePacks {
+pub(crate) fn plan_rewrite(broker: &Broker, indexes: std::ops::Range<usize>, count: u64) -> ReplacePacks {
     let topic = topic(broker);
     let first = topic.packs()[indexes.start].summary.first;
     let summary = PackSummary { first, ..topic.packs()[indexes.end - 1].summary };
@@ -81,7 +82,7 @@ fn with_parts(operation: PackOperation) -> Vec<Operation> {
 }
 
 /// Applies an operation. The state must survive a restart, and a rejection must leave the topic as it was.
-fn commit(broker: &mut Broker, operation: PackOperation) -> Outcome {
+pub(crate) fn commit(broker: &mut Broker, operation: PackOperation) -> Outcome {
     let describe = |broker: &Broker| broker.state.topic("t").map(|it| (it.packs().clone(), it.packed_size()));
     let before = describe(broker);
     let operations = with_parts(operation);
@@ -94,24 +95,24 @@ fn commit(broker: &mut Broker, operation: PackOperation) -> Outcome {
     outcomes[0]
 }
 
-fn pack(broker: &mut Broker, end: u64) {
+pub(crate) fn pack(broker: &mut Broker, end: u64) {
     let add = plan(broker, end);
     assert_eq!(commit(broker, PackOperation::Add(add)), Outcome::Recorded);
 }
 
-fn trim(broker: &mut Broker, upto: u64) -> Outcome {
+pub(crate) fn trim(broker: &mut Broker, upto: u64) -> Outcome {
     broker.apply(Operation::Trim { channel: topic(broker).id(), upto })
 }
 
 /// Returns a broker with the packs 1..11, 11..21 and 21..31, and ten unpacked events.
-fn packed() -> Broker {
+pub(crate) fn packed() -> Broker {
     let mut broker = filled(Feature::Packs.level(), 40);
     [11, 21, 31].into_iter().for_each(|end| pack(&mut broker, end));
     broker
 }
 
 /// Returns the topic's start, its first unpacked sequence, and its numbers of events and of packs.
-fn figures(broker: &Broker) -> [u64; 4] {
+pub(crate) fn figures(broker: &Broker) -> [u64; 4] {
     let topic = topic(broker);
     [topic.start(), topic.first_unpacked(), topic.waiting(), topic.packs().len() as u64]
 }
@@ -298,12 +299,22 @@ fn a_pack_stays_referenced_while_only_a_partition_retains_its_events() {
     assert_eq!(broker.state.snapshot().referenced().all().unwrap().len(), 2);
 }
 
-/// Returns a state with partitions, packs and unpacked events, and batches that it accepts.
+/// Returns a state with partitions, packs, objects and unpacked events, and batches that it accepts.
 fn state_and_batches() -> (State, Vec<Vec<Bytes>>) {
     let mut broker = grown();
-    append(&mut broker, 1, 9, None).unwrap();
+    append(&mut broker, 0, 2, None).unwrap();
+    pack(&mut broker, 25);
+    append(&mut broker, 1, 7, None).unwrap();
     let id = topic(&broker).id();
+
+    broker.apply(Operation::Raise { level: Feature::Offloading.level() });
+    begin(&mut broker, 1, 0..1);
+    let finished = begin(&mut broker, 2, 0..1);
+    assert_eq!(commit(&mut broker, finished), Outcome::Recorded);
+    commit(&mut broker, PackOperation::AbandonUploads { before: 2 });
+
     let batches = [
+        with_parts(begin(&mut broker, 3, 2..3)),
         with_parts(PackOperation::Add(plan(&broker, 32))),
         with_parts(PackOperation::Replace(plan_rewrite(&broker, 0..2, 3))),
         with_parts(PackOperation::SetCleanPoint { topic: id, point: CleanPoint { sequence: 9, key_source: 1 } }),

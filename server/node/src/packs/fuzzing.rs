@@ -4,7 +4,7 @@ use bytes::Bytes;
 use kubemq_broker::{BatchCodec, Reference};
 use kubemq_proto::kafka::Record;
 
-use super::{Batches, DecodedPack, EncodedPack, PackedEvent};
+use super::{Batches, DecodedPack, EncodedPack, ObjectBuilder, PackedEvent};
 use crate::batches::NewBatch;
 
 /// Decodes a directory and a block, the first preceded by its length in one byte. Returns whether they are valid.
@@ -16,7 +16,8 @@ pub fn decode(input: &[u8]) -> bool {
     DecodedPack::decode(&[directory, block, directory].map(Bytes::copy_from_slice)).is_ok()
 }
 
-/// Returns valid inputs for [`decode`]: a block that is too small to compress, one that is compressed, and a batch.
+/// Returns valid inputs for [`decode`]: a block that is too small to compress, one that is compressed, a batch, and
+/// an offloaded block.
 #[must_use]
 pub fn samples() -> Vec<Vec<u8>> {
     let event = |number: u64| PackedEvent {
@@ -33,7 +34,15 @@ pub fn samples() -> Vec<Vec<u8>> {
         let events: Vec<PackedEvent> = (1..=count).map(event).collect();
         input_of(&EncodedPack::encode(&events, vec![1, count + 1]).ok()?.parts)
     };
-    [1, 40].into_iter().filter_map(sample).chain(batch_sample()).collect()
+    [1, 40].into_iter().filter_map(sample).chain(batch_sample()).chain(object_sample(event(1))).collect()
+}
+
+fn object_sample(event: PackedEvent) -> Option<Vec<u8>> {
+    let parts = EncodedPack::encode(&[event], Vec::new()).ok()?.parts;
+    let mut builder = ObjectBuilder::default();
+    builder.add_pack(&parts).ok()?;
+
+    input_of(&[builder.finish().ok()?.directory, parts[1].clone()])
 }
 
 fn batch_sample() -> Option<Vec<u8>> {

@@ -81,6 +81,39 @@ fn a_rewrite_with_too_many_parts_or_packs_is_malformed() {
 }
 
 #[test]
+fn an_object_has_its_blocks_by_partition_and_any_changed_byte_is_detected() {
+    let events = events(12, 2, |number| vec![number as u8; 3]);
+    let mut builder = ObjectBuilder::default();
+    for events in events.chunks(6) {
+        builder.add_pack(&round_trip(events).parts).unwrap();
+    }
+    let object = builder.finish().unwrap();
+
+    let decode = |content: Bytes| -> Result<DecodedPack, PackError> {
+        let directory = Directory::from_object_end(&content)?;
+        let blocks = directory.blocks.iter().map(|info| {
+            let range = info.object_range().unwrap();
+            decode_block(info, &content.slice(range.start as usize..range.end as usize))
+        });
+        Ok(DecodedPack { blocks: blocks.collect::<Result<_, _>>()?, directory })
+    };
+
+    let decoded = decode(object.content.clone()).unwrap();
+    let blocks = &decoded.directory.blocks;
+    let first = blocks[0].object.unwrap();
+    assert_eq!(decoded.directory, Directory::decode(&object.directory).unwrap());
+    assert_eq!(blocks.iter().map(|block| block.partition.unwrap()).collect::<Vec<_>>(), [0, 0, 1, 1]);
+    assert_eq!([first.event_bytes, first.topic_count, first.topic_bytes, first.first_time], [9, 1, 3, 1_000]);
+    assert_eq!(decoded.into_events(), events);
+
+    for index in 0..object.content.len() {
+        let mut changed = object.content.to_vec();
+        changed[index] ^= 1;
+        assert!(decode(changed.into()).is_err(), "byte {index}");
+    }
+}
+
+#[test]
 fn the_samples_for_fuzzing_are_valid() {
-    assert_eq!(fuzzing::samples().iter().map(|sample| fuzzing::decode(sample)).collect::<Vec<_>>(), [true; 3]);
+    assert_eq!(fuzzing::samples().iter().map(|sample| fuzzing::decode(sample)).collect::<Vec<_>>(), [true; 4]);
 }

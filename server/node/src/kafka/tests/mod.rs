@@ -3,6 +3,7 @@
 mod compaction;
 mod features;
 mod groups;
+mod offloading;
 mod pack_status;
 mod packs;
 mod records;

@@ -127,7 +127,7 @@ impl Fixture {
         batch(partition, &values.iter().map(String::as_str).collect::<Vec<_>>())
     }
 
-    async fn change_at_random(&self, random: &Random) {
+    pub(super) async fn change_at_random(&self, random: &Random) {
         let partitions = self.topic(Channel::partition_count);
         let partition = random.below(partitions.into()) as i32;
         let id = self.topic(Channel::id);
