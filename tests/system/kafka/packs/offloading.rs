@@ -8,7 +8,8 @@ use std::time::Duration;
 use kubemq_runtime::Random;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::unique;
-use kubemq_tests::cluster::Cluster;
+use kubemq_tests::cluster::{Cluster, NAMES};
+use kubemq_tests::http::http_get;
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, now};
@@ -56,6 +57,13 @@ async fn assert_noise(server: &Server, channel: &str, count: u64) {
     }
 }
 
+fn is_overdue(node: &Server) -> bool {
+    let (_, metrics) = http_get(&node.http(), "/metrics").unwrap();
+    let lag = metrics.lines().find_map(|line| line.strip_prefix(r#"kubemq_packing_lag_seconds{task="offloading"} "#));
+
+    lag.unwrap().parse::<f64>().unwrap() > 1.0
+}
+
 fn object_count(bucket: &Path) -> usize {
     std::fs::read_dir(bucket.join("events")).map_or(0, Iterator::count)
 }
@@ -77,17 +85,13 @@ async fn events_are_offloaded_at_the_configured_age_and_deleted_after_the_longes
     }
 
     // The third node could not read an object.
-    let is_waiting = |node: &Server| node.metric(r#"kubemq_packing_lag_seconds{task="offloading"}"#) > 1.0;
-    wait_until("offloading to wait", WAIT_TIMEOUT, async || cluster.nodes.iter().any(is_waiting).then_some(())).await;
+    wait_until("offloading to wait", WAIT_TIMEOUT, async || cluster.nodes.iter().any(is_overdue).then_some(())).await;
     assert_eq!(object_count(bucket), 0);
 
     let third = &mut cluster.nodes[2];
     third.stop().await;
-    third.options().arguments.extend(
-        [format!("bucket.url=file://{}", bucket.display()).as_str(), "store.offloadAfter=1s", "bucket.deleteDelay=4s"]
-            .into_iter()
-            .flat_map(|setting| ["--set".to_owned(), setting.to_owned()]),
-    );
+    third.options().arguments = with_bucket(bucket, &["store.offloadAfter=1s", "bucket.deleteDelay=4s"]).arguments;
+    third.options().set_peers(NAMES[2], &cluster.peers);
     third.restart().await;
 
     for channel in ["ruled", "history"] {

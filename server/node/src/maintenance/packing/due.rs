@@ -151,7 +151,8 @@ fn candidate(
     // `retention.bytes` counts only packs. So near that limit, events are packed as soon as they make a worthwhile pack.
     let unpacked = unpacked_bytes(state, topic);
     let nears_limit = config.max_partition_bytes().flatten().is_some_and(|limit| {
-        topic.pack_bytes().saturating_add(unpacked) > limit && unpacked >= MAX_PACK_BYTES.min(limit / 2)
+        (topic.pack_bytes() + topic.offloaded_bytes()).saturating_add(unpacked) > limit
+            && unpacked >= MAX_PACK_BYTES.min(limit / 2)
     });
 
     let offload_after = settings.offload_after(topic.name(), &config);
