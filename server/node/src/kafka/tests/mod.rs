@@ -1,5 +1,6 @@
 //! Kafka's calls against a node in memory. The simulation covers several nodes and their failures.
 
+mod bucket_reads;
 mod compaction;
 mod features;
 mod groups;

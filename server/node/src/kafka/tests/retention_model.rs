@@ -10,6 +10,7 @@ use kubemq_broker::{Channel, ChannelId};
 use kubemq_runtime::Random;
 use serde_json::json;
 
+use super::bucket_reads::fixture::{Downloads, ReadBucket};
 use super::retention::{MAX_AGE, MAX_AGE_NANOS, Transaction, noise};
 use super::*;
 use crate::maintenance::retention::Known;
@@ -159,6 +160,9 @@ struct History {
     model: Model,
     random: Random,
     known: Known,
+    bucket: Arc<ReadBucket>,
+    /// If packs are offloaded: what happens to the downloads of retention.
+    downloads: Option<Downloads>,
     transaction: Option<Transaction>,
     /// How many tenths of each new value are random.
     noise_tenths: u64,
@@ -168,7 +172,7 @@ struct History {
 
 impl History {
     /// The bits of the seed choose the limits, so that sixteen seeds have every combination.
-    async fn start(seed: u64) -> Self {
+    async fn start(seed: u64, downloads: Option<Downloads>) -> Self {
         let random = Random::from_seed(seed);
         let limits = Limits {
             is_compacted: seed & 1 != 0,
@@ -191,12 +195,16 @@ impl History {
             "maxBytes": limits.max_bytes.unwrap_or(1 << 40),
         });
         let options = Options { rules: vec![rule("t", &spec)], pack_after: None, ..options() };
+        let bucket = ReadBucket::new();
+        let options = if downloads.is_some() { bucket.add_to(options) } else { options };
 
         Self {
             fixture: Fixture::with(options, 1, &config).await,
             model: Model { records: Vec::new(), limits, unsplit: 0, packed: 0, max_pack_noise: 0 },
             random,
             known: Known::default(),
+            bucket,
+            downloads,
             transaction: None,
             noise_tenths: 10,
             removed: 0,
@@ -211,6 +219,10 @@ impl History {
             1 | 2 | 29..=32 => self.noise_tenths = [0, 0, 5, 10, 10][self.random.below(5) as usize],
             3..=5 => self.begin_or_end_transaction().await,
             6..=9 => self.fixture.pack().await,
+            10..=12 if self.downloads.is_some() => {
+                self.fixture.pack().await;
+                self.bucket.offload(&self.fixture).await;
+            }
             10..=12 => self.fixture.compact().await,
             13..=20 => return self.check_retention().await,
             // These fill blocks of runs.
@@ -340,7 +352,13 @@ impl History {
             self.model.limits.expired_before = self.model.limits.expired_before.max(self.model.records[*index].time);
         }
 
+        if let Some(downloads) = self.downloads {
+            self.bucket.reset(&self.fixture, downloads).await;
+        }
         self.fixture.enforce_retention_at(self.model.limits.expired_before + MAX_AGE_NANOS, &mut self.known).await;
+        if self.downloads.is_some() {
+            self.bucket.reset(&self.fixture, Downloads::Work).await;
+        }
 
         let after = self.contents().await;
         let count = |contents: &Contents| contents.partitions.iter().map(BTreeSet::len).sum::<usize>();
@@ -348,23 +366,55 @@ impl History {
 
         self.model.check_nothing_is_lost(&before, &after)?;
         self.model.check_no_gap_is_passed(&before, &after)?;
-        self.model.check_limits_hold(&after)
+
+        // Without the bucket, the blocks at a cut stay.
+        if self.downloads == Some(Downloads::Fail) { Ok(()) } else { self.model.check_limits_hold(&after) }
+    }
+
+    async fn check_expiry_without_bucket(&mut self) {
+        if let Some(transaction) = self.transaction.take() {
+            transaction.end(&self.fixture, false).await;
+        }
+        self.bucket.reset(&self.fixture, Downloads::Fail).await;
+
+        let later = self.fixture.node.replica().time().0 + 2 * MAX_AGE_NANOS;
+        assert_eq!(self.fixture.enforce_retention_at(later, &mut self.known).await, 0);
+        assert!(self.contents().await.partitions.iter().all(BTreeSet::is_empty));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_removes_what_exceeds_a_limit_and_nothing_else() {
+    check_histories(None).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_of_offloaded_events_is_exact_while_the_bucket_works() {
+    check_histories(Some(Downloads::Work)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retention_removes_nothing_early_while_the_bucket_fails() {
+    check_histories(Some(Downloads::Fail)).await;
+}
+
+async fn check_histories(downloads: Option<Downloads>) {
     let seeds = std::env::var("KUBEMQ_RETENTION_SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
     let mut failures = Vec::new();
     let mut removed = 0;
 
-    for seed in 0..seeds {
-        let mut history = History::start(seed).await;
+    // Odd seeds compact their topics, which rules out offloading.
+    for seed in (0..seeds).filter(|seed| downloads.is_none() || seed & 1 == 0) {
+        let mut history = History::start(seed, downloads).await;
         for step in 0..STEPS {
             if let Err(failure) = Box::pin(history.step()).await {
                 failures.push(format!("seed {seed}, step {step}: {failure}; {:?}", history.model.limits));
                 break;
             }
+        }
+
+        if downloads.is_some() {
+            Box::pin(history.check_expiry_without_bucket()).await;
         }
 
         removed += history.removed;

@@ -158,6 +158,8 @@ impl Lookups {
             {
                 Some(*oldest)
             }
+            // The search finds the cut among offloaded events without downloading the oldest one.
+            (_, Some(_)) if replica.packs().is_offloaded(id, &(first..u64::MAX)).await => None,
             (_, Some(_)) => replica.index().stored_at(id, first).await?.map(Oldest::Time),
             (_, None) => replica.index().message(id, first).await?.map(|event| Oldest::Entry(event.entry)),
         };

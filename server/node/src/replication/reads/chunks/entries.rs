@@ -136,6 +136,16 @@ impl Entries {
         }
     }
 
+    /// Removes all entries, unless a download is pending. Returns whether it did.
+    #[cfg(test)]
+    pub(super) fn clear_if_idle(&mut self) -> bool {
+        let is_idle = self.pending() == 0;
+        if is_idle {
+            *self = Self::new(self.max_bytes);
+        }
+        is_idle
+    }
+
     fn remove_if_completed(&mut self, extent: Extent) {
         let Some(bytes) = self.by_extent.get(&extent).and_then(|entry| entry.bytes) else { return };
 

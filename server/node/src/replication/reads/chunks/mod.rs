@@ -211,6 +211,14 @@ impl ChunkCache {
         }
     }
 
+    /// Waits for all downloads, and forgets them.
+    #[cfg(test)]
+    pub(super) async fn clear(&self) {
+        while !self.entries.lock().clear_if_idle() {
+            self.runtime.clock.sleep(Duration::from_millis(1)).await;
+        }
+    }
+
     /// Returns the download of a chunk if there is one, or else that of only its bytes within `range`.
     fn download_part(&self, chunk: Extent, range: &Range<u64>) -> Result<(Extent, Download<Bytes>), DownloadError> {
         let mut entries = self.entries.lock();

@@ -121,6 +121,11 @@ impl PackCache {
         }
     }
 
+    #[cfg(test)]
+    pub(super) fn clear(&self) {
+        *self.contents.lock() = Contents::default();
+    }
+
     /// Records that a reader has reached the end of a part. It then leaves early, so that a replay reuses the same memory
     /// and displaces nothing.
     pub(in crate::replication::reads) fn finish(&self, key: impl Into<Key>) {

@@ -155,6 +155,13 @@ impl PackReader<'_> {
         }
     }
 
+    /// Makes the next reads go to the bucket.
+    #[cfg(test)]
+    pub(crate) async fn clear_caches(self) {
+        self.0.chunks().clear().await;
+        self.0.pack_cache().clear();
+    }
+
     fn undecoded_ranges(self, at: TopicPack, blocks: &[IndexedBlock<'_>]) -> Vec<Range<u64>> {
         let undecoded = blocks.iter().filter(|(index, _)| self.0.pack_cache().get(at.block_key(*index)).is_none());
 
