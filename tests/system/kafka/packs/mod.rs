@@ -5,6 +5,7 @@ mod corruption;
 mod features;
 mod format_6;
 mod log_files;
+mod missing_object;
 mod offloading;
 mod old_data;
 

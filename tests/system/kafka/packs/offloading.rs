@@ -22,21 +22,21 @@ const EVENT_BYTES: usize = 200_000;
 
 test_on_file_systems!(a_stream_outgrows_its_disk_before_it_reaches_the_age [tmpfs: Tmpfs]);
 
-fn with_bucket(bucket: &Path, settings: &[&str]) -> Options {
+pub(super) fn with_bucket(bucket: &Path, settings: &[&str]) -> Options {
     let url = format!("bucket.url=file://{}", bucket.display());
 
     options(&[&[url.as_str()], settings].concat())
 }
 
 /// Returns the body of a sequence. It does not compress, so only offloading has it packed.
-fn noise(sequence: u64) -> Vec<u8> {
+pub(super) fn noise(sequence: u64) -> Vec<u8> {
     let mut body = vec![0; EVENT_BYTES];
     Random::from_seed(sequence).fill(&mut body);
     body
 }
 
 /// Stores events, and waits whenever the disk is full.
-async fn store_noise(server: &Server, channel: &str, sequences: RangeInclusive<u64>) {
+pub(super) async fn store_noise(server: &Server, channel: &str, sequences: RangeInclusive<u64>) {
     let client = Client::connect(&server.grpc()).await;
 
     for sequence in sequences {
