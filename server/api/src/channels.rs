@@ -66,6 +66,9 @@ pub struct Channel {
     pub bytes: u64,
     /// Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
     pub stored_bytes: Option<u64>,
+    /// The size of the stored events that are in the bucket instead.
+    #[serde(default)]
+    pub offloaded_bytes: u64,
     /// The size of those that are not compressed yet.
     pub unpacked_bytes: Option<u64>,
     /// When the oldest message was stored, in RFC 3339.

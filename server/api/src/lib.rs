@@ -7,6 +7,7 @@
 mod audit;
 mod backups;
 mod bindings;
+mod bucket;
 mod channels;
 mod clients;
 mod cluster;
@@ -26,6 +27,7 @@ mod transform;
 pub use audit::*;
 pub use backups::*;
 pub use bindings::*;
+pub use bucket::*;
 pub use channels::*;
 pub use clients::*;
 pub use cluster::*;

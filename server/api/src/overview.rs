@@ -56,6 +56,9 @@ pub struct OverviewTotals {
     pub bytes: u64,
     /// Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
     pub stored_bytes: Option<u64>,
+    /// The size of the stored events that are in the bucket instead.
+    #[serde(default)]
+    pub offloaded_bytes: u64,
     /// Connected consumers and subscribers.
     pub consumers: u64,
     /// Messages sent so far. The difference between two responses gives a live rate.
@@ -148,8 +151,12 @@ pub enum FindingCode {
     JobWaiting,
     /// Kafka groups or their offsets are near a limit.
     TooManyGroups,
-    /// The packing or the compaction of stored events fails or lags. The subject is the channel.
+    /// The packing, compaction or offloading of stored events fails or lags. The subject is the channel.
     PackingBehind,
+    /// Requests to the bucket fail, or a node has no bucket although events are offloaded.
+    BucketFailing,
+    /// The cluster may not write to its bucket, so it neither offloads events nor makes scheduled backups.
+    BucketNotOwned,
     /// A topic that version 0.4.0 stored with `cleanup.policy=compact` keeps every value. The subject is the channel.
     CompactionUnconfirmed,
     /// A Kafka transaction has been open for 30 seconds, and readers cannot pass it. The subject is the topic.

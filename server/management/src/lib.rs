@@ -10,6 +10,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | `start` | [`Management`]: starts a node together with this crate's background tasks |
+//! | [`bucket`] | Adopting the bucket, and comparing its objects with the state |
 //! | [`backup`], [`jobs`] | Backups and recovery; redriving, moving or deleting the matching messages of a queue |
 //! | [`rules`], [`schedules`] | Channel rules; messages that are sent at set times |
 //! | [`definitions`] | What rules, schedules and bindings share: files, the API, shadowing and comparison |
@@ -27,6 +28,7 @@
 pub mod audit;
 pub mod backup;
 pub mod browse;
+pub mod bucket;
 pub mod correct;
 pub mod definitions;
 mod error;

@@ -18,8 +18,8 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
-    audit, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules, subscribers, top,
-    transactions,
+    audit, bucket, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules,
+    subscribers, top, transactions,
 };
 
 use crate::offline::doctor::Doctor;
@@ -83,6 +83,7 @@ enum Command {
     Bindings(bindings::BindingsArguments),
     Cluster(cluster::ClusterArguments),
     Backup(backup::BackupArguments),
+    Bucket(bucket::Bucket),
     #[command(visible_aliases = ["contexts", "ctx"])]
     Context(contexts::ContextArguments),
     Ping(ping::Ping),
@@ -138,6 +139,7 @@ impl Cli {
             Command::Bindings(bindings) => bindings.run(),
             Command::Cluster(cluster) => cluster.run(),
             Command::Backup(backup) => backup.run(),
+            Command::Bucket(bucket) => bucket.run(),
             Command::Ping(ping) => ping.run(),
             Command::Bench(bench) => {
                 if let Some(notice) = crate::serve::BUILD_NOTICE {

@@ -94,6 +94,12 @@ pub(super) async fn start(
         None => node,
     }?;
 
+    if config.bucket.url.is_none()
+        && let Some(problem) = node.gateway().bucket_owner().problem()
+    {
+        tracing::warn!("{}, so this node cannot read them", problem.cause);
+    }
+
     drop(runtime.tasks.spawn(
         "quarantines",
         OnFailure::Log,

@@ -177,6 +177,10 @@ impl<'a> Snapshot<'a> {
         let behind_key = if *behind_key > 0 { format!(" {behind_key} behind their key,") } else { String::new() };
         let dead_letters = units::count(*dead_letters, "dead letter");
         let bytes = match totals.stored_bytes.filter(|stored| stored != bytes) {
+            _ if totals.offloaded_bytes > 0 => {
+                let local = units::size(totals.stored_bytes.unwrap_or_default());
+                format!("{local} local, {} offloaded", units::size(totals.offloaded_bytes))
+            }
             Some(stored) => format!("{} stored as {}", units::size(*bytes), units::size(stored)),
             None => units::size(*bytes),
         };

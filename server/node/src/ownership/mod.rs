@@ -23,6 +23,7 @@ use self::claim::{Claim, Marker, MemberAccess};
 pub(crate) use self::keeper::keep_ownership;
 use crate::catalog::{CLUSTER_ID, Catalog, decode, put_operation};
 use crate::replication::replica::Replica;
+use crate::status::report::BucketProblem;
 use crate::types::bucket::{BucketHandle, NotOwner};
 
 /// The document with the cluster's claim.
@@ -31,6 +32,8 @@ const CLAIM: &str = "bucket/claim";
 const SUSPENDED: &str = "bucket/suspended";
 /// The kind of member document that holds a [`MemberAccess`].
 const ACCESS: &str = "bucket";
+/// The problem of a node whose bucket was removed from its settings.
+const NO_URL: &str = "events are offloaded, but bucket.url is not set";
 
 /// Decides whether this cluster owns its bucket. Cheap to create and to clone.
 #[derive(Clone)]
@@ -76,6 +79,23 @@ impl BucketOwner {
         let observation = self.observe().await?;
         self.check_documents()?;
         observation.claim.check(observation.marker.as_ref())
+    }
+
+    /// Returns what keeps this node from using the bucket, if an operator should act on it.
+    #[must_use]
+    pub fn problem(&self) -> Option<BucketProblem> {
+        let failing = |cause: String| Some(BucketProblem { is_about_ownership: false, cause });
+
+        match self.ownership() {
+            Err(NotOwner::NoBucket) if self.has_objects() => failing(NO_URL.to_owned()),
+            Err(reason @ (NotOwner::NotAdopted | NotOwner::Foreign | NotOwner::MarkerMissing)) => {
+                Some(BucketProblem { is_about_ownership: true, cause: reason.to_string() })
+            }
+            _ => {
+                let (kind, error) = self.0.bucket()?.failure()?;
+                failing(format!("a {} request failed, because {error}", kind.name()))
+            }
+        }
     }
 
     /// Returns the members that have not found the marker, and so could not read offloaded events.
@@ -132,6 +152,11 @@ impl BucketOwner {
     /// Removes what this node published while it had a bucket.
     pub(crate) async fn withdraw_access(&self) {
         self.catalog().withdraw(ACCESS).await;
+    }
+
+    fn has_objects(&self) -> bool {
+        let has_had_bucket = self.catalog().documents().get(CLAIM).is_some();
+        has_had_bucket && self.0.shared_state().read(|state| state.objects().next().is_some())
     }
 
     fn bucket(&self) -> Result<&BucketHandle, NotOwner> {

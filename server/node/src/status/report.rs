@@ -35,6 +35,9 @@ pub struct NodeReport {
     pub certificates: Vec<CertificateExpiry>,
     /// Whether its keys and its policy are in force.
     pub protections: ProtectionReport,
+    /// What keeps it from using the bucket.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub bucket_problem: Option<BucketProblem>,
     /// The directories with files that a resync has replaced.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub quarantines: Vec<Quarantine>,
@@ -48,6 +51,15 @@ pub struct NodeReport {
     pub pack_jobs: Vec<OverduePackJob>,
     /// The node's clients, if they were asked for.
     pub clients: Vec<ClientReport>,
+}
+
+/// What keeps a node from using the bucket.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct BucketProblem {
+    /// Whether the bucket works, but the cluster does not own it.
+    pub is_about_ownership: bool,
+    /// The cause, without credentials.
+    pub cause: String,
 }
 
 /// Messages of one channel that were rejected or lost a moment ago.

@@ -141,8 +141,6 @@ pub struct RequestTotals {
     pub failures: u64,
     /// The content that was transferred.
     pub bytes: u64,
-    /// The sum of their durations.
-    pub duration: Duration,
     /// Set if the latest request failed.
     failure: Option<(Instant, BucketError)>,
 }
@@ -213,16 +211,15 @@ impl BucketHandle {
         request: BoxFuture<'_, Result<T, BucketError>>,
     ) -> Result<T, BucketError> {
         let clock = &self.0.clock;
-        let started_at = clock.now();
         let transfer_time = Duration::from_secs(max_bytes.min(LARGEST_TRANSFER_BYTES) / MIN_BYTES_PER_SECOND);
         let result = clock.timeout(self.0.options.request_timeout + transfer_time, request).await;
         let result = result.unwrap_or_else(|_| Err(BucketError::Unavailable("the request timed out".to_owned())));
 
-        self.count(kind, started_at, result.as_ref().err());
+        self.count(kind, result.as_ref().err());
         result
     }
 
-    fn count(&self, kind: RequestKind, started_at: Instant, error: Option<&BucketError>) {
+    fn count(&self, kind: RequestKind, error: Option<&BucketError>) {
         let now = self.0.clock.now();
         let failure = error.filter(|error| **error != BucketError::NotFound);
 
@@ -230,7 +227,6 @@ impl BucketHandle {
         let totals = &mut all_totals[kind as usize];
         totals.requests += 1;
         totals.failures += u64::from(failure.is_some());
-        totals.duration += now.since(started_at);
         totals.failure = failure.map(|error| (now, error.clone()));
     }
 

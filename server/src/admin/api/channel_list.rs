@@ -123,6 +123,7 @@ impl ChannelsView {
             delayed: channel.totals.delayed,
             bytes: channel.sizes.original,
             stored_bytes: Some(channel.sizes.stored),
+            offloaded_bytes: channel.sizes.offloaded,
             unpacked_bytes: Some(channel.sizes.unpacked),
             oldest_at: oldest_at.map(time::format),
             consumers: channel.activity.consumers,

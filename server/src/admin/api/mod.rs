@@ -15,6 +15,7 @@ mod binding_channels;
 mod binding_transform;
 mod bindings;
 mod browse;
+mod bucket;
 mod call;
 mod channel_list;
 mod channels;
@@ -77,6 +78,7 @@ fn described_routes() -> Routes {
         .merge(binding_transform::routes())
         .merge(bindings::routes())
         .merge(browse::routes())
+        .merge(bucket::routes())
         .merge(channel_list::routes())
         .merge(channels::routes())
         .merge(clients::routes())

@@ -8,7 +8,7 @@ use super::channel_list::ChannelsView;
 use super::extract::Json;
 use super::findings::{self, Suspects};
 use super::routes::{Routes, routes};
-use super::{Call, backup_status, cluster, protections, time, transactions};
+use super::{Call, backup_status, bucket, cluster, protections, time, transactions};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -45,6 +45,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(findings::of_removal(&call));
     problems.extend(findings::of_clocks(&call, &names));
     problems.extend(findings::of_certificates(reports, &names, call.gateway.runtime().clock.wall()));
+    problems.extend(bucket::findings(&call, reports, &names));
     problems.extend(protections::findings(&call, reports, &names));
     problems.extend(findings::of_files(&call, &names));
     problems.extend(findings::of_rules(&call));
@@ -76,6 +77,7 @@ fn add(totals: &mut OverviewTotals, channel: &ChannelFigures, holds_dead_letters
     totals.delayed += channel.totals.delayed;
     totals.bytes += channel.sizes.original;
     *totals.stored_bytes.get_or_insert(0) += channel.sizes.stored;
+    totals.offloaded_bytes += channel.sizes.offloaded;
     totals.consumers += channel.activity.consumers;
     totals.sent += channel.sent();
     totals.delivered += channel.delivered();

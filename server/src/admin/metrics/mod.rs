@@ -7,6 +7,7 @@
 mod ages;
 mod backups;
 pub(crate) mod bindings;
+mod bucket;
 mod buffers;
 mod channels;
 pub(crate) mod conditions;
@@ -140,6 +141,7 @@ impl Metrics {
             Some(sources) => {
                 let mut families = sources.node_families(&self.host).await;
                 families.extend(buffers::families(&sources.buffers()));
+                families.extend(bucket::families(&sources.gateway));
                 families.extend(health::families(&sources.gateway));
                 families.push(packing::lag_family(&sources.gateway.inspector().pack_backlogs()));
                 families.extend(sources.transactions());

@@ -10,7 +10,7 @@ use super::families::{family, gauge_metric, metric};
 use super::pubsub;
 
 /// Returns the sizes of the events store channels, and what compaction has removed from them.
-pub(super) fn channel_families(state: &StateStats, host: &str) -> [MetricFamily; 4] {
+pub(super) fn channel_families(state: &StateStats, host: &str) -> [MetricFamily; 5] {
     let of_channels = |name: &str, help: &str, kind: MetricType, read: fn(&ChannelStats) -> u64| {
         let labels = |channel| pubsub::labels(host, "events_store", "send", channel);
         let metrics = state.events_store.iter().map(|(channel, stats)| metric(kind, &labels(channel), read(stats)));
@@ -21,6 +21,7 @@ pub(super) fn channel_families(state: &StateStats, host: &str) -> [MetricFamily;
     [
         gauge("kubemq_events_original_bytes", "size of the stored events before compression", |it| it.sizes.original),
         gauge("kubemq_events_stored_bytes", "size of the stored events in the log", |it| it.sizes.stored),
+        gauge("kubemq_events_offloaded_bytes", "size of the stored events in the bucket", |it| it.sizes.offloaded),
         gauge("kubemq_events_unpacked_bytes", "size of the stored events that are not packed", |it| it.sizes.unpacked),
         of_channels("kubemq_events_compacted_total", "events that compaction has removed", MetricType::COUNTER, |it| {
             it.compacted

@@ -58,6 +58,7 @@ impl Inspector<'_> {
             workers_saturated_for: self.gateway.runtime().tasks.load().saturated_for,
             certificates: replica.certificates().all(),
             protections: replica.protections().report(),
+            bucket_problem: self.gateway.bucket_owner().problem(),
             quarantines: replica.quarantines().all(),
             channels: if with_clients { Vec::new() } else { self.channel_reports() },
             incidents: if with_clients { Vec::new() } else { self.incidents() },

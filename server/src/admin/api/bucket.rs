@@ -1,0 +1,157 @@
+//! The state of the bucket, its check and its adoption.
+
+use std::collections::BTreeMap;
+
+use kubemq_api::{BucketCheck, BucketCheckRequest, BucketStatus, FaultyObject, Finding, FindingCode, Severity};
+use kubemq_broker::Kind;
+use kubemq_management::bucket::{self, BucketOperationError, NeededObject};
+use kubemq_management::inventory::Reports;
+use kubemq_node::status::report::BucketProblem;
+use kubemq_node::status::sizes::Sizes;
+use kubemq_node::types::bucket::NotOwner;
+
+use super::call::NodeNames;
+use super::extract::Json;
+use super::findings::finding;
+use super::routes::{Routes, routes};
+use super::{Call, Problem};
+
+/// The number of objects that a check names in each of its lists.
+const LISTED_OBJECTS: usize = 1000;
+
+pub(super) fn routes() -> Routes {
+    routes! {
+        get "/bucket" => get_bucket,
+        post "/bucket/check" => check_bucket,
+        post "/bucket/adopt" => adopt_bucket,
+    }
+}
+
+/// Returns whether this cluster owns its bucket, and how much it has offloaded.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
+    get,
+    path = "/bucket",
+    tag = "cluster",
+    security(("token" = ["admin"])),
+    responses((status = OK, body = BucketStatus)),
+))]
+async fn get_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
+    call.session.require_admin()?;
+
+    Ok(Json(status(&call, call.gateway.bucket_owner().ownership())))
+}
+
+/// Lists the bucket, to find the objects that are missing and those that nothing needs.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
+    post,
+    path = "/bucket/check",
+    tag = "cluster",
+    request_body(content = BucketCheckRequest, example = json!({})),
+    security(("token" = ["admin"])),
+    responses((status = OK, body = BucketCheck)),
+))]
+async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Result<Json<BucketCheck>, Problem> {
+    let comparison = Box::pin(bucket::check(&call.session, request.delete_unknown)).await?;
+    let ownership = call.gateway.bucket_owner().confirm().await;
+
+    let describe = |(needed, actual_bytes): &(NeededObject, Option<u64>)| FaultyObject {
+        name: needed.object.id.name(),
+        channel: needed.channel.as_ref().to_owned(),
+        first_sequence: needed.sequences.start,
+        next_sequence: needed.sequences.end,
+        expected_bytes: needed.object.bytes(),
+        actual_bytes: *actual_bytes,
+    };
+    Ok(Json(BucketCheck {
+        status: status(&call, ownership),
+        faulty_count: comparison.faulty.len() as u64,
+        faulty: comparison.faulty.iter().take(LISTED_OBJECTS).map(describe).collect(),
+        unknown_count: comparison.unknown.len() as u64,
+        unknown_bytes: comparison.unknown.values().sum(),
+        unknown: comparison.unknown.keys().take(LISTED_OBJECTS).map(|id| id.name()).collect(),
+        kept_for_backups: comparison.kept_for_backups as u64,
+        deleted: comparison.deleted as u64,
+    }))
+}
+
+/// Makes this cluster the bucket's owner. Any other cluster stops writing to it and deleting from it.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
+    post,
+    path = "/bucket/adopt",
+    tag = "cluster",
+    security(("token" = ["admin"])),
+    responses((status = OK, body = BucketStatus)),
+))]
+async fn adopt_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
+    Box::pin(bucket::adopt(&call.session)).await?;
+    let ownership = call.gateway.bucket_owner().confirm().await;
+
+    Ok(Json(status(&call, ownership)))
+}
+
+fn status(call: &Call, ownership: Result<(), NotOwner>) -> BucketStatus {
+    let mut status = BucketStatus {
+        url: call.gateway.bucket().map(|bucket| bucket.url().to_owned()),
+        owned: ownership.is_ok(),
+        reason: ownership.err().map(|reason| reason.to_string()),
+        nodes_without_access: call.node_names().of_all(&call.gateway.bucket_owner().members_without_access()),
+        ..BucketStatus::default()
+    };
+
+    call.gateway.state().read_local(|state| {
+        status.retired_objects = state.unused_objects().retired().len() as u64;
+        for channel in state.channels(Kind::EventsStore) {
+            let sizes = Sizes::of(channel);
+            status.local_bytes += sizes.stored;
+            status.offloaded_bytes += sizes.offloaded;
+            status.objects += channel.object_count();
+        }
+    });
+    status
+}
+
+/// Reports each problem with the bucket once, with the nodes that have it.
+pub(super) fn findings(call: &Call, reports: &Reports, names: &NodeNames) -> Vec<Finding> {
+    let mut nodes_by_problem = BTreeMap::<&BucketProblem, Vec<u64>>::new();
+    for (node, report) in &reports.nodes {
+        if let Some(problem) = &report.bucket_problem {
+            nodes_by_problem.entry(problem).or_default().push(*node);
+        }
+    }
+
+    let mut findings = Vec::new();
+    for (problem, nodes) in nodes_by_problem {
+        let noun = if nodes.len() == 1 { "Node" } else { "Nodes" };
+        let nodes = names.of_all(&nodes).join(", ");
+
+        findings.push(if problem.is_about_ownership {
+            let summary = format!("{noun} {nodes} may not write to the bucket: {}.", problem.cause);
+            let advice = "Until then, there are no scheduled backups, and events stay on the disks.";
+            finding(FindingCode::BucketNotOwned, Severity::Warning, summary, advice)
+        } else {
+            // The cause may contain paths and addresses.
+            let cause = if call.is_admin() { problem.cause.as_str() } else { "see the log" };
+            let summary = format!("{noun} {nodes} cannot use the bucket: {cause}.");
+            let advice = "Check the service and the `bucket` settings. Sends go on, but backups, offloading and reads of \
+                          offloaded events may fail.";
+            finding(FindingCode::BucketFailing, Severity::Warning, summary, advice)
+        });
+    }
+    findings
+}
+
+impl From<BucketOperationError> for Problem {
+    fn from(error: BucketOperationError) -> Self {
+        let text = error.to_string();
+        match error {
+            BucketOperationError::Session(error) => error.into(),
+            BucketOperationError::Unavailable(error) => error.into(),
+            BucketOperationError::Bucket(_)
+            | BucketOperationError::Backup(_)
+            | BucketOperationError::NotOwner(NotOwner::Bucket(_) | NotOwner::Unconfirmed | NotOwner::NotUpgraded) => {
+                Self::unavailable(text)
+            }
+            BucketOperationError::NotOwner(_) => Self::conflict(text),
+        }
+    }
+}
