@@ -256,8 +256,22 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: The packing or compaction of stored events fails or lags
+          summary: The packing, compaction or offloading of stored events fails or lags
           description: "{{ $labels.channel }} takes more disk space than it should. The overview shows why."
+      - alert: KubeMQBucketProblem
+        expr: max by (namespace, job) (kubemq_bucket_problem{job=~".+"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The bucket fails, or the cluster does not own it
+          description: "{{ $labels.job }} may neither offload events nor make backups. The overview shows why."
+      - alert: KubeMQOffloadingBehind
+        expr: max by (namespace, job) (kubemq_packing_lag_seconds{job=~".+", task="offloading"}) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Events are not reaching the bucket
+          description: "Offloading in {{ $labels.job }} is {{ $value | humanizeDuration }} behind, so its disks fill up."
       - alert: KubeMQQueuePaused
         expr: max by (namespace, job, channel) (kubemq_queue_paused{job=~".+"}) == 1
         for: 1h

@@ -361,6 +361,21 @@ tests:
       - eval_time: 40m
         expr: *firing
 
+  # Aiven-Open/tiered-storage-for-apache-kafka#820: uploads hung for ever, and nothing said so.
+  - name: a bucket that keeps failing, and not a short outage
+    interval: 1m
+    input_series:
+      - {series: 'kubemq_bucket_problem{job="k"}', values: 1x30}
+      - {series: 'kubemq_bucket_problem{job="short"}', values: 0x20 1x9}
+      - {series: 'kubemq_packing_lag_seconds{job="k", task="offloading"}', values: 0+60x30}
+      - {series: 'kubemq_packing_lag_seconds{job="short", task="cleanup"}', values: 0+60x30}
+    promql_expr_test:
+      - eval_time: 25m
+        expr: *firing
+        exp_samples:
+          - {value: 1, labels: '{alertname="KubeMQBucketProblem", job="k"}'}
+          - {value: 1, labels: '{alertname="KubeMQOffloadingBehind", job="k"}'}
+
   - name: conditions that last; a binding's tenth rejection and not its ninth
     interval: 1m
     input_series:

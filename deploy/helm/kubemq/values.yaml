@@ -84,6 +84,26 @@ cluster:
   # signed by that CA is accepted as a node.
   tlsSecretName: ""
 
+# A bucket for scheduled backups and offloaded events.
+bucket:
+  # s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX. file:///DIRECTORY needs a ReadWriteMany volume in
+  # `extraVolumes`. Each release needs its own prefix.
+  url: ""
+  # The address of a compatible store, and the region in S3.
+  endpoint: ""
+  region: ""
+  # A Secret whose entries `key` and `secret` are the settings bucket.key and bucket.secret.
+  secretName: ""
+  # Whether to use the identity of the machine, or of `pod.serviceAccountName`, instead of `secret`.
+  useRole: false
+  # How often the leader saves a backup to the bucket, such as 1h, and how many it keeps. Empty means never, and 0 the
+  # broker's default.
+  backupInterval: ""
+  backupKeep: 0
+  # The age from which stored events move to the bucket, such as 1d. Empty means never.
+  offloadAfter: ""
+
+# Backups to files, for a cluster without a bucket.
 backup:
   # When a CronJob saves a backup, such as "0 3 * * *". Empty means never. It needs `tokens` and `config.api.admins`.
   schedule: ""
@@ -105,11 +125,13 @@ backup:
 recovery:
   # stop     only stops the nodes.
   # restore  runs a Job that restores `file`, from backup.claimName, into a new volume for node 0. With the
-  #          file "-", it reads the backup from `kubectl attach`.
+  #          file "-", it reads the backup from `kubectl attach`. With the file "bucket", it restores the newest
+  #          backup in bucket.url, or the one whose id is `backup`.
   # doctor   runs a Job that checks the volume of `node` and prints its last log entry.
   # recover  runs a Job that makes `node` the only member, after the majority was lost for good.
   action: ""
   file: ""
+  backup: ""
   node: 0
 
 # The Service type of each interface: ClusterIP, NodePort or LoadBalancer.

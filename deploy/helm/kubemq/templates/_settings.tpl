@@ -66,6 +66,7 @@ env:
   - {name: CONNECTORS_KAFKA_MAX_MESSAGE_BYTES, value: "{{ int . }}"}
   {{- end }}
   {{- end }}
+  {{- with include "kubemq.bucket" . | trim }}{{ nindent 2 . }}{{ end }}
   {{- with .Values.tls }}
   {{- if .secretName }}
   - {name: SECURITY_CERT_FILENAME, value: /etc/kubemq/tls.crt}
@@ -88,6 +89,31 @@ env:
   - {name: AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE, value: {{ . }}}
   {{- end }}
   {{- end }}
+{{- end }}
+
+{{- /* The variables of the bucket, which the recovery Job needs too. */}}
+{{- define "kubemq.bucket" -}}
+{{- with .Values.bucket }}
+{{- if and (not .url) (or .backupInterval .offloadAfter) }}
+  {{- fail "bucket.backupInterval and bucket.offloadAfter need bucket.url" }}
+{{- end }}
+{{- $variables := dict "KUBEMQ_BUCKET_URL" .url "KUBEMQ_BUCKET_ENDPOINT" .endpoint "KUBEMQ_BUCKET_REGION" .region
+  "KUBEMQ_BUCKET_USE_ROLE" .useRole "KUBEMQ_BACKUP_INTERVAL" .backupInterval "KUBEMQ_BACKUP_KEEP" (int .backupKeep)
+  "STORE_OFFLOAD_AFTER" .offloadAfter }}
+{{- range $name, $value := $variables }}
+{{- if $value }}
+- {name: {{ $name }}, value: {{ quote $value }}}
+{{- end }}
+{{- end }}
+{{- if .secretName }}
+- name: KUBEMQ_BUCKET_KEY
+  valueFrom: {secretKeyRef: {name: {{ quote .secretName }}, key: key, optional: true}}
+{{- if not .useRole }}
+- name: KUBEMQ_BUCKET_SECRET
+  valueFrom: {secretKeyRef: {name: {{ quote .secretName }}, key: secret}}
+{{- end }}
+{{- end }}
+{{- end }}
 {{- end }}
 
 {{- define "kubemq.files" -}}

@@ -3,11 +3,14 @@
 {{- $recovery := .Values.recovery }}
 {{- $isRestore := eq $recovery.action "restore" }}
 {{- $isUpload := and $isRestore (eq $recovery.file "-") }}
+{{- $url := (.Values.bucket).url | default "" }}
+{{- $isFromBucket := and $isRestore (eq $recovery.file "bucket") (ne $url "") }}
+{{- $isFromClaim := and $isRestore (not $isUpload) (not $isFromBucket) }}
 {{- $node := $isRestore | ternary 0 $recovery.node | int }}
 {{- $claim := printf "%s-vol-%s-%d" $name $name $node }}
 {{- if $isRestore }}
-{{- if not (or $isUpload (and $recovery.file .Values.backup.claimName)) }}
-  {{- fail "a restore needs recovery.file: a file in the claim backup.claimName, or - for `kubectl attach`" }}
+{{- if and $isFromClaim (not (and $recovery.file .Values.backup.claimName)) }}
+  {{- fail "a restore needs recovery.file: a file in the claim backup.claimName, `bucket` with bucket.url, or - for `kubectl attach`" }}
 {{- end }}
 {{- range untilStep 1 (int .Values.replicas) 1 }}
   {{- $other := printf "%s-vol-%s-%d" $name $name . }}
@@ -58,6 +61,8 @@ spec:
           args: [backup, restore, "-", --data=/kubemq/store]
           stdin: true
           stdinOnce: true
+          {{- else if $isFromBucket }}
+          args: [backup, restore, {{ quote $url }}, {{ with $recovery.backup }}--id, {{ quote . }}, {{ end }}--data=/kubemq/store]
           {{- else if $isRestore }}
           args: [backup, restore, {{ print "/backups/" $recovery.file | quote }}, --data=/kubemq/store]
           {{- else if eq $recovery.action "recover" }}
@@ -70,16 +75,23 @@ spec:
           {{- include "kubemq.containerSecurity" . | nindent 10 }}
           env:
             - {name: TMPDIR, value: /tmp}
+            {{- with include "kubemq.bucket" . | trim }}{{ nindent 12 . }}{{ end }}
           volumeMounts:
             - {name: store, mountPath: /kubemq/store}
             - {name: scratch, mountPath: /tmp}
-            {{- if and $isRestore (not $isUpload) }}
+            {{- if and (hasPrefix "file:" $url) .Values.extraVolumeMounts }}
+            {{- toYaml .Values.extraVolumeMounts | nindent 12 }}
+            {{- end }}
+            {{- if $isFromClaim }}
             - {name: backups, mountPath: /backups, readOnly: true}
             {{- end }}
       volumes:
         - {name: store, persistentVolumeClaim: {claimName: {{ $claim }}}}
         - {name: scratch, emptyDir: {}}
-        {{- if and $isRestore (not $isUpload) }}
+        {{- if and (hasPrefix "file:" $url) .Values.extraVolumes }}
+        {{- toYaml .Values.extraVolumes | nindent 8 }}
+        {{- end }}
+        {{- if $isFromClaim }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ .Values.backup.claimName }}, readOnly: true}}
         {{- end }}
 {{- end }}
