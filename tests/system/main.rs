@@ -8,6 +8,7 @@
 
 mod api;
 mod bindings;
+mod bucket;
 mod cli;
 mod cluster;
 mod conformance;

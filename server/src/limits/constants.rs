@@ -235,6 +235,8 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("backups that one node saves at the same time", Count(crate::admin::api::backup::MAX_BACKUPS as u64)),
     ("size of one piece of a scheduled backup", Bytes(management::backup::PIECE_BYTES as u64)),
     ("attempts to transfer a piece of a backup", Count(management::backup::MAX_PIECE_ATTEMPTS as u64)),
+    ("time without progress in a request to the bucket", Time(kubemq_storage::bucket::BUCKET_STALL_TIMEOUT)),
+    ("objects that `kubemq bucket check` compares", Count(kubemq_management::bucket::MAX_CHECKED_OBJECTS as u64)),
     ("manifests of backups in a bucket", Count(kubemq_node::backups::MAX_LISTED_BACKUPS as u64)),
     ("memory for the list of a backup's messages", Bytes(management::backup::MAX_SPOOL_MEMORY_BYTES as u64)),
     ("evicted index blocks that a snapshot", Bytes(broker::WALK_READ_AHEAD_BYTES)),

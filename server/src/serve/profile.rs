@@ -6,11 +6,12 @@ use crate::config::{self, Config};
 
 /// The keys, or prefixes of keys, whose values clients can observe or that must not depend on the leader. None of
 /// them is secret.
-const COMPARED: [&str; 29] = [
+const COMPARED: [&str; 30] = [
     "backup.",
     "durability",
     "compatibility",
     "queue.",
+    "bucket.deleteDelay",
     "store.maxRetention",
     "store.maxMessages",
     "store.maxQueues",

@@ -21,7 +21,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
-const UNCHANGED_METRICS: [&str; 52] = [
+const UNCHANGED_METRICS: [&str; 59] = [
     // Tested in `api/conditions.rs`.
     "kubemq_condition",
     "kubemq_events_compacted_total",
@@ -34,6 +34,14 @@ const UNCHANGED_METRICS: [&str; 52] = [
     "kubemq_events_original_bytes",
     "kubemq_events_stored_bytes",
     "kubemq_events_unpacked_bytes",
+    // Tested in `bucket`.
+    "kubemq_events_offloaded_bytes",
+    "kubemq_bucket_owned",
+    "kubemq_bucket_problem",
+    "kubemq_bucket_retired_objects",
+    "kubemq_bucket_requests_total",
+    "kubemq_bucket_request_failures_total",
+    "kubemq_bucket_transferred_bytes_total",
     // Nothing is due here; see the unit test beside its code.
     "kubemq_packing_lag_seconds",
     // There are no channel rules here; see `api/rules.rs`.

@@ -14,6 +14,7 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("backup.interval", "a_cluster_that_lost_all_disks_returns_from_its_scheduled_backups"),
     ("backup.keep", "a_cluster_that_lost_all_disks_returns_from_its_scheduled_backups"),
     ("bindings", "the_last_node_fails_receives_and_ends_its_connections_on_every_port"),
+    ("bucket.deleteDelay", "a_copied_directory_reads_the_objects_and_deletes_them_only_after_an_adoption"),
     ("channels", "a_delayed_message_is_canceled_by_its_key"),
     ("cluster.electionTimeoutMilliseconds", "a_silent_leader_stays_for_the_configured_election_timeout"),
     ("cluster.protocol", "what_an_older_member_would_ignore_waits_for_the_upgrade"),

@@ -3,6 +3,7 @@
 //! This folder tests the settings that no other test sets. `coverage` fails for a setting without a test.
 
 mod access;
+mod bucket;
 mod cluster;
 mod coverage;
 mod go_polls;
@@ -20,7 +21,7 @@ mod workers;
 use kubemq_tests::{Client, Options, Server};
 
 /// Returns the options for `key=value` settings. A key in upper case is an environment variable, as secrets require.
-fn options(settings: &[&str]) -> Options {
+pub(crate) fn options(settings: &[&str]) -> Options {
     let mut options = Options::default();
     for setting in settings {
         let (name, value) = setting.split_once('=').unwrap();

@@ -26,6 +26,8 @@ pub(super) struct Claim {
     pub(super) adopted_at: u64,
     /// The latest tokens, oldest first. A token is committed before it is written.
     pub(super) tokens: Vec<String>,
+    /// The newest token at each of the latest starts of the whole cluster. Such a start may be that of a clone.
+    pub(super) started_from: Vec<String>,
     /// Whether a marker has been read back, so that its absence is a fault.
     pub(super) is_written: bool,
     /// The id of each member's data directory.
@@ -42,10 +44,17 @@ impl Claim {
         }
     }
 
+    pub(super) fn record_start(&mut self) {
+        self.started_from.extend(self.tokens.last().cloned());
+        if self.started_from.len() > KEPT_TOKENS {
+            self.started_from.remove(0);
+        }
+    }
+
     /// Returns the marker with the newest token.
     pub(super) fn marker(&self) -> Marker {
         let token = self.tokens.last().cloned().unwrap_or_default();
-        Marker { cluster: self.cluster.clone(), claim: self.id.clone(), token }
+        Marker { cluster: self.cluster.clone(), claim: self.id.clone(), token, started_from: self.started_from.clone() }
     }
 
     /// Checks that the marker is one of this claim.
@@ -65,6 +74,7 @@ pub(super) struct Marker {
     pub(super) cluster: String,
     pub(super) claim: String,
     pub(super) token: String,
+    pub(super) started_from: Vec<String>,
 }
 
 impl Marker {

@@ -28,7 +28,7 @@ struct Keeper {
     owner: BucketOwner,
     bucket: BucketHandle,
     access: MemberAccess,
-    /// Whether the cluster has owned the bucket since this node started. An outdated clone never has.
+    /// Whether the cluster has owned the bucket since this node started.
     has_owned: bool,
     renewal: Option<Renewal>,
     /// A marker whose token this node has committed, but could not write.
@@ -81,14 +81,22 @@ impl Keeper {
         match verdict {
             Ok(()) | Err(NotOwner::Unconfirmed) => self.maintain(observation).await,
             Err(reason) => {
-                // Only a clone writes an unknown token under this cluster's claim. Neither knows which is the original.
-                let is_clone = observation.marker.as_ref().is_some_and(|marker| marker.claim == observation.claim.id);
-                if is_clone && self.has_owned {
+                // One corrupt read must not stop the owner.
+                if self.is_contested(&observation) && Marker::read(&self.bucket).await? == observation.marker {
                     Marker::default().write(&self.bucket).await?;
                 }
                 Err(reason)
             }
         }
+    }
+
+    /// Returns whether an unknown token is that of a twin, so that neither cluster knows which is the original. An
+    /// outdated clone knows that it is not.
+    fn is_contested(&self, observation: &Observation) -> bool {
+        let Some(marker) = &observation.marker else { return false };
+        let has_same_start = observation.claim.tokens.last().is_some_and(|token| marker.started_from.contains(token));
+
+        marker.claim == observation.claim.id && (self.has_owned || has_same_start)
     }
 
     /// Claims an unclaimed bucket, or keeps the claim and the marker up to date.
@@ -122,6 +130,9 @@ impl Keeper {
         let mut claim = if observation.revision == 0 { self.owner.new_claim()? } else { observation.claim };
 
         if self.unwritten != Some(claim.marker()) {
+            if !self.has_owned {
+                claim.record_start();
+            }
             claim.add_token(self.owner.new_token(), observation.marker.as_ref());
             self.commit(&claim, observation.revision).await?;
             self.unwritten = Some(claim.marker());

@@ -9,12 +9,14 @@
 //! | Put on hold | The hold suspends the claim |
 //! | Copied file by file | The data directory's id is not the one in the claim |
 //! | Cloned with its volume, before the latest token | The clone does not know the token |
-//! | Cloned since then | The original finds the clone's token and voids the marker, which stops both |
+//! | Cloned since then, or while it was stopped | One of the two finds the other's token and voids the marker, which stops both |
 //!
 //! In each case, only [`BucketOwner::adopt`] makes the cluster the owner.
 
 mod claim;
 mod keeper;
+#[cfg(test)]
+mod tests;
 
 use kubemq_broker::{Documents, Feature, Operation, Step};
 
@@ -32,6 +34,7 @@ const CLAIM: &str = "bucket/claim";
 const SUSPENDED: &str = "bucket/suspended";
 /// The kind of member document that holds a [`MemberAccess`].
 const ACCESS: &str = "bucket";
+const ADOPTION_ATTEMPTS: u32 = 3;
 /// The problem of a node whose bucket was removed from its settings.
 const NO_URL: &str = "events are offloaded, but bucket.url is not set";
 
@@ -116,6 +119,23 @@ impl BucketOwner {
     /// [`NotOwner`] if the bucket or the leader is unavailable. The call can be repeated.
     pub async fn adopt(&self) -> Result<(), NotOwner> {
         let bucket = self.bucket()?;
+
+        // A change of the claim by the leader makes an attempt fail.
+        let mut attempts = 1;
+        while let Err(reason) = self.replace_claim(bucket).await {
+            if reason != NotOwner::Unconfirmed || attempts == ADOPTION_ATTEMPTS {
+                return Err(reason);
+            }
+            attempts += 1;
+        }
+
+        let observation = self.observe().await?;
+        let ownership = observation.claim.check(observation.marker.as_ref());
+        bucket.set_ownership(ownership.clone());
+        ownership
+    }
+
+    async fn replace_claim(&self, bucket: &BucketHandle) -> Result<(), NotOwner> {
         let observation = self.observe().await?;
 
         // The earlier tokens stay valid, because the leader may be writing one of them.
@@ -126,14 +146,13 @@ impl BucketOwner {
         claim.marker().write(bucket).await?;
         claim.is_written = true;
 
-        let puts = [put_operation(CLAIM, None, Some(&claim)), put_operation::<()>(SUSPENDED, None, None)];
+        let puts = [
+            put_operation(CLAIM, Some(observation.revision), Some(&claim)),
+            put_operation::<()>(SUSPENDED, None, None),
+        ];
         let steps: Vec<Step> = puts.into_iter().flatten().map(Step::Run).collect();
         self.catalog().commit(&Operation::Chain { steps }).await.map_err(|_| NotOwner::Unconfirmed)?;
-
-        let observation = self.observe().await?;
-        let ownership = observation.claim.check(observation.marker.as_ref());
-        bucket.set_ownership(ownership.clone());
-        ownership
+        Ok(())
     }
 
     /// Returns the operation that suspends the cluster's claim until the next adoption, if it has a claim.

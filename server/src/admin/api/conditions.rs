@@ -12,6 +12,7 @@ use kubemq_management::jobs::{self, JobState};
 use kubemq_management::transactions::withheld_from_group;
 use kubemq_node::session::Session;
 use kubemq_node::session::inspect::lag::{Lag, topic_lags};
+use kubemq_node::status::packing::PackJob;
 use kubemq_node::status::report::{Incident, OverdueMessage, OverduePackJob};
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
@@ -212,6 +213,13 @@ fn of_overdue<'a>(messages: impl Iterator<Item = &'a OverdueMessage>, stuck: &[F
 /// Reports a job on packs that cannot go on, or is far behind.
 fn of_pack_job(OverduePackJob { job, channel, lag, problem }: &OverduePackJob) -> Option<Finding> {
     let time = counted(lag.as_secs() / 60, "minute");
+    if job == PackJob::Deletion.name() {
+        // This job need not belong to a channel.
+        let summary = format!("The bucket has not been cleaned up for {time}: {}.", problem.as_ref()?);
+        let advice = "It retries by itself. Until it succeeds, objects that are no longer needed stay in the bucket.";
+        return Some(finding(FindingCode::PackingBehind, Severity::Warning, summary, advice));
+    }
+
     let (summary, advice) = match problem {
         Some(problem) => (
             format!("The {job} of {channel} has been due for {time} and cannot go on: {problem}."),
