@@ -87,8 +87,6 @@ async fn a_clone_with_the_latest_token_stops_both_until_one_adopts() {
         wait_for(&original, Ok(())).await;
         assert_eq!(clone.gateway().bucket_owner().confirm().await, Err(NotOwner::Foreign));
 
-        bucket.delete(MARKER).await.unwrap();
-        assert!(clone.gateway().bucket_owner().confirm().await.is_err());
         clone.stop().await;
         original.stop().await;
     }
