@@ -91,7 +91,7 @@ fn target(session: &Session, letter: &DeadLetter, to: Option<&str>) -> Result<St
     };
     to.map_or(Ok(()), validate::queue_destination)
         .map_err(|error| ManagementError::invalid("/to", error.to_string()))?;
-    session.check("", Kind::Queue, &queue, Action::Write)?;
+    session.check("", Kind::Queue, &queue, Action::Send)?;
     Ok(queue)
 }
 

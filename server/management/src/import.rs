@@ -27,7 +27,7 @@ pub struct Imported {
 ///
 /// If the caller may not write to it, or it stores no messages.
 pub fn check(session: &Session, kind: Kind, name: &str) -> Result<(), ManagementError> {
-    session.check("", kind, name, Action::Write)?;
+    session.check("", kind, name, Action::Send)?;
     match kind {
         Kind::Queue => Ok(validate::queue_destination(name)?),
         Kind::EventsStore => Ok(validate::channel_name(name)?),

@@ -94,6 +94,8 @@ pub struct Job {
     /// The name of the caller that started it, whose permissions count.
     pub creator: String,
     pub(super) creator_is_admin: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) creator_is_user: bool,
     /// The groups that gave the creator its permissions.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) creator_groups: Vec<String>,

@@ -155,7 +155,7 @@ fn check_source(session: &Session, queue: &str) -> Result<(), ManagementError> {
 async fn new_job(session: &Session, mut spec: JobSpec) -> Result<(Job, u64), ManagementError> {
     check_source(session, &spec.channel)?;
     if let Some(to) = &spec.to {
-        session.check("", Kind::Queue, to, Action::Write)?;
+        session.check("", Kind::Queue, to, Action::Send)?;
     }
     check_spec(&spec)?;
     if spec.is_delayed || spec.filter.tests_cause() {
@@ -183,6 +183,7 @@ async fn new_job(session: &Session, mut spec: JobSpec) -> Result<(Job, u64), Man
         state: JobState::Running,
         creator: session.caller.identity.client().unwrap_or_default().to_owned(),
         creator_is_admin: session.caller.role == Role::Admin,
+        creator_is_user: session.caller.access.user().is_some(),
         creator_groups: session.caller.access.effective_groups(),
         created_at: session.gateway().time().wall_time(),
         finished_at: None,

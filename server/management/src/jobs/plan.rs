@@ -38,7 +38,12 @@ pub(super) struct Planner<'a> {
 impl<'a> Planner<'a> {
     pub(super) fn new(gateway: &'a Gateway, access: &Access, job: &'a Job) -> Result<Self, ManagementError> {
         let selector = job.selector()?;
-        let access = access.for_groups(&job.creator_groups.as_slice().into());
+        let access = if job.creator_is_user {
+            access.for_user(&job.creator.as_str().into())
+        } else {
+            access.for_groups(&job.creator_groups.as_slice().into())
+        };
+
         Ok(Self { gateway, access, job, selector, origins: BTreeMap::new(), bytes_read: 0 })
     }
 
@@ -52,7 +57,7 @@ impl<'a> Planner<'a> {
     pub(super) fn denied_queue(&self) -> Option<&'a str> {
         let spec = &self.job.spec;
         let source = [Action::Read, Action::Write].map(|action| (spec.channel.as_str(), action));
-        let mut needed = source.into_iter().chain(spec.to.as_deref().map(|to| (to, Action::Write)));
+        let mut needed = source.into_iter().chain(spec.to.as_deref().map(|to| (to, Action::Send)));
         needed.find(|(queue, action)| !self.allows(queue, *action)).map(|(queue, _)| queue)
     }
 
@@ -115,7 +120,7 @@ impl<'a> Planner<'a> {
         if let Some(is_target) = self.origins.get(origin) {
             return *is_target;
         }
-        let is_target = self.allows(origin, Action::Write);
+        let is_target = self.allows(origin, Action::Send);
         self.origins.insert(origin.to_owned(), is_target);
         is_target
     }

@@ -192,10 +192,10 @@ impl KafkaMetadata<'_> {
 
     async fn auto_create(self, name: &str) -> KafkaResult<Topic> {
         // A consumer without the right to create the topic waits for it, as it does when creation is off.
-        if !self.kafka.session.caller.access.allows(&self.kafka.client, Kind::EventsStore, name, Action::Write) {
+        if !self.kafka.session.caller.access.allows(&self.kafka.client, Kind::EventsStore, name, Action::Send) {
             return Err(unknown_partition());
         }
-        self.kafka.check(name, Action::Write)?;
+        self.kafka.check(name, Action::Send)?;
 
         match self.create_with_defaults(new_topic_name(name)?).await? {
             // Another client has just created the topic.

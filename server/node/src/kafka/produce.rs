@@ -84,7 +84,7 @@ impl KafkaProducer<'_> {
     ///
     /// If the caller may write to no topic, or there is no leader.
     pub async fn new_producer_id(self) -> KafkaResult<i64> {
-        self.kafka.check_any_topic(Action::Write, ErrorCode::ClusterAuthorizationFailed)?;
+        self.kafka.check_any_topic(Action::Send, ErrorCode::ClusterAuthorizationFailed)?;
 
         let code = ErrorCode::CoordinatorLoadInProgress;
         let min = self.min_producer_id();
@@ -111,7 +111,7 @@ impl KafkaProducer<'_> {
         wire_bytes: usize,
         barrier: &mut Option<KafkaResult<()>>,
     ) -> KafkaResult<()> {
-        self.kafka.check(&to.topic, Action::Write)?;
+        self.kafka.check(&to.topic, Action::Send)?;
 
         let find = || self.kafka.read(|state| locate(state, &to).map(drop));
         if find().is_err() || self.kafka.gateway().arrivals().require_rules().is_err() {
@@ -191,7 +191,7 @@ impl KafkaProducer<'_> {
 
     fn submit(self, batch: &ProduceBatch, applied: u64) -> KafkaResult<SubmittedBatch> {
         let name = batch.to.topic.as_str();
-        self.kafka.check(name, Action::Write)?;
+        self.kafka.check(name, Action::Send)?;
         self.kafka.require_support(ErrorCode::NotLeaderOrFollower)?;
         let (topic, partition, log_start_offset) = self.kafka.read(|state| {
             locate(state, &batch.to).map(|at| (at.topic.id(), at.number, signed(at.partition.offsets().start)))

@@ -65,7 +65,7 @@ impl KafkaGroups<'_> {
     }
 
     fn records_readers(self) -> bool {
-        self.kafka.session.caller.access.is_limited() && self.kafka.replica().supports(Feature::KafkaReaders)
+        self.kafka.session.caller.access.limits_anyone() && self.kafka.replica().supports(Feature::KafkaReaders)
     }
 
     fn would_record(self, group: &str, topics: &BTreeSet<u64>) -> bool {

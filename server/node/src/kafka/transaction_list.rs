@@ -22,8 +22,7 @@ impl KafkaTransactions<'_> {
     /// If there is no leader.
     pub async fn list_transactions(self) -> KafkaResult<Vec<TransactionDescription>> {
         self.kafka.barrier(UNAVAILABLE).await?;
-        if !self.kafka.metadata().has_address_of_leader() || self.kafka.check_any_topic(Action::Write, DENIED).is_err()
-        {
+        if !self.kafka.metadata().has_address_of_leader() || self.kafka.check_any_topic(Action::Send, DENIED).is_err() {
             return Ok(Vec::new());
         }
 
@@ -50,7 +49,7 @@ impl KafkaTransactions<'_> {
 
         let describe = |name: &String| {
             barrier.clone()?;
-            self.kafka.check_any_topic(Action::Write, DENIED)?;
+            self.kafka.check_any_topic(Action::Send, DENIED)?;
             self.check_id(|state| state.transactions().get(name))?;
 
             let unknown = || ErrorCode::TransactionalIdNotFound.because("the transactional id does not exist");

@@ -95,7 +95,7 @@ impl KafkaTransactions<'_> {
         }
 
         let check = |at: &TopicPartition| {
-            self.kafka.check(&at.topic, Action::Write)?;
+            self.kafka.check(&at.topic, Action::Send)?;
             self.kafka.read(|state| locate(state, at).map(drop))
         };
         let results: Vec<KafkaResult<()>> = partitions.iter().map(check).collect();
@@ -165,7 +165,7 @@ impl KafkaTransactions<'_> {
 
     /// Checks that transactions are supported, and that the caller may use an id.
     async fn admit_id(self, name: &str) -> KafkaResult<()> {
-        self.kafka.check_any_topic(Action::Write, DENIED)?;
+        self.kafka.check_any_topic(Action::Send, DENIED)?;
         if self.kafka.session.caller.access.is_limited() || !self.supports_transactions() {
             self.kafka.barrier(UNAVAILABLE).await?;
         }

@@ -498,6 +498,9 @@ pub(crate) struct GroupMember {
     /// The groups that the identity provider gives that client.
     #[prost(string, repeated, tag = "4")]
     pub(crate) client_groups: Vec<String>,
+    /// Whether that client is a user, which has grants.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_user: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -4,6 +4,7 @@
 
 pub mod access;
 pub mod filter;
+pub mod grants;
 mod mistakes;
 pub mod routing;
 pub mod rules;

@@ -16,3 +16,10 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
     }
     parts.next().is_none()
 }
+
+/// Returns whether `pattern` matches every name that `other` does, which may be a name or a pattern itself.
+pub(crate) fn covers(pattern: &str, other: &str) -> bool {
+    let is_open_ended = |text: &str| text == ">" || text.ends_with(".>");
+
+    matches(pattern, other) && (is_open_ended(pattern) || !is_open_ended(other))
+}

@@ -228,7 +228,8 @@ impl PubSub {
         let mut member = GroupMember::default();
         if access.is_limited() && has_wildcard(&subscribe.channel) {
             member.client = Some(subscribe.client_id.clone());
-            member.client_groups = access.group_names().to_vec();
+            member.client_groups = access.groups().to_vec();
+            member.is_user = access.user().is_some();
         }
 
         let channel = subscribe.channel.clone();
@@ -259,7 +260,7 @@ impl PubSub {
         access: &Access,
     ) -> Result<Response, NoResponse> {
         let PubSubInner { runtime, pending, .. } = &*self.0;
-        let channel = access.is_limited().then_some((pattern, request.channel.as_str()));
+        let channel = access.limits_anyone().then_some((pattern, request.channel.as_str()));
         let mut waiting =
             pending.register(&runtime.random, channel, self.0.interests.node()).ok_or(NoResponse::TooMany)?;
         let route = self.routes(pattern).route(&request.channel);

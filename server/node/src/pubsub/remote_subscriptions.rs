@@ -45,8 +45,9 @@ pub(super) struct RemoteInterest {
     pub(super) node: Arc<RemoteNode>,
     pub(super) group: Box<str>,
     /// The member's client id, if the policy may allow it only some of the matching channels.
-    client: Option<String>,
+    client: Option<Arc<str>>,
     client_groups: Arc<[String]>,
+    is_user: bool,
     is_behind: AtomicBool,
 }
 
@@ -54,7 +55,9 @@ impl RemoteInterest {
     /// Returns whether this node's policy lets the member read a channel. Its own node checks again.
     pub(super) fn may_read(&self, access: Option<&Access>, kind: Kind, channel: &str) -> bool {
         let (Some(access), Some(client)) = (access, &self.client) else { return true };
-        access.for_groups(&self.client_groups).allows(client, kind, channel, Action::Read)
+        let access = if self.is_user { access.for_user(client) } else { access.for_groups(&self.client_groups) };
+
+        access.allows(client, kind, channel, Action::Read)
     }
 
     /// Returns whether the other members of the group should be preferred.
@@ -91,7 +94,7 @@ impl RemoteSubscriptions {
     /// Applies an announcement of the other node.
     pub(crate) fn update(&mut self, interest: Interest) {
         let Some(pattern) = Pattern::from_index(interest.pattern) else { return };
-        let GroupMember { id, is_behind, client, client_groups } = interest.member.unwrap_or_default();
+        let GroupMember { id, is_behind, client, client_groups, is_user } = interest.member.unwrap_or_default();
         let key = InterestKey { pattern, channel: interest.channel, group: interest.group, member: id };
         let routes = self.pubsub.routes(pattern);
 
@@ -106,7 +109,8 @@ impl RemoteSubscriptions {
                 let added = Arc::new(RemoteInterest {
                     node: Arc::clone(&self.node),
                     group: new.key().group.as_str().into(),
-                    client,
+                    client: client.map(Arc::from),
+                    is_user,
                     client_groups: client_groups.into(),
                     is_behind: is_behind.into(),
                 });

@@ -124,7 +124,7 @@ impl Routes {
 
     /// Makes the routes follow the policy of `access`, if it has one.
     pub(super) fn set_policy(&self, access: &Access) {
-        if access.is_limited() {
+        if access.limits_anyone() {
             self.access.get_or_init(|| access.clone());
         }
     }

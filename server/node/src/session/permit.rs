@@ -44,7 +44,7 @@ impl Session {
         let can_end = self.caller.access.is_limited() || self.caller.credentials_expire_at.is_some();
         let consumer = match action {
             Action::Read => self.record_receive(client, kind, channel),
-            Action::Write => {
+            Action::Send | Action::Write => {
                 self.record_send(client, kind, channel);
                 None
             }

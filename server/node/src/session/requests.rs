@@ -60,7 +60,7 @@ impl Requests<'_> {
         let message = &mut request.message;
         let client = client.unwrap_or(&message.client);
         let mut permit =
-            self.session.permit(client, pattern.kind(), &message.channel, Action::Write).map_err(rejected)?;
+            self.session.permit(client, pattern.kind(), &message.channel, Action::Send).map_err(rejected)?;
         message.id = id::or_nuid(std::mem::take(&mut message.id), &self.session.runtime().random);
         let record = RequestRecord::from(request);
         if !self.session.events().is_deliverable(record.encoded_len()) {

@@ -193,7 +193,7 @@ impl StoredConsumer for QueueConsumer {
             return QueueRule::default();
         };
         // A pattern may name the queue that the binding reads. Its dead letters would then circle.
-        let is_usable = |queue: &&str| *queue != source && session.may(Pattern::Queue, queue, Action::Write);
+        let is_usable = |queue: &&str| *queue != source && session.may(Pattern::Queue, queue, Action::Send);
         QueueRule {
             max_receive_count: settings.max_receive_count,
             dead_letter_queue: settings.dead_letter_queue.as_deref().filter(is_usable).map(str::to_owned),

@@ -118,7 +118,7 @@ impl Events<'_> {
     /// Validates and authorizes an event, and counts a rejection.
     pub(super) fn check_event(self, event: &Message, kind: Kind) -> Result<(), Error> {
         validate::event(event)
-            .and_then(|()| self.session.check(&event.client, kind, &event.channel, Action::Write))
+            .and_then(|()| self.session.check(&event.client, kind, &event.channel, Action::Send))
             .inspect(|()| self.session.record_send(&event.client, kind, &event.channel))
             .inspect_err(|error| {
                 let Message { channel, client, id, .. } = event;

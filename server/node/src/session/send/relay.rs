@@ -68,6 +68,6 @@ impl Relay {
 
     fn check(&self, kind: Kind, channel: &str) -> Result<(), Error> {
         // An empty name is an absent dead-letter queue, or a channel that validation rejects.
-        if channel.is_empty() { Ok(()) } else { self.own.check("", kind, channel, Action::Write) }
+        if channel.is_empty() { Ok(()) } else { self.own.check("", kind, channel, Action::Send) }
     }
 }

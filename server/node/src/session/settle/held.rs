@@ -40,7 +40,7 @@ impl Settler<'_> {
     ///
     /// If it may not write to the queue.
     pub fn destination<'a>(self, client: &str, queue: &'a str) -> Result<Destination<'a>, Error> {
-        self.session.check(client, Kind::Queue, queue, Action::Write).map(|()| Destination(queue))
+        self.session.check(client, Kind::Queue, queue, Action::Send).map(|()| Destination(queue))
     }
 }
 

@@ -178,7 +178,7 @@ impl Sender<'_> {
     /// Stores a binding's dead letter in the queue that the message names. Its policy applies again after a redrive.
     pub async fn send_dead_letter(self, mut message: Enqueue, record: &DeadLetter) -> Published {
         let Message { id, client, channel, .. } = &message.message;
-        let checked = self.session.check(client, Kind::Queue, channel, Action::Write);
+        let checked = self.session.check(client, Kind::Queue, channel, Action::Send);
         if let Err(error) = checked.and_then(|()| validate::queue_destination(channel)) {
             return Published { id: id.clone(), result: Err(error) };
         }

@@ -1,23 +1,18 @@
-//! Authorization: a policy defines which channels each client may read and write, for each messaging pattern.
+//! A policy defines which channels each client may read and write, for each messaging pattern.
 //!
 //! A policy is a list of records in KubeMQ 2.4's format. Each record has regular expressions for clients and channels,
-//! which must match whole names, the patterns that it covers, and whether it grants read, write or both. Anything that
-//! no record allows is denied. Without a policy everything is allowed.
+//! which must match whole names, the patterns that it covers, and the rights that it gives.
 //!
 //! In place of clients, a record may name groups from the caller's token.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::collections::BTreeMap;
 
 use kubemq_broker::Kind;
-use kubemq_runtime::sync::Notify;
-use parking_lot::{Mutex, RwLock};
 use regex::bytes::{RegexBuilder, RegexSet, RegexSetBuilder};
 use serde_json::{Map, Value};
 
-use super::mistakes;
+use crate::policy::grants::Action;
+use crate::policy::mistakes;
 
 /// The size limit of a policy's compiled regular expressions.
 pub const MAX_COMPILED_BYTES: usize = 10 * 1024 * 1024;
@@ -31,168 +26,6 @@ const PATTERNS: [(&str, Kind); 5] = [
     ("queues", Kind::Queue),
 ];
 
-/// A kind of access to a channel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Action {
-    /// Receiving, peeking or subscribing.
-    Read,
-    /// Sending messages, or removing them without reading them.
-    Write,
-}
-
-/// The access policy in effect, as it applies to a caller. It can be replaced at runtime. Clones share it.
-#[derive(Clone, Default)]
-pub struct Access {
-    shared: Option<Arc<SharedPolicy>>,
-    groups: Option<Arc<CallerGroups>>,
-}
-
-/// The groups of a caller. A token may list hundreds, so they are matched once per policy and not once per message.
-struct CallerGroups {
-    names: Arc<[String]>,
-    /// The policy that was last used, and the indexes of its records that name one of the groups.
-    matched: Mutex<(Weak<Policy>, Arc<[usize]>)>,
-}
-
-impl CallerGroups {
-    fn records_in(&self, policy: &Arc<Policy>) -> Arc<[usize]> {
-        let mut matched = self.matched.lock();
-        if !std::ptr::eq(matched.0.as_ptr(), Arc::as_ptr(policy)) {
-            *matched = (Arc::downgrade(policy), policy.records_of_groups(&self.names).into_keys().collect());
-        }
-
-        Arc::clone(&matched.1)
-    }
-}
-
-struct SharedPolicy {
-    policy: RwLock<Arc<Policy>>,
-    /// How many times the policy was replaced.
-    version: AtomicU64,
-    replaced: Notify,
-}
-
-impl Access {
-    /// Returns the access that `policy` grants.
-    #[must_use]
-    pub fn with_policy(policy: Policy) -> Self {
-        let policy = RwLock::new(Arc::new(policy));
-        let shared = SharedPolicy { policy, version: AtomicU64::new(0), replaced: Notify::new() };
-        Self { shared: Some(Arc::new(shared)), groups: None }
-    }
-
-    /// Returns the same policy for a caller that is a member of exactly these groups.
-    #[must_use]
-    pub fn for_groups(&self, names: &Arc<[String]>) -> Self {
-        let is_needed = self.is_limited() && !names.is_empty();
-        let groups = is_needed.then(|| Arc::new(CallerGroups { names: Arc::clone(names), matched: Mutex::default() }));
-        Self { shared: self.shared.clone(), groups }
-    }
-
-    /// Returns enough of the caller's groups to keep all its rights under the current policy: at most one per record.
-    #[must_use]
-    pub fn effective_groups(&self) -> Vec<String> {
-        let Some(policy) = self.policy() else { return Vec::new() };
-        let Some(groups) = &self.groups else { return Vec::new() };
-
-        let names: BTreeSet<&String> = policy.records_of_groups(&groups.names).into_values().collect();
-        names.into_iter().cloned().collect()
-    }
-
-    /// Returns the current policy, if there is one.
-    #[must_use]
-    pub fn policy(&self) -> Option<Arc<Policy>> {
-        self.shared.as_ref().map(|shared| Arc::clone(&shared.policy.read()))
-    }
-
-    /// Returns the groups that were given to [`Self::for_groups`].
-    pub(crate) fn group_names(&self) -> &[String] {
-        self.groups.as_ref().map_or(&[], |groups| &groups.names)
-    }
-
-    /// Replaces the current policy. Does nothing if there is none.
-    pub fn replace(&self, policy: Policy) {
-        if let Some(shared) = &self.shared {
-            *shared.policy.write() = Arc::new(policy);
-            shared.version.fetch_add(1, Ordering::Release);
-            shared.replaced.notify_waiters();
-        }
-    }
-
-    /// Returns whether a policy is in effect.
-    #[must_use]
-    pub fn is_limited(&self) -> bool {
-        self.shared.is_some()
-    }
-
-    /// Returns a number that changes with every replacement, to invalidate cached decisions.
-    pub(crate) fn version(&self) -> u64 {
-        self.shared.as_ref().map_or(0, |shared| shared.version.load(Ordering::Acquire))
-    }
-
-    /// Waits until the policy is no longer the one with this version. Cancel safe.
-    pub(crate) async fn changed(&self, version: u64) {
-        let Some(shared) = &self.shared else { return std::future::pending().await };
-        // Created before the version is read, so that a replacement in between is not missed.
-        let replaced = shared.replaced.notified();
-        if self.version() == version {
-            replaced.await;
-        }
-    }
-
-    /// Returns whether `client` may see a channel, which requires read or write permission.
-    #[must_use]
-    pub fn may_see(&self, client: &str, kind: Kind, channel: &str) -> bool {
-        [Action::Read, Action::Write].into_iter().any(|action| self.allows(client, kind, channel, action))
-    }
-
-    /// Returns whether `client` may perform `action` on a channel.
-    #[must_use]
-    pub fn allows(&self, client: &str, kind: Kind, channel: &str, action: Action) -> bool {
-        let Some(policy) = self.policy() else { return true };
-        let channels = policy.channels.matches(channel.as_bytes());
-
-        self.has_record(&policy, client, |record| {
-            channels.matched(record) && policy.grants[record].covers(kind, action)
-        })
-    }
-
-    /// Returns whether `client` may perform `action` on at least one channel of a kind.
-    pub(crate) fn allows_any(&self, client: &str, kind: Kind, action: Action) -> bool {
-        let Some(policy) = self.policy() else { return true };
-
-        self.has_record(&policy, client, |record| policy.grants[record].covers(kind, action))
-    }
-
-    /// Returns whether a record that spells out the name of the channel lets `client` perform `action` on it. A
-    /// wildcard such as `.*` does not count, and neither does the absence of a policy.
-    #[must_use]
-    pub fn allows_by_name(&self, client: &str, kind: Kind, channel: &str, action: Action) -> bool {
-        let Some(policy) = self.policy() else { return false };
-        let channels = policy.channels.matches(channel.as_bytes());
-        let names_channel = |record: usize| {
-            let mut alternatives = policy.channels.patterns()[record].split('|');
-            alternatives.any(|name| name.trim_matches(['^', '$', '(', ')', '?', ':']) == channel)
-        };
-
-        self.has_record(&policy, client, |record| {
-            channels.matched(record) && policy.grants[record].covers(kind, action) && names_channel(record)
-        })
-    }
-
-    /// Returns whether `accepts` accepts the index of a record that names `client` or one of the caller's groups.
-    fn has_record(&self, policy: &Arc<Policy>, client: &str, accepts: impl Fn(usize) -> bool) -> bool {
-        policy.clients.records_of(client).any(&accepts)
-            || self.groups.as_ref().is_some_and(|groups| groups.records_in(policy).iter().copied().any(&accepts))
-    }
-}
-
-impl fmt::Debug for Access {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_limited() { "Access(limited)" } else { "Access(everything)" })
-    }
-}
-
 /// A parsed and compiled policy.
 #[derive(Debug)]
 pub struct Policy {
@@ -202,6 +35,15 @@ pub struct Policy {
     channels: RegexSet,
     grants: Vec<Grant>,
     warnings: Vec<String>,
+}
+
+/// Where a right is needed.
+#[derive(Clone, Copy)]
+pub(super) enum Scope<'a> {
+    Channel(&'a str),
+    /// On this channel, and not through a wildcard.
+    NamedChannel(&'a str),
+    AnyChannel,
 }
 
 /// To whom a record applies.
@@ -241,6 +83,7 @@ fn compile<'a>(expressions: impl Iterator<Item = &'a String>) -> Result<RegexSet
 struct Grant {
     kinds: [bool; Kind::ALL.len()],
     read: bool,
+    send: bool,
     write: bool,
 }
 
@@ -336,8 +179,31 @@ impl Policy {
         self.grants.len()
     }
 
+    /// Returns whether one of the records of `client`, or one of `group_records`, allows `action` in a scope.
+    pub(super) fn allows(
+        &self,
+        client: &str,
+        group_records: &[usize],
+        kind: Kind,
+        scope: Scope<'_>,
+        action: Action,
+    ) -> bool {
+        let records = self.clients.records_of(client).chain(group_records.iter().copied());
+        let mut records = records.filter(|record| self.grants[*record].covers(kind, action));
+        let (Scope::Channel(channel) | Scope::NamedChannel(channel)) = scope else { return records.next().is_some() };
+
+        let channels = self.channels.matches(channel.as_bytes());
+        let needs_name = matches!(scope, Scope::NamedChannel(_));
+        records.any(|record| channels.matched(record) && (!needs_name || self.names_channel(record, channel)))
+    }
+
+    fn names_channel(&self, record: usize, channel: &str) -> bool {
+        let mut alternatives = self.channels.patterns()[record].split('|');
+        alternatives.any(|name| name.trim_matches(['^', '$', '(', ')', '?', ':']) == channel)
+    }
+
     /// Returns the index of each record that names one of the groups, with such a group.
-    fn records_of_groups<'a>(&self, groups: &'a [String]) -> BTreeMap<usize, &'a String> {
+    pub(super) fn records_of_groups<'a>(&self, groups: &'a [String]) -> BTreeMap<usize, &'a String> {
         if self.groups.records.is_empty() {
             return BTreeMap::new();
         }
@@ -352,6 +218,7 @@ impl Grant {
         is_covered
             && match action {
                 Action::Read => self.read,
+                Action::Send => self.send || self.write,
                 Action::Write => self.write,
             }
     }
@@ -381,7 +248,7 @@ impl Record {
             Some(Value::Bool(flag)) => Ok(flag),
             Some(_) => Err(format!("{name} must be true or false")),
         };
-        let mut grant = Grant { read: flag("read")?, write: flag("write")?, ..Grant::default() };
+        let mut grant = Grant { read: flag("read")?, send: flag("send")?, write: flag("write")?, ..Grant::default() };
         for (name, kind) in PATTERNS {
             let is_covered = flag(name)?;
             for (covered, slot) in Kind::ALL.iter().zip(&mut grant.kinds) {
@@ -389,9 +256,10 @@ impl Record {
             }
         }
         warnings.extend(fields.keys().map(|name| format!("has an unknown field {name:?}, which is ignored")));
-        if !(grant.read || grant.write) {
-            warnings
-                .push("allows neither Read nor Write, so it has no effect (a record cannot deny access)".to_owned());
+        if !(grant.read || grant.send || grant.write) {
+            warnings.push(
+                "allows neither Read nor Write nor Send, so it has no effect (a record cannot deny access)".to_owned(),
+            );
         }
         if !grant.kinds.contains(&true) {
             warnings.push(
@@ -443,6 +311,7 @@ fn expression(field: Option<Value>, name: &str, matching: Matching) -> Result<St
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::policy::access::Access;
 
     const POLICY: &str = r#"[
         {"ClientID": "client-1", "Channel": "foo.bar.1", "Events": true, "Write": true},
