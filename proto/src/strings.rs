@@ -241,6 +241,14 @@ pub enum Rejection {
     /// The queue has reached a bound of its rule.
     #[error("queue is full")]
     QueueFull,
+    /// A limit of a quota has been reached.
+    #[error("quota exceeded: {quota} ({setting})")]
+    QuotaExceeded {
+        /// The quota's name.
+        quota: String,
+        /// The setting that holds the limit.
+        setting: &'static str,
+    },
     /// The message alone exceeds the `maxBytes` of its queue's rule.
     #[error("message is larger than the {0} bytes that its queue may hold (maxBytes in the queue's rule)")]
     LargerThanQueue(u64),
@@ -375,9 +383,10 @@ impl Rejection {
             | Self::OffsetReset => Code::Unavailable,
             Self::DeadlineExceeded | Self::UploadStalled => Code::DeadlineExceeded,
             Self::StreamClosedForShutdown | Self::StreamClosedForOutage(_) => Code::Aborted,
-            Self::MessageTooLarge(_) | Self::ExceedsReceiveLimit { .. } | Self::TooManyRequests => {
-                Code::ResourceExhausted
-            }
+            Self::MessageTooLarge(_)
+            | Self::ExceedsReceiveLimit { .. }
+            | Self::QuotaExceeded { .. }
+            | Self::TooManyRequests => Code::ResourceExhausted,
             Self::Unsupported(_) => Code::Unimplemented,
             Self::AccessDenied | Self::ClientIdMismatch(_) => Code::PermissionDenied,
             Self::NoToken | Self::TokenHeader | Self::AuthenticationFailed(_) => Code::Unauthenticated,

@@ -9,6 +9,7 @@ use crate::codec::DecodeError;
 use crate::cursors::SubscriberKey;
 use crate::name::{ChannelId, Kind};
 use crate::operation::{DropReason, ProducerEpoch};
+use crate::quota::QuotaExceeded;
 use crate::sequences::Sequences;
 
 /// Why an operation was rejected and changed nothing. The earlier steps of a rejected chain stay applied.
@@ -41,6 +42,9 @@ pub enum OperationError {
     /// The message would take its queue past a bound.
     #[error("the queue is full")]
     QueueFull,
+    /// The operation would exceed a quota.
+    #[error(transparent)]
+    Quota(#[from] QuotaExceeded),
     /// The topic or the partition does not exist.
     #[error("the topic or partition does not exist")]
     UnknownPartition,

@@ -79,6 +79,8 @@ pub enum Feature {
     LeaderChanges,
     /// Packs whose blocks are in a bucket, and the rule `offloadAfter`.
     Offloading,
+    /// Quotas on channels and clients.
+    Quotas,
     /// The setting `on_unclear_error`, the function `debezium`, and skips with a count.
     WaitingBindings,
     /// A Kafka batch is stored as one part, as its producer sent it.
@@ -121,6 +123,7 @@ impl Feature {
             | Self::GroupMembers
             | Self::LeaderChanges
             | Self::Offloading
+            | Self::Quotas
             | Self::WaitingBindings
             | Self::WholeBatches => 8,
         }

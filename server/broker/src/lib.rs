@@ -11,13 +11,13 @@
 //! |---|---|
 //! | `state` | The [`State`], its operations, its snapshots and its memory |
 //! | `channel`, `timers`, `catalog`, `origins`, `keys`, `producers`, `transactions` | The parts of the state |
-//! | `runs`, `packed`, `due_window`, `topic` | The index of a channel's messages; its packed prefix; the delayed messages that are due next; a channel as a Kafka topic |
+//! | `runs`, `packed`, `due_window`, `topic`, `quota_table` | The index of a channel's messages; its packed prefix; the delayed messages that are due next; a channel as a Kafka topic; the usage of quotas |
 //! | `effect`, `copies`, `packed_sizes` | The results of applying an entry; the messages that were stored again; the sizes of packed events |
 //! | `operation` | The changes that entries contain, and their encoding |
 //! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index`, `clock_history`, `pack`, `pending_offsets` | Values that operations and the state share |
-//! | `objects` | The objects of offloaded packs |
+//! | `objects`, `quota` | The objects of offloaded packs; the limits of a quota |
 //! | `codec` | The encoding of numbers and strings |
-//! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history` | Names, locations in the log, and marks on sequences |
+//! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history`, [`wildcard`] | Names and their patterns, locations in the log, and marks on sequences |
 //! | [`limits`], `levels` | Constants |
 
 mod catalog;
@@ -43,6 +43,8 @@ mod packed;
 mod packed_sizes;
 mod pending_offsets;
 mod producers;
+mod quota;
+mod quota_table;
 mod reference;
 mod runs;
 mod sequences;
@@ -54,6 +56,7 @@ mod timer;
 mod timers;
 mod topic;
 mod transactions;
+pub mod wildcard;
 
 pub use catalog::{Document, Documents, TOPIC_PREFIX};
 pub use channel::{BatchSlice, CertainSize, Channel, Location, Lookup, MessageRange, Piece, PieceKind, Totals};
@@ -70,11 +73,12 @@ pub use objects::{OBJECT_FOLDER, ObjectId, PackObject, RetiredObject, UnusedObje
 pub use operation::{
     AddPack, Append, BatchCodec, BatchId, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode, NewPack,
     Offload, OffsetSender, Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks,
-    RequestOrigin, SetCursor, SetTopic, SplitSpan, Step, TransactionOperation, put_publish_header,
+    RequestOrigin, SetCursor, SetQuota, SetTopic, SplitSpan, Step, TransactionOperation, put_publish_header,
 };
 pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};
 pub use origins::BatchView;
 pub use pack::{CleanPoint, Pack, PackSummary, PackedRange, Size};
+pub use quota::{ChannelLimits, QUOTA_PREFIX, Quota, QuotaExceeded, QuotaLimit, QuotaName, QuotaUsage};
 pub use reference::{Reference, Stored};
 pub use runs::{Run, decode_run_block};
 pub use sequences::Sequences;

@@ -50,6 +50,15 @@ pub const MAX_DOCUMENTS: usize = 10_000;
 /// Max total size of the names and contents of all catalog documents.
 pub const MAX_CATALOG_BYTES: usize = 16 << 20;
 
+/// Max number of quotas.
+pub const MAX_QUOTAS: usize = 100;
+
+/// Max number of channel patterns in one quota.
+pub const MAX_QUOTA_PATTERNS: usize = 16;
+
+/// Max length of a quota's name.
+pub const MAX_QUOTA_NAME_BYTES: usize = 30;
+
 /// Max number of records in one `Append`. With its head, they must fit into one log entry.
 pub const MAX_APPEND_RECORDS: usize = 60_000;
 

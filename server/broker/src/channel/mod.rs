@@ -3,6 +3,7 @@
 
 mod batches;
 mod packs;
+mod quotas;
 mod sizes;
 mod transactions;
 
@@ -10,6 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub use self::batches::BatchSlice;
+use self::quotas::QuotaState;
 pub use self::sizes::{CertainSize, Piece, PieceKind};
 use crate::copies::{Copies, MessageCopy, RemovedCopies};
 use crate::cursors::{Cursors, SubscriberKey};
@@ -26,7 +28,7 @@ use crate::timer::after;
 use crate::topic::TopicState;
 
 /// Memory used by an empty channel, excluding its name: the struct and its slots in two trees and a hash map.
-const CHANNEL_BYTES: u64 = 360;
+const CHANNEL_BYTES: u64 = 368;
 
 /// A channel's counters since it was created. They saturate instead of overflowing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -195,6 +197,7 @@ pub struct Channel {
     /// The number and the size of the unsettled messages.
     waiting: u64,
     waiting_bytes: u64,
+    quota_state: Option<Box<QuotaState>>,
     pub(crate) totals: Totals,
     pub(crate) last_activity: u64,
 }
@@ -225,6 +228,7 @@ impl Channel {
             packed: None,
             waiting: 0,
             waiting_bytes: 0,
+            quota_state: None,
             totals: Totals::default(),
             last_activity: time,
         }

@@ -75,8 +75,10 @@ pub(super) const BEGIN_UPLOAD: u8 = 48;
 pub(super) const OFFLOAD: u8 = 49;
 pub(super) const ABANDON_UPLOADS: u8 = 50;
 pub(super) const FORGET_OBJECTS: u8 = 51;
+pub(super) const SET_QUOTA: u8 = 52;
+pub(super) const IN_ORDER: u8 = 53;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = FORGET_OBJECTS;
+pub(super) const LAST_CODE: u8 = IN_ORDER;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

@@ -6,13 +6,15 @@ use bytes::Bytes;
 use super::chain::{self, Step};
 use super::codes::{
     ACK, ADD_PACK, ALL_OR_NONE, APPEND, BEGIN_UPLOAD, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP,
-    DROP_VERSION, END_DELAYS, FAIL_DELIVERY, FORGET_KEYS, FORGET_OBJECTS, FORGET_TRANSACTIONS, INIT_TRANSACTIONS,
-    LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION, OFFLOAD,
-    OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT, RELEASE,
-    RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_TOPIC,
-    SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
+    DROP_VERSION, END_DELAYS, FAIL_DELIVERY, FORGET_KEYS, FORGET_OBJECTS, FORGET_TRANSACTIONS, IN_ORDER,
+    INIT_TRANSACTIONS, LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION,
+    MOVE_VERSION, OFFLOAD, OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT,
+    RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_QUOTA,
+    SET_TOPIC, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
-use super::{Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, TransactionOperation};
+use super::{
+    Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, SetQuota, TransactionOperation,
+};
 use crate::codec::{DecodeError, take_byte, take_bytes, take_count, take_number, take_number_u16, take_number_u32};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::levels::NEWEST_LEVEL;
@@ -45,10 +47,13 @@ impl Operation {
     #[inline]
     #[must_use]
     pub fn followers(bytes: &Bytes) -> usize {
-        match matches!(bytes.first(), Some(&(ALL_OR_NONE | APPEND | SET_TOPIC | ADD_PACK | REPLACE_PACKS | OFFLOAD)))
-            .then(|| Self::decode(bytes))
+        match matches!(
+            bytes.first(),
+            Some(&(ALL_OR_NONE | IN_ORDER | APPEND | SET_TOPIC | ADD_PACK | REPLACE_PACKS | OFFLOAD))
+        )
+        .then(|| Self::decode(bytes))
         {
-            Some(Ok(Self::AllOrNone { count })) => count.into(),
+            Some(Ok(Self::AllOrNone { count } | Self::InOrder { count })) => count.into(),
             Some(Ok(Self::Kafka(operation))) => operation.followers().into(),
             Some(Ok(Self::Pack(operation))) => operation.followers().into(),
             _ => 0,
@@ -164,11 +169,13 @@ impl Operation {
             CANCEL => {
                 Self::Cancel { channel: Name::from_bytes(take_bytes(&mut rest)?)?, key: KeyHash::decode(&mut rest)? }
             }
+            SET_QUOTA => Self::SetQuota(Box::new(SetQuota::decode(&mut rest)?)),
             FORGET_KEYS => Self::ForgetKeys,
             ALL_OR_NONE => match take_number_u16(&mut rest)? {
                 count @ ..=MAX_ATOMIC_PUBLISHES => Self::AllOrNone { count },
                 _ => return Err(DecodeError::TooMany),
             },
+            IN_ORDER => Self::InOrder { count: take_number_u16(&mut rest)? },
             REJECT => Self::Reject { count: take_number_u16(&mut rest)?.try_into().map_err(|_| DecodeError::Number)? },
             APPEND..=SET_GROUP | TRIM_AFTER_SPLIT => KafkaOperation::decode(code, version, &mut rest)?.into(),
             ADD_PACK..=SPLIT_SPAN | BEGIN_UPLOAD..=FORGET_OBJECTS => PackOperation::decode(code, &mut rest)?.into(),

@@ -5,9 +5,9 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::chain;
 use super::codes::{
     ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, END_DELAYS, FAIL_DELIVERY,
-    FORGET_KEYS, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION,
+    FORGET_KEYS, IN_ORDER, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION,
     OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT, RELEASE, REMOVE_STALE_CURSORS,
-    RESET_CURSOR, RESUME_CURSOR, TICK, TRIM, VERSION, latest_version,
+    RESET_CURSOR, RESUME_CURSOR, SET_QUOTA, TICK, TRIM, VERSION, latest_version,
 };
 use super::{MoveItem, Operation};
 use crate::codec::put_number;
@@ -181,9 +181,17 @@ impl Operation {
             }
             Self::Kafka(operation) => operation.encode(out),
             Self::Pack(operation) => operation.encode(out),
+            Self::SetQuota(change) => {
+                put_header(out, SET_QUOTA);
+                change.encode(out);
+            }
             Self::ForgetKeys => put_header(out, FORGET_KEYS),
             Self::AllOrNone { count } => {
                 put_header(out, ALL_OR_NONE);
+                put_number(out, u64::from(*count));
+            }
+            Self::InOrder { count } => {
+                put_header(out, IN_ORDER);
                 put_number(out, u64::from(*count));
             }
             Self::Reject { count } => {

@@ -6,6 +6,7 @@ mod decode;
 mod encode;
 mod kafka;
 mod pack;
+mod quota;
 mod reject;
 #[cfg(test)]
 mod tests;
@@ -21,6 +22,7 @@ pub use self::kafka::{Append, BatchCodec, BatchId, KafkaOperation, SetCursor, Se
 pub use self::pack::{
     AddPack, Freed, NewPack, Offload, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SplitSpan,
 };
+pub use self::quota::SetQuota;
 pub use self::transaction::{OffsetSender, ProducerEpoch, RequestOrigin, TransactionOperation};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
@@ -339,6 +341,14 @@ pub enum Operation {
     Kafka(Box<KafkaOperation>),
     /// An operation that stores or replaces packs. Needs level 6.
     Pack(Box<PackOperation>),
+    /// Sets or removes a quota. Existing channels and messages stay, even beyond it. Needs level 8.
+    SetQuota(Box<SetQuota>),
+    /// Keeps the publishes that follow it in the same batch in order: once a quota rejects one, the later ones are
+    /// rejected too, even if they are small enough to fit. Needs level 8.
+    InOrder {
+        /// The number of those publishes.
+        count: u16,
+    },
     /// Stands in for consecutive operations of a batch that the leader found no disk space for. Each of them gets the
     /// outcome [`NoSpace`](crate::OperationError::NoSpace). Needs level 8.
     Reject {

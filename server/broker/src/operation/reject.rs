@@ -7,7 +7,7 @@ use std::num::NonZeroU16;
 
 use bytes::Bytes;
 
-use super::codes::{ALL_OR_NONE, APPEND, CHAIN, PUBLISH};
+use super::codes::{ALL_OR_NONE, APPEND, CHAIN, IN_ORDER, PUBLISH};
 use super::{KafkaOperation, Operation};
 use crate::name::AUDIT_CHANNEL;
 
@@ -40,12 +40,12 @@ impl Operation {
 }
 
 fn is_send(bytes: &Bytes) -> bool {
-    if !matches!(bytes.first(), Some(&(PUBLISH | CHAIN | ALL_OR_NONE | APPEND))) {
+    if !matches!(bytes.first(), Some(&(PUBLISH | CHAIN | ALL_OR_NONE | IN_ORDER | APPEND))) {
         return false;
     }
 
     match Operation::decode(bytes) {
-        Ok(Operation::AllOrNone { .. }) => true,
+        Ok(Operation::AllOrNone { .. } | Operation::InOrder { .. }) => true,
         Ok(Operation::Kafka(operation)) => matches!(*operation, KafkaOperation::Append(_)),
         _ => matches!(
             Operation::decode_message(bytes),

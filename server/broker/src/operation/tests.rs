@@ -138,6 +138,17 @@ fn examples() -> Vec<Operation> {
         Operation::ForgetKeys,
         Operation::Move { from: ChannelId(1), to: (Kind::Queue, name("q")), mode: MoveMode::Redrive, items: arriving },
         Operation::AllOrNone { count: 3 },
+        Operation::SetQuota(Box::new(crate::SetQuota {
+            name: crate::QuotaName::new("shop").unwrap(),
+            revision: Some(7),
+            document: Bytes::from_static(b"{}"),
+            limits: crate::ChannelLimits {
+                patterns: vec![Name::new("shop.>").unwrap()],
+                max_bytes: Some(4096),
+                max_channels: None,
+            },
+        })),
+        Operation::InOrder { count: 300 },
         Operation::Reject { count: 300.try_into().unwrap() },
         KafkaOperation::Append(Append {
             topic: ChannelId(9),

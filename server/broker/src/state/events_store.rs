@@ -2,6 +2,7 @@
 //! Publishing works as it does for a queue. This module does not know which subscribers are connected or how fast they
 //! read.
 
+use super::queue::Destination;
 use super::{ApplyContext, State};
 use crate::channel::{Channel, Removed};
 use crate::cursors::{Cursor, CursorInfo, Start, SubscriberKey};
@@ -53,6 +54,8 @@ impl State {
         if self.channel(Kind::EventsStore, name.as_str()).is_some_and(|channel| !channel.has_space_for(subscriber)) {
             return Err(OperationError::TooManyCursors);
         }
+        self.admit_channel(Destination { kind: Kind::EventsStore, name })?;
+
         let id = self.find_or_create(at, Kind::EventsStore, name, context)?;
         let after = self.update_channel(id, |channel| {
             channel.last_activity = context.time;

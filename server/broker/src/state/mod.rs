@@ -1,5 +1,5 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! `publish`, `queue`, `events_store`, `kafka`, `packs`, `chain`, `clock` and [`crate::catalog`]; no other code changes the state.
+//! `publish`, `queue`, `events_store`, `kafka`, `packs`, `chain`, `quotas`, `clock` and [`crate::catalog`]; no other code changes the state.
 
 pub(crate) mod audit;
 mod chain;
@@ -13,6 +13,7 @@ pub(crate) mod memory;
 pub(crate) mod packs;
 mod publish;
 mod queue;
+mod quotas;
 mod records;
 pub(crate) mod referenced;
 pub(crate) mod restore;
@@ -44,6 +45,7 @@ use crate::name::{ChannelId, Kind, Names};
 use crate::objects::UnusedObjects;
 use crate::operation::Operation;
 use crate::origins::{BatchView, Origins};
+use crate::quota_table::QuotaTable;
 use crate::reference::Reference;
 use crate::timers::{Delayed, DelayedPage, DelayedPosition, Due, Timers};
 
@@ -63,6 +65,7 @@ pub struct State {
     pub(crate) channel_memory: ChannelMemory,
     pub(crate) documents: Documents,
     pub(crate) keys: Keys,
+    pub(crate) quotas: QuotaTable,
     pub(crate) kafka: KafkaState,
     pub(crate) unused_objects: UnusedObjects,
 }
@@ -103,6 +106,7 @@ impl State {
             channel_memory: ChannelMemory::default(),
             documents: Documents::default(),
             keys: Keys::default(),
+            quotas: QuotaTable::default(),
             kafka: KafkaState::default(),
             unused_objects: UnusedObjects::default(),
         }
@@ -144,6 +148,8 @@ impl State {
         let mut results = Vec::with_capacity(batch.operations.len());
         // A rejection has more outcomes than parts.
         let mut extra_outcomes = 0;
+        // The number of parts up to the last one that an `InOrder` covers.
+        let mut ordered_parts: usize = 0;
         // Some operations consume those that follow them, so the number of results tells which one is next.
         while let Some((bytes, following)) =
             batch.operations.get(results.len() - extra_outcomes..).and_then(<[Bytes]>::split_first)
@@ -168,6 +174,10 @@ impl State {
                         results.extend(std::iter::repeat_n(Outcome::Rejected(error), rejected));
                     }
                 },
+                Ok(Operation::InOrder { count }) if self.documents.supports(Feature::Quotas) => {
+                    results.push(Outcome::Recorded);
+                    ordered_parts = results.len() - extra_outcomes + following.len().min(count.into());
+                }
                 Ok(Operation::Kafka(operation)) => {
                     self.apply_kafka(Reference::new(entry, part), *operation, following, &mut results, context);
                 }
@@ -181,6 +191,11 @@ impl State {
                 Ok(operation) => {
                     let outcome = self.run(Reference::new(entry, part), operation, context);
                     results.push(outcome.unwrap_or_else(Outcome::Rejected));
+
+                    if let Err(error @ OperationError::Quota(_)) = outcome {
+                        let later = ordered_parts.saturating_sub(results.len() - extra_outcomes);
+                        results.extend(std::iter::repeat_n(Outcome::Rejected(error), later));
+                    }
                 }
                 Err(error) => results.push(Outcome::Rejected(error.into())),
             }
@@ -252,6 +267,7 @@ impl State {
                 self.limits.channels = channels;
                 Ok(Outcome::Recorded)
             }
+            Operation::SetQuota(change) => self.set_quota(at.entry(), *change),
             Operation::Chain { steps } => self.run_chain(at, steps, context),
             Operation::Defer { channel, items } => self.defer(channel, &items, context.time),
             Operation::Cancel { channel, key } => self.cancel(&channel, key, context),
@@ -263,7 +279,9 @@ impl State {
             Operation::Kafka(operation) => self.run_kafka(at, *operation, &[], context),
             Operation::Pack(operation) => self.run_pack(at, &operation, &[], context),
             // These apply to the parts of a batch, so they cannot be steps of a chain.
-            Operation::AllOrNone { .. } | Operation::Reject { .. } => Err(OperationError::Malformed),
+            Operation::AllOrNone { .. } | Operation::InOrder { .. } | Operation::Reject { .. } => {
+                Err(OperationError::Malformed)
+            }
         }
     }
 
@@ -402,6 +420,7 @@ impl State {
             channel_memory: self.channel_memory,
             documents: self.documents.clone(),
             keys: self.keys.clone(),
+            quotas: self.quotas.clone(),
             kafka: self.kafka.clone(),
             unused_objects: self.unused_objects.clone(),
         })

@@ -11,6 +11,7 @@ use crate::levels::Feature;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{DropReason, Operation};
 use crate::options::{Arrival, DeliveryOrder, KeyHash, PublishOptions};
+use crate::quota_table::Growth;
 use crate::reference::Reference;
 use crate::timer::{Scheduled, Timer, TimerRef, after};
 use crate::timers::Released;
@@ -54,7 +55,15 @@ impl State {
             return Ok(Outcome::Duplicate { time: first });
         }
 
-        let id = self.find_or_create(at, kind, name, context)?;
+        let existing = self.find(kind, name.as_str());
+        if let Some(growth) = self.growth_by(message, existing) {
+            self.quotas.check(&[growth])?;
+        }
+
+        let id = match existing {
+            Some(id) => id,
+            None => self.find_or_create(at, kind, name, context)?,
+        };
         let queue_options = if kind == Kind::Queue { message.options } else { None };
         if let Some(death) = queue_options.and_then(|options| options.death) {
             let copy = MessageCopy::new(at, message.bytes, time, Arrival::DeadLetter(death));
@@ -115,8 +124,22 @@ impl State {
         (due > time || may_overtake()).then_some(due)
     }
 
-    /// Makes every check of a publish except that of the channel limit. For a duplicate, returns when the first message
-    /// was stored.
+    /// Returns what a message adds to the quotas of its channel, unless no quota can reject it.
+    #[inline]
+    fn growth_by(&self, message: Incoming<'_>, id: Option<ChannelId>) -> Option<Growth> {
+        let queue_options = if message.to.kind == Kind::Queue { message.options } else { None };
+        if self.quotas.is_empty() || queue_options.is_some_and(|options| options.death.is_some()) {
+            return None;
+        }
+
+        let delay_key = queue_options.and_then(|options| options.delay_key);
+        let replaced = id.zip(delay_key).and_then(|(id, key)| self.keys.delayed.find(id, key));
+        let bytes = message.bytes.saturating_sub(replaced.map_or(0, |timer| timer.scheduled.bytes));
+        Some(self.growth(message.to, id, bytes.into()))
+    }
+
+    /// Makes every check of a publish except those of the quotas and the channel limit. For a duplicate, returns when
+    /// the first message was stored.
     fn admit(&self, message: Incoming<'_>, time: u64) -> Result<Option<u64>, OperationError> {
         let Destination { kind, name } = message.to;
         if !kind.is_stored() {
@@ -157,6 +180,7 @@ impl State {
         let members = following.get(..usize::from(count)).ok_or(OperationError::Malformed)?;
         let members: Vec<Operation> = members.iter().map(Operation::decode).collect::<Result<_, _>>()?;
         let mut destinations = Vec::with_capacity(members.len());
+        let mut growths: Vec<Growth> = Vec::new();
         let mut new_channels = 0;
         for member in &members {
             let message = Incoming::of(member).ok_or(OperationError::Malformed)?;
@@ -165,8 +189,17 @@ impl State {
                 return Err(OperationError::Malformed);
             }
             destinations.push((kind, name));
-            self.admit(message, time)?;
-            new_channels += u64::from(self.find(kind, name.as_str()).is_none());
+
+            let id = self.find(kind, name.as_str());
+            if self.admit(message, time)?.is_none() && !self.quotas.is_empty() {
+                // A dead letter is never rejected, but it takes space from the members after it.
+                let checked = self.growth_by(message, id);
+                if let Some(growth) = checked {
+                    self.quotas.check_after(&growths, &[growth])?;
+                }
+                growths.push(checked.unwrap_or_else(|| self.growth(message.to, id, message.bytes.into())));
+            }
+            new_channels += u64::from(id.is_none());
         }
         let has_room = new_channels == 0 || self.channel_count() + new_channels <= self.limits.channels;
         if has_room { Ok(()) } else { Err(OperationError::TooManyChannels) }
@@ -190,6 +223,7 @@ impl State {
         self.update_channel(timer.scheduled.channel, |channel| {
             channel.last_activity = context.time;
             channel.totals.delayed = channel.totals.delayed.saturating_add(1);
+            channel.add_delayed_bytes(timer.scheduled.bytes);
         });
         if let Some((key, block)) = self.timers.add(timer) {
             context.effects.push(Effect::Sealed { key, block });
@@ -216,7 +250,7 @@ impl State {
             let expires_at = expiration.expires_at(time);
             let copy = MessageCopy { expires_at, ..MessageCopy::new(timer.body, bytes, time, Arrival::Work(order)) };
             let stored = self.store_copy(channel, copy, |channel| {
-                channel.totals.delayed = channel.totals.delayed.saturating_sub(1);
+                channel.count_delay_ended(bytes);
                 channel.count_sent(u64::from(bytes));
             });
 
@@ -253,7 +287,7 @@ impl State {
         let id = timer.scheduled.channel;
         self.update_channel(id, |channel| {
             channel.last_activity = context.time;
-            channel.totals.delayed = channel.totals.delayed.saturating_sub(1);
+            channel.count_delay_ended(timer.scheduled.bytes);
         });
         self.report_lost(id, DropReason::Canceled, 1, context);
         true

@@ -13,6 +13,7 @@ use crate::levels::Feature;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{Deferral, DropReason, MoveItem, MoveMode};
 use crate::options::Arrival;
+use crate::quota::QuotaUsage;
 use crate::reference::Reference;
 use crate::sequences::Sequences;
 
@@ -24,13 +25,17 @@ pub(crate) struct Destination<'a> {
 }
 
 impl State {
-    /// Runs a function with exclusive access to a channel, and updates the index's memory accounting.
+    /// Runs a function with exclusive access to a channel, and updates the accounting of memory and quotas.
     pub(crate) fn update_channel<T>(&mut self, id: ChannelId, change: impl FnOnce(&mut Channel) -> T) -> Option<T> {
         let channel = Arc::make_mut(self.channels.get_mut(&id)?);
         let before = ChannelMemory::of(channel);
+        let usage = channel.quota_usage();
+
         let result = change(channel);
+
         let after = ChannelMemory::of(channel);
         self.channel_memory.replace(before, after);
+        self.quotas.replace(channel.quotas(), usage, channel.quota_usage());
 
         if let Some(released) = channel.take_released_objects() {
             for id in released {
@@ -55,7 +60,9 @@ impl State {
         let name: Arc<str> = Arc::from(name.as_str());
         let mut channel = Channel::new(id, kind, Arc::clone(&name), context.time);
         channel.explicit = id == AUDIT_ID;
+        channel.set_quotas(self.quotas_for(kind, &name));
 
+        self.quotas.replace(channel.quotas(), QuotaUsage::default(), channel.quota_usage());
         self.channel_memory.replace(ChannelMemory::default(), ChannelMemory::of(&channel));
         self.channels.insert(id, Arc::new(channel));
         if let Some(names) = self.names.get_mut(kind.index()) {
@@ -237,6 +244,8 @@ impl State {
             return Ok(Outcome::Moved { count: 0 });
         }
 
+        self.admit_move(source, to, mode, items)?;
+
         let end = source.next_sequence();
         let target = self.find_or_create(at, kind, name, context)?;
         // A message that returns to its own queue counts as neither sent nor settled.
@@ -326,6 +335,8 @@ impl State {
         name: &Name,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
+        self.admit_channel(Destination { kind, name })?;
+
         let new = self.find(kind, name.as_str()).is_none();
         let id = self.find_or_create(at, kind, name, context)?;
         self.update_channel(id, |channel| {
@@ -361,6 +372,7 @@ impl State {
         self.report_lost(id, DropReason::Deleted, remaining, context);
         let Some(channel) = self.channels.remove(&id) else { return false };
         self.channel_memory.replace(ChannelMemory::of(&channel), ChannelMemory::default());
+        self.quotas.replace(channel.quotas(), channel.quota_usage(), QuotaUsage::default());
         if let Some(names) = self.names.get_mut(channel.kind().index()) {
             names.remove(channel.name());
         }

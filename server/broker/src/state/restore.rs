@@ -14,6 +14,7 @@ use super::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC
 use super::kafka::transactions::records::{self as transactions, ENDINGS, OFFSETS, OWN_START, PENDING_OFFSETS};
 use super::memory::ChannelMemory;
 use super::packs::records::{self as packs, OFFLOADED_PACKS, PACKED, PACKS, RETIRED_OBJECTS, UPLOADS};
+use super::quotas::{self, QUOTA};
 use super::snapshot::{
     BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL,
     GENERATIONS, HEADER, MAGIC, OLDEST_VERSION, ORIGIN, PARTIAL, RESULTS, RUNS, START_HISTORIES, TIMER_BLOCK, TIMERS,
@@ -35,6 +36,7 @@ use crate::name::{ChannelId, Kind, Name};
 use crate::operation::ProducerEpoch;
 use crate::options::Arrival;
 use crate::origins::Origin;
+use crate::quota::{QuotaExceeded, QuotaLimit, QuotaName};
 use crate::reference::Reference;
 use crate::runs::{Run, Runs, SEALED_LIST_BYTES, Seal};
 use crate::settled::{Bits, Settled};
@@ -298,6 +300,7 @@ impl PartialState {
             }
             RESULTS => self.results(record).ok_or(RestoreError::Record(tag)),
             DOCUMENT => read_document(record, &mut self.state.documents).ok_or(RestoreError::Record(tag)),
+            QUOTA => quotas::read(record, &mut self.state).ok_or(RestoreError::Record(tag)),
             CLOCK_CHANGES => clock::read(record, &mut self.state).ok_or(RestoreError::Record(tag)),
             TOPIC..=COMMITS => kafka::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
             UPLOADS | RETIRED_OBJECTS => {
@@ -401,7 +404,7 @@ impl PartialState {
     fn timers(&mut self, bucket: u64, is_sealed: bool, block: RestoredTimers) -> Result<(), RestoreError> {
         for timer in &block.timers {
             if block.released.binary_search(&timer.body).is_err() {
-                *self.delayed.entry(timer.scheduled.channel).or_default() += 1;
+                self.count_delayed(timer.scheduled);
             }
         }
         let restored = if is_sealed {
@@ -414,6 +417,14 @@ impl PartialState {
         restored.ok_or(RestoreError::Inconsistent("delayed messages are out of order"))
     }
 
+    fn count_delayed(&mut self, message: Scheduled) {
+        *self.delayed.entry(message.channel).or_default() += 1;
+
+        if let Some(channel) = self.state.channels.get_mut(&message.channel).map(Arc::make_mut) {
+            channel.add_delayed_bytes(message.bytes);
+        }
+    }
+
     /// Groups the individually stored timers of an old snapshot into blocks.
     fn finish_timers(&mut self) -> Result<(), RestoreError> {
         let mut timers = std::mem::take(&mut self.timers);
@@ -422,7 +433,7 @@ impl PartialState {
             if !self.state.timers.can_append(&timer) {
                 return Err(RestoreError::Inconsistent("a delayed message appears twice"));
             }
-            *self.delayed.entry(timer.scheduled.channel).or_default() += 1;
+            self.count_delayed(timer.scheduled);
             self.state.timers.add(timer);
         }
         Ok(())
@@ -463,6 +474,8 @@ impl PartialState {
                 ));
             }
         }
+
+        self.state.count_quotas();
         Ok(self.state)
     }
 }
@@ -781,6 +794,10 @@ fn read_outcome(record: &mut Bytes) -> Option<Outcome> {
             22 => OperationError::OlderConnection,
             23 => OperationError::OffsetPending,
             24 => OperationError::NoSpace,
+            25 => OperationError::Quota(QuotaExceeded {
+                quota: QuotaName::decode(record).ok()?,
+                limit: [QuotaLimit::Bytes, QuotaLimit::Channels].into_iter().find(|limit| *limit as u64 == second)?,
+            }),
             _ => return None,
         }),
         12 => Outcome::Trimmed { count: first },

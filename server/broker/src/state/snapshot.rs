@@ -5,7 +5,7 @@
 //! A record consists of its length, its tag and its content. The stream starts with a header and ends with a checksum
 //! of everything before it. Each channel is written as its header, its settled set, its cursors, its blocks of runs and
 //! its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists, the
-//! origins, the catalog, the clock's changes, the unused objects, the keys, and Kafka's producers, groups and
+//! origins, the catalog, the quotas, the clock's changes, the unused objects, the keys, and Kafka's producers, groups and
 //! transactions.
 
 use std::collections::btree_map;
@@ -20,7 +20,7 @@ use super::records::Records;
 use super::referenced::ReferenceWalk;
 use super::restore::RestoreError;
 use super::snapshot_reader::{PreviousSnapshot, WalkStep};
-use super::{clock, packs};
+use super::{clock, packs, quotas};
 use crate::channel::{Channel, Totals};
 use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
@@ -74,7 +74,7 @@ pub(crate) const BACKOFFS: u8 = 17;
 pub(crate) const DEDUP_KEYS: u8 = 18;
 pub(crate) const DELAYED_OPTIONS: u8 = 19;
 // The tags from 20 to 28 are in `kafka::records`, 30 to 32 and 49 to 51 in `packs::records`, 33 to 39 in
-// `kafka::transactions::records`, and 48 in `clock`.
+// `kafka::transactions::records`, 48 in `clock`, and 52 in `quotas`.
 pub(crate) const START_HISTORIES: u8 = 29;
 
 /// Max number of items in one record.
@@ -295,6 +295,7 @@ impl SnapshotChunks {
             Stage::Origins => {
                 self.origins();
                 self.documents();
+                self.records(quotas::records(&self.state));
                 self.records(clock::records(&self.state));
                 self.records(packs::records::of_unused(&self.state.unused_objects));
                 Stage::Keys(0)
@@ -678,6 +679,7 @@ pub(crate) fn outcome_as_numbers(outcome: Outcome) -> (u8, u64, u64) {
         Outcome::Deleted { existed } => (8, u64::from(existed), 0),
         Outcome::Kept => (9, 0, 0),
         Outcome::Recorded => (10, 0, 0),
+        Outcome::Rejected(error @ OperationError::Quota(exceeded)) => (11, error_number(error), exceeded.limit as u64),
         Outcome::Rejected(error) => (11, error_number(error), 0),
         Outcome::Trimmed { count } => (12, count, 0),
         Outcome::Opened { channel, after } => (13, channel.0, after),
@@ -717,6 +719,7 @@ fn error_number(error: OperationError) -> u64 {
         OperationError::OlderConnection => 22,
         OperationError::OffsetPending => 23,
         OperationError::NoSpace => 24,
+        OperationError::Quota(_) => 25,
     }
 }
 
@@ -725,4 +728,8 @@ fn put_outcome(out: &mut BytesMut, outcome: Outcome) {
     out.put_u8(tag);
     put_number(out, first);
     put_number(out, second);
+
+    if let Outcome::Rejected(OperationError::Quota(exceeded)) = outcome {
+        put_text(out, exceeded.quota.as_str());
+    }
 }

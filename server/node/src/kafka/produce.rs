@@ -415,17 +415,21 @@ impl SubmittedBatch {
         Err(RETRY.because(reason))
     }
 
-    /// Fails if the leader found no disk space for a part of the batch.
+    /// Fails if a part of the batch did not fit on the disks or into a quota.
     fn check_space(&self, gateway: &Gateway, outcomes: &[Outcome]) -> KafkaResult<()> {
-        if !outcomes.contains(&Outcome::Rejected(OperationError::NoSpace)) {
-            return Ok(());
-        }
+        let error = outcomes.iter().find_map(|outcome| match outcome {
+            Outcome::Rejected(error @ (OperationError::NoSpace | OperationError::Quota(_))) => {
+                Some(Error::from(*error))
+            }
+            _ => None,
+        });
+        let Some(error) = error else { return Ok(()) };
 
         if let Some((connection, key)) = &self.origin {
             connection.expect_retry(gateway, *key);
         }
         let (channel, client) = self.row.names();
-        Err(no_space(gateway, channel, client, &Error::NoSpace))
+        Err(no_space(gateway, channel, client, &error))
     }
 
     fn finish(&self, gateway: &Gateway, outcomes: Result<Vec<Outcome>, Unavailable>) -> KafkaResult<Appended> {

@@ -45,6 +45,9 @@ impl From<Error> for Rejection {
             Error::NoSpace => Self::NoSpace,
             Error::IndexFull => Self::IndexFull,
             Error::QueueFull => Self::QueueFull,
+            Error::Quota(exceeded) => {
+                Self::QuotaExceeded { quota: exceeded.quota.to_string(), setting: exceeded.limit.setting() }
+            }
             Error::LargerThanQueue(max) => Self::LargerThanQueue(max),
             Error::TooManyKeys => Self::TooManyKeys,
             Error::RulesNotSupported => Self::RulesNotSupported,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kubemq_broker::Kind;
+use kubemq_broker::{Kind, wildcard};
 use kubemq_proto::kubemq::{QueueInfo, QueuesInfo, QueuesInfoRequest, QueuesInfoResponse, Request, Response};
 use kubemq_proto::strings::Rejection;
 use kubemq_proto::{id, stored};
@@ -14,7 +14,6 @@ use regex::{Regex, RegexBuilder};
 use serde::Serialize;
 
 use super::{Api, validate};
-use crate::policy::wildcard;
 use crate::session::inspect::lag::Lag;
 use crate::session::{self, ChannelView, Error, Message, Obstacles, PubSubChannel, RequestKind, Unavailable};
 

@@ -465,6 +465,7 @@ impl QueueStream {
 fn send_failure(error: Error) -> Rejection {
     match error {
         Error::QueueFull
+        | Error::Quota(_)
         | Error::LargerThanQueue(_)
         | Error::TooManyKeys
         | Error::RulesNotSupported

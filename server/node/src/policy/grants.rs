@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use kubemq_broker::Kind;
+use kubemq_broker::{Kind, wildcard};
 use kubemq_proto::validate::MAX_NAME_BYTES;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-
-use super::wildcard;
 
 /// A kind of access to a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -8,4 +8,3 @@ pub mod grants;
 mod mistakes;
 pub mod routing;
 pub mod rules;
-pub(crate) mod wildcard;

@@ -131,6 +131,9 @@ pub enum Error {
     /// The queue has reached a bound of its rule.
     #[error("the queue is full")]
     QueueFull,
+    /// A limit of a quota has been reached.
+    #[error(transparent)]
+    Quota(#[from] broker::QuotaExceeded),
     /// The message alone exceeds this `maxBytes` of its queue's rule.
     #[error("the message is larger than the {0} bytes that its queue may hold (maxBytes in the queue's rule)")]
     LargerThanQueue(u64),
@@ -202,6 +205,7 @@ impl From<broker::OperationError> for Error {
             broker::OperationError::TooManyChannels => Self::TooManyChannels,
             broker::OperationError::TooManyCursors => Self::TooManySubscriptions,
             broker::OperationError::QueueFull => Self::QueueFull,
+            broker::OperationError::Quota(exceeded) => Self::Quota(exceeded),
             broker::OperationError::NoSpace
             | broker::OperationError::Exhausted
             | broker::OperationError::CatalogFull => Self::NoSpace,

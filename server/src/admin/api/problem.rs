@@ -159,9 +159,12 @@ impl From<Error> for Problem {
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
             Error::ShuttingDown | Error::RulesNotSupported => Self::unavailable(text),
-            Error::NoSpace | Error::IndexFull | Error::TooManyChannels | Error::QueueFull | Error::TooManyKeys => {
-                Self::new(StatusCode::INSUFFICIENT_STORAGE, text)
-            }
+            Error::NoSpace
+            | Error::IndexFull
+            | Error::TooManyChannels
+            | Error::QueueFull
+            | Error::Quota(_)
+            | Error::TooManyKeys => Self::new(StatusCode::INSUFFICIENT_STORAGE, text),
             Error::ChannelName
             | Error::ChannelWildcard
             | Error::ChannelWhiteSpace

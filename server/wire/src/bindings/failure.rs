@@ -15,6 +15,7 @@ pub(super) fn classify(error: Error) -> Failure {
         Error::NoSpace
         | Error::IndexFull
         | Error::QueueFull
+        | Error::Quota(_)
         | Error::TooManyKeys
         | Error::RulesNotSupported
         | Error::Unavailable(

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::channel::Channel;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
 use crate::levels::Feature;
 use crate::limits::MAX_BATCH_PART_BYTES;
@@ -9,6 +10,8 @@ use crate::name::{ChannelId, Kind};
 use crate::operation::{Append, BatchId, Operation, ProducerEpoch};
 use crate::options::RecordOptions;
 use crate::producers::{ProducerKey, StoredBatch};
+use crate::quota::QuotaUsage;
+use crate::quota_table::Growth;
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
 use crate::time_index::{EventTimes, Span};
@@ -43,6 +46,14 @@ impl<'a> Records<'a> {
         (batch.count > 0 && batch.part_bytes <= MAX_BATCH_PART_BYTES).then_some(Self::Whole(batch))
     }
 
+    /// Returns what the records add to the stored size of their topic.
+    fn stored_bytes(self) -> u64 {
+        match self {
+            Self::Publishes { .. } => self.event_bytes(),
+            Self::Whole(batch) => self.event_bytes().min(batch.part_bytes as u64),
+        }
+    }
+
     fn event_bytes(self) -> u64 {
         match self {
             Self::Publishes { publishes, header_bytes } => message_sizes(publishes, header_bytes).map(u64::from).sum(),
@@ -74,6 +85,13 @@ impl State {
         let channel = self.partition_id(topic, partition)?;
         if let Some(first) = self.check_producer(&append)? {
             return Ok(Outcome::AlreadyAppended { sequence: first.stored_as, time: first.time });
+        }
+
+        if let Some(quotas) = self.channel_by_id(topic).map(Channel::quotas)
+            && !quotas.is_empty()
+        {
+            self.quotas
+                .check(&[Growth { quotas, added: QuotaUsage { bytes: records.stored_bytes(), channels: 0 } }])?;
         }
 
         let producer = id.map(|id| (ProducerKey { topic, partition, producer: id.producer }, id));

@@ -10,6 +10,8 @@ use crate::limits::MAX_TOPIC_DOCUMENTS;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{Operation, SetTopic};
 use crate::pending_offsets::PendingOffsets;
+use crate::quota::QuotaUsage;
+use crate::quota_table::Growth;
 use crate::reference::Reference;
 use crate::state::{ApplyContext, State};
 use crate::topic::Layout;
@@ -41,6 +43,10 @@ impl State {
         if new_channels > 0 && self.channel_count() + new_channels > self.limits.channels {
             return Err(OperationError::TooManyChannels);
         }
+
+        let quotas = self.quotas_for(Kind::EventsStore, name);
+        self.quotas.check(&[Growth { quotas, added: QuotaUsage { bytes: 0, channels: new_channels } }])?;
+
         if let Some((revision, content)) = &change.document {
             Name::new(&document_name(name)).map_err(|_| OperationError::Name)?;
             let is_new = *revision == 0 && !content.is_empty();
@@ -75,6 +81,7 @@ impl State {
             let position = Reference::new(at.entry(), at.part() + part);
             let partition = self.find_or_create(position, Kind::EventsStore, name, context)?;
             self.add_partition(at, topic, partition);
+            self.inherit_quotas(topic, partition);
         }
         if let Some(count) = change.partitions.filter(|count| *count > 1) {
             self.documents.set_partition_count(change.name.as_str(), Some(count));

@@ -36,6 +36,9 @@ impl Model {
         subscriber: &SubscriberKey,
         start: Start,
     ) -> Outcome {
+        if let Err(error) = self.check_quotas(Kind::EventsStore, name, 0, None) {
+            return Outcome::Rejected(error);
+        }
         let Some(id) = self.find_or_create(at, Kind::EventsStore, name) else {
             return Outcome::Rejected(OperationError::TooManyChannels);
         };

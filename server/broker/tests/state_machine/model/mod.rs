@@ -3,13 +3,14 @@
 
 mod cursors;
 mod end_delays;
+mod quotas;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::{
-    Arrival, BatchOutcome, ChannelId, Death, DeliveryOrder, DropReason, FIRST_LEVEL, Feature, KeyHash, Kind, Limits,
-    MoveMode, Operation, OperationError, Outcome, Scheduled, SubscriberKey, TimerRef,
+    Arrival, BatchOutcome, ChannelId, ChannelLimits, Death, DeliveryOrder, DropReason, FIRST_LEVEL, Feature, KeyHash,
+    Kind, Limits, MoveMode, Operation, OperationError, Outcome, QuotaName, Scheduled, SubscriberKey, TimerRef,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -107,6 +108,7 @@ pub(crate) struct Model {
     pub(crate) timers: Vec<Timer>,
     pub(crate) keys: Vec<rules::Key>,
     pub(crate) level: u32,
+    pub(crate) quotas: BTreeMap<QuotaName, ChannelLimits>,
     origins: BTreeMap<u64, Origin>,
     changes: Changes,
 }
@@ -134,6 +136,7 @@ impl Model {
             timers: Vec::new(),
             keys: Vec::new(),
             level: FIRST_LEVEL,
+            quotas: BTreeMap::new(),
             origins: BTreeMap::new(),
             changes: Changes::default(),
         }
@@ -196,6 +199,7 @@ impl Model {
             Operation::ResumeCursor { .. } | Operation::RecordStart { .. } => {
                 kubemq_broker::Feature::StartPositions.level()
             }
+            Operation::SetQuota(_) => Feature::Quotas.level(),
             Operation::EndDelays { .. } => kubemq_broker::Feature::WorkControl.level(),
             Operation::Defer { .. }
             | Operation::Cancel { .. }
@@ -255,6 +259,14 @@ impl Model {
                 if named.is_empty() {
                     return Outcome::Moved { count: 0 };
                 }
+                let moved =
+                    items.iter().filter_map(|item| source.messages.iter().find(|it| it.sequence == item.sequence));
+                let bytes = moved.map(|message| message.size).sum();
+                if matches!(mode, MoveMode::Requeue | MoveMode::Redrive | MoveMode::Transfer)
+                    && let Err(error) = self.check_quotas(*kind, name.as_str(), bytes, Some(&source.name))
+                {
+                    return Outcome::Rejected(error);
+                }
                 let Some(to) = self.find_or_create(at, *kind, name.as_str()) else {
                     return Outcome::Rejected(OperationError::TooManyChannels);
                 };
@@ -313,6 +325,9 @@ impl Model {
             Operation::Release { timers } => Outcome::Released { count: self.release(timers, time) },
             Operation::EndDelays { timers, cancels } => self.end_delays(timers, *cancels),
             Operation::Create { kind, channel } => {
+                if let Err(error) = self.check_quotas(*kind, channel.as_str(), 0, None) {
+                    return Outcome::Rejected(error);
+                }
                 let new = self.find(*kind, channel.as_str()).is_none();
                 match self.find_or_create(at, *kind, channel.as_str()) {
                     Some(id) => {
@@ -344,6 +359,7 @@ impl Model {
                 self.delete(*channel);
                 Outcome::Deleted { existed: true }
             }
+            Operation::SetQuota(change) => self.set_quota(at.0, change),
             Operation::Tick => Outcome::Recorded,
             Operation::Trim { channel, upto } => {
                 let Some(before) = self.events_store(*channel).cloned() else { return Outcome::Trimmed { count: 0 } };
@@ -413,7 +429,9 @@ impl Model {
                 self.level = self.level.max(*level);
                 Outcome::Recorded
             }
-            Operation::AllOrNone { .. } | Operation::Reject { .. } => unreachable!("it applies to a batch"),
+            Operation::AllOrNone { .. } | Operation::InOrder { .. } | Operation::Reject { .. } => {
+                unreachable!("it applies to a batch")
+            }
             Operation::Put { .. }
             | Operation::Chain { .. }
             | Operation::ResetCursor { .. }

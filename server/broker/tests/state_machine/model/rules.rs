@@ -78,6 +78,9 @@ impl Model {
             return Err(OperationError::QueueFull);
         }
 
+        let replaced = self.timers.iter().find(|it| Some(it.channel) == existing && key.is_some() && it.key == key);
+        self.check_quotas(*kind, name.as_str(), size.saturating_sub(replaced.map_or(0, |timer| timer.size)), None)?;
+
         let id = self.find_or_create(at, *kind, name.as_str()).ok_or(OperationError::TooManyChannels)?;
         self.channel(id).last_activity = time;
         if let Some(dedup) = options.dedup {

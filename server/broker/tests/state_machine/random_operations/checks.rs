@@ -46,6 +46,11 @@ pub(super) fn check_state(state: &mut State, model: &Model) {
     assert_eq!(state.timer_count(), model.timers.len() as u64);
     assert_eq!(state.first_key_expiry(), model.keys.iter().map(|key| key.end).min());
     assert_eq!(state.key_bytes() > 0, model.has_keyed_state(), "keys take memory only while there are any");
+
+    let quotas: Vec<_> = state.quotas().iter().map(|quota| (quota.name, quota.usage)).collect();
+    let counted: Vec<_> = model.quotas.iter().map(|(name, limits)| (*name, model.usage(limits))).collect();
+    assert_eq!(quotas, counted, "the usage of quotas");
+
     for kind in Kind::ALL {
         let listed: Vec<&str> = state.channels(kind).map(|channel| &**channel.name()).collect();
         let expected: Vec<&str> =

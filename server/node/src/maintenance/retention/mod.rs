@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, KafkaOperation, Kind, Operation, State};
+use kubemq_broker::{ChannelId, KafkaOperation, Kind, Operation, State, wildcard};
 use serde::{Deserialize, Serialize};
 
 use self::decision::{Answers, Decision, Question, decide};
@@ -25,7 +25,6 @@ use self::lookup::Lookups;
 use self::shared::{MemberSettings, SharedRetention};
 use self::view::{Revision, TopicView};
 use crate::catalog::Catalog;
-use crate::policy::wildcard;
 use crate::replication::reads::packs::{EXACT_LOOKUP_TIMEOUT, Precision};
 use crate::replication::replica::{Replica, Unavailable};
 use crate::types::kafka::config::TopicConfig;

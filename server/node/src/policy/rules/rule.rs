@@ -3,14 +3,13 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use kubemq_broker::{Feature, Kind};
+use kubemq_broker::{Feature, Kind, wildcard};
 use kubemq_schema::spelling::did_you_mean;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::DOCUMENT_PREFIX;
 use super::settings::{SETTINGS, Settings, WITHOUT};
-use crate::policy::wildcard;
 use crate::types::names;
 
 /// The kinds of channels that can have rules.

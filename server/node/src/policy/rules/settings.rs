@@ -5,8 +5,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::Kind;
 use kubemq_broker::limits::MAX_NAME_BYTES;
+use kubemq_broker::{Kind, wildcard};
 use kubemq_proto::validate::MANAGEMENT_CHANNEL;
 use kubemq_runtime::Random;
 use kubemq_schema::quantities;
@@ -14,7 +14,6 @@ use serde_json::Value;
 
 use super::rule::{check_pattern, precedence};
 use crate::policy::filter::Filter;
-use crate::policy::wildcard;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

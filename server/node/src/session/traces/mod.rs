@@ -197,6 +197,7 @@ fn error_class(error: &Error) -> &'static str {
         Error::MessageTooLarge | Error::RequestTooLarge | Error::LargerThanQueue(_) => "too_large",
         Error::NoSpace | Error::IndexFull | Error::TooManyKeys => "no_space",
         Error::QueueFull => "queue_full",
+        Error::Quota(_) => "quota_exceeded",
         Error::TooManyChannels | Error::TooManyRequests => "limit_reached",
         Error::RequestTimedOut => "timeout",
         Error::Unconfirmed | Error::Interrupted => "unconfirmed",

@@ -16,7 +16,7 @@ pub(crate) fn rejected(error: OperationError) -> KafkaError {
         OperationError::HasKafkaMembers | OperationError::OffsetPending => ErrorCode::GroupSubscribedToTopic,
         OperationError::UnknownProducer => ErrorCode::InvalidProducerIdMapping,
         OperationError::NoTransaction => ErrorCode::InvalidTxnState,
-        OperationError::TransactionLimit => ErrorCode::PolicyViolation,
+        OperationError::TransactionLimit | OperationError::Quota(_) => ErrorCode::PolicyViolation,
         OperationError::OlderConnection => ErrorCode::CoordinatorLoadInProgress,
         OperationError::NoSpace | OperationError::Exhausted => ErrorCode::KafkaStorageError,
         OperationError::Conflict => ErrorCode::RequestTimedOut,

@@ -1,5 +1,6 @@
 //! Generates random operations that fit the state of the model.
 
+mod quotas;
 mod rules;
 
 use bytes::Bytes;
@@ -29,6 +30,8 @@ pub(super) struct Shape {
     pub(super) max_step_ms: u64,
     /// Whether the level is raised, and the operations of channel rules are used.
     has_rules: bool,
+    /// Whether quotas are set among those operations.
+    has_quotas: bool,
 }
 
 impl Shape {
@@ -64,6 +67,7 @@ impl Shape {
             max_delay_ms: [10, 5_000, 3_600_000][random.below(3) as usize],
             max_step_ms: [2, 3_000, 2_000_000][random.below(3) as usize],
             has_rules: random.once_in(2),
+            has_quotas: !large && random.once_in(2),
         }
     }
 }

@@ -75,6 +75,7 @@ impl Generator<'_> {
     /// Generates one operation, or an `AllOrNone` with its members.
     pub(super) fn generate_for_rules(&mut self, into: &mut Vec<Option<Operation>>) {
         let operation = match self.random.below(8) {
+            _ if self.shape.has_quotas && self.random.once_in(2) => self.set_quota(),
             _ if self.model.level < Feature::Rules.level() && !self.random.once_in(3) => Operation::Raise {
                 level: if self.random.once_in(4) { Feature::Catalog.level() } else { Feature::Rules.level() },
             },

@@ -8,16 +8,17 @@
 //! | The channel limit, or a channel that is a partition | All go to the same channel |
 //! | `maxMessages` | All have the same bound. Only the first may replace a delayed message, which needs no free space |
 //! | `maxBytes` | Each requires as much free space as the largest one up to it |
+//! | A quota | An [`Operation::InOrder`] precedes them |
 //!
 //! A later duplicate succeeds, but stores nothing.
 
-use kubemq_broker::{Kind, Outcome, PublishOptions};
+use kubemq_broker::{Feature, Kind, Operation, Outcome, PublishOptions};
 use kubemq_raft::batch::exceeds_limits;
 
 use super::{PendingResults, Producer, Published};
-use crate::session::Enqueue;
 use crate::session::send::Sender;
 use crate::session::send::arrival::PublishPlan;
+use crate::session::{Enqueue, Unavailable};
 
 impl Sender<'_> {
     /// Stores the first of these queue messages or events, and returns their results. Only the last result can be an
@@ -31,7 +32,7 @@ impl Sender<'_> {
         let mut producer = Producer::new(self.session);
         producer.add_in_order(kind, messages);
 
-        let outcomes = producer.submit(|operations| self.session.gateway.replica().submit_together(operations)).await;
+        let outcomes = producer.submit_in_order().await;
         let mut batch = producer.batch;
         let is_rejected = |outcome: &Outcome| matches!(outcome, Outcome::Rejected(_));
         if let Some(index) = outcomes.as_ref().map_or(Some(0), |outcomes| outcomes.iter().position(is_rejected)) {
@@ -43,6 +44,19 @@ impl Sender<'_> {
 }
 
 impl Producer<'_> {
+    /// Submits the publishes as one batch, and returns their outcomes.
+    async fn submit_in_order(&mut self) -> Result<Vec<Outcome>, Unavailable> {
+        let replica = self.session.gateway.replica();
+        let count = u16::try_from(self.operations.len()).unwrap_or(u16::MAX);
+        let has_head = count > 1 && replica.supports(Feature::Quotas);
+        if has_head {
+            self.operations.insert(0, Operation::InOrder { count }.to_bytes());
+        }
+
+        let outcomes = self.submit(|operations| replica.submit_together(operations)).await?;
+        Ok(outcomes.into_iter().skip(usize::from(has_head)).collect())
+    }
+
     /// Adds messages up to the first that is rejected, or that could overtake a rejected one.
     fn add_in_order(&mut self, kind: Kind, messages: Vec<Enqueue>) {
         let Some(channel) = messages.first().map(|first| first.message.channel.clone()) else { return };

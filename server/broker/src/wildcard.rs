@@ -2,7 +2,8 @@
 
 /// Returns whether `name` matches a wildcard pattern: `*` matches one segment, and a final `>` matches all remaining
 /// ones.
-pub(crate) fn matches(pattern: &str, name: &str) -> bool {
+#[must_use]
+pub fn matches(pattern: &str, name: &str) -> bool {
     let mut parts = name.split('.');
     let mut tokens = pattern.split('.').peekable();
     while let Some(token) = tokens.next() {
@@ -18,7 +19,8 @@ pub(crate) fn matches(pattern: &str, name: &str) -> bool {
 }
 
 /// Returns whether `pattern` matches every name that `other` does, which may be a name or a pattern itself.
-pub(crate) fn covers(pattern: &str, other: &str) -> bool {
+#[must_use]
+pub fn covers(pattern: &str, other: &str) -> bool {
     let is_open_ended = |text: &str| text == ">" || text.ends_with(".>");
 
     matches(pattern, other) && (is_open_ended(pattern) || !is_open_ended(other))

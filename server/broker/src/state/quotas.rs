@@ -1,0 +1,150 @@
+//! Sets quotas, and checks operations against them. A snapshot holds only their limits: the usage is counted again from
+//! the channels.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::State;
+use super::queue::Destination;
+use super::records::Records;
+use crate::channel::Channel;
+use crate::codec::put_text;
+use crate::effect::{OperationError, Outcome};
+use crate::levels::Feature;
+use crate::name::{AUDIT_CHANNEL, ChannelId, Kind};
+use crate::operation::{MoveItem, MoveMode, SetQuota};
+use crate::quota::{ChannelLimits, QUOTA_PREFIX, Quota, QuotaName, QuotaUsage};
+use crate::quota_table::{Growth, QuotaSet};
+
+/// The tag of a quota's snapshot record.
+pub(crate) const QUOTA: u8 = 52;
+
+impl State {
+    /// Returns the quotas, sorted by name.
+    #[must_use]
+    pub fn quotas(&self) -> Vec<&Quota> {
+        let mut quotas: Vec<&Quota> = self.quotas.iter().map(|(_, quota)| quota).collect();
+        quotas.sort_unstable_by_key(|quota| quota.name);
+        quotas
+    }
+
+    pub(super) fn set_quota(&mut self, entry: u64, change: SetQuota) -> Result<Outcome, OperationError> {
+        self.documents.require(Feature::Quotas)?;
+
+        let SetQuota { name, revision, document, limits } = change;
+        let slot = self.quotas.slot_for(name).ok_or(OperationError::CatalogFull)?;
+        let outcome = self.documents.put(entry, &format!("{QUOTA_PREFIX}{name}"), revision, &document)?;
+
+        let quota = if document.is_empty() { None } else { Some(Quota { name, limits, usage: QuotaUsage::default() }) };
+        self.quotas.set(slot, quota);
+        self.count_quota(slot);
+        Ok(outcome)
+    }
+
+    /// Counts the usage of the quotas that were read from a snapshot.
+    pub(super) fn count_quotas(&mut self) {
+        let slots: Vec<usize> = self.quotas.iter().map(|(slot, _)| slot).collect();
+
+        for slot in slots {
+            self.count_quota(slot);
+        }
+    }
+
+    /// Gives a slot to exactly the channels of its quota, and adds them to its usage, which must be zero.
+    fn count_quota(&mut self, slot: usize) {
+        let own = QuotaSet::of(slot);
+
+        for channel in self.channels.values_mut() {
+            let name: &str = channel.name();
+            let name = if channel.is_partition() { self.documents.topic_of(name) } else { name };
+            let is_covered = is_counted(channel.kind(), name)
+                && self.quotas.get(slot).is_some_and(|quota| quota.limits.covers(name));
+
+            let quotas = if is_covered { channel.quotas().with(own) } else { channel.quotas().without(own) };
+            if quotas != channel.quotas() {
+                Arc::make_mut(channel).set_quotas(quotas);
+            }
+            if is_covered {
+                self.quotas.replace(own, QuotaUsage::default(), channel.quota_usage());
+            }
+        }
+    }
+
+    /// Moves a new partition to the quotas of its topic.
+    pub(super) fn inherit_quotas(&mut self, topic: ChannelId, partition: ChannelId) {
+        let Some(quotas) = self.channel_by_id(topic).map(Channel::quotas) else { return };
+        let Some(partition) = self.channels.get_mut(&partition).map(Arc::make_mut) else { return };
+
+        self.quotas.replace(partition.quotas(), partition.quota_usage(), QuotaUsage::default());
+        partition.set_quotas(quotas);
+        self.quotas.replace(quotas, QuotaUsage::default(), partition.quota_usage());
+    }
+
+    /// Returns the quotas that a new channel of this name gets.
+    pub(super) fn quotas_for(&self, kind: Kind, name: &str) -> QuotaSet {
+        if is_counted(kind, name) { self.quotas.matching(name) } else { QuotaSet::default() }
+    }
+
+    /// Returns the growth from storing `bytes` in a channel, which is created unless it has an `id`.
+    pub(super) fn growth(&self, to: Destination<'_>, id: Option<ChannelId>, bytes: u64) -> Growth {
+        match id.and_then(|id| self.channel_by_id(id)) {
+            Some(channel) => Growth { quotas: channel.quotas(), added: QuotaUsage { bytes, channels: 0 } },
+            None => {
+                Growth { quotas: self.quotas_for(to.kind, to.name.as_str()), added: QuotaUsage { bytes, channels: 1 } }
+            }
+        }
+    }
+
+    /// Checks that a channel exists, or that its quotas allow another one.
+    pub(super) fn admit_channel(&self, to: Destination<'_>) -> Result<(), OperationError> {
+        let id = self.find(to.kind, to.name.as_str());
+
+        Ok(self.quotas.check(&[self.growth(to, id, 0)])?)
+    }
+
+    /// Checks a move against the quotas that its messages enter. Nacks and dead letters always pass.
+    pub(super) fn admit_move(
+        &self,
+        source: &Channel,
+        to: Destination<'_>,
+        mode: MoveMode,
+        items: &[MoveItem],
+    ) -> Result<(), OperationError> {
+        if self.quotas.is_empty() || matches!(mode, MoveMode::Return | MoveMode::DeadLetter | MoveMode::Expired) {
+            return Ok(());
+        }
+
+        let bytes = items.iter().filter_map(|item| source.body_to_move(item)).map(|(_, bytes)| u64::from(bytes)).sum();
+        let channel = self.growth(to, self.find(to.kind, to.name.as_str()), 0);
+        let messages =
+            Growth { quotas: channel.quotas.without(source.quotas()), added: QuotaUsage { bytes, channels: 0 } };
+
+        Ok(self.quotas.check(&[channel, messages])?)
+    }
+}
+
+/// The audit trail is exempt, so that the change of a full quota can be recorded.
+fn is_counted(kind: Kind, name: &str) -> bool {
+    kind.is_stored() && name != AUDIT_CHANNEL
+}
+
+pub(crate) fn records(state: &State) -> Records {
+    let mut records = Records::default();
+
+    for quota in state.quotas() {
+        let out = records.record(QUOTA);
+        put_text(out, quota.name.as_str());
+        quota.limits.encode(out);
+    }
+    records
+}
+
+pub(crate) fn read(record: &mut Bytes, state: &mut State) -> Option<()> {
+    let name = QuotaName::decode(record).ok()?;
+    let limits = ChannelLimits::decode(record).ok()?;
+
+    let slot = state.quotas.slot_for(name)?;
+    state.quotas.set(slot, Some(Quota { name, limits, usage: QuotaUsage::default() }));
+    Some(())
+}
