@@ -23,7 +23,7 @@ static ALTERNATIVES: [&[&Key]; 10] = [
 ];
 
 /// A key or the start of keys, and the keys of which they need one.
-static PREREQUISITES: [(&str, &[&Key]); 10] = [
+static PREREQUISITES: [(&str, &[&Key]); 11] = [
     ("store.offloadAfter", &[&keys::BUCKET_URL]),
     ("backup.keep", &[&keys::BACKUP_INTERVAL]),
     ("kafka.", &[&keys::KAFKA_ENABLE]),
