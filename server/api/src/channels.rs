@@ -131,6 +131,9 @@ pub struct ChannelDetails {
     pub can_read: bool,
     /// Whether the caller may send to, purge or delete the channel.
     pub can_write: bool,
+    /// Whether the caller may send and import messages.
+    #[serde(default)]
+    pub can_send: bool,
     /// The broker's clock, in RFC 3339. Compute ages from this.
     pub now: String,
     /// Whether the node had no leader and responded from its own state, which may be outdated.

@@ -48,3 +48,23 @@ pub struct ClientChannel {
     /// Whether the client receives from it.
     pub receives: bool,
 }
+
+/// A request to close the connections of a client.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct ClientDisconnect {
+    /// The client id, or the name of a user.
+    pub client_id: String,
+}
+
+/// The result of disconnecting a client.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct ClientDisconnected {
+    /// The number of connections that were closed.
+    pub connections: u64,
+    /// The names of the nodes that did not respond. The client may still be connected to them.
+    pub unreachable_nodes: Vec<String>,
+}

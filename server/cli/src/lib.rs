@@ -9,7 +9,7 @@
 //! | [`queues`], [`events_store`], [`events`], [`requests`], [`schedules`] | The commands that send and receive |
 //! | `causes`, `export`, `import` | Counting dead letters by cause; writing messages to a file and reading them from one |
 //! | `attach`, `browse`, `event_flags` | Subcommands and flags that they share |
-//! | [`jobs`], [`rules`], [`subscribers`], [`transactions`], [`audit`], [`bucket`], [`top`], [`contexts`], [`ping`] | The other commands |
+//! | [`jobs`], [`rules`], [`subscribers`], [`transactions`], [`clients`], [`audit`], [`bucket`], [`top`], [`contexts`], [`ping`] | The other commands |
 //! | `hints` | Why a command receives nothing |
 //! | [`channels`], `selection` | Listing channels and selecting messages, which other commands use too |
 //! | [`definitions`] | What the commands for rules, schedules and bindings share |
@@ -26,6 +26,7 @@ pub mod bucket;
 mod causes;
 pub mod channels;
 pub mod client;
+pub mod clients;
 pub mod contexts;
 pub mod definitions;
 mod duplicates;

@@ -16,7 +16,7 @@
 //! | [`definitions`] | What rules, schedules and bindings share: files, the API, shadowing and comparison |
 //! | [`browse`] | Reading messages |
 //! | [`transactions`] | Open Kafka transactions, and the readers that wait behind them |
-//! | [`inventory`], [`offsets`], [`pauses`] | The cluster's channels and clients; resetting offsets; pausing queues |
+//! | [`inventory`], [`offsets`], [`pauses`], [`clients`] | The cluster's channels and clients; resetting offsets; pausing queues; disconnecting clients |
 //! | [`correct`], [`import`], [`hold`] | Replacing a dead letter with a corrected message; sending exported messages; starting and ending the hold |
 //! | [`audit`], [`scan`] | Writing audit records; bounded searches in this node's log |
 //! | [`state`] | Reads this node's copy of the replicated state |
@@ -29,6 +29,7 @@ pub mod audit;
 pub mod backup;
 pub mod browse;
 pub mod bucket;
+pub mod clients;
 pub mod correct;
 pub mod definitions;
 mod error;

@@ -15,6 +15,7 @@ pub mod bindings {
 }
 
 pub mod clients {
+    pub use crate::session::sockets::MAX_CLIENTS_PER_CONNECTION;
     pub use crate::status::clients::MAX_IDLE_CHANNELS;
 }
 

@@ -18,7 +18,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
-    audit, bucket, channels, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules,
+    audit, bucket, channels, clients, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules,
     subscribers, top, transactions,
 };
 
@@ -73,6 +73,8 @@ enum Command {
     Subscribers(subscribers::Subscribers),
     #[command(visible_alias = "transaction")]
     Transactions(transactions::Transactions),
+    #[command(visible_alias = "client")]
+    Clients(clients::Clients),
     #[command(visible_alias = "job")]
     Jobs(jobs::Jobs),
     #[command(visible_alias = "schedule")]
@@ -131,6 +133,7 @@ impl Cli {
             Command::Rules(rules) => rules.run(),
             Command::Subscribers(subscribers) => subscribers.run(),
             Command::Transactions(transactions) => transactions.run(),
+            Command::Clients(clients) => clients.run(),
             Command::Jobs(jobs) => jobs.run(),
             Command::Schedules(schedules) => schedules.run(),
             Command::Top(top) => top.run(),

@@ -168,6 +168,7 @@ impl Checked {
             security: auth::Options::default(),
             routing: super::routing::options(&self),
             cluster: None,
+            disconnects_revoked: self.is_on(&keys::DISCONNECT_REVOKED),
             starts_on_hold: self.is_on(&keys::HOLD),
             backups: super::backup::schedule(&self),
             memory: Memory {

@@ -261,6 +261,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("documents in the replicated catalog: one for each pause", Count(broker::MAX_DOCUMENTS as u64)),
     ("size of one document in the catalog", Bytes(broker::MAX_DOCUMENT_BYTES as u64)),
     ("items in one page of a list of the management API", Count(kubemq_api::MAX_PAGE_ITEMS as u64)),
+    ("client ids that one connection remembers", Count(node::clients::MAX_CLIENTS_PER_CONNECTION as u64)),
     ("channels that the list of clients remembers for one connection", Count(node::clients::MAX_IDLE_CHANNELS as u64)),
     ("conditions in a filter", Count(node::filter::MAX_CONDITIONS as u64)),
     ("size of a filter", Bytes(node::filter::MAX_FILTER_BYTES as u64)),

@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use kubemq_listener::accept::Peer;
 use kubemq_listener::{Stream, socket_of};
-use kubemq_node::session::Gateway;
+use kubemq_node::session::{Gateway, OpenSocket};
 use kubemq_node::types::kafka::Address;
 use kubemq_runtime::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use kubemq_runtime::{Clock, Instant};
+use kubemq_wire::auth::ConnectionInfo;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::ReadHalf;
 
@@ -44,7 +45,15 @@ const TCP_KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 
 /// Serves a connection until it ends.
 pub(crate) async fn serve(port: &Port, gateway: Gateway, stream: Stream, peer: Peer) {
-    let Err(end) = run(port, gateway, stream, &peer).await else { return };
+    let socket = OpenSocket::default();
+    let info = ConnectionInfo { socket: Some(socket.socket()), ..port.admission.security.connection_info(&peer) };
+    let result = tokio::select! {
+        biased;
+        () = std::future::poll_fn(|cx| socket.poll_disconnected(cx)) => return,
+        result = run(port, gateway, stream, info) => result,
+    };
+
+    let Err(end) = result else { return };
     if matches!(end, End::Closed) {
         return;
     }
@@ -54,14 +63,14 @@ pub(crate) async fn serve(port: &Port, gateway: Gateway, stream: Stream, peer: P
     }
 }
 
-async fn run(port: &Port, gateway: Gateway, stream: Stream, peer: &Peer) -> Result<(), End> {
+async fn run(port: &Port, gateway: Gateway, stream: Stream, info: ConnectionInfo) -> Result<(), End> {
     let admission = &port.admission;
     let clock = &admission.runtime.clock;
     SockRef::from(socket_of(&stream)).set_tcp_keepalive(&TcpKeepalive::new().with_time(TCP_KEEPALIVE_TIME)).ok();
     let local_host = socket_of(&stream).local_addr()?.ip().to_canonical().to_string();
     let host = port.options.advertised_host.clone().unwrap_or(local_host);
     let own_address = Address { host, port: port.options.advertised_port };
-    let login = Login::start(port, gateway, admission.security.connection_info(peer), own_address).await?;
+    let login = Login::start(port, gateway, info, own_address).await?;
     let (input, output) = tokio::io::split(stream);
     let (responses, in_flight) = mpsc::channel(MAX_REQUESTS_IN_FLIGHT as usize);
     let requests = Requests {

@@ -124,6 +124,10 @@ fn check<'a>(
     if gateway.state().read_local(|state| state.channel_by_id(job.queue()).is_none()) {
         return Err(JobState::Failed("the queue was deleted".to_owned()));
     }
+    if job.creator_is_user && access.awaits_users() {
+        return Err(JobState::Waiting("the users have not been loaded yet".to_owned()));
+    }
+
     let planner = Planner::new(gateway, access, job).map_err(|error| JobState::Failed(error.to_string()))?;
     match planner.denied_queue() {
         Some(queue) => Err(JobState::Failed(format!("the access policy no longer lets the job's creator use {queue}"))),

@@ -99,9 +99,12 @@ impl Session {
     #[must_use]
     pub fn kafka(&self, client_id: &str) -> KafkaSession {
         let stated = Some(&client_id[..client_id.floor_char_boundary(MAX_CLIENT_ID_BYTES)]).filter(|id| !id.is_empty());
+        let client = self.caller.identity.client().or(stated).unwrap_or(DEFAULT_CLIENT_ID);
+        self.register_client(client);
+
         KafkaSession {
             session: self.clone(),
-            client: self.caller.identity.client().or(stated).unwrap_or(DEFAULT_CLIENT_ID).into(),
+            client: client.into(),
             lane: self.gateway().replica().outbox().lane(),
             connection: KafkaConnection::default(),
             listener: Listener::Main,

@@ -409,9 +409,11 @@ impl QueueStream {
     }
 
     /// Releases the held message after the client disconnected. It keeps its position and counts as delivered, unless
-    /// the client rejected it as too large.
+    /// the client rejected it as too large or the node closed the connection.
     async fn abandon(&mut self) {
-        if self.session.receiver().was_response_rejected(self.oversize_watch.take()).await {
+        if self.session.was_disconnected()
+            || self.session.receiver().was_response_rejected(self.oversize_watch.take()).await
+        {
             self.state = StreamState::Finished;
         }
 

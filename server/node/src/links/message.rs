@@ -34,7 +34,7 @@ pub(crate) enum LinkMessage {
 struct WireMessage {
     #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26, 28")]
     notification: Option<Notification>,
-    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 60, 71")]
+    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 60, 71, 81")]
     request: Option<WireRequest>,
 }
 
@@ -91,6 +91,8 @@ pub(crate) enum WireRequest {
     Coordinate(JsonRequest),
     #[prost(message, tag = "71")]
     ReplaceStream(StreamRequest),
+    #[prost(message, tag = "81")]
+    DisconnectClient(ClientRequest),
 }
 
 impl WireRequest {
@@ -107,6 +109,7 @@ impl WireRequest {
         | Self::Coordinate(JsonRequest { call, .. })
         | Self::ReadHolders(HoldersRequest { call, .. })
         | Self::ReplaceStream(StreamRequest { call, .. })
+        | Self::DisconnectClient(ClientRequest { call, .. })
         | Self::ReadReport(ReportRequest { call, .. })
         | Self::SettleTransaction(Settle { call, .. })
         | Self::ReadCounters(PatternRequest { call, .. })) = self;
@@ -360,6 +363,15 @@ pub(crate) struct JsonRequest {
     pub(super) call: u64,
     #[prost(bytes = "bytes", tag = "2")]
     pub(super) json: Bytes,
+}
+
+/// The wire form of [`DisconnectClient`](super::requests::DisconnectClient).
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ClientRequest {
+    #[prost(uint64, tag = "1")]
+    pub(super) call: u64,
+    #[prost(string, tag = "2")]
+    pub(super) client: String,
 }
 
 /// The wire form of [`ReplaceStream`](super::requests::ReplaceStream).

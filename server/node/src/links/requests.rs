@@ -15,8 +15,8 @@ use prost::Message as _;
 use super::Link;
 use super::counters::Channels;
 use super::message::{
-    HoldersRequest, JsonRequest, Part, PatternRequest, Peek, QueueRequest, Reply, ReportRequest, ServerMessage, Settle,
-    StreamRequest, WireRegister, WireRequest, WireReserved,
+    ClientRequest, HoldersRequest, JsonRequest, Part, PatternRequest, Peek, QueueRequest, Reply, ReportRequest,
+    ServerMessage, Settle, StreamRequest, WireRegister, WireRequest, WireReserved,
 };
 use super::request::{Request, RequestError, ResponseCodec};
 use crate::dispatch::Reserved;
@@ -231,6 +231,23 @@ impl Request for ReplaceStream {
     }
 }
 
+/// Asks a node to close the connections of a client, and to respond with their number. Needs protocol level 8.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct DisconnectClient {
+    pub(crate) client: String,
+}
+
+impl Request for DisconnectClient {
+    type Response = usize;
+    type Transport = Link;
+
+    fn encode(self) -> EncodedRequest {
+        WireRequest::DisconnectClient(ClientRequest { call: 0, client: self.client }).into()
+    }
+}
+
+impl JsonResponse for usize {}
+
 /// Reads a part of a log entry at another node, which rejects the request if it cannot read it either.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ReadPart {
@@ -411,6 +428,7 @@ pub(crate) enum Incoming {
     CountMembers(CountMembers, Responder<CountMembers>),
     ReadHolders(ReadHolders, Responder<ReadHolders>),
     ReplaceStream(ReplaceStream, Responder<ReplaceStream>),
+    DisconnectClient(DisconnectClient, Responder<DisconnectClient>),
     ReadPart(ReadPart, Responder<ReadPart>),
     Flush(Flush, Responder<Flush>),
     SettleTransaction(SettleTransaction, Responder<SettleTransaction>),
@@ -447,6 +465,9 @@ impl Incoming {
             }
             WireRequest::ReplaceStream(StreamRequest { call, key, successor_node, is_for_leader }) => {
                 Self::ReplaceStream(ReplaceStream { key, successor_node, is_for_leader }, Responder::new(call))
+            }
+            WireRequest::DisconnectClient(ClientRequest { call, client }) => {
+                Self::DisconnectClient(DisconnectClient { client }, Responder::new(call))
             }
             WireRequest::ReadPart(Part { call, entry, part }) => {
                 let part = u16::try_from(part).unwrap_or(u16::MAX);

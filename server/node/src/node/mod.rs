@@ -67,8 +67,10 @@ pub struct Options {
     pub queue: QueueLimits,
     /// Limits of pub/sub.
     pub pubsub: pubsub::Limits,
-    /// The access policy, for the subscribers of other nodes. A local caller brings its own.
+    /// The access policy and the users, for revocations and the subscribers of other nodes. A local caller brings its own.
     pub access: Access,
+    /// Whether a client is disconnected when the policy takes away a right that it has used.
+    pub disconnects_revoked: bool,
     /// How long stored events are kept.
     pub retention: Retention,
     /// The age from which stored events are packed. Without one, only those of compacted channels are.
@@ -123,6 +125,7 @@ impl Options {
             queue: QueueLimits::default(),
             pubsub: pubsub::Limits::default(),
             access: Access::default(),
+            disconnects_revoked: false,
             retention: Retention::default(),
             pack_after: Some(DEFAULT_PACK_AFTER),
             offloading: OffloadOptions::default(),

@@ -60,6 +60,7 @@ use crate::replication::reads::chunks::ChunkCache;
 use crate::replication::reads::packs::cache::PackCache;
 use crate::replication::replica::{Replica, ReplicaParts};
 use crate::session::settle::timeouts::enforce_processing_timeouts;
+use crate::session::sockets::revocation::enforce_revocations;
 use crate::session::{Gateway, Settings};
 use crate::status::packing::PackingStatus;
 use crate::status::quarantine::Quarantines;
@@ -391,6 +392,11 @@ impl OpenedNode {
         tasks.push(critical("timeouts", Box::pin(enforce_processing_timeouts(node.gateway().clone()))));
         tasks.push(critical("kafka-groups", Box::pin(node.gateway().coordinator().clone().run())));
 
+        if options.access.limits_anyone() {
+            let revocations =
+                enforce_revocations(node.gateway().clone(), options.access.clone(), options.disconnects_revoked);
+            tasks.push(critical("revocations", Box::pin(revocations)));
+        }
         if let Some(bucket) = node.replica().bucket() {
             tasks.push(critical("bucket-owner", Box::pin(keep_ownership(replica(), bucket.clone()))));
         }

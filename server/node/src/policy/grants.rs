@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use kubemq_broker::{Kind, wildcard};
-use kubemq_proto::validate::MAX_NAME_BYTES;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use super::rules::check_channel_pattern;
 
 /// A kind of access to a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -66,7 +67,7 @@ impl Grant {
     /// What is wrong with the kind, the pattern or the rights.
     pub fn parse(kind: &str, pattern: &str, rights: &[String]) -> Result<Self, String> {
         let kind = parse_kind(kind)?;
-        check_pattern(pattern)?;
+        check_channel_pattern(pattern)?;
         if rights.is_empty() {
             return Err("a grant needs at least one right: read, send or write".to_owned());
         }
@@ -91,21 +92,6 @@ fn serialize_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S:
 
 fn deserialize_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, D::Error> {
     parse_kind(&String::deserialize(deserializer)?).map_err(D::Error::custom)
-}
-
-fn check_pattern(pattern: &str) -> Result<(), String> {
-    if pattern.is_empty() || pattern.len() > MAX_NAME_BYTES || pattern.contains(char::is_whitespace) {
-        return Err(format!("a pattern has 1 to {MAX_NAME_BYTES} bytes and no white space"));
-    }
-
-    let is_valid = |segment: &str| segment == "*" || !(segment.is_empty() || segment.contains(['*', '>']));
-    if pattern == ">" || pattern.strip_suffix(".>").unwrap_or(pattern).split('.').all(is_valid) {
-        return Ok(());
-    }
-
-    Err(format!(
-        "invalid pattern `{pattern}`: `*` stands for one whole segment and a final `>` for the rest, as in `shop.>`"
-    ))
 }
 
 /// What decides about the access of a user.

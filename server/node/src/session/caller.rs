@@ -44,7 +44,7 @@ use kubemq_proto::validate::QueueLimits;
 use kubemq_runtime::{Instant, Runtime};
 
 use super::stream::Stop;
-use super::{Deadline, Error, Gateway, IdempotencyKey, ResponseLimit};
+use super::{Deadline, Error, Gateway, IdempotencyKey, ResponseLimit, Socket};
 use crate::policy::access::{Access, Action};
 use crate::status::clients::{Activity, ChannelUse, Subject};
 use crate::status::traffic::Side;
@@ -101,6 +101,8 @@ pub struct Caller {
     pub address: Option<IpAddr>,
     /// The caller's connection.
     pub connection: Connection,
+    /// The means to close that connection, if it is to a client port.
+    pub socket: Option<Socket>,
     /// When the caller's credentials expire. Its open calls and streams end then, except those that hold messages.
     pub credentials_expire_at: Option<Instant>,
     /// The deadline of the call or stream.
@@ -141,7 +143,11 @@ impl Gateway {
     /// Returns the session of an admitted caller.
     #[must_use]
     pub fn session(&self, caller: Caller) -> Session {
-        Session { gateway: self.clone(), caller }
+        let session = Session { gateway: self.clone(), caller };
+        if let Some(client) = session.caller.identity.client() {
+            session.register_client(client);
+        }
+        session
     }
 }
 
@@ -168,6 +174,10 @@ impl Session {
     /// If the caller's credentials have expired, it authenticated as another client, or the policy does not allow the
     /// action.
     pub fn check(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {
+        if self.caller.identity.client().is_none() {
+            self.register_client(client_id);
+        }
+
         self.check_credentials()?;
         self.authorize(client_id, kind, channel, action)
             .inspect_err(|error| self.log_denial(client_id, kind, channel, action, error))
@@ -264,7 +274,11 @@ impl Session {
         let event = (client, kind.name(), channel, action);
         if let Some(denials) = self.gateway.0.denials.admit(self.runtime().clock.now(), &event) {
             let [client, channel] = [client, channel].map(|name| &name[..name.floor_char_boundary(MAX_LOGGED_BYTES)]);
-            let right = if action == Action::Read { "Read" } else { "Write" };
+            let right = match action {
+                Action::Read => "Read",
+                Action::Send => "Send",
+                Action::Write => "Write",
+            };
             tracing::warn!(client, channel, pattern = kind.name(), right, denials, %error, "access denied");
         }
     }

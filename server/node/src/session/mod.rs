@@ -11,6 +11,7 @@
 //! | `receive` | From a request to queue messages | [`Receiver`] | `QueueReader` |
 //! | [`settle`] | Messages that a consumer holds | [`Settler`], [`Held`] | [`Settlements`] |
 //! | [`events`] | Live and stored events | [`Events`], [`StoredEvents`] | `Cursors` |
+//! | `sockets` | Counting and closing the connections of clients | [`Socket`] | [`OpenSocket`] |
 //! | [`inspect`] | Queries of operators | | [`Inspector`] |
 //! | [`bindings`] | What the broker keeps for bindings | | [`bindings::BindingStore`] |
 //! | [`traces`] | Spans | | [`traces::Traces`] |
@@ -33,6 +34,7 @@ pub(crate) mod receive;
 mod requests;
 pub mod send;
 pub mod settle;
+pub(crate) mod sockets;
 pub mod stream;
 #[cfg(test)]
 mod tests;
@@ -105,6 +107,8 @@ pub use settle::Settler;
 pub use settle::held::{Destination, Held};
 pub use settle::timeouts::TimeoutCounts;
 use settle::transaction_table::Transactions;
+pub use sockets::revocation::Disconnected;
+pub use sockets::{OpenSocket, Socket};
 
 /// The state that all sessions of this node share. Clones refer to the same gateway.
 #[derive(Clone)]
@@ -117,6 +121,7 @@ struct GatewayInner {
     notices: Notices,
     denials: LogLimiter,
     clients: Clients,
+    sockets: sockets::Sockets,
     pubsub: PubSub,
     limits: QueueLimits,
     response_budget: ResponseBudget,
@@ -162,6 +167,7 @@ impl Gateway {
             counters: GatewayCounters::default(),
             denials: LogLimiter::default(),
             clients: Clients::default(),
+            sockets: sockets::Sockets::default(),
             pubsub,
             limits,
             response_budget,

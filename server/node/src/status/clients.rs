@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 /// How many channels a connection remembers in addition to those that it is receiving from.
 pub const MAX_IDLE_CHANNELS: usize = 32;
 /// A longer client id is recorded cut.
-const MAX_CLIENT_ID_BYTES: usize = 256;
+pub(crate) const MAX_CLIENT_ID_BYTES: usize = 256;
 /// A client counts as a consumer for this long after a receive, so that one that polls does not come and go.
 const CONSUMER_WINDOW: Duration = Duration::from_secs(10);
 
@@ -35,6 +35,12 @@ type Departed = Arc<Mutex<BTreeMap<u64, Arc<ChannelUse>>>>;
 /// A connection's place in [`Clients`]. It is empty until the connection uses a channel.
 #[derive(Debug, Default)]
 pub(crate) struct Registration(OnceLock<Arc<Activity>>);
+
+impl Registration {
+    pub(crate) fn activity(&self) -> Option<&Activity> {
+        self.0.get().map(Arc::as_ref)
+    }
+}
 
 /// What one connection has done.
 #[derive(Debug)]
@@ -92,6 +98,7 @@ pub(crate) struct ChannelUse {
 pub(crate) struct UseView<'a> {
     pub(crate) subject: Subject<'a>,
     pub(crate) sends: bool,
+    pub(crate) has_received: bool,
     pub(crate) is_consuming: bool,
     pub(crate) in_flight: u64,
 }
@@ -188,6 +195,7 @@ impl Activity {
             visit(UseView {
                 subject: Subject { client: &used.client, kind: used.kind, channel: &used.channel },
                 sends: used.sends.load(Ordering::Relaxed),
+                has_received: used.consumes_until.load(Ordering::Relaxed) > 0,
                 is_consuming,
                 in_flight: used.in_flight.load(Ordering::Relaxed),
             });

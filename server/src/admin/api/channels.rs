@@ -62,6 +62,7 @@ async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<C
         clients,
         history: call.shared.history.of_channel(kind, name),
         can_read: call.session.may(kind, name, Action::Read),
+        can_send: call.session.may(kind, name, Action::Send),
         can_write: call.session.may(kind, name, Action::Write),
         now: time::format(call.now()),
         stale: view.inventory.is_stale,

@@ -1,6 +1,7 @@
 //! The clients that are connected to any node.
 
-use kubemq_api::{Client, ClientChannel, ClientQuery, Page};
+use kubemq_api::{Client, ClientChannel, ClientDisconnect, ClientDisconnected, ClientQuery, Page};
+use kubemq_management::clients;
 use kubemq_node::status::report::ClientReport;
 
 use super::extract::{Json, Query, api_kind};
@@ -11,6 +12,7 @@ use super::{Call, Problem};
 pub(super) fn routes() -> Routes {
     routes! {
         get "/clients" => list_clients,
+        post "/clients/disconnect" => disconnect_client,
     }
 }
 
@@ -42,6 +44,27 @@ async fn list_clients(call: Call, Query(query): Query<ClientQuery>) -> Result<Js
         }
     }
     Ok(Json(Page { missing: names.of_all(&reports.missing), ..pager.finish() }))
+}
+
+/// Closes a client's connections to the client ports of every node, and releases its messages. It may connect again.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
+    post,
+    path = "/clients/disconnect",
+    tag = "cluster",
+    request_body(content = ClientDisconnect, example = json!({"clientId": "reader"})),
+    security(("token" = ["admin"])),
+    responses((status = OK, body = ClientDisconnected)),
+))]
+async fn disconnect_client(
+    call: Call,
+    Json(request): Json<ClientDisconnect>,
+) -> Result<Json<ClientDisconnected>, Problem> {
+    let disconnected = clients::disconnect(&call.session, &request.client_id).await?;
+
+    Ok(Json(ClientDisconnected {
+        connections: disconnected.connections as u64,
+        unreachable_nodes: call.node_names().of_all(&disconnected.unreachable_nodes),
+    }))
 }
 
 fn describe(client: &ClientReport, node: String) -> Client {

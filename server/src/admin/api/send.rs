@@ -31,7 +31,7 @@ pub(super) fn routes() -> Routes {
     tag = "messages",
     params(ChannelPath),
     request_body(content = NewMessage, example = json!({"body": "hello", "tags": {"region": "eu"}})),
-    security(("token" = ["write"])),
+    security(("token" = ["send"])),
     responses((status = OK, body = SentMessage)),
 ))]
 async fn send_message(

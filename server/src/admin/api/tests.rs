@@ -122,7 +122,7 @@ impl Port {
 }
 
 const REMOTE: &str = "192.0.2.1";
-const EVERYTHING: [&str; 5] = ["view", "read", "write", "control", "admin"];
+const EVERYTHING: [&str; 6] = ["view", "read", "send", "write", "control", "admin"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn with_tokens_every_route_needs_what_it_says() {
@@ -133,16 +133,18 @@ async fn with_tokens_every_route_needs_what_it_says() {
         rules: TokenRules::default(),
     };
     let policy = r#"[{"ClientID": "reader|both", "Channel": ".*", "Queues": true, "EventsStore": true, "Read": true},
+                     {"ClientID": "sender", "Channel": ".*", "Queues": true, "EventsStore": true, "Send": true},
                      {"ClientID": "writer|both", "Channel": ".*", "Queues": true, "EventsStore": true, "Write": true}]"#;
     let policy =
         PolicyOptions { source: Source::Text(policy.to_owned()), matching: Matching::Whole, reload_interval: None };
     let admins = vec!["root".to_owned()];
     let options = auth::Options { tokens: Some(tokens), policy: Some(policy), admins, ..auth::Options::default() };
     let port = Port::start(&options).await;
-    let rows: [(&str, &[&str]); 4] = [
+    let rows: [(&str, &[&str]); 5] = [
+        ("sender", &["view", "send"]),
         ("reader", &["view", "read"]),
-        ("writer", &["view", "write"]),
-        ("both", &["view", "read", "write"]),
+        ("writer", &["view", "send", "write"]),
+        ("both", &["view", "read", "send", "write"]),
         ("root", &EVERYTHING),
     ];
     for (client, has) in rows {
@@ -164,7 +166,7 @@ async fn without_authentication_a_remote_caller_only_views_unless_the_api_is_ope
     closed.assert_allows(&["view"], "127.0.0.1", &[("x-forwarded-for", REMOTE)]).await;
     closed.assert_allows(&EVERYTHING, "127.0.0.1", &[]).await;
     let open = Port::start(&auth::Options { is_api_open: true, ..auth::Options::default() }).await;
-    open.assert_allows(&["view", "read", "write"], REMOTE, &[]).await;
+    open.assert_allows(&["view", "read", "send", "write"], REMOTE, &[]).await;
     open.assert_allows(&["view"], REMOTE, &[("host", "rebound.example")]).await;
 }
 

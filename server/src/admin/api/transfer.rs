@@ -155,7 +155,7 @@ pub(in crate::admin) fn body_limits(shared: &Shared, parts: &Parts) -> BodyLimit
     tag = "messages",
     params(ChannelPath, DryRunQuery),
     request_body(content = MessageImport, example = json!({"messages": [{"id": "order-17", "body": "hello"}]})),
-    security(("token" = ["write"])),
+    security(("token" = ["send"])),
     responses((status = OK, body = ImportResult, description = "What became of the messages.")),
 ))]
 async fn import_messages(

@@ -317,6 +317,17 @@ keys! {
         since: "0.3",
     }
 
+    DISCONNECT_REVOKED {
+        name: "authorization.disconnectRevoked",
+        aliases: &[],
+        env: &["AUTHORIZATION_DISCONNECT_REVOKED"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether a connection is closed, and its messages are released, when the policy takes away a right that \
+             it has used. If false, the client can still settle the messages that it holds.",
+        since: "0.7",
+    }
+
     POLICY_MATCHING {
         name: "authorization.legacyRegex",
         aliases: &[],

@@ -78,6 +78,7 @@ impl Admission {
             address: peer.address,
             credentials_expire_at: until,
             connection: peer.connection.clone(),
+            socket: peer.socket.clone(),
             deadline: deadline.unwrap_or_default(),
             max_lateness: None,
             response_limit: ResponseLimit::default(),

@@ -6,6 +6,7 @@
 
 mod caller;
 mod connections;
+mod disconnectable;
 mod durations;
 pub(crate) mod elements;
 mod in_progress;
@@ -29,6 +30,7 @@ use crate::auth::Security;
 
 pub(crate) use self::caller::IncomingCall;
 pub use self::connections::{Connections, OpenConnection};
+pub(crate) use self::disconnectable::Disconnectable;
 pub use self::durations::Durations;
 pub(crate) use self::in_progress::{CallGuard, InProgress};
 use self::outage::CallStops;

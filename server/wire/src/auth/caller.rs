@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kubemq_node::session::ObservedSizes;
+use kubemq_node::session::{ObservedSizes, Socket};
 use kubemq_node::types::connection::Connection;
 use kubemq_runtime::Instant;
 
@@ -12,6 +12,8 @@ use kubemq_runtime::Instant;
 pub struct ConnectionInfo {
     /// The node's record of the connection.
     pub connection: Connection,
+    /// The means to close it, if it is to a client port.
+    pub socket: Option<Socket>,
     /// The response sizes that the client has accepted and rejected.
     pub seen: ObservedSizes,
     /// The client's IP address.

@@ -18,7 +18,7 @@ use super::connection::MonitoredConnection;
 use super::dead_clients::DeadClientDetector;
 use super::joined_io::JoinedIo;
 use super::keepalive::Keepalive;
-use crate::admission::{Admission, Connections, Durations, IngestBudget, Phase, ServerInfo};
+use crate::admission::{Admission, Connections, Disconnectable, Durations, IngestBudget, Phase, ServerInfo};
 use crate::auth::{Port, Security};
 
 /// TCP keepalive settings. A dead client machine is detected after eleven seconds, even with data in flight (see
@@ -141,9 +141,10 @@ fn open_connection(admission: Arc<Admission>, routes: Routes, options: GrpcOptio
         let clock = admission.runtime.clock.clone();
         let stream = MonitoredConnection::new(JoinedIo::new(stream, group), clock.clone(), options.connections.clone())
             .with_dead_client_detection(&dead_client_detector, endpoints);
-        let info = stream.info(admission.security.connection_info(&peer));
+        let mut info = stream.info(admission.security.connection_info(&peer));
         let connection = info.connection.clone();
         let stream = Keepalive::new(stream, connection, clock, options.keepalive_interval, options.keepalive_timeout);
+        let stream = Disconnectable::new(stream, &mut info);
 
         let calls = Calls::new(Arc::clone(&admission), routes.clone(), &options, info, group.clone());
         let handler: Handler = Box::new(move |request: http::Request| {

@@ -42,7 +42,7 @@ use tower_http::compression::predicate::{DefaultPredicate, Predicate as _};
 pub(crate) use self::dispatch::Endpoints;
 use self::flushes::{FlushCounter, FlushCountingIo};
 pub use self::origins::Origins;
-use crate::admission::Admission;
+use crate::admission::{Admission, Disconnectable};
 use crate::auth::Port;
 
 const SEND_PATH: &str = "/queue/send";
@@ -121,7 +121,8 @@ fn open_connection(admission: Arc<Admission>, options: RestOptions) -> Open {
     let shared = LazyLock::new(move || Endpoints::new(admission, options));
     Arc::new(move |io, peer, _| {
         let endpoints = shared.clone();
-        let info = security.connection_info(&peer);
+        let mut info = security.connection_info(&peer);
+        let io = Disconnectable::new(io, &mut info);
         let flushes = FlushCounter::default();
         let io = FlushCountingIo { io, flushes: flushes.clone() };
         let handler: Handler = Box::new(move |mut request: http::Request| {

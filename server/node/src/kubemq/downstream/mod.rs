@@ -546,7 +546,7 @@ impl Downstream {
 
         let mut held = self.transactions.take_all();
         held.retain(|held| !held.is_uncounted);
-        if held.is_empty() {
+        if held.is_empty() || self.session.was_disconnected() {
             return;
         }
         let connection = self.session.caller.connection.clone();

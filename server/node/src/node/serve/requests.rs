@@ -51,6 +51,9 @@ impl ServedLink {
                 let gateway = server.gateway.clone();
                 self.respond(responder, async move { gateway.serve_replacement(request).await.then_some(()) });
             }
+            Incoming::DisconnectClient(request, responder) => {
+                self.sender.send(responder.respond(server.gateway.disconnect_locally(&request.client)));
+            }
             Incoming::ReadPart(read, responder) => {
                 let log = replica.log().clone();
                 // If a peer's repair started one here, a message that is corrupt on both would keep both repairing.

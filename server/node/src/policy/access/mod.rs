@@ -4,6 +4,8 @@
 //! what the policy gives it, or everything if there is no policy.
 
 mod records;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

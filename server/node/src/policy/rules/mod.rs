@@ -31,7 +31,7 @@ use parking_lot::RwLock;
 
 pub use self::dead_letter_queues::DeadLetterQueues;
 pub use self::exemptions::Exemption;
-pub use self::rule::{KINDS, MAX_PATTERN_BYTES, Rule, RuleError, Spec, kind_named};
+pub use self::rule::{KINDS, MAX_PATTERN_BYTES, Rule, RuleError, Spec, check_channel_pattern, kind_named};
 pub use self::set::{MAX_CACHED_CHANNELS, MAX_FILE_RULES_BYTES, RuleSet, check_file_rules};
 pub use self::settings::{
     Backoff, DedupSource, MAX_BACKOFF, MAX_BATCH_WAIT, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_PROCESSING_TIMEOUT,

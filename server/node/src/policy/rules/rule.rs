@@ -72,10 +72,7 @@ impl Rule {
     /// For the first key that is wrong.
     pub fn new(kind: &str, pattern: &str, spec: Spec) -> Result<Self, RuleError> {
         let kind = kind_named(kind)?;
-        check_pattern(pattern).map_err(|problem| RuleError::new("pattern", problem))?;
-        if pattern.split('.').any(|segment| matches!(segment, "#" | "+")) {
-            return Err(RuleError::new("pattern", "# and + are not wildcards: use * for one segment, or a final >"));
-        }
+        check_channel_pattern(pattern).map_err(|problem| RuleError::new("pattern", problem))?;
         let rule = Self { kind, pattern: pattern.into(), spec: Arc::new(spec) };
         let mut settings = Settings::default();
         rule.apply_to(&mut settings)?;
@@ -212,6 +209,20 @@ impl Rule {
 pub(super) fn precedence(pattern: &str) -> (bool, Reverse<usize>, &str) {
     let literals = pattern.split('.').filter(|segment| !matches!(*segment, "*" | ">")).count();
     (literals < pattern.split('.').count(), Reverse(literals), pattern)
+}
+
+/// Checks a pattern by which an operator selects channels.
+///
+/// # Errors
+///
+/// What is wrong with it.
+pub fn check_channel_pattern(pattern: &str) -> Result<(), String> {
+    check_pattern(pattern)?;
+    if pattern.split('.').any(|segment| matches!(segment, "#" | "+")) {
+        return Err("# and + are not wildcards: use * for one segment, or a final >".to_owned());
+    }
+
+    Ok(())
 }
 
 pub(super) fn check_pattern(pattern: &str) -> Result<(), String> {

@@ -125,7 +125,7 @@ impl Inspector<'_> {
         let now = self.gateway.runtime().clock.now();
         for connection in self.gateway.0.clients.open() {
             let mut by_client = BTreeMap::<String, Vec<ClientChannel>>::new();
-            connection.visit(now, |UseView { subject, sends, is_consuming: receives, in_flight }| {
+            connection.visit(now, |UseView { subject, sends, is_consuming: receives, in_flight, .. }| {
                 if (sends || receives) && rows < MAX_REPORTED_ROWS {
                     rows += 1;
                     let kind = subject.kind;

@@ -2,7 +2,8 @@
 //!
 //! The node that has the consumer's stream keeps the time, so a leader change neither stops nor restarts it. One task
 //! serves all streams, because a stream whose client has stopped reading makes no progress itself. Bindings have no
-//! transactions, and so are exempt. So are the uncounted deliveries that the bindings of other brokers request.
+//! transactions, and so are exempt. So are the uncounted deliveries that the bindings of other brokers request, for
+//! as long as their reader may read the queue.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -10,6 +10,7 @@ use kubemq_runtime::sync::Notify;
 use kubemq_runtime::{FixedHashMap, Instant};
 use parking_lot::Mutex;
 
+use crate::policy::access::{Access, Action};
 use crate::policy::rules::Rules;
 use crate::session::inspect::overdue::SettlementTime;
 use crate::session::{Held, Identity};
@@ -62,11 +63,18 @@ struct Entry {
     transaction: SharedTransaction,
     queue: Arc<str>,
     delivered_at: Instant,
-    is_uncounted: bool,
+    exemption: Option<Box<Exemption>>,
     deadline: Option<Instant>,
     connection: Connection,
     /// Set while there is a deadline.
     job: Option<TimedJob>,
+}
+
+/// The reader of an uncounted delivery. It has no deadline for as long as it may read the queue.
+#[derive(Debug)]
+pub(in crate::session) struct Exemption {
+    pub(super) access: Access,
+    pub(super) client: String,
 }
 
 impl Entry {
@@ -80,7 +88,9 @@ impl Entry {
     }
 
     fn deadline_under(&self, rules: &Rules) -> Option<Instant> {
-        if self.is_uncounted {
+        if let Some(reader) = &self.exemption
+            && reader.access.allows(&reader.client, Kind::Queue, &self.queue, Action::Read)
+        {
             return None;
         }
 
@@ -97,12 +107,13 @@ impl Transactions {
         held: &Held,
         delivered_at: Instant,
         connection: &Connection,
+        exemption: Option<Box<Exemption>>,
     ) {
         let mut entry = Entry {
             transaction,
             queue: Arc::clone(held.shared_channel()),
             delivered_at,
-            is_uncounted: held.is_uncounted,
+            exemption,
             deadline: None,
             connection: connection.clone(),
             job: None,
@@ -165,6 +176,12 @@ impl Transactions {
                 deadlines.insert((deadline, Arc::clone(id)));
             }
         }
+    }
+
+    /// Computes all deadlines again, after the rights of readers have changed.
+    pub(in crate::session) fn review_exemptions(&self, rules: &Rules) {
+        self.reschedule(rules);
+        self.0.earlier_deadline.notify_one();
     }
 
     /// Takes a transaction whose deadline has passed at `now`. It stays in the table.

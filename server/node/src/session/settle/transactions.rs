@@ -14,7 +14,8 @@ use kubemq_runtime::{FixedHashMap, Instant};
 use parking_lot::Mutex;
 
 use super::Settler;
-use super::transaction_table::{SharedTransaction, Transaction, Transactions};
+use super::transaction_table::{Exemption, SharedTransaction, Transaction, Transactions};
+use crate::policy::access::Access;
 use crate::session::inspect::overdue::SettlementTime;
 use crate::session::{Caller, Error, Held, Identity, Session, Submitted, Unavailable};
 use crate::types::connection::Connection;
@@ -30,6 +31,7 @@ pub struct StreamTransactions {
     node: Transactions,
     /// The identity of the stream's caller.
     identity: Identity,
+    access: Access,
     address: Option<IpAddr>,
     connection: Connection,
     known: FixedHashMap<Arc<str>, SharedTransaction>,
@@ -54,6 +56,7 @@ impl StreamTransactions {
         Self {
             node,
             identity: caller.identity.clone(),
+            access: caller.access.clone(),
             address: caller.address,
             connection: caller.connection.clone(),
             known: FixedHashMap::default(),
@@ -68,6 +71,12 @@ impl StreamTransactions {
         if self.known.len() >= self.evict_at {
             self.evict_closed();
         }
+
+        let is_uncounted = held.as_ref().is_some_and(|held| held.is_uncounted);
+        let exemption = is_uncounted.then(|| {
+            let client = self.identity.client().unwrap_or(&client_id).to_owned();
+            Box::new(Exemption { access: self.access.clone(), client })
+        });
 
         let queue = held.as_ref().map(|held| Arc::clone(held.shared_channel()));
         let settlement_time = queue.map(|queue| Arc::clone(self.settlement_times.entry(queue).or_default()));
@@ -85,7 +94,14 @@ impl StreamTransactions {
         let transaction = Arc::new(Mutex::new(transaction));
 
         if let Some(held) = &transaction.lock().held {
-            self.node.insert(Arc::clone(&id), Arc::clone(&transaction), held, delivered_at, &self.connection);
+            self.node.insert(
+                Arc::clone(&id),
+                Arc::clone(&transaction),
+                held,
+                delivered_at,
+                &self.connection,
+                exemption,
+            );
         }
         self.known.insert(Arc::clone(&id), transaction);
         self.order.push_back(id);

@@ -1,0 +1,60 @@
+use kubemq_storage::fs::MemoryDisk;
+
+use super::*;
+use crate::node::tests::start;
+use crate::session::{Caller, Gateway, Identity};
+
+fn session_on(gateway: &Gateway, socket: &OpenSocket, client: &str, access: Access) -> Session {
+    gateway.session(Caller {
+        identity: Identity::of(client),
+        access,
+        socket: Some(socket.socket()),
+        ..Caller::default()
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_counts_once_for_each_client_until_it_closes() {
+    let node = start(&MemoryDisk::default()).await;
+    let session = |socket: &OpenSocket, client: &str| session_on(node.gateway(), socket, client, Access::default());
+    let first = OpenSocket::default();
+    let second = OpenSocket::default();
+
+    let outliving = session(&first, "a");
+    assert!(outliving.count_connection("", 1));
+    assert!(session(&first, "a").count_connection("", 1));
+    assert!(!session(&second, "a").count_connection("", 1));
+    assert!(session(&second, "b").count_connection("", 1));
+
+    drop(first);
+    outliving.register_client("");
+    assert!(session(&second, "a").count_connection("", 1));
+    assert_eq!(node.gateway().disconnect_locally("a"), 1);
+    assert_eq!(node.gateway().disconnect_locally("b"), 0, "the shared connection is closed already");
+
+    drop(second);
+    assert!(node.gateway().0.sockets.open().is_empty());
+    assert!(node.gateway().0.sockets.0.lock().counts.is_empty());
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_user_cannot_evade_its_revocation() {
+    let node = start(&MemoryDisk::default()).await;
+    let access = Access::default().with_users();
+    access.set_users(BTreeMap::from([("ann".into(), Arc::default())]));
+    let ann = access.for_user(&"ann".into());
+
+    let crowded = OpenSocket::default();
+    assert!(!session_on(node.gateway(), &crowded, "ann", ann.clone()).was_disconnected());
+    for number in 0..2 * MAX_CLIENTS_PER_CONNECTION {
+        session_on(node.gateway(), &crowded, &number.to_string(), access.clone());
+    }
+    assert!(crowded.0.usage.lock().clients.len() <= MAX_CLIENTS_PER_CONNECTION);
+    assert_eq!(node.gateway().disconnect_locally("ann"), 1);
+
+    // The login was before the deletion, and the first call is after it.
+    access.set_users(BTreeMap::new());
+    assert!(session_on(node.gateway(), &OpenSocket::default(), "ann", ann).was_disconnected());
+    node.stop().await;
+}
