@@ -20,6 +20,9 @@ use parking_lot::Mutex;
 
 use super::broker::to_message;
 use super::failure::classify;
+
+/// How often a source that has reached an unreadable object checks whether its earlier events are settled.
+const SETTLED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 use super::ownership::Tenure;
 
 /// The max bytes that a binding fetches at once, beyond the first message. It holds them for as long as its target is
@@ -289,9 +292,16 @@ impl StoredConsumer for StoredEvents {
         // Nothing is awaited after the first event arrives, so canceling this call loses no event.
         self.clock.timeout(wait, filling).await.ok();
 
-        // The events before an unreadable object are delivered. The next call gets the error again.
-        if matches!(frames[..], [_, .., Err(session::Error::Unavailable(session::Unavailable::Offloaded(_)))]) {
-            frames.pop();
+        // An error restarts the source, which would repeat the unsettled events at each attempt. So an unreadable object is
+        // reported only once the events before it are settled. The subscription keeps returning the error.
+        if matches!(frames.last(), Some(Err(session::Error::Unavailable(session::Unavailable::Offloaded(_))))) {
+            let has_unsettled = !self.progress.lock().in_flight.is_empty();
+            if has_unsettled || frames.len() > 1 {
+                frames.pop();
+            }
+            if frames.is_empty() {
+                self.clock.sleep(SETTLED_CHECK_INTERVAL).await;
+            }
         }
 
         let mut deliveries = Vec::with_capacity(frames.len());
