@@ -23,6 +23,7 @@ mod topics;
 mod transactions;
 mod transfer;
 mod transform;
+mod users;
 
 pub use audit::*;
 pub use backups::*;
@@ -43,3 +44,4 @@ pub use topics::*;
 pub use transactions::*;
 pub use transfer::*;
 pub use transform::*;
+pub use users::*;

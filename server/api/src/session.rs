@@ -30,8 +30,11 @@ pub struct SessionInfo {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Login {
-    /// Whether the broker accepts a bearer token.
+    /// Whether the broker accepts a JWT as a bearer token.
     pub token: bool,
+    /// Whether users can log in, with the bearer token `NAME:PASSWORD` or with HTTP Basic.
+    #[serde(default)]
+    pub password: bool,
     /// The OpenID Connect provider of `api.oidc`. Its ID tokens are sent as bearer tokens.
     pub oidc: Option<OidcLogin>,
 }

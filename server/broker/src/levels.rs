@@ -81,6 +81,8 @@ pub enum Feature {
     Offloading,
     /// Quotas on channels and clients.
     Quotas,
+    /// Users with passwords and grants.
+    Users,
     /// The setting `on_unclear_error`, the function `debezium`, and skips with a count.
     WaitingBindings,
     /// A Kafka batch is stored as one part, as its producer sent it.
@@ -124,6 +126,7 @@ impl Feature {
             | Self::LeaderChanges
             | Self::Offloading
             | Self::Quotas
+            | Self::Users
             | Self::WaitingBindings
             | Self::WholeBatches => 8,
         }

@@ -13,6 +13,7 @@
 //! | [`bucket`] | Adopting the bucket, and comparing its objects with the state |
 //! | [`backup`], [`jobs`] | Backups and recovery; redriving, moving or deleting the matching messages of a queue |
 //! | [`rules`], [`schedules`] | Channel rules; messages that are sent at set times |
+//! | [`users`] | The users who log in with a password |
 //! | [`definitions`] | What rules, schedules and bindings share: files, the API, shadowing and comparison |
 //! | [`browse`] | Reading messages |
 //! | [`transactions`] | Open Kafka transactions, and the readers that wait behind them |
@@ -45,6 +46,7 @@ pub mod schedules;
 mod start;
 pub mod state;
 pub mod transactions;
+pub mod users;
 
 pub use error::ManagementError;
 pub use start::{Management, Options};

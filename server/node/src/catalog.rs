@@ -15,6 +15,7 @@
 //! | `bindings/NAME` | A binding that was defined through the API |
 //! | `binding-state/…` | A value that a binding needs after a restart, such as an offset, or its current owner |
 //! | `rules/KIND/PATTERN` | A channel rule that was defined through the API |
+//! | `users/NAME` | A user's groups and grants, and the verifiers of its password |
 //! | `paused/BINDING` | Exists while the binding is paused |
 //! | `queue-pauses/QUEUE-ID` | Exists while the queue is paused |
 //! | `topics/NAME` | The configuration that Kafka clients have set on a topic |
@@ -40,6 +41,8 @@ use crate::replication::replica::{Replica, Unavailable};
 pub const CLUSTER_ID: &str = "cluster/id";
 /// The document that exists while the cluster is on hold.
 pub const HOLD: &str = "cluster/hold";
+/// The prefix of the documents of users.
+pub const USER_PREFIX: &str = "users/";
 /// The prefix of the documents with the ids of the Kafka brokers.
 pub(crate) const KAFKA_BROKERS: &str = "cluster/brokers/";
 /// The prefix of the documents that record the default receive limits.

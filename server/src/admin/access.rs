@@ -7,7 +7,7 @@ use axum::http::request::Parts;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use kubemq_broker::Kind;
-use kubemq_node::policy::access::{Access, Action};
+use kubemq_node::policy::access::{Access, Action, Policy};
 use kubemq_node::session::{Caller, Identity, Role, Session};
 use kubemq_proto::strings::Rejection;
 use kubemq_wire::auth::{Authenticated, ConnectionInfo};
@@ -29,7 +29,7 @@ pub(super) const ADMIN_ADVICE: &str = "sign in as one of `api.admins` or, if the
     it from its own machine and not through a proxy";
 
 /// The name of a caller of the admin socket, for the audit trail. The name itself grants nothing.
-const SOCKET_CLIENT: &str = "admin-socket";
+pub(super) const SOCKET_CLIENT: &str = "admin-socket";
 
 /// Marks a request that arrived on the admin socket, and so is from the server's own user.
 #[derive(Clone, Copy)]
@@ -56,19 +56,29 @@ impl From<Denied> for Box<Response> {
 
 impl From<Rejection> for Denied {
     fn from(rejection: Rejection) -> Self {
+        if matches!(rejection, Rejection::NotReady) {
+            let message = "the password cannot be checked now, because the node has not had a leader since it \
+                started, or too many logins are waiting; try again. The user `admin` needs no leader";
+            return Self { status: StatusCode::SERVICE_UNAVAILABLE, message: message.to_owned() };
+        }
+
         Self { status: StatusCode::UNAUTHORIZED, message: rejection.to_string() }
     }
 }
 
-/// Checks a request's credentials. It refetches the keys if the token's key is unknown, and delays a rejection.
-pub(super) async fn admit(shared: &Shared, parts: &Parts) -> Result<(), Rejection> {
-    let Err(rejection) = authenticate(shared, parts) else { return Ok(()) };
-    let security = &shared.admission.security;
-    if security.refresh_login_keys_for(&parts.headers).await || security.refresh_keys_for(&parts.headers).await {
-        return authenticate(shared, parts).map(drop);
+/// Checks a request's credentials, with the slow steps that later checks of this request skip. It delays a rejection.
+pub(super) async fn admit(shared: &Shared, parts: &Parts) -> Result<(), Denied> {
+    if authenticate(shared, parts).is_ok() {
+        return Ok(());
     }
-    security.failures().add(&rejection.to_string(), peer(parts).address).await;
-    Err(rejection)
+
+    let security = &shared.admission.security;
+    if security.refresh_login_keys_for(&parts.headers).await {
+        authenticate(shared, parts)?;
+    } else {
+        security.retry(&parts.headers, &peer(parts), || authenticate(shared, parts)).await?;
+    }
+    Ok(())
 }
 
 /// Returns the caller of a request, for a session.
@@ -76,11 +86,11 @@ pub(super) fn caller(shared: &Shared, parts: &Parts) -> Result<Caller, Denied> {
     let authenticated = authenticate(shared, parts)?;
     let role = role(shared, parts, &authenticated);
     Ok(Caller {
-        identity: authenticated.client.map(Identity::of).unwrap_or_default(),
+        identity: authenticated.client.clone().map(Identity::of).unwrap_or_default(),
         access: if role == Role::Admin {
             Access::default()
         } else {
-            shared.admission.security.access().for_groups(&authenticated.groups)
+            shared.admission.security.access_of(&authenticated)
         },
         role,
         address: peer(parts).address,
@@ -147,10 +157,9 @@ pub(super) fn require_admin(shared: &Shared, parts: &Parts) -> Result<(), Denied
 
 /// Requires an admin, or a client that the policy allows to send commands to `cluster` by that very name.
 pub(super) fn require_cluster_right(shared: &Shared, parts: &Parts) -> Result<(), Denied> {
-    let access = shared.admission.security.access();
     let alternative = ", or a policy rule that allows commands on the channel `cluster` by name";
     require(shared, parts, alternative, |caller| {
-        let access = access.for_groups(&caller.groups);
+        let access = shared.admission.security.access_of(caller);
         let client = caller.client.as_deref();
         client.is_some_and(|client| access.allows_by_name(client, Kind::Commands, CLUSTER_CHANNEL, Action::Write))
     })
@@ -159,12 +168,12 @@ pub(super) fn require_cluster_right(shared: &Shared, parts: &Parts) -> Result<()
 /// Requires an admin, or a client that may send commands to `bindings.NAME`. A local caller whose credentials name no
 /// client could claim any name, so it is allowed too.
 pub(super) fn require_binding_right(shared: &Shared, parts: &Parts, binding: &str) -> Result<(), Denied> {
-    let access = shared.admission.security.access();
+    let security = &shared.admission.security;
     let channel = format!("bindings.{binding}");
     let alternative = format!(", or permission to send commands to the channel `{channel}`");
     require(shared, parts, &alternative, |caller| match &caller.client {
-        Some(_) if caller.is_signed_in && !access.is_limited() => false,
-        Some(client) => access.for_groups(&caller.groups).allows(client, Kind::Commands, &channel, Action::Write),
+        Some(_) if caller.is_signed_in && !security.access().is_limited() => false,
+        Some(client) => security.access_of(caller).allows(client, Kind::Commands, &channel, Action::Write),
         None => is_local(shared, parts),
     })
 }
@@ -199,14 +208,17 @@ fn require(
 
 /// Returns which channels and bindings the caller may see.
 pub(super) fn viewer(shared: &Shared, parts: &Parts) -> Viewer {
-    let caller = authenticate(shared, parts).unwrap_or_default();
+    let Ok(caller) = authenticate(shared, parts) else {
+        // The credentials have expired or were revoked since the request was admitted.
+        return Viewer { access: Access::with_policy(Policy::deny_all()), is_view_only: true, ..Viewer::default() };
+    };
     if is_admin(shared, parts, &caller) {
         return Viewer::default();
     }
 
     Viewer {
         is_view_only: role(shared, parts, &caller) == Role::ViewOnly,
-        access: shared.admission.security.access().for_groups(&caller.groups),
+        access: shared.admission.security.access_of(&caller),
         client: caller.client.unwrap_or_default(),
         gateway: shared.gateway(),
     }

@@ -184,8 +184,8 @@ async fn admit(State(shared): State<Shared>, request: Request, next: Next) -> Re
         || dashboard::has_file(path)
         || path == api::SESSION_PATH && !parts.headers.contains_key(header::AUTHORIZATION)
         || path == METRICS_PATH && admission.security.metrics_are_public();
-    if !is_public && let Err(rejection) = access::admit(&shared, &parts).await {
-        return reject(StatusCode::UNAUTHORIZED, rejection.to_string());
+    if !is_public && let Err(denied) = access::admit(&shared, &parts).await {
+        return reject(denied.status, denied.message);
     }
     // An unauthenticated caller must not take memory from the budget.
     let body = if is_public { Body::empty() } else { body };

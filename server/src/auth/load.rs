@@ -9,6 +9,7 @@ use kubemq_node::status::certificates::CertificateExpiries;
 use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_runtime::Runtime;
 use kubemq_schema::secret;
+use kubemq_wire::auth::users::Users;
 use kubemq_wire::auth::{
     AuthFailures, LoginOptions, Refresh, Security, SecuritySettings, SharedKeys, TokenRules, Verifier, decode_json_list,
 };
@@ -65,6 +66,12 @@ pub(crate) async fn start(
         Some(policy_options) => start_policy(policy_options, &status, runtime).await?,
         None => Access::default(),
     };
+    let access = if options.users.is_some() { access.with_users() } else { access };
+    let users = match &options.users {
+        Some(users) => Some(Users::new(users.admin_password.as_ref(), access.clone(), runtime)?),
+        None => None,
+    };
+
     Ok(Security::new(SecuritySettings {
         clock: runtime.clock.clone(),
         tls,
@@ -73,6 +80,7 @@ pub(crate) async fn start(
         certificate_name: options.certificate_name,
         verifier,
         local_verifier,
+        users,
         login,
         access,
         status,

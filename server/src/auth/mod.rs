@@ -17,6 +17,7 @@ use std::time::Duration;
 use kubemq_listener::tls::NameField;
 pub(crate) use kubemq_listener::tls::crypto_provider;
 use kubemq_node::policy::access::{Matching, PolicyError};
+use kubemq_wire::auth::users::{NoRandomness, Password};
 pub use kubemq_wire::auth::{LoginOptions, SignatureAlgorithm, TokenRules};
 
 pub use self::ca::{CaError, CertificateAndKey, CertificateAuthority};
@@ -41,6 +42,8 @@ pub struct Options {
     pub tokens: Option<TokenOptions>,
     /// The operator's own tokens, which are accepted beside those.
     pub local_tokens: Option<TokenOptions>,
+    /// Lets users log in, and requires a password or a token on every call.
+    pub users: Option<UserOptions>,
     /// The authorization policy.
     pub policy: Option<PolicyOptions>,
     /// Whether unauthenticated callers may read metrics.
@@ -63,19 +66,29 @@ impl Options {
         self.certificates.as_ref().is_some_and(|certificates| certificates.client_ca.is_some())
     }
 
-    /// Returns whether every caller needs a token or a certificate.
+    /// Returns whether every caller needs a token, a password or a certificate.
     pub(crate) fn authenticates(&self) -> bool {
-        self.tokens.is_some() || self.requires_client_certificate()
+        self.tokens.is_some() || self.users.is_some() || self.requires_client_certificate()
     }
 
     /// Returns whether there is a policy, and a caller may choose the `ClientID` by which it is judged.
     pub(crate) fn policy_trusts_client_ids(&self) -> bool {
         let rules = self.tokens.as_ref().map(|tokens| &tokens.rules);
-        let is_named_by_token = rules.is_some_and(|rules| rules.require_client_id || rules.identity_claim.is_some());
+        let is_named_by_token = match rules {
+            Some(rules) => rules.require_client_id || rules.identity_claim.is_some(),
+            None => self.users.is_some(),
+        };
         let is_named_by_certificate = self.requires_client_certificate() && self.client_id_from_certificate;
 
         self.policy.is_some() && !is_named_by_token && !is_named_by_certificate
     }
+}
+
+/// The settings of users.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UserOptions {
+    /// The password of the user `admin`, who does not exist without one.
+    pub admin_password: Option<Password>,
 }
 
 /// How tokens are verified.
@@ -117,6 +130,9 @@ pub enum SecurityError {
     /// The token key is invalid.
     #[error("invalid token key: {0}")]
     Key(&'static str),
+    /// Passwords cannot be checked.
+    #[error(transparent)]
+    Users(#[from] NoRandomness),
     /// The policy is invalid.
     #[error("Error 413: invalid or no authorization provider found: {0}")]
     Policy(PolicyError),

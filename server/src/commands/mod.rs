@@ -19,7 +19,7 @@ use clap::Parser as _;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
     audit, bucket, channels, clients, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules,
-    subscribers, top, transactions,
+    subscribers, top, transactions, users,
 };
 
 use crate::offline::doctor::Doctor;
@@ -93,6 +93,8 @@ enum Command {
     Config(config::Configuration),
     Doctor(Doctor),
     Tls(tls::TlsArguments),
+    #[command(visible_alias = "user")]
+    Users(users::Users),
     Token(token::Token),
     Completion(completion::Completion),
     Man(man::Man),
@@ -136,6 +138,7 @@ impl Cli {
             Command::Clients(clients) => clients.run(),
             Command::Jobs(jobs) => jobs.run(),
             Command::Schedules(schedules) => schedules.run(),
+            Command::Users(users) => users.run(),
             Command::Top(top) => top.run(),
             Command::Audit(audit) => audit.run(),
             Command::Context(context) => context.run(),

@@ -96,8 +96,8 @@ pub(super) const TASKS: &[Task] = &[
     },
     Task {
         title: "Authenticate clients",
-        introduction: "Clients prove their identity with a token, which the broker checks against your keys or those \
-            of an OIDC provider. See [Security](security.md).",
+        introduction: "Clients prove their identity with a password, or with a token that the broker checks \
+            against your keys or those of an OIDC provider. See [Security](security.md).",
         names: &["authentication"],
     },
     Task {

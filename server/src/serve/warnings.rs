@@ -33,7 +33,10 @@ pub(super) fn of_ports(security: &auth::Options, grpc: SocketAddr, http: SocketA
              private, or set grpc.bindAddress to 127.0.0.1"
         ));
     } else if bind::is_reachable_remotely(grpc) && !has_tls {
-        warnings.push(format!("{grpc} has no TLS: tokens can be intercepted and reused"));
+        let secrets = if security.users.is_some() { "passwords" } else { "tokens" };
+        warnings.push(format!("{grpc} has no TLS: {secrets} can be intercepted and reused"));
+    } else if bind::is_reachable_remotely(http) && !has_tls && security.users.is_some() {
+        warnings.push(format!("{http} has no TLS: passwords can be intercepted and reused"));
     }
 
     if security.is_api_open && !security.authenticates() && bind::is_reachable_remotely(http) {

@@ -20,7 +20,7 @@ const CLIENT_ID_CLAIM: &str = "ClientID";
 #[derive(Clone, Default, Serialize, Deserialize, clap::Args)]
 #[serde(default)]
 pub(crate) struct Credentials {
-    /// The access token, or @FILE to read it from a file [default: $KUBEMQ_TOKEN]
+    /// The access token or a user's NAME:PASSWORD, or @FILE to read it from a file [default: $KUBEMQ_TOKEN]
     #[arg(long, global = true, value_name = "TOKEN", help_heading = "Connection")]
     token: Option<String>,
 
@@ -56,6 +56,15 @@ fn read(path: &str, description: &str) -> Result<String, Failure> {
     let text = std::fs::read(home::expand(path)).map_err(|error| error.to_string()).and_then(decode_exactly);
     text.map(|text| without_bom(&text).to_owned())
         .map_err(|error| Failure::Usage(format!("could not read {description} from {path}: {error}")))
+}
+
+/// Returns the value of a flag, or for `@FILE` the text of that file.
+pub(crate) fn read_secret(value: &str, description: &str) -> Result<String, Failure> {
+    let text = match value.strip_prefix('@') {
+        None => value.to_owned(),
+        Some(path) => read(path, description)?,
+    };
+    Ok(without_bom(&text).trim().to_owned())
 }
 
 /// Returns the PEM text from the file that a flag or variable names. The value may also be the PEM text itself.
@@ -109,12 +118,7 @@ impl Credentials {
     ///
     /// Fails if the token's file cannot be read.
     pub(crate) fn token(&self) -> Result<Option<String>, Failure> {
-        let Some(token) = non_empty(self.token.as_ref()) else { return Ok(None) };
-        let text = match token.strip_prefix('@') {
-            None => token,
-            Some(path) => read(path, "the token")?,
-        };
-        Ok(Some(without_bom(&text).trim().to_owned()))
+        non_empty(self.token.as_ref()).map(|token| read_secret(&token, "the token")).transpose()
     }
 
     /// Returns whether there is a token or a client certificate.
@@ -122,9 +126,13 @@ impl Credentials {
         non_empty(self.token.as_ref()).is_some() || non_empty(self.cert.as_ref()).is_some()
     }
 
-    /// Returns the client id in the token's standard claim, if it has one.
+    /// Returns the user's name, or the client id in the token's standard claim if it has one.
     pub(crate) fn client(&self) -> Option<String> {
         let token = self.token().ok()??;
+        if let Some((user, _)) = token.split_once(':') {
+            return Some(user.to_owned());
+        }
+
         let claims = URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
         let claims: serde_json::Value = serde_json::from_slice(&claims).ok()?;
         claims[CLIENT_ID_CLAIM].as_str().map(str::to_owned)

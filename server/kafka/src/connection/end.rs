@@ -20,7 +20,9 @@ pub(super) enum End {
     NotReading,
     #[error("the client does not read its records while other consumers wait for memory (limits.answers)")]
     BlocksOthers,
-    #[error("the client sent {0} without logging in; it needs SASL PLAIN or OAUTHBEARER, with a token")]
+    #[error(
+        "the client sent {0} without logging in; it needs SASL PLAIN or OAUTHBEARER, with a token, or a user's password"
+    )]
     NotLoggedIn(&'static str),
     #[error("a produce request with acks=0 failed: {0}")]
     Unacknowledged(String),

@@ -5,11 +5,13 @@ use std::sync::Arc;
 use kubemq_node::kafka::KafkaConnection;
 use kubemq_node::session::{Caller, Gateway};
 use kubemq_node::types::kafka::Address;
+use kubemq_proto::strings::Rejection;
 use kubemq_runtime::Instant;
 use kubemq_wire::auth::ConnectionInfo;
+use kubemq_wire::auth::users::{ScramExchange, ScramHash, plain_token};
 
 use super::end::End;
-use super::sasl::Mechanism;
+use super::sasl::{self, Mechanism};
 use crate::errors;
 use crate::handlers::{Context, Library};
 use crate::port::Port;
@@ -18,6 +20,7 @@ use crate::protocol::messages::{SaslAuthenticateResponse, SaslHandshakeResponse}
 
 /// The longest lifetime that a client is told. Java converts it to nanoseconds, which must not overflow.
 const MAX_SESSION_LIFETIME_MS: i64 = 365 * 24 * 3600 * 1000;
+const MALFORMED: &str = "the SASL message is malformed";
 
 /// The state of a connection's authentication.
 pub(super) struct Login<'a> {
@@ -29,7 +32,7 @@ pub(super) struct Login<'a> {
     library: Library,
     /// `None` until the client has authenticated.
     caller: Option<Caller>,
-    /// The user of SASL PLAIN, which replaces the client id of the requests.
+    /// The user of SASL PLAIN or SCRAM, which replaces the client id of the requests.
     user: Option<String>,
     /// The exchange that a handshake has begun.
     exchange: Option<Exchange>,
@@ -37,22 +40,39 @@ pub(super) struct Login<'a> {
     context: Option<Context<'a>>,
 }
 
-#[derive(Clone, Copy)]
 struct Exchange {
     mechanism: Mechanism,
     /// Whether the client's message comes as a bare frame, as it does after version 0 of the handshake.
     is_bare: bool,
+    /// Set between the two messages of a SCRAM client.
+    scram: Option<Box<ScramExchange>>,
+}
+
+/// Why a login fails.
+enum Failure {
+    Rejected(String),
+    /// The node cannot check a password now.
+    NotReady,
+}
+
+impl From<Rejection> for Failure {
+    fn from(rejection: Rejection) -> Self {
+        match rejection {
+            Rejection::NotReady => Self::NotReady,
+            other => Self::Rejected(other.to_string()),
+        }
+    }
 }
 
 impl<'a> Login<'a> {
-    /// Starts a connection. Unless tokens are required, it is authenticated at once, by its certificate if it has one.
+    /// Starts a connection. Unless a login is required, it is authenticated at once, by its certificate if it has one.
     pub(super) async fn start(
         port: &'a Port,
         gateway: Gateway,
         peer: ConnectionInfo,
         own_address: Address,
     ) -> Result<Self, End> {
-        let caller = match port.admission.security.accepts_tokens() {
+        let caller = match port.admission.security.requires_login() {
             true => None,
             false => Some(port.admission.authenticate_connection(None, &peer).await.map_err(|_| End::Closed)?),
         };
@@ -80,7 +100,7 @@ impl<'a> Login<'a> {
     }
 
     pub(super) fn expects_bare_message(&self) -> bool {
-        self.exchange.is_some_and(|exchange| exchange.is_bare)
+        self.exchange.as_ref().is_some_and(|exchange| exchange.is_bare)
     }
 
     /// Returns when the client's token expires.
@@ -90,7 +110,7 @@ impl<'a> Login<'a> {
 
     /// Returns what a request that needs a login is served with.
     pub(super) fn context(&mut self, header: &Header) -> Result<&Context<'a>, End> {
-        let (Some(caller), None) = (&self.caller, self.exchange) else {
+        let (Some(caller), None) = (&self.caller, &self.exchange) else {
             return Err(End::NotLoggedIn(header.api.name()));
         };
         Ok(self.context.get_or_insert_with(|| {
@@ -110,60 +130,109 @@ impl<'a> Login<'a> {
     }
 
     pub(super) fn handshake(&mut self, header: &Header, name: &str) -> SaslHandshakeResponse {
-        let mechanism = Mechanism::ALL.into_iter().find(|mechanism| mechanism.name() == name);
-        self.exchange = mechanism.map(|mechanism| Exchange { mechanism, is_bare: header.version == 0 });
+        let offered = Mechanism::offered(self.port.admission.security.users().is_some());
+        let mechanism = offered.iter().copied().find(|mechanism| mechanism.name() == name);
+        self.exchange = mechanism.map(|mechanism| Exchange { mechanism, is_bare: header.version == 0, scram: None });
         SaslHandshakeResponse {
             error_code: if mechanism.is_some() { errors::NONE } else { errors::UNSUPPORTED_SASL_MECHANISM },
-            mechanisms: Mechanism::ALL.map(|mechanism| mechanism.name().to_owned()).to_vec(),
+            mechanisms: offered.iter().map(|mechanism| mechanism.name().to_owned()).collect(),
         }
     }
 
-    /// Checks the client's message. After an error, the connection must be closed.
-    pub(super) async fn authenticate(&mut self, message: &[u8]) -> SaslAuthenticateResponse {
+    /// Checks the client's message. After a response with an error, the connection must be closed.
+    pub(super) async fn authenticate(&mut self, message: &[u8]) -> Result<SaslAuthenticateResponse, End> {
         let failure = |error_code, reason: String| SaslAuthenticateResponse {
             error_code,
             error_message: Some(reason),
             ..SaslAuthenticateResponse::default()
         };
-        let Some(Exchange { mechanism, .. }) = self.exchange.take() else {
-            return failure(errors::ILLEGAL_SASL_STATE, "SaslAuthenticate must follow SaslHandshake".to_owned());
+        let Some(Exchange { mechanism, is_bare, scram }) = self.exchange.take() else {
+            return Ok(failure(errors::ILLEGAL_SASL_STATE, "SaslAuthenticate must follow SaslHandshake".to_owned()));
         };
-        if let Err(reason) = self.log_in(mechanism, message).await {
-            return failure(errors::SASL_AUTHENTICATION_FAILED, reason);
-        }
+
+        let result = if let Some(scram) = scram {
+            self.finish_scram(&scram, message).await
+        } else if let Mechanism::Scram(hash) = mechanism {
+            self.start_scram(hash, is_bare, message).await
+        } else {
+            self.log_in(mechanism, message).await.map(|()| String::new())
+        };
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(Failure::Rejected(reason)) => return Ok(failure(errors::SASL_AUTHENTICATION_FAILED, reason)),
+            // Clients give up after a failed login, whereas they retry after a closed connection.
+            Err(Failure::NotReady) => return Err(End::Closed),
+        };
+
         let now = self.port.admission.runtime.clock.now();
         // A lifetime of 0 would mean that the session never ends.
         let lifetime = self.expires_at().map(|end| i64::try_from(end.since(now).as_millis()).unwrap_or(i64::MAX));
         let session_lifetime_ms = lifetime.map_or(0, |lifetime| lifetime.clamp(1, MAX_SESSION_LIFETIME_MS));
-        SaslAuthenticateResponse { session_lifetime_ms, ..SaslAuthenticateResponse::default() }
+        Ok(SaslAuthenticateResponse { auth_bytes: reply.into(), session_lifetime_ms, ..Default::default() })
     }
 
-    async fn log_in(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<(), String> {
-        let Some(credentials) = mechanism.credentials(message) else {
-            return Err(self.reject("the SASL message is malformed").await);
+    /// Returns the challenge for a SCRAM client.
+    async fn start_scram(&mut self, hash: ScramHash, is_bare: bool, message: &[u8]) -> Result<String, Failure> {
+        let Some((users, message)) = self.port.admission.security.users().zip(sasl::text(message)) else {
+            return Err(self.reject(MALFORMED).await);
         };
+        let scram = match users.start_scram(hash, message).await {
+            Ok(scram) => Box::new(scram),
+            Err(Rejection::NotReady) => return Err(Failure::NotReady),
+            Err(_) => return Err(self.reject(MALFORMED).await),
+        };
+
+        let challenge = scram.challenge().to_owned();
+        self.exchange = Some(Exchange { mechanism: Mechanism::Scram(hash), is_bare, scram: Some(scram) });
+        Ok(challenge)
+    }
+
+    /// Checks a SCRAM client's proof, and returns the server's.
+    async fn finish_scram(&mut self, scram: &ScramExchange, message: &[u8]) -> Result<String, Failure> {
+        let Some(message) = sasl::text(message) else { return Err(self.reject(MALFORMED).await) };
+        let (caller, proof) = self.port.admission.authenticate_scram(scram, message, &self.peer).await?;
+
+        self.accept(caller, Some(scram.user())).await?;
+        Ok(proof)
+    }
+
+    async fn log_in(&mut self, mechanism: Mechanism, message: &[u8]) -> Result<(), Failure> {
+        let Some(credentials) = mechanism.credentials(message) else { return Err(self.reject(MALFORMED).await) };
         let admission = &self.port.admission;
-        let authenticating = admission.authenticate_connection(Some(credentials.token), &self.peer);
-        let caller = authenticating.await.map_err(|rejection| rejection.to_string())?;
-        if let (Some(user), Some(client)) = (credentials.user, caller.identity.client())
+        let token = match credentials.user {
+            Some(user) if admission.security.users().is_some() => plain_token(user, credentials.token),
+            _ => credentials.token.to_owned(),
+        };
+
+        let caller = admission.authenticate_connection(Some(&token), &self.peer).await?;
+        self.accept(caller, credentials.user).await
+    }
+
+    /// Makes an authenticated caller the client of this connection. `user` is the name in its SASL message.
+    async fn accept(&mut self, caller: Caller, user: Option<&str>) -> Result<(), Failure> {
+        if let (Some(user), Some(client)) = (user, caller.identity.client())
             && user != client
         {
             return Err(self.reject("the SASL user must be the client that the token or certificate names").await);
         }
-        let is_reauthentication = admission.security.accepts_tokens() && self.caller.is_some();
-        let is_same_client = self.caller.as_ref().is_some_and(|earlier| earlier.identity == caller.identity)
-            && self.user.as_deref() == credentials.user;
+
+        let is_reauthentication = self.port.admission.security.requires_login() && self.caller.is_some();
+        let is_same_client = self.user.as_deref() == user
+            && self.caller.as_ref().is_some_and(|earlier| {
+                earlier.identity == caller.identity && earlier.access.user() == caller.access.user()
+            });
         if is_reauthentication && !is_same_client {
             return Err(self.reject("a connection cannot re-authenticate as another client").await);
         }
+
         self.caller = Some(caller);
-        self.user = credentials.user.map(str::to_owned);
+        self.user = user.map(str::to_owned);
         self.context = None;
         Ok(())
     }
 
-    async fn reject(&self, reason: &str) -> String {
+    async fn reject(&self, reason: &str) -> Failure {
         self.port.admission.security.failures().add(reason, self.peer.address).await;
-        reason.to_owned()
+        Failure::Rejected(reason.to_owned())
     }
 }

@@ -197,7 +197,7 @@ impl<'a> Requests<'a> {
                 Response::new(header, &response)
             }
             Request::SaslAuthenticate(request) => {
-                let response = self.login.authenticate(&request.auth_bytes).await;
+                let response = Box::pin(self.login.authenticate(&request.auth_bytes)).await?;
                 login_error = response.error_code;
                 Response::new(header, &response)
             }
@@ -218,13 +218,15 @@ impl<'a> Requests<'a> {
         if login_error == errors::NONE { Ok(()) } else { Err(End::Closed) }
     }
 
-    /// After version 0 of the handshake, success is an empty frame and failure a closed connection.
+    /// After version 0 of the handshake, success is a frame with the mechanism's reply, and failure a closed connection.
     async fn serve_bare_sasl_message(&mut self, message: &[u8]) -> Result<(), End> {
         let permit = self.acquire(MAX_REQUESTS_IN_FLIGHT).await?;
-        match Box::pin(self.login.authenticate(message)).await.error_code {
-            errors::NONE => self.respond(Outcome::Ready(Response::default()), permit).await,
-            _ => Err(End::Closed),
+        let reply = Box::pin(self.login.authenticate(message)).await?;
+        if reply.error_code != errors::NONE {
+            return Err(End::Closed);
         }
+
+        self.respond(Outcome::Ready(Response { pieces: vec![reply.auth_bytes], ..Response::default() }), permit).await
     }
 
     async fn acquire(&mut self, count: u32) -> Result<OwnedSemaphorePermit, End> {

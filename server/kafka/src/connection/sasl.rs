@@ -1,14 +1,18 @@
-//! The SASL mechanisms. Both carry one of the tokens that the other ports accept.
+//! The SASL mechanisms. They accept the tokens and the passwords of the other ports.
+
+use kubemq_wire::auth::users::ScramHash;
 
 use super::MAX_LOGIN_REQUEST_BYTES;
 
 /// A supported mechanism.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mechanism {
-    /// RFC 4616. The password is the token, and the user is the client id.
+    /// RFC 4616. The password is a user's or a token, and the user is the client id.
     Plain,
     /// RFC 7628.
     OAuthBearer,
+    /// RFC 5802, for users.
+    Scram(ScramHash),
 }
 
 /// What a client logs in with.
@@ -19,19 +23,26 @@ pub(super) struct Credentials<'a> {
 }
 
 impl Mechanism {
-    pub(super) const ALL: [Self; 2] = [Self::Plain, Self::OAuthBearer];
+    pub(super) fn offered(has_users: bool) -> &'static [Self] {
+        if has_users {
+            &[Self::Plain, Self::OAuthBearer, Self::Scram(ScramHash::Sha256), Self::Scram(ScramHash::Sha512)]
+        } else {
+            &[Self::Plain, Self::OAuthBearer]
+        }
+    }
 
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Plain => "PLAIN",
             Self::OAuthBearer => "OAUTHBEARER",
+            Self::Scram(ScramHash::Sha256) => "SCRAM-SHA-256",
+            Self::Scram(ScramHash::Sha512) => "SCRAM-SHA-512",
         }
     }
 
     /// Parses the client's message. Returns `None` if it is malformed or too large.
     pub(super) fn credentials(self, message: &[u8]) -> Option<Credentials<'_>> {
-        // A client that counts as logged in may send large requests, and its connection keeps the user's name.
-        let message = std::str::from_utf8(message).ok().filter(|message| message.len() <= MAX_LOGIN_REQUEST_BYTES)?;
+        let message = text(message)?;
         match self {
             Self::Plain => {
                 let (acts_as, rest) = message.split_once('\0')?;
@@ -44,8 +55,16 @@ impl Mechanism {
                 let (scheme, token) = value.split_once(' ')?;
                 scheme.eq_ignore_ascii_case("Bearer").then_some(Credentials { user: None, token: token.trim() })
             }
+            // Its messages carry no secret.
+            Self::Scram(_) => None,
         }
     }
+}
+
+/// Returns the text of a client's message, unless it is not UTF-8 or too large.
+pub(super) fn text(message: &[u8]) -> Option<&str> {
+    // A client that counts as logged in may send large requests, and its connection keeps the user's name.
+    std::str::from_utf8(message).ok().filter(|message| message.len() <= MAX_LOGIN_REQUEST_BYTES)
 }
 
 #[cfg(test)]

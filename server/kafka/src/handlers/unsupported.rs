@@ -1,5 +1,7 @@
 //! Responds like a Kafka that lacks a feature. Some clients send these requests whatever the broker advertises.
 
+use std::collections::BTreeSet;
+
 use kubemq_node::kafka::KafkaSession;
 use kubemq_node::types::kafka::ErrorCode;
 
@@ -7,14 +9,16 @@ use super::Context;
 use crate::errors;
 use crate::protocol::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, AlterPartitionReassignmentsRequest,
-    AlterPartitionReassignmentsResponse, AlteredQuota, ConsumerGroupHeartbeatResponse, CreateAclsRequest,
-    CreateAclsResponse, CreatedAcl, DeleteAclsRequest, DeleteAclsResponse, DeletedAcls, DescribeAclsResponse,
+    AlterPartitionReassignmentsResponse, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
+    AlteredQuota, AlteredScramUser, ConsumerGroupHeartbeatResponse, CreateAclsRequest, CreateAclsResponse, CreatedAcl,
+    DeleteAclsRequest, DeleteAclsResponse, DeletedAcls, DescribeAclsResponse, DescribeUserScramCredentialsResponse,
     ElectLeadersRequest, ElectLeadersResponse, Election, ReassignablePartition, ReassignedPartition, ReassignedTopic,
     TopicElections,
 };
 
 /// It starts with Kafka's own words, which users search for.
-const NO_ACLS: &str = "No Authorizer is configured on the broker: use KubeMQ's policy";
+const NO_ACLS: &str = "No Authorizer is configured on the broker: use KubeMQ's policy, or `kubemq users grant`";
+const NO_SCRAM_ADMIN: &str = "KubeMQ's users are not managed through the Kafka protocol: use `kubemq users`";
 const NO_QUOTAS: &str = "KubeMQ has no client quotas";
 const NO_REASSIGNMENTS: &str = "every KubeMQ node stores every partition";
 const NO_CONSUMER_PROTOCOL: &str = "KubeMQ does not support group.protocol=consumer: set group.protocol=classic";
@@ -41,6 +45,26 @@ pub(super) fn delete_acls(request: &DeleteAclsRequest) -> DeleteAclsResponse {
     };
 
     DeleteAclsResponse { throttle_time_ms: 0, filter_results: vec![result; request.filters.len()] }
+}
+
+pub(super) fn describe_scram_users() -> DescribeUserScramCredentialsResponse {
+    DescribeUserScramCredentialsResponse {
+        error_code: errors::UNSUPPORTED_VERSION,
+        error_message: Some(NO_SCRAM_ADMIN.to_owned()),
+        ..Default::default()
+    }
+}
+
+pub(super) fn alter_scram_users(request: AlterUserScramCredentialsRequest) -> AlterUserScramCredentialsResponse {
+    let mut users: BTreeSet<String> = request.deletions.into_iter().map(|deletion| deletion.name).collect();
+    users.extend(request.upsertions.into_iter().map(|upsertion| upsertion.name));
+
+    let results = users.into_iter().map(|user| AlteredScramUser {
+        user,
+        error_code: errors::UNSUPPORTED_VERSION,
+        error_message: Some(NO_SCRAM_ADMIN.to_owned()),
+    });
+    AlterUserScramCredentialsResponse { throttle_time_ms: 0, results: results.collect() }
 }
 
 pub(super) fn alter_quotas(request: AlterClientQuotasRequest) -> AlterClientQuotasResponse {

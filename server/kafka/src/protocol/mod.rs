@@ -58,6 +58,9 @@ macro_rules! with_apis {
             OffsetDelete 47, 0..=0, i16::MAX, OffsetDeleteRequest OffsetDeleteResponse;
             DescribeClientQuotas 48, 0..=1, 1, DescribeClientQuotasRequest DescribeClientQuotasResponse;
             AlterClientQuotas 49, 0..=1, 1, AlterClientQuotasRequest AlterClientQuotasResponse;
+            DescribeUserScramCredentials 50, 0..=0, 0,
+                DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse;
+            AlterUserScramCredentials 51, 0..=0, 0, AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse;
             DescribeCluster 60, 0..=2, 0, DescribeClusterRequest DescribeClusterResponse;
             DescribeTransactions 65, 0..=0, 0, DescribeTransactionsRequest DescribeTransactionsResponse;
             ListTransactions 66, 0..=1, 0, ListTransactionsRequest ListTransactionsResponse;

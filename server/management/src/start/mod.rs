@@ -19,7 +19,7 @@ use crate::inventory::ReportCache;
 use crate::jobs::run_jobs;
 use crate::scan::Scanner;
 use crate::schedules::{Schedule, Schedules};
-use crate::{hold, rules};
+use crate::{hold, rules, users};
 
 /// The settings of the management layer.
 #[derive(Clone, Debug, Default)]
@@ -47,6 +47,8 @@ pub struct Management {
     pub rules: Definitions,
     /// The schedules.
     pub schedules: Schedules,
+    /// The users.
+    pub users: Definitions,
     /// The scheduled backups.
     pub backups: ScheduledBackups,
 }
@@ -81,9 +83,10 @@ impl Management {
         }
 
         let backups = ScheduledBackups::new(&gateway, options.backups);
+        let users = users::definitions(&gateway);
         let scanner = Scanner::default();
         let browser = Browser::new(scanner.clone());
-        let management = Self { scanner, browser, reports: ReportCache::default(), rules, schedules, backups };
+        let management = Self { scanner, browser, reports: ReportCache::default(), rules, schedules, users, backups };
         Box::pin(async { Ok((node.start(tasks).await?, management)) })
     }
 }

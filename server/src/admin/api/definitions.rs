@@ -14,6 +14,8 @@ use super::{Call, Problem};
 /// A kind of definition, implemented by the type of its responses. That type has a field `revision`.
 pub(super) trait Resource: Serialize + Sized {
     const KIND: &'static Kind;
+    /// Whether `validate` copies fields of the stored document. The write then fails if that has changed meanwhile.
+    const KEEPS_STORED_FIELDS: bool = false;
     /// The `spec` of a request.
     type Spec;
 
@@ -45,6 +47,7 @@ pub(super) async fn put<R: Resource>(
     let (document, preview) = R::validate(call, name, spec, origin).await?;
     Kind::check_size(&document)?;
     let expected = expected_revision(call, R::KIND.noun, origin.stored_revision)?;
+    let expected = if R::KEEPS_STORED_FIELDS { Some(origin.stored_revision) } else { expected };
     if is_dry_run {
         return Ok(with_etag(StatusCode::OK, json!(preview)));
     }

@@ -47,6 +47,7 @@ pub(super) mod time;
 mod topics;
 mod transactions;
 pub(crate) mod transfer;
+mod users;
 
 use std::time::Duration;
 
@@ -96,6 +97,7 @@ fn described_routes() -> Routes {
         .merge(topics::routes())
         .merge(transactions::routes())
         .merge(transfer::routes())
+        .merge(users::routes())
 }
 
 /// Returns the routes, without their prefix.

@@ -27,7 +27,7 @@ async fn get_session(State(shared): State<Shared>, parts: Parts) -> Json<Session
         client_id: login.client_id.clone(),
         scope: login.scopes.join(" "),
     });
-    let login = Login { token: security.accepts_tokens(), oidc };
+    let login = Login { token: security.accepts_tokens(), password: security.users().is_some(), oidc };
     let Ok(caller) = access::caller(&shared, &parts) else {
         return Json(SessionInfo { login, ..SessionInfo::default() });
     };

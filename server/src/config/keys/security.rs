@@ -95,9 +95,32 @@ keys! {
         env: &["AUTHENTICATION_ENABLE"],
         kind: Kind::Switch,
         default: "false",
-        doc: "Whether every call requires a token (JWT). Only /health, /ready, the gRPC method Ping and the gRPC \
+        doc: "Whether every call requires a token (JWT) or a user's password. \
+             Only /health, /ready, the gRPC method Ping and the gRPC \
              health service work without one, as does the dashboard's sign-in page.",
         since: "0.3",
+    }
+
+    USERS {
+        name: "authentication.users",
+        aliases: &[],
+        env: &["AUTHENTICATION_USERS"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether the users of `kubemq users` can log in with their passwords. A token key is then optional. It \
+             requires `authentication.enable`.",
+        since: "0.7",
+    }
+
+    ADMIN_PASSWORD {
+        name: "authentication.adminPassword",
+        aliases: &[],
+        env: &["AUTHENTICATION_ADMIN_PASSWORD"],
+        kind: Kind::Secret,
+        default: "",
+        doc: "The password of the user admin, who may do everything: 12 to 256 printable ASCII characters without \
+             spaces. The user exists while this is set, and also works without a leader and after a restore.",
+        since: "0.7",
     }
 
     TOKEN_TYPE {

@@ -3,6 +3,7 @@
 #[cfg(test)]
 mod combinations;
 mod tokens;
+mod users;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,8 +24,9 @@ const ENCODING_ADVICE: &str = "in a user name or password, write `/` as %2F, `?`
 static SWITCHES: [(&Key, &str); 2] =
     [(&keys::TOKENS, "no token is required"), (&keys::POLICY, "the policy is not applied")];
 
-/// The keys that give a token key or a policy.
-static SOURCES: [&Key; 9] = [
+/// The keys that give users, a token key or a policy.
+static SOURCES: [&Key; 10] = [
+    &keys::USERS,
     &keys::TOKEN_KEY,
     &keys::TOKEN_KEY_FILE,
     &keys::TOKEN_KEY_URL,
@@ -44,6 +46,10 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         None
     });
     let tokens = tokens::options(checked).unwrap_or_else(|(key, text)| {
+        reject(key, text);
+        None
+    });
+    let users = users::options(checked).unwrap_or_else(|(key, text)| {
         reject(key, text);
         None
     });
@@ -71,6 +77,7 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         client_id_from_certificate: checked.is_on(&keys::CERTIFICATES_NAME_CLIENTS),
         tokens,
         local_tokens: tokens::local(checked),
+        users,
         policy,
         metrics_are_public: checked.is_on(&keys::METRICS_OPEN),
         login,
@@ -103,6 +110,7 @@ pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
     let mut warnings: Vec<String> =
         SWITCHES.iter().flat_map(|(switch, effect)| disabled(checked, switch, effect)).collect();
     warnings.extend(tokens::warnings(checked, options));
+    warnings.extend(users::warnings(options));
     for key in [&keys::TOKEN_KEY_URL, &keys::POLICY_URL] {
         let url = reqwest::Url::parse(&checked.text(key));
         let has_cut_login = |url: reqwest::Url| {
@@ -262,6 +270,13 @@ mod tests {
                  AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=HS256",
                 "signs with a secret",
             ),
+            ("AUTHENTICATION_USERS=1", "requires `authentication.enable: true`"),
+            ("AUTHENTICATION_ADMIN_PASSWORD=hush-hush-hush", "requires `authentication.users: true`"),
+            ("AUTHENTICATION_ENABLE=1 AUTHENTICATION_USERS=1 AUTHENTICATION_ADMIN_PASSWORD=hush", "12 to 256"),
+            (
+                "AUTHENTICATION_ENABLE=1 AUTHENTICATION_USERS=1 AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=HS256",
+                "no verification key",
+            ),
             ("AUTHENTICATION_ENABLE=perhaps", "is neither true nor false"),
             ("AUTHORIZATION_ENABLE=true", "Error 413: invalid or no authorization provider found"),
             ("AUTHORIZATION_ENABLE=1 AUTHORIZATION_URL=http://me:hush#x@a/p", "is not a valid URL"),
@@ -295,6 +310,8 @@ mod tests {
         let rows = [
             ("AUTHENTICATION_JWT_CONFIG_KEY=hush", "`authentication.jwtConfig.key` is set, but no token is required"),
             ("AUTHORIZATION_FILE_PATH=p.json", "`authorization.filePath` is set, but the policy is not applied"),
+            ("AUTHENTICATION_ENABLE=0 AUTHENTICATION_USERS=1", "`authentication.users` is set, but no token"),
+            ("AUTHENTICATION_ENABLE=1 AUTHENTICATION_USERS=1", "no admin can log in"),
             ("API_HOSTS=*.example", "the entry `*.example` in `api.hosts` never matches"),
             ("AUTHORIZATION_ENABLE=1 AUTHORIZATION_URL=http://me:1#x@a", "`authorization.url` has an `@` after"),
             (&short, "`authentication.jwtConfig.key` is shorter than 32 bytes"),

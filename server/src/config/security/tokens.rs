@@ -49,7 +49,7 @@ pub(super) fn is_oidc(checked: &Checked) -> bool {
     checked.text(&keys::TOKEN_TYPE).eq_ignore_ascii_case("oidc")
 }
 
-/// Returns how the tokens of clients are verified, if they are required.
+/// Returns how the tokens of clients are verified, if they are accepted.
 pub(super) fn options(checked: &Checked) -> CheckResult<TokenOptions> {
     if !checked.is_on(&keys::TOKENS)
         || is_any_invalid(checked, &[&keys::TOKEN_KEY, &keys::TOKEN_KEY_URL, &keys::PROVIDER])
@@ -73,10 +73,12 @@ pub(super) fn options(checked: &Checked) -> CheckResult<TokenOptions> {
         TokenOptions { key, algorithm, rules }
     } else if let Some(provider) = provider {
         TokenOptions { key: Source::of_issuer(&provider.issuer, provider_files(checked)), algorithm: None, rules }
+    } else if checked.is_on(&keys::USERS) && algorithm.is_none() && checked.text(&keys::PROVIDER).is_empty() {
+        return Ok(None);
     } else {
         let text = "bad jwt configuration: no verification key provided";
         let missing = "missing jwt configuration parameters: a key (authentication.jwtConfig.key, .filePath or \
-             .jwksUrl) and its signatureType";
+             .jwksUrl) and its signatureType; for passwords instead, set `authentication.users: true`";
         return Err((&keys::TOKENS, if algorithm.is_some() { text } else { missing }.to_owned()));
     };
 
@@ -170,12 +172,11 @@ fn overridden_lists(checked: &Checked, rules: &TokenRules) -> Vec<(&'static Key,
 
 /// Returns warnings about weak secrets, and about checks that seem to be configured but are not made.
 pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
-    let Some(tokens) = &options.tokens else { return Vec::new() };
+    let local = options.local_tokens.as_ref();
+    let mut warnings = Vec::from_iter(local.and_then(|it| key_warning(it, &keys::LOCAL_KEY, &keys::LOCAL_KEY_FILE)));
+    let Some(tokens) = &options.tokens else { return warnings };
 
-    let mut warnings = Vec::from_iter(key_warning(tokens, &keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE));
-    if let Some(local) = &options.local_tokens {
-        warnings.extend(key_warning(local, &keys::LOCAL_KEY, &keys::LOCAL_KEY_FILE));
-    }
+    warnings.extend(key_warning(tokens, &keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE));
     for (key, text) in overridden_lists(checked, &tokens.rules) {
         warnings.push(format!("`{}` is ignored, because it {text}", key.name));
     }

@@ -8,6 +8,7 @@ use kubemq_node::session::{Caller, Deadline, Identity, ResponseLimit, Role};
 use kubemq_proto::strings::Rejection;
 
 use super::Admission;
+use crate::auth::users::ScramExchange;
 use crate::auth::{Authenticated, ConnectionInfo};
 
 /// Request-response methods, which keep running during shutdown until no request is waiting for a response.
@@ -27,15 +28,24 @@ pub(crate) struct IncomingCall<'a> {
 impl Admission {
     /// Authenticates a call and returns its caller, or the reason for rejecting it.
     ///
-    /// This is the only place that turns credentials into a [`Caller`]: the token in the headers (or gRPC metadata),
+    /// It turns credentials into a [`Caller`]: the token or password in the headers (or gRPC metadata),
     /// and the client certificate in the [`ConnectionInfo`]. Every listener calls it once for each call, before the
     /// message is read, and once when a stream or WebSocket is opened. A [`Session`](kubemq_node::session::Session)
     /// authorizes its operations by the resulting [`Caller::identity`].
     pub(crate) async fn authenticate(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
-        match self.caller(call) {
-            Ok(caller) => Ok(caller),
-            Err(rejection) => Box::pin(self.retry_or_reject(rejection, call)).await,
-        }
+        let peer = call.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
+        let authenticate = || self.security.authenticate(call.headers, &peer);
+
+        let authenticated = if call.is_public {
+            Authenticated::default()
+        } else if let Ok(authenticated) = authenticate() {
+            authenticated
+        } else {
+            Box::pin(self.security.retry(call.headers, &peer, authenticate)).await?
+        };
+
+        let deadline = timeout(call.headers).map(|time| Deadline::after(time, self.runtime.clock.now()));
+        Ok(self.caller_for(authenticated, &peer, call.method, deadline.unwrap_or_default()))
     }
 
     /// Authenticates a whole connection, for a protocol whose token is not in the headers of a call.
@@ -57,29 +67,52 @@ impl Admission {
             .await
     }
 
-    fn caller(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
-        let peer = call.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
-        let authenticated =
-            if call.is_public { Authenticated::default() } else { self.security.authenticate(call.headers, &peer)? };
+    /// Authenticates a whole connection by the final message of a SCRAM exchange. Also returns the server's final message.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::authenticate_connection`].
+    pub async fn authenticate_scram(
+        &self,
+        exchange: &ScramExchange,
+        message: &str,
+        peer: &ConnectionInfo,
+    ) -> Result<(Caller, String), Rejection> {
+        match self.security.authenticate_scram(exchange, message, peer) {
+            Ok((user, response)) => Ok((self.caller_for(user, peer, None, Deadline::default()), response)),
+            Err(rejection) => {
+                self.security.failures().add(&rejection.to_string(), peer.address).await;
+                Err(rejection)
+            }
+        }
+    }
+
+    fn caller_for(
+        &self,
+        authenticated: Authenticated,
+        peer: &ConnectionInfo,
+        method: Option<&str>,
+        deadline: Deadline,
+    ) -> Caller {
         let is_admin = self.security.identifies_callers() && self.security.is_listed_admin(&authenticated);
-        let Authenticated { client, expires_at: until, groups, .. } = authenticated;
+        let access = self.security.access_of(&authenticated);
+        let Authenticated { client, expires_at: until, .. } = authenticated;
 
         // Commands and queries stop last, so that those in progress can still get their responses.
-        let is_request_response = call.method.is_some_and(|method| REQUEST_RESPONSE_METHODS.contains(&method));
+        let is_request_response = method.is_some_and(|method| REQUEST_RESPONSE_METHODS.contains(&method));
         let stops = self.call_stops.read();
         let stop = if is_request_response { &stops.final_stop } else { &stops.stop };
 
-        let deadline = timeout(call.headers).map(|time| Deadline::after(time, self.runtime.clock.now()));
-        Ok(Caller {
+        Caller {
             identity: client.map(Identity::of).unwrap_or_default(),
-            access: self.security.access().for_groups(&groups),
+            access,
             role: Role::Client,
             lists_all_channels: is_admin,
             address: peer.address,
             credentials_expire_at: until,
             connection: peer.connection.clone(),
             socket: peer.socket.clone(),
-            deadline: deadline.unwrap_or_default(),
+            deadline,
             max_lateness: None,
             response_limit: ResponseLimit::default(),
             reports_writes: false,
@@ -87,18 +120,7 @@ impl Admission {
             idempotency_key: None,
             stop: stop.clone(),
             offset_name: None,
-        })
-    }
-
-    /// Handles a failed authentication. Retries it if the token's key has just been fetched; otherwise delays the
-    /// rejection.
-    async fn retry_or_reject(&self, rejection: Rejection, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
-        if self.security.refresh_keys_for(call.headers).await {
-            return self.caller(call);
         }
-        let address = call.extensions.get::<ConnectionInfo>().and_then(|peer| peer.address);
-        self.security.failures().add(&rejection.to_string(), address).await;
-        Err(rejection)
     }
 }
 

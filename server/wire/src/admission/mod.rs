@@ -184,6 +184,16 @@ impl Admission {
         gateway.watch_for_stalls().await;
     }
 
+    /// Keeps the users current once the node has started. It never returns.
+    pub(crate) async fn follow_users(&self) {
+        if let Some(users) = self.security.users()
+            && let Some(gateway) = self.serving().await
+        {
+            Box::pin(users.follow(&gateway)).await;
+        }
+        std::future::pending().await
+    }
+
     /// Waits until the node starts shutting down or the phase's sender is dropped.
     pub async fn stopping(&self) {
         let mut phase = self.phase.clone();

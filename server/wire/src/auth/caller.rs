@@ -31,8 +31,10 @@ pub struct Authenticated {
     pub client: Option<Arc<str>>,
     /// When the credentials expire. The caller's open streams end at that time.
     pub expires_at: Option<Instant>,
-    /// The groups that the caller's token lists.
+    /// The groups of the user, or those that the caller's token lists.
     pub groups: Arc<[String]>,
     /// Whether the token is from the identity provider of the dashboard.
     pub is_signed_in: bool,
+    /// Set if the caller is the user `client`, and not a token of that name. It changes with the user's password.
+    pub password_id: Option<u64>,
 }

@@ -41,6 +41,9 @@ impl Security {
         headers: &HeaderMap,
         peer: &ConnectionInfo,
     ) -> Result<Authenticated, Rejection> {
+        if self.password_login(headers).is_some() {
+            return self.authenticate(headers, peer);
+        }
         let (Some((_, verifier)), Ok(token)) = (&self.0.login, token(headers)) else {
             return self.authenticate(headers, peer);
         };
@@ -51,7 +54,7 @@ impl Security {
             Err(error) => error,
         };
         let rejection = Rejection::AuthenticationFailed(error.to_string());
-        let Some(client_verifier) = &self.0.verifier else { return Err(rejection) };
+        let Some(client_verifier) = self.client_verifier() else { return Err(rejection) };
 
         // One provider may sign both kinds of token. The useful error is that of the kind which this one is.
         let is_client_token = || match client_verifier.verify(token, self.unix_seconds()) {

@@ -1,9 +1,9 @@
-//! Authentication: who a caller is, by its token or its client certificate.
+//! Authentication: who a caller is, by its token, its password or its client certificate.
 //!
 //! [Admission](crate::admission) calls [`Security`] once per call and passes the [`Authenticated`] to the session,
 //! which applies the policy. The program loads the certificates, keys and the policy, and replaces them when they change.
 //!
-//! Start reading at [`Security::authenticate`], then `tokens`.
+//! Start reading at [`Security::authenticate`], then `tokens` and [`users`].
 
 mod algorithm;
 mod caller;
@@ -14,6 +14,7 @@ mod login;
 mod security;
 mod signatures;
 pub(crate) mod tokens;
+pub mod users;
 mod verifier;
 
 pub use self::algorithm::{IssueError, SignatureAlgorithm, sign};

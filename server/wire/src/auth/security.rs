@@ -4,17 +4,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, header};
+use axum::http::{HeaderMap, HeaderValue, header};
 use kubemq_listener::accept::{self, Peer};
 use kubemq_listener::browser::{self, ForeignHost};
 use kubemq_listener::open_files::{FDS_RESERVED_FROM_CLIENTS, FDS_RESERVED_FROM_OPERATORS};
 use kubemq_listener::tls::{NameField, certificate_name};
-use kubemq_node::policy::access::Access;
+use kubemq_node::policy::access::{Access, Policy};
 use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{Clock, Runtime};
 
 use super::tokens::{CLOCK_SKEW_SECONDS, Claims, TokenError};
+use super::users::{ADMIN, Credentials, ScramExchange, Users};
 use super::{AuthFailures, Authenticated, ConnectionInfo, LoginOptions, NANOS_PER_SECOND, Verifier};
 
 /// The port that a connection arrived on.
@@ -60,6 +61,8 @@ pub struct SecuritySettings {
     pub verifier: Option<Verifier>,
     /// Verifies the operator's own tokens, which are accepted beside those of `verifier`.
     pub local_verifier: Option<Verifier>,
+    /// Lets users log in, and requires a password or a token on every call.
+    pub users: Option<Users>,
     /// The identity provider of the dashboard, and the verifier of its tokens.
     pub login: Option<(LoginOptions, Verifier)>,
     /// The authorization policy.
@@ -90,6 +93,7 @@ impl SecuritySettings {
             certificate_name: NameField::default(),
             verifier: None,
             local_verifier: None,
+            users: None,
             login: None,
             access: Access::default(),
             status: ProtectionStatus::default(),
@@ -141,9 +145,9 @@ impl Security {
         }
     }
 
-    /// Returns whether callers need a token or a certificate.
+    /// Returns whether callers need a token, a password or a certificate.
     pub fn authenticates(&self) -> bool {
-        self.0.verifier.is_some() || self.0.requires_client_certificate
+        self.requires_login() || self.0.requires_client_certificate
     }
 
     /// Returns the accepted host names, in addition to addresses and `localhost`.
@@ -169,6 +173,21 @@ impl Security {
     /// Returns the authorization policy.
     pub fn access(&self) -> &Access {
         &self.0.access
+    }
+
+    /// Returns what decides about the permissions of a caller.
+    pub fn access_of(&self, caller: &Authenticated) -> Access {
+        let (Some(user), Some(password_id)) = (&caller.client, caller.password_id) else {
+            return self.0.access.for_groups(&caller.groups);
+        };
+
+        // The access ends with any later change of the password, but there may have been one since it was checked.
+        let access = self.0.access.for_user(user);
+        if self.users().is_some_and(|users| users.has_password(user, password_id)) {
+            access
+        } else {
+            Access::with_policy(Policy::deny_all())
+        }
     }
 
     /// Returns whether the keys and the policy are in force.
@@ -199,7 +218,22 @@ impl Security {
 
     /// Returns whether clients authenticate with tokens.
     pub fn accepts_tokens(&self) -> bool {
-        self.0.verifier.is_some()
+        self.client_verifier().is_some()
+    }
+
+    /// Returns the first verifier of clients' tokens. Beside users, local tokens may be the only ones.
+    pub(super) fn client_verifier(&self) -> Option<&Verifier> {
+        self.0.verifier.as_ref().or(self.0.local_verifier.as_ref())
+    }
+
+    /// Returns the users, if they can log in.
+    pub fn users(&self) -> Option<&Users> {
+        self.0.users.as_ref()
+    }
+
+    /// Returns whether clients need a token or a password.
+    pub fn requires_login(&self) -> bool {
+        self.accepts_tokens() || self.0.users.is_some()
     }
 
     /// Returns whether every caller of the management port may read and change messages.
@@ -207,42 +241,114 @@ impl Security {
         self.0.is_api_open
     }
 
-    /// Returns whether callers can prove a name, with a token or a certificate.
+    /// Returns whether callers can prove a name, with a token, a password or a certificate.
     pub fn identifies_callers(&self) -> bool {
-        self.0.verifier.is_some() || (self.0.requires_client_certificate && self.0.client_id_from_certificate)
+        self.requires_login() || (self.0.requires_client_certificate && self.0.client_id_from_certificate)
     }
 
-    /// Returns whether `api.admins` lists the caller, by name or by group.
+    /// Returns whether `api.admins` lists the caller, by name or by group. The user `admin` needs no entry.
     pub fn is_listed_admin(&self, caller: &Authenticated) -> bool {
+        if caller.password_id.is_some() && caller.client.as_deref() == Some(ADMIN) {
+            return true;
+        }
+
         self.0.admins.iter().any(|admin| match admin.strip_prefix("group:") {
             Some(group) => caller.groups.iter().any(|own| own == group),
             None => caller.client.as_deref() == Some(admin.as_str()),
         })
     }
 
-    /// Authenticates a caller by its client certificate and, if tokens are required, by the token in the headers.
+    /// Authenticates a caller by its client certificate and, if one is required, by the token or password in the
+    /// headers. It never waits, so pass a rejection to [`Self::retry`].
     ///
     /// # Errors
     ///
     /// If credentials are missing or invalid, or the token and the certificate name different clients.
     pub fn authenticate(&self, headers: &HeaderMap, peer: &ConnectionInfo) -> Result<Authenticated, Rejection> {
         self.check_certificate(peer)?;
-        let certificate_client = peer.certificate.clone().filter(|_| self.0.client_id_from_certificate);
-        let Some(verifier) = &self.0.verifier else {
-            return Ok(Authenticated { client: certificate_client, ..Authenticated::default() });
+
+        let caller = if let Some((users, credentials)) = self.password_login(headers) {
+            users.recognize(&credentials)?
+        } else if let Some(verifier) = self.client_verifier() {
+            let claims = self.verify(verifier, token(headers)?);
+            self.authenticated(claims.map_err(|reason| Rejection::AuthenticationFailed(reason.to_string()))?)
+        } else if self.0.users.is_some() {
+            token(headers)?;
+            return Err(Rejection::AuthenticationFailed("the token must have the form NAME:PASSWORD".to_owned()));
+        } else {
+            Authenticated::default()
         };
-        let token = token(headers)?;
-        let claims =
-            self.verify(verifier, token).map_err(|reason| Rejection::AuthenticationFailed(reason.to_string()))?;
-        if let (Some(certificate_client), Some(token_client)) = (&certificate_client, &claims.client)
-            && certificate_client != token_client
+        self.with_certificate(caller, peer)
+    }
+
+    /// Handles a rejection by `authenticate`, which may only lack something slow: the first check of a password, or a
+    /// new token key. Does that, and calls `authenticate` again.
+    ///
+    /// # Errors
+    ///
+    /// If the credentials are invalid, or with `NotReady` if the client should retry. The failure is counted and logged,
+    /// and the error is delayed.
+    pub async fn retry(
+        &self,
+        headers: &HeaderMap,
+        peer: &ConnectionInfo,
+        authenticate: impl Fn() -> Result<Authenticated, Rejection> + Send + Sync,
+    ) -> Result<Authenticated, Rejection> {
+        let checked = match self.password_login(headers) {
+            Some((users, credentials)) if self.check_certificate(peer).is_ok() => {
+                users.check_password(&credentials, peer.address).await
+            }
+            _ => {
+                self.refresh_keys_for(headers).await;
+                Ok(())
+            }
+        };
+        let rejection = match checked.and_then(|()| authenticate()) {
+            Ok(caller) => return Ok(caller),
+            Err(rejection) => rejection,
+        };
+        if !matches!(rejection, Rejection::NotReady) {
+            self.0.failures.add(&rejection.to_string(), peer.address).await;
+            return Err(rejection);
+        }
+
+        self.0.failures.add("too many logins are waiting, or the users are not loaded yet", peer.address).await;
+        // Another call with the same password may have had its turn meanwhile.
+        authenticate().map_err(|_| rejection)
+    }
+
+    pub(super) fn password_login<'a>(&self, headers: &'a HeaderMap) -> Option<(&Users, Credentials<'a>)> {
+        Some((self.users()?, Credentials::from_headers(headers)?))
+    }
+
+    /// Authenticates a user by the final message of a SCRAM exchange. Also returns the server's final message.
+    pub(crate) fn authenticate_scram(
+        &self,
+        exchange: &ScramExchange,
+        message: &str,
+        peer: &ConnectionInfo,
+    ) -> Result<(Authenticated, String), Rejection> {
+        self.check_certificate(peer)?;
+        let (caller, response) = self.users().ok_or(Rejection::NoToken)?.finish_scram(exchange, message)?;
+
+        Ok((self.with_certificate(caller, peer)?, response))
+    }
+
+    /// Names the caller by its certificate, if certificates name clients. A token or a login must agree with it.
+    fn with_certificate(&self, caller: Authenticated, peer: &ConnectionInfo) -> Result<Authenticated, Rejection> {
+        let certified = match &peer.certificate {
+            Some(name) if self.0.client_id_from_certificate => name,
+            _ => return Ok(caller),
+        };
+
+        if let Some(client) = &caller.client
+            && client != certified
         {
-            let reason =
-                format!("the token is for the client {token_client}, but the certificate is for {certificate_client}");
+            let proof = if caller.password_id.is_some() { "password" } else { "token" };
+            let reason = format!("the {proof} is for the client {client}, but the certificate is for {certified}");
             return Err(Rejection::AuthenticationFailed(reason));
         }
-        let by_token = self.authenticated(claims);
-        Ok(Authenticated { client: by_token.client.or(certificate_client), ..by_token })
+        Ok(Authenticated { client: Some(Arc::clone(certified)), ..caller })
     }
 
     pub(super) fn check_certificate(&self, peer: &ConnectionInfo) -> Result<(), Rejection> {
@@ -273,7 +379,13 @@ impl Security {
         let wall = self.unix_seconds();
         let remaining = |end: u64| Duration::from_secs(end.saturating_add(CLOCK_SKEW_SECONDS).saturating_sub(wall));
         let expires_at = claims.expires.map(|end| self.0.clock.now() + remaining(end));
-        Authenticated { client: claims.client, expires_at, groups: claims.groups, is_signed_in: false }
+        Authenticated {
+            client: claims.client,
+            expires_at,
+            groups: claims.groups,
+            is_signed_in: false,
+            password_id: None,
+        }
     }
 
     /// Refetches the keys if the token names an unknown key, because the issuer may have rotated its keys. Returns
@@ -300,10 +412,13 @@ impl Security {
 /// The header in which early SDKs send the token.
 const LEGACY_TOKEN_HEADER: &str = "x-kubemq-server-token";
 
+pub(super) fn authorization(headers: &HeaderMap) -> Option<&HeaderValue> {
+    headers.get(header::AUTHORIZATION).or_else(|| headers.get(LEGACY_TOKEN_HEADER))
+}
+
 /// Extracts the token from the headers. It is either bare, as the SDKs send it over gRPC, or prefixed with `Bearer`.
 pub(super) fn token(headers: &HeaderMap) -> Result<&str, Rejection> {
-    let value =
-        headers.get(header::AUTHORIZATION).or_else(|| headers.get(LEGACY_TOKEN_HEADER)).ok_or(Rejection::NoToken)?;
+    let value = authorization(headers).ok_or(Rejection::NoToken)?;
     let mut parts = value.to_str().unwrap_or(" ").split(' ');
     match (parts.next(), parts.next(), parts.next()) {
         (Some(""), None, _) => Err(Rejection::NoToken),

@@ -112,13 +112,14 @@ pub fn serve(
 }
 
 /// Ends the calls in progress on all client ports: during each outage, and finally at the shutdown. Until then it also
-/// watches for stalls.
+/// watches for stalls and for changes of the users.
 async fn drain(admission: Arc<Admission>) {
     tokio::select! {
         biased;
         () = admission.stopping() => {}
         () = admission.disconnect_during_outages() => {}
         () = admission.watch_for_stalls() => {}
+        () = admission.follow_users() => {}
     }
 
     admission.raise_stop();

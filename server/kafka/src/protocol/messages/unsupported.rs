@@ -1,5 +1,7 @@
 //! The messages of features that the broker does not have.
 
+use bytes::Bytes;
+
 use super::TopicPartitions;
 use crate::protocol::codec::{DecodeError, Field, Null, Reader, Writer, structures};
 
@@ -68,6 +70,23 @@ structures! {
     QuotaEdit { key: String, value_bits: i64, remove: bool }
     AlterClientQuotasResponse { throttle_time_ms: i32, entries: Vec<AlteredQuota> }
     AlteredQuota { error_code: i16, error_message: Option<String>, entity: Vec<QuotaEntity> }
+
+    DescribeUserScramCredentialsRequest { users: Option<Vec<ScramUser>> }
+    ScramUser { name: String }
+    DescribeUserScramCredentialsResponse {
+        throttle_time_ms: i32,
+        error_code: i16,
+        error_message: Option<String>,
+        results: Vec<DescribedScramUser>,
+    }
+    DescribedScramUser { user: String, error_code: i16, error_message: Option<String>, credential_infos: Vec<ScramInfo> }
+    ScramInfo { mechanism: i8, iterations: i32 }
+
+    AlterUserScramCredentialsRequest { deletions: Vec<ScramDeletion>, upsertions: Vec<ScramUpsertion> }
+    ScramDeletion { name: String, mechanism: i8 }
+    ScramUpsertion { name: String, mechanism: i8, iterations: i32, salt: Bytes, salted_password: Bytes }
+    AlterUserScramCredentialsResponse { throttle_time_ms: i32, results: Vec<AlteredScramUser> }
+    AlteredScramUser { user: String, error_code: i16, error_message: Option<String> }
 
     AlterPartitionReassignmentsRequest { timeout_ms: i32, topics: Vec<ReassignableTopic> }
     ReassignableTopic { name: String, partitions: Vec<ReassignablePartition> }
