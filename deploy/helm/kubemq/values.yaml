@@ -65,6 +65,13 @@ tls:
   # Whether clients need a certificate signed by the CA in ca.crt of the same Secret.
   clientCertificates: false
 
+users:
+  # Whether clients log in as users, which `kubemq users` creates. Every call then needs a password or a token.
+  enabled: false
+  # A Secret whose entry `password` is that of the user `admin`. By default the chart generates the Secret NAME-admin and
+  # keeps it. Set this with tools that render the chart without querying the cluster, such as Argo CD.
+  adminSecretName: ""
+
 tokens:
   # A Secret whose entry `key` verifies tokens (JWT). When it is set, every call needs a token. It replaces the keys
   # of an identity provider; for a secret beside those, put AUTHENTICATION_LOCAL_TOKENS_KEY into `envFromSecrets`.
@@ -105,13 +112,14 @@ bucket:
 
 # Backups to files, for a cluster without a bucket.
 backup:
-  # When a CronJob saves a backup, such as "0 3 * * *". Empty means never. It needs `tokens` and `config.api.admins`.
+  # When a CronJob saves a backup, such as "0 3 * * *". Empty means never. It needs `users`, or `tokens` and
+  # `config.api.admins`.
   schedule: ""
   # An existing PersistentVolumeClaim for the backup files. It needs space for one more than `keep`.
   claimName: ""
   # How many files are kept.
   keep: 7
-  # A Secret whose entry `token` is a token for a name in `config.api.admins`.
+  # A Secret whose entry `token` is an admin's token, or NAME:PASSWORD.
   tokenSecretName: ""
   # With tls.clientCertificates, a Secret with the job's tls.crt and tls.key.
   tlsSecretName: ""
@@ -151,7 +159,7 @@ checks:
 # `helm test` sends a message to this queue through the gRPC Service, and receives it.
 test:
   queue: helm-test
-  # With `tokens`, a Secret whose entry `token` may write and read the queue.
+  # With `tokens`, a Secret whose entry `token` may write and read the queue. With `users`, the default is `admin`.
   tokenSecretName: ""
   # With tls.clientCertificates, a Secret with tls.crt and tls.key for the client kubemq-cli, or for the token's client.
   tlsSecretName: ""

@@ -76,9 +76,16 @@ env:
   - {name: SECURITY_CA_FILENAME, value: /etc/kubemq/ca.crt}
   {{- end }}
   {{- end }}
+  {{- if or (.Values.users).enabled .Values.tokens.secretName }}
+  - {name: AUTHENTICATION_ENABLE, value: "true"}
+  {{- end }}
+  {{- if (.Values.users).enabled }}
+  - {name: AUTHENTICATION_USERS, value: "true"}
+  - name: AUTHENTICATION_ADMIN_PASSWORD
+    valueFrom: {secretKeyRef: {name: {{ include "kubemq.adminSecret" . | quote }}, key: password}}
+  {{- end }}
   {{- with .Values.tokens }}
   {{- if .secretName }}
-  - {name: AUTHENTICATION_ENABLE, value: "true"}
   - {name: AUTHENTICATION_JWT_CONFIG_FILE_PATH, value: /etc/kubemq/key}
   {{- end }}
   {{- if .mountServiceAccountToken }}
@@ -89,6 +96,10 @@ env:
   - {name: AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE, value: {{ . }}}
   {{- end }}
   {{- end }}
+{{- end }}
+
+{{- define "kubemq.adminSecret" -}}
+{{ .Values.users.adminSecretName | default (print (include "kubemq.name" .) "-admin") }}
 {{- end }}
 
 {{- /* The variables of the bucket, which the recovery Job needs too. */}}

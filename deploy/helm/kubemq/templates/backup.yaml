@@ -5,11 +5,11 @@
 {{- if not $backup.claimName }}
   {{- fail "backup.schedule needs backup.claimName: an existing PersistentVolumeClaim for the backup files" }}
 {{- end }}
-{{- if not (or .Values.tokens.secretName ((.Values.config).authentication).enable) }}
-  {{- fail (print "backup.schedule needs tokens.secretName: without authentication, only a caller inside a node's "
+{{- if not (or (.Values.users).enabled .Values.tokens.secretName ((.Values.config).authentication).enable) }}
+  {{- fail (print "backup.schedule needs users.enabled or tokens.secretName: without authentication, only a caller inside a node's "
     "pod may save a backup") }}
 {{- end }}
-{{- if not (and $backup.tokenSecretName ((.Values.config).api).admins) }}
+{{- if not (and $backup.tokenSecretName (or (.Values.users).enabled ((.Values.config).api).admins)) }}
   {{- fail (print "backup.schedule needs backup.tokenSecretName and config.api.admins: a Secret whose entry `token` "
     "is a token for one of those admins") }}
 {{- end }}

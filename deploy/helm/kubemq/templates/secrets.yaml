@@ -25,6 +25,24 @@ data:
   CLUSTER_SECRET: {{ $live.data.CLUSTER_SECRET }}
 {{- end }}
 {{- end }}
+{{- if and (.Values.users).enabled (not .Values.users.adminSecretName) }}
+{{- $admin := include "kubemq.adminSecret" . }}
+{{- $live := lookup "v1" "Secret" .Release.Namespace $admin }}
+{{- if not $live }}
+---
+# A hook, so that a rollback cannot bring back a password that was changed.
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $admin }}
+  labels: {app: {{ $name }}}
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade"}
+data:
+  password: {{ randAlphaNum 32 | b64enc }}
+{{- else if not ($live.data).password }}
+  {{- fail (printf "the Secret %s exists but has no entry password: add one, or set users.adminSecretName" $admin) }}
+{{- end }}
+{{- end }}
 {{- if or .Values.config .Values.bindings }}
 ---
 # A Secret rather than a ConfigMap, because the configuration may contain passwords.

@@ -17,6 +17,11 @@ env:
   {{- end }}
   {{- with .Values.test.tokenSecretName }}
   - {name: KUBEMQ_TOKEN, valueFrom: {secretKeyRef: {name: {{ . }}, key: token}}}
+  {{- else }}
+  {{- if (.Values.users).enabled }}
+  - {name: ADMIN_PASSWORD, valueFrom: {secretKeyRef: {name: {{ include "kubemq.adminSecret" . | quote }}, key: password}}}
+  - {name: KUBEMQ_TOKEN, value: "admin:$(ADMIN_PASSWORD)"}
+  {{- end }}
   {{- end }}
 resources:
   requests: {cpu: 10m, memory: 32Mi}
