@@ -146,6 +146,20 @@ impl Rest {
 pub struct RestWebSocket(WebSocketStream<Stream>);
 
 impl RestWebSocket {
+    /// Waits until the connection ends without a close frame.
+    ///
+    /// # Panics
+    ///
+    /// Panics if it stays open, or anything but a ping arrives.
+    pub async fn assert_breaks(&mut self) {
+        let end = async {
+            while let Some(Ok(message)) = self.0.next().await {
+                assert!(message.is_ping(), "{message:?}");
+            }
+        };
+        timeout(WAIT_TIMEOUT, end).await.expect("the connection to end");
+    }
+
     /// Sends text.
     ///
     /// # Panics

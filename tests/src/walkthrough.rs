@@ -23,6 +23,7 @@ use crate::wait::{WAIT_TIMEOUT, now, sleep, wait_until};
 const GRPC_PORT: u16 = 50000;
 const MANAGEMENT_PORT: u16 = 8080;
 const REST_PORT: u16 = 9090;
+const KAFKA_PORT: u16 = 9192;
 const PEER_PORT: u16 = 5228;
 const HTTP_SOURCE_PORT: u16 = 8083;
 const PROVIDER_PORT: u16 = 3000;
@@ -108,7 +109,9 @@ impl Reader {
     pub fn new() -> Self {
         let mut ports = BTreeMap::new();
         let mut reserved_ports = Vec::new();
-        for documented in [GRPC_PORT, MANAGEMENT_PORT, REST_PORT, PEER_PORT, HTTP_SOURCE_PORT, PROVIDER_PORT] {
+        for documented in
+            [GRPC_PORT, MANAGEMENT_PORT, REST_PORT, KAFKA_PORT, PEER_PORT, HTTP_SOURCE_PORT, PROVIDER_PORT]
+        {
             let (sockets, first) = consecutive_ports();
             ports.extend((0..3).map(|offset| (documented + offset, first + offset)));
             reserved_ports.extend(sockets);

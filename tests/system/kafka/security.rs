@@ -5,6 +5,7 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kafka_protocol::messages::*;
+use kubemq_tests::api::Api;
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::wait::{WAIT_TIMEOUT, wall};
@@ -18,6 +19,7 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 use super::connection::{Connection, connect_socket, text};
 use super::error_codes::*;
 use super::raw::*;
+use super::transactions::Producer;
 use super::{address, with_kafka};
 
 const TOKEN_KEY: &str = "a-secret-of-more-than-thirty-two-characters";
@@ -256,4 +258,33 @@ async fn tls_and_client_certificates_are_required_as_on_the_other_ports() {
     assert_eq!(values(&kafka.fetch("orders", 0, 0).await.unwrap()), [large]);
     let is_logged = async || server.log().contains("failed to authenticate").then_some(());
     wait_until("the warning", WAIT_TIMEOUT, is_logged).await;
+}
+
+#[tokio::test]
+async fn a_sender_only_produces_and_can_be_disconnected() {
+    let policy = r#"[{"ClientID": "sender|other", "Channel": ".*", "EventsStore": true, "Send": true}]"#;
+    let server = Server::start_with(with_policy(policy, &["api.admins=root"])).await;
+    let connect = async |client: &str| logged_in(&server, plain(client, &token(client, 600))).await;
+
+    let mut kafka = connect("sender").await;
+    let first_use = metadata_request("orders").with_allow_auto_topic_creation(true);
+    assert_eq!(kafka.call(12, &first_use).await.topics[0].error_code, 0);
+    assert_eq!(kafka.produce("orders", 0, batch_of(&["one"])).await, Ok(0));
+
+    assert_eq!(kafka.fetch("orders", 0, 0).await.err(), Some(TOPIC_AUTHORIZATION_FAILED));
+    assert_eq!(kafka.try_create(new_topic("explicit", 2)).await, TOPIC_AUTHORIZATION_FAILED);
+    let delete = DeleteTopicsRequest::default().with_topic_names(vec![text("orders")]);
+    assert_eq!(kafka.call(4, &delete).await.responses[0].error_code, TOPIC_AUTHORIZATION_FAILED);
+
+    // Taking over the id would abort the transaction of another sender.
+    let mut producer = Producer::init_on(connect("other").await, "id", 600_000).await;
+    producer.send("orders", 0, &["two"]).await;
+    let take_over =
+        InitProducerIdRequest::default().with_transactional_id(Some(text("id"))).with_transaction_timeout_ms(1000);
+    assert_eq!(kafka.call(2, &take_over).await.error_code, TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+
+    let admin = Api::of(&server).with_header("authorization", &token("root", 600));
+    assert_eq!(admin.ok("POST", "/clients/disconnect", &json!({"clientId": "sender"})).await["connections"], 1);
+    kafka.assert_closed().await;
+    assert_eq!(producer.end(true).await, 0);
 }

@@ -1,9 +1,9 @@
-//! The manual's page on security, on three nodes with a real OpenID Connect provider and the Python SDK.
+//! The manual's page on security, on three nodes with unchanged clients and a real OpenID Connect provider.
 
 use std::time::Duration;
 
 use kubemq_tests::manual::between;
-use kubemq_tests::sdk::{install, skips_without};
+use kubemq_tests::sdk::{directory, install, skips_without};
 use kubemq_tests::wait::{WAIT_TIMEOUT, sleep};
 use kubemq_tests::wait_until;
 use kubemq_tests::walkthrough::{Reader, Step};
@@ -59,4 +59,59 @@ async fn the_page_works_with_a_real_provider() {
     reader.take(Step::Run { commands: "cat worker.log", output: Some("invoice 3\ninvoice 4") }).await;
 
     reader.follow(between(&page, "## Revoke a client", "## Secure a running cluster")).await;
+}
+
+/// Writes the settings of Kafka's Java client, which uses the other SCRAM mechanism than the page.
+const JAVA_PROPERTIES: &str = r#"cat > java.properties <<END
+security.protocol=SASL_SSL
+ssl.truststore.type=PEM
+ssl.truststore.location=tls/ca.pem
+sasl.mechanism=SCRAM-SHA-512
+sasl.jaas.config=org.apache.kafka.common.security.scram.ScramLoginModule required \
+username="orders" password="$(cut -d: -f2 orders.token)";
+END"#;
+
+#[tokio::test]
+#[ignore = "needs Go, Python and Java: run `tests/run sdk`"]
+async fn the_users_of_the_page_work_with_four_clients() {
+    if ["go", "python3", "java", "mvn", "openssl"].into_iter().any(skips_without) {
+        return;
+    }
+
+    let sources = directory().display().to_string();
+    let go = format!("{}/secured localhost:50001", install("go1").display());
+    let python = format!("{}/bin/python -B {sources}/python/secured.py localhost:50002", install("python").display());
+    let librdkafka = format!(
+        "{}/bin/python -B {sources}/kafka/python/produce.py orders.properties",
+        install("kafka/python").display()
+    );
+    let java = format!(
+        "{sources}/kafka/java/tool {} consumer.ConsoleConsumer --bootstrap-server localhost:9193 \
+         --command-config java.properties --from-beginning --max-messages 1 --topic",
+        install("kafka/java").display()
+    );
+
+    let mut reader = Reader::new();
+    reader.follow(between(PAGE, "## Secure three nodes", "## Tokens and a policy")).await;
+    reader.run(JAVA_PROPERTIES).await.unwrap();
+    reader.run("admin=$KUBEMQ_TOKEN; KUBEMQ_TOKEN=$(cat orders.token)").await.unwrap();
+
+    for sdk in [&go, &python] {
+        assert_eq!(reader.run(&format!("{sdk} orders shop.orders")).await.unwrap(), "one espresso\n");
+        reader.assert_fails(&format!("{sdk} orders billing.refunds"), "access denied").await;
+    }
+
+    reader.run(&format!("{librdkafka} shop.sales espresso")).await.unwrap();
+    reader.assert_fails(&format!("{librdkafka} billing.sales espresso"), "TOPIC_AUTHORIZATION_FAILED").await;
+    let consumed = reader.run(&format!("{java} shop.sales")).await.unwrap();
+    assert!(consumed.lines().any(|line| line == "espresso"), "{consumed}");
+
+    reader.run("kubemq users password orders --token $admin").await.unwrap();
+    for client in [
+        format!("{go} orders shop.orders"),
+        format!("{python} orders shop.orders"),
+        format!("{librdkafka} shop.sales espresso"),
+    ] {
+        reader.assert_fails(&client, "password").await;
+    }
 }

@@ -16,9 +16,21 @@ async fn the_walkthrough_secures_three_nodes() {
     reader.follow(between(PAGE, "## Secure three nodes", "## Single sign-on")).await;
 
     reader.assert_fails("kubemq queues receive billing.invoices --token @orders.token", "access denied").await;
-    reader.assert_fails("kubemq queues receive billing.invoices --client-id invoicing", "token").await;
+    reader
+        .assert_fails("env -u KUBEMQ_TOKEN kubemq queues receive billing.invoices --client-id invoicing", "token")
+        .await;
     reader.assert_fails("kubemq audit --token @orders.token", "admin").await;
     reader.assert_fails("kubemq cluster transfer n2 --token @orders.token", "admin").await;
+    for sender in ["orders", "shipping"] {
+        reader.run(&format!("kubemq queues send billing.invoices more --token @{sender}.token")).await.unwrap();
+        let purge = format!("kubemq queues purge billing.invoices --yes --token @{sender}.token");
+        reader.assert_fails(&purge, "access denied").await;
+    }
+
+    reader.run("cp orders.token leaked.token").await.unwrap();
+    reader.follow(between(PAGE, "## Revoke a client", "To end the example")).await;
+    reader.assert_fails("kubemq queues send shop.orders one --token @leaked.token", "password").await;
+    reader.run("kubemq queues send shop.orders one --token @orders.token").await.unwrap();
 }
 
 #[tokio::test]
@@ -35,6 +47,8 @@ async fn a_running_cluster_is_secured_one_node_at_a_time() {
     reader.run("for n in 0 1 2; do start $n open.yaml; done").await.unwrap();
     let all_ready = "for n in 0 1 2; do curl -sf localhost:$((8080 + n))/ready > /dev/null; done";
     reader.take(Step::Run { commands: all_ready, output: Some("") }).await;
+
+    reader.run(between(PAGE, "for user in orders", "\n```")).await.unwrap();
 
     let open_send = "kubemq queues send billing.invoices open --address localhost:50001";
     let receive = "kubemq queues receive billing.invoices --ca tls/ca.pem --token @invoicing.token --raw";

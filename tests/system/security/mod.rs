@@ -11,4 +11,5 @@ mod manual;
 mod peer_certificates;
 mod policy;
 mod reporting;
+mod revocation;
 mod secret_rotation;

@@ -4,8 +4,8 @@
 //! from their `utoipa::path` attributes. A handler takes a [`Call`], whose session makes the permission checks, and fails
 //! with a [`Problem`].
 //!
-//! A handler's `security` names what it needs: `view`, `read`, `write`, `control` (of a binding or the cluster) or
-//! `admin`. A test calls every route with that much too little, and with the `example` of its request body.
+//! A handler's `security` names what it needs: `view`, `read`, `send`, `write`, `control` (of a binding or the cluster)
+//! or `admin`. A test calls every route with that much too little, and with the `example` of its request body.
 
 mod arguments;
 mod audit;
