@@ -156,7 +156,7 @@ impl BucketSettings {
 /// Returns the error of a program that was built without the clients of the services.
 pub(crate) fn missing_feature(scheme: &str) -> String {
     format!(
-        "this build supports only file:// buckets; for {scheme}://, use a package or an image, or build with \
+        "support for {scheme}:// is not in this build; use file://, a package or an image, or build with \
          `--features cloud-buckets`"
     )
 }
