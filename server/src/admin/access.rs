@@ -85,13 +85,11 @@ pub(super) async fn admit(shared: &Shared, parts: &Parts) -> Result<(), Denied> 
 pub(super) fn caller(shared: &Shared, parts: &Parts) -> Result<Caller, Denied> {
     let authenticated = authenticate(shared, parts)?;
     let role = role(shared, parts, &authenticated);
+    let access = shared.admission.security.access_of(&authenticated);
+
     Ok(Caller {
         identity: authenticated.client.clone().map(Identity::of).unwrap_or_default(),
-        access: if role == Role::Admin {
-            Access::default()
-        } else {
-            shared.admission.security.access_of(&authenticated)
-        },
+        access: if role == Role::Admin { access.into_admin() } else { access },
         role,
         address: peer(parts).address,
         credentials_expire_at: authenticated.expires_at,

@@ -41,7 +41,7 @@ impl Session {
         let version = self.caller.access.version();
         let was_partition = self.is_partition(kind, channel);
         self.check(client, kind, channel, action)?;
-        let can_end = self.caller.access.is_limited() || self.caller.credentials_expire_at.is_some();
+        let can_end = self.caller.access.limits_anyone() || self.caller.credentials_expire_at.is_some();
         let consumer = match action {
             Action::Read => self.record_receive(client, kind, channel),
             Action::Send | Action::Write => {

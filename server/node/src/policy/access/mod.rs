@@ -36,6 +36,8 @@ struct Login {
     name: Arc<str>,
     /// The version of the access at that time.
     version: u64,
+    /// Whether it has every right until it is revoked.
+    is_admin: bool,
 }
 
 /// The groups of a caller. A token may list hundreds, so they are matched once per policy and not once per message.
@@ -121,8 +123,17 @@ impl Access {
     /// Returns the access of a user that signs in now. It follows the user's grants and groups, and ends with its password.
     #[must_use]
     pub fn for_user(&self, name: &Arc<str>) -> Self {
-        let login = Login { name: Arc::clone(name), version: self.version() };
+        let login = Login { name: Arc::clone(name), version: self.version(), is_admin: false };
         Self { shared: self.shared.clone(), groups: None, login: Some(login) }
+    }
+
+    /// Lifts all limits. A user keeps that only until it is [revoked](Self::is_revoked).
+    #[must_use]
+    pub fn into_admin(mut self) -> Self {
+        let Some(login) = &mut self.login else { return Self::default() };
+
+        login.is_admin = true;
+        self
     }
 
     /// Returns the caller's name if it is a user.
@@ -208,7 +219,10 @@ impl Access {
     /// Returns whether the caller has only the rights that a policy or its grants give it.
     #[must_use]
     pub fn is_limited(&self) -> bool {
-        self.login.is_some() || self.shared.as_ref().is_some_and(|shared| shared.policy.is_some())
+        match &self.login {
+            Some(login) => !login.is_admin || self.is_revoked(),
+            None => self.shared.as_ref().is_some_and(|shared| shared.policy.is_some()),
+        }
     }
 
     /// Returns whether there is a policy or there may be users, so that other callers may be limited if this one is not.

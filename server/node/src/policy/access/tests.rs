@@ -78,11 +78,13 @@ fn only_a_loss_revokes_a_login() {
     ] {
         let access = Access::default().with_users();
         let earlier = set_ann(&access, before.clone());
+        let admin = earlier.clone().into_admin();
         let later = set_ann(&access, after.clone());
         set_ann(&access, after.clone());
 
         assert_eq!(earlier.is_revoked(), is_revoked, "{after:?}");
         assert_eq!(allowed(&earlier, "a.b").is_empty(), after.password_id != before.password_id);
+        assert_eq!(allowed(&admin, "other").is_empty(), is_revoked);
         assert!(!later.is_revoked());
     }
 }
