@@ -26,6 +26,7 @@ mod timestamps;
 mod token_groups;
 mod transactions;
 mod transactions_operators;
+mod users;
 mod whole_batches;
 mod whole_groups;
 

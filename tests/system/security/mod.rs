@@ -13,3 +13,4 @@ mod policy;
 mod reporting;
 mod revocation;
 mod secret_rotation;
+pub(crate) mod users;

@@ -8,6 +8,8 @@ use super::start;
 /// The settings whose effect a system test outside this folder sees.
 const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("api.hosts", "foreign_hosts_and_origins_are_rejected_on_every_port"),
+    ("authentication.adminPassword", "users_are_managed_with_the_command_line"),
+    ("authentication.users", "users_are_managed_with_the_command_line"),
     ("authentication.identityClaim", "the_client_id_comes_from_the_brokers_identity_claim"),
     ("authorization.disconnectRevoked", "a_new_policy_disconnects_only_on_request_but_always_ends_an_exemption"),
     ("authorization.filePath", "open_streams_and_bindings_lose_access_with_a_new_policy"),

@@ -19,6 +19,7 @@ use crate::auth::tests::start_provider;
 use crate::auth::{self, CertificateAuthority, ProviderFiles, SignatureAlgorithm, Source};
 
 const LOCAL_SECRET: &str = "the-secret-of-local-tokens";
+const ADMIN_PASSWORD: &str = "the-admins-password";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Token {
@@ -33,6 +34,9 @@ enum Token {
     Local,
     UnnamedLocal,
     OtherSecret,
+    NamedAdmin,
+    AdminPassword,
+    WrongPassword,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +88,11 @@ async fn settings(issuer: &str, directory: &Path, runtime: &Runtime) -> Vec<Sett
             variables: format!("AUTHENTICATION_LOCAL_TOKENS_KEY={LOCAL_SECRET}"),
             admits: |attempt| attempt.token == Token::Local,
         },
+        admits_nobody("AUTHENTICATION_USERS=1".to_owned()),
+        Setting {
+            variables: format!("AUTHENTICATION_ADMIN_PASSWORD={ADMIN_PASSWORD}"),
+            admits: |attempt| attempt.token == Token::AdminPassword,
+        },
     ]
 }
 
@@ -111,13 +120,29 @@ fn tokens(issuer: &str, key: &str) -> Vec<(Token, String)> {
         (Token::Local, local("ClientID", LOCAL_SECRET)),
         (Token::UnnamedLocal, local("sub", LOCAL_SECRET)),
         (Token::OtherSecret, local("ClientID", "another-secret")),
+        (Token::NamedAdmin, from_provider("sub", json!("admin"))),
+        (Token::AdminPassword, format!("admin:{ADMIN_PASSWORD}")),
+        (Token::WrongPassword, format!("billing:{ADMIN_PASSWORD}")),
     ]
+}
+
+/// Makes the first login of the admin, after which its password is recognized.
+async fn log_in_as_admin(security: &Security) {
+    let headers = HeaderMap::from_iter([(header::AUTHORIZATION, format!("admin:{ADMIN_PASSWORD}").parse().unwrap())]);
+    let peer = ConnectionInfo { certificate: Some("admin".into()), ..ConnectionInfo::default() };
+
+    security.retry(&headers, &peer, || security.authenticate(&headers, &peer)).await.unwrap();
 }
 
 fn successful_attempts(security: &Security, options: &auth::Options, tokens: &[(Token, String)]) -> BTreeSet<Attempt> {
     // A caller whose credentials name no client claims the name that suits it.
     let may_read = |caller: Authenticated| {
-        security.access().allows(caller.client.as_deref().unwrap_or("billing"), Kind::Queue, "billing", Action::Read)
+        security.access_of(&caller).allows(
+            caller.client.as_deref().unwrap_or("billing"),
+            Kind::Queue,
+            "billing",
+            Action::Read,
+        )
     };
 
     let mut successful = BTreeSet::new();
@@ -144,8 +169,10 @@ fn assert_protected(options: &auth::Options, successful: &BTreeSet<Attempt>, giv
     assert!(successful.contains(&owner), "{given}");
 
     for attempt in successful {
-        let has_billing_token = matches!(attempt.token, Token::Billing | Token::Dashboard | Token::Local);
-        let has_valid_token = has_billing_token || matches!(attempt.token, Token::OtherTeam | Token::Unnamed);
+        let has_billing_token =
+            matches!(attempt.token, Token::Billing | Token::Dashboard | Token::Local | Token::AdminPassword);
+        let has_valid_token =
+            has_billing_token || matches!(attempt.token, Token::OtherTeam | Token::Unnamed | Token::NamedAdmin);
         assert!(has_valid_token, "{attempt:?}: {given}");
 
         if options.requires_client_certificate() {
@@ -172,6 +199,12 @@ async fn adding_a_setting_admits_only_the_callers_that_it_is_for() {
     for combination in 0..1_usize << settings.len() {
         let chosen: Vec<usize> = (0..settings.len()).filter(|index| combination & (1 << index) != 0).collect();
         let given = chosen.iter().map(|index| settings[*index].variables.as_str()).collect::<Vec<_>>().join(" ");
+        // Deriving passwords takes time, and does not depend on where the token keys come from.
+        let has_admin = given.contains("ADMIN_PASSWORD");
+        if (has_admin || given.contains("AUTHENTICATION_USERS")) && given.contains("JWT_CONFIG") {
+            continue;
+        }
+
         let all = format!("AUTHENTICATION_ENABLE=1 AUTHENTICATION_TYPE=oidc AUTHENTICATION_CONFIG={provider} {given}");
         let Ok(mut options) = with(&all) else { continue };
 
@@ -180,6 +213,9 @@ async fn adding_a_setting_admits_only_the_callers_that_it_is_for() {
         options.login_ca = Some(directory.path().join("ca.pem"));
 
         let security = auth::start(&options, &Default::default(), &runtime).await.unwrap();
+        if has_admin {
+            log_in_as_admin(&security).await;
+        }
         let successful = successful_attempts(&security, &options, &tokens);
         assert_protected(&options, &successful, &given);
 
@@ -192,6 +228,6 @@ async fn adding_a_setting_admits_only_the_callers_that_it_is_for() {
         results.insert(combination, successful);
     }
 
-    // The others have conflicting audiences, or a policy without verified names.
-    assert_eq!(results.len(), 260);
+    // The others have conflicting audiences, a policy without verified names, or an admin without users.
+    assert_eq!(results.len(), 364);
 }
