@@ -367,6 +367,8 @@ fn classify_error(error: &str) -> Failure {
         // A command or query timed out.
         Some(301) => Failure::reported(error),
         Some(412..=424) => Failure::denied(error),
+        // The name of a quota may contain any word.
+        None if error.starts_with("quota exceeded") => Failure::unavailable(error),
         None if PERMANENT_ERRORS.iter().any(|start| error.starts_with(start)) => Failure::permanent(error),
         None if error.contains("invalid") && !error.contains("connection") => Failure::permanent(error),
         _ => Failure::unavailable(error),
@@ -413,5 +415,8 @@ mod tests {
             assert_eq!(class(rejection.clone()), FailureClass::Permanent, "{rejection}");
         }
         assert_eq!(class(Rejection::QueueFull), FailureClass::Unavailable);
+
+        let quota = Rejection::QuotaExceeded { quota: "invalidations".to_owned(), setting: "maxBytes" };
+        assert_eq!(class(quota), FailureClass::Unavailable);
     }
 }

@@ -151,6 +151,8 @@ pub enum FindingCode {
     JobWaiting,
     /// Kafka groups or their offsets are near a limit.
     TooManyGroups,
+    /// A quota is above 80% of its `maxBytes` or `maxChannels`. The subject is the quota.
+    QuotaNearlyFull,
     /// The packing, compaction or offloading of stored events fails or lags. The subject is the channel.
     PackingBehind,
     /// Requests to the bucket fail, or a node has no bucket although events are offloaded.

@@ -1,5 +1,7 @@
 //! What the commands for rules, schedules and bindings have in common.
 
+use std::collections::BTreeMap;
+
 use kubemq_api::BindingOrigin;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -7,6 +9,9 @@ use serde_json::{Value, json};
 
 use crate::management::{Management, Method, RequestError, encode};
 use crate::output::{self, Failure};
+
+/// The settings of a rule or a quota, by name.
+pub(crate) type Spec = BTreeMap<String, Value>;
 
 /// Describes the deletion of a definition that a file shadows.
 pub const ONLY_SHADOWED: &str = "only its unused definition; the one in a file stays";
@@ -85,4 +90,39 @@ pub(crate) fn source(origin: BindingOrigin, is_shadowed: bool) -> &'static str {
         BindingOrigin::File if is_shadowed => "file (shadows api)",
         BindingOrigin::File => "file",
     }
+}
+
+/// Parses the value of a setting that is a list, with or without JSON's brackets and quotes.
+pub(crate) fn parse_list(text: &str) -> Value {
+    text.trim_matches(['[', ']']).split(',').map(|item| item.trim().trim_matches('"')).collect()
+}
+
+/// Returns what happens to a definition with this revision when `spec` replaces `before`, and its settings afterward.
+pub(crate) fn describe_change(revision: Option<u64>, before: &Spec, spec: &Spec) -> (&'static str, String) {
+    let change = match revision {
+        None => "created",
+        Some(_) if spec.is_empty() => "deleted",
+        Some(_) if spec == before => "unchanged",
+        Some(_) => "changed",
+    };
+    let settings = if spec.is_empty() { "it has no settings left".to_owned() } else { format_spec(spec) };
+
+    (change, settings)
+}
+
+/// Formats settings as the arguments of `set`.
+pub(crate) fn format_spec(spec: &Spec) -> String {
+    let text = |value: &Value| match value {
+        Value::String(text) => text.clone(),
+        Value::Array(names) => names.iter().filter_map(Value::as_str).collect::<Vec<&str>>().join(","),
+        other => other.to_string(),
+    };
+    let mut words = Vec::new();
+    for (name, value) in spec {
+        match value.as_object().filter(|parts| !parts.is_empty()) {
+            Some(parts) => words.extend(parts.iter().map(|(part, value)| format!("{name}.{part}={}", text(value)))),
+            None => words.push(format!("{name}={}", text(value))),
+        }
+    }
+    words.join(" ")
 }

@@ -9,7 +9,7 @@
 //! | [`queues`], [`events_store`], [`events`], [`requests`], [`schedules`] | The commands that send and receive |
 //! | `causes`, `export`, `import` | Counting dead letters by cause; writing messages to a file and reading them from one |
 //! | `attach`, `browse`, `event_flags` | Subcommands and flags that they share |
-//! | [`jobs`], [`rules`], [`subscribers`], [`transactions`], [`clients`], [`users`], [`audit`], [`bucket`], [`top`], [`contexts`], [`ping`] | The other commands |
+//! | [`jobs`], [`rules`], [`quotas`], [`subscribers`], [`transactions`], [`clients`], [`users`], [`audit`], [`bucket`], [`top`], [`contexts`], [`ping`] | The other commands |
 //! | `hints` | Why a command receives nothing |
 //! | [`channels`], `selection` | Listing channels and selecting messages, which other commands use too |
 //! | [`definitions`] | What the commands for rules, schedules and bindings share |
@@ -44,6 +44,7 @@ pub mod output;
 pub mod ping;
 pub mod queue_json;
 pub mod queues;
+pub mod quotas;
 mod reconnect;
 mod request_json;
 pub mod requests;

@@ -1,13 +1,12 @@
 //! `kubemq rules`: shows and changes channel rules.
 
-use std::collections::BTreeMap;
 use std::process::ExitCode;
 
 use kubemq_api::{BindingOrigin, ChannelSettings, NewRule, Rule};
 use serde_json::{Value, json};
 
 use crate::client::Connection;
-use crate::definitions::{self, Definition, Mode, ONLY_SHADOWED};
+use crate::definitions::{self, Definition, Mode, ONLY_SHADOWED, Spec, describe_change, format_spec, parse_list};
 use crate::management::{self, Management, RequestError, encode};
 use crate::output::{self, CommandOutcome, Failure};
 
@@ -15,8 +14,6 @@ use crate::output::{self, CommandOutcome, Failure};
 const KINDS: [&str; 3] = ["queues", "events_store", "events"];
 /// The settings that have parts, which are named `SETTING.PART`.
 const NESTED_SETTINGS: [&str; 2] = ["backoff", "filters"];
-
-type Spec = BTreeMap<String, Value>;
 
 /// Show and change the rules of channels, such as backoff, order and bounds
 #[derive(Debug, clap::Args)]
@@ -180,13 +177,7 @@ impl Scope {
             return Err(Failure::Failed(format!("the rule for {self} is in a node's configuration: change it there")));
         }
         let mode = Mode { is_dry_run, revision: Some(before.revision.unwrap_or(0)) };
-        let change = match before.revision {
-            None => "created",
-            Some(_) if spec.is_empty() => "deleted",
-            Some(_) if spec == before.spec => "unchanged",
-            Some(_) => "changed",
-        };
-        let settings = if spec.is_empty() { "it has no settings left".to_owned() } else { format_spec(&spec) };
+        let (change, settings) = describe_change(before.revision, &before.spec, &spec);
         let rule: Rule = if spec.is_empty() {
             self.of(broker).delete(mode).await?
         } else {
@@ -229,8 +220,7 @@ fn assignment(text: &str) -> Result<(String, Value), String> {
          pattern, so quote it",
     )?;
     if name == "without" {
-        let names = value.trim_matches(['[', ']']).split(',').map(|name| name.trim().trim_matches('"'));
-        return Ok((name.to_owned(), names.collect()));
+        return Ok((name.to_owned(), parse_list(value)));
     }
     if !NESTED_SETTINGS.contains(&name) && !name.starts_with("filters.") {
         return Ok((name.to_owned(), value.into()));
@@ -264,23 +254,6 @@ fn remove_from(spec: &mut Spec, name: &str) -> bool {
         spec.remove(setting);
     }
     was_there
-}
-
-/// Formats settings as the arguments of `set`.
-fn format_spec(spec: &Spec) -> String {
-    let text = |value: &Value| match value {
-        Value::String(text) => text.clone(),
-        Value::Array(names) => names.iter().filter_map(Value::as_str).collect::<Vec<&str>>().join(","),
-        other => other.to_string(),
-    };
-    let mut words = Vec::new();
-    for (name, value) in spec {
-        match value.as_object().filter(|parts| !parts.is_empty()) {
-            Some(parts) => words.extend(parts.iter().map(|(part, value)| format!("{name}.{part}={}", text(value)))),
-            None => words.push(format!("{name}={}", text(value))),
-        }
-    }
-    words.join(" ")
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@
 //! | `start` | [`Management`]: starts a node together with this crate's background tasks |
 //! | [`bucket`] | Adopting the bucket, and comparing its objects with the state |
 //! | [`backup`], [`jobs`] | Backups and recovery; redriving, moving or deleting the matching messages of a queue |
-//! | [`rules`], [`schedules`] | Channel rules; messages that are sent at set times |
+//! | [`rules`], [`quotas`], [`schedules`] | Channel rules; quotas; messages that are sent at set times |
 //! | [`users`] | The users who log in with a password |
 //! | [`definitions`] | What rules, schedules and bindings share: files, the API, shadowing and comparison |
 //! | [`browse`] | Reading messages |
@@ -40,6 +40,7 @@ pub mod inventory;
 pub mod jobs;
 pub mod offsets;
 pub mod pauses;
+pub mod quotas;
 pub mod rules;
 pub mod scan;
 pub mod schedules;

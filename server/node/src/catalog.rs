@@ -16,6 +16,7 @@
 //! | `binding-state/…` | A value that a binding needs after a restart, such as an offset, or its current owner |
 //! | `rules/KIND/PATTERN` | A channel rule that was defined through the API |
 //! | `users/NAME` | A user's groups and grants, and the verifiers of its password |
+//! | `quotas/NAME` | A quota. Only the operation `SetQuota` writes it |
 //! | `paused/BINDING` | Exists while the binding is paused |
 //! | `queue-pauses/QUEUE-ID` | Exists while the queue is paused |
 //! | `topics/NAME` | The configuration that Kafka clients have set on a topic |

@@ -18,8 +18,8 @@ use std::process::ExitCode;
 use clap::Parser as _;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
-    audit, bucket, channels, clients, contexts, events, events_store, jobs, ping, queues, requests, rules, schedules,
-    subscribers, top, transactions, users,
+    audit, bucket, channels, clients, contexts, events, events_store, jobs, ping, queues, quotas, requests, rules,
+    schedules, subscribers, top, transactions, users,
 };
 
 use crate::offline::doctor::Doctor;
@@ -69,6 +69,8 @@ enum Command {
     Channels(channels::Channels),
     #[command(visible_alias = "rule")]
     Rules(rules::Rules),
+    #[command(visible_alias = "quota")]
+    Quotas(quotas::Quotas),
     #[command(visible_alias = "subscriber")]
     Subscribers(subscribers::Subscribers),
     #[command(visible_alias = "transaction")]
@@ -133,6 +135,7 @@ impl Cli {
             Command::Queries(queries) => queries.run(),
             Command::Channels(channels) => channels.run(),
             Command::Rules(rules) => rules.run(),
+            Command::Quotas(quotas) => quotas.run(),
             Command::Subscribers(subscribers) => subscribers.run(),
             Command::Transactions(transactions) => transactions.run(),
             Command::Clients(clients) => clients.run(),

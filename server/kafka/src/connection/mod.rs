@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use kubemq_listener::accept::Peer;
 use kubemq_listener::{Stream, socket_of};
+use kubemq_node::kafka::KafkaSession;
 use kubemq_node::session::{Gateway, OpenSocket};
 use kubemq_node::types::kafka::Address;
 use kubemq_runtime::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -164,7 +165,14 @@ impl<'a> Requests<'a> {
                 let permit = self.acquire((1 + items / ITEMS_PER_PERMIT) as u32).await?;
                 let context = self.login.context(&header)?;
                 let producing = produce::submit(context, header, request, &mut memory).await;
-                self.respond(Outcome::Producing(producing), permit).await
+                let throttled = if producing.is_throttled() { Some(context.kafka.clone()) } else { None };
+                self.respond(Outcome::Producing(producing), permit).await?;
+
+                drop(memory);
+                if let Some(kafka) = throttled {
+                    Box::pin(self.throttle(&kafka)).await;
+                }
+                Ok(())
             }
             Ok((header, request)) => {
                 // The request may wait for a long time, so it must not keep the right to exceed the budget.
@@ -178,6 +186,15 @@ impl<'a> Requests<'a> {
                 self.respond(Outcome::Ready(response), permit).await
             }
             Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Reads no request until the client is within its rates again, because not every client obeys `throttle_time_ms`.
+    async fn throttle(&mut self, kafka: &KafkaSession) {
+        tokio::select! {
+            biased;
+            () = kafka.producer().wait_for_rates() => {}
+            () = self.frames.closed() => {}
         }
     }
 

@@ -103,10 +103,18 @@ pub(crate) async fn submit(
     if !batches.is_empty() {
         submitted.push(context.kafka.producer().produce(batches).await);
     }
+
+    let throttle_ms = context.kafka.producer().throttle_time().as_micros().div_ceil(1000);
+    response.throttle_time_ms = i32::try_from(throttle_ms).unwrap_or(i32::MAX);
     Producing { header, wants_response: request.acks != 0, response, submitted }
 }
 
 impl Producing {
+    /// Returns whether the request has taken its client beyond the rate of a quota.
+    pub(crate) fn is_throttled(&self) -> bool {
+        self.response.throttle_time_ms > 0
+    }
+
     /// Waits for the commits. With `acks=0` there is no response, and the first failure is returned as the error.
     pub(crate) async fn finish(mut self) -> Result<Option<Response>, String> {
         let mut results = Vec::new();

@@ -39,7 +39,7 @@ impl Kind {
 
     /// Returns the steps that remove a definition's pause and progress, so that a later one of its name starts afresh.
     pub(crate) fn forget(&self, name: &str) -> Result<Vec<Step>, OperationError> {
-        self.pauses.into_iter().chain(self.progress).map(|prefix| removal(&format!("{prefix}{name}"), None)).collect()
+        self.pauses.into_iter().chain(self.progress).map(|prefix| removal(&format!("{prefix}{name}"))).collect()
     }
 
     fn defined_in_a_file(&self, name: &str) -> ManagementError {
@@ -84,7 +84,10 @@ impl Definitions {
         let action = if self.check_put(name)?.stored_revision == 0 { "create" } else { "update" };
         Kind::check_size(document)?;
         let event = (self.kind.audit)(self.kind.event(action, name), document);
-        Ok(audit::put_document(session, &self.kind.key(name), expected, Some(document), event).await?)
+
+        let write = (self.write)(&self.kind.key(name), expected, Some(document)).map_err(CatalogError::from)?;
+        audit::commit(session, vec![Step::Run(write)], event).await?;
+        Ok(())
     }
 
     /// Returns the origin of a definition that is to be deleted. Fails unless it has a document.
@@ -101,7 +104,8 @@ impl Definitions {
     pub async fn delete(&self, session: &Session, name: &str, expected: Option<u64>) -> Result<(), ManagementError> {
         session.require_admin()?;
         let origin = self.check_delete(name)?;
-        let mut steps = vec![removal(&self.kind.key(name), expected).map_err(CatalogError::from)?];
+        let write = (self.write)(&self.kind.key(name), expected, None).map_err(CatalogError::from)?;
+        let mut steps = vec![Step::Run(write)];
         if !origin.is_in_file {
             steps.extend(self.kind.forget(name).map_err(CatalogError::from)?);
         }
@@ -110,6 +114,6 @@ impl Definitions {
     }
 }
 
-fn removal(key: &str, expected: Option<u64>) -> Result<Step, OperationError> {
-    put_operation::<()>(key, expected, None).map(Step::Run)
+fn removal(key: &str) -> Result<Step, OperationError> {
+    put_operation::<()>(key, None, None).map(Step::Run)
 }

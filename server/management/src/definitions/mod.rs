@@ -18,7 +18,8 @@ mod view;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kubemq_broker::{Documents, Feature};
+use kubemq_broker::{Documents, Feature, Operation, OperationError};
+use kubemq_node::catalog::put_operation;
 use kubemq_node::session::Gateway;
 use kubemq_runtime::sync::watch;
 use serde_json::Value;
@@ -29,6 +30,9 @@ use crate::error::ManagementError;
 
 /// What a summary says about each definition of a file, by name. Files are the same if these are equal.
 pub type Entries = BTreeMap<String, Value>;
+
+/// Returns the operation that writes or removes the document with a key, given the revision that it must have.
+type Write = fn(&str, Option<u64>, Option<&Value>) -> Result<Operation, OperationError>;
 
 /// The description of one kind of definition.
 pub struct Kind {
@@ -90,6 +94,7 @@ pub struct Definitions {
     kind: &'static Kind,
     gateway: Gateway,
     summarize_file: Arc<dyn Fn() -> Value + Send + Sync>,
+    write: Write,
 }
 
 impl Definitions {
@@ -99,7 +104,12 @@ impl Definitions {
         gateway: &Gateway,
         summarize_file: impl Fn() -> Value + Send + Sync + 'static,
     ) -> Self {
-        Self { kind, gateway: gateway.clone(), summarize_file: Arc::new(summarize_file) }
+        Self { kind, gateway: gateway.clone(), summarize_file: Arc::new(summarize_file), write: put_operation::<Value> }
+    }
+
+    /// Uses another operation than a plain `Put`, for definitions that the state machine acts on.
+    pub(crate) fn written_by(self, write: Write) -> Self {
+        Self { write, ..self }
     }
 
     /// Keeps the summary published as `file` changes, until the node stops. A standalone node does not need this.

@@ -19,7 +19,7 @@ use crate::inventory::ReportCache;
 use crate::jobs::run_jobs;
 use crate::scan::Scanner;
 use crate::schedules::{Schedule, Schedules};
-use crate::{hold, rules, users};
+use crate::{hold, quotas, rules, users};
 
 /// The settings of the management layer.
 #[derive(Clone, Debug, Default)]
@@ -45,6 +45,8 @@ pub struct Management {
     pub reports: ReportCache,
     /// The channel rules.
     pub rules: Definitions,
+    /// The quotas.
+    pub quotas: Definitions,
     /// The schedules.
     pub schedules: Schedules,
     /// The users.
@@ -62,6 +64,7 @@ impl Management {
     pub fn start(node: OpenedNode, options: Options) -> BoxFuture<'static, Result<(Node, Self), StartError>> {
         let gateway = node.gateway().clone();
         let rules = rules::definitions(&gateway);
+        let quotas = quotas::definitions(&gateway);
         let schedules = Schedules::new(gateway.clone(), options.schedules);
         let mut tasks = ExtraTasks {
             always: vec![
@@ -86,7 +89,8 @@ impl Management {
         let users = users::definitions(&gateway);
         let scanner = Scanner::default();
         let browser = Browser::new(scanner.clone());
-        let management = Self { scanner, browser, reports: ReportCache::default(), rules, schedules, users, backups };
+        let management =
+            Self { scanner, browser, reports: ReportCache::default(), rules, quotas, schedules, users, backups };
         Box::pin(async { Ok((node.start(tasks).await?, management)) })
     }
 }

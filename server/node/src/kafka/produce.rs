@@ -4,6 +4,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kubemq_broker::limits::{MAX_APPEND_RECORDS, MAX_BATCH_RECORDS};
@@ -19,6 +20,7 @@ use super::{KafkaSession, locate, parts, signed, timestamp_of, unknown_partition
 use crate::batches::NewBatch;
 use crate::policy::access::Action;
 use crate::replication::outbox::LeaderScope;
+use crate::session::client_limits::Sent;
 use crate::session::notices::Rejected;
 use crate::session::{Error, Gateway, Submitted, Unavailable};
 use crate::status::traffic::{Side, TrafficRow};
@@ -154,6 +156,17 @@ impl KafkaProducer<'_> {
         PendingProduce { gateway: self.kafka.gateway().clone(), batches: batches.into_iter(), results }
     }
 
+    /// Returns how long the rates of the client's quotas require it to pause.
+    #[must_use]
+    pub fn throttle_time(self) -> Duration {
+        self.kafka.session.count_sends(&self.kafka.client, Sent::default())
+    }
+
+    /// Waits until that time has passed, or the quotas have changed.
+    pub async fn wait_for_rates(self) {
+        self.kafka.session.pace(&self.kafka.client, Sent::default()).await;
+    }
+
     /// Rejects a batch that could overtake an earlier one. Call it before anything else can fail that one. Returns the
     /// batch's [`Append::applied`].
     ///
@@ -230,6 +243,7 @@ impl KafkaProducer<'_> {
             return Err(no_space(self.kafka.gateway(), &batch.to.topic, &self.kafka.client, &Error::NoSpace));
         }
 
+        self.kafka.session.count_sends(&self.kafka.client, Sent { messages: batch.count(), bytes: batch.wire_bytes });
         self.warn_of_dedup(name);
         Ok(SubmittedBatch {
             submitted: self.kafka.replica().outbox().submit(operations, self.kafka.lane, LeaderScope::Any),

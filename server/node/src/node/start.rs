@@ -46,6 +46,7 @@ use crate::maintenance::transactions::expire_transactions;
 use crate::membership::routes::Routes;
 use crate::membership::{Identity, Membership, Standing, level, new_node_id, profile};
 use crate::ownership::{BucketOwner, keep_ownership};
+use crate::policy::quotas::ClientQuotas;
 use crate::policy::rules::Rules;
 use crate::pubsub::PubSub;
 use crate::replication::corruption::CorruptionTracker;
@@ -210,6 +211,7 @@ impl GatewayParts {
         let shared_state = SharedState::new(State::new(options.state));
         let outbox_cell = Arc::new(OnceLock::new());
         let memory = IndexMemory::new(options.index_bytes, options.index_goal_bytes, options.key_bytes);
+        let client_quotas = ClientQuotas::default();
         let rules = Rules::default();
         rules.set_file_rules(options.rules.clone());
         let (publisher, documents) = watch::channel(Documents::default());
@@ -222,6 +224,7 @@ impl GatewayParts {
             feed,
             memory: memory.clone(),
             rules: rules.clone(),
+            client_quotas: client_quotas.clone(),
             documents: publisher,
         };
         let log = store.log.clone();
@@ -274,6 +277,7 @@ impl GatewayParts {
             packing: PackingStatus::default(),
             documents,
             rules,
+            client_quotas,
             health: Mutex::default(),
             disk_space: DiskSpace::new(leader_admits),
             certificates: options.certificates.clone(),

@@ -1,4 +1,4 @@
-//! What operators have decided about channels: who may use them, their rules, routes and filters.
+//! What operators have decided about channels: who may use them, their rules, quotas, routes and filters.
 //!
 //! These modules parse a policy and answer questions about it. The session and the background tasks enforce it.
 
@@ -6,5 +6,6 @@ pub mod access;
 pub mod filter;
 pub mod grants;
 mod mistakes;
+pub mod quotas;
 pub mod routing;
 pub mod rules;

@@ -14,6 +14,7 @@ use kubemq_raft::{
 use kubemq_runtime::sync::watch;
 
 use crate::dispatch::SharedState;
+use crate::policy::quotas::ClientQuotas;
 use crate::policy::rules::Rules;
 use crate::replication::disk_space::LeaderAdmits;
 use crate::replication::index_feed::IndexFeed;
@@ -30,6 +31,7 @@ pub(crate) struct Machine {
     pub(crate) feed: IndexFeed,
     pub(crate) memory: IndexMemory,
     pub(crate) rules: Rules,
+    pub(crate) client_quotas: ClientQuotas,
     pub(crate) leader_admits: LeaderAdmits,
     /// Publishes the catalog, so that it can be read and watched without the dispatcher's lock.
     pub(crate) documents: watch::Sender<Documents>,
@@ -41,6 +43,7 @@ impl Machine {
         self.leader_admits.set_level(state.documents().level());
         if !state.documents().is_unchanged_since(&self.documents.borrow()) {
             self.rules.update(state.documents());
+            self.client_quotas.update(state.documents());
             self.documents.send(state.documents().clone());
         }
     }

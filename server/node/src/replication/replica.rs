@@ -25,6 +25,7 @@ use super::reads::packs::cache::PackCache;
 use crate::dispatch::SharedState;
 use crate::links::Links;
 use crate::links::request::RequestError;
+use crate::policy::quotas::ClientQuotas;
 use crate::policy::rules::Rules;
 use crate::status::certificates::CertificateExpiries;
 use crate::status::health::{ClusterHealth, HealthReport};
@@ -119,6 +120,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) packing: PackingStatus,
     pub(crate) documents: watch::Receiver<Documents>,
     pub(crate) rules: Rules,
+    pub(crate) client_quotas: ClientQuotas,
     pub(crate) health: Mutex<ClusterHealth>,
     pub(crate) disk_space: DiskSpace,
     pub(crate) certificates: CertificateExpiries,
@@ -272,6 +274,10 @@ impl Replica {
     #[must_use]
     pub fn quarantines(&self) -> &Quarantines {
         &self.0.quarantines
+    }
+
+    pub(crate) fn client_quotas(&self) -> &ClientQuotas {
+        &self.0.client_quotas
     }
 
     /// Returns the channel rules that are in force on this node.

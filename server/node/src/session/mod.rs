@@ -22,6 +22,7 @@ mod audit;
 pub mod bindings;
 mod caller;
 mod channels;
+pub(crate) mod client_limits;
 mod counters;
 mod deadline;
 mod error;
@@ -120,6 +121,8 @@ struct GatewayInner {
     counters: GatewayCounters,
     notices: Notices,
     denials: LogLimiter,
+    limited_clients: LogLimiter,
+    meters: parking_lot::Mutex<client_limits::rates::Meters>,
     clients: Clients,
     sockets: sockets::Sockets,
     pubsub: PubSub,
@@ -166,6 +169,8 @@ impl Gateway {
             replica,
             counters: GatewayCounters::default(),
             denials: LogLimiter::default(),
+            limited_clients: LogLimiter::default(),
+            meters: parking_lot::Mutex::default(),
             clients: Clients::default(),
             sockets: sockets::Sockets::default(),
             pubsub,

@@ -41,6 +41,8 @@ impl Session {
         let version = self.caller.access.version();
         let was_partition = self.is_partition(kind, channel);
         self.check(client, kind, channel, action)?;
+        self.check_connection(client)?;
+
         let can_end = self.caller.access.limits_anyone() || self.caller.credentials_expire_at.is_some();
         let consumer = match action {
             Action::Read => self.record_receive(client, kind, channel),

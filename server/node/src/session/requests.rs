@@ -6,6 +6,7 @@ use std::time::Duration;
 use kubemq_proto::{id, stored};
 use prost::Message as _;
 
+use super::client_limits::Sent;
 use super::{Error, Message, Request, RequestKind, Response, Session, Subscriber, Subscription, validate};
 use crate::policy::access::Action;
 use crate::pubsub::{NoResponse, Pattern, request_channel};
@@ -63,9 +64,12 @@ impl Requests<'_> {
             self.session.permit(client, pattern.kind(), &message.channel, Action::Send).map_err(rejected)?;
         message.id = id::or_nuid(std::mem::take(&mut message.id), &self.session.runtime().random);
         let record = RequestRecord::from(request);
-        if !self.session.events().is_deliverable(record.encoded_len()) {
+        let bytes = record.encoded_len();
+        if !self.session.events().is_deliverable(bytes) {
             return Err(rejected(Error::RequestTooLarge));
         }
+
+        self.session.pace(&record.client_id, Sent::one(bytes)).await;
         permit.guard(pin!(self.send_request(pattern, record))).await?.map(Response::from)
     }
 

@@ -34,6 +34,7 @@ mod page;
 mod pauses;
 mod problem;
 mod protections;
+mod quotas;
 mod routes;
 mod rules;
 mod schedules;
@@ -89,6 +90,7 @@ fn described_routes() -> Routes {
         .merge(overview::routes())
         .merge(pauses::routes())
         .merge(rules::routes())
+        .merge(quotas::routes())
         .merge(schedules::routes())
         .merge(send::routes())
         .merge(session::routes())

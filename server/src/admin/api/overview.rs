@@ -8,7 +8,7 @@ use super::channel_list::ChannelsView;
 use super::extract::Json;
 use super::findings::{self, Suspects};
 use super::routes::{Routes, routes};
-use super::{Call, backup_status, bucket, cluster, protections, time, transactions};
+use super::{Call, backup_status, bucket, cluster, protections, quotas, time, transactions};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -49,6 +49,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(protections::findings(&call, reports, &names));
     problems.extend(findings::of_files(&call, &names));
     problems.extend(findings::of_rules(&call));
+    problems.extend(quotas::findings(&call));
     problems.extend(findings::of_schedules(&call));
     problems.extend(backups.as_ref().and_then(backup_status::problem));
     problems.extend(findings::of_kafka_groups(call.gateway.coordinator().usage()));

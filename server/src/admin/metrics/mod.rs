@@ -17,6 +17,7 @@ mod node;
 mod packing;
 mod process;
 mod pubsub;
+mod quotas;
 mod schedules;
 mod spans;
 mod traffic;
@@ -147,6 +148,7 @@ impl Metrics {
                 families.extend(sources.transactions());
                 families.extend(sources.histograms());
                 families.extend(schedules::families(&sources.schedules));
+                families.extend(quotas::families(&sources.gateway));
                 families.extend(backups::families(sources.backups.status().as_ref()));
                 families.extend(spans::families(&sources.spans));
                 families

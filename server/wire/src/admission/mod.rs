@@ -47,6 +47,9 @@ const RESPONSE_METHOD: &str = "SendResponse";
 /// The method that works while the node is out of service. The command line finds the management port with it.
 const PING_METHOD: &str = "Ping";
 
+/// The methods that finish work which a client has taken, possibly on another connection.
+const SETTLING_METHODS: [&str; 2] = ["QueuesDownstream", RESPONSE_METHOD];
+
 /// The information that a ping reports about the node.
 #[derive(Clone, Debug)]
 pub struct ServerInfo {
@@ -141,7 +144,7 @@ impl Admission {
 
         match gateway.status().outage() {
             Some(outage) if call.method != Some(PING_METHOD) => Err(Unavailable::from(outage).into()),
-            _ => Ok(gateway.session(caller)),
+            _ => with_counted_connection(gateway.session(caller), call.method),
         }
     }
 
@@ -200,6 +203,19 @@ impl Admission {
         // If the sender is gone, the node will never serve again either.
         phase.wait_for(|phase| matches!(phase, Phase::Stopping(_))).await.ok();
     }
+}
+
+/// Counts the connection of an authenticated caller against its quotas. The session itself checks callers that only name
+/// themselves, and the polls of a stream that may also settle.
+fn with_counted_connection(session: Session, method: Option<&str>) -> Result<Session, Rejection> {
+    if session.caller.identity.client().is_some()
+        && let Err(error) = session.admit_connection("")
+        && !method.is_some_and(|method| SETTLING_METHODS.contains(&method))
+    {
+        return Err(error.into());
+    }
+
+    Ok(session)
 }
 
 #[cfg(test)]

@@ -83,6 +83,9 @@ async fn admit<F: Future<Output = Response>>(
         Err(rejection @ (Rejection::TokenHeader | Rejection::AuthenticationFailed(_))) => {
             return envelope::error_response(StatusCode::UNAUTHORIZED, &rejection.to_string());
         }
+        Err(rejection @ Rejection::QuotaExceeded { .. }) => {
+            return envelope::error_response(StatusCode::TOO_MANY_REQUESTS, &rejection.to_string());
+        }
         Err(Rejection::NotReady) => {
             let text = "rest server is not ready to accept requests";
             return envelope::error_response(StatusCode::SERVICE_UNAVAILABLE, text);

@@ -15,6 +15,7 @@ use kubemq_proto::id;
 use kubemq_proto::validate::is_deliverable;
 use prost::Message as _;
 
+use super::client_limits::Sent;
 use super::notices::Rejected;
 use super::permit::Permit;
 use super::traces::SubscriptionTracer;
@@ -47,12 +48,15 @@ impl Events<'_> {
     pub async fn send_event(self, event: Message) -> Result<Published, Error> {
         self.check_event(&event, Kind::Events)?;
         let record = self.event_record(event);
-        let is_deliverable = self.is_deliverable(record.encoded_len());
+        let bytes = record.encoded_len();
+        let is_deliverable = self.is_deliverable(bytes);
         self.session.gateway.traces().trace_event(&record, is_deliverable);
         if !is_deliverable {
             self.log_rejected_event(Kind::Events, &record, &Error::MessageTooLarge);
             return Ok(Published { id: record.event_id, result: Err(Error::MessageTooLarge) });
         }
+
+        self.session.pace(&record.client_id, Sent::one(bytes)).await;
         let published = Published { id: record.event_id.clone(), result: Ok(Receipt::default()) };
         let mut publisher = self.session.gateway.pubsub().publisher();
         publisher.send(record);
@@ -71,6 +75,8 @@ impl Events<'_> {
         self.session.gateway.arrivals().wait_for_rules().await;
         let mut producer = Producer::new(self.session);
         producer.store_checked_event(event);
+        producer.uncounted.pace(self.session).await;
+
         let (operations, batch) = producer.take_batch();
         let mut outcomes = Ok(Vec::new());
         if !operations.is_empty() {
@@ -119,6 +125,7 @@ impl Events<'_> {
     pub(super) fn check_event(self, event: &Message, kind: Kind) -> Result<(), Error> {
         validate::event(event)
             .and_then(|()| self.session.check(&event.client, kind, &event.channel, Action::Send))
+            .and_then(|()| self.session.check_connection(&event.client))
             .inspect(|()| self.session.record_send(&event.client, kind, &event.channel))
             .inspect_err(|error| {
                 let Message { channel, client, id, .. } = event;

@@ -70,6 +70,7 @@ impl Sender<'_> {
     /// Checks that `client` may write to `queue`, and to `dead_letter_queue` unless that name is empty.
     pub(super) fn may_send_to(self, client: &str, queue: &str, dead_letter_queue: &str) -> Result<(), Error> {
         self.session.check(client, Kind::Queue, queue, Action::Send)?;
+        self.session.check_connection(client)?;
         self.session.record_send(client, Kind::Queue, queue);
         match dead_letter_queue {
             "" => Ok(()),

@@ -2,8 +2,8 @@
 //! order.
 //!
 //! The stream is read while earlier batches commit. Pending requests are bounded: at the limit the node stops reading.
-//! It also stops while events that are not stored wait for a full link. One task does all the work, so the responses to
-//! a commit need only one wake-up.
+//! It also stops while events that are not stored wait for a full link, and while the client is ahead of its rate. One
+//! task does all the work, so the responses to a commit need only one wake-up.
 
 use std::collections::VecDeque;
 use std::future::Future as _;
@@ -19,6 +19,7 @@ use kubemq_runtime::sync::mpsc;
 
 use super::producer::PendingResults;
 use crate::replication::outbox::LeaderScope;
+use crate::session::client_limits::Sent;
 use crate::session::stream::{Ended, ResponseSender};
 use crate::session::{Gateway, Producer, Published, Session, Submitted, Unavailable};
 
@@ -113,6 +114,7 @@ where
         }
 
         let may_read = end.is_none() && pipeline.may_read();
+        let throttled_client = pipeline.throttled.as_deref().unwrap_or_default();
         let responses = tokio::select! {
             biased;
             ended = response_sender.ended() => match ended {
@@ -131,6 +133,10 @@ where
             () = pipeline.producer.wait_for_links(), if pipeline.producer.is_blocked() => continue,
             () = gateway.wait_for_capacity(), if !pipeline.staged.is_empty() => {
                 pipeline.submit();
+                continue;
+            }
+            () = session.pace(throttled_client, Sent::default()), if pipeline.throttled.is_some() => {
+                pipeline.throttled = None;
                 continue;
             }
             request = requests.next(), if may_read => {
@@ -176,6 +182,8 @@ struct Pipeline<'a, P: Publishing> {
     groups: VecDeque<InFlight<P::Pending>>,
     pending_requests: usize,
     pending_bytes: usize,
+    /// The client that must be within its rates before the next request is read.
+    throttled: Option<String>,
 }
 
 /// A group whose operations wait for their commit.
@@ -203,6 +211,8 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
             groups: VecDeque::new(),
             pending_requests: 0,
             pending_bytes: 0,
+            // Otherwise a client could open a new stream instead of waiting.
+            throttled: session.caller.identity.client().map(str::to_owned),
         }
     }
 
@@ -211,7 +221,7 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
     }
 
     fn may_read(&self) -> bool {
-        self.staged.is_empty() && !self.is_full() && !self.producer.is_blocked()
+        self.staged.is_empty() && !self.is_full() && !self.producer.is_blocked() && self.throttled.is_none()
     }
 
     fn is_full(&self) -> bool {
@@ -252,8 +262,9 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
             }
 
             taken += 1;
+            self.throttled = self.producer.uncounted.count(self.session);
             let is_full = self.is_batch_full() || self.is_full() || self.producer.has_full_event_batch();
-            if end.is_some() || taken == P::REQUESTS_PER_YIELD || is_full {
+            if end.is_some() || taken == P::REQUESTS_PER_YIELD || is_full || self.throttled.is_some() {
                 break;
             }
             next = requests.next().now_or_never();

@@ -17,6 +17,7 @@ use self::fan_out::FanOut;
 use super::arrival::{PublishPlan, limits_under, millis};
 use crate::policy::rules::Settings;
 use crate::pubsub::Publisher;
+use crate::session::client_limits::UncountedSends;
 use crate::session::notices::Rejected;
 use crate::session::traces::ActiveSpan;
 use crate::session::{Enqueue, Error, Gateway, IdempotencyKey, Message, Session, Submitted, Unavailable, validate};
@@ -81,6 +82,8 @@ pub struct Producer<'a> {
     copy_memory: Vec<OwnedSemaphorePermit>,
     /// The size of the largest queue message so far, if none may overtake a rejected one.
     largest_in_order: Option<u64>,
+    /// What has yet to count against the client's rates.
+    pub(in crate::session) uncounted: UncountedSends,
 }
 
 /// The results of messages that are submitted together.
@@ -121,6 +124,7 @@ impl<'a> Producer<'a> {
             routed_index: None,
             copy_memory: Vec::new(),
             largest_in_order: None,
+            uncounted: UncountedSends::default(),
         }
     }
 
@@ -196,6 +200,7 @@ impl<'a> Producer<'a> {
         }
 
         self.keep_behind_larger(&mut plan, bytes as u64);
+        self.uncounted.add(session, &record.client_id, bytes);
         self.batch.sent.add(session.gateway.traffic(), Kind::Queue, name.as_str(), &record.client_id, bytes);
         let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| record.encode_raw(out));
         self.accept(record.message_id, operation, Kind::Queue, plan.expiration);
@@ -294,6 +299,7 @@ impl<'a> Producer<'a> {
         };
 
         let id = record.event_id.clone();
+        self.uncounted.add(self.session, &record.client_id, bytes);
         self.batch.sent.add(gateway.traffic(), Kind::EventsStore, &record.channel, &record.client_id, bytes);
         let operation = self
             .buffer
@@ -311,9 +317,11 @@ impl<'a> Producer<'a> {
         }
 
         let record = session.events().event_record(event);
-        let is_deliverable = session.events().is_deliverable(record.encoded_len());
+        let bytes = record.encoded_len();
+        let is_deliverable = session.events().is_deliverable(bytes);
         session.gateway.traces().trace_event(&record, is_deliverable);
         if is_deliverable {
+            self.uncounted.add(session, &record.client_id, bytes);
             self.publisher.get_or_insert_with(|| session.gateway.pubsub().publisher()).send(record);
         } else {
             session.events().log_rejected_event(Kind::Events, &record, &Error::MessageTooLarge);
@@ -388,6 +396,7 @@ impl<'a> Producer<'a> {
 
     /// Passes the operations to `submit` once the outbox has capacity and a leader, and returns their outcomes.
     async fn submit(&mut self, submit: impl FnOnce(Vec<Bytes>) -> Submitted) -> Result<Vec<Outcome>, Unavailable> {
+        self.uncounted.pace(self.session).await;
         if self.operations.is_empty() {
             return Ok(Vec::new());
         }

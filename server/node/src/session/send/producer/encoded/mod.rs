@@ -91,6 +91,7 @@ impl Producer<'_> {
             return true;
         }
 
+        self.uncounted.add(session, sent.client, bytes);
         self.batch.sent.add(gateway.traffic(), Kind::Queue, sent.channel, sent.client, bytes);
         let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| stored.encode(None, out));
         self.accept(id, operation, Kind::Queue, plan.expiration);

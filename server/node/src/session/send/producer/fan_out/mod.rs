@@ -15,6 +15,7 @@ use prost::Message as _;
 use super::{PendingResults, Producer, Published, Receipt};
 use crate::policy::routing::{MAX_COPY_BYTES, ROUTED_TAG, RouteError, Routing, Target};
 use crate::pubsub::Publisher;
+use crate::session::client_limits::Sent;
 use crate::session::notices::Rejected;
 use crate::session::send::Sender;
 use crate::session::{Enqueue, Error, Gateway, Message, Unavailable};
@@ -76,8 +77,12 @@ impl<'a> Sender<'a> {
     /// the result.
     pub async fn route_event(self, kind: Kind, event: Message) -> Result<Published, Error> {
         self.session.gateway.arrivals().wait_for_rules().await;
+        // Copies that are not stored leave at once, so the wait comes first.
+        self.session.pace(&event.client, Sent::default()).await;
+
         let mut producer = Producer::new(self.session);
         producer.fan_out(kind, event.into());
+        producer.uncounted.count(self.session);
         producer.flush_events();
         producer.wait_for_links().await;
         let is_submitted = producer.operations() > 0;
@@ -115,6 +120,8 @@ impl Producer<'_> {
     pub fn fan_out(&mut self, kind: Kind, message: Enqueue) {
         let session = self.session;
         let id = id::or_nuid(message.message.id.clone(), &session.runtime().random);
+        self.uncounted.add(session, &message.message.client, content_bytes(&message.message));
+
         let Accepted { operations, copies, events, memory } =
             match session.sender().accept_route(kind, message, &id, self.batch.results.len()) {
                 Ok(accepted) => accepted,
@@ -134,6 +141,13 @@ impl Producer<'_> {
         }
         self.batch.results.push(Published { id, result: Ok(Receipt::default()) });
     }
+}
+
+/// Returns the size with which a routed message counts against its client's rate, however many copies it has.
+fn content_bytes(message: &Message) -> usize {
+    let tags: usize = message.tags.iter().map(|(name, value)| name.len() + value.len()).sum();
+
+    message.body.len() + message.metadata.len() + tags
 }
 
 impl Sender<'_> {

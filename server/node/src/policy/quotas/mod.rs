@@ -1,0 +1,136 @@
+//! Quotas. The state machine enforces their limits on channels. Each node enforces those on clients, which it reads from
+//! the quotas' documents.
+
+mod spec;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kubemq_broker::{Documents, QUOTA_PREFIX, QuotaName};
+use parking_lot::RwLock;
+
+use self::spec::{EVERY_CLIENT, GROUP_PREFIX};
+pub use self::spec::{MAX_QUOTA_CLIENTS, QuotaSpec};
+use super::rules::Spec;
+
+/// The strictest limits of all quotas that name a client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ClientLimits {
+    /// With the quota that sets it.
+    pub(crate) connections: Option<(u64, QuotaName)>,
+    pub(crate) message_rate: Option<u64>,
+    pub(crate) byte_rate: Option<u64>,
+}
+
+impl ClientLimits {
+    pub(crate) fn has_rate(&self) -> bool {
+        self.message_rate.is_some() || self.byte_rate.is_some()
+    }
+
+    fn restrict(&mut self, other: &Self) {
+        self.connections = self.connections.into_iter().chain(other.connections).min();
+        self.message_rate = self.message_rate.into_iter().chain(other.message_rate).min();
+        self.byte_rate = self.byte_rate.into_iter().chain(other.byte_rate).min();
+    }
+}
+
+/// The limits on clients that are in force on a node. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct ClientQuotas(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    /// Saves each send the lock while no quota names a client.
+    has_clients: AtomicBool,
+    table: RwLock<Table>,
+}
+
+#[derive(Default)]
+struct Table {
+    /// The revisions of the documents that it was built from.
+    revisions: Vec<u64>,
+    by_client: BTreeMap<String, ClientLimits>,
+    by_group: BTreeMap<String, ClientLimits>,
+}
+
+impl ClientQuotas {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.0.has_clients.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn limits_of(&self, client: &str, groups: &[String]) -> ClientLimits {
+        let table = self.0.table.read();
+        let of_client = [client, EVERY_CLIENT].into_iter().filter_map(|name| table.by_client.get(name));
+        let of_groups = groups.iter().filter_map(|group| table.by_group.get(group));
+
+        let mut strictest = ClientLimits::default();
+        for limits in of_client.chain(of_groups) {
+            strictest.restrict(limits);
+        }
+        strictest
+    }
+
+    /// Follows a change of the catalog.
+    pub(crate) fn update(&self, documents: &Documents) {
+        let revisions: Vec<u64> = documents.list(QUOTA_PREFIX).map(|(_, document)| document.revision).collect();
+        if revisions == self.0.table.read().revisions {
+            return;
+        }
+
+        let mut table = Table { revisions, ..Table::default() };
+        for (name, document) in documents.list(QUOTA_PREFIX) {
+            if table.add(name, &document.value).is_none() {
+                tracing::error!(quota = name, "cannot read a quota, so its limits on clients are off; set it again");
+            }
+        }
+
+        let has_clients = !table.by_client.is_empty() || !table.by_group.is_empty();
+        *self.0.table.write() = table;
+        self.0.has_clients.store(has_clients, Ordering::Release);
+    }
+}
+
+impl Table {
+    fn add(&mut self, name: &str, document: &[u8]) -> Option<()> {
+        let name = QuotaName::new(name)?;
+        let spec = QuotaSpec::parse(&serde_json::from_slice::<Spec>(document).ok()?).ok()?;
+        let limits = ClientLimits {
+            connections: spec.max_connections.map(|max| (max, name)),
+            message_rate: spec.max_send_rate,
+            byte_rate: spec.max_send_byte_rate,
+        };
+
+        for client in &spec.clients {
+            let entry = match client.strip_prefix(GROUP_PREFIX) {
+                Some(group) => self.by_group.entry(group.to_owned()),
+                None => self.by_client.entry(client.clone()),
+            };
+            entry.or_default().restrict(&limits);
+        }
+        Some(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_client_gets_the_strictest_limits_of_its_quotas() {
+        let quotas = ClientQuotas::default();
+        let add = |name: &str, json: &str| quotas.0.table.write().add(name, json.as_bytes()).unwrap();
+        add("all", r#"{"clients": ["*"], "maxConnections": 9, "maxSendRate": 100}"#);
+        add("shop", r#"{"clients": ["group:shop"], "maxConnections": 2, "maxSendRate": 500}"#);
+        add("orders", r#"{"clients": ["orders"], "maxSendByteRate": "1KiB"}"#);
+
+        let connections = Some((2, QuotaName::new("shop").unwrap()));
+        let expected = ClientLimits { connections, message_rate: Some(100), byte_rate: Some(1024) };
+        assert_eq!(quotas.limits_of("orders", &["shop".to_owned()]), expected);
+
+        let connections = Some((9, QuotaName::new("all").unwrap()));
+        let expected = ClientLimits { connections, message_rate: Some(100), byte_rate: None };
+        assert_eq!(quotas.limits_of("group:shop", &["orders".to_owned()]), expected);
+    }
+}
