@@ -279,6 +279,18 @@ groups:
         annotations:
           summary: A queue is still paused
           description: "{{ $labels.channel }} delivers nothing until it is resumed."
+      - alert: KubeMQQuotaNearlyFull
+        expr: |
+          max by (namespace, job, quota) (
+            kubemq_quota_bytes{job=~".+"} / kubemq_quota_limit_bytes{job=~".+"} > 0.8
+            or kubemq_quota_channels{job=~".+"} / kubemq_quota_limit_channels{job=~".+"} > 0.8
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A quota is nearly full
+          description: "{{ $labels.quota }} is above 80% of a limit. `kubemq quotas list` shows its usage."
+
       - alert: KubeMQScheduleWaiting
         expr: max by (namespace, job, schedule) (kubemq_schedule_waiting{job=~".+"}) == 1
         for: 5m

@@ -87,6 +87,13 @@ def check_events():
     tail.close()
 
 
+def check_quotas():
+    call("put_quota", "shop", example("put_quota"))
+    assert len(call("list_quotas").items) == 1
+    assert call("get_quota", "shop").status.channels == 0
+    call("delete_quota", "shop")
+
+
 def check_rules_and_schedules():
     call("put_rule", "queues", "orders.*", example("put_rule"))
     assert len(call("list_rules").items) == 1
@@ -129,6 +136,7 @@ def check_broker():
 
 check_queues()
 check_events()
+check_quotas()
 check_rules_and_schedules()
 check_bindings()
 check_transactions()

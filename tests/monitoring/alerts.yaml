@@ -386,6 +386,12 @@ tests:
       - {series: 'kubemq_transaction_oldest_age_seconds{job="k"}', values: 0+60x70}
       - {series: 'kubemq_condition{job="k", channel="x", code="packing_behind"}', values: 1x70}
       - {series: 'kubemq_queue_paused{job="k", channel="x"}', values: 1x70}
+      - {series: 'kubemq_quota_bytes{job="k", quota="large"}', values: 81x70}
+      - {series: 'kubemq_quota_limit_bytes{job="k", quota="large"}', values: 100x70}
+      - {series: 'kubemq_quota_bytes{job="k", quota="fine"}', values: 80x70}
+      - {series: 'kubemq_quota_limit_bytes{job="k", quota="fine"}', values: 100x70}
+      - {series: 'kubemq_quota_channels{job="k", quota="many"}', values: 9x70}
+      - {series: 'kubemq_quota_limit_channels{job="k", quota="many"}', values: 10x70}
       - {series: 'kubemq_schedule_waiting{job="k", schedule="x"}', values: 1x70}
       - {series: 'kubemq_targets_rejected_in_a_row{job="k", binding="nine"}', values: 9x70}
       - {series: 'kubemq_targets_rejected_in_a_row{job="k", binding="ten"}', values: 0x5 10x64}
@@ -402,5 +408,7 @@ tests:
           - {value: 1, labels: '{alertname="KubeMQJobWaiting", job="k", channel="x"}'}
           - {value: 1, labels: '{alertname="KubeMQPackingBehind", job="k", channel="x"}'}
           - {value: 1, labels: '{alertname="KubeMQQueuePaused", job="k", channel="x"}'}
+          - {value: 1, labels: '{alertname="KubeMQQuotaNearlyFull", job="k", quota="large"}'}
+          - {value: 1, labels: '{alertname="KubeMQQuotaNearlyFull", job="k", quota="many"}'}
           - {value: 1, labels: '{alertname="KubeMQScheduleWaiting", job="k", schedule="x"}'}
           - {value: 1, labels: '{alertname="KubeMQBindingFailing", job="k", binding="ten"}'}

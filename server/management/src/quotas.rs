@@ -6,9 +6,10 @@ use kubemq_broker::{
     SetQuota,
 };
 use kubemq_node::catalog::decode;
+use kubemq_node::policy::access::Access;
 use kubemq_node::policy::quotas::QuotaSpec;
 use kubemq_node::policy::rules::Spec;
-use kubemq_node::session::{Gateway, Session};
+use kubemq_node::session::Gateway;
 use serde_json::Value;
 
 use crate::definitions::{Definitions, Kind};
@@ -43,17 +44,17 @@ pub struct QuotaView {
 }
 
 impl QuotaView {
-    /// Returns whether the quota names the caller, or the caller could see all its patterns as the names of channels.
+    /// Returns whether the quota names a client, or the client could see all its patterns as the names of channels.
     #[must_use]
-    pub fn is_visible_to(&self, session: &Session) -> bool {
-        let caller = &session.caller;
+    pub fn is_visible_to(&self, client: &str, access: &Access) -> bool {
         let patterns = &self.spec.channels.patterns;
-        let may_see =
-            |name: &str| session.may_see(ChannelKind::Queue, name) || session.may_see(ChannelKind::EventsStore, name);
+        let may_see = |name: &str| {
+            access.may_see(client, ChannelKind::Queue, name) || access.may_see(client, ChannelKind::EventsStore, name)
+        };
 
-        !caller.access.is_limited()
+        !access.is_limited()
             || (!patterns.is_empty() && patterns.iter().all(|pattern| may_see(pattern.as_str())))
-            || caller.identity.client().is_some_and(|client| self.spec.names_client(client, &caller.access.groups()))
+            || self.spec.names_client(client, &access.groups())
     }
 }
 

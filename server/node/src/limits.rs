@@ -128,6 +128,11 @@ pub mod routing {
     pub use crate::session::send::producer::fan_out::MAX_STAGED_COPY_BYTES;
 }
 
+pub mod quotas {
+    pub use crate::policy::quotas::MAX_QUOTA_CLIENTS;
+    pub use crate::session::client_limits::rates::{MAX_METERED_CLIENTS, SEND_BURST};
+}
+
 pub mod rules {
     pub use crate::dispatch::queue::MAX_SKIPPED_PER_TURN;
     pub use crate::policy::rules::{

@@ -138,6 +138,13 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("bytes in the name of a channel or client", Count(node::traffic::MAX_LABEL_BYTES as u64)),
     ("channels of each kind that have their own metric", Count(kubemq_wire::metrics::MAX_LABELED_CHANNELS as u64)),
     ("compiled size of a channel filter's regular expression", Bytes(node::management::MAX_FILTER_REGEX_BYTES as u64)),
+    // Quotas
+    ("quotas in a cluster", Count(broker::MAX_QUOTAS as u64)),
+    ("length of a quota's name", Bytes(broker::MAX_QUOTA_NAME_BYTES as u64)),
+    ("patterns in a quota's `channels`", Count(broker::MAX_QUOTA_PATTERNS as u64)),
+    ("entries in a quota's `clients`", Count(node::quotas::MAX_QUOTA_CLIENTS as u64)),
+    ("time by which a client may be ahead of its send rate", Time(node::quotas::SEND_BURST)),
+    ("clients whose send rates a node measures at once", Count(node::quotas::MAX_METERED_CLIENTS as u64)),
     // Rules and schedules
     ("channel rules that are created through the API", Count(management::rules::MAX_STORED_RULES as u64)),
     ("size of all channel rules in a configuration file", Bytes(node::rules::MAX_FILE_RULES_BYTES as u64)),

@@ -15,6 +15,7 @@ mod log;
 mod machine;
 mod process;
 mod profile;
+mod quotas;
 mod rest;
 mod results;
 mod rules;
@@ -44,6 +45,7 @@ use workload::{Times, WORKLOADS};
   target/dist/kubemq-bench cluster --write
   target/dist/kubemq-bench api --write
   target/dist/kubemq-bench rules --write
+  target/dist/kubemq-bench quotas --write
   tests/bench/bindings target/dist/kubemq-bench --write
   target/dist/kubemq-bench push --list
   target/dist/kubemq-bench push backlog-in-batches --scale 0.1
@@ -95,6 +97,8 @@ enum Command {
     Api(Selection),
     /// Compare queues that have channel rules with queues that have none
     Rules(Selection),
+    /// Compare sends to 10,000 queues with and without 100 quotas
+    Quotas(Selection),
     /// Compare bindings with their drivers alone; the external systems must be running
     Bindings {
         #[command(flatten)]
@@ -191,6 +195,11 @@ async fn command(arguments: &Arguments, runtime: Runtime) -> anyhow::Result<()> 
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
             let plan = table::Plan { broker: &broker, directory, rounds, times, only };
             show(&api::run(&plan).await?, *write)
+        }
+        Command::Quotas(Selection { broker, only, write }) => {
+            let broker = broker.clone().map_or_else(default_broker_path, Ok)?;
+            let plan = table::Plan { broker: &broker, directory, rounds, times, only };
+            show(&quotas::run(&plan).await, *write)
         }
         Command::Rules(Selection { broker, only, write }) => {
             let broker = broker.clone().map_or_else(default_broker_path, Ok)?;

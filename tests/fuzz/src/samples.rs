@@ -5,12 +5,12 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, Cause, Channel, ChannelId, CleanPoint, Death, Dedup,
-    Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, KafkaOperation, KeyHash, Kind, Limits, MoveItem,
-    MoveMode, Name, NewPack, ObjectId, Offload, OffsetSender, Operation, PackObject, PackOperation, PackShare,
-    PackSummary, ProducerEpoch, PublishOptions, RecordOptions, Reference, ReplacePacks, RequestOrigin, Scheduled,
-    Sequences, SetCursor, SetTopic, Size, SplitSpan, Start, StartRequest, State, Stored, SubscriberKey, TimerRef,
-    TransactionOperation,
+    AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, Cause, Channel, ChannelId, ChannelLimits, CleanPoint,
+    Death, Dedup, Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, KafkaOperation, KeyHash, Kind, Limits,
+    MoveItem, MoveMode, Name, NewPack, ObjectId, Offload, OffsetSender, Operation, PackObject, PackOperation,
+    PackShare, PackSummary, ProducerEpoch, PublishOptions, QuotaName, RecordOptions, Reference, ReplacePacks,
+    RequestOrigin, Scheduled, Sequences, SetCursor, SetQuota, SetTopic, Size, SplitSpan, Start, StartRequest, State,
+    Stored, SubscriberKey, TimerRef, TransactionOperation,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};
@@ -55,7 +55,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
     let id = ChannelId((1 + random.below(2)) << 16 | (1 + random.below(3)));
     let sequences = Sequences::range(random.below(20), random.below(40));
     let subscriber = SubscriberKey::client(&channel);
-    match random.below(27) {
+    match random.below(29) {
         0..4 => Operation::Publish {
             kind,
             channel,
@@ -118,6 +118,17 @@ pub(crate) fn operation(random: &Random) -> Operation {
             Operation::ResumeCursor { channel, subscriber, request }
         }
         24 | 25 => pack_operation(random, id, None).into(),
+        26 => Operation::InOrder { count: 2 },
+        27 => Operation::SetQuota(Box::new(SetQuota {
+            name: QuotaName::new("quota").expect("the name is valid"),
+            revision: None,
+            document: Bytes::from_static(b"{}"),
+            limits: ChannelLimits {
+                patterns: vec![channel],
+                max_bytes: Some(random.below(200)),
+                max_channels: Some(1),
+            },
+        })),
         23 => Operation::RecordStart { channel: id, subscriber, sequence: random.below(30) },
         _ => Operation::MoveCursor {
             channel: id,

@@ -9,6 +9,7 @@ mod do_it_now;
 pub(crate) mod finding;
 mod jobs;
 mod one_view;
+mod quotas;
 mod rules;
 mod schedules;
 mod stuck_work;

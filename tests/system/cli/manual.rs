@@ -30,6 +30,7 @@ async fn commands_in_the_pages_work() {
     let pages = [
         README,
         include_str!("../../../deploy/manual/schedules.md"),
+        include_str!("../../../deploy/manual/quotas.md"),
         include_str!("../../../deploy/manual/command-line.md"),
     ];
     let blocks = pages.into_iter().flat_map(|page| examples(page, "sh"));

@@ -66,7 +66,7 @@ fn bearer(token: &str) -> (&'static str, String) {
     ("OAUTHBEARER", format!("n,,\x01auth=Bearer {token}\x01\x01"))
 }
 
-async fn log_in(kafka: &mut Connection, (mechanism, message): (&str, String)) -> SaslAuthenticateResponse {
+pub(super) async fn log_in(kafka: &mut Connection, (mechanism, message): (&str, String)) -> SaslAuthenticateResponse {
     assert_eq!(kafka.call(1, &SaslHandshakeRequest::default().with_mechanism(text(mechanism))).await.error_code, 0);
     kafka.call(2, &SaslAuthenticateRequest::default().with_auth_bytes(message.into())).await
 }

@@ -108,9 +108,13 @@ const UNCHANGED_METRICS: [&str; 59] = [
     "kubemq_stream_unanswered_bytes",
     "kubemq_readers_waiting_events",
 ];
-/// Only clusters and brokers with schedules or certificates have these. See `api/schedules.rs` and
+/// Only clusters and brokers with quotas, schedules or certificates have these. See `api/quotas.rs`, `api/schedules.rs` and
 /// `security/certificate_expiry.rs`.
-const OPTIONAL_METRICS: [&str; 7] = [
+const OPTIONAL_METRICS: [&str; 11] = [
+    "kubemq_quota_bytes",
+    "kubemq_quota_limit_bytes",
+    "kubemq_quota_channels",
+    "kubemq_quota_limit_channels",
     "kubemq_resync_remaining_messages",
     "kubemq_resync_failed_attempts",
     "kubemq_condition",

@@ -14,6 +14,7 @@ mod model;
 mod offloading;
 mod operations;
 mod packs;
+mod quotas;
 mod random_operations;
 mod rejections;
 mod resume;

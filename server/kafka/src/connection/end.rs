@@ -26,6 +26,8 @@ pub(super) enum End {
     NotLoggedIn(&'static str),
     #[error("a produce request with acks=0 failed: {0}")]
     Unacknowledged(String),
+    #[error(transparent)]
+    Quota(kubemq_node::session::Error),
 }
 
 impl From<std::io::Error> for End {

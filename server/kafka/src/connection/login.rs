@@ -113,7 +113,9 @@ impl<'a> Login<'a> {
         let (Some(caller), None) = (&self.caller, &self.exchange) else {
             return Err(End::NotLoggedIn(header.api.name()));
         };
-        Ok(self.context.get_or_insert_with(|| {
+
+        let is_new = self.context.is_none();
+        let context = self.context.get_or_insert_with(|| {
             let session = self.gateway.session(caller.clone());
             let client_id = self.user.as_ref().unwrap_or(&header.client_id).clone();
             let kafka = session.kafka(&client_id).on_port(self.port.options.listener, self.port.options.topic_defaults);
@@ -126,7 +128,13 @@ impl<'a> Login<'a> {
                 library: self.library,
                 compressor: Arc::default(),
             }
-        }))
+        });
+
+        // A client that needs no login is first known here.
+        if is_new {
+            context.kafka.admit_connection().map_err(End::Quota)?;
+        }
+        Ok(context)
     }
 
     pub(super) fn handshake(&mut self, header: &Header, name: &str) -> SaslHandshakeResponse {
@@ -223,6 +231,11 @@ impl<'a> Login<'a> {
             });
         if is_reauthentication && !is_same_client {
             return Err(self.reject("a connection cannot re-authenticate as another client").await);
+        }
+
+        if let Some(client) = caller.identity.client().or(user) {
+            let admitted = self.gateway.session(caller.clone()).admit_connection(client);
+            admitted.map_err(|error| Failure::Rejected(error.to_string()))?;
         }
 
         self.caller = Some(caller);

@@ -19,7 +19,7 @@ use crate::protocol::messages::{
 /// It starts with Kafka's own words, which users search for.
 const NO_ACLS: &str = "No Authorizer is configured on the broker: use KubeMQ's policy, or `kubemq users grant`";
 const NO_SCRAM_ADMIN: &str = "KubeMQ's users are not managed through the Kafka protocol: use `kubemq users`";
-const NO_QUOTAS: &str = "KubeMQ has no client quotas";
+const NO_QUOTAS: &str = "KubeMQ has no client quotas in Kafka's API; use `kubemq quotas`";
 const NO_REASSIGNMENTS: &str = "every KubeMQ node stores every partition";
 const NO_CONSUMER_PROTOCOL: &str = "KubeMQ does not support group.protocol=consumer: set group.protocol=classic";
 

@@ -18,6 +18,9 @@ impl Kind {
         match session.gateway().state().read(|state| state.documents().level()).await? {
             level if level >= self.feature.level() => Ok(()),
             _ if self.feature == Feature::Rules => Err(Error::RulesNotSupported.into()),
+            _ if self.feature.level() > Feature::Catalog.level() => {
+                Err(ManagementError::NeedsLevel(self.feature.level()))
+            }
             _ => Err(CatalogError::NotUpgraded.into()),
         }
     }

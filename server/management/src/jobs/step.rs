@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 
 use kubemq_broker::limits::MAX_CHAIN_STEPS;
 use kubemq_broker::{
-    ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, OperationError, Outcome, Sequences, Step,
+    ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, OperationError, Outcome, Quota, Sequences, State,
+    Step, wildcard,
 };
 use kubemq_node::session::{Gateway, Unavailable};
 
@@ -58,6 +59,8 @@ struct Target {
     name: String,
     /// `None` if the move creates the queue.
     id: Option<ChannelId>,
+    /// How many more bytes fit into the quotas that the messages enter, if they enter any.
+    quota_space: Option<u64>,
     mode: MoveMode,
     items: Vec<MoveItem>,
 }
@@ -147,7 +150,16 @@ async fn scan_batch(gateway: &Gateway, job: &Job, mut planner: Planner<'_>) -> R
             Verdict::Skip => batch.skipped += 1,
             Verdict::Delete => batch.matches.push(message.sequence),
             Verdict::Move(name, mode, item) => {
-                let Some(target) = target(gateway, &mut batch.targets, name, mode) else { break };
+                let Some(target) = target(gateway, job, &mut batch.targets, name, mode) else { break };
+                if let Some(space) = &mut target.quota_space {
+                    // A step takes only what fits. If nothing does, its rejection tells the job why it waits.
+                    let bytes = item.stored.map_or(0, |stored| u64::from(stored.bytes));
+                    if bytes > *space && !target.items.is_empty() {
+                        break;
+                    }
+                    *space = space.saturating_sub(bytes);
+                }
+
                 target.items.push(item);
                 batch.matches.push(message.sequence);
                 batch.grows_index |= !message.is_copy();
@@ -160,17 +172,35 @@ async fn scan_batch(gateway: &Gateway, job: &Job, mut planner: Planner<'_>) -> R
 }
 
 /// Finds or adds a target. Returns `None` if it has to wait for the next step.
-fn target<'a>(gateway: &Gateway, targets: &'a mut Vec<Target>, name: String, mode: MoveMode) -> Option<&'a mut Target> {
+fn target<'a>(
+    gateway: &Gateway,
+    job: &Job,
+    targets: &'a mut Vec<Target>,
+    name: String,
+    mode: MoveMode,
+) -> Option<&'a mut Target> {
     if let Some(index) = targets.iter().position(|target| target.name == name && target.mode == mode) {
         return targets.get_mut(index);
     }
     let id = gateway.state().read_local(|state| Some(state.channel(Kind::Queue, &name)?.id()));
-    // Creating a queue can fail, so only the first move of a chain may do it.
-    if targets.len() == MAX_TARGETS || (id.is_none() && !targets.is_empty()) {
+    let quota_space = gateway.state().read_local(|state| quota_space(state, job.queue(), &name));
+    // Creating a queue or entering a quota can fail, so only the first move of a chain may do it.
+    if targets.len() == MAX_TARGETS || ((id.is_none() || quota_space.is_some()) && !targets.is_empty()) {
         return None;
     }
-    targets.push(Target { name, id, mode, items: Vec::new() });
+    targets.push(Target { name, id, quota_space, mode, items: Vec::new() });
     targets.last_mut()
+}
+
+/// Returns the least free space among the quotas that cover the queue `to`, but not the queue `from`.
+fn quota_space(state: &State, from: ChannelId, to: &str) -> Option<u64> {
+    let from: &str = state.channel_by_id(from)?.name();
+    let covers = |quota: &Quota, name: &str| {
+        quota.limits.patterns.iter().any(|pattern| wildcard::matches(pattern.as_str(), name))
+    };
+
+    let entered = state.quotas().into_iter().filter(|quota| covers(quota, to) && !covers(quota, from));
+    entered.filter_map(|quota| Some(quota.limits.max_bytes?.saturating_sub(quota.usage.bytes))).min()
 }
 
 /// Returns the chain that moves or deletes the `reserved` messages, deletes the `prefetched` ones, and saves `progress`.

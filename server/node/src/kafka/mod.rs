@@ -127,6 +127,15 @@ impl KafkaSession {
         Self { connection, ..self }
     }
 
+    /// Counts the connection for its client.
+    ///
+    /// # Errors
+    ///
+    /// If that exceeds a quota.
+    pub fn admit_connection(&self) -> Result<(), Error> {
+        self.session.admit_connection(&self.client)
+    }
+
     fn gateway(&self) -> &Gateway {
         self.session.gateway()
     }

@@ -175,7 +175,10 @@ pub(super) fn findings(call: &Call) -> Vec<Finding> {
 }
 
 fn visible(call: &Call) -> Vec<QuotaView> {
-    quotas::all(&call.gateway).into_iter().filter(|view| view.is_visible_to(&call.session)).collect()
+    let caller = &call.session.caller;
+    let client = caller.identity.client().unwrap_or_default();
+
+    quotas::all(&call.gateway).into_iter().filter(|view| view.is_visible_to(client, &caller.access)).collect()
 }
 
 fn describe(QuotaView { name, revision, written, spec, usage }: QuotaView) -> Quota {

@@ -148,7 +148,7 @@ impl Metrics {
                 families.extend(sources.transactions());
                 families.extend(sources.histograms());
                 families.extend(schedules::families(&sources.schedules));
-                families.extend(quotas::families(&sources.gateway));
+                families.extend(quotas::families(&sources.gateway, viewer));
                 families.extend(backups::families(sources.backups.status().as_ref()));
                 families.extend(spans::families(&sources.spans));
                 families
