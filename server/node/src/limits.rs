@@ -130,7 +130,7 @@ pub mod routing {
 
 pub mod quotas {
     pub use crate::policy::quotas::MAX_QUOTA_CLIENTS;
-    pub use crate::session::client_limits::rates::{MAX_METERED_CLIENTS, SEND_BURST};
+    pub use crate::session::client_limits::rates::{MAX_DELAYED_BYTES, MAX_METERED_CLIENTS, SEND_BURST};
 }
 
 pub mod rules {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_all};
 use kubemq_proto::kubemq::QueuesDownstreamRequestType::{AckAll, NAckAll};
 use kubemq_proto::kubemq::{QueueMessage, QueuesUpstreamRequest};
 use kubemq_tests::api::Api;
@@ -159,6 +159,11 @@ async fn sends_beyond_a_rate_wait_while_acks_and_other_clients_go_on() {
         let (transaction, _) = worker.hold("q", 1).await;
         worker.send(settle(AckAll, &transaction)).await;
         api.get_when("/channels/queues/q", |queue| queue["ready"] == 0 && queue["inFlight"] == 0).await;
+
+        // One of these fits beside the waiting send, and the other would hold too much memory.
+        let large = || Box::pin(client.send(message("large", vec![b'x'; 9 << 20])));
+        let (rejected, ..) = select_all([large(), large()]).await;
+        assert_eq!(rejected.error, "too many requests wait for an answer");
 
         api.ok("DELETE", SHOP, &Value::Null).await;
     };

@@ -164,7 +164,7 @@ impl KafkaProducer<'_> {
 
     /// Waits until that time has passed, or the quotas have changed.
     pub async fn wait_for_rates(self) {
-        self.kafka.session.pace(&self.kafka.client, Sent::default()).await;
+        self.kafka.session.wait_for_rates(&self.kafka.client).await;
     }
 
     /// Rejects a batch that could overtake an earlier one. Call it before anything else can fail that one. Returns the

@@ -69,7 +69,7 @@ impl Requests<'_> {
             return Err(rejected(Error::RequestTooLarge));
         }
 
-        self.session.pace(&record.client_id, Sent::one(bytes)).await;
+        self.session.pace(&record.client_id, Sent::one(bytes)).await.map_err(rejected)?;
         permit.guard(pin!(self.send_request(pattern, record))).await?.map(Response::from)
     }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use kubemq_broker::{QuotaExceeded, QuotaLimit};
 use kubemq_proto::validate::MAX_NAME_BYTES;
 
-use self::rates::Meter;
 pub(crate) use self::rates::Sent;
+use self::rates::{MAX_DELAYED_BYTES, Meter};
 use super::{Error, Session};
 use crate::policy::quotas::ClientLimits;
 
@@ -48,10 +48,27 @@ impl Session {
         if self.may_be_limited() { self.admit_connection(client_id) } else { Ok(()) }
     }
 
-    /// Waits until the client is within its rates, and then counts `sent`. Cancel safe.
-    pub(crate) async fn pace(&self, client_id: &str, sent: Sent) {
+    /// Waits until the client is within its rates, and then counts `sent`. Fails if too much waits already. Cancel safe.
+    pub(super) async fn pace(&self, client_id: &str, sent: Sent) -> Result<(), Error> {
+        if !self.client_limits(client_id).has_rate() {
+            return Ok(());
+        }
+
+        let meter = self.meter(client_id);
+        let reserved = meter.delayed_bytes.try_acquire_many(sent.bytes.min(MAX_DELAYED_BYTES) as u32);
+        if reserved.is_err() && !self.count_sends(client_id, Sent::default()).is_zero() {
+            self.log_limit(client_id, "rejected a send, because too many wait for maxSendRate or maxSendByteRate");
+            return Err(Error::TooManyRequests);
+        }
+
+        Box::pin(self.wait_for_turn(client_id, sent)).await;
+        Ok(())
+    }
+
+    /// Waits until the client is within its rates. Cancel safe.
+    pub(crate) async fn wait_for_rates(&self, client_id: &str) {
         if self.client_limits(client_id).has_rate() {
-            Box::pin(self.wait_for_turn(client_id, sent)).await;
+            Box::pin(self.wait_for_turn(client_id, Sent::default())).await;
         }
     }
 
@@ -139,10 +156,12 @@ impl UncountedSends {
     }
 
     /// Waits until their client is within its rates, and counts them.
-    pub(super) async fn pace(&mut self, session: &Session) {
-        if self.sent.messages > 0 {
-            session.pace(&self.client, std::mem::take(&mut self.sent)).await;
+    pub(super) async fn pace(&mut self, session: &Session) -> Result<(), Error> {
+        if self.sent.messages == 0 {
+            return Ok(());
         }
+
+        session.pace(&self.client, std::mem::take(&mut self.sent)).await
     }
 
     /// Counts them at once. Returns their client if it now has to wait.

@@ -16,6 +16,9 @@ use crate::policy::quotas::ClientLimits;
 pub const SEND_BURST: Duration = Duration::from_secs(1);
 /// The max number of clients whose rates a node measures at once.
 pub const MAX_METERED_CLIENTS: usize = 100_000;
+/// The max size of one client's calls that wait for its rates. They hold memory that all clients share. A single call
+/// may be larger.
+pub const MAX_DELAYED_BYTES: usize = 16 << 20;
 /// How often idle clients are forgotten, while new ones arrive.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 const NANOS_PER_SECOND: u128 = 1_000_000_000;
@@ -56,7 +59,11 @@ impl Meters {
         }
 
         let levels = Levels { messages: Level(0), bytes: Level(0), measured_at: now, empty_at: now };
-        let meter = Arc::new(Meter { levels: Mutex::new(levels), turn: Semaphore::new(1) });
+        let meter = Arc::new(Meter {
+            levels: Mutex::new(levels),
+            turn: Semaphore::new(1),
+            delayed_bytes: Semaphore::new(MAX_DELAYED_BYTES),
+        });
         self.by_client.insert(client.into(), Arc::clone(&meter));
         meter
     }
@@ -67,6 +74,8 @@ pub(super) struct Meter {
     levels: Mutex<Levels>,
     /// Makes the client's calls pass one at a time, in the order of their arrival.
     pub(super) turn: Semaphore,
+    /// Has a permit for each byte that may wait for a turn.
+    pub(super) delayed_bytes: Semaphore,
 }
 
 struct Levels {

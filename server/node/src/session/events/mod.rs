@@ -56,7 +56,7 @@ impl Events<'_> {
             return Ok(Published { id: record.event_id, result: Err(Error::MessageTooLarge) });
         }
 
-        self.session.pace(&record.client_id, Sent::one(bytes)).await;
+        self.session.pace(&record.client_id, Sent::one(bytes)).await?;
         let published = Published { id: record.event_id.clone(), result: Ok(Receipt::default()) };
         let mut publisher = self.session.gateway.pubsub().publisher();
         publisher.send(record);
@@ -75,7 +75,7 @@ impl Events<'_> {
         self.session.gateway.arrivals().wait_for_rules().await;
         let mut producer = Producer::new(self.session);
         producer.store_checked_event(event);
-        producer.uncounted.pace(self.session).await;
+        producer.pace().await;
 
         let (operations, batch) = producer.take_batch();
         let mut outcomes = Ok(Vec::new());

@@ -19,7 +19,6 @@ use kubemq_runtime::sync::mpsc;
 
 use super::producer::PendingResults;
 use crate::replication::outbox::LeaderScope;
-use crate::session::client_limits::Sent;
 use crate::session::stream::{Ended, ResponseSender};
 use crate::session::{Gateway, Producer, Published, Session, Submitted, Unavailable};
 
@@ -135,7 +134,7 @@ where
                 pipeline.submit();
                 continue;
             }
-            () = session.pace(throttled_client, Sent::default()), if pipeline.throttled.is_some() => {
+            () = session.wait_for_rates(throttled_client), if pipeline.throttled.is_some() => {
                 pipeline.throttled = None;
                 continue;
             }

@@ -83,7 +83,7 @@ pub struct Producer<'a> {
     /// The size of the largest queue message so far, if none may overtake a rejected one.
     largest_in_order: Option<u64>,
     /// What has yet to count against the client's rates.
-    pub(in crate::session) uncounted: UncountedSends,
+    pub(super) uncounted: UncountedSends,
 }
 
 /// The results of messages that are submitted together.
@@ -387,6 +387,24 @@ impl<'a> Producer<'a> {
         self.bytes
     }
 
+    /// Waits until the client's rates allow the batch of a unary call. If too much waits already, rejects the batch.
+    pub(in crate::session) async fn pace(&mut self) {
+        let Err(error) = self.uncounted.pace(self.session).await else { return };
+        let (_, PendingResults { mut results, waiting, rejected, spans, .. }) = self.take_batch();
+
+        for message in waiting {
+            self.session.count_rejected(message.kind, Side::Send);
+        }
+        for published in results.iter_mut().filter(|published| published.result.is_ok()) {
+            published.result = Err(error.clone());
+        }
+        if self.largest_in_order.is_some() {
+            results.truncate(1);
+        }
+
+        self.batch = PendingResults { results, rejected, spans, ..PendingResults::default() };
+    }
+
     /// Submits the batch of a unary call, and returns its results.
     pub(in crate::session) async fn commit(mut self) -> Vec<Published> {
         let gateway = &self.session.gateway;
@@ -396,7 +414,7 @@ impl<'a> Producer<'a> {
 
     /// Passes the operations to `submit` once the outbox has capacity and a leader, and returns their outcomes.
     async fn submit(&mut self, submit: impl FnOnce(Vec<Bytes>) -> Submitted) -> Result<Vec<Outcome>, Unavailable> {
-        self.uncounted.pace(self.session).await;
+        self.pace().await;
         if self.operations.is_empty() {
             return Ok(Vec::new());
         }

@@ -15,7 +15,7 @@ use prost::Message as _;
 use super::{PendingResults, Producer, Published, Receipt};
 use crate::policy::routing::{MAX_COPY_BYTES, ROUTED_TAG, RouteError, Routing, Target};
 use crate::pubsub::Publisher;
-use crate::session::client_limits::Sent;
+use crate::session::client_limits::{Sent, UncountedSends};
 use crate::session::notices::Rejected;
 use crate::session::send::Sender;
 use crate::session::{Enqueue, Error, Gateway, Message, Unavailable};
@@ -77,12 +77,12 @@ impl<'a> Sender<'a> {
     /// the result.
     pub async fn route_event(self, kind: Kind, event: Message) -> Result<Published, Error> {
         self.session.gateway.arrivals().wait_for_rules().await;
-        // Copies that are not stored leave at once, so the wait comes first.
-        self.session.pace(&event.client, Sent::default()).await;
+        // Copies that are not stored leave at once, so the event waits and is counted first.
+        self.session.pace(&event.client, Sent::one(content_bytes(&event))).await?;
 
         let mut producer = Producer::new(self.session);
         producer.fan_out(kind, event.into());
-        producer.uncounted.count(self.session);
+        producer.uncounted = UncountedSends::default();
         producer.flush_events();
         producer.wait_for_links().await;
         let is_submitted = producer.operations() > 0;
