@@ -20,10 +20,10 @@ use parking_lot::Mutex;
 
 use super::broker::to_message;
 use super::failure::classify;
+use super::ownership::Tenure;
 
 /// How often a source that has reached an unreadable object checks whether its earlier events are settled.
 const SETTLED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
-use super::ownership::Tenure;
 
 /// The max bytes that a binding fetches at once, beyond the first message. It holds them for as long as its target is
 /// down.
