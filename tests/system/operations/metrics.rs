@@ -21,7 +21,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
-const UNCHANGED_METRICS: [&str; 59] = [
+const UNCHANGED_METRICS: &[&str] = &[
     // Tested in `api/conditions.rs`.
     "kubemq_condition",
     "kubemq_events_compacted_total",
