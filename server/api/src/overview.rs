@@ -165,6 +165,8 @@ pub enum FindingCode {
     TransactionBlocking,
     /// A topic's configuration asks for a feature of Kafka that this broker lacks. The subject is the topic.
     TopicSettingIgnored,
+    /// Retention deletes a channel's events before they are old enough to be offloaded.
+    ExpiresBeforeOffload,
     /// A source accepts messages from anyone, although the broker authenticates. The subject is the binding.
     UnauthenticatedSource,
     /// A node has set aside a log that may hold messages that the cluster lacks. The subject is the node.

@@ -28,6 +28,8 @@ const MIN_LAG: u64 = 100;
 const MAX_PACK_LAG: Duration = Duration::from_secs(15 * 60);
 /// The max number of queues, of channels with stored events, and of groups that are watched.
 const MAX_WATCHED: usize = 10_000;
+/// One setting can make every channel expire before it is offloaded, so only this many are reported.
+const MAX_EXPIRING_CHANNELS: usize = 10;
 
 /// The result of the last evaluation. Clones share it.
 #[derive(Clone, Default)]
@@ -95,6 +97,8 @@ impl Trends {
         findings.extend(unconfirmed.iter().map(|(topic, policy)| of_unconfirmed_compaction(topic, policy)));
         let ignored = session.gateway().topic_settings().ignored_topic_settings();
         findings.extend(ignored.iter().map(|(topic, keys)| of_ignored_settings(topic, keys)));
+        let expiring = session.gateway().topic_settings().expiring_before_offload();
+        findings.extend(expiring.iter().take(MAX_EXPIRING_CHANNELS).map(|channel| of_early_expiry(channel)));
 
         for job in jobs::list(session).await.0 {
             if let JobState::Waiting(reason) = &job.state {
@@ -254,6 +258,14 @@ fn of_ignored_settings(topic: &str, keys: &[&str]) -> Finding {
     );
 
     about(Kind::EventsStore, topic, finding(FindingCode::TopicSettingIgnored, Severity::Warning, summary, &advice))
+}
+
+fn of_early_expiry(channel: &str) -> Finding {
+    let summary = format!("Retention deletes the events of {channel} before they are old enough to be offloaded.");
+    let advice = "To keep them longer, raise `store.maxRetention`, the rule's `maxAge` or the topic's `retention.ms`. If \
+                  this is intended, set `offloadAfter: off` in a rule.";
+
+    about(Kind::EventsStore, channel, finding(FindingCode::ExpiresBeforeOffload, Severity::Warning, summary, advice))
 }
 
 fn about(kind: Kind, channel: &str, found: Finding) -> Finding {

@@ -102,10 +102,13 @@ async fn events_are_offloaded_at_the_configured_age_and_deleted_after_the_longes
     assert!(api.get("/channels/events_store/local").await["storedBytes"].as_u64().unwrap() > 1 << 20);
     assert_eq!(object_count(bucket), 2);
 
+    api.ok("PUT", "/rules/events_store/local", &json!({"spec": {"offloadAfter": "30d"}})).await;
     let deleted_at = now();
     api.ok("DELETE", "/channels/events_store/history", &Value::Null).await;
     wait_until("the object to be deleted", WAIT_TIMEOUT, async || (object_count(bucket) == 1).then_some(())).await;
     assert!(now().since(deleted_at) > Duration::from_secs(3));
+
+    api.get_when("/overview", |overview| overview.to_string().contains("deletes the events of local before")).await;
 }
 
 async fn a_stream_outgrows_its_disk_before_it_reaches_the_age(disk: SmallDisk) {
