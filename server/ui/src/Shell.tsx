@@ -29,10 +29,12 @@ import { DeadLetterQueueScreen, DeadLettersScreen } from "./screens/DeadLetters"
 import { JobsScreen } from "./screens/Jobs";
 import { TailScreen } from "./screens/messages/Tail";
 import { OverviewScreen } from "./screens/Overview";
+import { QuotasScreen } from "./screens/quotas/Quotas";
 import { RuleScreen } from "./screens/rules/Rule";
 import { RulesScreen } from "./screens/rules/Rules";
 import { ScheduleScreen } from "./screens/schedules/Schedule";
 import { SchedulesScreen } from "./screens/schedules/Schedules";
+import { UsersScreen } from "./screens/users/Users";
 
 function screenOf([section, first, second]: string[], overview: Resource<Overview>) {
   const kind = asKind(first);
@@ -57,6 +59,10 @@ function screenOf([section, first, second]: string[], overview: Resource<Overvie
       return <ClusterScreen />;
     case "clients":
       return <ClientsScreen />;
+    case "users":
+      return <UsersScreen />;
+    case "quotas":
+      return <QuotasScreen />;
     case "audit":
       return <AuditScreen />;
     case "config":

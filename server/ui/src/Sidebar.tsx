@@ -23,6 +23,8 @@ const SECTIONS: { section?: string; title: string; icon: IconName }[] = [
   { section: "bindings", title: "Bindings", icon: "bindings" },
   { section: "cluster", title: "Cluster", icon: "cluster" },
   { section: "clients", title: "Clients", icon: "clients" },
+  { section: "users", title: "Users", icon: "users" },
+  { section: "quotas", title: "Quotas", icon: "quotas" },
   { section: "audit", title: "Audit trail", icon: "audit" },
   { section: "config", title: "Configuration", icon: "config" },
 ];
@@ -113,7 +115,9 @@ export function Sidebar({ path, section: current, overview, onSkip }: Props) {
         {currentToken() ? (
           <Button onClick={() => setToken(null)}>Sign out</Button>
         ) : (
-          session.login.oidc && <Button onClick={() => signInPrompt.set({})}>Sign in</Button>
+          (session.login.oidc || session.login.password) && (
+            <Button onClick={() => signInPrompt.set({})}>Sign in</Button>
+          )
         )}
       </div>
     </header>

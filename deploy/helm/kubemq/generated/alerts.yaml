@@ -71,10 +71,25 @@ groups:
           time() - max by (namespace, job) (
             max_over_time(kubemq_backup_last_success_timestamp_seconds{job=~".+"}[14d]) > 0
           ) > 26 * 3600
+          unless on (namespace, job) kubemq_scheduled_backup_timestamp_seconds{job=~".+"} > 0
         labels: {severity: warning}
         annotations:
           summary: The last backup is more than a day old
           description: "The last complete backup of {{ $labels.job }} is {{ $value | humanizeDuration }} old."
+      - alert: KubeMQBackupFailing
+        expr: max by (namespace, job) (kubemq_scheduled_backup_failing{job=~".+"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Scheduled backups are failing
+          description: "{{ $labels.job }} cannot save backups into its bucket, or delete old ones. Its overview says why."
+      - alert: KubeMQBackupLate
+        expr: max by (namespace, job) (kubemq_scheduled_backup_late{job=~".+"}) == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A scheduled backup is late
+          description: "{{ $labels.job }} has no backup in its bucket as recent as `backup.interval` requires."
 
   - name: kubemq-storage
     rules:
@@ -241,8 +256,22 @@ groups:
         for: 30m
         labels: {severity: warning}
         annotations:
-          summary: The packing or compaction of stored events fails or lags
+          summary: The packing, compaction or offloading of stored events fails or lags
           description: "{{ $labels.channel }} takes more disk space than it should. The overview shows why."
+      - alert: KubeMQBucketProblem
+        expr: max by (namespace, job) (kubemq_bucket_problem{job=~".+"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The bucket fails, or the cluster does not own it
+          description: "{{ $labels.job }} may neither offload events nor make backups. The overview shows why."
+      - alert: KubeMQOffloadingBehind
+        expr: max by (namespace, job) (kubemq_packing_lag_seconds{job=~".+", task="offloading"}) > 900
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Events are not reaching the bucket
+          description: "Offloading in {{ $labels.job }} is {{ $value | humanizeDuration }} behind, so its disks fill up."
       - alert: KubeMQQueuePaused
         expr: max by (namespace, job, channel) (kubemq_queue_paused{job=~".+"}) == 1
         for: 1h
@@ -250,6 +279,18 @@ groups:
         annotations:
           summary: A queue is still paused
           description: "{{ $labels.channel }} delivers nothing until it is resumed."
+      - alert: KubeMQQuotaNearlyFull
+        expr: |
+          max by (namespace, job, quota) (
+            kubemq_quota_bytes{job=~".+"} / kubemq_quota_limit_bytes{job=~".+"} > 0.8
+            or kubemq_quota_channels{job=~".+"} / kubemq_quota_limit_channels{job=~".+"} > 0.8
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A quota is nearly full
+          description: "{{ $labels.quota }} is above 80% of a limit. `kubemq quotas list` shows its usage."
+
       - alert: KubeMQScheduleWaiting
         expr: max by (namespace, job, schedule) (kubemq_schedule_waiting{job=~".+"}) == 1
         for: 5m

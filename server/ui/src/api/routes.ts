@@ -113,11 +113,29 @@ export const api = {
   controlSchedule: (name: string, action: "pause" | "resume") => post(`${schedulePath(name)}/${action}`),
   fireSchedule: (name: string) => post<T.SentMessage>(`${schedulePath(name)}/fire`),
 
+  users: () => list<T.User>("users"),
+  saveUser: (name: string, user: T.NewUser, revision?: number | null) => ({
+    ...put<T.User>(`users/${encode(name)}`, user),
+    headers: precondition(revision),
+  }),
+  deleteUser: ({ name, revision }: T.User) => ({ ...remove(`users/${encode(name)}`), headers: precondition(revision) }),
+
+  quotas: () => list<T.Quota>("quotas"),
+  saveQuota: (name: string, spec: T.Quota["spec"], revision?: number | null) => ({
+    ...put<T.Quota>(`quotas/${encode(name)}`, { spec }),
+    headers: precondition(revision),
+  }),
+  deleteQuota: ({ name, revision }: T.Quota) => ({
+    ...remove(`quotas/${encode(name)}`),
+    headers: precondition(revision),
+  }),
+
   cluster: () => get<T.Cluster>("cluster"),
   changeCluster: (change: "transfer" | "add" | "remove" | "resume", details: T.ClusterChange) =>
     post(`cluster/${change}`, details),
 
   clients: (search: string) => list<T.Client>("clients", { search }),
+  disconnectClient: (clientId: string) => post<T.ClientDisconnected>("clients/disconnect", { clientId }),
   audit: (search: string) => list<T.AuditRecord>("audit", { search }),
   config: () => get<T.Page<T.Setting>>("config"),
 };

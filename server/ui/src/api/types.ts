@@ -3,6 +3,7 @@ import type { components } from "./schema";
 type Schemas = components["schemas"];
 
 export type AuditRecord = Schemas["AuditRecord"];
+export type Backups = Schemas["Backups"];
 export type Binding = Schemas["Binding"];
 export type BindingChannel = Schemas["BindingChannel"];
 export type BindingChannels = Schemas["BindingChannels"];
@@ -15,6 +16,7 @@ export type ChannelDetails = Schemas["ChannelDetails"];
 export type ChannelKind = Schemas["ChannelKind"];
 export type ChannelSetting = Schemas["ChannelSetting"];
 export type Client = Schemas["Client"];
+export type ClientDisconnected = Schemas["ClientDisconnected"];
 export type Cluster = Schemas["Cluster"];
 export type ClusterChange = Schemas["ClusterChange"];
 export type Count = Schemas["Count"];
@@ -37,9 +39,11 @@ export type KafkaGroup = Schemas["KafkaGroup"];
 export type Message = Schemas["Message"];
 export type NewJob = Schemas["JobInput"];
 export type NewMessage = Schemas["MessageInput"];
+export type NewUser = Schemas["UserInput"];
 export type OidcLogin = Schemas["OidcLogin"];
 export type Overview = Schemas["Overview"];
 export type Problem = Schemas["Problem"];
+export type Quota = Schemas["Quota"];
 export type ResetResult = Schemas["ResetResult"];
 export type ResetTarget = Schemas["ResetTarget"];
 export type Rule = Schemas["Rule"];
@@ -54,6 +58,8 @@ export type Transaction = Schemas["Transaction"];
 export type TransformMessage = Schemas["TransformMessage"];
 export type TransformResult = Schemas["TransformResult"];
 export type Topic = Schemas["Topic"];
+export type User = Schemas["User"];
+export type UserGrant = Schemas["UserGrant"];
 
 /** OpenAPI has no generics, so this is derived from one instance. */
 export type Page<T> = Omit<Schemas["Page_Channel"], "items"> & { items: T[] };

@@ -1,5 +1,5 @@
 // The bearer token and the means to renew it. They are kept in sessionStorage, so they survive a reload and end with
-// the tab.
+// the tab. A user's token is `NAME:PASSWORD`.
 import type { OidcLogin } from "../api/types";
 import { createStore } from "../lib/store";
 
@@ -43,6 +43,11 @@ export function setToken(token: string | null, renewal?: Renewal) {
 }
 
 export function rejectToken() {
+  const isPassword = currentToken()?.includes(":");
+  const reason = isPassword
+    ? "Your password is no longer accepted."
+    : "Your token has expired or is no longer accepted.";
+
   setToken(null);
-  signInPrompt.set({ error: "Your token has expired or is no longer accepted. Sign in again." });
+  signInPrompt.set({ error: `${reason} Sign in again.` });
 }

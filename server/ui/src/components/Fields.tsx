@@ -10,6 +10,8 @@ interface FieldProps {
   hint?: ComponentChildren;
   placeholder?: string;
   required?: boolean;
+  /** Lets a password manager fill it in. */
+  autocomplete?: "username" | "current-password";
   /** `number` accepts whole numbers from 1. */
   type?: "number" | "password";
   /** Makes it a text area for code. */
@@ -22,7 +24,7 @@ export function Field({ label, onInput, hint, type, rows, ...rest }: FieldProps)
     ...rest,
     id,
     spellcheck: false,
-    autocomplete: "off",
+    autocomplete: rest.autocomplete ?? "off",
     autocapitalize: "off" as const,
     "aria-describedby": hint ? `${id}-hint` : undefined,
     onInput: (event: { currentTarget: { value: string } }) => onInput(event.currentTarget.value),

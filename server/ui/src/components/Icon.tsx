@@ -10,6 +10,8 @@ const PATHS = {
   bindings: "M9 3v5M15 3v5M6 8h12v4a6 6 0 0 1-12 0zM12 18v3",
   cluster: "M9 3h6v6H9zM3 15h6v6H3zM15 15h6v6h-6zM12 9v3M6 15v-3h12v3",
   clients: "M4 5h16v11H4zM9 20h6M12 16v4",
+  users: "M8 8a4 4 0 1 0 8 0a4 4 0 1 0-8 0M4 21a8 6 0 0 1 16 0",
+  quotas: `${CIRCLE}M12 3v9h9`,
   audit: "M6 3h9l4 4v14H6zM10 12h5M10 16h5",
   config: "M4 7h9M17 7h3M4 17h3M11 17h9M13 4v6h4V4zM7 14v6h4v-6z",
   ok: `${CIRCLE}M8 12l3 3 5-6`,

@@ -51,3 +51,10 @@ export const capitalize = (text: string) => text.charAt(0).toUpperCase() + text.
 
 /** The broker's errors start in lower case and have no period. */
 export const sentence = (text: string) => capitalize(text) + (/[.!?]$/.test(text) ? "" : ".");
+
+/** The items of a list that the user typed. */
+export const commaSeparated = (text: string) =>
+  text
+    .split(",")
+    .map((item) => item.trim())
+    .filter(Boolean);

@@ -56,6 +56,9 @@ const FIELDS = [
   ...inGroup("Compaction", [
     { name: "compactBy", kinds: ["events_store"], hint: "`tags.NAME` with the key whose last event is kept." },
   ]),
+  ...inGroup("Offloading", [
+    { name: "offloadAfter", kinds: ["events_store"], hint: "Older events move to the bucket, such as `1d`, or `off`." },
+  ]),
   ...inGroup("Delayed messages", [
     { name: "deliverAt", kinds: QUEUES, hint: "`tags.NAME` with an RFC 3339 time." },
     { name: "delayKey", kinds: QUEUES, hint: "`tags.NAME` with the key for replacing and canceling." },

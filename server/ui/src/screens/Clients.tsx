@@ -1,13 +1,18 @@
+import { useState } from "preact/hooks";
+import { send } from "../api/client";
 import { usePages } from "../api/resource";
 import { api } from "../api/routes";
 import type { Client } from "../api/types";
+import { Button } from "../components/Button";
+import { FormDialog } from "../components/Dialog";
 import { SearchBox } from "../components/Fields";
 import { Screen } from "../components/Screen";
 import { Empty, Loaded } from "../components/States";
 import { PagedTable } from "../components/Table";
 import { Figure, None } from "../components/Text";
+import { toast } from "../components/Toast";
 import { useDebounced } from "../lib/debounce";
-import { count } from "../lib/format";
+import { count, plural } from "../lib/format";
 import { channelLink, setParameters, useRoute } from "../lib/router";
 
 const MAX_CHANNELS_SHOWN = 5;
@@ -28,10 +33,42 @@ function ChannelLinks({ channels }: { channels: Client["channels"] }) {
   );
 }
 
+function DisconnectDialog({ clientId, onClose }: { clientId: string; onClose: () => void }) {
+  async function disconnect() {
+    const { connections, unreachableNodes } = await send(api.disconnectClient(clientId));
+    const closed = `Closed ${plural(connections, "connection")} of ${clientId}.`;
+
+    if (unreachableNodes.length > 0) {
+      throw new Error(`${closed} It may still be connected to ${unreachableNodes.join(", ")}, which did not respond.`);
+    }
+    toast(closed);
+  }
+
+  return (
+    <FormDialog title={`Disconnect ${clientId}`} submitLabel="Disconnect" onSubmit={disconnect} onClose={onClose}>
+      <p>
+        Its connections to all nodes end, and the messages that it holds return to their queues. It can connect again,
+        unless you also take away its rights.
+      </p>
+    </FormDialog>
+  );
+}
+
 export function ClientsScreen() {
   const typed = useRoute().query.get("search") ?? "";
   const search = useDebounced(typed.trim());
   const pages = usePages(api.clients(search));
+  const [chosen, setChosen] = useState<string>();
+
+  // A client inside the broker has no connection.
+  const actions = ({ clientId, address }: Client) =>
+    address &&
+    clientId && (
+      <Button label={`Disconnect ${clientId}`} onClick={() => setChosen(clientId)}>
+        Disconnect
+      </Button>
+    );
+
   return (
     <Screen title="Clients" summary="Who is connected to any node right now.">
       <div class="toolbar">
@@ -71,10 +108,12 @@ export function ClientsScreen() {
               },
               { title: "Node", cell: (client) => client.node },
               { title: "In flight", type: "number", cell: (client) => <Figure value={client.inFlight} /> },
+              { title: "Actions", type: "actions", cell: actions },
             ]}
           />
         )}
       </Loaded>
+      {chosen && <DisconnectDialog clientId={chosen} onClose={() => setChosen(undefined)} />}
     </Screen>
   );
 }

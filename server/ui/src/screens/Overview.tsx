@@ -1,11 +1,11 @@
 import { type Resource, SLOW_POLL_INTERVAL_MS, useResource } from "../api/resource";
 import { api } from "../api/routes";
-import type { Finding, Overview } from "../api/types";
+import type { Backups, Finding, Overview } from "../api/types";
 import { Icon } from "../components/Icon";
 import { Card, Screen, Stats, Verdict } from "../components/Screen";
 import { Loaded } from "../components/States";
 import { Table } from "../components/Table";
-import { Prose } from "../components/Text";
+import { Age, Prose } from "../components/Text";
 import { Traffic } from "../components/Traffic";
 import { bytes, count, plural } from "../lib/format";
 import { useSeries } from "../lib/rates";
@@ -46,6 +46,12 @@ function remedyOf({ code, subject, kind }: Finding): [title: string, href: strin
   if (code === "messages_dropped" && subject && !kind) return ["Open binding", within("bindings")];
   if (code === "schedule_warning" || code === "schedule_waiting")
     return [subject ? "Open schedule" : "Open schedules", within("schedules")];
+  if (code === "quota_nearly_full") return [subject ? "Open quota" : "Open quotas", link(["quotas"])];
+  if (code === "backup_failing" || code === "backup_late")
+    return ["Open backup settings", link(["config"], { search: "backup." })];
+  if (code === "bucket_failing" || code === "bucket_not_owned")
+    return ["Open bucket settings", link(["config"], { search: "bucket." })];
+  if (code === "expires_before_offload") return ["Open rules", link(["rules"], { kind: "events_store" })];
   if (code === "job_waiting") return ["Open jobs", link(["jobs"])];
   if (code === "transaction_blocking" && kind && subject)
     return ["Open transactions", channelLink({ kind, name: subject }, { tab: "partitions" })];
@@ -55,13 +61,28 @@ function remedyOf({ code, subject, kind }: Finding): [title: string, href: strin
   return ["Open cluster", link(["cluster"])];
 }
 
-function Health({ overview: { problems, nodes, leader } }: { overview: Overview }) {
+function LastBackup({ backups: { last, running } }: { backups: Backups }) {
+  if (!last) return <>{running ? "The first backup is running." : "No backup yet."}</>;
+
+  return (
+    <>
+      Last backup: <Age time={last.savedAt} />, {bytes(last.bytes)}.{running && " The next one is running."}
+    </>
+  );
+}
+
+function Health({ overview: { problems, nodes, leader, backups } }: { overview: Overview }) {
   const cluster = nodes === 1 ? "One node." : `${nodes} nodes, ${leader ? `led by ${leader}` : "without a leader"}.`;
+  const detail = (
+    <>
+      {cluster} {backups && <LastBackup backups={backups} />}
+    </>
+  );
   const worst = problems[0];
-  if (!worst) return <Verdict tone="ok" title="Nothing needs attention" detail={cluster} />;
+  if (!worst) return <Verdict tone="ok" title="Nothing needs attention" detail={detail} />;
   const title = `${plural(problems.length, "thing")} ${problems.length === 1 ? "needs" : "need"} attention`;
   return (
-    <Verdict tone={worst.severity} title={title} detail={cluster}>
+    <Verdict tone={worst.severity} title={title} detail={detail}>
       <ul class="findings">
         {problems.map((finding, index) => {
           const [action, href] = remedyOf(finding);
@@ -119,6 +140,7 @@ function Activity({ overview: { totals, history, now, missing } }: { overview: O
           { label: "Consumers", value: count(totals.consumers) },
           { label: "Stored", value: bytes(totals.bytes), href: link(["channels"], { sort: "bytes" }) },
           ...(storedBytes === totals.bytes ? [] : [{ label: "On disk", value: bytes(storedBytes) }]),
+          ...(totals.offloadedBytes ? [{ label: "Offloaded", value: bytes(totals.offloadedBytes) }] : []),
         ]}
       />
       <Traffic points={points} hasBacklog />

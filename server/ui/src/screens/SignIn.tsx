@@ -1,6 +1,6 @@
 import type { ComponentChildren } from "preact";
 import { useState } from "preact/hooks";
-import { useAction } from "../api/action";
+import { type Action, useAction } from "../api/action";
 import { send, statusOf } from "../api/client";
 import { api } from "../api/routes";
 import type { SessionInfo } from "../api/types";
@@ -25,26 +25,64 @@ export function Entrance({ children }: { children: ComponentChildren }) {
   );
 }
 
-async function signInWith(pasted: string) {
-  const bearer = pasted.trim().replace(/^bearer\s+/i, "");
-  if (!/^[!-~]+$/.test(bearer)) throw new Error("This is not a token. Paste it without spaces or line breaks.");
+/** What a header can carry. */
+const PRINTABLE = /^[!-~]+$/;
+
+async function signIn(bearer: string, rejection: string) {
   const session = await send({ ...api.session(), headers: { authorization: `Bearer ${bearer}` } }).catch((error) => {
-    throw statusOf(error) === 401
-      ? new Error(`The broker did not accept this token. ${capitalize(error.message)}`)
-      : error;
+    throw statusOf(error) === 401 ? new Error(`${rejection} ${capitalize(error.message)}`) : error;
   });
-  if (!session.authenticated) throw new Error("The broker did not accept this token.");
+  if (!session.authenticated) throw new Error(rejection);
   setToken(bearer);
 }
 
+async function signInWithToken(pasted: string) {
+  const bearer = pasted.trim().replace(/^bearer\s+/i, "");
+  if (!PRINTABLE.test(bearer)) throw new Error("This is not a token. Paste it without spaces or line breaks.");
+  await signIn(bearer, "The broker did not accept this token.");
+}
+
+async function signInWithPassword(name: string, password: string) {
+  const bearer = `${name.trim()}:${password.trim()}`;
+  if (!PRINTABLE.test(bearer)) throw new Error("Names and passwords have only ASCII characters, and no spaces.");
+  await signIn(bearer, "The broker did not accept this name and password.");
+}
+
+function PasswordForm({ action, isPrimary }: { action: Action; isPrimary: boolean }) {
+  const [name, setName] = useState("");
+  const [password, setPassword] = useState("");
+
+  function submit(event: Event) {
+    event.preventDefault();
+    action.run(() => signInWithPassword(name, password));
+  }
+
+  return (
+    <form class="stack" onSubmit={submit}>
+      <Field label="Name" autocomplete="username" required value={name} onInput={setName} />
+      <Field
+        label="Password"
+        type="password"
+        autocomplete="current-password"
+        required
+        value={password}
+        onInput={setPassword}
+      />
+      <Button submit variant={isPrimary ? "primary" : undefined} disabled={action.busy}>
+        Sign in
+      </Button>
+    </form>
+  );
+}
+
 export function SignIn({ session }: { session: SessionInfo }) {
-  const { token: acceptsToken, oidc } = session.login;
+  const { token: acceptsToken, password: acceptsPassword, oidc } = session.login;
   const [pasted, setPasted] = useState("");
   const action = useAction();
   const earlierError = useStore(signInPrompt)?.error;
   function submit(event: Event) {
     event.preventDefault();
-    action.run(() => signInWith(pasted));
+    action.run(() => signInWithToken(pasted));
   }
   return (
     <Entrance>
@@ -56,7 +94,9 @@ export function SignIn({ session }: { session: SessionInfo }) {
           Sign in with single sign-on
         </Button>
       )}
-      {oidc && acceptsToken && <p class="divider">or</p>}
+      {oidc && acceptsPassword && <p class="divider">or</p>}
+      {acceptsPassword && <PasswordForm action={action} isPrimary={!oidc} />}
+      {(oidc || acceptsPassword) && acceptsToken && <p class="divider">or</p>}
       {acceptsToken && (
         <form class="stack" onSubmit={submit}>
           <Field
@@ -71,7 +111,7 @@ export function SignIn({ session }: { session: SessionInfo }) {
               </>
             }
           />
-          <Button submit variant={oidc ? undefined : "primary"} disabled={action.busy}>
+          <Button submit variant={oidc || acceptsPassword ? undefined : "primary"} disabled={action.busy}>
             Sign in with the token
           </Button>
         </form>
@@ -81,7 +121,7 @@ export function SignIn({ session }: { session: SessionInfo }) {
           Continue without signing in
         </Button>
       )}
-      {!session.authenticated && !oidc && !acceptsToken && (
+      {!session.authenticated && !oidc && !acceptsToken && !acceptsPassword && (
         <p>This broker needs a client certificate. Install yours in the browser and reload.</p>
       )}
     </Entrance>

@@ -75,5 +75,13 @@ export function useChannelColumns(list: Resource<Page<Channel>>, showsKind: bool
       minor: true,
       cell: (channel) => <Figure value={ifStored(channel, storedBytes(channel))} format={bytes} />,
     },
+    data?.items.some((channel) => channel.offloadedBytes) === true && {
+      title: "Offloaded",
+      type: "number",
+      minor: true,
+      cell: (channel) => (
+        <Figure value={channel.kind === "events_store" ? channel.offloadedBytes : undefined} format={bytes} />
+      ),
+    },
   ];
 }

@@ -34,13 +34,13 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
   const close = () => setDialog(undefined);
   const changed = () => setChanges(changes + 1);
   const delayKey = channel?.settings.find((setting) => setting.name === "delayKey")?.value;
-  const actions = channel?.canWrite && (
+  const sendButton = channel?.canSend && KINDS[id.kind].canSend && (
+    <Button icon="send" onClick={() => setDialog("send")}>
+      Send a message
+    </Button>
+  );
+  const writeButtons = channel?.canWrite && (
     <>
-      {KINDS[id.kind].canSend && (
-        <Button icon="send" onClick={() => setDialog("send")}>
-          Send a message
-        </Button>
-      )}
       {delayKey && <Button onClick={() => setDialog("cancel")}>Cancel a delayed message</Button>}
       {id.kind === "queues" && !channel.paused && <Button onClick={() => setDialog("pause")}>Pause</Button>}
       {channel.paused && (
@@ -67,7 +67,12 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
           {channel?.compactedBy && <Badge tone="info">compacted by {channel.compactedBy}</Badge>}
         </>
       }
-      actions={actions}
+      actions={
+        <>
+          {sendButton}
+          {writeButtons}
+        </>
+      }
     >
       <ErrorNotice error={resume.error} />
       <Loaded resource={resource}>
@@ -95,7 +100,8 @@ function statsOf(channel: ChannelDetails): Stat[] {
   const size = { label: "Size", value: bytes(channel.bytes) };
   if (channel.kind === "events_store") {
     const stored = { label: "On disk", value: bytes(channel.storedBytes ?? channel.bytes) };
-    return [{ label: "Events", value: count(channel.ready) }, oldest, receivers, size, stored];
+    const offloaded = channel.offloadedBytes ? [{ label: "Offloaded", value: bytes(channel.offloadedBytes) }] : [];
+    return [{ label: "Events", value: count(channel.ready) }, oldest, receivers, size, stored, ...offloaded];
   }
   if (channel.kind !== "queues") {
     const { sent, delivered } = channel.totals;

@@ -66,12 +66,12 @@ export function MessageDrawer({ channel, sequence, listed, previous, next, onOpe
             ))}
           {message && <MessageContents message={message} isQueue={channel.kind === "queues"} />}
         </div>
-        {message && channel.canWrite && (
+        {message && (isDeadLetter ? channel.canWrite : channel.canSend) && (
           <footer>
             <Button disabled={message.truncated} onClick={() => setEditing(true)}>
               {isDeadLetter ? "Correct" : "Edit a copy"}
             </Button>
-            {channel.kind === "queues" && sequence && (
+            {channel.canWrite && channel.kind === "queues" && sequence && (
               <JobButtons
                 canRedrive={Boolean(message.origin ?? message.source?.binding)}
                 onChoose={(action) => onJob(action, sequence)}

@@ -1,0 +1,124 @@
+import { useState } from "preact/hooks";
+import { send } from "../../api/client";
+import { usePages } from "../../api/resource";
+import { api } from "../../api/routes";
+import type { User } from "../../api/types";
+import { useSession } from "../../auth/session";
+import { Button } from "../../components/Button";
+import { FormDialog } from "../../components/Dialog";
+import { Screen } from "../../components/Screen";
+import { Empty, Loaded, Notice } from "../../components/States";
+import { type Column, PagedTable } from "../../components/Table";
+import { Age, Badge, None } from "../../components/Text";
+import { toast } from "../../components/Toast";
+import { count } from "../../lib/format";
+import { KINDS } from "../../lib/kinds";
+import { PasswordDialog } from "./Password";
+import { UserDialog } from "./UserDialog";
+
+const MAX_GRANTS_SHOWN = 5;
+
+type Choice = { action: "edit"; user?: User } | { action: "password" | "delete"; user: User };
+
+const COLUMNS: Column<User>[] = [
+  {
+    title: "Name",
+    type: "name",
+    cell: ({ name, status }) => (
+      <>
+        {name} {status.admin && <Badge>admin</Badge>}
+      </>
+    ),
+  },
+  { title: "Groups", type: "text", cell: ({ spec }) => spec.groups?.join(", ") || <None /> },
+  { title: "Grants", type: "text", cell: ({ spec }) => <Grants grants={spec.grants} /> },
+  { title: "Password set", minor: true, cell: (user) => <Age time={user.passwordChangedAt} /> },
+];
+
+export function UsersScreen() {
+  const pages = usePages(api.users());
+  const { admin, login } = useSession();
+  const [choice, setChoice] = useState<Choice>();
+  const close = () => setChoice(undefined);
+
+  const create = (
+    <Button icon="plus" onClick={() => setChoice({ action: "edit" })}>
+      New user
+    </Button>
+  );
+  const actions = (user: User) => (
+    <>
+      <Button label={`Edit ${user.name}`} onClick={() => setChoice({ action: "edit", user })}>
+        Edit
+      </Button>
+      <Button label={`Password of ${user.name}`} onClick={() => setChoice({ action: "password", user })}>
+        Password
+      </Button>
+      <Button label={`Delete ${user.name}`} onClick={() => setChoice({ action: "delete", user })}>
+        Delete
+      </Button>
+    </>
+  );
+
+  return (
+    <Screen title="Users" summary="Who can sign in with a password, and what each may do." actions={admin && create}>
+      {admin && !login.password && (
+        <Notice tone="info">
+          Users cannot sign in until you turn on <code>authentication.users</code>.
+        </Notice>
+      )}
+      <Loaded resource={pages}>
+        {() => (
+          <PagedTable
+            label="Users"
+            pages={pages}
+            rowKey={(user) => user.name}
+            empty={
+              <Empty icon="users" title="No users">
+                Create one for each service or person. The user <code>admin</code> is set in the configuration.
+              </Empty>
+            }
+            columns={[...COLUMNS, { title: "Actions", type: "actions", cell: actions }]}
+          />
+        )}
+      </Loaded>
+      {choice?.action === "edit" && <UserDialog user={choice.user} onClose={close} />}
+      {choice?.action === "password" && <PasswordDialog user={choice.user} onClose={close} />}
+      {choice?.action === "delete" && <DeleteDialog user={choice.user} onClose={close} />}
+    </Screen>
+  );
+}
+
+function Grants({ grants = [] }: Pick<User["spec"], "grants">) {
+  if (grants.length === 0) return <None />;
+
+  return (
+    <>
+      {grants.slice(0, MAX_GRANTS_SHOWN).map(({ kind, pattern, rights }, index) => (
+        <div key={index}>
+          <span class="muted">{KINDS[kind].many}</span> <code>{pattern}</code> {rights.join(", ")}
+        </div>
+      ))}
+      {grants.length > MAX_GRANTS_SHOWN && <div class="muted">and {count(grants.length - MAX_GRANTS_SHOWN)} more</div>}
+    </>
+  );
+}
+
+function DeleteDialog({ user, onClose }: { user: User; onClose: () => void }) {
+  async function remove() {
+    await send(api.deleteUser(user));
+    toast(`Deleted the user ${user.name}.`);
+  }
+
+  return (
+    <FormDialog
+      title={`Delete ${user.name}`}
+      submitLabel="Delete"
+      confirmName={user.name}
+      onSubmit={remove}
+      onClose={onClose}
+    >
+      <p>Its connections end on every node, and the messages that it holds return to their queues.</p>
+    </FormDialog>
+  );
+}
