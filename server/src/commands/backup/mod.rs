@@ -42,8 +42,9 @@ const IDLE_TIMEOUT: Duration = STALL_TIMEOUT.saturating_mul(2);
   kubemq backup restore s3://acme/kubemq --config /etc/kubemq/config.yaml
 
 A backup holds the whole cluster at one point in time: all messages, subscriber
-offsets and pauses, and the rules, schedules and bindings that were defined
-through the API. It holds no configuration file, and it is not encrypted.
+offsets and pauses, users and quotas, and the rules, schedules and bindings that
+were defined through the API. It holds no configuration file, and it is not
+encrypted.
 Offloaded events stay in the bucket: a backup only names their objects. To save
 backups into the bucket, set backup.interval on the server.
 
