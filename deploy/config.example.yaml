@@ -23,9 +23,9 @@ compatibility: lenient
 # Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. Each
 # has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, deadLetterQueue,
 # maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, batchWait, processingTimeout, dedupBy,
-# dedupWindow, orderBy, priorityBy, deliverAt, delayKey, compactBy, startPosition, filters or without. They are
-# reloaded when the file changes. Give all nodes the same rules, or set them once with `kubemq rules set`.
-# Values: a list of sections. Environment: KUBEMQ_CHANNELS. Since 0.3.
+# dedupWindow, orderBy, priorityBy, deliverAt, delayKey, compactBy, offloadAfter, startPosition, filters or
+# without. They are reloaded when the file changes. Give all nodes the same rules, or set them once with `kubemq
+# rules set`. Values: a list of sections. Environment: KUBEMQ_CHANNELS. Since 0.3.
 # channels:
 
 # Messages to send at fixed times, such as `[{name: nightly, cron: '30 2 * * *', zone: Europe/Berlin, channel:
@@ -55,9 +55,14 @@ store:
   segmentSize: 64MiB
 
   # The age from which the leader compresses stored events. It does so earlier if disk space or index memory runs
-  # short. With `off`, only compacted channels and topics near their `retention.bytes` are compressed. Values: a
-  # duration from 1s to 365d, or off. Environment: STORE_PACK_AFTER. Since 0.5.
+  # short. With `off`, only compacted or offloaded channels and topics near their `retention.bytes` are
+  # compressed. Values: a duration from 1s to 365d, or off. Environment: STORE_PACK_AFTER. Since 0.5.
   packAfter: 5m
+
+  # The age from which stored events move to the bucket of `bucket.url`. They move earlier if disk space runs
+  # short. Retention still deletes them, so raise `store.maxRetention` too. The rule `offloadAfter` overrides this
+  # for some channels. Values: a duration from 1s to 365d, or off. Environment: STORE_OFFLOAD_AFTER. Since 0.7.
+  offloadAfter: off
 
   # The idle time after the last write before a snapshot of the index is written. A snapshot shortens the log
   # replay at the next start and allows disk space to be reclaimed. Under load, a snapshot is written whenever the
@@ -116,6 +121,51 @@ store:
   # KubeMQ 2.4: start times are always nanoseconds, and a client may have only one subscription at a time. Values:
   # lenient, strict. Environment: STORE_SUBSCRIPTIONS. Since 0.1.
   subscriptions: lenient
+
+bucket:
+
+  # The bucket for scheduled backups and offloaded events: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX,
+  # az://CONTAINER/PREFIX or file:///DIRECTORY. Each cluster needs its own prefix. In a cluster, a directory must
+  # be a mount that all nodes share. Values: an s3://, gs://, az:// or file:// URL. Environment:
+  # KUBEMQ_BUCKET_URL. Since 0.7.
+  # url:
+
+  # The address of a compatible store, such as https://minio.example.com:9000. If empty, the provider's own
+  # service is used. Values: an http:// or https:// URL. Environment: KUBEMQ_BUCKET_ENDPOINT. Since 0.7.
+  # endpoint:
+
+  # The region of an S3 bucket. If empty, it is us-east-1, or with `bucket.useRole` the value of AWS_REGION.
+  # Values: text. Environment: KUBEMQ_BUCKET_REGION. Since 0.7.
+  # region:
+
+  # The access key id for S3, or the name of the storage account for Azure. Google needs none. Values: secret
+  # text, never displayed. Environment: KUBEMQ_BUCKET_KEY. Since 0.7.
+  # key:
+
+  # The secret access key for S3, the JSON key of a service account for Google, or the account key or a SAS token
+  # for Azure. Values: secret text, never displayed. Environment: KUBEMQ_BUCKET_SECRET. Since 0.7.
+  # secret:
+
+  # Whether the credentials come from the provider's environment variables, a workload identity or the machine's
+  # metadata service, instead of `bucket.secret`. Values: true or false. Environment: KUBEMQ_BUCKET_USE_ROLE.
+  # Since 0.7.
+  useRole: false
+
+  # How long offloaded events stay in the bucket after they have expired or were deleted. A backup file that is
+  # older than this may name objects that are gone. Scheduled backups keep their objects regardless. Values: 0 to
+  # 315360000 seconds. Environment: KUBEMQ_BUCKET_DELETE_DELAY. Since 0.7.
+  deleteDelay: 7d
+
+backup:
+
+  # How often the leader saves a backup into the bucket, such as `1h`. It needs `bucket.url`. After a backup, the
+  # next one waits at least as long as that one took. Values: a duration from 1s to 365d, or off. Environment:
+  # KUBEMQ_BACKUP_INTERVAL. Since 0.7.
+  interval: off
+
+  # How many scheduled backups stay in the bucket. The oldest is deleted only when a new one is complete. Values:
+  # 1 to 1000 backups. Environment: KUBEMQ_BACKUP_KEEP. Since 0.7.
+  keep: 24
 
 grpc:
 
@@ -348,10 +398,19 @@ security:
 
 authentication:
 
-  # Whether every call requires a token (JWT). Only /health, /ready, the gRPC method Ping and the gRPC health
-  # service work without one, as does the dashboard's sign-in page. Values: true or false. Environment:
-  # AUTHENTICATION_ENABLE. Since 0.3.
+  # Whether every call requires a token (JWT) or a user's password. Only /health, /ready, the gRPC method Ping and
+  # the gRPC health service work without one, as does the dashboard's sign-in page. Values: true or false.
+  # Environment: AUTHENTICATION_ENABLE. Since 0.3.
   enable: false
+
+  # Whether the users of `kubemq users` can log in with their passwords. A token key is then optional. It requires
+  # `authentication.enable`. Values: true or false. Environment: AUTHENTICATION_USERS. Since 0.7.
+  users: false
+
+  # The password of the user admin, who may do everything: 12 to 256 printable ASCII characters without spaces.
+  # The user exists while this is set, and also works without a leader and after a restore. Values: secret text,
+  # never displayed. Environment: AUTHENTICATION_ADMIN_PASSWORD. Since 0.7.
+  # adminPassword:
 
   # With oidc, tokens are verified against the OpenID Connect provider in `authentication.config`. A key or URL in
   # `authentication.jwtConfig` replaces only the provider's keys, not its issuer and audience. Values: text.
@@ -445,6 +504,11 @@ authorization:
   # How often the policy is refetched from its URL; 0 means only at startup. Values: 0 to 86400 seconds.
   # Environment: AUTHORIZATION_AUTO_RELOAD. Since 0.3.
   autoReload: 0
+
+  # Whether a connection is closed, and its messages are released, when the policy takes away a right that it has
+  # used. If false, the client can still settle the messages that it holds. Values: true or false. Environment:
+  # AUTHORIZATION_DISCONNECT_REVOKED. Since 0.7.
+  disconnectRevoked: false
 
   # Whether the policy's regular expressions may match any part of a name, as in KubeMQ 2.4, where foo.bar also
   # allows xfoo.bar9. If false, they must match the whole name. Values: true or false. Environment:

@@ -189,6 +189,57 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/bucket": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns whether this cluster owns its bucket, and how much it has offloaded. */
+        get: operations["get_bucket"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/bucket/adopt": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Makes this cluster the bucket's owner. Any other cluster stops writing to it and deleting from it. */
+        post: operations["adopt_bucket"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/bucket/check": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Lists the bucket, to find the objects that are missing and those that nothing needs. */
+        post: operations["check_bucket"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/channels": {
         parameters: {
             query?: never;
@@ -535,6 +586,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/clients/disconnect": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Closes a client's connections to the client ports of every node, and releases its messages. It may connect again. */
+        post: operations["disconnect_client"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/cluster": {
         parameters: {
             query?: never;
@@ -634,6 +702,42 @@ export interface paths {
         put?: never;
         post?: never;
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/quotas": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the quotas with their usage, by name. */
+        get: operations["list_quotas"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/quotas/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a quota with its usage. */
+        get: operations["get_quota"];
+        /** Creates or replaces a quota. A limit below the current usage deletes nothing. */
+        put: operations["put_quota"];
+        post?: never;
+        /** Deletes a quota. Its channels and their messages stay. */
+        delete: operations["delete_quota"];
         options?: never;
         head?: never;
         patch?: never;
@@ -813,6 +917,42 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/users": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the stored users by name. */
+        get: operations["list_users"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/users/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a user, without its password. */
+        get: operations["get_user"];
+        /** Creates or replaces a user. A new password, or the loss of a right or group, ends its connections on every node. */
+        put: operations["put_user"];
+        post?: never;
+        /** Deletes a user, and ends its connections on every node. */
+        delete: operations["delete_user"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
 }
 export type webhooks = Record<string, never>;
 export interface components {
@@ -846,6 +986,26 @@ export interface components {
              * @description A queue's unsettled messages, including those in flight, or the lag of a group. 0 for an unknown channel.
              */
             backlog: number;
+        };
+        /** @description The state of the scheduled backups. */
+        Backups: {
+            /** @description Why the last attempt failed, or null if it succeeded. Only admins get the details. */
+            error?: string | null;
+            /**
+             * Format: int64
+             * @description The setting `backup.interval`.
+             */
+            intervalSeconds: number;
+            /**
+             * Format: int64
+             * @description The setting `backup.keep`.
+             */
+            keep: number;
+            last?: components["schemas"]["SavedBackup"] | null;
+            /** @description Whether a newer backup should be complete by now. */
+            late: boolean;
+            /** @description Whether a backup is being saved. */
+            running: boolean;
         };
         /** @description A binding and its state in the whole cluster. */
         Binding: {
@@ -1019,6 +1179,76 @@ export interface components {
          * @enum {string}
          */
         BrowseState: "stored" | "delayed";
+        /** @description How the bucket's objects compare with what the cluster expects. Each list has at most 1,000 entries. */
+        BucketCheck: {
+            /**
+             * Format: int64
+             * @description The number of unknown objects that this check has deleted.
+             */
+            deleted: number;
+            /** @description Those objects. */
+            faulty: components["schemas"]["FaultyObject"][];
+            /**
+             * Format: int64
+             * @description The number of needed objects that are missing or have the wrong size.
+             */
+            faultyCount: number;
+            /**
+             * Format: int64
+             * @description The number of objects that only a kept backup knows.
+             */
+            keptForBackups: number;
+            /** @description The state of the bucket, after reading its marker. */
+            status: components["schemas"]["BucketStatus"];
+            /** @description Their names. */
+            unknown: string[];
+            /**
+             * Format: int64
+             * @description Their size.
+             */
+            unknownBytes: number;
+            /**
+             * Format: int64
+             * @description The number of remaining objects that neither this cluster nor a kept backup knows.
+             */
+            unknownCount: number;
+        };
+        /** @description What a check of the bucket may change. */
+        BucketCheckRequest: {
+            /** @description Deletes the unknown objects, for up to half a minute. Only the bucket's owner can. */
+            deleteUnknown?: boolean;
+        };
+        /** @description The state of the bucket, as far as the nodes know it without a request to the bucket. */
+        BucketStatus: {
+            /**
+             * Format: int64
+             * @description The size of the stored events in the log of each node.
+             */
+            localBytes: number;
+            /** @description The names of the nodes that have not found this cluster's marker in their bucket. Offloading waits for them. */
+            nodesWithoutAccess: string[];
+            /**
+             * Format: int64
+             * @description The number of objects that hold them.
+             */
+            objects: number;
+            /**
+             * Format: int64
+             * @description The size of the stored events in the bucket.
+             */
+            offloadedBytes: number;
+            /** @description Whether this cluster may write to the bucket and delete from it. */
+            owned: boolean;
+            /** @description Why it may not. */
+            reason?: string | null;
+            /**
+             * Format: int64
+             * @description The objects that are no longer in use, and wait for `bucket.deleteDelay` or for a backup to expire.
+             */
+            retiredObjects: number;
+            /** @description The URL of the responding node's bucket, or null if it has none. */
+            url?: string | null;
+        };
         /** @description The result of canceling a delayed message. */
         Cancellation: {
             /** @description True if the message will never be delivered. False if it was already released, or the key is unknown. */
@@ -1081,6 +1311,11 @@ export interface components {
             kind: components["schemas"]["ChannelKind"];
             /** @description The name. */
             name: string;
+            /**
+             * Format: int64
+             * @description The size of the stored events that are in the bucket instead.
+             */
+            offloadedBytes?: number;
             /** @description When the oldest message was stored, in RFC 3339. */
             oldestAt?: string | null;
             /** @description Whether this is a queue whose deliveries are paused. */
@@ -1119,6 +1354,8 @@ export interface components {
         ChannelDetails: components["schemas"]["Channel"] & {
             /** @description Whether the caller may read the channel's messages. */
             canRead: boolean;
+            /** @description Whether the caller may send and import messages. */
+            canSend?: boolean;
             /** @description Whether the caller may send to, purge or delete the channel. */
             canWrite: boolean;
             /** @description The connected clients that consume from the channel. Empty unless the caller is an admin. */
@@ -1236,6 +1473,21 @@ export interface components {
             receives: boolean;
             /** @description Whether the client sends to it. */
             sends: boolean;
+        };
+        /** @description A request to close the connections of a client. */
+        ClientDisconnect: {
+            /** @description The client id, or the name of a user. */
+            clientId: string;
+        };
+        /** @description The result of disconnecting a client. */
+        ClientDisconnected: {
+            /**
+             * Format: int64
+             * @description The number of connections that were closed.
+             */
+            connections: number;
+            /** @description The names of the nodes that did not respond. The client may still be connected to them. */
+            unreachableNodes: string[];
         };
         /** @description The cluster. A standalone node is a cluster of one. */
         Cluster: {
@@ -1447,6 +1699,33 @@ export interface components {
              */
             time?: string | null;
         };
+        /** @description An object whose events cannot be read. */
+        FaultyObject: {
+            /**
+             * Format: int64
+             * @description Its size, or null if it is missing.
+             */
+            actualBytes?: number | null;
+            /** @description The channel or topic of its events. */
+            channel: string;
+            /**
+             * Format: int64
+             * @description The size that it should have.
+             */
+            expectedBytes: number;
+            /**
+             * Format: int64
+             * @description The sequence of its first event in that channel.
+             */
+            firstSequence: number;
+            /** @description Its name, after the bucket's prefix. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The first sequence after its events.
+             */
+            nextSequence: number;
+        };
         /** @description An invalid field of a request. */
         FieldError: {
             /** @description What is wrong with it. */
@@ -1479,7 +1758,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "packing_behind" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "protection_ignored" | "workers_saturated";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "protection_ignored" | "workers_saturated";
         /** @description What became of the messages of an import. After a dry run the counts are 0. */
         ImportResult: {
             /**
@@ -1636,7 +1915,9 @@ export interface components {
         /** @description The ways to sign in. */
         Login: {
             oidc?: components["schemas"]["OidcLogin"] | null;
-            /** @description Whether the broker accepts a bearer token. */
+            /** @description Whether users can log in, with the bearer token `NAME:PASSWORD` or with HTTP Basic. */
+            password?: boolean;
+            /** @description Whether the broker accepts a JWT as a bearer token. */
             token: boolean;
         };
         /** @description A member of the cluster. */
@@ -1855,6 +2136,7 @@ export interface components {
         };
         /** @description The state of the whole broker. Totals and history count only the channels that the caller may see. */
         Overview: {
+            backups?: components["schemas"]["Backups"] | null;
             /** @description Up to an hour of samples, the oldest first. Empty if a policy limits what the caller sees. */
             history: components["schemas"]["Sample"][];
             /** @description The name of the leader, or null if there is none. */
@@ -1924,6 +2206,11 @@ export interface components {
              * @description Queue messages that were delivered and are not settled yet.
              */
             inFlight: number;
+            /**
+             * Format: int64
+             * @description The size of the stored events that are in the bucket instead.
+             */
+            offloadedBytes?: number;
             /**
              * Format: int64
              * @description Queue messages that wait for a consumer.
@@ -2050,6 +2337,11 @@ export interface components {
                 kind: components["schemas"]["ChannelKind"];
                 /** @description The name. */
                 name: string;
+                /**
+                 * Format: int64
+                 * @description The size of the stored events that are in the bucket instead.
+                 */
+                offloadedBytes?: number;
                 /** @description When the oldest message was stored, in RFC 3339. */
                 oldestAt?: string | null;
                 /** @description Whether this is a queue whose deliveries are paused. */
@@ -2152,6 +2444,38 @@ export interface components {
                  * @description The number of messages to scan, as of the start.
                  */
                 total: number;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_Quota: {
+            /** @description The items of this page. */
+            items: {
+                /** @description The limits among them, as numbers. */
+                limits: components["schemas"]["QuotaLimits"];
+                /** @description Its name. */
+                name: string;
+                /**
+                 * Format: int64
+                 * @description The value for `If-Match`. Null in the dry run of a new quota.
+                 */
+                revision?: number | null;
+                /** @description The settings by name, as they were written. */
+                spec: {
+                    [key: string]: unknown;
+                };
+                /** @description What its channels hold. A dry run reports the usage before the change. */
+                status: components["schemas"]["QuotaStatus"];
             }[];
             /** @description The names of the nodes that did not respond. Their part is not included. */
             missing: string[];
@@ -2345,6 +2669,36 @@ export interface components {
              */
             total?: number | null;
         };
+        /** @description One page of a list. */
+        Page_User: {
+            /** @description The items of this page. */
+            items: {
+                /** @description Its name, which is also its client id. */
+                name: string;
+                /** @description When its password was set, in RFC 3339. */
+                passwordChangedAt: string;
+                /**
+                 * Format: int64
+                 * @description The value for `If-Match`. Null in the dry run of a new user.
+                 */
+                revision?: number | null;
+                /** @description Its groups and grants. */
+                spec: components["schemas"]["UserSpec"];
+                /** @description What follows from the configuration of the node that responds. */
+                status: components["schemas"]["UserStatus"];
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
         /** @description The body of every error response, as in RFC 9457. */
         Problem: {
             /** @description What happened and what to do. */
@@ -2360,6 +2714,75 @@ export interface components {
             title: string;
             /** @description A stable name for programs, such as `urn:kubemq:problem:not-found`. */
             type: string;
+        };
+        /** @description Limits for some channels together, and for each of some clients. */
+        Quota: {
+            /** @description The limits among them, as numbers. */
+            limits: components["schemas"]["QuotaLimits"];
+            /** @description Its name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The value for `If-Match`. Null in the dry run of a new quota.
+             */
+            revision?: number | null;
+            /** @description The settings by name, as they were written. */
+            spec: {
+                [key: string]: unknown;
+            };
+            /** @description What its channels hold. A dry run reports the usage before the change. */
+            status: components["schemas"]["QuotaStatus"];
+        };
+        /** @description Creates or replaces a quota. */
+        QuotaInput: {
+            /**
+             * @description The settings by name: the list `channels` with `maxBytes` and `maxChannels`, and the list `clients` with
+             *     `maxConnections`, `maxSendRate` and `maxSendByteRate`.
+             */
+            spec: {
+                [key: string]: unknown;
+            };
+        };
+        /** @description The limits of a quota. Those that it does not set are null. */
+        QuotaLimits: {
+            /**
+             * Format: int64
+             * @description The max stored size of its channels together.
+             */
+            maxBytes?: number | null;
+            /**
+             * Format: int64
+             * @description The max number of its channels.
+             */
+            maxChannels?: number | null;
+            /**
+             * Format: int64
+             * @description The max number of connections of each client to each node.
+             */
+            maxConnections?: number | null;
+            /**
+             * Format: int64
+             * @description The max number of bytes per second from each client to each node.
+             */
+            maxSendByteRate?: number | null;
+            /**
+             * Format: int64
+             * @description The max number of messages per second from each client to each node.
+             */
+            maxSendRate?: number | null;
+        };
+        /** @description What the queues and stored-event channels of a quota hold. */
+        QuotaStatus: {
+            /**
+             * Format: int64
+             * @description Their stored size, including delayed messages.
+             */
+            bytes: number;
+            /**
+             * Format: int64
+             * @description Their number, including partitions.
+             */
+            channels: number;
         };
         /** @description A message that an import could not store. */
         RejectedMessage: {
@@ -2441,6 +2864,18 @@ export interface components {
             sent: number;
             /** @description The end of the interval, in RFC 3339. */
             time: string;
+        };
+        /** @description A complete backup in the bucket. */
+        SavedBackup: {
+            /**
+             * Format: int64
+             * @description Its size, without the offloaded events that it names.
+             */
+            bytes: number;
+            /** @description Its id, for `kubemq backup restore --id`. */
+            id: string;
+            /** @description The point in time that it holds, in RFC 3339. */
+            savedAt: string;
         };
         /** @description A schedule and its state. */
         Schedule: {
@@ -2759,6 +3194,52 @@ export interface components {
             message: components["schemas"]["TransformMessage"];
             /** @description A jq program to run instead of the binding's own. */
             transform?: string | null;
+        };
+        /** @description A stored user. The user `admin` of the configuration is not one. */
+        User: {
+            /** @description Its name, which is also its client id. */
+            name: string;
+            /** @description When its password was set, in RFC 3339. */
+            passwordChangedAt: string;
+            /**
+             * Format: int64
+             * @description The value for `If-Match`. Null in the dry run of a new user.
+             */
+            revision?: number | null;
+            /** @description Its groups and grants. */
+            spec: components["schemas"]["UserSpec"];
+            /** @description What follows from the configuration of the node that responds. */
+            status: components["schemas"]["UserStatus"];
+        };
+        /** @description Rights on all channels of one kind whose names match a pattern. */
+        UserGrant: {
+            /** @description The kind of the channels. Kafka topics are `events_store`. */
+            kind: components["schemas"]["ChannelKind"];
+            /** @description A channel's name, in which `*` stands for one segment and a final `>` for all remaining ones. */
+            pattern: string;
+            /** @description At least one of `read`, `send` and `write`. `write` includes `send`. */
+            rights: string[];
+        };
+        /** @description Creates or replaces a user. */
+        UserInput: {
+            /** @description 12 to 256 printable ASCII characters without spaces. A new user needs one; an existing one keeps its own by default. */
+            password?: string | null;
+            /** @description Replaces all its groups and grants. */
+            spec: components["schemas"]["UserSpec"];
+        };
+        /** @description What a user may do. */
+        UserSpec: {
+            /** @description Its rights, in addition to those that the policy gives its name or groups. */
+            grants?: components["schemas"]["UserGrant"][];
+            /** @description Its groups, for the policy, quotas and `api.admins`. */
+            groups?: string[];
+        };
+        /** @description What a node's configuration says about a user. */
+        UserStatus: {
+            /** @description Whether `api.admins` lists it, by name or by group. */
+            admin: boolean;
+            /** @description Whether it can log in, which needs `authentication.users`. */
+            enabled: boolean;
         };
     };
     responses: never;
@@ -3251,6 +3732,98 @@ export interface operations {
                 };
                 content: {
                     "application/json": Record<string, never>;
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_bucket: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BucketStatus"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    adopt_bucket: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BucketStatus"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    check_bucket: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /** @example {} */
+                "application/json": components["schemas"]["BucketCheckRequest"];
+            };
+        };
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BucketCheck"];
                 };
             };
             /** @description The request failed. */
@@ -4172,6 +4745,44 @@ export interface operations {
             };
         };
     };
+    disconnect_client: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "clientId": "reader"
+                 *     }
+                 */
+                "application/json": components["schemas"]["ClientDisconnect"];
+            };
+        };
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["ClientDisconnected"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     get_cluster: {
         parameters: {
             query?: never;
@@ -4430,6 +5041,175 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Overview"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_quotas: {
+        parameters: {
+            query?: {
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Quota"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_quota: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The quota's name. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    /** @description The revision. */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Quota"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_quota: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the quota must have, or `*` for any. */
+                "If-Match"?: string | null;
+                /** @description `*` if the quota must not exist yet. */
+                "If-None-Match"?: string | null;
+            };
+            path: {
+                /** @description The quota's name. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "spec": {
+                 *         "channels": [
+                 *           "shop.>"
+                 *         ],
+                 *         "maxBytes": "4MiB"
+                 *       }
+                 *     }
+                 */
+                "application/json": components["schemas"]["QuotaInput"];
+            };
+        };
+        responses: {
+            /** @description It was replaced, was unchanged, or passed the dry run. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Quota"];
+                };
+            };
+            /** @description It was created. */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Quota"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_quota: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the quota must have. */
+                "If-Match"?: string | null;
+            };
+            path: {
+                /** @description The quota's name. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The quota as it was. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Quota"];
                 };
             };
             /** @description The request failed. */
@@ -4980,6 +5760,185 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Transaction"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_users: {
+        parameters: {
+            query?: {
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_User"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_user: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The user's name: ASCII letters, digits and `-_.@`, starting with a letter or digit. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    /** @description The revision. */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["User"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_user: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the user must have, or `*` for any. */
+                "If-Match"?: string | null;
+                /** @description `*` if the user must not exist yet. */
+                "If-None-Match"?: string | null;
+            };
+            path: {
+                /** @description The user's name: ASCII letters, digits and `-_.@`, starting with a letter or digit. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "password": "optional-on-update",
+                 *       "spec": {
+                 *         "grants": [
+                 *           {
+                 *             "kind": "queues",
+                 *             "pattern": "shop.>",
+                 *             "rights": [
+                 *               "read",
+                 *               "send"
+                 *             ]
+                 *           }
+                 *         ],
+                 *         "groups": [
+                 *           "shop"
+                 *         ]
+                 *       }
+                 *     }
+                 */
+                "application/json": components["schemas"]["UserInput"];
+            };
+        };
+        responses: {
+            /** @description It was replaced, was unchanged, or passed the dry run. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["User"];
+                };
+            };
+            /** @description It was created. */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["User"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_user: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the user must have. */
+                "If-Match"?: string | null;
+            };
+            path: {
+                /** @description The user's name: ASCII letters, digits and `-_.@`, starting with a letter or digit. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The user as it was. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["User"];
                 };
             };
             /** @description The request failed. */
