@@ -11,6 +11,7 @@ const SECRET: &str = "aHVzaGh1c2hodXNo";
 const GOOGLE_KEY: &str = r#"{"private_key": "", "private_key_id": "", "client_email": "", "disable_oauth": true}"#;
 const NO_STALL: Duration = Duration::from_secs(120);
 
+#[expect(deprecated, reason = "the program uses this provider too")]
 fn start(scheme: &str, stall_timeout: Duration) -> (TcpListener, CloudOptions) {
     rustls::crypto::ring::default_provider().install_default().ok();
     let socket = TcpSocket::new_v4().unwrap();

@@ -49,7 +49,7 @@ async fn requests_go_to_the_endpoint_with_the_chosen_credentials_which_are_never
 
         server.wait_for_log("AccessDenied").await;
         assert!(!server.log().contains("hush"));
-        for path in ["/bucket", "/overview", "/config?limit=1000"] {
+        for path in ["/bucket", "/overview", "/config"] {
             assert!(!Api::of(&server).get(path).await.to_string().contains("hush"), "{path}");
         }
     }
