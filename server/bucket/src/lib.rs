@@ -41,7 +41,7 @@ pub struct CloudOptions {
     pub region: Option<String>,
     /// The access key id in S3, or the storage account in Azure.
     pub key: Option<String>,
-    /// The secret access key in S3, the service account's JSON in Google, or the account key or SAS token in Azure.
+    /// The secret access key in S3, the service account's JSON in Google, or the account key in Azure.
     pub secret: Option<String>,
     /// Whether credentials come from the environment or the machine's metadata service, if there is no secret.
     pub uses_role: bool,

@@ -2,7 +2,7 @@
 
 use kubemq_runtime::Clock;
 use object_store::aws::AmazonS3Builder;
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::azure::MicrosoftAzureBuilder;
 use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{ClientOptions, RetryConfig};
 
@@ -22,7 +22,7 @@ pub(crate) fn connect(options: &CloudOptions, clock: &Clock) -> Result<Box<dyn S
     let (store, expected_secret) = match options.scheme.as_str() {
         "s3" => (s3(options, connector), "the secret access key of bucket.key"),
         "gs" => (google(options, connector), "the JSON key of a service account"),
-        "az" => (azure(options, connector), "an account key in base64, or a SAS token"),
+        "az" => (azure(options, connector), "an account key in base64"),
         scheme => return Err(format!("there is no service for {scheme}://")),
     };
 
@@ -95,7 +95,6 @@ fn google(options: &CloudOptions, connector: Connector) -> object_store::Result<
 
 fn azure(options: &CloudOptions, connector: Connector) -> object_store::Result<Box<dyn Store>> {
     let mut builder = match &options.secret {
-        Some(token) if token.contains('&') => MicrosoftAzureBuilder::new().with_config(AzureConfigKey::SasKey, token),
         Some(secret) => MicrosoftAzureBuilder::new().with_access_key(secret),
         None => MicrosoftAzureBuilder::from_env(),
     };

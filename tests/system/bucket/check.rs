@@ -51,16 +51,17 @@ async fn a_check_finds_missing_and_cut_objects_and_deletes_only_unknown_ones() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_serves_clients_while_its_bucket_is_broken_and_claims_it_later() {
-    let directory = tempfile::tempdir().unwrap();
-    let bucket = directory.path().join("bucket");
-    fs::write(&bucket, "not a directory").unwrap();
+    let bucket = tempfile::tempdir().unwrap();
+    let obstacle = bucket.path().join(".partial");
+    fs::write(&obstacle, "this is no folder, so every write fails").unwrap();
 
-    let server = Server::start_with(in_directory(&bucket)).await;
+    let server = Server::start_with(in_directory(bucket.path())).await;
     server.fill("q", &["a"]).await;
-    wait_for_finding(&server, "bucket_failing", "owner.json").await;
+    wait_for_finding(&server, "bucket_failing", ".partial").await;
+    assert!(failed_check(&server).await.contains("a put request failed"));
     assert!(server.metric("kubemq_bucket_request_failures_total") > 0.0);
 
-    fs::remove_file(&bucket).unwrap();
+    fs::remove_file(&obstacle).unwrap();
     super::wait_until_owner(&server).await;
     assert_eq!(server.metric("kubemq_bucket_problem"), 0.0);
 }

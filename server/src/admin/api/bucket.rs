@@ -54,6 +54,17 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
     let comparison = Box::pin(bucket::check(&call.session, request.delete_unknown)).await?;
     let ownership = call.gateway.bucket_owner().confirm().await;
 
+    // If the leader can read the bucket but not write the marker, only its report has the cause.
+    let may_hide_cause = matches!(ownership, Ok(()) | Err(NotOwner::Unconfirmed));
+    let mut status = status(&call, ownership);
+    if may_hide_cause && !status.nodes_without_access.is_empty() {
+        let inventory = call.management.reports.inventory(&call.session).await;
+        let mut problems = inventory.reports.nodes.values().filter_map(|report| report.bucket_problem.as_ref());
+        if let Some(problem) = problems.find(|problem| !problem.is_about_ownership) {
+            status.reason = Some(problem.cause.clone());
+        }
+    }
+
     let describe = |(needed, actual_bytes): &(NeededObject, Option<u64>)| FaultyObject {
         name: needed.object.id.name(),
         channel: needed.channel.as_ref().to_owned(),
@@ -63,7 +74,7 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
         actual_bytes: *actual_bytes,
     };
     Ok(Json(BucketCheck {
-        status: status(&call, ownership),
+        status,
         faulty_count: comparison.faulty.len() as u64,
         faulty: comparison.faulty.iter().take(LISTED_OBJECTS).map(describe).collect(),
         unknown_count: comparison.unknown.len() as u64,

@@ -52,8 +52,8 @@ keys! {
         env: &["KUBEMQ_BUCKET_SECRET"],
         kind: Kind::Secret,
         default: "",
-        doc: "The secret access key for S3, the JSON key of a service account for Google, or the account key or a SAS \
-             token for Azure.",
+        doc: "The secret access key for S3, the JSON key of a service account for Google, or the account key for \
+             Azure.",
         since: "0.7",
     }
 
