@@ -192,3 +192,17 @@ async fn running_and_unknown_backups_hold_back_deletions_and_abandoned_ones_do_n
     assert_eq!(site.horizon(&node).await, 0);
     node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_cancels_a_slow_upload() {
+    let site = Site::default();
+    let (node, backups) = site.start(Fault::Hangs("pieces"), OFTEN).await;
+    wait_until(async || site.hung_write().is_some()).await;
+
+    site.disk.set_capacity(1);
+    wait_until(async || backups.status().unwrap().error.is_some_and(|error| error.contains("disk is filling up")))
+        .await;
+
+    site.disk.set_capacity(u64::MAX);
+    node.stop().await;
+}
