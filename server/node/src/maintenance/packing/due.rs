@@ -8,7 +8,7 @@ use kubemq_broker::{Channel, ChannelId, Kind, Reference, State};
 
 use super::cleanup::SMALL_PACK_BYTES;
 use super::error::PackingError;
-use super::pacer::{is_short_of_index, is_short_of_space};
+use super::pacer::{is_short_of_disk, is_short_of_index, is_short_of_space};
 use super::{Packer, Topic};
 use crate::maintenance::retention::shared::MemberSettings;
 use crate::packs::MAX_PACK_BYTES;
@@ -33,6 +33,8 @@ pub(super) struct Due {
     pub(super) is_required: bool,
     /// Whether they are packed without giving way to clients.
     pub(super) is_urgent: bool,
+    /// Whether their packs go to the bucket at once, because the disk runs short.
+    pub(super) is_draining: bool,
 }
 
 /// A topic that has enough unpacked events, if they are old enough.
@@ -52,6 +54,7 @@ impl Packer {
         let status = self.replica.packing();
         let needs_space = is_short_of_space(&self.replica);
         let is_required = is_short_of_index(&self.replica) && !self.replica.lacks_disk_space();
+        let can_drain = is_short_of_disk(&self.replica) && self.can_upload();
         status.retry_incompressible(if is_required { u64::MAX } else { self.replica.time().0 });
 
         let candidates: Vec<Candidate> = self.replica.shared_state().read(|state| {
@@ -64,8 +67,7 @@ impl Packer {
         let mut failed = Vec::new();
         for Candidate { topic, age, uncounted_bytes, is_offloaded } in candidates {
             let is_required = is_required || is_offloaded || uncounted_bytes.is_some();
-            let is_urgent =
-                uncounted_bytes.is_some_and(|bytes| bytes >= MAX_UNCOUNTED_BYTES) || (is_offloaded && needs_space);
+            let is_urgent = uncounted_bytes.is_some_and(|bytes| bytes >= MAX_UNCOUNTED_BYTES);
             if !is_required && status.is_incompressible(topic.id) {
                 continue;
             }
@@ -73,7 +75,7 @@ impl Packer {
             match self.end_of_due_events(topic.id, age, times).await {
                 Ok(Some(before)) => {
                     status.mark_due(PackJob::Packing, topic.id, &topic.name, self.replica.time().0);
-                    all.push(Due { topic, before, is_required, is_urgent });
+                    all.push(Due { topic, before, is_required, is_urgent, is_draining: is_offloaded && can_drain });
                 }
                 Ok(None) => {}
                 Err(error) => {

@@ -62,8 +62,10 @@ impl Packer {
     ) -> Vec<Result<bool, PackingError>> {
         if window.iter().any(|due| due.is_urgent) {
             writer.hurry();
+        }
+        if window.iter().any(|due| due.is_draining) {
             // Events that do not compress must still fit, or they would never leave a small disk.
-            quota = quota.min(MIN_QUOTA_BYTES.max(writer.spare_bytes() / 2));
+            quota = quota.min(MIN_QUOTA_BYTES.max(writer.max_draining_bytes() / 2));
         }
 
         let mut results = Vec::with_capacity(window.len());
@@ -128,7 +130,11 @@ impl Packer {
             let shares = shares_of(&pack, due.topic.id, &partitions);
             let add =
                 AddPack { topic: due.topic.id, first_body: first.body, pack: describe(&pack, events, cover), shares };
-            writer.commit(PackOperation::Add(add), Some(pack)).await?;
+            if due.is_draining {
+                writer.commit_draining(add, pack).await?;
+            } else {
+                writer.commit(PackOperation::Add(add), Some(pack)).await?;
+            }
 
             let due_since = last.time.saturating_add(nanos(self.pack_after.unwrap_or_default()));
             self.replica.packing().record_progress(PackJob::Packing, due.topic.id, due_since);

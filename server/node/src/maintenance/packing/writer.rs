@@ -1,7 +1,7 @@
 //! Proposes packs, one at a time.
 
 use bytes::Bytes;
-use kubemq_broker::{NewPack, Operation, OperationError, Outcome, PackOperation, PackSummary};
+use kubemq_broker::{AddPack, Channel, NewPack, Operation, OperationError, Outcome, PackOperation, PackSummary};
 use kubemq_runtime::sync::MutexGuard;
 
 use super::Packer;
@@ -15,13 +15,17 @@ use crate::replication::replica::Replica;
 const FULL_DISK_SEGMENT_FRACTION: u64 = 4;
 /// No pack is written unless this many segments still fit after it, for settlements and for log compaction.
 const MIN_FREE_SEGMENTS: u64 = 2;
+/// Sends may leave no more than that, and events reach the bucket only through a pack. So a pack that is about to be
+/// offloaded needs to leave only this fraction of a segment.
+const DRAINING_SEGMENT_FRACTION: u64 = 2;
+/// On a nearly full disk, a topic gets no more such packs while this many segments of them wait for their upload.
+const MAX_DRAINING_SEGMENTS: u64 = 2;
 
 /// Submits finished packs to the replicated log.
 pub(super) struct Writer {
     replica: Replica,
     pacer: Pacer,
-    /// The size of the packs that were written to a nearly full disk and not offloaded since, and the size of the log
-    /// before the last one.
+    /// The size of the packs that were written to a nearly full disk, and the size of the log before the last one.
     bytes_on_full_disk: u64,
     log_bytes: u64,
 }
@@ -37,7 +41,6 @@ impl Packer {
             return Err(PackingError::ReclaimPaused);
         }
 
-        writer.bytes_on_full_disk = writer.bytes_on_full_disk.saturating_sub(self.offloading.take_released_bytes());
         writer.pacer.start_turn(&self.replica);
         Ok(writer)
     }
@@ -54,11 +57,28 @@ impl Writer {
         operation: PackOperation,
         pack: Option<EncodedPack>,
     ) -> Result<(), PackingError> {
-        let is_rewrite = matches!(operation, PackOperation::Replace(_));
+        if let Some(pack) = &pack {
+            self.reserve_disk_space(pack.stored_bytes(), matches!(operation, PackOperation::Replace(_)))?;
+        }
+        self.submit(operation, pack).await
+    }
+
+    /// Commits a pack that is going to be offloaded at once. It may take more of the disk's reserve than others.
+    pub(super) async fn commit_draining(&mut self, add: AddPack, pack: EncodedPack) -> Result<(), PackingError> {
+        let waiting_bytes =
+            self.replica.shared_state().read(|state| state.channel_by_id(add.topic).map_or(0, newest_local_bytes));
+        let has_backlog = waiting_bytes >= MAX_DRAINING_SEGMENTS * self.replica.log().segment_bytes();
+        if pack.stored_bytes() > self.max_draining_bytes() || (has_backlog && self.replica.lacks_disk_space()) {
+            return Err(PackingError::DiskFull);
+        }
+
+        self.submit(PackOperation::Add(add), Some(pack)).await
+    }
+
+    async fn submit(&mut self, operation: PackOperation, pack: Option<EncodedPack>) -> Result<(), PackingError> {
         let mut parts = Vec::new();
         let mut commit = Commit::default();
         if let Some(pack) = pack {
-            self.reserve_disk_space(pack.stored_bytes(), is_rewrite)?;
             commit.stored_bytes = pack.stored_bytes();
             commit.bytes = pack.decoded.directory.blocks.iter().map(|block| block.bytes).sum();
             parts = pack.parts;
@@ -82,17 +102,17 @@ impl Writer {
         self.pacer.end_step(&self.replica, None).await;
     }
 
-    /// Returns the size of the largest pack that the disk has space for.
-    pub(super) fn spare_bytes(&self) -> u64 {
+    /// Returns the size of the largest pack for [`Self::commit_draining`].
+    pub(super) fn max_draining_bytes(&self) -> u64 {
         let log = self.replica.log();
 
-        log.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(MIN_FREE_SEGMENTS * log.segment_bytes()))
+        log.free_bytes().map_or(u64::MAX, |free| free.saturating_sub(log.segment_bytes() / DRAINING_SEGMENT_FRACTION))
     }
 
     /// A pack takes space at once, and frees more only when the segments of its events are reclaimed.
     fn reserve_disk_space(&mut self, bytes: u64, is_rewrite: bool) -> Result<(), PackingError> {
         let log = self.replica.log();
-        if bytes > self.spare_bytes() {
+        if log.free_bytes().is_some_and(|free| free < bytes + MIN_FREE_SEGMENTS * log.segment_bytes()) {
             return Err(PackingError::DiskFull);
         }
         if !self.replica.lacks_disk_space() {
@@ -115,6 +135,13 @@ impl Writer {
         self.log_bytes = log_bytes;
         Ok(())
     }
+}
+
+/// Returns the size of the packs after a topic's last object.
+fn newest_local_bytes(topic: &Channel) -> u64 {
+    let local = topic.packs().iter().rev().take_while(|pack| pack.object.is_none());
+
+    local.map(|pack| u64::from(pack.stored_bytes)).sum()
 }
 
 /// Commits an operation with the parts that follow it, if this node still leads.

@@ -108,7 +108,7 @@ impl<'a> Pass<'a> {
     async fn pack(&self, dirty: &Dirty) -> Result<(), PackingError> {
         let topic = self.compacted.topic.clone();
         let before = self.packer.position_of(topic.id, dirty.sequences.end, dirty.applied).await?;
-        let due = [Due { topic, before, is_required: true, is_urgent: false }];
+        let due = [Due { topic, before, is_required: true, is_urgent: false, is_draining: false }];
 
         while self.read(Channel::first_unpacked)? < dirty.sequences.end {
             let mut writer = self.take_turn().await?;

@@ -9,7 +9,6 @@ mod sparse;
 mod upload;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{join, join3};
@@ -22,6 +21,7 @@ use self::sparse::SparseObject;
 use super::error::PackingError;
 use super::{CHECK_INTERVAL, Packer};
 use crate::maintenance::retention::shared::MemberSettings;
+use crate::ownership::BucketOwner;
 use crate::packs::MAX_PACK_BYTES;
 use crate::status::packing::PackJob;
 
@@ -71,17 +71,11 @@ pub(super) struct Offloading {
     uploading: Mutex<BTreeSet<ChannelId>>,
     /// The objects that cleanup wants rewritten, by the positions of their directories.
     sparse: Mutex<BTreeMap<Reference, SparseObject>>,
-    released_bytes: AtomicU64,
 }
 
 impl Offloading {
     pub(super) fn is_uploading(&self, topic: ChannelId) -> bool {
         self.uploading.lock().contains(&topic)
-    }
-
-    /// Returns the size of the packs that were offloaded since the last call.
-    pub(super) fn take_released_bytes(&self) -> u64 {
-        self.released_bytes.swap(0, Ordering::Relaxed)
     }
 }
 
@@ -131,6 +125,13 @@ impl Packer {
         }
     }
 
+    /// Returns whether the cluster could use its bucket at the latest check.
+    pub(super) fn can_upload(&self) -> bool {
+        let owner = BucketOwner::new(&self.replica);
+
+        owner.is_owner() && owner.members_without_access().is_empty()
+    }
+
     fn offload_interval(&self) -> Duration {
         self.check_interval().min(self.offloading.options.check_interval)
     }
@@ -156,7 +157,6 @@ impl Packer {
             let Some(upload) = next else { return round };
 
             let Err(error) = self.offload(&upload).await else {
-                self.offloading.released_bytes.fetch_add(upload.stored_bytes(), Ordering::Relaxed);
                 self.replica.packing().record_progress(PackJob::Offloading, upload.topic.id, upload.due_since);
                 round = Round::Offloaded;
                 continue;

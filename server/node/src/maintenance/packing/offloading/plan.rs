@@ -31,12 +31,6 @@ pub(super) struct Upload {
     pub(super) due_since: u64,
 }
 
-impl Upload {
-    pub(super) fn stored_bytes(&self) -> u64 {
-        self.packs.iter().map(|pack| u64::from(pack.stored_bytes)).sum()
-    }
-}
-
 /// The times up to which a pack's last event must have been stored.
 #[derive(Clone, Copy)]
 struct Cutoffs {
@@ -81,10 +75,15 @@ impl Packer {
     pub(super) fn due_for_offloading(&self, settings: &MemberSettings) -> Vec<Upload> {
         let now = self.replica.time().0;
         let needs_space = is_short_of_disk(&self.replica);
+        let mut options = self.offloading.options;
+        if self.replica.lacks_disk_space() {
+            // There may be no space to pack more.
+            options.min_object_bytes = 0;
+        }
 
         let mut uploads: Vec<Upload> = self.replica.shared_state().read(|state| {
             let topics = state.channels(Kind::EventsStore).filter(|topic| local_pack_count(topic) > 0);
-            topics.flat_map(|topic| self.uploads_of(state, topic, settings, now, needs_space)).collect()
+            topics.flat_map(|topic| Self::uploads_of(state, topic, settings, &options, now, needs_space)).collect()
         });
         uploads.sort_by_key(|upload| Reverse(upload.packs[0].summary.last_body));
 
@@ -98,10 +97,10 @@ impl Packer {
     }
 
     fn uploads_of(
-        &self,
         state: &State,
         topic: &Channel,
         settings: &MemberSettings,
+        options: &OffloadOptions,
         now: u64,
         needs_space: bool,
     ) -> Vec<Upload> {
@@ -121,7 +120,7 @@ impl Packer {
             due_since: packs[packs.len() - 1].summary.last_time.saturating_add(nanos(age)).min(now),
             packs,
         };
-        let groups = group(topic.packs(), local_pack_count(topic), cutoffs, &self.offloading.options);
+        let groups = group(topic.packs(), local_pack_count(topic), cutoffs, options);
         groups.into_iter().map(upload).collect()
     }
 }
