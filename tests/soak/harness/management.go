@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -76,7 +77,7 @@ func (n *Node) Command(arguments ...string) error {
 // Restore turns a backup into this node's directory, with the node's settings. It returns the command's peak memory.
 func (n *Node) Restore(backup string) int64 {
 	var config []byte
-	for _, setting := range n.settings {
+	for _, setting := range slices.DeleteFunc(slices.Clone(n.settings), isVariable) {
 		key, value, _ := strings.Cut(setting, "=")
 		config = fmt.Appendf(config, "%s = %q\n", key, value)
 	}

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -44,7 +45,7 @@ type process struct {
 	exited       chan struct{}
 }
 
-// NewNode prepares a node. Each setting is KEY=VALUE.
+// NewNode prepares a node. Each setting is KEY=VALUE, or KUBEMQ_NAME=VALUE for an environment variable.
 func NewNode(name string, memoryLimit int64, settings ...string) *Node {
 	node := &Node{
 		Name:        name,
@@ -105,9 +106,15 @@ func (n *Node) arguments() []string {
 	}
 
 	for _, setting := range append(settings, n.settings...) {
-		arguments = append(arguments, "--set", setting)
+		if !isVariable(setting) {
+			arguments = append(arguments, "--set", setting)
+		}
 	}
 	return arguments
+}
+
+func isVariable(setting string) bool {
+	return strings.HasPrefix(setting, "KUBEMQ_")
 }
 
 // Start starts the process, without waiting until it is ready. The run fails if it exits by itself.

@@ -193,6 +193,12 @@ func (n *Node) newCommand(ctx context.Context, arguments []string) *exec.Cmd {
 	command.Dir = Directory
 	// The user's variables and contexts would configure the broker, or direct a command to another one.
 	command.Env = []string{"HOME=" + Directory}
+	for _, setting := range n.settings {
+		if isVariable(setting) {
+			command.Env = append(command.Env, setting)
+		}
+	}
+
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	return command
 }

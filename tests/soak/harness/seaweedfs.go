@@ -64,7 +64,7 @@ func StartSeaweedFS(installation string) *SeaweedFS {
 func (s *SeaweedFS) Settings(endpoint, prefix string) []string {
 	return []string{
 		"bucket.url=s3://events/" + prefix, "bucket.endpoint=" + endpoint, "bucket.region=us-east-1",
-		"bucket.key=test-key", "bucket.secret=test-secret",
+		"KUBEMQ_BUCKET_KEY=test-key", "KUBEMQ_BUCKET_SECRET=test-secret",
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 const (
 	offloadingOn  = "store.offloadAfter=1s"
 	offloadingOff = "store.offloadAfter=off"
+	smallSegments = "store.segmentSize=4MiB"
 
 	// A channel's last events stay local until they fill the smallest object.
 	maxLocalBytes = 2 * harness.MiB

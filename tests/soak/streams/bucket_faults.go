@@ -15,6 +15,7 @@ import (
 const (
 	largeTopic     = "history"
 	recordBytes    = 4 * harness.KiB
+	pacingRecords  = 4 * harness.MiB / recordBytes
 	disksPerStream = 10
 	faultDuration  = 2 * time.Second
 	// Clients find another node, and try a full disk again, within this time.
@@ -34,7 +35,7 @@ func measureBucketFaults() {
 	s := &largeStream{proxy: startProxy(0), records: disksPerStream * *diskMiB * harness.MiB / recordBytes}
 	defer s.proxy.Close()
 
-	settings := bucketSettings(s.proxy.URL, offloadingOn, "store.segmentSize=4MiB")
+	settings := bucketSettings(s.proxy.URL, offloadingOn, smallSegments)
 	for index := range 3 {
 		node := harness.NewNode(fmt.Sprint("small-", index), memoryLimit, settings...)
 		mountDisk(node)
@@ -133,9 +134,26 @@ func (s *largeStream) write(reached func(offset int)) {
 
 	for offset := range s.records {
 		reached(offset)
+		if offset%pacingRecords == 0 {
+			harness.Wait(s.checkBacklog)
+		}
 		client.Produce(ctx, &kgo.Record{Value: valueAt(offset)}, func(_ *kgo.Record, err error) { harness.Check(err) })
 	}
 	harness.Check(client.Flush(ctx))
+}
+
+// checkBacklog returns an error while the producer should wait for offloading. These disks fill up in less than the
+// shortest age for offloading. It does not wait during an outage of the bucket, so that they do fill up then.
+func (s *largeStream) checkBacklog() error {
+	if s.proxy.mode.Load() != forward {
+		return nil
+	}
+
+	local, err := s.cluster.Leader().Metric("kubemq_events_stored_bytes")
+	if local > int64(*diskMiB)*harness.MiB/4 {
+		return fmt.Errorf("%d bytes are not offloaded", local)
+	}
+	return err
 }
 
 // replay fails the run on a gap, a reset or a changed record.
@@ -174,7 +192,7 @@ func (s *largeStream) replaceNode() {
 		divisor: megabytes(int64(s.records) * recordBytes),
 		unit:    "MB",
 		atMost:  0.05,
-		remark: fmt.Sprintf("with preallocation; its log has %s MB, and the nodes downloaded %d bytes meanwhile",
+		remark: fmt.Sprintf("its log has %s MB, and the nodes downloaded %d bytes meanwhile",
 			number(megabytes(node.LogBytes())), s.proxy.downloaded.Load()-downloadedBefore),
 	})
 }

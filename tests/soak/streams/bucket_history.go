@@ -23,7 +23,8 @@ type history struct {
 	events   int
 
 	startMillis []float64
-	memoryMB    []float64
+	// Once the node is idle after its last start.
+	memoryMB float64
 	// Of a start and the trim after it.
 	trimMillis       float64
 	trimDownloadedMB float64
@@ -43,6 +44,13 @@ func measureHistory() {
 		long.measureStart()
 	}
 
+	both.WaitUntilIdle(idlePeriod)
+	short.memoryMB = megabytes(short.node.Memory())
+	long.memoryMB = megabytes(long.node.Memory())
+	for _, node := range both {
+		harness.Note("a start of %s read %.1f MB; its log has %.1f MB", node.Name, megabytes(node.BytesRead()), megabytes(node.LogBytes()))
+	}
+
 	var trims sync.WaitGroup
 	trims.Go(short.measureTrim)
 	trims.Go(long.measureTrim)
@@ -52,7 +60,7 @@ func measureHistory() {
 		name = fmt.Sprintf("%s, %d MiB offloaded ÷ %d MiB", name, historyFactor**historyMiB, *historyMiB)
 		record(figure{name: name, value: of(long), divisor: of(short), unit: unit, atMost: 1.2})
 	}
-	compare("Memory after a start", "MB", func(h *history) float64 { return percentile(h.memoryMB, 0.5) })
+	compare("Memory after a start", "MB", func(h *history) float64 { return h.memoryMB })
 	compare("CPU time of a start", "ms", func(h *history) float64 { return percentile(h.startMillis, 0.5) })
 	compare("CPU time of a start and of trimming half", "ms", func(h *history) float64 { return h.trimMillis })
 
@@ -68,7 +76,8 @@ func measureHistory() {
 
 func storeHistory(events load, mebibytes int) *history {
 	h := &history{proxy: startProxy(0), events: mebibytes * eventsPerMiB}
-	h.settings = bucketSettings(h.proxy.URL, offloadingOn, promptSnapshots)
+	// A start reads the newest segment, however full that happens to be.
+	h.settings = bucketSettings(h.proxy.URL, offloadingOn, promptSnapshots, smallSegments)
 	h.node = startNode(h.settings...)
 
 	events.send(h.node, mebibytes)
@@ -82,7 +91,6 @@ func (h *history) measureStart() {
 	harness.Wait(h.node.Ready)
 
 	h.startMillis = append(h.startMillis, milliseconds(h.node.CPUTime()))
-	h.memoryMB = append(h.memoryMB, megabytes(h.node.Memory()))
 }
 
 func (h *history) measureTrim() {
