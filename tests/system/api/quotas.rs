@@ -124,18 +124,26 @@ async fn jobs_and_bindings_wait_for_a_quota_and_keep_the_order() {
     let client = Client::connect(&server.grpc()).await;
     set(&api, json!({"channels": ["shop.>"], "maxBytes": 1500})).await;
     let sent = ["a".repeat(1000), "b".repeat(1000), "c".to_owned()];
+    let drain = async || {
+        for body in &sent {
+            assert_eq!(bodies(&client.receive("shop.a", 1, 50).await.messages), [body.as_str()]);
+        }
+    };
 
-    client.fill("parked", sent.clone()).await;
+    // Messages of one batch would be moved with their average size.
+    for body in &sent {
+        client.fill("parked", [body.clone()]).await;
+    }
     let job = api.ok("POST", "/jobs", &json!({"action": "move", "channel": "parked", "to": "shop.a"})).await;
     let job = format!("/jobs/{}", job["id"].as_str().unwrap());
     assert_eq!(api.get_when(&job, |job| job["error"] == NO_BYTES).await["done"], 1);
-    assert_eq!(bodies(&client.take("shop.a", 3).await), sent);
+    drain().await;
 
     client.fill("source", sent.clone()).await;
     let end = |channel: &str| json!({"kind": "kubemq.queue", "properties": {"channel": channel}});
     api.ok("PUT", "/bindings/copy", &json!({"spec": {"source": end("source"), "target": end("shop.a")}})).await;
     api.get_when("/bindings/copy", |binding| binding["status"].to_string().contains(NO_BYTES)).await;
-    assert_eq!(bodies(&client.take("shop.a", 3).await), sent);
+    drain().await;
 }
 
 #[tokio::test]
