@@ -107,11 +107,9 @@ async fn the_users_of_the_page_work_with_four_clients() {
     assert!(consumed.lines().any(|line| line == "espresso"), "{consumed}");
 
     reader.run("kubemq users password orders --token $admin").await.unwrap();
-    for client in [
-        format!("{go} orders shop.orders"),
-        format!("{python} orders shop.orders"),
-        format!("{librdkafka} shop.sales espresso"),
-    ] {
-        reader.assert_fails(&client, "password").await;
-    }
+    reader.assert_fails(&format!("{go} orders shop.orders"), "password").await;
+    reader.assert_fails(&format!("{librdkafka} shop.sales espresso"), "password").await;
+
+    // This SDK gives the same text for every failure of its stream.
+    reader.assert_fails(&format!("{python} orders shop.orders"), "Disconnected from server").await;
 }
