@@ -142,8 +142,8 @@ bucket:
   # text, never displayed. Environment: KUBEMQ_BUCKET_KEY. Since 0.7.
   # key:
 
-  # The secret access key for S3, the JSON key of a service account for Google, or the account key or a SAS token
-  # for Azure. Values: secret text, never displayed. Environment: KUBEMQ_BUCKET_SECRET. Since 0.7.
+  # The secret access key for S3, the JSON key of a service account for Google, or the account key for Azure.
+  # Values: secret text, never displayed. Environment: KUBEMQ_BUCKET_SECRET. Since 0.7.
   # secret:
 
   # Whether the credentials come from the provider's environment variables, a workload identity or the machine's
