@@ -36,7 +36,11 @@ describe("teams", () => {
   let broker;
   let node;
   before(async () => {
-    const env = { AUTHENTICATION_ENABLE: "true", AUTHENTICATION_USERS: "true", AUTHENTICATION_ADMIN_PASSWORD: PASSWORD };
+    const env = {
+      AUTHENTICATION_ENABLE: "true",
+      AUTHENTICATION_USERS: "true",
+      AUTHENTICATION_ADMIN_PASSWORD: PASSWORD,
+    };
     broker = await startBroker({ names: ["a"], env, config: { api: { admins: ["group:operators"] } } });
     [node] = broker.nodes;
     node.token = `admin:${PASSWORD}`;
