@@ -136,9 +136,12 @@ async fn the_administration_of_acls_and_scram_names_the_command_to_use() {
     let mut kafka = Connection::open(&address(&server)).await;
     let alter = AlterUserScramCredentialsRequest::default().with_upsertions(vec![Default::default()]);
 
+    let mut described = kafka.call(0, &DescribeUserScramCredentialsRequest::default()).await;
+    assert_eq!(described.error_code, 0, "librdkafka crashes on an error for the whole request");
+
     let errors = [
         kafka.call(1, &DescribeAclsRequest::default()).await.error_message,
-        kafka.call(0, &DescribeUserScramCredentialsRequest::default()).await.error_message,
+        described.results.remove(0).error_message,
         kafka.call(0, &alter).await.results.remove(0).error_message,
     ];
     for error in errors {

@@ -143,7 +143,9 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
         Request::CreateAcls(request) => Response::new(header, &unsupported::create_acls(&request)),
         Request::DeleteAcls(request) => Response::new(header, &unsupported::delete_acls(&request)),
         Request::DescribeClientQuotas(_) => Response::new(header, &DescribeClientQuotasResponse::default()),
-        Request::DescribeUserScramCredentials(_) => Response::new(header, &unsupported::describe_scram_users()),
+        Request::DescribeUserScramCredentials(request) => {
+            Response::new(header, &unsupported::describe_scram_users(request))
+        }
         Request::AlterUserScramCredentials(request) => Response::new(header, &unsupported::alter_scram_users(request)),
         Request::AlterClientQuotas(request) => Response::new(header, &unsupported::alter_quotas(request)),
         Request::ListPartitionReassignments(_) => Response::new(header, &ListPartitionReassignmentsResponse::default()),

@@ -11,9 +11,9 @@ use crate::protocol::messages::{
     AlterClientQuotasRequest, AlterClientQuotasResponse, AlterPartitionReassignmentsRequest,
     AlterPartitionReassignmentsResponse, AlterUserScramCredentialsRequest, AlterUserScramCredentialsResponse,
     AlteredQuota, AlteredScramUser, ConsumerGroupHeartbeatResponse, CreateAclsRequest, CreateAclsResponse, CreatedAcl,
-    DeleteAclsRequest, DeleteAclsResponse, DeletedAcls, DescribeAclsResponse, DescribeUserScramCredentialsResponse,
-    ElectLeadersRequest, ElectLeadersResponse, Election, ReassignablePartition, ReassignedPartition, ReassignedTopic,
-    TopicElections,
+    DeleteAclsRequest, DeleteAclsResponse, DeletedAcls, DescribeAclsResponse, DescribeUserScramCredentialsRequest,
+    DescribeUserScramCredentialsResponse, DescribedScramUser, ElectLeadersRequest, ElectLeadersResponse, Election,
+    ReassignablePartition, ReassignedPartition, ReassignedTopic, TopicElections,
 };
 
 /// It starts with Kafka's own words, which users search for.
@@ -47,12 +47,22 @@ pub(super) fn delete_acls(request: &DeleteAclsRequest) -> DeleteAclsResponse {
     DeleteAclsResponse { throttle_time_ms: 0, filter_results: vec![result; request.filters.len()] }
 }
 
-pub(super) fn describe_scram_users() -> DescribeUserScramCredentialsResponse {
-    DescribeUserScramCredentialsResponse {
+/// Gives each user the error, because librdkafka crashes on an error for the whole request. The name `*` stands for all.
+pub(super) fn describe_scram_users(
+    request: DescribeUserScramCredentialsRequest,
+) -> DescribeUserScramCredentialsResponse {
+    let mut users: BTreeSet<String> = request.users.into_iter().flatten().map(|user| user.name).collect();
+    if users.is_empty() {
+        users.insert("*".to_owned());
+    }
+
+    let results = users.into_iter().map(|user| DescribedScramUser {
+        user,
         error_code: errors::UNSUPPORTED_VERSION,
         error_message: Some(NO_SCRAM_ADMIN.to_owned()),
-        ..Default::default()
-    }
+        credential_infos: Vec::new(),
+    });
+    DescribeUserScramCredentialsResponse { results: results.collect(), ..Default::default() }
 }
 
 pub(super) fn alter_scram_users(request: AlterUserScramCredentialsRequest) -> AlterUserScramCredentialsResponse {
