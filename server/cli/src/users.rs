@@ -13,6 +13,8 @@ use crate::management::{self, Management, RequestError};
 use crate::output::{self, CommandOutcome, Failure};
 
 const RIGHTS: [&str; 3] = ["read", "send", "write"];
+/// How often a change of groups or grants is tried while others change the same user.
+const EDIT_ATTEMPTS: usize = 20;
 
 /// Show and change users, with their passwords and grants
 #[derive(Debug, clap::Args)]
@@ -130,7 +132,7 @@ impl Users {
                     login.store(user.spec, user.revision, broker).await?;
                 }
                 UsersCommand::Grant { scope, rights } => {
-                    edit(broker, &scope.name, |spec| Ok(scope.grant(spec, rights))).await?;
+                    edit(broker, &scope.name, |spec| Ok(scope.grant(spec, rights.clone()))).await?;
                     crate::hints::check_wildcards(&scope.pattern);
                 }
                 UsersCommand::Revoke { scope, rights } => {
@@ -166,18 +168,30 @@ async fn list(broker: &Management) -> Result<(), Failure> {
     })?)
 }
 
-/// Changes a user's groups or grants. Fails if the user has changed since it was read.
+/// Changes a user's groups or grants. Starts over if the user has changed since it was read.
 async fn edit(
     broker: &Management,
     name: &str,
-    change: impl FnOnce(UserSpec) -> Result<UserSpec, String>,
+    change: impl Fn(UserSpec) -> Result<UserSpec, String>,
 ) -> Result<(), Failure> {
-    let before: User = definition(broker, name).get().await?;
-    let request = NewUser { spec: change(before.spec).map_err(Failure::Failed)?, password: None };
-    let user: User = definition(broker, name).put(&request, Mode::at(before.revision)).await?;
-    warn_if_disabled(&user);
+    for _ in 0..EDIT_ATTEMPTS {
+        let before: User = definition(broker, name).get().await?;
+        let request = NewUser { spec: change(before.spec).map_err(Failure::Failed)?, password: None };
 
-    let change = if user.revision == before.revision { "unchanged" } else { "changed" };
+        match definition(broker, name).put::<User>(&request, Mode::at(before.revision)).await {
+            Err(RequestError::Rejected(problem)) if problem.status == 412 => {}
+            result => return show_edit(broker, &result?, before.revision),
+        }
+    }
+
+    Err(Failure::Failed(format!("others keep changing the user {name}, so nothing was done; try again")))
+}
+
+fn show_edit(broker: &Management, user: &User, old_revision: Option<u64>) -> Result<(), Failure> {
+    warn_if_disabled(user);
+
+    let name = &user.name;
+    let change = if user.revision == old_revision { "unchanged" } else { "changed" };
     let groups =
         if user.spec.groups.is_empty() { String::new() } else { format!(" ({})", user.spec.groups.join(", ")) };
     let text = format!("user {name}{groups} {change}: {}", format_grants(&user.spec));

@@ -98,6 +98,20 @@ async fn users_are_managed_with_the_command_line() {
 }
 
 #[tokio::test]
+async fn parallel_grants_all_succeed() {
+    let server = Server::start_with(with_users()).await;
+    printed(&run_as_admin(&server, "users create orders").await, 0);
+
+    let commands: Vec<String> = (0..8).map(|number| format!("users grant orders queues q{number} read")).collect();
+    for output in join_all(commands.iter().map(|command| run_as_admin(&server, command))).await {
+        printed(&output, 0);
+    }
+
+    let user = api_as(&server, ADMIN).get("/users/orders").await;
+    assert_eq!(user["spec"]["grants"].as_array().unwrap().len(), commands.len());
+}
+
+#[tokio::test]
 async fn http_ports_take_basic_but_never_ask_for_it() {
     let server = Server::start_with(with_users()).await;
     put_orders(&server, PASSWORD).await;
