@@ -224,6 +224,9 @@ impl Login {
             result => result?,
         };
         warn_if_disabled(&user);
+        if revision.is_none() && user.status.admin {
+            output::note(format_args!("{name} is an admin, because `api.admins` lists its name or one of its groups"));
+        }
 
         let change = match revision {
             None => "created",

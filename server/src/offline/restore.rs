@@ -38,6 +38,7 @@ pub(crate) async fn run(source: BackupSource, directory: Directory, format: Form
     output::note(format_args!(
         "Start this node, alone or with --peers, and any other nodes with empty data directories.\n\
          Bindings, retention and expiry are on hold until you run `kubemq cluster resume`.\n\
+         Users have the passwords and grants of the backup, even if they were deleted since.\n\
          Messages that were consumed after the backup are delivered again, and the sequence numbers that were assigned \
          after it are assigned again."
     ));

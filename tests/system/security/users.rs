@@ -93,6 +93,8 @@ async fn users_are_managed_with_the_command_line() {
     assert_rejected(&server, &token).await;
     printed(&shell::run(&server, &["queues", "receive", "shop.a", "--token", ORDERS], "").await, 0);
 
+    assert!(run("users create operator --group ops", 0).await.contains("operator is an admin"));
+
     run("users delete orders", 0).await;
     assert_rejected(&server, ORDERS).await;
 }
@@ -109,6 +111,28 @@ async fn parallel_grants_all_succeed() {
 
     let user = api_as(&server, ADMIN).get("/users/orders").await;
     assert_eq!(user["spec"]["grants"].as_array().unwrap().len(), commands.len());
+}
+
+#[tokio::test]
+async fn a_login_that_is_taken_for_a_jwt_gets_advice() {
+    let rows = [
+        ("authentication.users=true", "only-the-password", "has the form NAME:PASSWORD"),
+        ("authentication.users=false", ORDERS, "needs `authentication.users`"),
+    ];
+
+    for (users, token, advice) in rows {
+        let settings = [
+            "authentication.enable=true",
+            "AUTHENTICATION_JWT_CONFIG_KEY=a-token-key-of-at-least-thirty-two-bytes",
+            "authentication.jwtConfig.signatureType=HS256",
+            "api.admins=group:ops",
+            users,
+        ];
+        let server = Server::start_with(options(&settings)).await;
+
+        let status = send(&server, token, "shop.a").await.unwrap_err();
+        assert!(status.message().contains(advice), "{status}");
+    }
 }
 
 #[tokio::test]
@@ -189,7 +213,8 @@ async fn a_restore_brings_users_back_although_no_password_is_kept() {
     assert!(!visible.contains(PASSWORD) && !visible.contains("the-admins-password"));
 
     // The restored node is on hold.
-    printed(&kubemq(&["backup", "restore", &backup, "--data", data.to_str().unwrap()]).await, 0);
+    let advice = printed(&kubemq(&["backup", "restore", &backup, "--data", data.to_str().unwrap()]).await, 0);
+    assert!(advice.contains("passwords and grants of the backup"), "{advice}");
     let restored = Server::start_with(Options { data: Some(data), ..with_users() }).await;
     assert!(send(&restored, ORDERS, "shop.a").await.unwrap());
     put_orders(&restored, "another-password").await;

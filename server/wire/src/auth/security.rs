@@ -270,8 +270,9 @@ impl Security {
         let caller = if let Some((users, credentials)) = self.password_login(headers) {
             users.recognize(&credentials)?
         } else if let Some(verifier) = self.client_verifier() {
-            let claims = self.verify(verifier, token(headers)?);
-            self.authenticated(claims.map_err(|reason| Rejection::AuthenticationFailed(reason.to_string()))?)
+            let token = token(headers)?;
+            let claims = self.verify(verifier, token).map_err(|error| self.token_rejection(token, &error))?;
+            self.authenticated(claims)
         } else if self.0.users.is_some() {
             token(headers)?;
             return Err(Rejection::AuthenticationFailed("the token must have the form NAME:PASSWORD".to_owned()));
@@ -279,6 +280,17 @@ impl Security {
             Authenticated::default()
         };
         self.with_certificate(caller, peer)
+    }
+
+    /// Explains an invalid token, with advice if it may have been meant as a user's login.
+    fn token_rejection(&self, token: &str, error: &TokenError) -> Rejection {
+        let advice = match error {
+            TokenError::Malformed if self.0.users.is_some() => "; a user's token has the form NAME:PASSWORD",
+            TokenError::Malformed if token.contains(':') => "; NAME:PASSWORD needs `authentication.users` on this node",
+            _ => "",
+        };
+
+        Rejection::AuthenticationFailed(format!("{error}{advice}"))
     }
 
     /// Handles a rejection by `authenticate`, which may only lack something slow: the first check of a password, or a
