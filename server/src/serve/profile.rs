@@ -30,6 +30,7 @@ const COMPARED: [&str; 30] = [
     "routing.data",
     "api.admins",
     "authentication.enable",
+    "authentication.users",
     "authentication.requireClientId",
     "authentication.identityClaim",
     "authentication.groupsClaim",

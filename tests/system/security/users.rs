@@ -114,23 +114,23 @@ async fn parallel_grants_all_succeed() {
 }
 
 #[tokio::test]
-async fn a_login_that_is_taken_for_a_jwt_gets_advice() {
-    let rows = [
-        ("authentication.users=true", "only-the-password", "has the form NAME:PASSWORD"),
-        ("authentication.users=false", ORDERS, "needs `authentication.users`"),
-    ];
-
-    for (users, token, advice) in rows {
-        let settings = [
+async fn a_node_without_users_is_reported_and_logins_that_are_taken_for_a_jwt_get_advice() {
+    let cluster = Cluster::start_each(|node: usize| {
+        options(&[
             "authentication.enable=true",
             "AUTHENTICATION_JWT_CONFIG_KEY=a-token-key-of-at-least-thirty-two-bytes",
             "authentication.jwtConfig.signatureType=HS256",
             "api.admins=group:ops",
-            users,
-        ];
-        let server = Server::start_with(options(&settings)).await;
+            "metrics.open=true",
+            if node == 0 { "authentication.users=false" } else { "authentication.users=true" },
+        ])
+    })
+    .await;
+    cluster.nodes[0].wait_for_log("authentication.users differs between the nodes").await;
 
-        let status = send(&server, token, "shop.a").await.unwrap_err();
+    let rows = [(ORDERS, "needs `authentication.users`"), ("only-the-password", "has the form NAME:PASSWORD")];
+    for (node, (token, advice)) in cluster.nodes.iter().zip(rows) {
+        let status = send(node, token, "shop.a").await.unwrap_err();
         assert!(status.message().contains(advice), "{status}");
     }
 }
