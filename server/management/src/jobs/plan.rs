@@ -62,7 +62,11 @@ impl<'a> Planner<'a> {
     }
 
     fn allows(&self, queue: &str, action: Action) -> bool {
-        self.job.creator_is_admin || self.access.allows(&self.job.creator, Kind::Queue, queue, action)
+        let job = self.job;
+        // Any of a user's groups may be the one that has made it an admin.
+        let is_admin = job.creator_is_admin && (!job.creator_is_user || self.access.is_user_in(&job.creator_groups));
+
+        is_admin || self.access.allows(&job.creator, Kind::Queue, queue, action)
     }
 
     /// Returns up to `max` of the job's messages from sequence `from` on. An empty result means that there are no more.

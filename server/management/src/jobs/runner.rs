@@ -124,8 +124,8 @@ fn check<'a>(
     if gateway.state().read_local(|state| state.channel_by_id(job.queue()).is_none()) {
         return Err(JobState::Failed("the queue was deleted".to_owned()));
     }
-    if job.creator_is_user && access.awaits_users() {
-        return Err(JobState::Waiting("the users have not been loaded yet".to_owned()));
+    if job.creator_is_user && !access.has_loaded_users() {
+        return Err(JobState::Waiting("the leader has loaded no users; it needs `authentication.users`".to_owned()));
     }
 
     let planner = Planner::new(gateway, access, job).map_err(|error| JobState::Failed(error.to_string()))?;

@@ -6,6 +6,7 @@ use kubemq_broker::Limits;
 use kubemq_node::catalog::HOLD;
 use kubemq_node::node::Options;
 use kubemq_node::policy::access::{Access, Matching, Policy};
+use kubemq_node::policy::grants::UserRights;
 use kubemq_node::session::{Caller, Error, Identity, Message, Take};
 use kubemq_storage::fs::MemoryDisk;
 
@@ -61,6 +62,38 @@ async fn a_job_skips_messages_in_flight() {
     drop(held);
     assert_eq!(node.replica().shared_state().view(|view| view.in_flight().0), 0);
     node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_of_a_user_waits_for_the_users_and_ends_when_its_creator_is_no_admin_any_more() {
+    // The user either leaves its group or is deleted.
+    for remaining in [Some(UserRights::default()), None] {
+        let access = Access::default().with_users();
+        let set_ann = |rights: Option<UserRights>| {
+            access.set_users(rights.into_iter().map(|rights| ("ann".into(), rights.into())).collect());
+        };
+        let management = crate::Options { access: access.clone(), ..Default::default() };
+        let (node, _management) = start_with(options(), management, &MemoryDisk::default()).await;
+        let root = node.session();
+        fill(&root, vec![message("q", &[]); 200]).await;
+
+        set_ann(Some(UserRights { groups: ["ops".to_owned()].into(), ..UserRights::default() }));
+        let ann = node.gateway().session(Caller {
+            identity: Identity::of("ann"),
+            access: access.for_user(&"ann".into()).into_admin(),
+            role: Role::Admin,
+            ..Caller::default()
+        });
+        let job = start(&ann, JobSpec { rate: Some(1), ..spec(JobAction::Delete, "q", None) }).await.unwrap();
+        wait_for(&root, &job.id, |job| matches!(job.state, JobState::Waiting(_))).await;
+
+        access.mark_users_loaded();
+        wait_for(&root, &job.id, |job| job.done > 0).await;
+
+        set_ann(remaining);
+        assert!(matches!(wait_for(&root, &job.id, |job| job.finished_at.is_some()).await.state, JobState::Failed(_)));
+        node.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -66,7 +66,7 @@ impl CallerGroups {
 struct Shared {
     policy: Option<RwLock<Arc<Policy>>>,
     users: RwLock<BTreeMap<Arc<str>, Arc<KnownUser>>>,
-    awaits_users: AtomicBool,
+    has_loaded_users: AtomicBool,
     /// How many times the policy or the users were replaced.
     version: AtomicU64,
     replaced: Notify,
@@ -109,7 +109,7 @@ impl Access {
     /// Returns the same access, with room for [users](Self::set_users).
     #[must_use]
     pub fn with_users(mut self) -> Self {
-        self.shared.get_or_insert_default().awaits_users.store(true, Ordering::Release);
+        self.shared.get_or_insert_default();
         self
     }
 
@@ -151,9 +151,20 @@ impl Access {
         }
     }
 
+    /// Returns whether the caller is a user that still exists, and is a member of all these groups.
+    #[must_use]
+    pub fn is_user_in(&self, groups: &[String]) -> bool {
+        self.known_user().is_some_and(|user| groups.iter().all(|group| user.rights.groups.contains(group)))
+    }
+
     /// Returns enough of a token's groups to keep all its rights under the current policy: at most one per record.
+    /// For a user, it returns all groups.
     #[must_use]
     pub fn effective_groups(&self) -> Vec<String> {
+        if self.login.is_some() {
+            return self.groups().to_vec();
+        }
+
         let Some(policy) = self.policy() else { return Vec::new() };
         let Some(groups) = &self.groups else { return Vec::new() };
 
@@ -198,14 +209,14 @@ impl Access {
     /// Declares that [`Self::set_users`] was called with the stored users.
     pub fn mark_users_loaded(&self) {
         if let Some(shared) = &self.shared {
-            shared.awaits_users.store(false, Ordering::Release);
+            shared.has_loaded_users.store(true, Ordering::Release);
         }
     }
 
-    /// Returns whether users are enabled, but the stored ones are not known yet.
+    /// Returns whether users are enabled, and the stored ones are known.
     #[must_use]
-    pub fn awaits_users(&self) -> bool {
-        self.shared.as_ref().is_some_and(|shared| shared.awaits_users.load(Ordering::Acquire))
+    pub fn has_loaded_users(&self) -> bool {
+        self.shared.as_ref().is_some_and(|shared| shared.has_loaded_users.load(Ordering::Acquire))
     }
 
     /// Returns whether the caller is a user that has lost its password, a right or a group since it signed in.
