@@ -2,12 +2,14 @@
 
 use std::ops::Range;
 
+use futures_util::future::join_all;
 use kubemq_broker::{Channel, ChannelId, EventTimes};
 
 use super::fetch::KafkaReader;
 use super::fetch::{readable_offsets, to_record};
 use super::{locate, signed, storage_error};
 use crate::policy::access::Action;
+use crate::replication::reads::chunks::MAX_DOWNLOADS;
 use crate::session::Unavailable;
 use crate::session::events::subscription::FETCH_BYTES;
 use crate::types::kafka::{ErrorCode, FoundOffset, Isolation, KafkaResult, OffsetQuery, TopicPartition};
@@ -32,12 +34,20 @@ impl KafkaReader<'_> {
         isolation: Isolation,
     ) -> Vec<KafkaResult<FoundOffset>> {
         let barrier = self.kafka.barrier(ErrorCode::NotLeaderOrFollower).await;
+
+        // A search among offloaded records mostly waits for the bucket, so several run at once.
+        let concurrency = if self.kafka.replica().bucket().is_some() { MAX_DOWNLOADS as usize } else { 1 };
         let mut found = Vec::with_capacity(queries.len());
-        for (at, query) in queries {
-            found.push(match self.kafka.check_visible(&at.topic).and_then(|()| barrier.clone()) {
-                Ok(()) => self.find_offset(at, *query, isolation).await,
-                Err(error) => Err(error),
-            });
+        for round in queries.chunks(concurrency) {
+            let mut lookups = Vec::with_capacity(round.len());
+            for (at, query) in round {
+                let allowed = self.kafka.check_visible(&at.topic).and_then(|()| barrier.clone());
+                lookups.push(async move {
+                    allowed?;
+                    self.find_offset(at, *query, isolation).await
+                });
+            }
+            found.extend(join_all(lookups).await);
         }
         found
     }
