@@ -11,6 +11,7 @@ use self::fixture::{CACHE_BYTES, Downloads, ReadBucket};
 use super::retention::{MAX_AGE, MAX_AGE_NANOS, keyed, noise};
 use super::*;
 use crate::maintenance::retention::Known;
+use crate::replication::reads::chunks::RETRY_BACKOFF;
 
 /// The size of a record after compression.
 const RECORD_BYTES: usize = 10_000;
@@ -96,6 +97,9 @@ async fn an_unreadable_object_is_an_error_that_names_it_and_never_a_gap() {
             session.stored_events().subscribe_stored(&subscriber("t", "g"), Position::First).await.unwrap();
         let error = poll_fn(|cx| events.poll_event(cx)).await.unwrap_err().to_string();
         assert!(error.contains(&format!("{name}, sequences 1 to 20 of t")), "{fault:?}: {error}");
+
+        let reported = fixture.node.replica().packs().unreadable_object();
+        assert_eq!(reported.is_some_and(|text| text.contains(&name)), fault != Downloads::Fail, "{fault:?}");
     }
 
     // The corrupt chunks leave the cache by themselves.
@@ -109,6 +113,41 @@ async fn an_unreadable_object_is_an_error_that_names_it_and_never_a_gap() {
         }
     }
     assert_eq!(fixture.receive("t", "g", 20).await[0].body, noise(&Random::from_seed(1), RECORD_BYTES).repeat(2));
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn chunks_from_before_the_repair_of_an_object_fail_no_read() {
+    let (fixture, bucket) = with_objects(1, &[0]).await;
+    let replica = fixture.node.replica();
+    bucket.reset(&fixture, Downloads::Corrupt).await;
+
+    let downloads = replica.packs().request(fixture.topic(Channel::id), &(1..2)).await.unwrap().unwrap();
+    replica.packs().wait_for(downloads).await.unwrap();
+    bucket.downloads.send(Downloads::Work);
+    replica.runtime().clock.sleep(RETRY_BACKOFF).await;
+
+    assert_eq!(replica.packs().first_events(fixture.topic(Channel::id), 1..2, 1).await.unwrap().len(), 1);
+    assert_eq!(replica.packs().unreadable_object(), None);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_search_by_time_waits_for_the_objects_of_its_partitions_at_once() {
+    let (fixture, bucket) = with_objects(2, &[0, 1]).await;
+    let queries = [(at(0), OffsetQuery::Time(0)), (at(1), OffsetQuery::Time(0))];
+    bucket.reset(&fixture, Downloads::Hang).await;
+
+    let release = async {
+        let mut requests = bucket.requests.subscribe();
+        requests.wait_for(|all| all.iter().any(|(name, _)| *name != all[0].0)).await.unwrap();
+        bucket.downloads.send(Downloads::Work);
+    };
+    let search = fixture.kafka.reader().list_offsets(&queries, Isolation::ReadUncommitted);
+    let (found, ()) = tokio::join!(search, release);
+
+    let offsets: Vec<i64> = found.into_iter().map(|found| found.unwrap().offset).collect();
+    assert_eq!(offsets, [0, 0]);
     fixture.node.stop().await;
 }
 

@@ -10,7 +10,7 @@ use kubemq_runtime::Instant;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::task::AbortOnDrop;
 
-use super::DownloadError;
+use super::{DownloadError, RETRY_BACKOFF};
 
 /// How many completed downloads are kept, however small they are.
 const MAX_COMPLETED: u64 = 1024;
@@ -40,8 +40,9 @@ pub(super) struct Entry {
     pub(super) is_reached: bool,
     /// When it was prefetched, until it is reached.
     pub(super) prefetched_at: Option<Instant>,
-    /// When to forget it, because it failed or is corrupt.
-    pub(super) expires_at: Option<Instant>,
+    /// Whether it failed or is corrupt. It then expires one backoff after its completion.
+    pub(super) is_faulty: bool,
+    completed_at: Option<Instant>,
     /// Its size, once it is completed.
     bytes: Option<u64>,
     last_use: u64,
@@ -55,11 +56,16 @@ impl Entry {
             completion: watch::channel(None).0,
             is_reached: false,
             prefetched_at: None,
-            expires_at: None,
+            is_faulty: false,
+            completed_at: None,
             bytes: None,
             last_use: 0,
             _task: task,
         }
+    }
+
+    fn has_expired(&self, now: Instant) -> bool {
+        self.is_faulty && self.completed_at.is_some_and(|time| time + RETRY_BACKOFF <= now)
     }
 }
 
@@ -96,7 +102,7 @@ impl Entries {
 
     /// Returns an entry unless it has expired, and marks it as used.
     pub(super) fn get(&mut self, extent: Extent, now: Instant) -> Option<&mut Entry> {
-        if self.by_extent.get(&extent)?.expires_at.is_some_and(|time| time <= now) {
+        if self.by_extent.get(&extent)?.has_expired(now) {
             self.remove_if_completed(extent);
         }
 
@@ -111,12 +117,7 @@ impl Entries {
     }
 
     /// Stores the outcome of a download, and wakes its readers.
-    pub(super) fn complete(
-        &mut self,
-        extent: Extent,
-        outcome: Result<Bytes, DownloadError>,
-        expires_at: Option<Instant>,
-    ) {
+    pub(super) fn complete(&mut self, extent: Extent, outcome: Result<Bytes, DownloadError>, now: Instant) {
         let Some(entry) = self.by_extent.get_mut(&extent) else { return };
         let bytes = outcome.as_ref().map_or(0, |content| content.len() as u64);
         self.completed += 1;
@@ -125,7 +126,8 @@ impl Entries {
 
         entry.bytes = Some(bytes);
         entry.last_use = self.uses;
-        entry.expires_at = expires_at;
+        entry.is_faulty = outcome.is_err();
+        entry.completed_at = Some(now);
         entry.content.send(Some(outcome.clone()));
         entry.completion.send(Some(outcome.map(drop)));
 

@@ -13,12 +13,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kubemq_broker::ObjectId;
 use kubemq_runtime::sync::{Semaphore, watch};
-use kubemq_runtime::{OnFailure, Runtime};
+use kubemq_runtime::{Instant, OnFailure, Runtime};
 use kubemq_storage::bucket::{Bucket as _, BucketError};
 use parking_lot::Mutex;
 
 pub(super) use self::entries::Extent;
 use self::entries::{Entries, Entry};
+use crate::packs::PackError;
 use crate::types::bucket::BucketHandle;
 use crate::types::log_limiter::LogLimiter;
 
@@ -35,7 +36,7 @@ pub const MAX_PENDING_DOWNLOADS: u64 = 1024;
 /// How long a reader waits for a download. The download itself continues.
 pub const DOWNLOAD_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a failed or corrupt download is not repeated.
-const RETRY_BACKOFF: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 
 /// The sizes of the cache for offloaded events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +64,21 @@ pub(super) enum DownloadError {
     TimedOut,
     #[error(transparent)]
     Bucket(BucketError),
+    #[error("the object is corrupt: {0}")]
+    Corrupt(String),
+}
+
+impl DownloadError {
+    /// Returns whether the rest of the bucket may work, so that only the readers of this object notice.
+    pub(super) fn is_about_object(&self) -> bool {
+        matches!(self, Self::Corrupt(_) | Self::Bucket(BucketError::NotFound | BucketError::Denied(_)))
+    }
+}
+
+impl From<PackError> for DownloadError {
+    fn from(error: PackError) -> Self {
+        Self::Corrupt(error.to_string())
+    }
 }
 
 /// The outcome of a download, once it has one.
@@ -87,6 +103,8 @@ pub(crate) struct ChunkCache {
     permits: Arc<Semaphore>,
     entries: Arc<Mutex<Entries>>,
     pub(super) failure_log: LogLimiter,
+    /// When a read last failed because of its object, and the error.
+    pub(super) last_unreadable: Mutex<Option<(Instant, String)>>,
 }
 
 impl ChunkCache {
@@ -111,6 +129,7 @@ impl ChunkCache {
             permits: Arc::new(Semaphore::new(max_downloads as usize)),
             entries: Arc::new(Mutex::new(Entries::new(capacity - max_downloads * chunk_bytes))),
             failure_log: LogLimiter::default(),
+            last_unreadable: Mutex::new(None),
         }
     }
 
@@ -206,7 +225,7 @@ impl ChunkCache {
 
         for extent in self.chunks_of(object, range).flat_map(|chunk| [chunk, chunk.within(range)]) {
             if let Some(entry) = entries.get(extent, now) {
-                entry.expires_at.get_or_insert(now + RETRY_BACKOFF);
+                entry.is_faulty = true;
             }
         }
     }
@@ -245,10 +264,9 @@ impl ChunkCache {
         let task = self.runtime.tasks.spawn("bucket-download", OnFailure::Log, async move {
             let _permit = permits.acquire().await;
             let outcome = bucket.get(&extent.object.name(), extent.start..extent.end).await;
-            let expires_at = outcome.is_err().then(|| clock.now() + RETRY_BACKOFF);
 
             if let Some(entries) = entries.upgrade() {
-                entries.lock().complete(extent, outcome.map_err(DownloadError::Bucket), expires_at);
+                entries.lock().complete(extent, outcome.map_err(DownloadError::Bucket), clock.now());
             }
         });
         Entry::new(task.abort_on_drop())

@@ -2,9 +2,9 @@
 //! download ahead of a reader. A block that cannot be read is an error for as long as its topic has the pack.
 
 use std::collections::BTreeSet;
-use std::fmt::Display;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use kubemq_broker::{ChannelId, ObjectId, PackObject};
@@ -16,6 +16,8 @@ use crate::replication::replica::Unavailable;
 
 /// How many chunks are downloaded ahead of a sequential reader.
 const PREFETCH_CHUNKS: usize = 12;
+/// How long an unreadable object is reported after the last attempt to read it.
+const UNREADABLE_TTL: Duration = Duration::from_secs(60);
 
 /// Some sequences of a channel, and the offloaded pack that holds them.
 pub(super) struct InObject {
@@ -46,6 +48,13 @@ impl PackReader<'_> {
             let owner = state.channel_by_id(channel).and_then(|channel| state.pack_owner(channel));
             owner.is_some_and(|(topic, _)| topic.object_count() > 0)
         })
+    }
+
+    /// Returns the error of the latest read that met a missing, corrupt or forbidden object, if it is recent.
+    pub(crate) fn unreadable_object(self) -> Option<String> {
+        let (failed_at, error) = self.0.chunks().last_unreadable.lock().clone()?;
+
+        (self.0.runtime().clock.now().since(failed_at) < UNREADABLE_TTL).then_some(error)
     }
 
     /// Returns whether the first of these events is known to be offloaded.
@@ -180,14 +189,23 @@ impl PackReader<'_> {
         info: &BlockInfo,
     ) -> Result<Option<Vec<PackedEvent>>, Unavailable> {
         let Some(range) = info.object_range() else {
-            return self.fail_unless_replaced(at, object, &PackError::Malformed("directory"));
+            return self.fail_unless_replaced(at, object, &PackError::Malformed("directory").into());
         };
 
-        let outcome = match self.0.chunks().read(object, &range).await {
-            Ok(part) => Ok(self.decode(info.clone(), part).await?),
-            Err(error) => Err(error),
-        };
-        self.check_download(at, object, &range, outcome)
+        // The cached bytes may be from before the object was repaired, so a corrupt block gets a second attempt.
+        let mut is_retry = false;
+        loop {
+            let outcome = match self.0.chunks().read(object, &range).await {
+                Ok(part) => Ok(self.decode(info.clone(), part).await?),
+                Err(error) => Err(error),
+            };
+            if is_retry || !matches!(outcome, Ok(Err(_))) {
+                return self.check_download(at, object, &range, outcome);
+            }
+
+            self.0.chunks().mark_corrupt(object, &range);
+            is_retry = true;
+        }
     }
 
     /// Downloads the copy of the directory that ends an object. Returns `None` if its pack has been replaced.
@@ -213,7 +231,7 @@ impl PackReader<'_> {
             Ok(Ok(decoded)) => Ok(Some(decoded)),
             Ok(Err(error)) => {
                 self.0.chunks().mark_corrupt(object, range);
-                self.fail_unless_replaced(at, object, &format_args!("the object is corrupt: {error}"))
+                self.fail_unless_replaced(at, object, &error.into())
             }
             Err(error) => self.fail_unless_replaced(at, object, &error),
         }
@@ -224,7 +242,7 @@ impl PackReader<'_> {
         self,
         at: TopicPack,
         object: ObjectId,
-        cause: &dyn Display,
+        cause: &DownloadError,
     ) -> Result<Option<T>, Unavailable> {
         let Some((_, channel)) = self.read(at.topic, |topic| Arc::clone(topic.name())) else { return Ok(None) };
         if !self.is_referenced(at) {
@@ -233,14 +251,18 @@ impl PackReader<'_> {
 
         let first = at.pack.summary.first;
         let last = at.pack.summary.end.saturating_sub(1);
-        if let Some(failures) = self.0.chunks().failure_log.admit(self.0.runtime().clock.now(), &at.pack.body.word()) {
+        let now = self.0.runtime().clock.now();
+        if let Some(failures) = self.0.chunks().failure_log.admit(now, &at.pack.body.word()) {
             tracing::warn!(
                 %channel, %object, first, last, %cause, failures,
                 "could not read offloaded events; their consumers cannot continue. Run `kubemq bucket check`"
             );
         }
-        Err(Unavailable::Offloaded(
-            format!("object {object}, sequences {first} to {last} of {channel}: {cause}").into(),
-        ))
+
+        let error = format!("object {object}, sequences {first} to {last} of {channel}: {cause}");
+        if cause.is_about_object() {
+            *self.0.chunks().last_unreadable.lock() = Some((now, error.clone()));
+        }
+        Err(Unavailable::Offloaded(error.into()))
     }
 }
