@@ -11,7 +11,7 @@ pub struct BucketStatus {
     pub url: Option<String>,
     /// Whether this cluster may write to the bucket and delete from it.
     pub owned: bool,
-    /// Why it may not.
+    /// Why it may not. A check also gives a recent failure to read an object here.
     pub reason: Option<String>,
     /// The names of the nodes that have not found this cluster's marker in their bucket. Offloading waits for them.
     pub nodes_without_access: Vec<String>,

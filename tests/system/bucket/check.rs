@@ -3,6 +3,7 @@
 use std::fs;
 
 use kubemq_tests::api::Api;
+use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::{Options, Server};
 use serde_json::json;
 
@@ -47,6 +48,28 @@ async fn a_check_finds_missing_and_cut_objects_and_deletes_only_unknown_ones() {
     server.restart().await;
     wait_for_finding(&server, "bucket_failing", "bucket.url is not set").await;
     assert_eq!(server.metric("kubemq_bucket_problem"), 1.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_object_is_reported_once_a_reader_meets_it() {
+    let bucket = tempfile::tempdir().unwrap();
+    let mut server = Server::start_with(in_directory(bucket.path())).await;
+    offload(&server, "log").await;
+    server.stop().await;
+
+    let object = fs::read_dir(bucket.path().join("events")).unwrap().next().unwrap().unwrap().path();
+    let name = object.file_name().unwrap().to_str().unwrap();
+    let mut content = fs::read(&object).unwrap();
+    content[1000] ^= 1;
+    fs::write(&object, content).unwrap();
+
+    server.restart().await;
+    let export = kubemq(&["events_store", "export", "log", "--management", &server.http()]).await;
+    assert!(printed(&export, 1).contains(name));
+
+    wait_for_finding(&server, "bucket_failing", name).await;
+    assert_eq!(server.metric("kubemq_bucket_problem"), 1.0);
+    assert!(failed_check(&server).await.contains("the object is corrupt"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

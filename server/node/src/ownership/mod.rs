@@ -25,7 +25,7 @@ use self::claim::{Claim, Marker, MemberAccess};
 pub(crate) use self::keeper::keep_ownership;
 use crate::catalog::{CLUSTER_ID, Catalog, decode, put_operation};
 use crate::replication::replica::Replica;
-use crate::status::report::BucketProblem;
+use crate::status::report::{BucketProblem, BucketProblemKind};
 use crate::types::bucket::{BucketHandle, NotOwner};
 
 /// The document with the cluster's claim.
@@ -87,16 +87,20 @@ impl BucketOwner {
     /// Returns what keeps this node from using the bucket, if an operator should act on it.
     #[must_use]
     pub fn problem(&self) -> Option<BucketProblem> {
-        let failing = |cause: String| Some(BucketProblem { is_about_ownership: false, cause });
+        let failing = |cause: String| Some(BucketProblem { kind: BucketProblemKind::Access, cause });
 
         match self.ownership() {
             Err(NotOwner::NoBucket) if self.has_objects() => failing(NO_URL.to_owned()),
             Err(reason @ (NotOwner::NotAdopted | NotOwner::Foreign | NotOwner::MarkerMissing)) => {
-                Some(BucketProblem { is_about_ownership: true, cause: reason.to_string() })
+                Some(BucketProblem { kind: BucketProblemKind::Ownership, cause: reason.to_string() })
             }
             _ => {
-                let (kind, error) = self.0.bucket()?.failure()?;
-                failing(format!("a {} request failed, because {error}", kind.name()))
+                if let Some((kind, error)) = self.0.bucket()?.failure() {
+                    return failing(format!("a {} request failed, because {error}", kind.name()));
+                }
+
+                let cause = self.0.packs().unreadable_object()?;
+                Some(BucketProblem { kind: BucketProblemKind::Object, cause })
             }
         }
     }

@@ -56,10 +56,21 @@ pub struct NodeReport {
 /// What keeps a node from using the bucket.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BucketProblem {
-    /// Whether the bucket works, but the cluster does not own it.
-    pub is_about_ownership: bool,
+    /// What is affected.
+    pub kind: BucketProblemKind,
     /// The cause, without credentials.
     pub cause: String,
+}
+
+/// What a [`BucketProblem`] affects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum BucketProblemKind {
+    /// Requests fail.
+    Access,
+    /// The bucket works, but the cluster does not own it.
+    Ownership,
+    /// The bucket works, but a reader has met an object that is missing, corrupt or forbidden.
+    Object,
 }
 
 /// Messages of one channel that were rejected or lost a moment ago.

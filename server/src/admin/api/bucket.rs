@@ -6,7 +6,7 @@ use kubemq_api::{BucketCheck, BucketCheckRequest, BucketStatus, FaultyObject, Fi
 use kubemq_broker::Kind;
 use kubemq_management::bucket::{self, BucketOperationError, NeededObject};
 use kubemq_management::inventory::Reports;
-use kubemq_node::status::report::BucketProblem;
+use kubemq_node::status::report::{BucketProblem, BucketProblemKind};
 use kubemq_node::status::sizes::Sizes;
 use kubemq_node::types::bucket::NotOwner;
 
@@ -54,15 +54,14 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
     let comparison = Box::pin(bucket::check(&call.session, request.delete_unknown)).await?;
     let ownership = call.gateway.bucket_owner().confirm().await;
 
-    // If the leader can read the bucket but not write the marker, only its report has the cause.
+    // Only the nodes' reports tell that an object is corrupt, or that the leader cannot write the marker.
     let may_hide_cause = matches!(ownership, Ok(()) | Err(NotOwner::Unconfirmed));
     let mut status = status(&call, ownership);
-    if may_hide_cause && !status.nodes_without_access.is_empty() {
+    if may_hide_cause {
         let inventory = call.management.reports.inventory(&call.session).await;
         let mut problems = inventory.reports.nodes.values().filter_map(|report| report.bucket_problem.as_ref());
-        if let Some(problem) = problems.find(|problem| !problem.is_about_ownership) {
-            status.reason = Some(problem.cause.clone());
-        }
+
+        status.reason = problems.find_map(|problem| reason_of(problem, &status)).or(status.reason);
     }
 
     let describe = |(needed, actual_bytes): &(NeededObject, Option<u64>)| FaultyObject {
@@ -83,6 +82,15 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
         kept_for_backups: comparison.kept_for_backups as u64,
         deleted: comparison.deleted as u64,
     }))
+}
+
+/// Returns why a node's problem fails a check, if it does.
+fn reason_of(problem: &BucketProblem, status: &BucketStatus) -> Option<String> {
+    match problem.kind {
+        BucketProblemKind::Access if !status.nodes_without_access.is_empty() => Some(problem.cause.clone()),
+        BucketProblemKind::Object => Some(format!("a read failed in the last minute: {}", problem.cause)),
+        BucketProblemKind::Access | BucketProblemKind::Ownership => None,
+    }
 }
 
 /// Makes this cluster the bucket's owner. Any other cluster stops writing to it and deleting from it.
@@ -135,17 +143,26 @@ pub(super) fn findings(call: &Call, reports: &Reports, names: &NodeNames) -> Vec
         let noun = if nodes.len() == 1 { "Node" } else { "Nodes" };
         let nodes = names.of_all(&nodes).join(", ");
 
-        findings.push(if problem.is_about_ownership {
-            let summary = format!("{noun} {nodes} may not write to the bucket: {}.", problem.cause);
-            let advice = "Until then, there are no scheduled backups, and events stay on the disks.";
-            finding(FindingCode::BucketNotOwned, Severity::Warning, summary, advice)
-        } else {
-            // The cause may contain paths and addresses.
-            let cause = if call.is_admin() { problem.cause.as_str() } else { "see the log" };
-            let summary = format!("{noun} {nodes} cannot use the bucket: {cause}.");
-            let advice = "Check the service and the `bucket` settings. Sends go on, but backups, offloading and reads of \
-                          offloaded events may fail.";
-            finding(FindingCode::BucketFailing, Severity::Warning, summary, advice)
+        // The cause may contain paths, addresses and channels.
+        let cause = if call.is_admin() { problem.cause.as_str() } else { "see the log" };
+
+        findings.push(match problem.kind {
+            BucketProblemKind::Ownership => {
+                let summary = format!("{noun} {nodes} may not write to the bucket: {}.", problem.cause);
+                let advice = "Until then, there are no scheduled backups, and events stay on the disks.";
+                finding(FindingCode::BucketNotOwned, Severity::Warning, summary, advice)
+            }
+            BucketProblemKind::Access => {
+                let summary = format!("{noun} {nodes} cannot use the bucket: {cause}.");
+                let advice = "Check the service and the `bucket` settings. Sends go on, but backups, offloading and \
+                              reads of offloaded events may fail.";
+                finding(FindingCode::BucketFailing, Severity::Warning, summary, advice)
+            }
+            BucketProblemKind::Object => {
+                let summary = format!("{noun} {nodes} could not read offloaded events in the last minute: {cause}.");
+                let advice = "Consumers stop at those events. Restore the object, or move their offsets past it.";
+                finding(FindingCode::BucketFailing, Severity::Error, summary, advice)
+            }
         });
     }
     findings
