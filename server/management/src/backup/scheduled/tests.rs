@@ -10,6 +10,7 @@ use kubemq_node::types::bucket::BucketOptions;
 use kubemq_runtime::Runtime;
 use kubemq_storage::bucket::{Bucket, BucketError, ObjectInfo};
 use kubemq_storage::fs::MemoryDisk;
+use kubemq_storage::log;
 use parking_lot::Mutex;
 
 use super::*;
@@ -19,6 +20,7 @@ use crate::backup::tests::scratch;
 use crate::backup::{Download, verify};
 use crate::start::tests::{options, start_with};
 
+const DISK_BYTES: u64 = 1 << 30;
 const OFTEN: Option<Duration> = Some(Duration::from_millis(20));
 
 #[derive(Clone, Copy, Default, PartialEq)]
@@ -84,14 +86,20 @@ struct Site {
 
 impl Site {
     async fn start(&self, fault: Fault, interval: Option<Duration>) -> (Node, ScheduledBackups) {
+        self.disk.set_capacity(DISK_BYTES);
         *self.bucket.fault.lock() = fault;
         *self.bucket.hung_write.lock() = None;
         let bucket = Some(BucketOptions::new("memory", self.bucket.clone()));
+        // Without a reserve, the log does not watch the free space.
+        let log = log::Options { segment_bytes: 1 << 20, reserve_bytes: 1 << 20, ..options().log };
         let backups = BackupSchedule { interval, keep: 2, piece_bytes: 200 };
 
-        let (node, management) =
-            start_with(node::Options { bucket, ..options() }, Options { backups, ..Options::default() }, &self.disk)
-                .await;
+        let (node, management) = start_with(
+            node::Options { bucket, log, ..options() },
+            Options { backups, ..Options::default() },
+            &self.disk,
+        )
+        .await;
         (node, management.backups)
     }
 
@@ -203,6 +211,6 @@ async fn a_full_disk_cancels_a_slow_upload() {
     wait_until(async || backups.status().unwrap().error.is_some_and(|error| error.contains("disk is filling up")))
         .await;
 
-    site.disk.set_capacity(u64::MAX);
+    site.disk.set_capacity(DISK_BYTES);
     node.stop().await;
 }
