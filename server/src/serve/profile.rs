@@ -6,7 +6,7 @@ use crate::config::{self, Config};
 
 /// The keys, or prefixes of keys, whose values clients can observe or that must not depend on the leader. None of
 /// them is secret.
-const COMPARED: [&str; 30] = [
+const COMPARED: [&str; 31] = [
     "backup.",
     "durability",
     "compatibility",
