@@ -116,7 +116,7 @@ async fn a_stream_outgrows_its_disk_before_it_reaches_the_age(disk: SmallDisk) {
     let options = with_bucket(bucket.path(), &["store.offloadAfter=1d", "store.packAfter=off"]);
     let server =
         Server::start_with(Options { data: Some(disk.path().join("data")), errors_expected: true, ..options }).await;
-    let count = 2 * disk.total_bytes().unwrap() / EVENT_BYTES as u64;
+    let count = disk.total_bytes().unwrap() * 5 / 4 / EVENT_BYTES as u64;
 
     store_noise(&server, "history", 1..=count).await;
 

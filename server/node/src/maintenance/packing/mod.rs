@@ -176,10 +176,23 @@ impl Packer {
         ages.fold(CHECK_INTERVAL, Duration::min).max(MIN_CHECK_INTERVAL)
     }
 
+    /// Sleeps for an interval. With a bucket, it wakes early when the disk becomes short of space.
+    async fn sleep(&self, interval: Duration) {
+        let clock = &self.replica.runtime().clock;
+        if self.replica.bucket().is_none() || is_short_of_disk(&self.replica) {
+            return clock.sleep(interval).await;
+        }
+
+        let deadline = clock.now() + interval;
+        while clock.now() < deadline && !is_short_of_disk(&self.replica) {
+            clock.sleep_until(deadline.min(clock.now() + MIN_CHECK_INTERVAL)).await;
+        }
+    }
+
     /// Waits for an interval, and then until this node may write packs.
     async fn wait_for_next_check(&self, interval: Duration, jobs: &[PackJob]) {
         let catalog = Catalog::new(&self.replica);
-        self.replica.runtime().clock.sleep(interval).await;
+        self.sleep(interval).await;
 
         if !self.replica.leadership().is_leader() || catalog.is_on_hold() {
             jobs.iter().for_each(|job| self.replica.packing().retain(*job, |_| false));
