@@ -1239,7 +1239,7 @@ export interface components {
             offloadedBytes: number;
             /** @description Whether this cluster may write to the bucket and delete from it. */
             owned: boolean;
-            /** @description Why it may not. */
+            /** @description Why it may not. A check also gives a recent failure to read an object here. */
             reason?: string | null;
             /**
              * Format: int64
