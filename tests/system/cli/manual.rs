@@ -155,7 +155,8 @@ async fn every_command_in_the_manual_has_valid_flags() {
             (Some((before, _)), Some((_, after))) => format!("{before}word{after}"),
             _ => line.to_owned(),
         };
-        let line = line.replace("2>", ">");
+        // The end of a channel pattern is no redirection.
+        let line = line.replace(".>", ".all").replace("2>", ">");
         let command = line.split(['#', '>', '<', '|', '&']).next().unwrap().replace('$', "");
         run(&server, directory.path(), &format!("{command} --help")).await;
     }
@@ -165,6 +166,8 @@ async fn every_command_in_the_manual_has_valid_flags() {
 async fn every_configuration_in_the_manual_passes_its_check() {
     let (directory, pages) = (tempfile::tempdir().unwrap(), pages());
     let file = directory.path().join("example.yaml");
+    std::fs::write(directory.path().join("admin.password"), "a-password-of-the-reader").unwrap();
+
     let mut checked = 0;
     for block in pages.iter().flat_map(|page| examples(page, "yaml")) {
         std::fs::write(&file, block).unwrap();
