@@ -224,7 +224,7 @@ fn pack_operation(random: &Random, topic: ChannelId, channel: Option<&Channel>) 
     let size = Size { count: random.below(3), bytes: random.below(40), stored: random.below(9) };
     let id = ObjectId { time: random.below(2), random: 0 };
 
-    match random.below(14) {
+    match random.below(20) {
         0 => PackOperation::Part("block".into()),
         9 => PackOperation::AbandonUploads { before: random.below(3) },
         10 => PackOperation::ForgetObjects(vec![id]),
