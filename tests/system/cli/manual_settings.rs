@@ -17,6 +17,8 @@ const SECTIONS: &[&str] = &["api.oidc", "authentication.jwtConfig", "authenticat
 /// Names that only look like settings of the server.
 const OTHER_NAMES: &[&str] = &[
     // Values of the chart.
+    "backup.claimName",
+    "backup.schedule",
     "cluster.secretName",
     "cluster.tlsSecretName",
     "kafka.enabled",
