@@ -223,7 +223,8 @@ impl Runs {
     fn seal(&mut self, unsettled: impl Fn(&Run) -> u64) -> Option<SealedBlock> {
         let runs = self.open.take()?;
         let bytes = runs.iter().map(unsettled).sum();
-        let (first_sequence, last_entry) = (runs.first()?.first_sequence, runs.last()?.body.entry());
+        let first_sequence = runs.first()?.first_sequence;
+        let last_entry = runs.last()?.body.entry();
         let (block, checksum) = encode_run_block(&runs);
         self.sealed.insert(
             first_sequence,

@@ -90,7 +90,7 @@ impl Keeper {
         }
     }
 
-    /// Returns whether an unknown token is that of a twin, so that neither cluster knows which is the original. An
+    /// Returns whether an unknown token is that of a clone, so that neither cluster knows which is the original. An
     /// outdated clone knows that it is not.
     fn is_contested(&self, observation: &Observation) -> bool {
         let Some(marker) = &observation.marker else { return false };
