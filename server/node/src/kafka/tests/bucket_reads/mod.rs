@@ -12,6 +12,7 @@ use super::retention::{MAX_AGE, MAX_AGE_NANOS, keyed, noise};
 use super::*;
 use crate::maintenance::retention::Known;
 use crate::replication::reads::chunks::RETRY_BACKOFF;
+use crate::replication::reads::packs::TopicPack;
 
 /// The size of a record after compression.
 const RECORD_BYTES: usize = 10_000;
@@ -114,6 +115,19 @@ async fn an_unreadable_object_is_an_error_that_names_it_and_never_a_gap() {
     }
     assert_eq!(fixture.receive("t", "g", 20).await[0].body, noise(&Random::from_seed(1), RECORD_BYTES).repeat(2));
     fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_offsets_after_a_lost_object_are_known() {
+    for (partitions, objects, expected) in [(1, [0, 0], vec![20]), (2, [1, 1], vec![0, 20])] {
+        let (fixture, bucket) = with_objects(partitions, &objects).await;
+        bucket.reset(&fixture, Downloads::NotFound).await;
+        assert!(fetch_counts(&fixture, &[(objects[0], 0)], LONG_WAIT).await[0].is_err());
+
+        let lost = fixture.topic(|topic| TopicPack { topic: topic.id(), pack: topic.packs()[0] });
+        assert_eq!(fixture.node.replica().packs().offsets_after(lost), expected);
+        fixture.node.stop().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

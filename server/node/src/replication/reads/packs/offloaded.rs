@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use kubemq_broker::{ChannelId, ObjectId, PackObject};
 
+use super::cache::Decoded;
 use super::{Holder, IndexedBlock, Loaded, Owner, PackReader, TopicPack, blocks_among, blocks_of_step};
 use crate::packs::{BlockInfo, Directory, MAX_TRAILER_BYTES, PackError, PackedEvent};
 use crate::replication::reads::chunks::{Download, DownloadError, Extent, MAX_DOWNLOADS};
@@ -237,6 +238,16 @@ impl PackReader<'_> {
         }
     }
 
+    /// Returns for each partition the Kafka offset that follows a pack, or nothing unless its directory is cached.
+    pub(crate) fn offsets_after(self, at: TopicPack) -> Vec<u64> {
+        let Some(Decoded::Directory(directory)) = self.0.pack_cache().get(at.part(0)) else { return Vec::new() };
+        if directory.partition_ends.is_empty() {
+            return vec![at.pack.summary.end.saturating_sub(1)];
+        }
+
+        directory.partition_ends.iter().map(|end| end.saturating_sub(1)).collect()
+    }
+
     /// Logs and returns the error for an unreadable object. Returns `None` if the topic no longer needs it.
     fn fail_unless_replaced<T>(
         self,
@@ -253,8 +264,9 @@ impl PackReader<'_> {
         let last = at.pack.summary.end.saturating_sub(1);
         let now = self.0.runtime().clock.now();
         if let Some(failures) = self.0.chunks().failure_log.admit(now, &at.pack.body.word()) {
+            let next_offsets = self.offsets_after(at);
             tracing::warn!(
-                %channel, %object, first, last, %cause, failures,
+                %channel, %object, first, last, ?next_offsets, %cause, failures,
                 "could not read offloaded events; their consumers cannot continue. Run `kubemq bucket check`"
             );
         }
