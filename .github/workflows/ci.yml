@@ -72,6 +72,8 @@ jobs:
           apt-get update
           apt-get install --yes --no-install-recommends iproute2 jq procps python3-venv zstd
           rustup toolchain install
+      - uses: mamba-org/setup-micromamba@v2
+        if: matrix.layers == 'services'
       - uses: actions/setup-go@v6
         if: matrix.cache == 'test'
         with:

@@ -32,8 +32,8 @@ func StartSeaweedFS(installation string) *SeaweedFS {
 	arguments := []string{
 		"server", "-ip=" + Host, "-ip.bind=" + Host, "-dir=" + data, "-filer", "-s3", "-s3.iam=false",
 		"-s3.config=" + data + ".json", fmt.Sprintf("-s3.port=%d", port), "-master.volumeSizeLimitMB=1024", "-volume.max=200",
-		// Telemetry and two more ports are enabled by default.
-		"-master.telemetry=false", "-s3.port.iceberg=0", "-s3.port.lance=0",
+		// The tests need neither telemetry nor the port for Iceberg.
+		"-master.telemetry=false", "-s3.port.iceberg=0",
 	}
 	for name := range strings.FieldsSeq("master.port master.port.grpc volume.port volume.port.grpc filer.port filer.port.grpc s3.port.grpc") {
 		arguments = append(arguments, fmt.Sprintf("-%s=%d", name, reservePort()))

@@ -49,7 +49,7 @@ pub const MINIO: SourceKind = SourceKind {
         name: "storage.minio",
         about: "Ingests the objects that appear in a bucket of MinIO or another S3-compatible service.",
         fields: &field_list![..minio::FIELDS, ..SCAN_FIELDS],
-        tested_with: "SeaweedFS 4.48",
+        tested_with: "SeaweedFS 4.18",
         notes: NOTES,
         example: "endpoint: localhost:9000\n\
              use_ssl: false\n\
@@ -75,7 +75,7 @@ pub const AWS: SourceKind = SourceKind {
         name: "aws.s3",
         about: "Ingests the objects that appear in an Amazon S3 bucket.",
         fields: &field_list![..&amazon_fields("the bucket's region"), ..SCAN_FIELDS],
-        tested_with: "SeaweedFS 4.48",
+        tested_with: "SeaweedFS 4.18",
         notes: NOTES,
         example: "aws_key: AKIAEXAMPLE\naws_secret_key: secret\nregion: eu-west-1\nbucket_name: incoming",
         ..KindInfo::DEFAULTS

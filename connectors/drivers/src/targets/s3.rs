@@ -57,7 +57,7 @@ pub const MINIO: TargetKind = TargetKind {
         name: "storage.minio",
         about: "Stores objects in MinIO or another S3-compatible service.",
         fields: &field_list![..minio::FIELDS, ..OBJECT_FIELDS],
-        tested_with: "SeaweedFS 4.48",
+        tested_with: "SeaweedFS 4.18",
         notes: NOTES,
         example: "endpoint: localhost:9000\n\
              use_ssl: false\n\
@@ -85,7 +85,7 @@ pub const AWS: TargetKind = TargetKind {
         about: "Stores objects in Amazon S3.",
         fields: &field_list![..&amazon_fields("the region of the buckets"), ..OBJECT_FIELDS],
         ignored: &["downloader", "uploader"],
-        tested_with: "SeaweedFS 4.48",
+        tested_with: "SeaweedFS 4.18",
         notes: NOTES,
         example: "aws_key: AKIAEXAMPLE\n\
              aws_secret_key: secret\n\

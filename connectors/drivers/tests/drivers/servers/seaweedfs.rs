@@ -45,8 +45,8 @@ impl SeaweedFs {
         let process = Process::start(folder.path(), port, move || {
             let mut command = Command::new(installed("seaweedfs").join("bin/weed"));
             command.args(["server", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-filer", "-s3", "-s3.iam=false"]);
-            // Telemetry and two more ports are enabled by default, so turn them off.
-            command.args(["-master.telemetry=false", "-s3.port.iceberg=0", "-s3.port.lance=0"]);
+            // The tests need neither telemetry nor the port for Iceberg.
+            command.args(["-master.telemetry=false", "-s3.port.iceberg=0"]);
             command.args(["-master.volumeSizeLimitMB=64", "-volume.max=20"]);
             command.args(&ports).arg(format!("-s3.port={port}"));
             command.arg(format!("-dir={}", data.display())).arg(format!("-s3.config={}", config.display()));
