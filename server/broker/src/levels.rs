@@ -73,6 +73,8 @@ pub enum Feature {
     Buckets,
     /// Each node records its default receive limit.
     DefaultLimits,
+    /// A trim can end among aborted records, and a channel remembers the time of its last abort.
+    GapTrims,
     /// A link announces each member of a pub/sub group, and reports the requests that were dropped.
     GroupMembers,
     /// The epoch that Kafka clients see counts the changes of the leader.
@@ -122,6 +124,7 @@ impl Feature {
             | Self::AnyScheduleName
             | Self::Buckets
             | Self::DefaultLimits
+            | Self::GapTrims
             | Self::GroupMembers
             | Self::LeaderChanges
             | Self::Offloading

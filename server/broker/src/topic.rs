@@ -65,6 +65,8 @@ pub(crate) struct TopicState {
     pub(crate) open: BTreeMap<u64, FirstRecord>,
     /// The sequence below which events were trimmed. `None` until records are aborted.
     pub(crate) start: Option<u64>,
+    /// When records were last aborted, in nanoseconds. Older protocol levels do not record it.
+    pub(crate) aborted_at: Option<u64>,
     pub(crate) pending: PendingOffsets,
     /// By group.
     commits: BTreeMap<Box<str>, Commit>,

@@ -50,6 +50,15 @@ impl Channel {
         }
     }
 
+    /// Returns whether the channel holds nothing but a gap, and that is older than `time` (in nanoseconds).
+    #[must_use]
+    pub fn is_expired_gap(&self, time: u64) -> bool {
+        // The last activity is a poor substitute, because each commit of an offset renews it.
+        let left_at = self.topic.as_ref().and_then(|topic| topic.aborted_at).unwrap_or(self.last_activity);
+
+        self.start() < self.next && self.first_sequence().is_none() && left_at < time
+    }
+
     /// Returns whether an open transaction has sent an offset for this group.
     #[must_use]
     pub fn has_pending_offset(&self, group: &str) -> bool {
@@ -76,6 +85,15 @@ impl Channel {
 
         for range in ranges {
             self.settle_unpacked(range.start, range.end - 1, removed);
+        }
+    }
+
+    /// Moves the start behind `upto`, once no event is left up to there.
+    pub(crate) fn trim_gap(&mut self, upto: u64) {
+        let end = upto.saturating_add(1).min(self.next);
+
+        if let Some(start) = self.topic.as_mut().and_then(|topic| topic.start.as_mut()) {
+            *start = end.max(*start);
         }
     }
 

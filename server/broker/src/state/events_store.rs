@@ -27,10 +27,16 @@ impl State {
         if self.stored_events(id).is_none() {
             return Outcome::Trimmed { count: 0 };
         }
+
+        let trims_gaps = self.documents.supports(Feature::GapTrims);
         let mut removed = Removed::default();
         // Trimming does not count as using the channel, so its last activity is unchanged.
         self.update_channel(id, |channel| {
             channel.settle(1, upto, &mut removed);
+            if trims_gaps {
+                channel.trim_gap(upto);
+            }
+
             let start = channel.start();
             if let Some(topic) = &mut channel.topic {
                 topic.times.trim(start);

@@ -242,6 +242,24 @@ fn an_older_connection_cannot_end_a_transaction() {
 }
 
 #[test]
+fn from_level_8_a_trim_can_end_in_a_gap() {
+    let mut broker = with_topic(1);
+    broker.apply(Operation::Raise { level: Feature::GapTrims.level() });
+    let producer = open(&mut broker, "a");
+    let channel = topic(&broker).id();
+    send(&mut broker, producer, 0, 0, 5);
+    broker.apply(end(producer, false));
+
+    for (upto, start) in [(2, 2), (1, 2), (u64::MAX, 5)] {
+        broker.apply(Operation::Trim { channel, upto });
+        restart(&mut broker);
+
+        assert_eq!(offsets(&broker), [(start, 5)]);
+        assert_eq!(topic(&broker).is_expired_gap(u64::MAX), start < 5);
+    }
+}
+
+#[test]
 fn the_start_moves_only_behind_trimmed_records() {
     let mut broker = with_topic(1);
     let producer = open(&mut broker, "a");

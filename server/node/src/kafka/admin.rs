@@ -147,7 +147,7 @@ impl KafkaAdmin<'_> {
         };
         accepted(self.kafka.commit(vec![change], UNAVAILABLE).await?)?;
 
-        // The start does not move across aborted records, unless a record after them is removed.
+        // Without `Feature::GapTrims`, the start passes aborted records only if a record after them is removed.
         let aborted_start = self.kafka.read(|state| {
             let partition = locate(state, from).ok()?.partition;
             partition.extents().any(|(channel, _)| channel.has_aborts()).then(|| partition.offsets().start)

@@ -393,3 +393,29 @@ async fn aborted_records_do_not_count_toward_a_size_limit() {
     assert_eq!(fixture.enforce_retention().await, 140);
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_expired_topic_is_empty_once_its_last_abort_has_expired() {
+    for (partitions, grows) in [(1, false), (1, true), (2, false)] {
+        let fixture = Fixture::with(options(), partitions, &[MAX_AGE]).await;
+        fixture.produce(batch(0, &["kept"])).await.unwrap();
+        let mut transaction = Transaction::begin(&fixture).await;
+        transaction.send(&fixture, batch(0, &["aborted", "aborted"])).await;
+        transaction.end(&fixture, false).await;
+        let after_abort = fixture.node.replica().time().0 + 1;
+        if grows {
+            fixture.kafka.admin().create_partitions("t", 2, false).await.unwrap();
+        }
+
+        assert_eq!(fixture.expire(1).await, 0);
+        assert_eq!(fixture.offsets_of(0), 1..3, "a consumer in a young gap is not reset");
+
+        fixture.commit(&outside("g"), 0, 3).await.unwrap();
+        fixture.enforce_retention_at(after_abort + MAX_AGE_NANOS, &mut Known::default()).await;
+        assert_eq!(fixture.offsets_of(0), 3..3);
+
+        assert_eq!(fixture.produce(batch(0, &["new"])).await, Ok(3));
+        assert_eq!(fixture.contents(0).await, ["new"]);
+        fixture.node.stop().await;
+    }
+}

@@ -114,7 +114,8 @@ impl Model {
         Ok(())
     }
 
-    /// A start may pass the offset of a record that was compacted or aborted only on its way to one that it removes.
+    /// A start may pass the offset of a record that was compacted or aborted only on its way to one that it removes, or
+    /// if that record has expired and the partition is empty.
     fn check_no_gap_is_passed(&self, before: &Contents, after: &Contents) -> Result<(), String> {
         for (number, held) in before.partitions.iter().enumerate() {
             let removed = held.difference(&after.partitions[number]).chain(before.topic.difference(&after.topic));
@@ -123,7 +124,9 @@ impl Model {
             let offsets = before.first_offsets[number]..after.first_offsets[number];
             let last_passed =
                 self.records.iter().rposition(|it| it.partition == number && offsets.contains(&it.offset));
-            if last_passed > last_removed {
+            let has_expired = after.partitions[number].is_empty()
+                && last_passed.is_some_and(|index| self.records[index].time < self.limits.expired_before);
+            if last_passed > last_removed && !has_expired {
                 return Err(format!(
                     "partition {number} passed {last_passed:?}, but removed only up to {last_removed:?}"
                 ));
@@ -380,6 +383,9 @@ impl History {
         let later = self.fixture.node.replica().time().0 + 2 * MAX_AGE_NANOS;
         assert_eq!(self.fixture.enforce_retention_at(later, &mut self.known).await, 0);
         assert!(self.contents().await.partitions.iter().all(BTreeSet::is_empty));
+        self.fixture.kafka.read(|state| {
+            assert!(state.partitions(state.topic("t").unwrap()).all(|partition| partition.offsets().is_empty()));
+        });
     }
 }
 

@@ -638,10 +638,13 @@ async fn retention_and_deletion_remove_open_records_and_spare_a_consumer_before_
     producer.send(0, &["aborted"]).await;
     producer.send(1, &["aborted"]).await;
     producer.end(false).await;
-    assert_eq!(fixture.kafka.admin().delete_records(&at(0), -1).await, Ok(2));
+    assert_eq!(fixture.kafka.admin().delete_records(&at(0), 2).await, Ok(2));
 
     assert_eq!(fixture.enforce_retention().await, 0, "the topic's channel follows partitions that have only gaps");
     assert_eq!(fixture.fetch_committed(0, 2).await.next_offset, 3);
+
+    assert_eq!(fixture.kafka.admin().delete_records(&at(0), -1).await, Ok(3));
+    assert_eq!(fixture.find_committed(OffsetQuery::Earliest).await, 3);
     fixture.node.stop().await;
 }
 

@@ -9,7 +9,7 @@
 //!
 //! The topic's channel also drops the events before the oldest one that a partition holds.
 //!
-//! A trim always ends at an event, never in the gap after it that compaction or an abort has left. A consumer whose offset
+//! Its trims always end at an event, never in the gap after it that compaction or an abort has left. A consumer whose offset
 //! is in that gap has missed nothing, and would be reset if the start passed it. And a trim that touches the channel of
 //! partition 0 also removes everything that the partition holds from before the topic grew.
 

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, KafkaOperation, Kind, Operation, State, wildcard};
+use kubemq_broker::{ChannelId, Feature, KafkaOperation, Kind, Operation, State, wildcard};
 use serde::{Deserialize, Serialize};
 
 use self::decision::{Answers, Decision, Question, decide};
@@ -165,6 +165,31 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
         let operations = Box::pin(offloaded_trims(replica, known, offloaded)).await;
         propose(replica, operations).await;
     }
+
+    let operations = replica.shared_state().read(|state| gap_trims(state, limits_for, now));
+    propose(replica, operations).await;
+}
+
+/// Returns the trims for channels in which only an expired gap is left. Kafka's tools would count its offsets as records.
+fn gap_trims(state: &State, limits_for: impl Fn(&str, &TopicConfig) -> RetentionLimits, now: u64) -> Vec<Bytes> {
+    let mut trims = Vec::new();
+    if !state.documents().supports(Feature::GapTrims) {
+        return trims;
+    }
+
+    for topic in state.channels(Kind::EventsStore) {
+        let channels = || state.partition_channels(topic).chain([topic]);
+        if !channels().any(|channel| channel.is_expired_gap(now)) {
+            continue;
+        }
+
+        let (config, _) = TopicConfig::read(state.documents(), topic.name());
+        let Some(age) = limits_for(topic.name(), &config).age else { continue };
+        for channel in channels().filter(|channel| channel.is_expired_gap(time_before(now, age))) {
+            trims.push(Operation::Trim { channel: channel.id(), upto: channel.next_sequence() - 1 }.to_bytes());
+        }
+    }
+    trims
 }
 
 /// Returns the operations for topics with offloaded events. They share one deadline for the bucket.

@@ -36,7 +36,9 @@ pub(crate) fn of_channel(channel: &Channel) -> Records {
     let Some(topic) = &channel.topic else { return records };
 
     if let Some(start) = topic.start {
-        put_number(records.record(OWN_START), start);
+        let out = records.record(OWN_START);
+        put_number(out, start);
+        put_numbers(out, topic.aborted_at);
     }
     for (group, producer, commit) in topic.pending.iter() {
         let out = records.item(PENDING_OFFSETS);
@@ -98,6 +100,9 @@ pub(crate) fn read_of_channel(tag: u8, record: &mut Bytes, channel: &mut Channel
     let topic = channel.topic.as_mut()?;
     if tag == OWN_START {
         topic.start = Some(take_number(record).ok().filter(|start| (1..=first_event).contains(start))?);
+        if !record.is_empty() {
+            topic.aborted_at = Some(take_number(record).ok()?);
+        }
         return Some(());
     }
 
