@@ -85,6 +85,7 @@ pub use sequences::Sequences;
 pub use state::State;
 pub use state::audit::AUDIT_ID;
 pub use state::expiries::ExpiryKey;
+pub use state::kafka::active_producers::ActiveProducer;
 pub use state::kafka::partition::Partition;
 pub use state::memory::EvictionCursor;
 pub use state::referenced::{ReferenceWalk, ReferencedRange};

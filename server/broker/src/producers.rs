@@ -49,7 +49,7 @@ pub(crate) struct ProducerState {
 }
 
 impl ProducerState {
-    fn last_used(&self) -> u64 {
+    pub(crate) fn last_used(&self) -> u64 {
         self.batches.last().map_or(0, |batch| batch.time)
     }
 
@@ -65,6 +65,11 @@ impl ProducerState {
 
         let behind = (self.next_sequence() + SEQUENCE_MODULUS).wrapping_sub(batch.sequence.into()) % SEQUENCE_MODULUS;
         (behind < SEQUENCE_MODULUS / 2).then_some(behind)
+    }
+
+    /// Returns the producer's sequence of its last record.
+    pub(crate) fn last_sequence(&self) -> u32 {
+        ((self.next_sequence() + SEQUENCE_MODULUS - 1) % SEQUENCE_MODULUS) as u32
     }
 
     fn next_sequence(&self) -> u64 {
@@ -221,6 +226,14 @@ impl Producers {
         }
         // A client may invent an id. That must not exempt all future producers from starting at 0.
         self.highest_forgotten = self.highest_forgotten.max(key.producer.min(self.last_id));
+    }
+
+    /// Returns the states in one partition, by producer id.
+    pub(crate) fn of_partition(&self, topic: ChannelId, partition: u16) -> impl Iterator<Item = (u64, &ProducerState)> {
+        let first = ProducerKey { topic, partition, producer: 0 };
+        let last = ProducerKey { producer: u64::MAX, ..first };
+
+        self.table.states.range(first..=last).map(|(key, state)| (key.producer, state))
     }
 
     /// Returns all states by key.

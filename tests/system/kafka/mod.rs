@@ -16,6 +16,7 @@ mod native;
 mod old_records;
 mod older_formats;
 mod packs;
+mod producers;
 mod quotas;
 mod raw;
 mod scenarios;

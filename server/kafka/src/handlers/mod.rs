@@ -12,6 +12,7 @@ mod library;
 mod metadata;
 mod offsets;
 pub(crate) mod produce;
+mod producers;
 mod topics;
 mod transactions;
 mod unsupported;
@@ -116,6 +117,7 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
         Request::EndTxn(request) => respond!(transactions::end(context, version, request)),
         Request::ListTransactions(request) => respond!(transactions::list(kafka, request)),
         Request::DescribeTransactions(request) => respond!(transactions::describe(kafka, request)),
+        Request::DescribeProducers(request) => respond!(producers::describe(kafka, request)),
         Request::Metadata(request) => {
             Response::new(header, &Box::pin(metadata::metadata(context, version, request)).await?)
         }

@@ -62,6 +62,7 @@ macro_rules! with_apis {
                 DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse;
             AlterUserScramCredentials 51, 0..=0, 0, AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse;
             DescribeCluster 60, 0..=2, 0, DescribeClusterRequest DescribeClusterResponse;
+            DescribeProducers 61, 0..=0, 0, DescribeProducersRequest DescribeProducersResponse;
             DescribeTransactions 65, 0..=0, 0, DescribeTransactionsRequest DescribeTransactionsResponse;
             ListTransactions 66, 0..=1, 0, ListTransactionsRequest ListTransactionsResponse;
             ConsumerGroupHeartbeat 68, 0..=1, 0, ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse;

@@ -1,13 +1,15 @@
-//! Lists and describes transactional ids, for Kafka's tools.
+//! Lists and describes transactional ids and producers, for Kafka's tools.
 
-use kubemq_broker::{Ending, Kind, State, TransactionalId};
+use kubemq_broker::{ActiveProducer, Ending, Kind, State, TransactionalId};
 
-use super::timestamp_of;
 use super::transactions::KafkaTransactions;
 use super::transactions::{needed_rights, producer_of};
+use super::{locate, signed, timestamp_of};
 use crate::policy::access::Action;
 use crate::session::send::arrival::key_hash;
-use crate::types::kafka::{ErrorCode, KafkaResult, TopicPartition, TransactionDescription, TransactionPhase};
+use crate::types::kafka::{
+    ErrorCode, KafkaResult, ProducerDescription, TopicPartition, TransactionDescription, TransactionPhase,
+};
 
 const DENIED: ErrorCode = ErrorCode::TransactionalIdAuthorizationFailed;
 /// Kafka's tools retry it at the same node.
@@ -59,6 +61,33 @@ impl KafkaTransactions<'_> {
             Ok(TransactionDescription { partitions, ..self.summarize(id) })
         };
         names.iter().map(describe).collect()
+    }
+
+    /// Describes the producers of partitions. Kafka requires `Read` for that, but a sink that looks for its own open
+    /// transactions may have only `Send`.
+    pub async fn describe_producers(self, partitions: &[TopicPartition]) -> Vec<KafkaResult<Vec<ProducerDescription>>> {
+        let barrier = self.kafka.barrier(ErrorCode::NotLeaderOrFollower).await;
+
+        let describe = |at: &TopicPartition| -> KafkaResult<Vec<ProducerDescription>> {
+            self.kafka.check_visible(&at.topic)?;
+            barrier.clone()?;
+
+            let producers = self
+                .kafka
+                .read(|state| locate(state, at).map(|found| state.active_producers(found.topic, found.number)))?;
+            Ok(producers.iter().map(|producer| self.describe_producer(producer)).collect())
+        };
+        partitions.iter().map(describe).collect()
+    }
+
+    fn describe_producer(self, active: &ActiveProducer) -> ProducerDescription {
+        ProducerDescription {
+            id: signed(active.producer.id),
+            epoch: active.producer.epoch.into(),
+            last_sequence: active.last_sequence.cast_signed(),
+            last_timestamp: timestamp_of(self.kafka.replica(), active.last_stored_at),
+            transaction_start: active.transaction_start.map(signed),
+        }
     }
 
     fn summarize(self, id: &TransactionalId) -> TransactionDescription {

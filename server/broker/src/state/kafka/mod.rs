@@ -1,5 +1,6 @@
 //! Applies the [operations](KafkaOperation) behind Kafka's topics, producers, groups and transactions.
 
+pub(crate) mod active_producers;
 mod append;
 mod commits;
 pub(crate) mod partition;

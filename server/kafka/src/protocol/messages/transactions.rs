@@ -40,6 +40,25 @@ structures! {
     }
     TxnOffsetCommitResponse { throttle_time_ms: i32, topics: Vec<TopicErrors> }
 
+    DescribeProducersRequest { topics: Vec<ProducersRequestTopic> }
+    ProducersRequestTopic { name: String, partition_indexes: Vec<i32> }
+    DescribeProducersResponse { throttle_time_ms: i32, topics: Vec<TopicProducers> }
+    TopicProducers { name: String, partitions: Vec<PartitionProducers> }
+    PartitionProducers {
+        partition_index: i32,
+        error_code: i16,
+        error_message: Option<String>,
+        active_producers: Vec<DescribedProducer>,
+    }
+    DescribedProducer {
+        producer_id: i64,
+        producer_epoch: i32,
+        last_sequence: i32,
+        last_timestamp: i64,
+        coordinator_epoch: i32,
+        current_txn_start_offset: i64,
+    }
+
     DescribeTransactionsRequest { transactional_ids: Vec<String> }
     DescribeTransactionsResponse { throttle_time_ms: i32, transaction_states: Vec<DescribedTransaction> }
     DescribedTransaction {

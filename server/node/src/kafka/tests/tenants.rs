@@ -206,3 +206,14 @@ async fn throwaway_groups_do_not_lock_out_a_new_group() {
     assert_eq!(fixture.committed("0", 0).await, 2);
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn producers_are_described_to_the_clients_that_may_see_the_topic() {
+    let fixture = Fixture::new(1).await;
+
+    for (permission, topic, expected) in [("Read", "t", None), ("Write", "t", None), ("Write", "other", TOPIC_DENIED)] {
+        let kafka = client(&fixture, permission, topic);
+        assert_eq!(code(kafka.transactions().describe_producers(&[at(0)]).await.remove(0)), expected);
+    }
+    fixture.node.stop().await;
+}

@@ -31,5 +31,7 @@ pub use self::topics::{
     Address, Broker, Cluster, ConfigChange, ConfigEntry, ConfigType, GroupOverview, NewTopic, PartitionOverview, Topic,
     TopicOverview, TopicPartition,
 };
-pub use self::transactions::{Isolation, TransactionDescription, TransactionPhase, TransactionalProducer};
+pub use self::transactions::{
+    Isolation, ProducerDescription, TransactionDescription, TransactionPhase, TransactionalProducer,
+};
 pub use crate::batches::ProducerSequence;

@@ -65,3 +65,18 @@ pub struct TransactionDescription {
     /// The partitions to which it has written, by topic. A list of ids leaves them out.
     pub partitions: Vec<TopicPartition>,
 }
+
+/// An idempotent or transactional producer in one partition, for Kafka's tools.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerDescription {
+    /// The producer id.
+    pub id: i64,
+    /// The epoch of its last batch.
+    pub epoch: i32,
+    /// The sequence of its last record.
+    pub last_sequence: i32,
+    /// When that record was stored.
+    pub last_timestamp: i64,
+    /// The first offset that its open transaction has in the partition.
+    pub transaction_start: Option<i64>,
+}
