@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest, JoinGroupRequest, MetadataRequest};
+use kafka_protocol::messages::{
+    ApiVersionsRequest, CreateTopicsRequest, FetchRequest, JoinGroupRequest, MetadataRequest,
+};
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
@@ -204,4 +206,31 @@ async fn only_the_producers_and_consumers_of_librdkafka_still_see_a_dead_broker(
         assert_eq!(kafka.call(12, &metadata_request("orders")).await.brokers.len(), expected, "{software}");
         assert_eq!(kafka.call(12, &for_tools).await.brokers.len(), 2, "{software}");
     }
+}
+
+#[tokio::test]
+async fn three_nodes_behind_one_address_are_three_replicas() {
+    let shared = ["kafka.advertisedHost=balancer.example", "kafka.advertisedPort=9092"];
+    let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&shared).await;
+    cluster.wait_until_healthy().await;
+    let leader = cluster.leader().await;
+    let mut kafka = Connection::open(&addresses[leader]).await;
+
+    let create = CreateTopicsRequest::default().with_topics(vec![new_topic("orders", 1).with_replication_factor(2)]);
+    assert_eq!(kafka.call(7, &create).await.topics[0].replication_factor, 3);
+    wait_for_replicas_in_sync(&mut kafka, 3).await;
+
+    cluster.nodes[(leader + 1) % 3].kill();
+    wait_for_replicas_in_sync(&mut kafka, 2).await;
+}
+
+async fn wait_for_replicas_in_sync(kafka: &mut Connection, count: usize) {
+    let partition = wait_until("the replicas in sync", WAIT_TIMEOUT, async || {
+        let mut metadata = kafka.call(12, &metadata_request("orders")).await;
+        metadata.topics[0].partitions.pop().filter(|partition| partition.isr_nodes.len() == count)
+    })
+    .await;
+
+    assert_eq!(Vec::from_iter(partition.replica_nodes.iter().map(|id| id.0)), [1, 1001, 1002]);
+    assert_eq!([partition.isr_nodes, partition.offline_replicas].concat(), partition.replica_nodes);
 }

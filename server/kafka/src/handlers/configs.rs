@@ -75,8 +75,8 @@ fn broker_config(context: &Context<'_>, name: &str) -> KafkaResult<Vec<ConfigEnt
     if name.is_empty() {
         return Ok(Vec::new());
     }
-    let brokers = context.cluster().brokers;
-    if !brokers.iter().any(|broker| broker.id.to_string() == name) {
+    let cluster = context.cluster();
+    if !cluster.brokers.iter().any(|broker| broker.id.to_string() == name) {
         return Err(ErrorCode::InvalidRequest.because("no broker has this id"));
     }
     let entry = |name, value_type, value: &dyn ToString| ConfigEntry {
@@ -90,7 +90,7 @@ fn broker_config(context: &Context<'_>, name: &str) -> KafkaResult<Vec<ConfigEnt
         entry("auto.create.topics.enable", ConfigType::Boolean, &context.port.options.auto_create_topics),
         entry("broker.id", ConfigType::Int, &name),
         entry("connections.max.idle.ms", ConfigType::Long, &IDLE_TIMEOUT.as_millis()),
-        entry("default.replication.factor", ConfigType::Int, &brokers.len()),
+        entry("default.replication.factor", ConfigType::Int, &cluster.replicas.all().len()),
         entry("delete.topic.enable", ConfigType::Boolean, &true),
         entry("log.cleanup.policy", ConfigType::List, &"delete"),
         entry("log.message.timestamp.type", ConfigType::String, &"CreateTime"),

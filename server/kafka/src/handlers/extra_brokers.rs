@@ -2,13 +2,12 @@
 
 use std::ops::RangeInclusive;
 
-use kubemq_node::types::kafka::{Broker, Cluster};
+use kubemq_node::types::kafka::{Broker, Cluster, FIRST_SPARE_BROKER_ID};
 
 use super::{Context, Library};
 
-/// Far above the ids of real brokers. One spare may have been connected to the stopped node, and the load balancer may
-/// still send the next one there.
-const SPARE_IDS: RangeInclusive<i32> = 1001..=1003;
+/// One spare may have been connected to the stopped node, and the load balancer may still send the next one there.
+const SPARE_IDS: RangeInclusive<i32> = FIRST_SPARE_BROKER_ID..=FIRST_SPARE_BROKER_ID + 2;
 
 /// Returns the brokers to add to a Metadata response with this many topics. Admin clients learn the brokers from a
 /// response without topics, and tools from one with all of them.

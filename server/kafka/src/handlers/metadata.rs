@@ -93,18 +93,13 @@ async fn look_up(
 }
 
 fn describe(topic: Topic, cluster: &Cluster, leader_epoch: i32) -> MetadataTopic {
-    let leader_id = cluster.leader.id;
-    let followers = cluster.brokers.iter().map(|broker| broker.id).filter(|id| *id != leader_id);
-    let reachable: Vec<i32> = [leader_id].into_iter().chain(followers).collect();
-    let offline: Vec<i32> = cluster.offline.iter().map(|broker| broker.id).collect();
-    let replicas: Vec<i32> = reachable.iter().chain(&offline).copied().collect();
     let partitions = (0..topic.partitions).map(|partition_index| MetadataPartition {
         partition_index,
-        leader_id,
+        leader_id: cluster.leader.id,
         leader_epoch,
-        replica_nodes: replicas.clone(),
-        isr_nodes: reachable.clone(),
-        offline_replicas: offline.clone(),
+        replica_nodes: cluster.replicas.all(),
+        isr_nodes: cluster.replicas.in_sync.clone(),
+        offline_replicas: cluster.replicas.offline.clone(),
         ..MetadataPartition::default()
     });
     MetadataTopic {

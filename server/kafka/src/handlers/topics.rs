@@ -22,7 +22,7 @@ const NOT_CREATED: &str = "the topic was not created; a client that uses it anyw
 
 pub(super) async fn create(context: &Context<'_>, mut request: CreateTopicsRequest) -> CreateTopicsResponse {
     remove_repeats(&mut request.topics, |topic| topic.name.clone());
-    let replication_factor = context.cluster().brokers.len() as i16;
+    let replication_factor = context.cluster().replicas.all().len() as i16;
     let mut response = CreateTopicsResponse::default();
     for topic in request.topics {
         let mut created = CreatedTopic { name: topic.name.clone(), ..CreatedTopic::default() };

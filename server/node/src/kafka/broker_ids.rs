@@ -44,7 +44,11 @@ impl BrokerIds {
     }
 
     pub(super) fn contains(&self, address: &Address) -> bool {
-        self.entries.iter().any(|entry| entry.address == *address)
+        self.id_of(address).is_some()
+    }
+
+    pub(super) fn id_of(&self, address: &Address) -> Option<i32> {
+        self.entries.iter().find(|entry| entry.address == *address).map(|entry| entry.id)
     }
 
     /// Gives each of the members' addresses an id, and marks all other addresses as removed.

@@ -9,7 +9,7 @@ use crate::catalog::{CLUSTER_ID, Catalog};
 use crate::policy::access::Action;
 use crate::session::{Gateway, validate};
 use crate::types::kafka::epochs::LeaderEpochs;
-use crate::types::kafka::{Address, Broker, Cluster, ErrorCode, KafkaResult, Listener, Topic};
+use crate::types::kafka::{Address, Broker, Cluster, ErrorCode, KafkaResult, Listener, Replicas, Topic, Voter};
 
 /// The upper half of a topic id in epoch 0, which keeps it from being one of Kafka's reserved ids.
 const TOPIC_ID_PREFIX: u128 = (u64::from_be_bytes(*b"kubemq\0\0") as u128) << 64;
@@ -81,16 +81,25 @@ impl KafkaMetadata<'_> {
         }
         ids.update(addresses.values().cloned().collect(), replica.time().0);
 
-        addresses.retain(|node, _| *node == replica.node() || replica.links().is_open(*node));
+        let status = replica.raft().status();
+        let is_reachable = |node: u64| node == replica.node() || replica.links().is_open(node);
+        let voters = status.voters.keys().map(|node| Voter {
+            broker: addresses.get(node).and_then(|address| ids.id_of(address)),
+            is_reachable: is_reachable(*node),
+        });
+        let voters: Vec<Voter> = voters.collect();
+
+        addresses.retain(|node, _| is_reachable(*node));
         let (brokers, offline): (Vec<Broker>, Vec<Broker>) =
             ids.current().partition(|broker| addresses.values().any(|it| *it == broker.address));
         let removed = ids.removed().collect();
 
         let for_sends = |leader| replica.health().member_for_sends(leader, addresses.keys().copied());
-        let of_leader = replica.raft().status().leader.map(for_sends).and_then(|node| addresses.get(&node));
+        let of_leader = status.leader.map(for_sends).and_then(|node| addresses.get(&node));
         let leader = brokers.iter().find(|broker| Some(&broker.address) == of_leader).or(brokers.first());
         let leader = leader.cloned().unwrap_or(Broker { id: 1, address: own });
-        Cluster { id: catalog.cluster_id().unwrap_or_default(), brokers, offline, removed, leader }
+        let replicas = Replicas::new(leader.id, voters);
+        Cluster { id: catalog.cluster_id().unwrap_or_default(), brokers, offline, removed, leader, replicas }
     }
 
     /// Returns whether clients take this node for the leader: it is, or both are behind one address.

@@ -13,6 +13,7 @@ mod port;
 pub(crate) mod readers;
 mod records;
 pub(crate) mod rejection;
+mod replicas;
 mod topics;
 mod transactions;
 
@@ -27,6 +28,8 @@ pub use self::port::{Listener, TopicDefaults};
 pub use self::records::{
     Appended, FetchPartition, FetchRequest, FetchedBatch, FetchedPartition, FoundOffset, OffsetQuery, ProduceBatch,
 };
+pub(crate) use self::replicas::Voter;
+pub use self::replicas::{FIRST_SPARE_BROKER_ID, Replicas};
 pub use self::topics::{
     Address, Broker, Cluster, ConfigChange, ConfigEntry, ConfigType, GroupOverview, NewTopic, PartitionOverview, Topic,
     TopicOverview, TopicPartition,

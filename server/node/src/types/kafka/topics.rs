@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::GroupDescription;
+use super::{GroupDescription, Replicas};
 
 /// Where Kafka clients reach a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -35,6 +35,8 @@ pub struct Cluster {
     pub removed: Vec<Broker>,
     /// The controller, the coordinator of all groups and the leader of all partitions. It is one of `brokers`.
     pub leader: Broker,
+    /// The replicas of every partition.
+    pub replicas: Replicas,
 }
 
 /// One partition of a topic.
