@@ -9,7 +9,7 @@ use super::error_codes::{
     ELECTION_NOT_NEEDED, INVALID_REPLICA_ASSIGNMENT, INVALID_REQUEST, MISMATCHED_ENDPOINT_TYPE,
     NO_REASSIGNMENT_IN_PROGRESS, SECURITY_DISABLED, UNKNOWN_TOPIC_OR_PARTITION, UNSUPPORTED_VERSION,
 };
-use super::raw::{batch_of, metadata_request};
+use super::raw::{LATEST, batch_of, metadata_request};
 use super::{address, start};
 
 #[tokio::test]
@@ -83,4 +83,40 @@ async fn calls_for_missing_features_get_a_response() {
     let heartbeat = kafka.call(1, &ConsumerGroupHeartbeatRequest::default()).await;
     assert_eq!(heartbeat.error_code, UNSUPPORTED_VERSION);
     assert!(heartbeat.error_message.unwrap().contains("group.protocol=classic"));
+}
+
+/// Sends a request in a version that Kafka 4 no longer defines, and returns the body of the response.
+async fn call_old_version(kafka: &mut Connection, key: ApiKey, version: u8, fields: &[&[u8]]) -> Vec<u8> {
+    let mut frame = vec![0, key as u8, 0, version, 0, 0, 0, 0, 0, 0];
+    frame.extend(fields.concat());
+    kafka.write_frame(&frame).await;
+
+    kafka.read_frame().await.expect("the connection stays open")[4..].to_vec()
+}
+
+/// kafka-go sends version 0 whatever the broker offers.
+#[tokio::test]
+async fn the_oldest_versions_create_and_delete_topics() {
+    const TOPICS: &[u8] = b"\0\0\0\x01\0\x06orders";
+    // Three partitions, one replica, no assignments and no configuration.
+    const LAYOUT: &[u8] = b"\0\0\0\x03\0\x01\0\0\0\0\0\0\0\0";
+    const TIMEOUT: &[u8] = b"\0\0\x75\x30";
+    const VALIDATE_ONLY: &[u8] = b"\x01";
+    const NO_ERROR: &[u8] = b"\0\0";
+    const NO_MESSAGE: &[u8] = b"\xff\xff";
+
+    let server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+
+    let checked =
+        call_old_version(&mut kafka, ApiKey::CreateTopics, 1, &[TOPICS, LAYOUT, TIMEOUT, VALIDATE_ONLY]).await;
+    assert_eq!(checked, [TOPICS, NO_ERROR, NO_MESSAGE].concat());
+
+    let created = call_old_version(&mut kafka, ApiKey::CreateTopics, 0, &[TOPICS, LAYOUT, TIMEOUT]).await;
+    assert_eq!(created, [TOPICS, NO_ERROR].concat());
+    assert_eq!(kafka.offset("orders", 2, LATEST).await, Ok(0));
+
+    let deleted = call_old_version(&mut kafka, ApiKey::DeleteTopics, 0, &[TOPICS, TIMEOUT]).await;
+    assert_eq!(deleted, [TOPICS, NO_ERROR].concat());
+    assert_eq!(kafka.offset("orders", 0, LATEST).await, Err(UNKNOWN_TOPIC_OR_PARTITION));
 }

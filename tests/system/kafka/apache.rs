@@ -29,7 +29,8 @@ async fn apache_kafka_passes_the_scenarios() {
 async fn apache_kafka_passes_the_tests_of_the_clients() {
     let kafka = Kafka::start().await;
     let environment = [("KAFKA_USER", "plain"), ("KAFKA_PASSWORD", Kafka::PASSWORD), ("KAFKA_WAIT_FOR_LEADERS", "1")];
-    for client in CLIENTS {
+    // Kafka 4 has dropped the versions with which kafka-go creates topics.
+    for client in CLIENTS.iter().filter(|client| client.name != "kafka-go") {
         client.run(&format!("127.0.0.1:{}", kafka.sasl_port), &environment).await;
     }
 }

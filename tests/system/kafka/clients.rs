@@ -25,7 +25,7 @@ const RUN_TIMEOUT_SECONDS: &str = "600";
 /// A client, the folder of its program, and the tool that installs it.
 #[derive(Clone, Copy)]
 pub(super) struct KafkaClient {
-    name: &'static str,
+    pub(super) name: &'static str,
     runner: &'static str,
     needs: &'static str,
 }
@@ -49,6 +49,7 @@ clients! {
     kcat: "kcat" in "kafka/kcat" needs "apt-get",
     kafkajs: "kafkajs" in "kafka/js" needs "npm",
     franz_go: "franz-go" in "kafka/go" needs "go",
+    kafka_go: "kafka-go" in "kafka/go" needs "go",
     sarama_1_62: "sarama" in "kafka/go" needs "go",
     sarama_1_45: "sarama-1.45" in "kafka/go" needs "go",
     java_tools: "java-tools" in "kafka/java" needs "mvn",

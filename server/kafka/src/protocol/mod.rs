@@ -31,8 +31,8 @@ macro_rules! with_apis {
             ListGroups 16, 0..=5, 3, ListGroupsRequest ListGroupsResponse;
             SaslHandshake 17, 0..=1, i16::MAX, SaslHandshakeRequest SaslHandshakeResponse;
             ApiVersions 18, 0..=4, 3, ApiVersionsRequest ApiVersionsResponse;
-            CreateTopics 19, 2..=7, 5, CreateTopicsRequest CreateTopicsResponse;
-            DeleteTopics 20, 1..=6, 4, DeleteTopicsRequest DeleteTopicsResponse;
+            CreateTopics 19, 0..=7, 5, CreateTopicsRequest CreateTopicsResponse;
+            DeleteTopics 20, 0..=6, 4, DeleteTopicsRequest DeleteTopicsResponse;
             DeleteRecords 21, 0..=2, 2, DeleteRecordsRequest DeleteRecordsResponse;
             InitProducerId 22, 0..=5, 2, InitProducerIdRequest InitProducerIdResponse;
             OffsetForLeaderEpoch 23, 2..=4, 4, OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;

@@ -3,7 +3,7 @@
 use crate::protocol::codec::{DecodeError, Field, Reader, Writer, structures};
 
 structures! {
-    CreateTopicsRequest { topics: Vec<CreatableTopic>, timeout_ms: i32, validate_only: bool }
+    CreateTopicsRequest { topics: Vec<CreatableTopic>, timeout_ms: i32, validate_only: bool [1..] }
     CreatableTopic {
         name: String,
         num_partitions: i32,
@@ -13,12 +13,12 @@ structures! {
     }
     ReplicaAssignment { partition_index: i32, broker_ids: Vec<i32> }
     ConfigValue { name: String, value: Option<String> }
-    CreateTopicsResponse { throttle_time_ms: i32, topics: Vec<CreatedTopic> }
+    CreateTopicsResponse { throttle_time_ms: i32 [2..], topics: Vec<CreatedTopic> }
     CreatedTopic {
         name: String,
         topic_id: u128 [7..],
         error_code: i16,
-        error_message: Option<String>,
+        error_message: Option<String> [1..],
         num_partitions: i32 [5..] = -1,
         replication_factor: i16 [5..] = -1,
         configs: Option<Vec<CreatedConfig>> [5..],
@@ -27,7 +27,7 @@ structures! {
 
     DeleteTopicsRequest { topics: Vec<DeletableTopic> [6..], topic_names: Vec<String> [0..=5], timeout_ms: i32 }
     DeletableTopic { name: Option<String>, topic_id: u128 }
-    DeleteTopicsResponse { throttle_time_ms: i32, responses: Vec<DeletedTopic> }
+    DeleteTopicsResponse { throttle_time_ms: i32 [1..], responses: Vec<DeletedTopic> }
     DeletedTopic { name: Option<String>, topic_id: u128 [6..], error_code: i16, error_message: Option<String> [5..] }
 
     CreatePartitionsRequest { topics: Vec<GrowingTopic>, timeout_ms: i32, validate_only: bool }
