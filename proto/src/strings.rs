@@ -294,6 +294,12 @@ pub enum Rejection {
          set to NUMBER, or delete TOPIC as a whole"
     )]
     IsPartition,
+    /// The channel is a topic that keeps the offsets of another cluster.
+    #[error(
+        "the topic is a mirror and accepts only copies from its source; write to the source, or end the mirror by \
+         removing the topic setting kubemq.mirror"
+    )]
+    IsMirror,
     /// A consumer group has either native or Kafka members on one channel.
     #[error("the group has Kafka members on this channel; stop them, or use another group")]
     GroupHasKafkaMembers,

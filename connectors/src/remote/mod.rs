@@ -415,6 +415,7 @@ mod tests {
             assert_eq!(class(rejection.clone()), FailureClass::Permanent, "{rejection}");
         }
         assert_eq!(class(Rejection::QueueFull), FailureClass::Unavailable);
+        assert_eq!(class(Rejection::IsMirror), FailureClass::Unavailable);
 
         let quota = Rejection::QuotaExceeded { quota: "invalidations".to_owned(), setting: "maxBytes" };
         assert_eq!(class(quota), FailureClass::Unavailable);

@@ -51,6 +51,18 @@ pub enum OperationError {
     /// The channel is a partition, which is written and deleted only through its topic.
     #[error("the channel is a partition of a topic")]
     IsPartition,
+    /// The message would take the offset of a copy.
+    #[error(
+        "the topic is a mirror and accepts only copies from its source; write to the source, or end the mirror by \
+         removing the topic setting kubemq.mirror"
+    )]
+    IsMirror,
+    /// A copy is for a topic that is not a mirror, or no longer.
+    #[error("the topic is not a mirror: it was not created with kubemq.mirror=true, or that was removed")]
+    NotMirror,
+    /// The topic cannot become a mirror, because it has assigned offsets.
+    #[error("kubemq.mirror can be set only on a topic that never had records; delete the topic and create it again")]
+    HasRecords,
     /// The topic already has this many partitions, or more.
     #[error("the number of partitions can only grow")]
     PartitionCount,
@@ -173,7 +185,8 @@ pub enum Outcome {
         /// The subscriber has received everything up to this sequence.
         after: u64,
     },
-    /// A cursor was advanced or reset, or left alone because it was further ahead or of a later generation.
+    /// A cursor was advanced or reset, or left alone because it was further ahead or of a later generation. For a
+    /// `CopyRecords` that stored no record, `after` is the partition's next offset.
     Advanced {
         /// The subscriber has received everything up to this sequence; 0 if the channel no longer exists.
         after: u64,

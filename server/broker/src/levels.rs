@@ -79,6 +79,8 @@ pub enum Feature {
     GroupMembers,
     /// The epoch that Kafka clients see counts the changes of the leader.
     LeaderChanges,
+    /// Topics that keep the offsets of another cluster.
+    Mirrors,
     /// Packs whose blocks are in a bucket, and the rule `offloadAfter`.
     Offloading,
     /// Quotas on channels and clients.
@@ -127,6 +129,7 @@ impl Feature {
             | Self::GapTrims
             | Self::GroupMembers
             | Self::LeaderChanges
+            | Self::Mirrors
             | Self::Offloading
             | Self::Quotas
             | Self::Users

@@ -71,8 +71,8 @@ pub use limits::Limits;
 pub use name::{AUDIT_CHANNEL, ChannelId, Kind, Name, NameError};
 pub use objects::{OBJECT_FOLDER, ObjectId, PackObject, RetiredObject, UnusedObjects};
 pub use operation::{
-    AddPack, Append, BatchCodec, BatchId, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode, NewPack,
-    Offload, OffsetSender, Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks,
+    AddPack, Append, BatchCodec, BatchId, CopyRecords, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode,
+    NewPack, Offload, OffsetSender, Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks,
     RequestOrigin, SetCursor, SetQuota, SetTopic, SplitSpan, Step, TransactionOperation, put_publish_header,
 };
 pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};

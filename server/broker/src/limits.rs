@@ -72,6 +72,9 @@ pub const MAX_BATCH_PART_BYTES: usize = u16::MAX as usize * BATCH_UNIT_BYTES;
 /// The unit in which a run states that size.
 pub(crate) const BATCH_UNIT_BYTES: usize = 64;
 
+/// The highest offset that a mirror takes from its source. It leaves sequences for the records after the cutover.
+pub const MAX_COPIED_OFFSET: u64 = 1 << 53;
+
 /// Max number of partitions of a topic.
 pub const MAX_PARTITIONS: u16 = 1_024;
 

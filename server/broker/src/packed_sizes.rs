@@ -229,6 +229,22 @@ impl PackedSizes {
             bytes: planned.bytes,
         })
     }
+
+    /// Raises the figures of a plan to what its sequences can hold, within the limits. After a very long gap, the average
+    /// of a span is close to 0, and would have its events read one at a time.
+    pub(crate) fn allow_for_gaps(&self, range: PackedRange, max_count: u64, max_bytes: u64) -> PackedRange {
+        let mut possible = Size::default();
+        for span in self.touching(&range.sequences) {
+            let length = span.part(&range.sequences).map_or(0, |part| part.len());
+            possible = possible + span.size.scaled(length.min(span.size.count), span.size.count);
+        }
+
+        let count = possible.count.min(max_count).min(scale(possible.count, max_bytes, possible.bytes));
+        if count <= range.count {
+            return range;
+        }
+        PackedRange { count, bytes: scale(possible.bytes, count, possible.count), ..range }
+    }
 }
 
 #[cfg(test)]

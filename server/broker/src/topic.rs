@@ -58,12 +58,14 @@ pub(crate) struct Savings {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TopicState {
     pub(crate) layout: Layout,
+    /// Whether the topic accepts only copies. It is never set in a partition channel.
+    pub(crate) is_mirror: bool,
     pub(crate) times: TimeIndex,
     pub(crate) last_compressed: Option<CompressedBatch>,
     pub(crate) savings: Savings,
     /// The first record of each open transaction, by its sequence.
     pub(crate) open: BTreeMap<u64, FirstRecord>,
-    /// The sequence below which events were trimmed. `None` until records are aborted.
+    /// The sequence below which events were trimmed. `None` until records are aborted or a mirror has a gap.
     pub(crate) start: Option<u64>,
     /// When records were last aborted, in nanoseconds. Older protocol levels do not record it.
     pub(crate) aborted_at: Option<u64>,

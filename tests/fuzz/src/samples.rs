@@ -6,11 +6,11 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use kubemq_broker::{
     AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, Cause, Channel, ChannelId, ChannelLimits, CleanPoint,
-    Death, Dedup, Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, KafkaOperation, KeyHash, Kind, Limits,
-    MoveItem, MoveMode, Name, NewPack, ObjectId, Offload, OffsetSender, Operation, PackObject, PackOperation,
-    PackShare, PackSummary, ProducerEpoch, PublishOptions, QuotaName, RecordOptions, Reference, ReplacePacks,
-    RequestOrigin, Scheduled, Sequences, SetCursor, SetQuota, SetTopic, Size, SplitSpan, Start, StartRequest, State,
-    Stored, SubscriberKey, TimerRef, TransactionOperation,
+    CopyRecords, Death, Dedup, Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, KafkaOperation, KeyHash,
+    Kind, Limits, MoveItem, MoveMode, Name, NewPack, ObjectId, Offload, OffsetSender, Operation, PackObject,
+    PackOperation, PackShare, PackSummary, ProducerEpoch, PublishOptions, QuotaName, RecordOptions, Reference,
+    ReplacePacks, RequestOrigin, Scheduled, Sequences, SetCursor, SetQuota, SetTopic, Size, SplitSpan, Start,
+    StartRequest, State, Stored, SubscriberKey, TimerRef, TransactionOperation,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::{Envelope, Header, Origin};
@@ -167,7 +167,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
     let is_set = || random.below(2) == 0;
     let partition = random.below(2) as u16;
     let producer = ProducerEpoch { id: random.below(3), epoch: 0 };
-    match random.below(12) {
+    match random.below(13) {
         0 | 1 => {
             let id =
                 is_set().then(|| BatchId { producer: random.below(3), epoch: 0, sequence: random.below(2) as u32 });
@@ -189,6 +189,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
             id: is_set().then_some(topic),
             partitions: Some(1 + partition),
             document: is_set().then(|| (0, Bytes::from_static(b"{}"))),
+            mirror: (random.below(3) == 0).then(is_set),
             followers: 2 * partition,
         }),
         3 | 4 => {
@@ -210,6 +211,15 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
         6 => KafkaOperation::NewProducer { min: random.below(9) },
         7 => KafkaOperation::TrimAfterSplit { topic, upto: random.below(30) },
         9..12 => KafkaOperation::Transaction(transaction_operation(random, producer, name)),
+        12 => KafkaOperation::CopyRecords(CopyRecords {
+            topic,
+            partition,
+            log_start: random.below(9),
+            from: random.below(2),
+            offset: random.u64() >> random.below(64),
+            count: random.below(3) as u16,
+            ..CopyRecords::default()
+        }),
         _ => KafkaOperation::ForgetProducers { before: random.below(9_000_000_000) },
     }
 }
@@ -283,14 +293,18 @@ fn with_followers(operation: Operation) -> Vec<Bytes> {
         {
             PackOperation::Part("batch".into()).into()
         }
-        Operation::Kafka(operation) if matches!(*operation, KafkaOperation::Append(_)) => Operation::Publish {
-            kind: Kind::EventsStore,
-            channel: Name::new(NAMES[0]).expect("the name is valid"),
-            delay_ms: 0,
-            expiration_ms: 0,
-            options: None,
-            message: Bytes::from_static(b"record"),
-        },
+        Operation::Kafka(operation)
+            if matches!(*operation, KafkaOperation::Append(_) | KafkaOperation::CopyRecords(_)) =>
+        {
+            Operation::Publish {
+                kind: Kind::EventsStore,
+                channel: Name::new(NAMES[0]).expect("the name is valid"),
+                delay_ms: 0,
+                expiration_ms: 0,
+                options: None,
+                message: Bytes::from_static(b"record"),
+            }
+        }
         Operation::Kafka(_) => Operation::Tick,
         Operation::Pack(_) => PackOperation::Part("block".into()).into(),
         _ => return vec![head],

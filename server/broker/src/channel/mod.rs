@@ -2,6 +2,7 @@
 //! messages; [`crate::state`] handles moves, timers and limits.
 
 mod batches;
+mod mirror;
 mod packs;
 mod quotas;
 mod sizes;

@@ -111,7 +111,10 @@ impl Channel {
     /// Returns the first packed events among `sequences`, up to about `max_count` of them or `max_bytes`.
     #[must_use]
     pub fn plan_packed(&self, sequences: Range<u64>, max_count: u64, max_bytes: u64) -> Option<PackedRange> {
-        self.packed.as_ref()?.sizes.plan(sequences, max_count, max_bytes)
+        let sizes = &self.packed.as_ref()?.sizes;
+        let range = sizes.plan(sequences, max_count, max_bytes)?;
+
+        Some(if self.has_aborts() { sizes.allow_for_gaps(range, max_count, max_bytes) } else { range })
     }
 
     /// Returns the first sequence at or after `from` that is stored and was not trimmed. Compaction may have removed

@@ -23,6 +23,8 @@ pub(super) const TRANSACTIONAL_APPEND_VERSION: u8 = 3;
 pub(super) const WHOLE_APPEND_VERSION: u8 = 4;
 /// The format version of a commit that is part of a transaction, which needs level 6.
 pub(super) const TRANSACTIONAL_CURSOR_VERSION: u8 = 2;
+/// The format version of a change of a topic that starts or ends a mirror, which needs level 8.
+pub(super) const MIRROR_TOPIC_VERSION: u8 = 2;
 
 pub(super) const PUBLISH: u8 = 1;
 pub(super) const ACK: u8 = 2;
@@ -77,8 +79,9 @@ pub(super) const ABANDON_UPLOADS: u8 = 50;
 pub(super) const FORGET_OBJECTS: u8 = 51;
 pub(super) const SET_QUOTA: u8 = 52;
 pub(super) const IN_ORDER: u8 = 53;
+pub(super) const COPY_RECORDS: u8 = 54;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = IN_ORDER;
+pub(super) const LAST_CODE: u8 = COPY_RECORDS;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {
@@ -89,6 +92,7 @@ pub(super) fn latest_version(code: u8) -> u8 {
         DROP => DROP_VERSION,
         MOVE_CURSOR => MOVE_CURSOR_VERSION,
         APPEND => WHOLE_APPEND_VERSION,
+        SET_TOPIC => MIRROR_TOPIC_VERSION,
         SET_CURSOR => TRANSACTIONAL_CURSOR_VERSION,
         _ => VERSION,
     }

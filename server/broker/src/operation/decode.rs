@@ -5,12 +5,12 @@ use bytes::Bytes;
 
 use super::chain::{self, Step};
 use super::codes::{
-    ACK, ADD_PACK, ALL_OR_NONE, APPEND, BEGIN_UPLOAD, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP,
-    DROP_VERSION, END_DELAYS, FAIL_DELIVERY, FORGET_KEYS, FORGET_OBJECTS, FORGET_TRANSACTIONS, IN_ORDER,
-    INIT_TRANSACTIONS, LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION,
-    MOVE_VERSION, OFFLOAD, OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT,
-    RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR, SET_GROUP, SET_QUOTA,
-    SET_TOPIC, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
+    ACK, ADD_PACK, ALL_OR_NONE, APPEND, BEGIN_UPLOAD, CANCEL, CHAIN, COPY_RECORDS, CREATE, DEFER, DELETE,
+    DELETE_IF_IDLE, DROP, DROP_VERSION, END_DELAYS, FAIL_DELIVERY, FORGET_KEYS, FORGET_OBJECTS, FORGET_TRANSACTIONS,
+    IN_ORDER, INIT_TRANSACTIONS, LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR,
+    MOVE_CURSOR_VERSION, MOVE_VERSION, OFFLOAD, OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
+    RECORD_START, REJECT, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR,
+    SET_GROUP, SET_QUOTA, SET_TOPIC, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
 use super::{
     Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, SetQuota, TransactionOperation,
@@ -49,7 +49,7 @@ impl Operation {
     pub fn followers(bytes: &Bytes) -> usize {
         match matches!(
             bytes.first(),
-            Some(&(ALL_OR_NONE | IN_ORDER | APPEND | SET_TOPIC | ADD_PACK | REPLACE_PACKS | OFFLOAD))
+            Some(&(ALL_OR_NONE | IN_ORDER | APPEND | COPY_RECORDS | SET_TOPIC | ADD_PACK | REPLACE_PACKS | OFFLOAD))
         )
         .then(|| Self::decode(bytes))
         {
@@ -177,7 +177,9 @@ impl Operation {
             },
             IN_ORDER => Self::InOrder { count: take_number_u16(&mut rest)? },
             REJECT => Self::Reject { count: take_number_u16(&mut rest)?.try_into().map_err(|_| DecodeError::Number)? },
-            APPEND..=SET_GROUP | TRIM_AFTER_SPLIT => KafkaOperation::decode(code, version, &mut rest)?.into(),
+            APPEND..=SET_GROUP | TRIM_AFTER_SPLIT | COPY_RECORDS => {
+                KafkaOperation::decode(code, version, &mut rest)?.into()
+            }
             ADD_PACK..=SPLIT_SPAN | BEGIN_UPLOAD..=FORGET_OBJECTS => PackOperation::decode(code, &mut rest)?.into(),
             INIT_TRANSACTIONS..=FORGET_TRANSACTIONS => TransactionOperation::decode(code, &mut rest)?.into(),
             _ => Self::Tick,

@@ -3,10 +3,11 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::codes::{
-    APPEND, APPEND_VERSION, FORGET_PRODUCERS, NEW_COORDINATOR, NEW_PRODUCER, SET_CURSOR, SET_GROUP, SET_TOPIC,
-    TRANSACTIONAL_APPEND_VERSION, TRANSACTIONAL_CURSOR_VERSION, TRIM_AFTER_SPLIT, VERSION, WHOLE_APPEND_VERSION,
+    APPEND, APPEND_VERSION, COPY_RECORDS, FORGET_PRODUCERS, MIRROR_TOPIC_VERSION, NEW_COORDINATOR, NEW_PRODUCER,
+    SET_CURSOR, SET_GROUP, SET_TOPIC, TRANSACTIONAL_APPEND_VERSION, TRANSACTIONAL_CURSOR_VERSION, TRIM_AFTER_SPLIT,
+    VERSION, WHOLE_APPEND_VERSION,
 };
-use super::{OffsetSender, TransactionOperation};
+use super::{CopyRecords, OffsetSender, TransactionOperation};
 use crate::codec::{
     DecodeError, put_number, put_optional, put_slice, put_text, take_byte, take_bytes, take_count, take_number,
     take_number_u16, take_number_u32, take_optional, take_text,
@@ -23,6 +24,8 @@ const NO_CODEC: u8 = 0;
 pub enum KafkaOperation {
     /// Stores the records that follow it in the same batch: a publish for each, or one part for all.
     Append(Append),
+    /// Stores the records that follow it in a mirror. It needs level 8.
+    CopyRecords(CopyRecords),
     /// Issues a producer id.
     NewProducer {
         /// The lowest id to issue. The proposer's clock keeps ids unique when a restore sets the state back.
@@ -135,6 +138,8 @@ pub struct SetTopic {
     pub partitions: Option<u16>,
     /// The revision that the topic's document must have, and its new content. An empty one removes it.
     pub document: Option<(u64, Bytes)>,
+    /// Whether the topic is a mirror from now on, if that changes. It must be `None` below level 8.
+    pub mirror: Option<bool>,
     /// The number of operations after it that are skipped if it is rejected. A channel's id is a position in the log, so
     /// they start with one [`Operation::Tick`](super::Operation::Tick) for each partition channel to create.
     pub followers: u16,
@@ -164,8 +169,10 @@ impl KafkaOperation {
     /// Returns how many of the operations after this one must be in the same batch.
     pub(crate) fn followers(&self) -> u16 {
         match self {
-            Self::Append(Append { whole_bytes: Some(_), .. }) => 1,
+            Self::Append(Append { whole_bytes: Some(_), .. })
+            | Self::CopyRecords(CopyRecords { whole_bytes: Some(_), .. }) => 1,
             Self::Append(append) => append.count,
+            Self::CopyRecords(copy) => copy.count,
             Self::SetTopic(change) => change.followers,
             _ => 0,
         }
@@ -177,6 +184,7 @@ impl KafkaOperation {
             Self::Append(Append { is_transactional: true, .. }) => TRANSACTIONAL_APPEND_VERSION,
             Self::Append(Append { codec: Some(_), .. }) => APPEND_VERSION,
             Self::SetCursor(SetCursor { sender: Some(_), .. }) => TRANSACTIONAL_CURSOR_VERSION,
+            Self::SetTopic(SetTopic { mirror: Some(_), .. }) => MIRROR_TOPIC_VERSION,
             _ => VERSION,
         };
         let mut put_head = |code: u8, numbers: &[u64]| {
@@ -212,10 +220,11 @@ impl KafkaOperation {
                     put_number(out, *applied);
                 }
             }
+            Self::CopyRecords(copy) => copy.encode(out),
             Self::NewProducer { min } => put_head(NEW_PRODUCER, &[*min]),
             Self::ForgetProducers { before } => put_head(FORGET_PRODUCERS, &[*before]),
             Self::TrimAfterSplit { topic, upto } => put_head(TRIM_AFTER_SPLIT, &[topic.0, *upto]),
-            Self::SetTopic(SetTopic { name, id, partitions, document, followers }) => {
+            Self::SetTopic(SetTopic { name, id, partitions, document, mirror, followers }) => {
                 put_head(SET_TOPIC, &[(*followers).into()]);
                 put_text(out, name.as_str());
                 put_optional(out, id.map(|id| id.0), put_number);
@@ -224,6 +233,9 @@ impl KafkaOperation {
                     put_number(out, *revision);
                     put_slice(out, content);
                 });
+                if let Some(is_mirror) = mirror {
+                    out.put_u8(u8::from(*is_mirror));
+                }
             }
             Self::SetCursor(SetCursor { epoch, topic, partition, group, offset, metadata, sender }) => {
                 put_head(SET_CURSOR, &[*epoch, topic.0, (*partition).into(), *offset]);
@@ -245,10 +257,11 @@ impl KafkaOperation {
     pub(super) fn decode(code: u8, version: u8, from: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(match code {
             APPEND => Self::Append(take_append(from, version)?),
+            COPY_RECORDS => Self::CopyRecords(CopyRecords::decode(from)?),
             NEW_PRODUCER => Self::NewProducer { min: take_number(from)? },
             FORGET_PRODUCERS => Self::ForgetProducers { before: take_number(from)? },
             TRIM_AFTER_SPLIT => Self::TrimAfterSplit { topic: ChannelId(take_number(from)?), upto: take_number(from)? },
-            SET_TOPIC => Self::SetTopic(take_topic(from)?),
+            SET_TOPIC => Self::SetTopic(take_topic(from, version)?),
             SET_CURSOR => Self::SetCursor(take_cursor(from, version)?),
             NEW_COORDINATOR => Self::NewCoordinator { epoch: take_number(from)? },
             SET_GROUP => Self::SetGroup {
@@ -306,7 +319,7 @@ fn take_codec(from: &mut Bytes, version: u8) -> Result<Option<BatchCodec>, Decod
     }
 }
 
-fn take_topic(from: &mut Bytes) -> Result<SetTopic, DecodeError> {
+fn take_topic(from: &mut Bytes, version: u8) -> Result<SetTopic, DecodeError> {
     let take_document =
         |from: &mut Bytes| -> Result<(u64, Bytes), DecodeError> { Ok((take_number(from)?, take_bytes(from)?)) };
     let change = SetTopic {
@@ -315,6 +328,7 @@ fn take_topic(from: &mut Bytes) -> Result<SetTopic, DecodeError> {
         id: take_optional(from, take_number)?.map(ChannelId),
         partitions: take_optional(from, take_number_u16)?,
         document: take_optional(from, take_document)?,
+        mirror: if version == MIRROR_TOPIC_VERSION { Some(take_byte(from)? != 0) } else { None },
     };
     if change.partitions.is_some_and(|count| count > MAX_PARTITIONS) { Err(DecodeError::TooMany) } else { Ok(change) }
 }

@@ -5,6 +5,7 @@ mod codes;
 mod decode;
 mod encode;
 mod kafka;
+mod mirror;
 mod pack;
 mod quota;
 mod reject;
@@ -19,6 +20,7 @@ use bytes::Bytes;
 pub use self::chain::Step;
 pub use self::encode::put_publish_header;
 pub use self::kafka::{Append, BatchCodec, BatchId, KafkaOperation, SetCursor, SetTopic};
+pub use self::mirror::CopyRecords;
 pub use self::pack::{
     AddPack, Freed, NewPack, Offload, PACK_PART_HEADER, PackOperation, PackShare, ReplacePacks, SplitSpan,
 };

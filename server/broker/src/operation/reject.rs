@@ -7,7 +7,7 @@ use std::num::NonZeroU16;
 
 use bytes::Bytes;
 
-use super::codes::{ALL_OR_NONE, APPEND, CHAIN, IN_ORDER, PUBLISH};
+use super::codes::{ALL_OR_NONE, APPEND, CHAIN, COPY_RECORDS, IN_ORDER, PUBLISH};
 use super::{KafkaOperation, Operation};
 use crate::name::AUDIT_CHANNEL;
 
@@ -40,13 +40,15 @@ impl Operation {
 }
 
 fn is_send(bytes: &Bytes) -> bool {
-    if !matches!(bytes.first(), Some(&(PUBLISH | CHAIN | ALL_OR_NONE | IN_ORDER | APPEND))) {
+    if !matches!(bytes.first(), Some(&(PUBLISH | CHAIN | ALL_OR_NONE | IN_ORDER | APPEND | COPY_RECORDS))) {
         return false;
     }
 
     match Operation::decode(bytes) {
         Ok(Operation::AllOrNone { .. } | Operation::InOrder { .. }) => true,
-        Ok(Operation::Kafka(operation)) => matches!(*operation, KafkaOperation::Append(_)),
+        Ok(Operation::Kafka(operation)) => {
+            matches!(*operation, KafkaOperation::Append(_) | KafkaOperation::CopyRecords(_))
+        }
         _ => matches!(
             Operation::decode_message(bytes),
             Ok(Some(Operation::Publish { channel, .. })) if channel.as_str() != AUDIT_CHANNEL

@@ -167,7 +167,28 @@ fn examples() -> Vec<Operation> {
             id: Some(ChannelId(9)),
             partitions: Some(4),
             document: Some((7, Bytes::from_static(b"{}"))),
+            mirror: None,
             followers: 5,
+        })
+        .into(),
+        KafkaOperation::SetTopic(SetTopic {
+            name: name("t"),
+            id: None,
+            partitions: None,
+            document: None,
+            mirror: Some(false),
+            followers: 0,
+        })
+        .into(),
+        KafkaOperation::CopyRecords(CopyRecords {
+            topic: ChannelId(9),
+            partition: 3,
+            log_start: 4,
+            from: 5,
+            offset: 1 << 40,
+            count: 6,
+            whole_bytes: Some(7),
+            timestamp_ms: 8,
         })
         .into(),
         KafkaOperation::SetCursor(SetCursor {

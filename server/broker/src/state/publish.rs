@@ -145,7 +145,7 @@ impl State {
         if !kind.is_stored() {
             return Err(OperationError::NotStored);
         }
-        self.reject_partition(kind, name.as_bytes())?;
+        self.check_writable(message.to)?;
 
         let Some(options) = message.options else { return Ok(None) };
         self.documents.require(options.feature())?;

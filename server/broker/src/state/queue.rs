@@ -227,7 +227,7 @@ impl State {
         if !kind.is_stored() {
             return Err(OperationError::NotStored);
         }
-        self.reject_partition(kind, name.as_bytes())?;
+        self.check_writable(to)?;
 
         match mode {
             MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => {}

@@ -720,6 +720,9 @@ fn error_number(error: OperationError) -> u64 {
         OperationError::OffsetPending => 23,
         OperationError::NoSpace => 24,
         OperationError::Quota(_) => 25,
+        OperationError::IsMirror => 26,
+        OperationError::NotMirror => 27,
+        OperationError::HasRecords => 28,
     }
 }
 

@@ -46,7 +46,8 @@ pub(crate) fn set_topic(
     let revision = broker.state.documents().revision(&format!("topics/{topic}"));
     let document = document.map(|content| (revision, Bytes::from(content)));
     let followers = partitions.unwrap_or(0);
-    let change = SetTopic { name: name(topic), id: id_of(broker, topic), partitions, document, followers };
+    let change =
+        SetTopic { name: name(topic), id: id_of(broker, topic), partitions, document, mirror: None, followers };
     let mut operations = vec![KafkaOperation::SetTopic(change).into()];
     operations.extend(vec![Operation::Tick; followers.into()]);
     broker.apply_all(&operations).0[0]
@@ -261,7 +262,7 @@ fn a_topic_is_changed_whole_or_not_at_all() {
     assert!(matches!(set_topic(&mut broker, "t", Some(2), Some("{}")), Outcome::Created { new: true, .. }));
     assert_eq!(set_topic(&mut broker, "t", Some(2), None), rejected(OperationError::PartitionCount));
     assert_eq!(set_topic(&mut broker, "t~1", Some(2), None), rejected(OperationError::Name));
-    let again = SetTopic { name: name("t"), id: None, partitions: Some(1), document: None, followers: 1 };
+    let again = SetTopic { name: name("t"), id: None, partitions: Some(1), document: None, mirror: None, followers: 1 };
     let (outcomes, _) = broker.apply_all(&[KafkaOperation::SetTopic(again).into(), event("t", None)]);
     assert_eq!(outcomes, [rejected(OperationError::Conflict); 2]);
     let names = ["t~1", "t~2", "t~01", "taken~2"].map(|channel| broker.state.documents().topic_of(channel));

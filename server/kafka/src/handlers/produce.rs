@@ -5,7 +5,7 @@ use kubemq_broker::limits::MAX_BATCH_PART_BYTES;
 use kubemq_broker::{BatchCodec, Kind};
 use kubemq_listener::ingest::Reservation;
 use kubemq_node::batches::compression::{DecompressError, decompress};
-use kubemq_node::batches::{BatchError, CheckedBatch, MAX_DECOMPRESSED_BYTES, NewBatch};
+use kubemq_node::batches::{BatchError, CheckedBatch, MAX_DECOMPRESSED_BYTES, MIN_WHOLE_BATCH_BYTES, NewBatch};
 use kubemq_node::kafka::PendingProduce;
 use kubemq_node::status::traffic::Side;
 use kubemq_node::types::kafka::{ProduceBatch, TopicPartition};
@@ -23,9 +23,6 @@ const EXPANSION_FACTOR: usize = 8;
 const MIN_DECOMPRESSION_BYTES: usize = 16 * 1024;
 /// The most that clients put into a batch by default. Repetitive records of this size should not need a second attempt.
 const USUAL_BATCH_BYTES: usize = 1024 * 1024;
-/// A batch with fewer uncompressed bytes is stored as single records. Its readers would spend more on its header and
-/// its codec than on those.
-const MIN_WHOLE_BATCH_BYTES: usize = 2 * 1024;
 
 /// A produce request whose batches are in the outbox.
 pub(crate) struct Producing {

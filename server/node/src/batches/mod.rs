@@ -36,7 +36,9 @@ mod write;
 pub use self::read::{
     BatchError, CheckedBatch, MAX_BATCH_HEADERS, MAX_DECOMPRESSED_BYTES, ProducerSequence, RecordBytes,
 };
-pub use self::whole::{BatchEvents, MAX_WHOLE_BATCH_BYTES, MalformedBatch, NewBatch, WholeBatch};
+pub use self::whole::{
+    BatchEvents, MAX_WHOLE_BATCH_BYTES, MIN_WHOLE_BATCH_BYTES, MalformedBatch, NewBatch, WholeBatch,
+};
 pub use self::write::{MARKER_PRODUCER_ID, MAX_FETCHED_BATCH_BYTES, abort_marker, compressed, encode, seal};
 
 /// What an event weighs in addition to its bytes. It bounds the number of events in a batch, a block or a pack.

@@ -21,6 +21,8 @@ use super::{
 
 /// The max weight of the events of a batch that is stored whole. A pack must be able to hold them all.
 pub const MAX_WHOLE_BATCH_BYTES: u64 = 4 << 20;
+/// A batch with fewer uncompressed bytes is stored as single records, because decoding it would cost more than it saves.
+pub const MIN_WHOLE_BATCH_BYTES: usize = 2 << 10;
 /// The position of the batch in its part.
 const BATCH_AT: usize = PACK_PART_HEADER.len() + 2 * size_of::<u32>();
 
@@ -69,6 +71,13 @@ impl NewBatch {
 
         let Totals { max_timestamp, max_event_bytes, has_keyless, .. } = totals;
         Some(Self { batch: WholeBatch::parse(part.freeze()).ok()?, max_timestamp, max_event_bytes, has_keyless })
+    }
+
+    /// Makes an uncompressed batch of records with consecutive offsets, if they fit into one.
+    pub(crate) fn of_consecutive(records: &[Record]) -> Option<Self> {
+        let plain = CheckedBatch::parse(&encode(records, records.last()?.offset + 1, false)).ok()?;
+
+        Self::of(&plain, &plain.payload)
     }
 
     /// Makes the batch that a producer would send for these records, if they fit into one.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_PARTITIONS;
 use kubemq_broker::{
-    Channel, ChannelId, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, SetTopic, Step,
+    Channel, ChannelId, Feature, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, SetTopic, Step,
 };
 
 use super::cluster::{new_topic_name, topic_id};
@@ -51,11 +51,14 @@ impl KafkaAdmin<'_> {
         let placeholder =
             self.kafka.read(|state| state.topic(&topic.name).filter(|it| it.is_placeholder()).map(Channel::id));
         let count = (placeholder.is_none() || partitions > 1).then_some(partitions);
-        let change = SetTopic { name, id: placeholder, partitions: count, document, followers: 0 };
+        let mirror = self.mirror_change(false, &config)?;
+        let change = SetTopic { name, id: placeholder, partitions: count, document, mirror, followers: 0 };
         let event = event("topic.create", &topic.name).with("partitions", partitions).with("config", config.explicit());
         let id = match self.set_topic(change, Some(event), validate_only).await? {
             Outcome::Created { channel, .. } => channel,
-            Outcome::Rejected(OperationError::Conflict | OperationError::PartitionCount) => {
+            Outcome::Rejected(
+                OperationError::Conflict | OperationError::PartitionCount | OperationError::HasRecords,
+            ) => {
                 return Err(ErrorCode::TopicAlreadyExists.because(format!("topic {} already exists", topic.name)));
             }
             outcome => accepted(outcome).map(|_| ChannelId::default())?,
@@ -95,7 +98,8 @@ impl KafkaAdmin<'_> {
     pub async fn create_partitions(self, topic: &str, count: i32, validate_only: bool) -> KafkaResult<()> {
         let (name, id) = self.writable(topic).await?;
         let count = partition_count(count)?;
-        let change = SetTopic { name, id: Some(id), partitions: Some(count), document: None, followers: 0 };
+        let change =
+            SetTopic { name, id: Some(id), partitions: Some(count), document: None, mirror: None, followers: 0 };
         let event = event("topic.partitions", topic).with("partitions", count);
 
         match self.set_topic(change, Some(event), validate_only).await? {
@@ -208,13 +212,15 @@ impl KafkaAdmin<'_> {
             let (name, id) = self.writable(topic).await?;
             let (config, revision) = self.kafka.read(|state| TopicConfig::read(state.documents(), topic));
             let was_compacted = config.is_compacted();
+            let was_mirror = config.is_mirror();
             let config = change(config)?;
             if config.is_compacted() && !was_compacted {
                 self.check_compactable(id)?;
             }
 
             let document = Some((revision, document(&config)));
-            let change = SetTopic { name, id: Some(id), partitions: None, document, followers: 0 };
+            let mirror = self.mirror_change(was_mirror, &config)?;
+            let change = SetTopic { name, id: Some(id), partitions: None, document, mirror, followers: 0 };
             let event = event("topic.configure", topic).with("config", config.explicit());
 
             match self.set_topic(change, Some(event), validate_only).await? {
@@ -229,6 +235,18 @@ impl KafkaAdmin<'_> {
             }
         }
         Err(rejected(OperationError::Conflict))
+    }
+
+    /// Returns the [`SetTopic::mirror`] for a new configuration.
+    fn mirror_change(self, was_mirror: bool, config: &TopicConfig) -> KafkaResult<Option<bool>> {
+        if config.is_mirror() == was_mirror {
+            return Ok(None);
+        }
+        if !self.kafka.replica().supports(Feature::Mirrors) {
+            return Err(ErrorCode::InvalidConfig.because("kubemq.mirror cannot be set until all nodes are upgraded"));
+        }
+
+        Ok(Some(config.is_mirror()))
     }
 
     fn check_compactable(self, topic: ChannelId) -> KafkaResult<()> {

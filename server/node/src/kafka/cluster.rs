@@ -220,7 +220,8 @@ impl KafkaMetadata<'_> {
             return self.kafka.commit(vec![create.to_bytes()], ErrorCode::LeaderNotAvailable).await;
         }
 
-        let change = SetTopic { name, id: None, partitions: Some(partitions), document: None, followers: 0 };
+        let change =
+            SetTopic { name, id: None, partitions: Some(partitions), document: None, mirror: None, followers: 0 };
         self.kafka
             .admin()
             .set_topic(change, None, false)

@@ -21,6 +21,7 @@
 //! | Fencing | An outbox resends its batches to the next leader. Each coordinator therefore starts a new epoch in the log, and the writes of earlier ones are rejected | `coordinator/driver.rs` |
 //! | Transactions | Records are stored when they are produced, and offsets wait in their partitions. One operation ends both, so there is no transaction log and no stored marker. Staging records until the commit would block no reader, but Produce could not report offsets, which Streams and MirrorMaker need | `server/broker/src/state/kafka/transactions` |
 //! | Aborts | An abort settles its records, so no way of reading can find them. The channel then keeps its start apart from its first event. A fetch of nothing but a gap gets a synthetic marker | `server/broker/src/channel/transactions.rs` |
+//! | Mirrors | A `CopyRecords` operation states the offset of its records and the gap before them, which is settled like an abort. The state machine rejects all other writers, so the cutover is one point in the log | `server/broker/src/state/kafka/mirror.rs` |
 //! | Budget of offsets | Every node reaches the coordinator through its `GroupCoordinator`. The leader admits a commit only if its topic leaves space for the others | `coordinator` |
 
 mod admin;
@@ -34,6 +35,7 @@ mod fetch;
 mod groups;
 pub(crate) mod leader_changes;
 mod max_timestamp;
+mod mirror;
 mod offsets;
 mod overview;
 mod parts;
@@ -59,6 +61,7 @@ pub use self::connection::KafkaConnection;
 pub use self::fetch::Fetched;
 pub use self::fetch::KafkaReader;
 pub use self::groups::KafkaGroups;
+pub use self::mirror::{KafkaMirror, PendingCopy};
 pub use self::offsets::KafkaOffsets;
 pub use self::overview::TopicSettings;
 pub use self::produce::KafkaProducer;

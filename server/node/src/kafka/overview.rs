@@ -77,6 +77,12 @@ impl TopicSettings<'_> {
         }
     }
 
+    /// Returns whether a topic accepts only copies, which keep the offsets of their source.
+    #[must_use]
+    pub fn is_mirror(self, topic: &str) -> bool {
+        TopicConfig::read(&self.gateway.replica().documents().borrow(), topic).0.is_mirror()
+    }
+
     /// Returns the age from which a channel's events move to the bucket, if they do.
     #[must_use]
     pub fn offload_after(self, topic: &str) -> Option<Duration> {

@@ -385,7 +385,7 @@ impl KafkaProducer<'_> {
     }
 }
 
-fn estimated_bytes(record: &Record) -> usize {
+pub(super) fn estimated_bytes(record: &Record) -> usize {
     let length = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let headers: usize = record.headers.iter().map(|(name, value)| 2 * name.len() + length(value) + 16).sum();
     EVENT_OVERHEAD_BYTES + length(&record.key) + length(&record.value) + headers
@@ -402,13 +402,13 @@ fn batch_id(ProducerSequence { id, epoch, sequence }: ProducerSequence) -> Kafka
     convert().ok_or_else(|| ErrorCode::InvalidRecord.because("the producer id, epoch or sequence is negative"))
 }
 
-fn no_space(gateway: &Gateway, topic: &str, client: &str, error: &Error) -> KafkaError {
+pub(super) fn no_space(gateway: &Gateway, topic: &str, client: &str, error: &Error) -> KafkaError {
     gateway.notices().rejected_send(Kind::EventsStore, &Rejected { channel: topic, client, id: "" }, error);
 
     ErrorCode::KafkaStorageError.because(error.to_string())
 }
 
-fn count_rejected(gateway: &Gateway, records: usize) {
+pub(super) fn count_rejected(gateway: &Gateway, records: usize) {
     gateway.counters().count_rejected(Kind::EventsStore, Side::Send, records);
 }
 

@@ -18,6 +18,7 @@ impl From<Error> for Rejection {
             Error::SourceQueue => Self::QueueSubscribe,
             Error::Destination => Self::PublishName,
             Error::IsPartition => Self::IsPartition,
+            Error::IsMirror => Self::IsMirror,
             Error::SubscriptionPattern => Self::Subject,
             Error::StoredChannel => Self::StoreSubject,
             Error::GroupName => Self::GroupName,

@@ -104,6 +104,12 @@ pub enum Error {
          set to NUMBER, or delete TOPIC as a whole"
     )]
     IsPartition,
+    /// The channel is a topic that keeps the offsets of another cluster.
+    #[error(
+        "the topic is a mirror and accepts only copies from its source; write to the source, or end the mirror by \
+         removing the topic setting kubemq.mirror"
+    )]
+    IsMirror,
     /// A consumer group has either native or Kafka members on one channel.
     #[error("the group has Kafka members on this channel; stop them, or use another group")]
     GroupHasKafkaMembers,
@@ -212,8 +218,11 @@ impl From<broker::OperationError> for Error {
             broker::OperationError::HasKafkaMembers => Self::GroupHasKafkaMembers,
             broker::OperationError::OffsetPending => Self::OffsetPending,
             broker::OperationError::IsPartition => Self::IsPartition,
+            broker::OperationError::IsMirror => Self::IsMirror,
             broker::OperationError::Malformed
             | broker::OperationError::UnknownPartition
+            | broker::OperationError::NotMirror
+            | broker::OperationError::HasRecords
             | broker::OperationError::UnknownProducer
             | broker::OperationError::NoTransaction
             | broker::OperationError::TransactionLimit

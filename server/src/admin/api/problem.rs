@@ -174,7 +174,7 @@ impl From<Error> for Problem {
             | Error::StoredChannel
             | Error::Destination => Self::invalid("name", format!("{text}: {NAME_RULES}")),
             Error::NameTooLong(invalid, _) if *invalid == Error::GroupName => Self::invalid("group", text),
-            Error::IsPartition | Error::NameTooLong(..) => Self::invalid("name", text),
+            Error::IsPartition | Error::IsMirror | Error::NameTooLong(..) => Self::invalid("name", text),
             Error::GroupName => Self::invalid("group", text),
             Error::EmptyMessage | Error::MessageTooLarge | Error::LargerThanQueue(_) => Self::invalid("/body", text),
             Error::InvalidTag(_) => Self::invalid("/tags", text),

@@ -15,6 +15,7 @@ pub(super) fn classify(error: Error) -> Failure {
         Error::NoSpace
         | Error::IndexFull
         | Error::QueueFull
+        | Error::IsMirror
         | Error::Quota(_)
         | Error::TooManyKeys
         | Error::RulesNotSupported
@@ -65,6 +66,7 @@ mod tests {
             (Unavailable::Offloaded("no bucket".into()).into(), FailureClass::Unavailable),
             (Error::NoSpace, FailureClass::Unavailable),
             (Error::LargerThanQueue(1), FailureClass::Permanent),
+            (Error::IsMirror, FailureClass::Unavailable),
             (Error::QueueFull, FailureClass::Unavailable),
             (Error::InvalidTag("t".to_owned()), FailureClass::Permanent),
             (Error::Unconfirmed, FailureClass::Unavailable),

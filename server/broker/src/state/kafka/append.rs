@@ -19,7 +19,7 @@ use crate::topic::CompressedBatch;
 
 /// The records that follow an [`Append`].
 #[derive(Clone, Copy)]
-enum Records<'a> {
+pub(super) enum Records<'a> {
     /// One publish for each, whose message starts after `header_bytes`.
     Publishes {
         publishes: &'a [Bytes],
@@ -30,14 +30,14 @@ enum Records<'a> {
 
 /// Records in one part.
 #[derive(Clone, Copy)]
-struct WholeBatch {
+pub(super) struct WholeBatch {
     part_bytes: usize,
     count: u16,
     event_bytes: u32,
 }
 
 impl<'a> Records<'a> {
-    fn of(append: &Append, followers: &'a [Bytes]) -> Option<Self> {
+    pub(super) fn of(append: &Append, followers: &'a [Bytes]) -> Option<Self> {
         let Some(event_bytes) = append.whole_bytes else {
             return Some(Self::Publishes { publishes: followers, header_bytes: common_header(followers)? });
         };
@@ -74,7 +74,7 @@ impl State {
         followers: &[Bytes],
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        let Append { topic, partition, count, timestamp_ms, id, codec, is_transactional, .. } = append;
+        let Append { topic, partition, codec, is_transactional, .. } = append;
         if codec.is_some() || is_transactional {
             self.documents.require(Feature::KafkaBatches)?;
         }
@@ -83,17 +83,37 @@ impl State {
         }
         let records = Records::of(&append, followers).ok_or(OperationError::Malformed)?;
         let channel = self.partition_id(topic, partition)?;
+        if self.channel_by_id(topic).is_some_and(Channel::is_mirror) {
+            return Err(OperationError::IsMirror);
+        }
         if let Some(first) = self.check_producer(&append)? {
             return Ok(Outcome::AlreadyAppended { sequence: first.stored_as, time: first.time });
         }
 
+        self.check_quotas(topic, records)?;
+        Ok(self.store_records(at, append, channel, records, context))
+    }
+
+    pub(super) fn check_quotas(&self, topic: ChannelId, records: Records<'_>) -> Result<(), OperationError> {
         if let Some(quotas) = self.channel_by_id(topic).map(Channel::quotas)
             && !quotas.is_empty()
         {
             self.quotas
                 .check(&[Growth { quotas, added: QuotaUsage { bytes: records.stored_bytes(), channels: 0 } }])?;
         }
+        Ok(())
+    }
 
+    /// Stores a batch that has passed all checks, given the channel of its partition.
+    pub(super) fn store_records(
+        &mut self,
+        at: Reference,
+        append: Append,
+        channel: ChannelId,
+        records: Records<'_>,
+        context: &mut ApplyContext,
+    ) -> Outcome {
+        let Append { topic, partition, count, timestamp_ms, id, codec, is_transactional, .. } = append;
         let producer = id.map(|id| (ProducerKey { topic, partition, producer: id.producer }, id));
         let time = context.time;
         let first = Reference::new(at.entry(), at.part() + 1);
@@ -123,7 +143,7 @@ impl State {
                 self.kafka.producers.pin(key);
             }
         }
-        Ok(Outcome::Stored { sequence, time })
+        Outcome::Stored { sequence, time }
     }
 
     /// Checks a batch against the state of its producer. If it is a retry, returns the batch that was stored.

@@ -3,6 +3,7 @@
 pub(crate) mod active_producers;
 mod append;
 mod commits;
+mod mirror;
 pub(crate) mod partition;
 pub(crate) mod records;
 pub(crate) mod split;
@@ -28,6 +29,8 @@ pub(crate) struct KafkaState {
     pub(crate) transactions: Transactions,
     /// False if no channel has a [`TopicState`](crate::topic::TopicState), which saves each native event a lookup.
     pub(crate) may_have_topics: bool,
+    /// False if no topic is a mirror, which saves another.
+    pub(crate) may_have_mirrors: bool,
 }
 
 impl State {
@@ -42,7 +45,7 @@ impl State {
         context: &mut ApplyContext,
     ) {
         let count = usize::from(operation.followers());
-        let is_append = matches!(operation, KafkaOperation::Append(_));
+        let is_append = matches!(operation, KafkaOperation::Append(_) | KafkaOperation::CopyRecords(_));
         let outcome = match following.get(..count) {
             Some(_) if usize::from(at.part()) + count > usize::from(u16::MAX) => Err(OperationError::Exhausted),
             Some(followers) => self.run_kafka(at, operation, followers, context),
@@ -71,6 +74,7 @@ impl State {
         }
         match operation {
             KafkaOperation::Append(append) => self.append(at, append, followers, context),
+            KafkaOperation::CopyRecords(copy) => self.copy_records(at, copy, followers, context),
             KafkaOperation::NewProducer { min } => Ok(Outcome::ProducerId { id: self.kafka.producers.new_id(min) }),
             KafkaOperation::ForgetProducers { before } => {
                 self.kafka.producers.forget_unused(before);

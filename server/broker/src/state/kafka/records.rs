@@ -38,6 +38,8 @@ const PARTITION_OF: u8 = 2;
 const LAST_COMPRESSED: u8 = 3;
 /// Starts the savings, which come next. No topic has any below level 8.
 const SAVINGS: u8 = 4;
+/// Marks a mirror, and comes next. There is none below level 8.
+const MIRROR: u8 = 5;
 
 impl Records {
     pub(crate) fn of_channel(channel: &Channel) -> Self {
@@ -52,6 +54,9 @@ impl Records {
         if topic.savings != Savings::default() {
             out.put_u8(SAVINGS);
             put_numbers(out, [topic.savings.parts, topic.savings.bytes]);
+        }
+        if topic.is_mirror {
+            out.put_u8(MIRROR);
         }
         match &topic.layout {
             Layout::Single => out.put_u8(SINGLE),
@@ -137,6 +142,10 @@ fn read_topic(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
     }
     if kind == SAVINGS {
         topic.savings = Savings { parts: take_number(record).ok()?, bytes: take_number(record).ok()? };
+        kind = take_byte(record).ok()?;
+    }
+    if kind == MIRROR {
+        topic.is_mirror = true;
         kind = take_byte(record).ok()?;
     }
 
@@ -233,6 +242,7 @@ impl Reader {
         let mut unclaimed = 0_i64;
         for channel in state.channels.values().filter(|channel| channel.topic.is_some()) {
             state.kafka.may_have_topics = true;
+            state.kafka.may_have_mirrors |= channel.is_mirror();
             unclaimed += i64::from(channel.is_partition());
             for (number, id) in channel.partition_ids().iter().enumerate() {
                 let partition = state.channels.get(id)?;

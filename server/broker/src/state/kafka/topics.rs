@@ -6,6 +6,7 @@ use crate::catalog::{TOPIC_PREFIX, partition_name};
 use crate::channel::Channel;
 use crate::cursors::{Cursor, SubscriberKey};
 use crate::effect::{OperationError, Outcome};
+use crate::levels::Feature;
 use crate::limits::MAX_TOPIC_DOCUMENTS;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{Operation, SetTopic};
@@ -31,6 +32,13 @@ impl State {
         if change.partitions.is_some_and(|count| count <= existing.map_or(0, Channel::partition_count)) {
             return Err(OperationError::PartitionCount);
         }
+        if change.mirror.is_some() {
+            self.documents.require(Feature::Mirrors)?;
+        }
+        if change.mirror == Some(true) {
+            self.check_mirror(existing)?;
+        }
+
         let count = change.partitions.filter(|count| *count > 1).map_or(0, usize::from);
         let mut names = Vec::new();
         for number in existing.map_or(0, |topic| topic.partition_ids().len())..count {
@@ -74,6 +82,12 @@ impl State {
         }
         let topic = self.find_or_create(at, Kind::EventsStore, &change.name, context)?;
         self.update_channel(topic, |topic| topic.explicit = true);
+        if let Some(is_mirror) = change.mirror {
+            self.kafka.may_have_topics = true;
+            self.kafka.may_have_mirrors |= is_mirror;
+            self.update_channel(topic, |topic| topic.topic_mut().is_mirror = is_mirror);
+        }
+
         for (name, part) in names.iter().zip(1..) {
             if let Some(placeholder) = self.find(Kind::EventsStore, name.as_str()) {
                 self.remove(placeholder, context);

@@ -15,6 +15,8 @@ pub const DEFAULT_MAX_BATCH_BYTES: usize = 1_048_588;
 /// The max length of a value.
 const MAX_VALUE_BYTES: usize = 4 << 10;
 
+/// Makes a topic a mirror. Kafka would reject this key, so it is stored and listed only while it is true.
+pub const MIRROR: &str = "kubemq.mirror";
 pub(crate) const RETENTION_MS: &str = "retention.ms";
 pub(crate) const RETENTION_BYTES: &str = "retention.bytes";
 const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -35,7 +37,7 @@ const COMPACTION_CONFIRMED: &str = "kubemq.compaction.confirmed";
 const MAX_LONG: &str = "9223372036854775807";
 
 /// The keys that have an effect. Kafka's other keys are only stored.
-const EFFECTIVE_KEYS: [&str; 12] = [
+const EFFECTIVE_KEYS: [&str; 13] = [
     CLEANUP_POLICY,
     COMPRESSION_TYPE,
     DELETE_RETENTION_MS,
@@ -44,6 +46,7 @@ const EFFECTIVE_KEYS: [&str; 12] = [
     TIMESTAMP_TYPE,
     MIN_DIRTY_RATIO,
     MIN_COMPACTION_LAG_MS,
+    MIRROR,
     RETENTION_BYTES,
     RETENTION_MS,
     SEGMENT_BYTES,
@@ -69,8 +72,8 @@ enum Values {
     List(&'static [&'static str]),
 }
 
-/// Kafka's keys with their defaults, sorted.
-const KEYS: [(&str, &str, Values); 40] = [
+/// The keys with their defaults, sorted.
+const KEYS: [(&str, &str, Values); 41] = [
     (CLEANUP_POLICY, "delete", Values::List(&["compact", "delete"])),
     ("compression.gzip.level", "-1", Values::Int(-1)),
     ("compression.lz4.level", "9", Values::Int(1)),
@@ -83,6 +86,7 @@ const KEYS: [(&str, &str, Values); 40] = [
     ("flush.ms", MAX_LONG, Values::Long(0)),
     ("follower.replication.throttled.replicas", "", Values::List(&[])),
     ("index.interval.bytes", "4096", Values::Int(0)),
+    (MIRROR, "false", Values::Boolean),
     ("leader.replication.throttled.replicas", "", Values::List(&[])),
     ("local.retention.bytes", "-2", Values::Long(-2)),
     (LOCAL_RETENTION_MS, "-2", Values::Long(-2)),
@@ -220,6 +224,10 @@ impl TopicConfig {
             return Err(too_long());
         }
         values.check(&value).map_err(|expected| invalid(format!("{name} must be {expected}")))?;
+        if name == MIRROR && value.eq_ignore_ascii_case("false") {
+            return self.change(name, &ConfigChange::Delete);
+        }
+
         self.0.insert(name.to_owned(), value);
         self.confirm_if_policy(name);
         Ok(())
@@ -268,7 +276,7 @@ impl TopicConfig {
             is_explicit: self.0.contains_key(name),
             has_effect: has_effect(name, is_offloading),
         };
-        KEYS.iter().map(entry).collect()
+        KEYS.iter().filter(|(name, ..)| *name != MIRROR || self.is_mirror()).map(entry).collect()
     }
 
     pub(crate) fn max_batch_bytes(&self, default: usize) -> usize {
@@ -285,6 +293,10 @@ impl TopicConfig {
             Some("zstd") => Some(BatchCodec::Zstd),
             _ => producers,
         }
+    }
+
+    pub(crate) fn is_mirror(&self) -> bool {
+        self.0.contains_key(MIRROR)
     }
 
     pub(crate) fn is_log_append_time(&self) -> bool {

@@ -26,7 +26,8 @@ pub use self::groups::{
 };
 pub use self::port::{Listener, TopicDefaults};
 pub use self::records::{
-    Appended, FetchPartition, FetchRequest, FetchedBatch, FetchedPartition, FoundOffset, OffsetQuery, ProduceBatch,
+    Appended, CopyBatch, FetchPartition, FetchRequest, FetchedBatch, FetchedPartition, FoundOffset, OffsetQuery,
+    ProduceBatch,
 };
 pub(crate) use self::replicas::Voter;
 pub use self::replicas::{FIRST_SPARE_BROKER_ID, Replicas};

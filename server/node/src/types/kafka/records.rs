@@ -40,6 +40,21 @@ impl ProduceBatch {
     }
 }
 
+/// All records that the source of a mirror has among the offsets `from..next` of one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct CopyBatch {
+    /// Where they go.
+    pub to: TopicPartition,
+    /// The `next` of the batch before, or the mirror's end.
+    pub from: i64,
+    /// The records by ascending offset. There may be gaps, or no records at all.
+    pub records: Vec<Record>,
+    /// The offset at which the copy continues.
+    pub next: i64,
+    /// The source's first offset. A partition whose end is still 0 starts there.
+    pub log_start: i64,
+}
+
 /// A batch that was stored, now or by an earlier attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Appended {

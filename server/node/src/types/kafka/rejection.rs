@@ -16,7 +16,11 @@ pub(crate) fn rejected(error: OperationError) -> KafkaError {
         OperationError::HasKafkaMembers | OperationError::OffsetPending => ErrorCode::GroupSubscribedToTopic,
         OperationError::UnknownProducer => ErrorCode::InvalidProducerIdMapping,
         OperationError::NoTransaction => ErrorCode::InvalidTxnState,
-        OperationError::TransactionLimit | OperationError::Quota(_) => ErrorCode::PolicyViolation,
+        OperationError::TransactionLimit
+        | OperationError::Quota(_)
+        | OperationError::IsMirror
+        | OperationError::NotMirror => ErrorCode::PolicyViolation,
+        OperationError::HasRecords => ErrorCode::InvalidConfig,
         OperationError::OlderConnection => ErrorCode::CoordinatorLoadInProgress,
         OperationError::NoSpace | OperationError::Exhausted => ErrorCode::KafkaStorageError,
         OperationError::Conflict => ErrorCode::RequestTimedOut,

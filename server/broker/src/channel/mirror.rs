@@ -1,0 +1,23 @@
+//! The gaps of a mirror. They are settled like aborted records, but no run covers them, so their length costs nothing.
+
+use super::Channel;
+
+impl Channel {
+    /// Returns whether the channel is a topic that accepts only copies, which keep the offsets of their source.
+    #[must_use]
+    pub fn is_mirror(&self) -> bool {
+        self.topic.as_ref().is_some_and(|topic| topic.is_mirror)
+    }
+
+    /// Makes `next` the next sequence. The sequences before it become a gap, which does not count as trimmed.
+    pub(crate) fn skip_to(&mut self, next: u64) {
+        if next <= self.next {
+            return;
+        }
+
+        let start = self.start();
+        self.topic_mut().start = Some(start);
+        self.settled.mark(self.next, next, next);
+        self.next = next;
+    }
+}
