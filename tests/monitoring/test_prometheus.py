@@ -47,6 +47,9 @@ class Cluster(Test):
     def test_a_cluster_with_traffic_and_faults(self):
         hook = f"127.0.0.1:{self.port()}"
         arguments = ["--bindings", REPOSITORY / "tests/monitoring/bindings.yaml", "--set", "store.snapshotIdle=1"]
+        bucket = self.directory / "bucket"
+        bucket.mkdir()
+        arguments += ["--set", f"bucket.url={bucket.as_uri()}", "--set", "backup.interval=30s"]
         self.nodes = cluster(self, *arguments, HOOK=hook, CLOSED=f"127.0.0.1:{self.port()}")
         self.start_prometheus()
         self.make_traffic(hook)
@@ -84,6 +87,7 @@ class Cluster(Test):
 
     def make_traffic(self, hook):
         a, b, c = self.nodes
+        a.run("quotas set shop channels=orders maxBytes=1MiB maxChannels=4")
         a.run("queues send orders x --messages 5")
         a.run("queues send orders x --delay 3600")
         a.run("queues send purged x")
@@ -128,7 +132,7 @@ class Cluster(Test):
     def check_totals(self):
         """No panel adds up what every node reports."""
         expected = {
-            "cluster: Ready nodes": 3, "cluster: Tolerated failures": 1,
+            "cluster: Ready nodes": 3, "cluster: Tolerated failures": 1, "cluster: Use of maxChannels": 0.25,
             # Five orders, one message in each of dead, bridged, hooks, rejected.dead-letters and target-down.
             "cluster: Queued messages": 10, "channels: Queued": 10, "channels: Delayed": 1,
             "channels: Subscriber lag": 1, "channels: Retained events": 2, "channels: Backlog": 5,
