@@ -26,6 +26,7 @@ import { ClusterScreen } from "./screens/Cluster";
 import { ConfigScreen } from "./screens/Config";
 import { ChannelScreen } from "./screens/channel/Channel";
 import { DeadLetterQueueScreen, DeadLettersScreen } from "./screens/DeadLetters";
+import { GroupsScreen } from "./screens/Groups";
 import { JobsScreen } from "./screens/Jobs";
 import { TailScreen } from "./screens/messages/Tail";
 import { OverviewScreen } from "./screens/Overview";
@@ -43,6 +44,8 @@ function screenOf([section, first, second]: string[], overview: Resource<Overvie
       return <OverviewScreen overview={overview} />;
     case "channels":
       return kind && second ? <ChannelScreen id={{ kind, name: second }} /> : <ChannelsScreen />;
+    case "groups":
+      return <GroupsScreen />;
     case "dead-letters":
       return first ? <DeadLetterQueueScreen name={first} /> : <DeadLettersScreen />;
     case "tail":

@@ -16,6 +16,7 @@ import { chooseUtc, isUtc } from "./lib/zone";
 const SECTIONS: { section?: string; title: string; icon: IconName }[] = [
   { title: "Overview", icon: "overview" },
   { section: "channels", title: "Channels", icon: "channels" },
+  { section: "groups", title: "Consumer groups", icon: "groups" },
   { section: "dead-letters", title: "Dead letters", icon: "deadLetters" },
   { section: "jobs", title: "Jobs", icon: "jobs" },
   { section: "rules", title: "Rules", icon: "rules" },

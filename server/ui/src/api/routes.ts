@@ -58,6 +58,7 @@ export const api = {
   cancelDelayed: (channel: T.ChannelId, key: string) =>
     remove<T.Cancellation>(`${channelPath(channel)}/delayed`, { key }),
 
+  groups: (search: string, sort: string) => list<T.Group>("groups", { search, sort }),
   partitions: (channel: T.ChannelId) => get<T.Topic>(`${channelPath(channel)}/partitions`),
   subscribers: (channel: T.ChannelId) => list<T.Subscriber>(`${channelPath(channel)}/subscribers`),
   resetSubscriber: (channel: T.ChannelId, subscriber: T.Subscriber, to: T.ResetTarget, dryRun: boolean) =>

@@ -29,6 +29,7 @@ export type TailUpdate = Schemas["TailUpdate"];
 export type FieldError = Schemas["FieldError"];
 export type Filter = Schemas["Filter"];
 export type Finding = Schemas["Finding"];
+export type Group = Schemas["Group"];
 export type Job = Schemas["Job"];
 export type JobAction = Schemas["JobAction"];
 export type JobPreview = Schemas["JobPreview"];

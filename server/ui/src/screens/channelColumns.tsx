@@ -36,6 +36,7 @@ export function useChannelColumns(list: Resource<Page<Channel>>, showsKind: bool
             isQueue(channel) && channel.ready > 0 && channel.consumers === 0 && <Badge>no consumer</Badge>
           )}
           {channel.paused && <Badge tone="warning">paused</Badge>}
+          {channel.mirror && <Badge tone="info">mirror</Badge>}
           {channel.behindKey ? <Badge tone="info">{compact(channel.behindKey)} behind a key</Badge> : null}
           {channel.backingOff ? <Badge tone="info">{compact(channel.backingOff)} backing off</Badge> : null}
         </>

@@ -3,8 +3,8 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { connect } from "node:net";
 import { after, before, test } from "node:test";
-import { freePorts, startBroker } from "./broker.js";
-import { button, inspect, link, open, rows, see } from "./browser.js";
+import { freePorts, startBroker, until } from "./broker.js";
+import { button, inspect, link, open, PHONE, rows, see } from "./browser.js";
 
 let broker;
 let port;
@@ -115,6 +115,73 @@ test("an open transaction is listed with its topic, and can be aborted", async (
   await dialog.getByRole("textbox").fill("team/app 1");
   await button(dialog, "Abort").click();
   await page.getByRole("table", { name: "Open transactions" }).waitFor({ state: "detached" });
+});
+
+test("one screen lists Kafka and native groups by lag, and leads to their details", async (t) => {
+  const [node] = broker.nodes;
+  await node.cli("events_store", "send", "prices", "2.20");
+  node.connect("shop-1", "events_store", "receive", "prices", "--group", "shop", "--start-first");
+  await until("the native group", async () => (await node.api("GET", "groups?search=shop")).items[0].lag === 0);
+
+  const page = await open(t, `${node.url}#/groups`);
+  const groups = rows(page, "Consumer groups");
+  await see(groups, "shop");
+  assert.deepEqual(await groups.allInnerTexts(), [
+    "reports\torders\tKafka\t0\t10",
+    "billing no offset in 1 partition\torders\tKafka\t1\t7",
+    "shipping no offset in 1 partition\torders\tKafka\t1\t4",
+    "shop\tprices\tNative\t1\t0",
+  ]);
+  await inspect(page, "groups");
+
+  await page.getByRole("searchbox").fill("ship");
+  await link(page, "billing").waitFor({ state: "detached" });
+  await link(page, "shipping").click();
+  await see(page, "Members of shipping");
+});
+
+test("a record shows its partition, offset and key, and its body comes first", async (t) => {
+  const [node] = broker.nodes;
+  const page = await open(t, `${node.url}#/channels/events_store/orders?tab=tail`);
+  await see(page, "Waiting for events");
+  const tags = { "kafka.partition": "1", "kafka.key": "ann" };
+  await node.api("POST", "channels/events_store/orders/messages", { body: "espresso", tags });
+
+  const expectRecord = async (table) => {
+    await see(rows(page, table), "espresso");
+    const cells = await rows(page, table).first().getByRole("cell").allInnerTexts();
+    assert.deepEqual(cells.slice(-5, -1), ["1", "1", "ann", "espresso"]);
+  };
+  await expectRecord("Events");
+  await link(page, "Messages").click();
+  await expectRecord("Messages");
+  await inspect(page, "records");
+
+  await button(page, "#11").click();
+  assert.match(await page.getByRole("dialog").innerText(), /espresso\s+Partition\s+1\s+Offset\s+1\s+Key\s+ann/);
+  await inspect(page, "record");
+
+  await page.keyboard.press("Escape");
+  await page.setViewportSize(PHONE);
+  await page.reload();
+  await see(page, "espresso");
+  await inspect(page, "phone-records");
+});
+
+test("a mirror is marked, and offers no way to send until its cutover", async (t) => {
+  const config = array([string("kubemq.mirror"), string("true")]);
+  await call(19, 2, array([string("payments"), int(4, 2), int(2, 1), array(), config]), int(4, 30_000), int(1, 0));
+
+  const page = await open(t, `${broker.nodes[0].url}#/channels?search=payments`);
+  await see(rows(page, "Channels"), "mirror");
+  await link(page, "payments").click();
+  await see(page, "This topic is a mirror");
+  assert.equal(await button(page, "Send a message").or(button(page, "Import")).count(), 0);
+  await inspect(page, "mirror");
+
+  const cutover = array([string("kubemq.mirror"), int(1, 0), string("false")]);
+  await call(44, 0, array([int(1, 2), string("payments"), cutover]), int(1, 0));
+  await button(page, "Send a message").waitFor();
 });
 
 test("deleting a topic warns about its consumers", async (t) => {

@@ -30,6 +30,7 @@ describe("screens", () => {
     ["offsets", "channels/events_store/orders.history?tab=offsets", "analytics"],
     ["partitions", "channels/events_store/orders.history?tab=partitions", "No Kafka groups"],
     ["reset", "channels/events_store/orders.history?tab=offsets", "events again", "Reset analytics"],
+    ["groups", "groups", "orders.history"],
     ["events", "channels/events/prices", "storefront"],
     ["dead-letters", "dead-letters", "orders.dead"],
     ["dead-letter-queue", "dead-letters/orders.dead", "Most common causes"],

@@ -34,7 +34,7 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
   const close = () => setDialog(undefined);
   const changed = () => setChanges(changes + 1);
   const delayKey = channel?.settings.find((setting) => setting.name === "delayKey")?.value;
-  const sendButton = channel?.canSend && KINDS[id.kind].canSend && (
+  const sendButton = channel?.canSend && !channel.mirror && KINDS[id.kind].canSend && (
     <Button icon="send" onClick={() => setDialog("send")}>
       Send a message
     </Button>
@@ -64,6 +64,7 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
         <>
           <Badge>{KINDS[id.kind].one}</Badge>
           {channel?.paused && <Badge tone="warning">paused</Badge>}
+          {channel?.mirror && <Badge tone="info">mirror</Badge>}
           {channel?.compactedBy && <Badge tone="info">compacted by {channel.compactedBy}</Badge>}
         </>
       }
@@ -138,6 +139,11 @@ function Activity({ channel }: { channel: ChannelDetails }) {
       {diagnosis && (
         <Notice tone={diagnosis.tone} isQuiet>
           {diagnosis.text}
+        </Notice>
+      )}
+      {channel.mirror && (
+        <Notice tone="info" isQuiet>
+          This topic is a mirror. Until the cutover, it accepts only the records that a binding copies from its source.
         </Notice>
       )}
       <Stats stats={statsOf(channel)} />

@@ -6,6 +6,7 @@ import { Segments } from "../../components/Fields";
 import { bytesOf, hexDump, jsonTokens } from "../../lib/body";
 import { download } from "../../lib/download";
 import { bytes } from "../../lib/format";
+import { isTombstone } from "../../lib/record";
 
 /** More than this makes the page slow. The download has the rest. */
 const MAX_SHOWN_BYTES = 128 * 1024;
@@ -19,6 +20,7 @@ export function Body({ message }: { message: Message }) {
   const views = isJson ? ["JSON", "Text", "Hex"] : bodyBase64 ? ["Hex", "Text"] : ["Text", "Hex"];
   const [chosen, setChosen] = useState<string>();
   const view = views.find((one) => one === chosen) ?? views[0] ?? "Text";
+  if (isTombstone(message)) return <p class="muted">This record is a tombstone: its value is null.</p>;
   if (size === 0) return <p class="muted">The body is empty.</p>;
   return (
     <section class="stack tight">
@@ -35,11 +37,14 @@ export function Body({ message }: { message: Message }) {
           />
         )}
       </div>
-      {view === "JSON" ? (
-        <Json text={text} />
-      ) : (
-        <pre class={view === "Hex" ? "code hex" : "code"}>{view === "Hex" ? hexDump(shown) : text}</pre>
-      )}
+      {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard must be able to scroll it */}
+      <div class="message-body" tabIndex={0}>
+        {view === "JSON" ? (
+          <Json text={text} />
+        ) : (
+          <pre class={view === "Hex" ? "code hex" : "code"}>{view === "Hex" ? hexDump(shown) : text}</pre>
+        )}
+      </div>
       {shown.length < size && (
         <p class="muted">
           These are the first {bytes(shown.length)} of {bytes(size)}.

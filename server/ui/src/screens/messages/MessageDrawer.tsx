@@ -9,6 +9,7 @@ import { ErrorNotice, Failure, Loading, Notice } from "../../components/States";
 import { Age, Facts } from "../../components/Text";
 import { bytes, count, dateTime } from "../../lib/format";
 import { readableTag } from "../../lib/message";
+import { isKafkaRecord, keyOf } from "../../lib/record";
 import { channelLink } from "../../lib/router";
 import { SendDialog } from "../channel/SendDialog";
 import { Body } from "./Body";
@@ -66,7 +67,7 @@ export function MessageDrawer({ channel, sequence, listed, previous, next, onOpe
             ))}
           {message && <MessageContents message={message} isQueue={channel.kind === "queues"} />}
         </div>
-        {message && (isDeadLetter ? channel.canWrite : channel.canSend) && (
+        {message && (isDeadLetter ? channel.canWrite : channel.canSend && !channel.mirror) && (
           <footer>
             <Button disabled={message.truncated} onClick={() => setEditing(true)}>
               {isDeadLetter ? "Correct" : "Edit a copy"}
@@ -99,6 +100,8 @@ export function MessageDrawer({ channel, sequence, listed, previous, next, onOpe
 export function MessageContents({ message, isQueue }: { message: Message; isQueue: boolean }) {
   const { origin, reason, summary, attempts, source } = message;
   const tags = Object.entries(message.tags);
+  const isRecord = isKafkaRecord(message);
+  const key = keyOf(message);
   const when = (time?: string | null) =>
     time && (
       <>
@@ -110,8 +113,12 @@ export function MessageContents({ message, isQueue }: { message: Message; isQueu
     );
   return (
     <>
+      <Body message={message} />
       <Facts
         facts={[
+          ["Partition", isRecord && message.partition],
+          ["Offset", isRecord && message.offset],
+          ["Key", key && <span class="mono">{key}</span>],
           ["Origin", origin && <a href={channelLink({ kind: "queues", name: origin })}>{origin}</a>],
           ["Source", !origin && source && [source.kind, source.channel].filter(Boolean).join("/")],
           ["Binding", source?.binding],
@@ -147,7 +154,6 @@ export function MessageContents({ message, isQueue }: { message: Message; isQueu
           <Facts facts={tags.map(([name, value]) => [name, readableTag(value)])} />
         </section>
       )}
-      <Body message={message} />
     </>
   );
 }

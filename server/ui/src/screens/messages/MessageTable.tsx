@@ -1,7 +1,8 @@
 import type { Message } from "../../api/types";
-import { Table } from "../../components/Table";
+import { type Column, Table } from "../../components/Table";
 import { Age, None } from "../../components/Text";
 import { bytes } from "../../lib/format";
+import { isKafkaRecord, isTombstone, keyOf } from "../../lib/record";
 import { MessageStatus } from "./MessageStatus";
 
 const PREVIEW_CHARACTERS = 200;
@@ -14,10 +15,30 @@ interface Props {
   onOpen: (message: Message) => void;
 }
 
-export function Preview({ message: { body, bodyBase64, metadata } }: { message: Message }) {
+export function Preview({ message }: { message: Message }) {
+  if (isTombstone(message)) return <span class="faint">Tombstone</span>;
+
+  const { body, bodyBase64, metadata } = message;
   const text = body || (bodyBase64 ? "" : metadata);
   if (!text) return <span class="faint">{bodyBase64 ? "Binary data" : "Empty"}</span>;
   return <span class="preview mono">{text.slice(0, PREVIEW_CHARACTERS)}</span>;
+}
+
+function Key({ message }: { message: Message }) {
+  const key = keyOf(message);
+  return key ? <span class="clipped mono">{key.slice(0, PREVIEW_CHARACTERS)}</span> : <None />;
+}
+
+/** The columns of Kafka records, as far as the rows have any. */
+export function recordColumns<T>(rows: T[], messageOf: (row: T) => Message): (Column<T> | false)[] {
+  const hasRecords = rows.map(messageOf).some(isKafkaRecord);
+  const hasKeys = rows.map(messageOf).some(keyOf);
+
+  return [
+    hasRecords && { title: "Partition", type: "number", cell: (row) => messageOf(row).partition ?? <None /> },
+    hasRecords && { title: "Offset", type: "number", cell: (row) => messageOf(row).offset ?? <None /> },
+    hasKeys && { title: "Key", cell: (row) => <Key message={messageOf(row)} /> },
+  ];
 }
 
 export function MessageTable({ messages, selected, onSelect, onOpen }: Props) {
@@ -82,6 +103,7 @@ export function MessageTable({ messages, selected, onSelect, onOpen }: Props) {
               <None />
             ),
         },
+        ...recordColumns(messages, (message) => message),
         { title: "Body", type: "text", cell: (message) => <Preview message={message} /> },
         { title: "Size", type: "number", minor: true, cell: ({ size }) => bytes(size) },
       ]}

@@ -88,7 +88,7 @@ function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
         <Button icon="download" disabled={items.length === 0 && !search.next} onClick={() => setTransfer("export")}>
           Export
         </Button>
-        {channel.canSend && <Button onClick={() => setTransfer("import")}>Import</Button>}
+        {channel.canSend && !channel.mirror && <Button onClick={() => setTransfer("import")}>Import</Button>}
       </SearchBar>
       {transfer === "export" && <ExportDialog channel={channel} search={request} onClose={endTransfer} />}
       {transfer === "import" && <ImportDialog channel={channel} onImported={refresh} onClose={endTransfer} />}

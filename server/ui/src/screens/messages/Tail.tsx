@@ -17,7 +17,7 @@ import { link, navigate, setParameters, useRoute } from "../../lib/router";
 import { useStore } from "../../lib/store";
 import { MAX_TAIL_EVENTS, useTail } from "./liveEvents";
 import { MessageContents } from "./MessageDrawer";
-import { Preview } from "./MessageTable";
+import { Preview, recordColumns } from "./MessageTable";
 
 /** The tail of any name or pattern, including a channel that nothing has used yet. */
 export function TailScreen({ id }: { id: ChannelId }) {
@@ -111,6 +111,7 @@ function Events({ channel, text, isRunning }: { channel: ChannelId; text: string
                 title: "Channel",
                 cell: (event) => <span class="clipped">{event.channel}</span>,
               },
+              ...recordColumns(events, ({ message }) => message),
               { title: "Body", type: "text", cell: ({ message }) => <Preview message={message} /> },
               { title: "Size", type: "number", minor: true, cell: ({ message }) => bytes(message.size) },
             ]}
