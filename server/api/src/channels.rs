@@ -80,6 +80,9 @@ pub struct Channel {
     /// Whether this is a queue whose deliveries are paused.
     #[serde(default)]
     pub paused: bool,
+    /// Whether the channel mirrors a topic of another cluster, and so rejects every other writer.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub mirror: bool,
     /// Counters since the channel was created.
     pub totals: ChannelTotals,
 }

@@ -276,6 +276,12 @@ pub struct MessageHolder {
 pub struct Message {
     /// The position in the channel. A delayed message has none yet.
     pub sequence: Option<u64>,
+    /// The Kafka partition of a stored event. An event that was deleted from its partition may have none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u16>,
+    /// The event's offset in that partition.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offset: Option<u64>,
     /// The id.
     pub id: String,
     /// When the message was stored in this channel, in RFC 3339.

@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod compression;
 mod connection;
+mod dashboard;
 mod epochs;
 mod error_codes;
 mod features;

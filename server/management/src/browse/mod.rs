@@ -33,6 +33,8 @@ use crate::transactions::withheld_events;
 pub const MAX_MATCHES: usize = 100;
 /// The length at which a list cuts bodies.
 pub const MAX_LISTED_BODY_BYTES: usize = 4 << 10;
+/// How long the lookup of partitions and offsets may take. It may need the bucket.
+const POSITION_TIMEOUT: Duration = Duration::from_secs(10);
 /// A read that repeats an earlier one within this time gets no audit record of its own. Open dashboards poll.
 const REPEAT_WINDOW: Duration = Duration::from_secs(60);
 /// The max number of reads that are remembered for that. Further ones are recorded each time.
@@ -101,13 +103,15 @@ impl Browser {
         let (channel, is_stale) = readable(session, kind, name).await?;
         let selector = Selector::new(&browse.filter, browse.text.as_deref())?;
         let scan = Scan { limit: browse.limit(MAX_MATCHES)?, ..browse.scan(kind, channel) };
-        let page = self
+        let mut page = self
             .scanner
             .scan(session.gateway(), name, scan, |stored| selector.matches(&stored).then(|| cut(stored)))
             .await?;
         if page.scanned > 0 {
             self.audit_read(session, browse.described(AuditEvent::on_channel("channel.browse", kind, name))).await;
         }
+
+        add_positions(session, kind, channel, &mut page.items).await;
         let items = with_statuses(session, (kind == Kind::Queue).then_some(channel), page.items).await;
         Ok(ScanPage { items, scanned: page.scanned, next: page.next, is_stale })
     }
@@ -130,7 +134,8 @@ impl Browser {
         let slot = self.scanner.slot(gateway).await?;
         let location = gateway.state().index().committed_message(channel, sequence).await?.ok_or_else(gone)?;
         let delivery = gateway.inspector().read_one(kind, &location).await?.ok_or_else(gone)?;
-        let stored = StoredMessage::decode(gateway, kind, name, &delivery).ok_or_else(gone)?;
+        let mut stored = StoredMessage::decode(gateway, kind, name, &delivery).ok_or_else(gone)?;
+        add_positions(session, kind, channel, std::slice::from_mut(&mut stored)).await;
         drop(slot);
         self.audit_read(session, AuditEvent::on_channel("message.read", kind, name).with("sequence", sequence)).await;
         with_statuses(session, (kind == Kind::Queue).then_some(channel), vec![stored]).await.pop().ok_or_else(gone)
@@ -191,6 +196,21 @@ pub fn withheld(session: &Session, kind: Kind, name: &str) -> u64 {
     let count = state_reader.read_local(|state| state.channel(kind, name).map_or(0, withheld_events));
 
     if session.may_see(kind, name) { count } else { 0 }
+}
+
+/// Adds their partitions and offsets to stored events. If that fails or takes too long, they are shown without.
+async fn add_positions(session: &Session, kind: Kind, channel: ChannelId, events: &mut [StoredMessage]) {
+    if kind != Kind::EventsStore || events.is_empty() {
+        return;
+    }
+
+    let sequences: Vec<u64> = events.iter().filter_map(|event| event.sequence).collect();
+    let lookup = Box::pin(session.gateway().state().index().record_positions(channel, &sequences));
+    let Ok(Ok(positions)) = session.runtime().clock.timeout(POSITION_TIMEOUT, lookup).await else { return };
+
+    for event in events {
+        event.position = event.sequence.and_then(|sequence| positions.get(&sequence).copied());
+    }
 }
 
 /// Returns the error for a message that could not be read.

@@ -12,7 +12,7 @@ use kubemq_node::policy::access::Action;
 use kubemq_node::session::{Encoded, Session, Subscriber, Subscription, validate};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::{Browse, Browser, cut};
+use super::{Browse, Browser, add_positions, cut};
 use crate::audit::AuditEvent;
 use crate::error::ManagementError;
 use crate::scan::{BATCH_SIZE, Position, Scan, Scanner, Selector, Start, StoredMessage};
@@ -181,10 +181,12 @@ impl StoredEvents {
         // What is stored during the scan belongs to the next batch.
         let select =
             |event: StoredMessage| (event.sequence < Some(end) && selector.matches(&event)).then(|| cut(event));
-        let page = match self.scanner.scan(session.gateway(), &self.name, scan, select).await {
+        let mut page = match self.scanner.scan(session.gateway(), &self.name, scan, select).await {
             Err(ManagementError::Busy(_)) => return Ok(TailBatch::default()),
             page => page?,
         };
+        add_positions(session, Kind::EventsStore, channel, &mut page.items).await;
+
         let next = match page.next {
             Some(Position::Sequence(next)) => next.min(end),
             _ => end,

@@ -52,6 +52,8 @@ pub struct ChannelFigures {
     ordered: Option<ChannelId>,
     /// Whether an operator has paused the queue.
     pub is_paused: bool,
+    /// Whether it is a mirror topic, or a partition of one.
+    pub is_mirror: bool,
     /// The size of the stored messages.
     pub sizes: Sizes,
     /// The number of events that compaction has removed.
@@ -264,6 +266,7 @@ impl ChannelFigures {
             behind_key: 0,
             ordered: None,
             is_paused: false,
+            is_mirror: false,
             sizes: Sizes::default(),
             compacted: 0,
             totals: Totals::default(),
@@ -286,6 +289,7 @@ impl ChannelFigures {
             backing_off: channel.backing_off(now),
             ordered: channel.has_ordered().then(|| channel.id()),
             is_paused: view.is_paused(channel.id()),
+            is_mirror: view.state().pack_owner(channel).is_some_and(|(topic, _)| topic.is_mirror()),
             sizes: Sizes::of(channel),
             compacted: channel.compacted(),
             totals: *channel.totals(),

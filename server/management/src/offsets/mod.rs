@@ -1,5 +1,6 @@
 //! The subscribers of stored events as operators see them, and resets of their offsets.
 
+pub mod groups;
 mod partitioned;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,6 +3,7 @@
 use kubemq_broker::Kind;
 use kubemq_node::policy::filter::{Fields, Filter};
 use kubemq_node::session::{DeadLetter, Delivery, Enqueue, Gateway, Message, Partition, Policy};
+use kubemq_node::types::kafka::RecordPosition;
 
 use super::home::is_queue;
 use super::text::{TextScope, TextSearch};
@@ -17,6 +18,8 @@ pub struct StoredMessage {
     pub size: u64,
     /// The position in the channel. A delayed message has none.
     pub sequence: Option<u64>,
+    /// The partition and offset of a stored event. It is looked up only for the events that are shown.
+    pub position: Option<RecordPosition>,
     /// When it was stored in this channel.
     pub stored_at: u64,
     /// When a delayed message is due.
@@ -81,6 +84,7 @@ impl StoredMessage {
             size: message.body.len() as u64,
             message,
             sequence: Some(delivery.sequence),
+            position: None,
             stored_at: clock.past(delivery.time),
             due_at: None,
             expires_at: Some(clock.future(delivery.expires_at)).filter(|time| *time > 0),

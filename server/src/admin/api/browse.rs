@@ -162,6 +162,8 @@ pub(super) fn describe_content(stored: StoredMessage) -> Message {
     let text = std::str::from_utf8(&body).ok();
     Message {
         sequence: stored.sequence,
+        partition: stored.position.map(|position| position.partition),
+        offset: stored.position.map(|position| position.offset),
         id,
         time: time::format(stored.stored_at),
         due_at: stored.due_at.map(time::format),

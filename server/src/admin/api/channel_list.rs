@@ -120,6 +120,7 @@ impl ChannelsView {
             backing_off: channel.backing_off,
             behind_key: channel.behind_key(),
             paused: channel.is_paused,
+            mirror: channel.is_mirror,
             delayed: channel.totals.delayed,
             bytes: channel.sizes.original,
             stored_bytes: Some(channel.sizes.stored),

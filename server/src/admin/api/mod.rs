@@ -26,6 +26,7 @@ mod definitions;
 mod delayed;
 mod extract;
 mod findings;
+mod groups;
 pub(super) mod history;
 mod jobs;
 mod openapi;
@@ -86,6 +87,7 @@ fn described_routes() -> Routes {
         .merge(clients::routes())
         .merge(cluster::routes())
         .merge(delayed::routes())
+        .merge(groups::routes())
         .merge(jobs::routes())
         .merge(overview::routes())
         .merge(pauses::routes())

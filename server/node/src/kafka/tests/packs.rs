@@ -115,6 +115,21 @@ impl Fixture {
         (views, contents)
     }
 
+    /// Checks that the positions of the topic's events lead to the same events in the partitions.
+    async fn assert_positions(&self, views: &[View]) {
+        let sequences: Vec<u64> = views[0].events.iter().map(|(sequence, ..)| *sequence).step_by(5).collect();
+        let index = self.node.replica().index();
+        let positions = index.record_positions(self.topic(Channel::id), &sequences).await.unwrap();
+
+        for (sequence, time, bytes) in views[0].events.iter().step_by(5) {
+            for (partition, view) in views[1..].iter().enumerate() {
+                if let Some((own, ..)) = view.events.iter().find(|it| it.1 == *time && it.2 == *bytes) {
+                    assert_eq!(positions[sequence], RecordPosition { partition: partition as u16, offset: own - 1 });
+                }
+            }
+        }
+    }
+
     /// Produces `count` records of about 200 bytes.
     pub(super) async fn fill(&self, partition: i32, count: u64) {
         self.produce(self.numbered(partition, count)).await.unwrap();
@@ -165,7 +180,9 @@ async fn packing_changes_nothing_that_a_reader_sees() {
                 fixture.change_at_random(&random).await;
             }
             let before = fixture.views().await;
+            fixture.assert_positions(&before.0).await;
             fixture.pack().await;
+            fixture.assert_positions(&before.0).await;
             assert!(fixture.views().await == before, "seed {seed}, round {round}");
         }
         fixture.fill(0, 200).await;

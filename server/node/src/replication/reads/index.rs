@@ -330,7 +330,7 @@ impl IndexLookup<'_> {
     }
 
     /// Runs a query on a channel. If it needs an evicted block, retries when that is loaded.
-    async fn look_up<T>(
+    pub(super) async fn look_up<T>(
         self,
         channel: ChannelId,
         query: impl Fn(&Channel) -> Lookup<T>,

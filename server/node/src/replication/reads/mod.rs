@@ -26,3 +26,4 @@ pub(crate) mod events;
 pub mod index;
 pub(crate) mod message_sizes;
 pub(crate) mod packs;
+mod positions;

@@ -32,8 +32,8 @@ pub use self::records::{
 pub(crate) use self::replicas::Voter;
 pub use self::replicas::{FIRST_SPARE_BROKER_ID, Replicas};
 pub use self::topics::{
-    Address, Broker, Cluster, ConfigChange, ConfigEntry, ConfigType, GroupOverview, NewTopic, PartitionOverview, Topic,
-    TopicOverview, TopicPartition,
+    Address, Broker, Cluster, ConfigChange, ConfigEntry, ConfigType, GroupOverview, NewTopic, PartitionOverview,
+    RecordPosition, Topic, TopicOverview, TopicPartition,
 };
 pub use self::transactions::{
     Isolation, ProducerDescription, TransactionDescription, TransactionPhase, TransactionalProducer,

@@ -120,6 +120,15 @@ pub struct TopicOverview {
     pub groups: Vec<GroupOverview>,
 }
 
+/// Where Kafka clients find a stored event in its topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RecordPosition {
+    /// The number of the partition.
+    pub partition: u16,
+    /// The offset in that partition.
+    pub offset: u64,
+}
+
 /// The extent of one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PartitionOverview {
