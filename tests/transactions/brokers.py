@@ -23,9 +23,9 @@ class Broker:
         common = {"broker.address.family": "v4", "reconnect.backoff.max.ms": 1000, "log_level": 2}
         return {"bootstrap.servers": self.bootstrap, **common, **settings}
 
-    def create(self, topics, partitions):
+    def create(self, topics, partitions, settings=None):
         admin = AdminClient(self.config({}))
-        wanted = [NewTopic(topic, partitions) for topic in topics]
+        wanted = [NewTopic(topic, partitions, config=settings or {}) for topic in topics]
 
         for created in admin.create_topics(wanted, request_timeout=WAIT_TIMEOUT).values():
             created.result()

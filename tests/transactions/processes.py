@@ -33,8 +33,8 @@ def java(*arguments, jars="java"):
     return ["java", *options, *logging, "-cp", f"{jars}:{jars}/lib/*", *arguments]
 
 
-def output_of(command):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=WAIT_TIMEOUT)
+def output_of(command, environment=None):
+    done = subprocess.run(command, capture_output=True, text=True, env=environment, timeout=WAIT_TIMEOUT)
     if done.returncode != 0:
         raise Failure(f"{command} exited with {done.returncode}:\n{done.stdout}{done.stderr}")
 
