@@ -1,7 +1,7 @@
 //! What an events-store channel has in addition when it serves as a Kafka topic, or as a partition of one.
 //!
 //! A topic with one partition is just its channel. With several, each event is indexed twice: in the topic's channel
-//! `T`, and in the channel `T~p` of its partition, whose sequences are the dense offsets that Kafka clients expect.
+//! `T`, and in the channel `T~p` of its partition, whose sequences are the offsets that Kafka clients expect.
 
 use std::collections::BTreeMap;
 

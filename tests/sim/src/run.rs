@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::excuses::Excuses;
 use crate::faults::FaultPlan;
-use crate::nodes_scenario::{bindings, disks, kafka, management, operators, rules, streams, transactions};
+use crate::nodes_scenario::{bindings, disks, kafka, management, mirrors, operators, rules, streams, transactions};
 use crate::world::Failure;
 
 /// A bug that is planted on purpose, to check that the simulation detects it.
@@ -51,6 +51,8 @@ pub enum PlantedBug {
     IgnoredPendingOffset,
     /// A Kafka producer keeps its epoch after it has repeated an EndTxn, whose first copy can end the next transaction.
     UnguardedEnd,
+    /// A copy for a mirror does not say where the one before it ended.
+    UnchainedCopy,
     /// A binding ignores the end of its node's lease.
     NoFence,
     /// A binding that should wait looks ahead.
@@ -90,6 +92,7 @@ impl PlantedBug {
             Self::EarlyGroupOffset,
             Self::IgnoredPendingOffset,
             Self::UnguardedEnd,
+            Self::UnchainedCopy,
             Self::NoFence,
             Self::Lookahead,
             Self::UnreadUpload,
@@ -124,6 +127,7 @@ impl fmt::Display for PlantedBug {
             Self::EarlyGroupOffset => "early-group-offset",
             Self::IgnoredPendingOffset => "ignored-pending-offset",
             Self::UnguardedEnd => "unguarded-end",
+            Self::UnchainedCopy => "unchained-copy",
             Self::NoFence => "no-fence",
             Self::Lookahead => "lookahead",
             Self::UnreadUpload => "unread-upload",
@@ -156,6 +160,8 @@ pub enum Scenario {
     Streams,
     /// Whole nodes, with Kafka transactions whose requests are delayed and repeated.
     Transactions,
+    /// Whole nodes, with copiers that fill a mirror until its cutover.
+    Mirrors,
     /// Whole nodes on small disks of unequal sizes, and a log that loses its end.
     Disks,
     /// Whole nodes that offload topics and keep backups in a bucket that fails.
@@ -176,6 +182,7 @@ impl Scenario {
             Self::Bindings,
             Self::Streams,
             Self::Transactions,
+            Self::Mirrors,
             Self::Disks,
             Self::Buckets,
         ]
@@ -196,6 +203,7 @@ impl fmt::Display for Scenario {
             Self::Bindings => "bindings",
             Self::Streams => "streams",
             Self::Transactions => "transactions",
+            Self::Mirrors => "mirrors",
             Self::Disks => "disks",
             Self::Buckets => "buckets",
         })
@@ -235,7 +243,7 @@ impl RunConfig {
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
             Scenario::Management | Scenario::Kafka => management::fault_plan(self.seed, self.seconds),
             Scenario::Rules => rules::fault_plan(self.seed, self.seconds),
-            Scenario::Streams | Scenario::Transactions | Scenario::Buckets => {
+            Scenario::Streams | Scenario::Transactions | Scenario::Mirrors | Scenario::Buckets => {
                 streams::fault_plan(self.seed, self.seconds)
             }
             Scenario::Disks => disks::fault_plan(self.seed, self.seconds),
@@ -291,6 +299,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Bindings => bindings::run(config),
         Scenario::Streams => streams::run(config),
         Scenario::Transactions => transactions::run(config),
+        Scenario::Mirrors => mirrors::run(config),
         Scenario::Disks => disks::run(config),
         Scenario::Buckets => streams::buckets::run(config),
     };

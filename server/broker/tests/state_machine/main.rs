@@ -10,6 +10,7 @@ mod digests;
 mod kafka;
 mod keys;
 mod management;
+mod mirrors;
 mod model;
 mod offloading;
 mod operations;

@@ -71,7 +71,7 @@ pub(crate) fn publish(channel: &str, delay_ms: u64, expiration_ms: u64, size: us
     Operation::Publish { kind: Kind::Queue, channel: name(channel), delay_ms, expiration_ms, options: None, message }
 }
 
-fn item(sequence: u64) -> MoveItem {
+pub(crate) fn item(sequence: u64) -> MoveItem {
     MoveItem { sequence, receive_count: 1, expires_at: 0, stored: None, arrival: None }
 }
 

@@ -10,19 +10,19 @@ use crate::kafka::{append, event, restart, set_topic};
 use crate::operations::{Broker, name, publish};
 use crate::packs::{packed, topic, trim};
 
-fn change(quota: &str, pattern: &str, max_bytes: u64, max_channels: u64) -> SetQuota {
+pub(crate) fn change(quota: &str, pattern: &str, max_bytes: u64, max_channels: u64) -> SetQuota {
     let limits =
         ChannelLimits { patterns: vec![name(pattern)], max_bytes: Some(max_bytes), max_channels: Some(max_channels) };
 
     SetQuota { name: QuotaName::new(quota).unwrap(), revision: None, document: "{}".into(), limits }
 }
 
-fn set(broker: &mut Broker, change: SetQuota) -> Outcome {
+pub(crate) fn set(broker: &mut Broker, change: SetQuota) -> Outcome {
     broker.apply(Operation::Raise { level: Feature::Quotas.level() });
     broker.apply(Operation::SetQuota(Box::new(change)))
 }
 
-fn exceeded(limit: QuotaLimit) -> OperationError {
+pub(crate) fn exceeded(limit: QuotaLimit) -> OperationError {
     QuotaExceeded { quota: QuotaName::new("shop").unwrap(), limit }.into()
 }
 

@@ -156,6 +156,7 @@ impl From<Error> for Problem {
                 Self::new(StatusCode::FORBIDDEN, format!("{text}; the broker's log names the channel and the right"))
             }
             Error::AnotherClient(_) => Self::new(StatusCode::FORBIDDEN, text),
+            Error::IsMirror => Self::new(StatusCode::CONFLICT, text),
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
             Error::ShuttingDown | Error::RulesNotSupported => Self::unavailable(text),
@@ -174,7 +175,7 @@ impl From<Error> for Problem {
             | Error::StoredChannel
             | Error::Destination => Self::invalid("name", format!("{text}: {NAME_RULES}")),
             Error::NameTooLong(invalid, _) if *invalid == Error::GroupName => Self::invalid("group", text),
-            Error::IsPartition | Error::IsMirror | Error::NameTooLong(..) => Self::invalid("name", text),
+            Error::IsPartition | Error::NameTooLong(..) => Self::invalid("name", text),
             Error::GroupName => Self::invalid("group", text),
             Error::EmptyMessage | Error::MessageTooLarge | Error::LargerThanQueue(_) => Self::invalid("/body", text),
             Error::InvalidTag(_) => Self::invalid("/tags", text),

@@ -21,6 +21,7 @@ mod full_disk;
 mod holders;
 pub mod kafka;
 pub mod management;
+pub mod mirrors;
 pub mod operators;
 mod producers;
 mod receivers;

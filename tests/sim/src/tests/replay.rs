@@ -233,6 +233,12 @@ fn transactions_fail_with(planted_bug: PlantedBug, words: &[&str], seconds: u64)
 }
 
 #[test]
+fn a_lost_copy_that_becomes_a_gap_is_detected() {
+    let (seed, reason) = first_failure(PlantedBug::UnchainedCopy, Scenario::Mirrors, 5, 5).unwrap();
+    assert!(reason.contains("differs from its source"), "{seed}: {reason}");
+}
+
+#[test]
 fn rules_replay() {
     assert_eq!(hash_in_subprocess(Scenario::Rules, 21), hash(Scenario::Rules, 21));
 }

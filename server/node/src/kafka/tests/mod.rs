@@ -4,6 +4,7 @@ mod bucket_reads;
 mod compaction;
 mod features;
 mod groups;
+mod mirrors;
 mod offloading;
 mod pack_status;
 mod packs;
