@@ -205,6 +205,23 @@ impl Settled {
         None
     }
 
+    /// Counts the sequences from `from` on that are not settled, given the first one that has not been assigned. It visits
+    /// each block once, however many gaps that has.
+    pub(crate) fn count_unsettled(&self, from: u64, next: u64) -> u64 {
+        let first = self.next_unsettled(from.min(next));
+        let Some(above) = &self.above else { return next - first };
+        let first_block = first / BITS_PER_BLOCK;
+
+        let mut marked: u64 = above.full.range(first_block..).map(|(start, end)| (end - start) * BITS_PER_BLOCK).sum();
+        for (block, bits) in above.partial.range(first_block..) {
+            let skipped = first.saturating_sub(block * BITS_PER_BLOCK) as usize;
+            for (word_index, word) in bits.iter().enumerate() {
+                marked += u64::from((word & !word_mask(word_index, 0, skipped)).count_ones());
+            }
+        }
+        next - first - marked
+    }
+
     /// Whether `sequence` is settled.
     pub(crate) fn is_settled(&self, sequence: u64) -> bool {
         self.next_unsettled(sequence) != sequence
@@ -333,6 +350,10 @@ mod tests {
                     let marked = (from..next).find(|one| plain[*one as usize]);
                     assert_eq!(settled.next_settled(from, next), marked.unwrap_or(next), "marked from {from}");
                 }
+            }
+            for from in [0, first - 1, first, end, next / 2, next] {
+                let count = (from..next).filter(|one| !plain[*one as usize]).count();
+                assert_eq!(settled.count_unsettled(from, next), count as u64, "count from {from}");
             }
             let partial = settled.partial().map(|(block, bits)| (block, Box::new(*bits))).collect();
             let again = Settled::restore(settled.floor(), next, partial, settled.full().collect());

@@ -136,7 +136,7 @@ impl Channel {
     #[must_use]
     pub fn waiting_after(&self, sequence: u64) -> u64 {
         let from = sequence.saturating_add(1).min(self.next);
-        let unpacked: u64 = self.unsettled_ranges(from, self.next).map(|(first, end)| end - first).sum();
+        let unpacked = self.settled.count_unsettled(from, self.next);
         let spans = self.whole_spans(&(from..self.next));
         let packed = spans.map(|span| span.size.count.min(span.sequences.end.saturating_sub(from)));
 
