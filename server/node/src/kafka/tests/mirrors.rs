@@ -186,3 +186,18 @@ async fn there_is_no_mirror_during_a_rolling_upgrade() {
     assert_eq!(code(fixture.copy(copies(0, &[], 9)).await), Some(ErrorCode::PolicyViolation));
     fixture.node.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn offloaded_copies_keep_their_offsets() {
+    let (fixture, _bucket) = Fixture::offloading(2).await;
+    let records = records_at((5..900).step_by(3).chain(FAR..FAR + 400));
+    fixture.set_mirror("true").await.unwrap();
+    fixture.copy(copies(0, &records, FAR + 400)).await.unwrap();
+
+    fixture.offload().await;
+
+    assert!(fixture.topic(Channel::object_count) > 0);
+    assert_eq!(fixture.contents(0).await.len(), records.len());
+    assert_eq!(fixture.find(0, OffsetQuery::Time(900)).await.offset, FAR);
+    fixture.node.stop().await;
+}
