@@ -15,6 +15,7 @@ pub use kubemq_broker::Kind as Pattern;
 use kubemq_listener::ingest::IngestBudget;
 
 use crate::dead_letter::DeadLetter;
+use crate::mirror::Mirrors;
 use crate::saved_value::{SavedValue, ValueKey};
 use crate::trace::RequestTracer;
 use crate::{Failure, Message};
@@ -360,6 +361,11 @@ pub trait Broker: Send + Sync + 'static {
     ///
     /// [`Failure`] if the response is invalid. It is not an error if the requester has stopped waiting.
     async fn respond(&self, reply_to: &ReplyTo, response: RpcResponse) -> Result<(), Failure>;
+
+    /// Returns the mirrors that this client may write. Only the local broker has them.
+    fn mirrors(&self) -> Option<Arc<dyn Mirrors>> {
+        None
+    }
 
     /// Checks that the broker is reachable and accepts messages.
     ///

@@ -129,6 +129,11 @@ const TARGET_CHANNEL: Field = Field::text(
 .example("orders");
 const TARGET_CHANNELS: Field =
     Field::list("channels", "several channels that each receive the message; use instead of `channel`");
+pub(crate) const KEEP_OFFSETS: Field = Field::flag(
+    "keep_offsets",
+    "with the source `messaging.kafka`: whether each record keeps its partition and offset; the channel must be a \
+     local topic with `kubemq.mirror=true`",
+);
 
 static TARGET_KINDS: [KindInfo; 5] = [
     about(
@@ -156,7 +161,7 @@ static TARGET_KINDS: [KindInfo; 5] = [
     about(
         "kubemq.events-store",
         "Publishes stored events. An event is durable before it is acknowledged to the source.",
-        &field_list![ADDRESS, TARGET_CHANNEL, TARGET_CHANNELS, ..CLIENT],
+        &field_list![ADDRESS, TARGET_CHANNEL, TARGET_CHANNELS, ..CLIENT, KEEP_OFFSETS],
         "channel: prices",
     ),
     about(

@@ -16,9 +16,12 @@
 //! # assert_eq!(FIELDS[1].name, "timeout"); assert_eq!(GET.name, "get");
 //! ```
 
+use std::sync::Arc;
+
 use futures_util::future::BoxFuture;
 pub use kubemq_schema::Kind;
 
+use crate::mirror::LogReader;
 use crate::{Failure, Field, OnError, Operation, Settings, Source, Target, Values};
 
 /// The description shared by kinds of targets and kinds of sources.
@@ -50,6 +53,8 @@ pub struct KindInfo {
     pub local_placement: Option<Placement>,
     /// The default of a source's `max_inflight` if the target takes batches, where that differs.
     pub batch_window: Option<usize>,
+    /// How a source is read for `keep_offsets`, if it supports that.
+    pub log: Option<LogKind>,
     /// Returns warnings about settings of a source that protect less than they seem to.
     pub warnings: fn(&Values) -> Vec<String>,
     /// Returns whether a source accepts messages from other machines without authentication.
@@ -74,6 +79,7 @@ impl KindInfo {
         uses_server_files: false,
         local_placement: None,
         batch_window: None,
+        log: None,
         warnings: |_| Vec::new(),
         is_open: |_| false,
         conflict: |_, _, _| None,
@@ -95,6 +101,20 @@ pub type Connect = fn(Settings) -> BoxFuture<'static, Result<Box<dyn Target>, Fa
 
 /// Creates a source from its settings, like [`Connect`].
 pub type Open = fn(Settings) -> BoxFuture<'static, Result<Box<dyn Source>, Failure>>;
+
+/// Creates a log reader from a source's settings, like [`Connect`].
+pub type OpenLog = fn(Settings) -> BoxFuture<'static, Result<Arc<dyn LogReader>, Failure>>;
+
+/// A source whose topics can be copied with their offsets.
+#[derive(Clone, Copy, Debug)]
+pub struct LogKind {
+    /// Creates its reader.
+    pub open: OpenLog,
+    /// Returns the settings, in backquotes, with which the copy would not be exact.
+    pub conflicts: fn(&Values) -> Vec<&'static str>,
+    /// The setting that has the source's address.
+    pub address_field: &'static str,
+}
 
 /// A kind of target.
 #[derive(Clone, Copy)]

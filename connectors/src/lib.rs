@@ -13,12 +13,14 @@
 //! | [`check`], [`circles`], [`registry`] | Finds what would keep a binding from running, by itself or beside others; finds a kind by name |
 //! | [`engine`] | Runs the bindings: fetches, schedules, retries and settles messages |
 //! | [`middleware`], [`remote`] | What wraps each call of a target; the client of another broker |
+//! | [`keep_offsets`] | The settings of a binding that copies topics into mirrors |
 //! | [`binding`], [`channel_target`], [`echo`] | A validated binding; the two targets that need no driver |
 //! | [`transform`] | Runs a jq program on a message, within bounds |
 //! | [`channels`], [`loopback`] | The descriptions of the kinds `kubemq.*`; addresses of the node's own machine |
 //! | [`describe`] | How a kind describes itself |
 //! | [`target`], [`path`] | The interface of a target; loop detection |
 //! | [`broker`], [`source`] | The interfaces of a broker and of a source |
+//! | [`mirror`] | The interfaces of a partitioned log and of its mirrors |
 //! | [`template`], [`trace`], [`saved_value`] | Placeholders; the interfaces for spans and for state that survives a restart |
 //! | [`dead_letter`], [`content`] | A message that a binding has given up on; the type and encoding of a body |
 //! | [`request`] | Messages, requests and responses |
@@ -50,8 +52,10 @@ pub mod engine;
 pub mod failure;
 pub mod fields;
 pub mod isolation;
+pub mod keep_offsets;
 pub mod loopback;
 pub mod middleware;
+pub mod mirror;
 pub mod path;
 pub mod registry;
 pub mod remote;

@@ -16,7 +16,7 @@ use crate::binding::{self, Binding, BindingEndpoint, OnUnclearError, Order, Sour
 use crate::describe::Placement;
 use crate::engine::PROPERTY_FIELDS;
 use crate::transform::{self, Transform};
-use crate::{Field, OnError, Registry, Values};
+use crate::{Field, OnError, Registry, Values, keep_offsets};
 
 pub mod api;
 mod endpoints;
@@ -168,7 +168,7 @@ impl<'a> ConfigReader<'a> {
         if self.problems.len() > before {
             return None;
         }
-        Some(Binding {
+        let binding = Binding {
             dead_letter_queue: match own.text("dead_letter_queue") {
                 "" => default_dead_letter_queue(&name),
                 queue => queue.to_owned(),
@@ -191,7 +191,12 @@ impl<'a> ConfigReader<'a> {
             transform,
             shared_readers: Vec::new(),
             raw_settings,
-        })
+        };
+
+        for problem in keep_offsets::problems(&binding) {
+            self.problem(line_of(entries, "target"), problem);
+        }
+        (self.problems.len() == before).then_some(binding)
     }
 
     fn transform(&mut self, code: &str, entries: &[Entry]) -> Option<Arc<Transform>> {

@@ -7,6 +7,7 @@ mod backlog;
 mod blame;
 mod breaker;
 mod context;
+mod copier;
 mod dead_letters;
 mod external;
 mod held;

@@ -27,7 +27,7 @@ pub(super) async fn execute(
     request_for: impl Fn(Arc<Message>) -> Result<Request, Failure>,
 ) -> Result<Option<Response>, Failure> {
     let Outputs { messages, reservation: _reservation } =
-        transform.run(message).await.inspect_err(|_| chain.metrics().count_failed_transform())?;
+        transform.run(message).await.inspect_err(|_| chain.metrics().count_failed_request())?;
     let mut response = None;
     for request in requests(messages.into_iter().map(Arc::new).collect(), request_for)? {
         response = Some(chain.execute(request).await?);
@@ -202,7 +202,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
                 Err(_) if position > start => break,
                 Err(failure) => {
                     if self.scope == Scope::OneMessage {
-                        self.chain.metrics().count_failed_transform();
+                        self.chain.metrics().count_failed_request();
                     }
                     return Err(failure);
                 }

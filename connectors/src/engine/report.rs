@@ -36,6 +36,8 @@ pub struct Status {
     pub stats: BindingStats,
     /// The queue that it consumes, if any.
     pub queue: Option<String>,
+    /// With `keep_offsets`: how many offsets remain to be copied, if that is known.
+    pub lag: Option<u64>,
     sources: Vec<BTreeMap<String, String>>,
     targets: Vec<BTreeMap<String, String>>,
 }
@@ -86,8 +88,8 @@ impl Engine {
     /// Returns the response to `GET /bindings/stats`.
     #[must_use]
     pub fn stats(&self) -> Value {
-        let row = |Status { name, source, target, stats, .. }: Status| {
-            json!({
+        let row = |Status { name, source, target, stats, lag, .. }: Status| {
+            let mut row = json!({
                 "binding": name,
                 "source_kind": source,
                 "target_kind": target,
@@ -101,7 +103,11 @@ impl Engine {
                 "dropped_count": stats.dropped,
                 "ignored_fields_count": stats.ignored_fields,
                 "in_flight": stats.in_flight,
-            })
+            });
+            if let Some(lag) = lag {
+                row["lag"] = lag.into();
+            }
+            row
         };
         self.status().into_iter().map(row).collect()
     }
@@ -114,6 +120,9 @@ impl Engine {
 
     async fn execute_request(&self, name: &str, payload: &[u8]) -> Value {
         let Some(worker) = self.find(name) else { return error_response(&format!("no such binding, {name}")) };
+        if crate::keep_offsets::is_set(&worker.binding) {
+            return error_response(&format!("binding {name} has `keep_offsets`, and takes only its source's records"));
+        }
         let Some(chain) = worker.chain() else {
             // The reason can quote a message that this caller may not read.
             let (phase, _) = worker.state.current();
@@ -164,6 +173,7 @@ fn status(worker: &Worker) -> Status {
                 family_of(source.is_some_and(|end| matches!(end.kind, SourceType::Channel(_))))
             }
         },
+        lag: worker.state.lag(),
         stats: worker.metrics.stats(),
         queue: queue.map(|end| end.values.text("channel").to_owned()),
         sources: binding.sources.iter().map(|end| end.masked.clone()).collect(),

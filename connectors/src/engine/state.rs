@@ -79,6 +79,8 @@ struct Inner {
     store_failure: Option<String>,
     /// When an event was last dropped, and why.
     last_drop: Option<(Instant, String)>,
+    /// How many offsets the mirrors are behind their source, while that is known.
+    lag: Option<u64>,
 }
 
 impl State {
@@ -86,6 +88,7 @@ impl State {
         let mut inner = self.inner.lock();
         inner.phase = phase;
         inner.reason = reason;
+        inner.lag = None;
         if phase == Phase::Paused {
             self.skips.clear();
             inner.rejections.record_pause();
@@ -128,6 +131,14 @@ impl State {
     /// Records why a message cannot be stored in a channel, or that it now has been.
     pub(super) fn set_store_failure(&self, reason: Option<String>) {
         self.inner.lock().store_failure = reason;
+    }
+
+    pub(super) fn set_lag(&self, lag: u64) {
+        self.inner.lock().lag = Some(lag);
+    }
+
+    pub(super) fn lag(&self) -> Option<u64> {
+        self.inner.lock().lag
     }
 
     pub(super) fn record_drop(&self, failure: &Failure) {

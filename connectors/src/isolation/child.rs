@@ -13,8 +13,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use super::link::Link;
+use super::log;
 use super::sink::linked_sink;
 use super::wire::{Body, Endpoint, Reply, unexpected_call};
+use crate::mirror::LogReader;
 use crate::{Failure, KindInfo, LocalChannels, OnError, Registry, Settings, Siblings, Source, Target, Values};
 
 /// How long a source may take to save its progress and disconnect after the broker has gone.
@@ -50,6 +52,7 @@ async fn serve_broker(registry: &'static Registry) -> io::Result<()> {
         registry,
         link: Arc::default(),
         target: OnceLock::new(),
+        reader: OnceLock::new(),
         source: tokio::sync::Mutex::default(),
         stop: CancellationToken::new(),
     });
@@ -76,6 +79,7 @@ struct Driver {
     registry: &'static Registry,
     link: Arc<Link>,
     target: OnceLock<Box<dyn Target>>,
+    reader: OnceLock<Arc<dyn LogReader>>,
     /// Locked while it runs.
     source: tokio::sync::Mutex<Option<Box<dyn Source>>>,
     stop: CancellationToken,
@@ -102,7 +106,11 @@ impl Driver {
                 target.execute_unordered(&batch.into_vec()).await.into_iter().collect()
             }
             (Body::Probe(()), Some(target)) => target.probe().await.into(),
-            _ => unexpected_call(),
+            (Body::OpenLog(endpoint), _) => self.open_log(endpoint).await.into(),
+            (call, _) => match self.reader.get() {
+                Some(reader) => log::serve(&**reader, call).await,
+                None => unexpected_call(),
+            },
         }
     }
 
@@ -116,6 +124,16 @@ impl Driver {
             .ok_or_else(unknown_kind)?;
         let source = (kind.open)(settings(&kind.about, endpoint)).await?;
         *self.source.lock().await = Some(source);
+        Ok(())
+    }
+
+    async fn open_log(&self, endpoint: Endpoint) -> Result<(), Failure> {
+        let kind = self.registry.sources.built.iter().find(|kind| kind.about.name == endpoint.kind);
+        let about = &kind.ok_or_else(unknown_kind)?.about;
+        let open = about.log.ok_or_else(unknown_kind)?.open;
+
+        let reader = open(settings(about, endpoint)).await?;
+        self.reader.get_or_init(|| reader);
         Ok(())
     }
 

@@ -6,18 +6,22 @@
 
 mod child;
 mod link;
+mod log;
+mod log_wire;
 mod process;
 mod proxy;
 mod sink;
 mod wire;
 
 use std::ffi::OsString;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 
 pub use self::child::serve;
+use self::log::LogProxy;
 use self::proxy::{SourceProxy, TargetProxy};
+use crate::mirror::LogReader;
 use crate::{Batching, Failure, ItemRules, Settings, Source, Target};
 
 static CHILD_ARGUMENTS: OnceLock<Vec<OsString>> = OnceLock::new();
@@ -45,6 +49,15 @@ pub fn open(
     rules: ItemRules,
 ) -> BoxFuture<'static, Result<Box<dyn Source>, Failure>> {
     Box::pin(async move { Ok(Box::new(SourceProxy::open(kind, &settings, rules).await?) as Box<dyn Source>) })
+}
+
+/// Opens the log reader of the named kind of source in a child process.
+///
+/// # Errors
+///
+/// As [`open`].
+pub fn open_log(kind: &'static str, settings: Settings) -> BoxFuture<'static, Result<Arc<dyn LogReader>, Failure>> {
+    Box::pin(async move { Ok(Arc::new(LogProxy::open(kind, &settings).await?) as Arc<dyn LogReader>) })
 }
 
 /// The batches that a target in a child process takes.

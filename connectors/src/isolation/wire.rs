@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::log_wire::{LogReply, Offsets};
 use crate::{BatchOutcome, FailureClass};
 
 /// A call, or something about the call with this id.
@@ -13,7 +14,7 @@ use crate::{BatchOutcome, FailureClass};
 pub(super) struct Frame {
     #[prost(uint64, tag = 1)]
     pub(super) id: u64,
-    #[prost(oneof = "Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17")]
+    #[prost(oneof = "Body", tags = "2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 17, 18, 19, 20, 21, 22, 23")]
     pub(super) body: Option<Body>,
 }
 
@@ -61,6 +62,18 @@ pub(super) enum Body {
     /// The reply has the outcomes up to the first failure.
     #[prost(message, tag = 17)]
     ExecuteBatch(Requests),
+    #[prost(message, tag = 18)]
+    OpenLog(Endpoint),
+    #[prost(message, tag = 19)]
+    ListTopics(()),
+    #[prost(message, tag = 20)]
+    Assign(Offsets),
+    #[prost(message, tag = 21)]
+    Unassign(Offsets),
+    #[prost(message, tag = 22)]
+    ReadLog(()),
+    #[prost(message, tag = 23)]
+    PublishProgress(Offsets),
 }
 
 #[derive(prost::Message)]
@@ -224,6 +237,9 @@ pub(super) struct Reply {
     /// Whether the failure of a batch belongs to its first unconfirmed request.
     #[prost(bool, tag = 2)]
     blames_first: bool,
+    /// What a log reader has returned.
+    #[prost(message, optional, tag = 3)]
+    pub(super) log: Option<LogReply>,
 }
 
 impl Reply {
@@ -250,7 +266,7 @@ impl FromIterator<Result<crate::Response, crate::Failure>> for Reply {
             Ok(crate::Response { metadata, data }) => Outcome { metadata, data, failure: None },
             Err(failure) => Outcome { failure: Some(failure.into()), ..Outcome::default() },
         };
-        Self { outcomes: results.into_iter().map(outcome).collect(), blames_first: false }
+        Self { outcomes: results.into_iter().map(outcome).collect(), blames_first: false, log: None }
     }
 }
 

@@ -21,6 +21,7 @@ pub struct Metrics {
     unapplied_writes: AtomicU64,
     dropped: AtomicU64,
     ignored_fields: AtomicU64,
+    missed_offsets: AtomicU64,
     in_flight: AtomicI64,
     latency: Latency,
 }
@@ -62,7 +63,7 @@ impl Metrics {
     }
 
     /// Counts the messages of a batch as in flight. They count as requests once they are confirmed.
-    pub(super) fn begin_batch(self: &Arc<Self>, messages: usize) -> InFlightRequest {
+    pub(crate) fn begin_batch(self: &Arc<Self>, messages: usize) -> InFlightRequest {
         let messages = i64::try_from(messages).unwrap_or(0);
         self.in_flight.fetch_add(messages, Ordering::Relaxed);
         InFlightRequest { metrics: Arc::clone(self), messages, started_at: Instant::now() }
@@ -99,8 +100,17 @@ impl Metrics {
         self.dropped.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a message on which the transform failed as a failed request.
-    pub(crate) fn count_failed_transform(&self) {
+    /// Counts offsets that the source of a mirror deleted before they were copied.
+    pub(crate) fn count_missed_offsets(&self, count: u64) {
+        self.missed_offsets.fetch_add(count, Ordering::Relaxed);
+    }
+
+    pub(crate) fn missed_offsets(&self) -> u64 {
+        self.missed_offsets.load(Ordering::Relaxed)
+    }
+
+    /// Counts a failure outside the middleware, such as that of a transform.
+    pub(crate) fn count_failed_request(&self) {
         self.count_request(0);
         self.errors.fetch_add(1, Ordering::Relaxed);
     }
@@ -125,7 +135,7 @@ impl Metrics {
 }
 
 /// Counts a request as in flight until this is dropped.
-pub(super) struct InFlightRequest {
+pub(crate) struct InFlightRequest {
     metrics: Arc<Metrics>,
     messages: i64,
     started_at: Instant,
@@ -141,6 +151,17 @@ impl InFlightRequest {
             }
         }
         metrics.latency.observe(self.started_at.elapsed());
+    }
+
+    /// Counts all messages of a batch as confirmed. `bytes` is their total size.
+    pub(crate) fn confirm_all(self, bytes: usize) {
+        let metrics = &self.metrics;
+        let count = self.messages.unsigned_abs();
+
+        metrics.requests.fetch_add(count, Ordering::Relaxed);
+        metrics.requests_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
+        metrics.responses.fetch_add(count, Ordering::Relaxed);
+        metrics.latency.observe_all(self.started_at.elapsed(), count as usize);
     }
 
     pub(super) fn end_batch<'a>(

@@ -65,6 +65,9 @@ pub struct BindingStatus {
     pub dropped: u64,
     /// Messages in progress.
     pub in_flight: u64,
+    /// With `keep_offsets`: how many offsets remain to be copied. It is absent while the source is not connected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lag: Option<u64>,
 }
 
 /// Creates or replaces a binding.

@@ -93,6 +93,7 @@ impl Rows<'_> {
             dead_letters: sum("dead_letters_count"),
             dropped: sum("dropped_count"),
             in_flight: sum("in_flight"),
+            lag: self.stats.iter().filter_map(|row| row["lag"].as_u64()).max(),
         }
     }
 

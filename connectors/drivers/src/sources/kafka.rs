@@ -2,22 +2,26 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
+use kubemq_connectors::describe::LogKind;
+use kubemq_connectors::mirror::LogReader;
 use kubemq_connectors::{
-    Failure, Field, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, field_list, isolation,
+    Failure, Field, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, Values, field_list, isolation,
 };
-use regex::Regex;
 use tokio::time::{MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 use crate::clients::kafka;
 use crate::clients::kafka::assignment::Assignment;
 use crate::clients::kafka::consumer::{Consumer, Event, Events, Interruption, TopicPartition};
+use crate::clients::kafka::log::KafkaLog;
 use crate::clients::kafka::offsets::Start;
 use crate::clients::kafka::partition::DeliveryOptions;
+use crate::clients::kafka::selection::Topics;
 use crate::clients::kafka::{own_cluster, record};
 use crate::messaging::{DYNAMIC_MAPPING, MAX_INFLIGHT};
 
@@ -41,6 +45,11 @@ pub const KIND: SourceKind = SourceKind {
         example: "brokers: localhost:9092\nconsumer_group: kubemq\ntopics: orders\ninitial_offset: oldest\n",
         // With 256, a flush of the broker or an insert into a database holds fewer than 200 records.
         batch_window: Some(2048),
+        log: Some(LogKind {
+            open: |settings| open_log(settings).boxed(),
+            conflicts: conflicts_with_mirror,
+            address_field: kafka::config::BROKERS.name,
+        }),
         ..KindInfo::DEFAULTS
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],
@@ -52,6 +61,22 @@ async fn open(settings: Settings) -> Result<Box<dyn Source>, Failure> {
         return isolation::open(kafka::KIND_NAME, settings, record::ITEM_RULES).await;
     }
     Ok(Box::new(KafkaSource::open(settings).await?))
+}
+
+async fn open_log(settings: Settings) -> Result<Arc<dyn LogReader>, Failure> {
+    if isolation::is_required() {
+        return isolation::open_log(kafka::KIND_NAME, settings).await;
+    }
+    Ok(Arc::new(KafkaLog::connect(&settings).await?))
+}
+
+fn conflicts_with_mirror(values: &Values) -> Vec<&'static str> {
+    let settings = [
+        ("`initial_offset`", values.has("initial_offset") && values.text("initial_offset") != "oldest"),
+        ("`isolation_level`", values.text("isolation_level") != "read_committed"),
+        ("`tombstones`", values.text("tombstones") != "deliver"),
+    ];
+    settings.into_iter().filter(|(_, conflicts)| *conflicts).map(|(name, _)| name).collect()
 }
 
 const FIELDS: &[Field] = &field_list![
@@ -112,9 +137,6 @@ const MAX_REJOINS: u32 = 5;
 /// A membership that lasted this long counts as progress.
 const STABLE_AFTER: Duration = Duration::from_secs(30);
 
-/// Kafka's own topics, which a regular expression never selects.
-const INTERNAL_TOPICS: &[&str] = &["__consumer_offsets", "__share_group_state", "__transaction_state"];
-
 struct KafkaSource {
     settings: Settings,
     topics: Topics,
@@ -130,27 +152,10 @@ struct KafkaSource {
     connection: Option<(Consumer, Events)>,
 }
 
-/// The topics to consume.
-enum Topics {
-    Named(Vec<String>),
-    Matching(Regex),
-}
-
 impl KafkaSource {
     async fn open(settings: Settings) -> Result<Self, Failure> {
         let values = &settings.values;
-        let topics = match values.optional("topics_regex") {
-            Some(pattern) => Topics::Matching(Regex::new(&format!("^(?:{pattern})$")).map_err(|error| {
-                Failure::permanent(format_args!("`topics_regex` is not a valid regular expression: {error}"))
-            })?),
-            None => Topics::Named(values.list("topics").into_iter().map(str::to_owned).collect()),
-        };
-        if let Topics::Named(names) = &topics {
-            if names.is_empty() {
-                return Err(Failure::permanent("`topics` is missing: give a comma-separated list of topics"));
-            }
-            names.iter().try_for_each(|name| kafka::validate_topic(name))?;
-        }
+        let topics = Topics::parse(values)?;
         let initial = Start::parse(values.text("initial_offset"))?;
         let (consumer, events) = Consumer::connect(&settings).await?;
         let own_channels =
@@ -179,9 +184,9 @@ impl KafkaSource {
     async fn existing_topics(&self, consumer: &Consumer) -> Result<BTreeSet<String>, Failure> {
         let topics = match &self.topics {
             Topics::Named(names) => consumer.topics(Some(names.clone())).await?,
-            Topics::Matching(pattern) => {
+            Topics::Matching(_) => {
                 let mut topics = consumer.topics(None).await?;
-                topics.retain(|topic| pattern.is_match(topic) && !INTERNAL_TOPICS.contains(&topic.as_str()));
+                topics.retain(|topic| self.topics.contains(topic));
                 topics
             }
         };

@@ -22,9 +22,10 @@ use crate::middleware::metrics::Metrics;
 use crate::remote::Remote;
 use crate::runtime::{self, Instant};
 use crate::target::Target;
-use crate::{Failure, FailureClass, LocalChannels, Settings, Values, path};
+use crate::{Failure, FailureClass, LocalChannels, Settings, Values, keep_offsets, path};
 
 mod dry_run;
+mod mirroring;
 mod redriven;
 pub mod shared_offsets;
 mod subscription;
@@ -185,6 +186,15 @@ impl Worker {
         }
         self.state.begin_run(self.binding.sources.len());
         let fenced = self.fence_earlier_runs();
+        if keep_offsets::is_set(&self.binding) {
+            return tokio::select! {
+                biased;
+                () = session.cancelled() => Ok(()),
+                failure = fenced => Err(failure),
+                result = self.copy_to_mirrors().boxed() => result,
+            };
+        }
+
         let (targets, late_targets) = tokio::select! {
             biased;
             targets = self.connect_targets() => targets?,

@@ -75,11 +75,12 @@ fn families(name: &str, all: &[Status], gateway: &Gateway) -> Vec<MetricFamily> 
         let metrics = reported.map(|(binding, number)| metric(*kind, &labels(binding), number)).collect();
         family(&format!("kubemq_{name}_{suffix}"), help, *kind, metrics)
     });
-    let lags = all.iter().filter_map(|binding| Some((binding, waiting(gateway, binding.queue.as_deref()?))));
+    let lag_of = |binding: &Status| binding.queue.as_deref().map(|queue| waiting(gateway, queue)).or(binding.lag);
+    let lags = all.iter().filter_map(|binding| Some((binding, lag_of(binding)?)));
     let lags = lags.map(|(binding, waiting)| metric(MetricType::GAUGE, &labels(binding), waiting)).collect();
     let lag = family(
         &format!("kubemq_{name}_lag"),
-        "messages waiting in the binding's source queue",
+        "messages waiting in the binding's source queue, or offsets that its mirrors are behind",
         MetricType::GAUGE,
         lags,
     );

@@ -13,6 +13,7 @@ use kubemq_connectors::broker::{
     RpcResponse, Start, StoredConsumer, StoredPrefix, Subscription, TokenRequirements, Verifier,
 };
 use kubemq_connectors::dead_letter::DeadLetter;
+use kubemq_connectors::mirror::Mirrors;
 use kubemq_connectors::saved_value::{SavedValue, ValueKey};
 use kubemq_connectors::trace::RequestTracer;
 use kubemq_connectors::{Failure, Message};
@@ -28,6 +29,7 @@ use kubemq_raft::Status;
 use kubemq_runtime::sync::watch;
 
 use super::failure::{classify, classify_stored};
+use super::mirror::NodeMirrors;
 use super::own_address;
 use super::ownership::Tenure;
 use super::saved_value::ReplicatedValue;
@@ -363,6 +365,10 @@ impl Broker for Client {
             .respond(Response { message, executed, reason: error, ..Response::default() })
             .await
             .map_err(classify)
+    }
+
+    fn mirrors(&self) -> Option<Arc<dyn Mirrors>> {
+        Some(Arc::new(NodeMirrors::new(&self.session, &self.name)))
     }
 
     /// Without a leader or free space nothing can be stored. Such an outage must not count against a message's retry

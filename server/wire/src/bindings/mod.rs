@@ -3,6 +3,7 @@
 mod broker;
 mod driver;
 mod failure;
+mod mirror;
 mod own_address;
 pub mod ownership;
 mod saved_value;

@@ -1,6 +1,7 @@
 //! Translates a binding's connection settings into librdkafka's.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,6 +9,7 @@ use kubemq_connectors::{Failure, Field, Settings, Values, field_list};
 use rdkafka::ClientConfig;
 use rdkafka::config::RDKafkaLogLevel;
 
+use super::REQUEST_TIMEOUT;
 use super::gate::Gate;
 use crate::cloud::aws::credentials;
 use crate::messaging::{stream, tls};
@@ -94,6 +96,32 @@ pub(super) async fn client(settings: &Settings) -> Result<(ClientConfig, Gate), 
         encrypt(&mut config, values);
     }
     Ok((config, Gate::new(&brokers(values)?, tls).await?))
+}
+
+/// Returns the configuration that the consumers of a source share.
+pub(super) async fn consumer(settings: &Settings) -> Result<(ClientConfig, Gate), Failure> {
+    let values = &settings.values;
+    let session_timeout = values.milliseconds("session_timeout_ms");
+    let (mut config, gate) = client(settings).await?;
+
+    config
+        .set("group.id", values.text("consumer_group"))
+        .set("session.timeout.ms", session_timeout.as_millis().to_string())
+        .set("heartbeat.interval.ms", (session_timeout / 5).min(Duration::from_secs(3)).as_millis().to_string())
+        .set("max.poll.interval.ms", session_timeout.max(Duration::from_secs(300)).as_millis().to_string())
+        .set("isolation.level", values.text("isolation_level"))
+        .set("allow.auto.create.topics", "false")
+        .set("enable.auto.commit", "false")
+        .set("enable.auto.offset.store", "false")
+        // Where to continue depends on why the offset is invalid; see `offsets`.
+        .set("auto.offset.reset", "error")
+        .set("check.crcs", "true")
+        .set("socket.timeout.ms", REQUEST_TIMEOUT.as_millis().to_string())
+        .set("max.partition.fetch.bytes", values.number("fetch_max_bytes").to_string())
+        // A partition whose queue was full waits for both of these before it is fetched again.
+        .set("fetch.queue.backoff.ms", "10")
+        .set("fetch.wait.max.ms", "100");
+    Ok((config, gate))
 }
 
 /// Returns whether the client logs in with OAuth tokens.

@@ -110,29 +110,12 @@ impl Consumer {
     /// Creates a consumer, and returns once a broker has responded. It joins its group when it subscribes.
     pub(crate) async fn connect(settings: &Settings) -> Result<(Self, Events), Failure> {
         let values = &settings.values;
-        let session_timeout = values.milliseconds("session_timeout_ms");
-        let (mut config, gate) = config::client(settings).await?;
+        let (mut config, gate) = config::consumer(settings).await?;
         config
-            .set("group.id", values.text("consumer_group"))
             .set("partition.assignment.strategy", values.text("assignment_strategy"))
-            .set("session.timeout.ms", session_timeout.as_millis().to_string())
-            .set("heartbeat.interval.ms", (session_timeout / 5).min(Duration::from_secs(3)).as_millis().to_string())
-            .set("max.poll.interval.ms", session_timeout.max(Duration::from_secs(300)).as_millis().to_string())
-            .set("isolation.level", values.text("isolation_level"))
-            .set("allow.auto.create.topics", "false")
-            .set("enable.auto.commit", "false")
-            .set("enable.auto.offset.store", "false")
-            // Where to continue depends on why the offset is invalid; see `offsets`.
-            .set("auto.offset.reset", "error")
-            .set("check.crcs", "true")
-            .set("socket.timeout.ms", REQUEST_TIMEOUT.as_millis().to_string())
-            .set("max.partition.fetch.bytes", values.number("fetch_max_bytes").to_string())
             .set("fetch.max.bytes", values.number("fetch_max_bytes").max(MAX_FETCH_BYTES).to_string())
             .set("queued.max.messages.kbytes", PREFETCH_KILOBYTES)
-            .set("queued.min.messages", "10000")
-            // A partition whose queue was full waits for both of these before it is fetched again.
-            .set("fetch.queue.backoff.ms", "10")
-            .set("fetch.wait.max.ms", "100");
+            .set("queued.min.messages", "10000");
         let (sender, events) = mpsc::channel(1);
         let context = Context::new(settings, gate, Rebalances(sender)).await?;
         let (closing, closed) = oneshot::channel::<()>();

@@ -9,6 +9,7 @@ pub(crate) mod consumer;
 mod context;
 mod errors;
 mod gate;
+pub(crate) mod log;
 pub(crate) mod offsets;
 pub(crate) mod ordered;
 pub(crate) mod own_cluster;
@@ -16,6 +17,7 @@ pub(crate) mod partition;
 pub(crate) mod producer;
 pub(crate) mod record;
 mod rounds;
+pub(crate) mod selection;
 mod tokens;
 
 use std::time::Duration;

@@ -1,0 +1,230 @@
+use std::ops::Range;
+
+use async_trait::async_trait;
+use parking_lot::Mutex;
+
+use super::*;
+use crate::config::{self, Tree, ValueResolver};
+use crate::engine::Phase;
+use crate::mirror::{Partition, Record};
+use crate::registry::ECHO_ONLY;
+use crate::saved_value::Content;
+
+/// One partition of the source, its mirror, and the reader between them.
+#[derive(Default)]
+struct Sides {
+    id: String,
+    offsets: Range<i64>,
+    source: Vec<Record>,
+    is_offline: bool,
+    position: Option<i64>,
+    mirror: Vec<Record>,
+    end: i64,
+    saved_id: Option<Content>,
+    calls: u32,
+    /// Every call with a multiple of this number fails.
+    failure_period: u32,
+}
+
+impl Sides {
+    /// Adds offsets, of which every third has no record.
+    fn grow(&mut self, end: i64, value: &'static str) {
+        let offsets = (self.offsets.end..end).filter(|offset| offset % 3 != 2);
+        self.source.extend(offsets.map(|offset| Record { offset, value: Some(value.into()), ..Record::default() }));
+        self.offsets.end = end;
+    }
+
+    fn keep(&mut self, offsets: Range<i64>) {
+        self.source.retain(|record| offsets.contains(&record.offset));
+        self.offsets = offsets;
+    }
+
+    fn call(&mut self) -> Result<(), Failure> {
+        self.calls += 1;
+        if self.calls.is_multiple_of(self.failure_period) { Err(Failure::unavailable("injected")) } else { Ok(()) }
+    }
+}
+
+#[derive(Clone, Default)]
+struct Fake(Arc<Mutex<Sides>>);
+
+#[async_trait]
+impl LogReader for Fake {
+    async fn topics(&self) -> Result<Vec<SourceTopic>, Failure> {
+        let sides = self.0.lock();
+        let offsets = if sides.is_offline { None } else { Some(sides.offsets.clone()) };
+        Ok(vec![SourceTopic { name: "t".to_owned(), id: sides.id.clone(), partitions: vec![offsets], problem: None }])
+    }
+
+    async fn assign(&self, offsets: Vec<(Partition, i64)>) -> Result<(), Failure> {
+        assert_eq!(self.0.lock().position.replace(offsets[0].1), None);
+        Ok(())
+    }
+
+    async fn unassign(&self, _: Vec<Partition>) -> Result<(), Failure> {
+        assert!(self.0.lock().position.take().is_some());
+        Ok(())
+    }
+
+    async fn read(&self) -> Result<Vec<Batch>, Failure> {
+        runtime::sleep(Duration::from_millis(300)).await;
+        let mut sides = self.0.lock();
+        let Some(position) = sides.position else { return Ok(Vec::new()) };
+        let partition = Partition { topic: "t".to_owned(), number: 0 };
+
+        // Like librdkafka, it reads on after records that it could not decode.
+        let next_offset = sides.offsets.end.min(position + 5);
+        sides.position = Some(next_offset);
+        if position < sides.offsets.start || position > sides.offsets.end || sides.call().is_err() {
+            return Ok(vec![Batch { partition, problem: Some("unreadable".to_owned()), ..Batch::default() }]);
+        }
+
+        let records = sides.source.iter().filter(|record| (position..next_offset).contains(&record.offset));
+        Ok(vec![Batch { partition, records: records.cloned().collect(), next_offset, problem: None }])
+    }
+
+    async fn publish_progress(&self, _: Vec<(Partition, i64)>) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl Mirrors for Fake {
+    async fn ends(&self, _: &str) -> Result<Vec<i64>, Failure> {
+        let mut sides = self.0.lock();
+        sides.call()?;
+        Ok(vec![sides.end])
+    }
+
+    async fn last_records(&self, _: &Partition, _: i64) -> Result<Vec<Record>, Failure> {
+        Ok(self.0.lock().mirror.last().cloned().into_iter().collect())
+    }
+
+    async fn copy(&self, _: &Partition, offsets: Range<i64>, records: Vec<Record>) -> Result<(), Failure> {
+        let mut sides = self.0.lock();
+        assert_eq!(offsets.start, sides.end);
+
+        sides.call()?;
+        sides.mirror.extend(records);
+        sides.end = offsets.end;
+        sides.call()
+    }
+
+    async fn skip_deleted(&self, partition: &Partition, offsets: Range<i64>) -> Result<(), Failure> {
+        self.copy(partition, offsets, Vec::new()).await
+    }
+}
+
+#[async_trait]
+impl SavedValue for Fake {
+    async fn load(&self) -> Result<Option<Content>, Failure> {
+        Ok(self.0.lock().saved_id.clone())
+    }
+
+    async fn save(&self, content: Content) -> Result<(), Failure> {
+        self.0.lock().saved_id = Some(content);
+        Ok(())
+    }
+}
+
+fn binding() -> Binding {
+    let text = "bindings: [{name: b, source: {kind: queue, properties: {channel: q}}, target: {kind: events-store}}]";
+    let file = kubemq_schema::file::parse(text, std::path::Path::new("bindings.yaml")).unwrap();
+    let Tree::Section(entries) = file else { panic!("not a section") };
+    let resolver = ValueResolver::new([].into(), std::path::PathBuf::new());
+
+    config::read(&entries[0].tree, &ECHO_ONLY, &resolver).unwrap().remove(0)
+}
+
+impl Fake {
+    /// Returns a source with 30 offsets that are already copied.
+    async fn copied() -> Self {
+        let fake = Self::default();
+        fake.0.lock().id = "first".to_owned();
+        fake.0.lock().grow(30, "old");
+        fake.expect(Phase::Running, "", 30).await;
+        fake
+    }
+
+    /// Starts a copier, and cancels it after some minutes.
+    async fn run(&self) -> Arc<State> {
+        let saved = self.clone();
+        let copier = Copier {
+            binding: Arc::new(binding()),
+            reader: Arc::new(self.clone()),
+            mirrors: Arc::new(self.clone()),
+            saved_id: Box::new(move |_: &str| Box::new(saved.clone()) as Box<dyn SavedValue>),
+            state: Arc::default(),
+            metrics: Arc::default(),
+        };
+
+        self.0.lock().position = None;
+        assert!(runtime::timeout(Duration::from_secs(300), copier.run()).await.is_err());
+        copier.state
+    }
+
+    async fn expect(&self, phase: Phase, text: &str, end: i64) {
+        let (actual, reason) = self.run().await.current();
+        assert!(actual == phase && reason.contains(text), "{actual:?}: {reason}");
+        assert_eq!(self.0.lock().end, end);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn failed_reads_and_writes_leave_no_gap_and_no_duplicate() {
+    for failure_period in 9..25 {
+        let fake = Fake::default();
+        fake.0.lock().failure_period = failure_period;
+        fake.0.lock().grow(90, "a");
+        assert_eq!(fake.run().await.lag(), Some(0));
+
+        let sides = fake.0.lock();
+        assert_eq!(sides.mirror, sides.source, "{failure_period}");
+        assert_eq!(sides.end, 90);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn restored_mirror_gets_its_lost_records_again() {
+    let fake = Fake::copied().await;
+    fake.0.lock().mirror.retain(|record| record.offset < 10);
+    fake.0.lock().end = 10;
+    fake.expect(Phase::Running, "", 30).await;
+
+    let sides = fake.0.lock();
+    assert_eq!(sides.mirror, sides.source);
+}
+
+#[tokio::test(start_paused = true)]
+async fn truncated_source_is_not_followed_even_after_it_has_grown_again() {
+    let fake = Fake::copied().await;
+    fake.0.lock().keep(0..20);
+    fake.expect(Phase::Waiting, "ends before the mirror's offset 30", 30).await;
+
+    fake.0.lock().grow(60, "new");
+    fake.expect(Phase::Waiting, "different records at offset 28", 30).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn recreated_source_needs_a_new_mirror() {
+    let fake = Fake::copied().await;
+    fake.0.lock().id = "second".to_owned();
+    fake.0.lock().grow(60, "new");
+    fake.expect(Phase::Waiting, "created again", 30).await;
+
+    fake.0.lock().mirror.clear();
+    fake.0.lock().end = 0;
+    fake.expect(Phase::Running, "", 60).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn offline_partition_and_deleted_offsets_are_reported() {
+    let fake = Fake::copied().await;
+    fake.0.lock().grow(60, "new");
+    fake.0.lock().is_offline = true;
+    fake.expect(Phase::Waiting, "partition 0: its leader", 30).await;
+
+    fake.0.lock().keep(42..60);
+    fake.0.lock().is_offline = false;
+    fake.expect(Phase::Running, "deleted 12 offsets", 60).await;
+}

@@ -1,0 +1,121 @@
+//! Decides whether a topic and its mirror belong together.
+
+use super::Copier;
+use super::partition::{PartitionCopy, START_OVER};
+use crate::Failure;
+use crate::mirror::{Partition, SourceTopic};
+use crate::runtime::Instant;
+use crate::saved_value::Content;
+
+/// The copy of one topic.
+pub(super) struct TopicCopy {
+    pub(super) mirror: String,
+    pub(super) partitions: Vec<PartitionCopy>,
+    /// The id of the source topic, once it is known to be the saved one.
+    source_id: String,
+    /// Why no partition is copied.
+    problem: Option<String>,
+}
+
+impl TopicCopy {
+    pub(super) fn new(mirror: String) -> Self {
+        Self { mirror, partitions: Vec::new(), source_id: String::new(), problem: None }
+    }
+
+    pub(super) fn problem(&self) -> Option<String> {
+        self.problem.clone().or_else(|| self.partitions.iter().find_map(PartitionCopy::problem))
+    }
+
+    /// Updates what is known about both sides, and stops all partitions if they do not match.
+    pub(super) async fn check(&mut self, copier: &Copier, source: Option<&SourceTopic>) {
+        let problem = match source {
+            Some(source) => self.compare(copier, source).await.err().map(|failure| failure.one_line()),
+            None => Some("it was deleted from the source".to_owned()),
+        };
+
+        if let Some(error) = &problem {
+            self.partitions.iter_mut().for_each(PartitionCopy::stop);
+            if problem != self.problem {
+                let binding = &*copier.binding.name;
+                tracing::warn!(binding, mirror = self.mirror, error, "cannot copy a topic; will retry");
+            }
+        }
+        self.problem = problem;
+    }
+
+    async fn compare(&mut self, copier: &Copier, source: &SourceTopic) -> Result<(), Failure> {
+        if let Some(problem) = &source.problem {
+            return Err(Failure::setup(problem));
+        }
+
+        let ends = copier.mirrors.ends(&self.mirror).await?;
+        self.check_id(copier, &source.id, &ends).await?;
+
+        let count = source.partitions.len();
+        self.resize(&source.name, count);
+        for (index, (partition, offsets)) in self.partitions.iter_mut().zip(&source.partitions).enumerate() {
+            partition.observe(offsets.clone(), ends.get(index).copied().unwrap_or(0));
+        }
+
+        if count != ends.len() {
+            let advice = if count > ends.len() { "add partitions to the mirror" } else { START_OVER };
+            return Err(Failure::setup(format_args!(
+                "it has {count} partitions, but the mirror `{}` has {}; {advice}",
+                self.mirror,
+                ends.len()
+            )));
+        }
+        Ok(())
+    }
+
+    /// Follows the source's partition count. A surplus partition stays until the reader has given it up.
+    fn resize(&mut self, topic: &str, count: usize) {
+        for number in (0..).take(count).skip(self.partitions.len()) {
+            let source = Partition { topic: topic.to_owned(), number };
+            self.partitions.push(PartitionCopy::new(source, Partition { topic: self.mirror.clone(), number }));
+        }
+
+        let surplus = &mut self.partitions[count..];
+        if surplus.iter().all(PartitionCopy::is_stopped) {
+            self.partitions.truncate(count);
+        } else {
+            surplus.iter_mut().for_each(PartitionCopy::stop);
+        }
+    }
+
+    /// Fails if the mirror has records of an earlier topic with the same name.
+    async fn check_id(&mut self, copier: &Copier, id: &str, ends: &[i64]) -> Result<(), Failure> {
+        if id.is_empty() || id == self.source_id {
+            return Ok(());
+        }
+
+        let value = (copier.saved_id)(&self.mirror);
+        let is_empty = ends.iter().all(|end| *end == 0);
+        match value.load().await? {
+            Some(saved) if saved.body == id => {}
+            Some(_) if !is_empty => {
+                return Err(Failure::setup("it was deleted and created again in the source").with_advice(START_OVER));
+            }
+            _ => value.save(Content { body: id.to_owned(), ..Content::default() }).await?,
+        }
+
+        self.partitions.iter_mut().for_each(PartitionCopy::stop);
+        id.clone_into(&mut self.source_id);
+        Ok(())
+    }
+
+    /// Starts the partitions that can start, and returns where to read them.
+    pub(super) async fn start_partitions(&mut self, copier: &Copier, listed_at: Instant) -> Vec<(Partition, i64)> {
+        let mut starts = Vec::new();
+        if self.problem.is_some() {
+            return starts;
+        }
+
+        for partition in &mut self.partitions {
+            if let Some(offset) = partition.start(copier, listed_at).await {
+                starts.push((partition.source.clone(), offset));
+            }
+        }
+        starts
+    }
+}

@@ -1,0 +1,35 @@
+//! Connects both ends of a binding with `keep_offsets`.
+
+use std::sync::Arc;
+
+use super::Worker;
+use crate::Failure;
+use crate::engine::copier::Copier;
+use crate::saved_value::ValueKey;
+
+impl Worker {
+    /// Copies topics into their mirrors until the source fails.
+    pub(super) async fn copy_to_mirrors(&self) -> Result<(), Failure> {
+        let source = &self.binding.sources[0];
+        let mirrors = self.broker(&self.binding.targets[0].values)?.mirrors();
+        let Some((log, mirrors)) = source.kind.about().log.zip(mirrors) else {
+            return Err(Failure::permanent("`keep_offsets` needs a Kafka source and a target in this broker"));
+        };
+        let reader = (log.open)(self.settings(&source.values, self.stored_event_targets())).await?;
+
+        let broker = self.run_broker();
+        let binding = Arc::clone(&self.binding.name);
+        let address = source.values.text(log.address_field).to_owned();
+        let saved_id = move |name: &str| broker.saved_value(ValueKey { binding: &binding, address: &address, name });
+
+        let copier = Copier {
+            binding: Arc::clone(&self.binding),
+            reader,
+            mirrors,
+            saved_id: Box::new(saved_id),
+            state: Arc::clone(&self.state),
+            metrics: Arc::clone(&self.metrics),
+        };
+        match copier.run().await? {}
+    }
+}
