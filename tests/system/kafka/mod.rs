@@ -11,6 +11,7 @@ mod epochs;
 mod error_codes;
 mod features;
 mod full_disk;
+mod keep_offsets;
 mod limits;
 mod native;
 #[cfg(target_os = "linux")]
