@@ -9,10 +9,12 @@
 //! | Layer | Job |
 //! |---|---|
 //! | [`catalog`], `fuzzing` | The reference of all kinds, as Markdown and as JSON; entry points for the fuzzer |
+//! | [`inspect`] | Connects a migration to its Kafka cluster |
 //! | `registry` | The list of all kinds |
 //! | [`sources`] | The kinds of sources |
 //! | [`targets`] | The kinds of targets |
 //! | `clients`, `s3`, `folder` | The clients for other message brokers, for object stores and for local files |
+//! | `inspector` | What a migration reads from Kafka |
 //! | `cloud` | Credentials, signatures and clients for the cloud services |
 //! | `messaging`, `oauth` | What the kinds for other message brokers share; OAuth 2.0 access tokens |
 //! | `chosen_by` | Whether the binding or the message names a destination |
@@ -37,6 +39,8 @@ mod folder;
 pub mod fuzzing;
 #[cfg(feature = "http")]
 mod http;
+pub mod inspect;
+mod inspector;
 #[cfg(feature = "messaging")]
 mod messaging;
 #[cfg(feature = "http")]

@@ -9,6 +9,7 @@ pub(crate) mod consumer;
 mod context;
 mod errors;
 mod gate;
+pub(crate) mod inspector;
 pub(crate) mod log;
 pub(crate) mod offsets;
 pub(crate) mod ordered;
