@@ -29,6 +29,7 @@ mod findings;
 mod groups;
 pub(super) mod history;
 mod jobs;
+mod mirrors;
 mod openapi;
 mod overview;
 mod page;
@@ -89,6 +90,7 @@ fn described_routes() -> Routes {
         .merge(delayed::routes())
         .merge(groups::routes())
         .merge(jobs::routes())
+        .merge(mirrors::routes())
         .merge(overview::routes())
         .merge(pauses::routes())
         .merge(rules::routes())
