@@ -9,6 +9,7 @@ mod driver;
 mod help;
 mod local_cluster;
 pub mod man;
+mod migrate;
 pub mod server;
 pub mod tls;
 pub mod token;
@@ -85,6 +86,7 @@ enum Command {
     Audit(audit::Audit),
     #[command(visible_aliases = ["binding", "b"])]
     Bindings(bindings::BindingsArguments),
+    Migrate(migrate::Migrate),
     Cluster(cluster::ClusterArguments),
     Backup(backup::BackupArguments),
     Bucket(bucket::Bucket),
@@ -146,6 +148,7 @@ impl Cli {
             Command::Audit(audit) => audit.run(),
             Command::Context(context) => context.run(),
             Command::Bindings(bindings) => bindings.run(),
+            Command::Migrate(migrate) => migrate.run(),
             Command::Cluster(cluster) => cluster.run(),
             Command::Backup(backup) => backup.run(),
             Command::Bucket(bucket) => bucket.run(),

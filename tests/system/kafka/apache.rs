@@ -15,7 +15,7 @@ use super::raw::*;
 use super::{address, scenarios, with_kafka};
 use crate::servers::kafka::Kafka;
 
-const MIGRATION: &str = include_str!("../../../deploy/manual/migrate-kafka.md");
+const MIGRATION: &str = include_str!("../../../deploy/manual/bindings-kafka.md");
 
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]

@@ -13,6 +13,7 @@ mod features;
 mod full_disk;
 mod keep_offsets;
 mod limits;
+mod migrate;
 mod native;
 #[cfg(target_os = "linux")]
 mod old_records;

@@ -1,0 +1,159 @@
+//! `cutover`: ends the mirrors. That cannot be undone, so everything that can be checked is checked first.
+//!
+//! A topic leaves its binding last. Until then, a repeated command still finds it and its source.
+
+use std::time::Duration;
+
+use kubemq_api::Mirror;
+use kubemq_cli::management::{Method, encode};
+use kubemq_cli::output::{self, Failure};
+use kubemq_drivers::inspect::Extent;
+use serde_json::json;
+
+use super::migration::Migration;
+use super::offsets::{self, GroupResult};
+use super::selection::{Names, listed};
+use super::source::{Extents, Source};
+use super::{Scope, progress};
+
+pub(super) struct Options {
+    pub(super) quiet_period: Duration,
+    pub(super) has_source: bool,
+    pub(super) is_confirmed: bool,
+}
+
+pub(super) async fn run(migration: &Migration<'_>, scope: &Scope, options: Options) -> Result<(), Failure> {
+    let bound = migration.topics();
+    if !bound.iter().chain(migration.mirrors.keys()).any(|topic| scope.topics.selects(topic)) {
+        output::note(format_args!("No selected topic is a mirror, so there is nothing to cut over."));
+        return Ok(());
+    }
+
+    let selected = migration.select(&scope.topics)?;
+    let mirrors = migration.mirrors_among(&selected);
+    let loss = if options.has_source { "" } else { " Records and offsets that were not copied will be missing." };
+    progress::warn_of_bindings(migration);
+    output::announce(
+        &format!("This will end the copy of {} for good.{loss}", listed(&selected)),
+        options.is_confirmed,
+    )?;
+
+    // The dry run shows that the caller may also take the last step.
+    let remaining: Names = bound.difference(&selected).cloned().collect();
+    let properties = migration.properties();
+    Box::pin(migration.bind(&remaining, &properties, true)).await?;
+
+    let mut drained = None;
+    if options.has_source && !mirrors.is_empty() {
+        let result = Box::pin(drain(migration, scope, &mirrors, options.quiet_period)).await;
+        drained = Some(result.inspect_err(|_| output::note(format_args!("No mirror was ended.")))?);
+    }
+
+    let unfinished = |error: Failure| Failure::Failed(format!("the cutover is incomplete, so repeat it: {error}"));
+    let ended = Box::pin(end(migration, &mirrors)).await.map_err(unfinished)?;
+    Box::pin(migration.bind(&remaining, &properties, false)).await.map_err(unfinished)?;
+
+    let format = migration.broker.output();
+    if let Some(drained) = drained {
+        drained.check_still_idle(&mirrors).await?;
+        offsets::print(&drained.groups, format)?;
+    }
+    for mirror in &ended {
+        output::result(format, mirror, format_args!("topic {}: open to producers", mirror.topic))?;
+    }
+    Ok(())
+}
+
+/// A source whose records and offsets are all copied.
+struct Drained {
+    source: Source,
+    extents: Extents,
+    groups: Vec<GroupResult>,
+}
+
+impl Drained {
+    /// Reports records that arrived after the last check. The command cannot lock producers out of the source.
+    async fn check_still_idle(&self, topics: &Names) -> Result<(), Failure> {
+        let now = self.source.extents(topics).await.map_err(|error| {
+            Failure::Failed(format!("the cutover is done, but the last check for late records failed: {error}"))
+        })?;
+
+        let late = changed(&self.extents, &now);
+        if late.is_empty() {
+            return Ok(());
+        }
+
+        for topic in &late {
+            output::note(format_args!("{topic} was complete up to the offsets {:?}", ends(&self.extents[topic])));
+        }
+        Err(Failure::Failed(format!(
+            "the cutover is done, but the source got late records in {}, which may be missing here; stop their \
+             producers, and send those records again",
+            listed(&late)
+        )))
+    }
+}
+
+/// Checks that nothing uses the topics at the source, waits for the copy, and copies the groups' offsets.
+async fn drain(
+    migration: &Migration<'_>,
+    scope: &Scope,
+    topics: &Names,
+    quiet_period: Duration,
+) -> Result<Drained, Failure> {
+    let source = Source::connect(migration, &scope.source).await?;
+    let extents = source.extents(topics).await?;
+    progress::check(topics, &extents, &migration.mirrors)?;
+
+    let open = extents.iter().filter(|(_, partitions)| partitions.iter().any(|it| it.stable < it.end));
+    let open: Names = open.map(|(topic, _)| topic.clone()).collect();
+    reject_any(&open, "a transaction is open at the source in", "wait until it ends or times out")?;
+
+    let group_advice = "stop their consumers, or use --exclude-group";
+    let before = source.groups(topics, &scope.groups).await?;
+    reject_any(&offsets::active(&before), "these groups have members at the source:", group_advice)?;
+
+    let clock = &migration.broker.runtime().clock;
+    let quiet_at = clock.now() + quiet_period;
+    output::note(format_args!("Waiting for the copy, and checking that the source stays idle."));
+    let copied = progress::wait_for_copy(migration, &extents, scope.timeout).await?;
+    clock.sleep_until(quiet_at).await;
+
+    // A consumer that assigns its own partitions, as Flink does, commits without being a member.
+    let after = source.groups(topics, &scope.groups).await?;
+    let moving: Names = after.iter().filter(|it| !before.contains(it)).map(|it| it.group.name.clone()).collect();
+    reject_any(&moving, "these groups still consume at the source:", group_advice)?;
+    let groups = Box::pin(offsets::copy(migration, &after, &copied)).await?;
+
+    let written = changed(&extents, &source.extents(topics).await?);
+    reject_any(&written, "the source still gets records in", "stop the producers first")?;
+    Ok(Drained { source, extents, groups })
+}
+
+async fn end(migration: &Migration<'_>, topics: &Names) -> Result<Vec<Mirror>, Failure> {
+    let mut ended = Vec::new();
+    for topic in topics {
+        let path = format!("/api/v1/mirrors/{}", encode(topic));
+        ended.push(migration.broker.send::<Mirror>(Method::DELETE, &path, &json!({})).await?);
+    }
+    Ok(ended)
+}
+
+/// Returns the topics whose ends differ. Retention may move their starts at any time.
+fn changed(before: &Extents, after: &Extents) -> Names {
+    let mut topics = Names::new();
+    for (topic, extents) in before {
+        if after.get(topic).is_none_or(|now| ends(now) != ends(extents)) {
+            topics.insert(topic.clone());
+        }
+    }
+    topics
+}
+
+fn ends(extents: &[Extent]) -> Vec<i64> {
+    extents.iter().map(|extent| extent.end).collect()
+}
+
+fn reject_any(names: &Names, finding: &str, advice: &str) -> Result<(), Failure> {
+    if names.is_empty() { Ok(()) } else { Err(Failure::Failed(format!("{finding} {}; {advice}", listed(names)))) }
+}

@@ -1,0 +1,135 @@
+//! `offsets`: gives consumer groups the positions that they have at the source.
+
+use kubemq_api::{CopiedOffsets, MirrorOffset, MirrorOffsets};
+use kubemq_cli::management::RequestError;
+use kubemq_cli::output::{self, Failure, Format};
+use serde::Serialize;
+
+use super::migration::{Ends, Migration};
+use super::selection::{Names, listed};
+use super::source::{Extents, Source, SourceGroup};
+use super::{Scope, progress};
+
+/// What became of one group's offsets.
+#[derive(Serialize)]
+pub(super) struct GroupResult {
+    group: String,
+    #[serde(flatten)]
+    counts: CopiedOffsets,
+}
+
+pub(super) async fn run(migration: &Migration<'_>, scope: &Scope, includes_active: bool) -> Result<(), Failure> {
+    let topics = migration.mirrors_among(&migration.select(&scope.topics)?);
+    let source = Source::connect(migration, &scope.source).await?;
+    let mut groups = source.groups(&topics, &scope.groups).await?;
+
+    let active = active(&groups);
+    if !includes_active && !active.is_empty() {
+        let text = format!("these groups have members at the source: {}", listed(&active));
+        if scope.groups.is_explicit() {
+            return Err(Failure::Failed(format!("{text}; stop them first")));
+        }
+        output::note(format_args!("warning: {text}; their offsets are not copied"));
+        groups.retain(|found| !found.group.is_active);
+    }
+
+    let consumed: Names = groups.iter().flat_map(|found| found.commits.keys().cloned()).collect();
+    let extents = source.extents(&consumed).await?;
+    progress::check(&consumed, &extents, &migration.mirrors)?;
+
+    // An offset beyond a mirror's end would reset its consumer. A standby takes what there is instead of waiting.
+    let goals = if includes_active { Extents::new() } else { goals(&groups, extents) };
+    let ends = progress::wait_for_copy(migration, &goals, scope.timeout).await?;
+
+    let results = Box::pin(copy(migration, &groups, &ends)).await?;
+    print(&results, migration.broker.output())
+}
+
+pub(super) fn active(groups: &[SourceGroup]) -> Names {
+    groups.iter().filter(|found| found.group.is_active).map(|found| found.group.name.clone()).collect()
+}
+
+/// Replaces the stable offset of each partition with the furthest offset of the groups.
+fn goals(groups: &[SourceGroup], mut extents: Extents) -> Extents {
+    for extent in extents.values_mut().flatten() {
+        extent.stable = 0;
+    }
+
+    for (topic, commits) in groups.iter().flat_map(|found| &found.commits) {
+        for commit in commits {
+            if let Some(extent) = extents.get_mut(topic).and_then(|all| all.get_mut(commit.partition as usize)) {
+                extent.stable = extent.stable.max(commit.offset.min(extent.end));
+            }
+        }
+    }
+    extents
+}
+
+/// Copies the groups' offsets, up to the ends of the mirrors. A group that the broker rejects holds up no other.
+pub(super) async fn copy(
+    migration: &Migration<'_>,
+    groups: &[SourceGroup],
+    ends: &Ends,
+) -> Result<Vec<GroupResult>, Failure> {
+    let mut results = Vec::new();
+    let mut rejected = Names::new();
+    for found in groups {
+        let group = found.group.name.clone();
+        match Box::pin(copy_group(migration, found, ends)).await {
+            Ok(counts) => results.push(GroupResult { group, counts }),
+            Err(RequestError::Rejected(problem)) if problem.status < 500 => {
+                output::note(format_args!("group {group}: {}", problem.detail));
+                rejected.insert(group);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+
+    if !rejected.is_empty() {
+        let names = listed(&rejected);
+        return Err(Failure::Failed(format!(
+            "cannot copy the offsets of {names}; remove the cause, or use --exclude-group"
+        )));
+    }
+    Ok(results)
+}
+
+async fn copy_group(
+    migration: &Migration<'_>,
+    found: &SourceGroup,
+    ends: &Ends,
+) -> Result<CopiedOffsets, RequestError> {
+    let mut total = CopiedOffsets::default();
+    for (topic, commits) in &found.commits {
+        let offsets = commits.iter().map(|commit| {
+            let end = ends.get(topic).and_then(|ends| ends.get(commit.partition as usize));
+            let offset = end.map_or(commit.offset, |end| commit.offset.min(*end));
+            MirrorOffset { partition: commit.partition, offset, metadata: commit.metadata.clone() }
+        });
+        let request = MirrorOffsets { group: found.group.name.clone(), offsets: offsets.collect() };
+
+        let counts: CopiedOffsets = migration.mirror(topic).post("offsets", &request).await?;
+        total.copied += counts.copied;
+        total.ahead += counts.ahead;
+    }
+    Ok(total)
+}
+
+pub(super) fn print(results: &[GroupResult], format: Format) -> Result<(), Failure> {
+    if results.is_empty() {
+        output::note(format_args!("No group had offsets to copy."));
+    }
+
+    for result in results {
+        let CopiedOffsets { copied, ahead } = result.counts;
+        let mut text = match copied {
+            0 => format!("group {}: unchanged", result.group),
+            _ => format!("group {}: copied {}", result.group, output::units::count(copied, "offset")),
+        };
+        if ahead > 0 {
+            text += &format!("; it is ahead of the source in {}", output::units::count(ahead, "partition"));
+        }
+        output::result(format, result, text)?;
+    }
+    Ok(())
+}
