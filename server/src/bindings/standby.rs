@@ -46,18 +46,27 @@ fn host_of<'a>(row: &Value, peers: &'a BTreeMap<String, String>) -> Option<&'a s
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
+    use kubemq_listener::bind;
     use serde_json::json;
 
     use super::*;
 
+    /// Returns the listener's real error, so that the test fails if its wording changes.
+    fn port_in_use() -> String {
+        let owner = TcpListener::bind("127.0.0.1:0").unwrap();
+        bind::listen("the binding", owner.local_addr().unwrap(), "`listen`").unwrap_err().to_string()
+    }
+
     fn row(node: &str, state: &str, listen: &str) -> Value {
-        let error = if state == "waiting" { "port 1 is in use by another process" } else { "" };
+        let error = if state == "waiting" { port_in_use() } else { String::new() };
         let config = json!({"listen": listen});
         json!({"node": node, "state": state, "error": error, "source_type": "http", "source_config": config})
     }
 
-    #[test]
-    fn a_port_that_another_program_has_stays_a_problem() {
+    #[tokio::test]
+    async fn a_port_that_another_program_has_stays_a_problem() {
         let peers = [("a", "one:1"), ("b", "one:2"), ("c", "two:1")];
         let peers = peers.map(|(name, address)| (name.to_owned(), address.to_owned())).into();
 
