@@ -151,20 +151,6 @@ impl FaultPlan {
         let max_gap_millis = 500 + rng.below(6_000);
         Self { order, seconds, max_gap_millis, network, stalls, drift, kinds }
     }
-
-    /// Returns a plan without faults.
-    #[must_use]
-    pub fn without_faults(seconds: u64) -> Self {
-        Self {
-            order: Order::Any,
-            seconds,
-            max_gap_millis: 1_000,
-            network: NetworkFaults::NONE,
-            stalls: 0,
-            drift: 0,
-            kinds: Vec::new(),
-        }
-    }
 }
 
 impl fmt::Display for FaultPlan {
