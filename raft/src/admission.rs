@@ -16,6 +16,10 @@ use parking_lot::Mutex;
 use crate::elections::contact::{FollowerContact, is_quorum};
 use crate::network::heartbeat::DiskReport;
 
+/// For how long after a member lacked space it is no successor for the sake of sends. Each node reclaims at its own times,
+/// so equal disks near their limit take turns at having space.
+const SHORTAGE_COOLDOWN: Duration = Duration::from_secs(30);
+
 /// What the batcher asks before it proposes an entry. Sizes are those of [`Log::append_bytes`].
 pub(crate) trait Admit: Send + Sync + 'static {
     /// Returns whether the entry is known to fit. `has_sends` is called only if that matters.
@@ -41,6 +45,8 @@ pub(crate) struct Admission {
 struct AdmissionState {
     /// Includes this node.
     members: BTreeMap<u64, MemberSpace>,
+    /// When each follower last reported that it has no space to spare.
+    last_shortages: BTreeMap<u64, Instant>,
     /// The size and the cost of the entries that have no outcome yet.
     in_flight_bytes: u64,
     in_flight_cost: u64,
@@ -63,6 +69,10 @@ impl Admission {
         let mut state = self.state.lock();
         let remaining = self.remaining(report, state.in_flight_cost);
         state.members.insert(member, MemberSpace { report, reported_at: self.clock.now(), remaining });
+
+        if report.is_full || report.capacity.bytes < self.spare_capacity() {
+            state.last_shortages.insert(member, self.clock.now());
+        }
     }
 
     /// Computes the remaining capacities again. An entry that was in flight at the time of a report counted twice.
@@ -91,16 +101,18 @@ impl Admission {
         })
     }
 
-    /// Returns the other voters that would take an entry of this size, if they are a quorum. For sends they need an
-    /// eighth of the reserve to spare, or leadership would move just before equal disks are all full.
+    /// Returns the other voters that would take an entry of this size, if they are a quorum. For sends they must have
+    /// had space to spare for a while, or leadership would keep moving between equal disks.
     pub(crate) fn successors(&self, bytes: u64, has_sends: bool) -> Vec<u64> {
-        // A capacity includes half of the reserve.
-        let needed = if has_sends { self.cost(bytes) + self.log.reserve_bytes() / 8 * 5 } else { 0 };
+        let needed = if has_sends { self.cost(bytes) + self.spare_capacity() } else { 0 };
         let state = self.state.lock();
         let now = self.clock.now();
 
         let has_space = |member: &MemberSpace| !member.report.is_full && member.remaining >= needed;
-        let qualifies = |id: u64| id != self.node && self.current(&state, id, now).is_some_and(has_space);
+        let was_short = |id: u64| state.last_shortages.get(&id).is_some_and(|at| now.since(*at) < SHORTAGE_COOLDOWN);
+        let qualifies = |id: u64| {
+            id != self.node && !(has_sends && was_short(id)) && self.current(&state, id, now).is_some_and(has_space)
+        };
 
         self.contact.with_voters(|voters| {
             if !is_quorum(voters, qualifies) {
@@ -122,6 +134,11 @@ impl Admission {
     /// Returns whether a follower reports that it rejects entries for lack of space.
     pub(crate) fn is_full(&self, member: u64) -> bool {
         self.current(&self.state.lock(), member, self.clock.now()).is_some_and(|member| member.report.is_full)
+    }
+
+    /// Returns the capacity of a disk with an eighth of the reserve to spare. A capacity includes half of the reserve.
+    fn spare_capacity(&self) -> u64 {
+        self.log.reserve_bytes() / 8 * 5
     }
 
     fn current<'a>(&self, state: &'a AdmissionState, id: u64, now: Instant) -> Option<&'a MemberSpace> {
@@ -247,5 +264,13 @@ mod tests {
         let admission = leader(4 * MIB, &[(2, 9 * MIB), (3, 2 * MIB)]).await;
         assert!(admission.successors(1000, true).is_empty());
         assert_eq!(admission.successors(1000, false), [2, 3]);
+    }
+
+    #[tokio::test]
+    async fn disks_that_have_only_just_been_freed_cause_no_handover() {
+        let admission = leader(4 * MIB, &[(2, 0), (3, 0), (2, 9 * MIB), (3, 9 * MIB)]).await;
+
+        assert!(admission.successors(1000, true).is_empty());
+        assert_eq!(admission.successors(1000, false), [2, 3], "settlements must not wait");
     }
 }

@@ -14,9 +14,6 @@ use crate::status::Status;
 pub(super) const FULL_DISK_BACKOFF: Duration = Duration::from_secs(1);
 /// How long after a failed handover a leader tries again.
 const HANDOVER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// How often a leader looks for new space on its disk before it repeats a handover, and the time between these checks.
-const SPACE_CHECKS: u32 = 10;
-const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How often a leader checks whether a full quorum keeps its entries from being committed.
 const BLOCKED_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How long such a leader waits after its resignation before it campaigns.
@@ -86,12 +83,11 @@ pub(super) struct ParkedEntries {
     /// The last term in which the members had time to report their disks.
     reported_term: Option<u64>,
     next_handover: Instant,
-    has_handed_over: bool,
 }
 
 impl ParkedEntries {
     pub(super) fn new(node: Node) -> Self {
-        Self { node, reported_term: None, next_handover: Instant::default(), has_handed_over: false }
+        Self { node, reported_term: None, next_handover: Instant::default() }
     }
 
     /// Runs until the node stops.
@@ -119,10 +115,7 @@ impl ParkedEntries {
         if status.voters.len() > 1 && self.reported_term.replace(status.term) != Some(status.term) {
             clock.sleep(2 * node.0.options.heartbeat_interval).await;
         } else if let Some(successor) = self.choose_successor(entry, &node.status()) {
-            // Equal disks fill and free their space a moment apart, which would keep the leadership moving.
-            if !self.has_handed_over || !self.fits_soon(entry).await {
-                self.hand_over(successor).await;
-            }
+            self.hand_over(successor).await;
         } else if entry.has_sends {
             batcher.reject_sends(entry);
         } else {
@@ -147,16 +140,6 @@ impl ParkedEntries {
         fits
     }
 
-    async fn fits_soon(&self, entry: ParkedEntry) -> bool {
-        for _ in 0..SPACE_CHECKS {
-            self.node.0.runtime.clock.sleep(SPACE_CHECK_INTERVAL).await;
-            if self.fits(entry).await {
-                return true;
-            }
-        }
-        false
-    }
-
     /// Returns a voter that is up to date and under which the entry would fit.
     fn choose_successor(&self, entry: ParkedEntry, status: &Status) -> Option<u64> {
         if self.node.0.runtime.clock.now() < self.next_handover {
@@ -170,7 +153,6 @@ impl ParkedEntries {
 
     async fn hand_over(&mut self, successor: u64) {
         tracing::warn!("handing over leadership, because this node's disk is too full and the other nodes have space");
-        self.has_handed_over = true;
 
         if let Err(error) = self.node.transfer_to(successor).await {
             tracing::warn!(%error, "the handover of leadership failed");
