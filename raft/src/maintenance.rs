@@ -20,7 +20,7 @@ use crate::batcher::Batcher;
 use crate::core::{Engine, Progress};
 use crate::error::Error;
 use crate::machine::reclaim::dead_bytes::DeadBytes;
-use crate::machine::reclaim::{ReclaimPlan, SnapshotRequest};
+use crate::machine::reclaim::{ReclaimLimit, ReclaimPlan, SnapshotRequest};
 use crate::machine::snapshot_file;
 use crate::machine::{DurableSnapshot, Shared};
 use crate::options::Options;
@@ -287,6 +287,11 @@ impl Maintenance {
     /// Purges entries that are no longer needed and reclaims segments. Returns whether there were any segments to
     /// reclaim.
     async fn reclaim_disk_space(&mut self) -> Result<bool, Error> {
+        {
+            let mut tracker = self.shared.tracker.lock();
+            tracker.is_reclaim_delayed = self.reclaim_plan.reaches(tracker.first_leased_entry());
+        }
+
         let status = self.engine.status();
         let Some(upto) = self.purge_point(&status) else { return Ok(false) };
         if status.purged.is_none_or(|purged| purged.index < upto) {
@@ -295,16 +300,18 @@ impl Maintenance {
             purged.map_err(|error| Error::Stopped(error.to_string()))?;
         }
         let Some(purged) = self.engine.status().purged else { return Ok(false) };
-        if self.reclaim_plan.is_empty() || !self.shared.tracker.lock().leases.is_empty() {
+        let limit =
+            ReclaimLimit { purged: purged.index, first_leased: self.shared.tracker.lock().first_leased_entry() };
+        if self.reclaim_plan.is_empty() || limit.first_leased == 0 {
             return Ok(false);
         }
         let log = &self.shared.log;
         // openraft reports a purge before it is on disk.
         log.purge(purged).await?;
-        let removed = self.reclaim_plan.remove_unreferenced(log, purged.index).await?;
+        let removed = self.reclaim_plan.remove_unreferenced(log, limit).await?;
         // Compaction may use up all free space and still not finish.
         reserve_space(&self.shared, Reserve::LastResort).await;
-        let compacted = self.reclaim_plan.compact_with_reserves(&self.shared, purged.index).await;
+        let compacted = self.reclaim_plan.compact_with_reserves(&self.shared, limit).await;
         Ok(compacted? || removed)
     }
 
@@ -312,7 +319,10 @@ impl Maintenance {
     fn purge_point(&self, status: &Status) -> Option<u64> {
         let (durable, lease) = {
             let facts = self.shared.tracker.lock();
-            (facts.durable.as_ref().map(DurableSnapshot::index)?, facts.leases.values().min().copied())
+            (
+                facts.durable.as_ref().map(DurableSnapshot::index)?,
+                facts.leases.values().map(|lease| lease.entries_after).min(),
+            )
         };
         let mut upto = durable.min(status.snapshot.map_or(0, |id| id.index)).min(lease.unwrap_or(u64::MAX));
         let receiving = status.matched.iter().filter(|(id, _)| !self.admission.is_full(**id));

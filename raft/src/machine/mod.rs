@@ -80,8 +80,10 @@ pub(crate) struct SnapshotTracker {
     pub(crate) durable: Option<DurableSnapshot>,
     /// A snapshot that has been written but not yet reported to openraft.
     pub(crate) prepared: Option<Meta>,
-    /// The snapshot transfers in progress, each with the index of its snapshot.
-    pub(crate) leases: BTreeMap<u64, u64>,
+    /// What each snapshot transfer and backup in progress still needs.
+    pub(crate) leases: BTreeMap<u64, Retained>,
+    /// Those leases retain segments that could otherwise be reclaimed.
+    pub(crate) is_reclaim_delayed: bool,
     pub(crate) next_lease: u64,
     /// The number of parts that the last snapshot references but no local file contains.
     pub(crate) missing_parts: u64,
@@ -95,11 +97,25 @@ pub(crate) struct SnapshotTracker {
     pub(crate) failures: u64,
 }
 
+/// What a lease keeps on the disk.
+#[derive(Clone, Copy)]
+pub(crate) struct Retained {
+    /// The entries after this index are not purged.
+    pub(crate) entries_after: u64,
+    /// The bodies from this entry on are not reclaimed.
+    bodies_from: u64,
+}
+
 impl SnapshotTracker {
+    /// Returns the first entry whose bodies a lease retains, or `u64::MAX`.
+    pub(crate) fn first_leased_entry(&self) -> u64 {
+        self.leases.values().map(|lease| lease.bodies_from).min().unwrap_or(u64::MAX)
+    }
+
     fn lease(&mut self, index: u64) -> u64 {
         let number = self.next_lease;
         self.next_lease += 1;
-        self.leases.insert(number, index);
+        self.leases.insert(number, Retained { entries_after: index, bodies_from: 0 });
         number
     }
 }
@@ -157,7 +173,8 @@ pub(crate) struct StateView {
     previous: Option<OpenSnapshot>,
 }
 
-/// The state as of one entry, for a backup. The bodies that it references stay on disk until it is dropped.
+/// The state as of one entry, for a backup. The bodies that it references stay on disk until they are released, or it
+/// is dropped.
 pub struct Export {
     /// The metadata that a snapshot file of this state needs.
     pub meta: Bytes,
@@ -171,7 +188,15 @@ pub struct Export {
     pub referenced: BackgroundWalk<Vec<PartRange>>,
     /// About how many parts those are.
     pub estimated_parts: u64,
-    _lease: RetentionLease,
+    lease: RetentionLease,
+}
+
+impl Export {
+    /// Lets the node reclaim the bodies before this entry, which the caller has finished reading.
+    pub fn release_before(&mut self, entry: u64) {
+        let retained = Retained { entries_after: entry.saturating_sub(1), bodies_from: entry };
+        self.lease.shared.tracker.lock().leases.insert(self.lease.number, retained);
+    }
 }
 
 impl StateView {
@@ -232,7 +257,7 @@ impl<R: AsyncRuntime> MachineAdapter<R> {
             chunks: view.chunks().in_background(tasks, "export-state"),
             referenced: view.referenced_parts().in_background(tasks, "export-parts"),
             estimated_parts: view.source.estimated_parts(),
-            _lease: lease,
+            lease,
         }
     }
 

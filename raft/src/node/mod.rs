@@ -127,10 +127,16 @@ impl Node {
         self.0.shared.tracker.lock().missing_parts
     }
 
-    /// Returns whether a backup or the transfer of a snapshot keeps this node from reclaiming disk space.
+    /// Returns whether a backup or the transfer of a snapshot keeps this node from reclaiming what it writes now.
     #[must_use]
     pub fn is_reclaim_paused(&self) -> bool {
         !self.0.shared.tracker.lock().leases.is_empty()
+    }
+
+    /// Returns whether such a backup or transfer retains disk space that nothing else needs.
+    #[must_use]
+    pub fn is_reclaim_delayed(&self) -> bool {
+        self.0.shared.tracker.lock().is_reclaim_delayed
     }
 
     /// Returns the members to which this node, as leader, is sending a snapshot.

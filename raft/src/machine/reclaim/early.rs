@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use kubemq_storage::log::{Location, Log};
 use kubemq_storage::snapshot::Reserve;
 
+use super::ReclaimLimit;
 use super::sweep::{Sweep, SweepOptions};
 use crate::error::Error;
 use crate::machine::Shared;
@@ -67,9 +68,9 @@ impl EarlyReclaim {
             // The purge may not be on disk yet.
             log.purge(purged).await?;
         }
-        let purged = purged.map_or(0, |purged| purged.index);
-        plan.remove_unreferenced(log, purged).await?;
-        while plan.compact_with_reserves(shared, purged).await? {}
+        let limit = ReclaimLimit::without_leases(purged.map_or(0, |purged| purged.index));
+        plan.remove_unreferenced(log, limit).await?;
+        while plan.compact_with_reserves(shared, limit).await? {}
         Ok(())
     }
 }

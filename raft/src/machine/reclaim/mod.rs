@@ -55,6 +55,26 @@ pub(crate) struct ReclaimPlan {
     missing: MissingParts,
 }
 
+/// How much of a plan may be executed now.
+#[derive(Clone, Copy)]
+pub(crate) struct ReclaimLimit {
+    /// The last entry that is purged.
+    pub(crate) purged: u64,
+    /// The first entry whose bodies a backup has yet to read.
+    pub(crate) first_leased: u64,
+}
+
+impl ReclaimLimit {
+    const fn without_leases(purged: u64) -> Self {
+        Self { purged, first_leased: u64::MAX }
+    }
+
+    fn allows(self, segment: &SegmentInfo) -> bool {
+        let last = segment.last.unwrap_or(0);
+        last < self.first_leased && (segment.bodies_only || last <= self.purged)
+    }
+}
+
 /// Referenced parts that are missing from disk.
 #[derive(Clone, Copy, Default)]
 struct MissingParts {
@@ -136,6 +156,12 @@ impl ReclaimPlan {
         self.unreferenced.is_empty() && self.sparse.is_empty()
     }
 
+    /// Returns whether the plan has a segment that ends at or after this entry.
+    pub(crate) fn reaches(&self, entry: u64) -> bool {
+        let mut segments = self.unreferenced.iter().chain(self.sparse.iter().map(|sparse| &sparse.segment));
+        segments.any(|segment| segment.last.unwrap_or(0) >= entry)
+    }
+
     /// Returns whether the plan has been fully executed and a new plan would find more to reclaim.
     pub(crate) fn needs_another_round(&self, log: &Log) -> bool {
         self.is_empty() && (!self.unfinished.is_empty() || (self.has_spared_segments && log.is_disk_low()))
@@ -150,15 +176,14 @@ impl ReclaimPlan {
         }
     }
 
-    /// Removes the unreferenced segments up to the purge point; the rest stay in the plan. Returns whether there were
+    /// Removes the unreferenced segments up to the limit; the rest stay in the plan. Returns whether there were
     /// any.
     ///
     /// # Errors
     ///
     /// Fails on an I/O error.
-    pub(crate) async fn remove_unreferenced(&mut self, log: &Log, purged: u64) -> Result<bool, Error> {
-        let removable: Vec<SegmentInfo> =
-            self.unreferenced.extract_if(.., |segment| is_purged(segment, purged)).collect();
+    pub(crate) async fn remove_unreferenced(&mut self, log: &Log, limit: ReclaimLimit) -> Result<bool, Error> {
+        let removable: Vec<SegmentInfo> = self.unreferenced.extract_if(.., |segment| limit.allows(segment)).collect();
         if removable.is_empty() {
             return Ok(false);
         }
@@ -167,14 +192,14 @@ impl ReclaimPlan {
         Ok(true)
     }
 
-    /// Compacts some of the sparse segments up to the purge point; the rest stay in the plan. Returns whether there
+    /// Compacts some of the sparse segments up to the limit; the rest stay in the plan. Returns whether there
     /// were any.
     ///
     /// # Errors
     ///
     /// Fails on an I/O error, or on corruption if a referenced part cannot be read. The affected segment is kept, and
     /// the others are still compacted. A segment that failed only because the disk is full stays in the plan.
-    pub(crate) async fn compact(&mut self, log: &Log, purged: u64) -> Result<bool, Error> {
+    pub(crate) async fn compact(&mut self, log: &Log, limit: ReclaimLimit) -> Result<bool, Error> {
         // Copies must not be appended to a file that is itself compacted.
         let newest_body_file = log.segments().into_iter().rfind(|segment| segment.bodies_only);
         if newest_body_file.is_some_and(|newest| self.sparse.iter().any(|it| it.segment.number == newest.number)) {
@@ -187,7 +212,7 @@ impl ReclaimPlan {
         }
         let mut bytes = 0;
         let mut ready = Vec::new();
-        for sparse in self.sparse.extract_if(.., |sparse| is_purged(&sparse.segment, purged)) {
+        for sparse in self.sparse.extract_if(.., |sparse| limit.allows(&sparse.segment)) {
             bytes += sparse.bytes;
             ready.push(sparse);
             if bytes >= MAX_COPIED_BYTES_PER_CALL {
@@ -213,18 +238,18 @@ impl ReclaimPlan {
     /// # Errors
     ///
     /// The same.
-    pub(crate) async fn compact_with_reserves(&mut self, shared: &Shared, purged: u64) -> Result<bool, Error> {
+    pub(crate) async fn compact_with_reserves(&mut self, shared: &Shared, limit: ReclaimLimit) -> Result<bool, Error> {
         let Shared { log, snapshots, .. } = shared;
         let lacks_space = |result: &Result<bool, Error>| result.as_ref().is_err_and(Error::is_disk_full);
 
-        let mut compacted = self.compact(log, purged).await;
+        let mut compacted = self.compact(log, limit).await;
         if lacks_space(&compacted) {
             snapshots.release(Reserve::Compaction).await?;
-            compacted = self.compact(log, purged).await;
+            compacted = self.compact(log, limit).await;
         }
         if lacks_space(&compacted) {
             log.release_spare().await?;
-            compacted = self.compact(log, purged).await;
+            compacted = self.compact(log, limit).await;
         }
         compacted
     }
@@ -244,10 +269,6 @@ impl SegmentUsage {
         tracing::debug!(segment = segment.number, runs, bytes = segment.bytes, is_partial, "segment compacted");
         Ok(())
     }
-}
-
-fn is_purged(segment: &SegmentInfo, purged: u64) -> bool {
-    segment.bodies_only || segment.last.unwrap_or(0) <= purged
 }
 
 /// Copies parts of `segment` into a body file.

@@ -183,7 +183,8 @@ async fn make_plan(log: &Log, upto: u64, referenced: &[PartRange], max_ranges: u
 }
 
 async fn execute(plan: &mut ReclaimPlan, log: &Log, purged: u64) -> Result<bool, Error> {
-    Ok(plan.remove_unreferenced(log, purged).await? | plan.compact(log, purged).await?)
+    let limit = ReclaimLimit::without_leases(purged);
+    Ok(plan.remove_unreferenced(log, limit).await? | plan.compact(log, limit).await?)
 }
 
 async fn reclaim(log: &Log, upto: u64, referenced: &[PartRange]) {

@@ -14,7 +14,7 @@ use kubemq_storage::log::PartRead;
 use super::format::{Encoder, Header};
 use super::{BackupError, OffloadedTotals};
 
-/// How long a download may make no progress. The node reclaims no disk space while a backup runs.
+/// How long a download may make no progress. The node cannot reclaim what a backup has yet to read.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How many pieces of about 1 MiB may wait for the download.
 const QUEUED_PIECES: usize = 4;
@@ -85,7 +85,7 @@ impl Saver {
         }
 
         while let Some(ranges) = export.referenced.next().await? {
-            self.save_bodies(&ranges).await?;
+            self.save_bodies(&ranges, &mut export).await?;
         }
 
         let end = std::mem::take(&mut self.encoder).end();
@@ -93,13 +93,15 @@ impl Saver {
         Ok(header)
     }
 
-    async fn save_bodies(&mut self, ranges: &[PartRange]) -> Result<(), BackupError> {
+    async fn save_bodies(&mut self, ranges: &[PartRange], export: &mut Export) -> Result<(), BackupError> {
         let log = self.gateway.backup_source().log().clone();
         let mut reader = BodyReader::new(&log, ranges);
 
         while let Some((range, read)) = reader.next().await {
             let entry = range.entry;
             let parts = range.parts();
+            export.release_before(entry);
+
             match read {
                 Ok(read) => {
                     for (part, bytes) in parts.zip(&read.bytes) {

@@ -9,7 +9,7 @@ use kubemq_storage::fs::{Disk as _, MemoryDisk};
 
 use super::format::{Encoder, Record};
 use super::*;
-use crate::start::tests::{options, start};
+use crate::start::tests::{options, start, start_with};
 
 pub(super) async fn scratch() -> Scratch {
     let disk = MemoryDisk::default();
@@ -21,7 +21,7 @@ async fn verify(mut backup: &[u8]) -> Result<Summary, BackupError> {
     super::verify(&mut backup, scratch().await).await
 }
 
-async fn send(node: &Node, channel: &str, body: &str, delay_seconds: i32) {
+pub(super) async fn send(node: &Node, channel: &str, body: &str, delay_seconds: i32) {
     let policy = Some(QueueMessagePolicy { delay_seconds, ..QueueMessagePolicy::default() });
     let client_id = "c".to_owned();
     let channel = channel.to_owned();
@@ -78,6 +78,35 @@ async fn a_restored_node_has_the_messages_a_new_id_and_is_on_hold() {
     assert!(held.deliveries[1].message.windows(6).any(|text| text == b"nacked"));
     assert_eq!((crate::hold::end(&session).await, crate::hold::end(&session).await), (Ok(true), Ok(false)));
     drop(held);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_backup_retains_only_what_it_has_yet_to_read() {
+    let mut options = options();
+    options.log.segment_bytes = 1 << 20;
+    let (node, _) = start_with(options, crate::Options::default(), &MemoryDisk::default()).await;
+    let log_bytes = || node.log().segments().iter().map(|segment| segment.bytes).sum::<u64>();
+    for _ in 0..60 {
+        send(&node, "q", &"x".repeat(400_000), 0).await;
+    }
+
+    let (mut pieces, saving) = save(node.gateway()).await.unwrap();
+    let mut backup = Vec::new();
+    while backup.len() < 6_000_000 {
+        backup.extend_from_slice(&pieces.recv().await.unwrap());
+    }
+
+    node.session().receiver().purge("c", "q").await.unwrap();
+    node.raft().snapshot().await.unwrap();
+    assert!((5_000_000..20_000_000).contains(&log_bytes()), "{}", log_bytes());
+    assert!(node.gateway().backup_source().withholds_space());
+
+    while let Some(piece) = pieces.recv().await {
+        backup.extend_from_slice(&piece);
+    }
+    saving.await.unwrap().unwrap();
+    assert_eq!(verify(&backup).await.unwrap().queues, KindTotals { channels: 1, messages: 60 });
     node.stop().await;
 }
 

@@ -64,6 +64,8 @@ struct Status {
     due: BTreeMap<(PackJob, ChannelId), DueJob>,
     /// The channels whose events do not compress, with the cluster time at which they are tried again.
     incompressible: BTreeMap<ChannelId, u64>,
+    /// Whether events are due to be packed and offloaded at once, because the disk runs short.
+    is_draining: bool,
 }
 
 /// The backlog of packing and compaction, as reported to operators.
@@ -119,6 +121,14 @@ impl PackingStatus {
     /// Forgets the topics for which a job is no longer due.
     pub(crate) fn retain(&self, job: PackJob, is_due: impl Fn(ChannelId) -> bool) {
         self.0.lock().due.retain(|(other, topic), _| *other != job || is_due(*topic));
+    }
+
+    pub(crate) fn set_draining(&self, is_draining: bool) {
+        self.0.lock().is_draining = is_draining;
+    }
+
+    pub(crate) fn is_draining(&self) -> bool {
+        self.0.lock().is_draining
     }
 
     pub(crate) fn mark_incompressible(&self, topic: ChannelId, until: u64) {

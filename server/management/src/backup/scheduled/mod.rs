@@ -13,6 +13,7 @@
 mod expiry;
 mod record;
 mod runner;
+mod shortage;
 mod upload;
 
 use std::time::Duration;

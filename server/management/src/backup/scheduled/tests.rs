@@ -9,14 +9,15 @@ use kubemq_node::node::{self, Node};
 use kubemq_node::types::bucket::BucketOptions;
 use kubemq_runtime::Runtime;
 use kubemq_storage::bucket::{Bucket, BucketError, ObjectInfo};
-use kubemq_storage::fs::MemoryDisk;
+use kubemq_storage::fs::{Disk as _, MemoryDisk};
 use kubemq_storage::log;
 use parking_lot::Mutex;
 
+use super::shortage::wait_for_disk_shortage;
 use super::*;
 use crate::Options;
 use crate::backup::manifest::{backup_of_piece, piece_name};
-use crate::backup::tests::scratch;
+use crate::backup::tests::{scratch, send};
 use crate::backup::{Download, verify};
 use crate::start::tests::{options, start_with};
 
@@ -212,5 +213,30 @@ async fn a_full_disk_cancels_a_slow_upload() {
         .await;
 
     site.disk.set_capacity(DISK_BYTES);
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_a_full_disk_is_canceled_only_if_that_frees_space() {
+    let site = Site::default();
+    let (node, _) = site.start(Fault::None, None).await;
+    let clock = Runtime::real().clock;
+    for _ in 0..8 {
+        send(&node, "q", &"x".repeat(400_000), 0).await;
+    }
+
+    node.raft().snapshot().await.unwrap();
+    let used = DISK_BYTES - site.disk.free_space(&options().data).await.unwrap();
+    site.disk.set_capacity(used);
+    wait_until(async || node.log().is_nearly_full()).await;
+
+    let export = node.gateway().backup_source().export();
+    let mut shortage = Box::pin(wait_for_disk_shortage(node.gateway()));
+    assert!(clock.timeout(Duration::from_secs(12), &mut shortage).await.is_err());
+
+    node.session().receiver().purge("c", "q").await.unwrap();
+    clock.timeout(Duration::from_secs(90), shortage).await.unwrap();
+
+    drop(export);
     node.stop().await;
 }

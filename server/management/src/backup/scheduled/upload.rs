@@ -1,19 +1,17 @@
 //! Copies a backup into the bucket, and reads it back.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::BytesMut;
 use kubemq_node::backups::BackupId;
 use kubemq_node::session::Gateway;
 use kubemq_storage::bucket::Bucket;
 
+use super::shortage::wait_for_disk_shortage;
 use crate::backup::manifest::{Manifest, piece_name};
 use crate::backup::retry::with_retries;
 use crate::backup::save::start_saving;
 use crate::backup::{BackupError, Download, Input as _};
-
-const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Stores the pieces of a new backup. Returns its manifest, which is not stored yet.
 pub(super) async fn upload(
@@ -76,20 +74,5 @@ impl PieceWriter<'_> {
         let bucket = self.bucket;
         let written = with_retries(&self.gateway.runtime().clock, || bucket.put(&name, piece.clone())).await;
         written.map_err(BackupError::object("write", &name))
-    }
-}
-
-/// Waits until the node needs the disk space that a backup keeps it from reclaiming. A disk that is low but does not
-/// fill up is no reason to go without backups.
-async fn wait_for_disk_shortage(gateway: &Gateway) {
-    let log = gateway.backup_source().log();
-    let usable_bytes = || log.free_bytes().unwrap_or(0).saturating_sub(log.reserve_bytes());
-    let usable_at_start = usable_bytes();
-
-    loop {
-        gateway.runtime().clock.sleep(DISK_CHECK_INTERVAL).await;
-        if log.is_nearly_full() || (log.is_disk_low() && usable_bytes() < usable_at_start / 2) {
-            return;
-        }
     }
 }

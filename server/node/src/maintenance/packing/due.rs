@@ -87,6 +87,7 @@ impl Packer {
 
         let ids: BTreeSet<ChannelId> = all.iter().map(|due| due.topic.id).chain(failed).collect();
         status.retain(PackJob::Packing, |topic| ids.contains(&topic));
+        status.set_draining(all.iter().any(|due| due.is_draining));
         all
     }
 

@@ -14,7 +14,7 @@ pub(super) enum PackingError {
     /// The channel, its settings or the leader changed. The next check starts from the new state.
     #[error("the channel or the leader changed")]
     Outdated,
-    #[error("it waits for a backup or for the resync of a node, during which no disk space is reclaimed")]
+    #[error("it waits for a backup or for the resync of a node, which delays the reclamation of disk space")]
     ReclaimPaused,
     #[error("the disk is nearly full; free some space")]
     DiskFull,

@@ -22,6 +22,12 @@ impl<'a> BackupSource<'a> {
         self.0.log()
     }
 
+    /// Returns whether the node could free disk space if no backup were running, by reclaiming or by offloading.
+    #[must_use]
+    pub fn withholds_space(self) -> bool {
+        self.0.raft().is_reclaim_delayed() || self.0.packing().is_draining()
+    }
+
     /// Reads a message body from another node, because it is corrupt here. Returns `None` if no node has it.
     ///
     /// # Errors
