@@ -108,6 +108,15 @@ impl QuotaTable {
         }
     }
 
+    /// Returns the least that one of these quotas has left of its `max_bytes` for each of its channels.
+    pub(crate) fn free_bytes_per_channel(&self, quotas: QuotaSet) -> Option<u64> {
+        let shares = quotas.slots().filter_map(|slot| {
+            let quota = self.get(slot)?;
+            quota.limits.max_bytes?.saturating_sub(quota.usage.bytes).checked_div(quota.usage.channels)
+        });
+        shares.min()
+    }
+
     /// Checks that all of `growths` fit together. Of several exceeded quotas, the error names the first by name.
     pub(crate) fn check(&self, growths: &[Growth]) -> Result<(), QuotaExceeded> {
         self.check_after(&[], growths)

@@ -29,6 +29,12 @@ impl State {
         quotas
     }
 
+    /// Returns how many bytes a channel can grow if all channels of its quotas grow alike. `None` means no limit.
+    #[must_use]
+    pub fn quota_headroom(&self, channel: &Channel) -> Option<u64> {
+        self.quotas.free_bytes_per_channel(channel.quotas())
+    }
+
     pub(super) fn set_quota(&mut self, entry: u64, change: SetQuota) -> Result<Outcome, OperationError> {
         self.documents.require(Feature::Quotas)?;
 

@@ -35,7 +35,7 @@ pub(super) fn noise(sequence: u64) -> Vec<u8> {
     body
 }
 
-/// Stores events, and waits whenever the disk is full.
+/// Stores events, and waits whenever the disk or a quota is full.
 pub(super) async fn store_noise(server: &Server, channel: &str, sequences: RangeInclusive<u64>) {
     let client = Client::connect(&server.grpc()).await;
 
@@ -109,6 +109,19 @@ async fn events_are_offloaded_at_the_configured_age_and_deleted_after_the_longes
     assert!(now().since(deleted_at) > Duration::from_secs(3));
 
     api.get_when("/overview", |overview| overview.to_string().contains("deletes the events of local before")).await;
+}
+
+#[tokio::test]
+async fn small_channels_that_fill_their_quota_together_are_offloaded() {
+    let bucket = tempfile::tempdir().unwrap();
+    let server = Server::start_with(with_bucket(bucket.path(), &["store.offloadAfter=1s"])).await;
+    server.manage(&["quotas", "set", "shop", "channels=shop.>", "maxBytes=1500000"]).await;
+
+    for channel in ["shop.a", "shop.b", "shop.c"] {
+        store_noise(&server, channel, 1..=4).await;
+    }
+
+    assert_noise(&server, "shop.a", 4).await;
 }
 
 async fn a_stream_outgrows_its_disk_before_it_reaches_the_age(disk: SmallDisk) {

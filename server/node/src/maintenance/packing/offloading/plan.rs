@@ -114,13 +114,17 @@ impl Packer {
             Cutoffs { due, overdue: due.saturating_sub(nanos(MAX_FILL_WAIT.min(age / FILL_WAIT_FRACTION))) }
         };
 
+        // Topics that all wait for the min size could fill their quota, and would then never reach it.
+        let min_object_bytes = options.min_object_bytes.min(state.quota_headroom(topic).unwrap_or(u64::MAX));
+        let options = OffloadOptions { min_object_bytes, ..*options };
+
         let upload = |packs: Vec<Pack>| Upload {
             topic: Topic { id: topic.id(), name: Arc::clone(topic.name()) },
             revision,
             due_since: packs[packs.len() - 1].summary.last_time.saturating_add(nanos(age)).min(now),
             packs,
         };
-        let groups = group(topic.packs(), local_pack_count(topic), cutoffs, options);
+        let groups = group(topic.packs(), local_pack_count(topic), cutoffs, &options);
         groups.into_iter().map(upload).collect()
     }
 }
