@@ -41,6 +41,8 @@ async fn a_full_quota_rejects_only_its_own_sends_and_is_reported() {
     assert_eq!(api.call("POST", "/channels/events_store/shop.e/messages", &large).await.status, 507);
 
     assert!(api.get("/overview").await["problems"].to_string().contains("The quota shop is at 91% of its maxBytes"));
+    api.get_when("/overview", |overview| overview.to_string().contains("minute: a quota has reached its maxBytes."))
+        .await;
     assert_eq!(api.get(SHOP).await["status"]["bytes"].as_f64(), Some(server.metric("kubemq_quota_bytes")));
     server.manage(&["quotas", "set", "shop", "maxChannels=2"]).await;
     let metrics = ["kubemq_quota_limit_bytes", "kubemq_quota_channels", "kubemq_quota_limit_channels"];

@@ -130,7 +130,7 @@ fn check<'a>(
 
     let planner = Planner::new(gateway, access, job).map_err(|error| JobState::Failed(error.to_string()))?;
     match planner.denied_queue() {
-        Some(queue) => Err(JobState::Failed(format!("the access policy no longer lets the job's creator use {queue}"))),
+        Some(queue) => Err(JobState::Failed(format!("the job's creator no longer has permission to use {queue}"))),
         None => Ok(planner),
     }
 }

@@ -83,8 +83,8 @@ pub enum Error {
     /// The start is zero seconds ago.
     #[error("the start is zero seconds ago")]
     StartAge,
-    /// The access policy does not allow this.
-    #[error("the access policy does not allow this")]
+    /// Neither a grant nor the access policy allows this.
+    #[error("the client has no permission to do this")]
     AccessDenied,
     /// The caller has the role `ViewOnly`.
     #[error("the caller may only view")]

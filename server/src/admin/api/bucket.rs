@@ -154,8 +154,8 @@ pub(super) fn findings(call: &Call, reports: &Reports, names: &NodeNames) -> Vec
             }
             BucketProblemKind::Access => {
                 let summary = format!("{noun} {nodes} cannot use the bucket: {cause}.");
-                let advice = "Check the service and the `bucket` settings. Sends go on, but backups, offloading and \
-                              reads of offloaded events may fail.";
+                let advice = "Check the service and the `bucket` settings. Backups, offloading and reads of \
+                              offloaded events may fail. Sends go on until the disks or quotas are full.";
                 finding(FindingCode::BucketFailing, Severity::Warning, summary, advice)
             }
             BucketProblemKind::Object => {

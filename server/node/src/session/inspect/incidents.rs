@@ -50,6 +50,8 @@ impl Incidents {
             let cause = match error {
                 Error::InvalidTag(_) => "a tag that a rule uses is malformed".to_owned(),
                 Error::Route(_) => "the route is invalid".to_owned(),
+                // After a routed send, the quota may be that of another team's destination.
+                Error::Quota(exceeded) => format!("a quota has reached its {}", exceeded.limit.setting()),
                 error => error.to_string(),
             };
             let channel = channel.clone();
