@@ -654,6 +654,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/groups": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the consumer groups of stored events with their lag, once for each of their channels that the caller may see. */
+        get: operations["list_groups"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/jobs": {
         parameters: {
             query?: never;
@@ -685,6 +702,58 @@ export interface paths {
         post?: never;
         /** Cancels a job and returns its final counts. What it has done stays done. A job that has ended is unchanged. */
         delete: operations["cancel_job"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/mirrors": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the topics that are mirrors, by name. It needs a leader, so the list is never stale. */
+        get: operations["list_mirrors"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/mirrors/{topic}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /** Creates a mirror with the settings of its source. An existing mirror only gets the partitions that it lacks. */
+        put: operations["put_mirror"];
+        post?: never;
+        /** Ends a mirror for good, whether or not it has caught up. The topic keeps its records, and accepts producers. */
+        delete: operations["end_mirror"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/mirrors/{topic}/offsets": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Raises a group's offsets in a mirror. It lowers none, so a repeated request cannot rewind a group that has moved here. */
+        post: operations["copy_mirror_offsets"];
+        delete?: never;
         options?: never;
         head?: never;
         patch?: never;
@@ -1099,6 +1168,11 @@ export interface components {
              * @description Messages in progress.
              */
             inFlight: number;
+            /**
+             * Format: int64
+             * @description With `keep_offsets`: how many offsets remain to be copied. It is absent while the source is not connected.
+             */
+            lag?: number | null;
             /** @description The names of the nodes that run it. */
             nodes: string[];
             /**
@@ -1309,6 +1383,8 @@ export interface components {
             inFlight: number;
             /** @description The kind. */
             kind: components["schemas"]["ChannelKind"];
+            /** @description Whether the channel mirrors a topic of another cluster, and so rejects every other writer. */
+            mirror?: boolean;
             /** @description The name. */
             name: string;
             /**
@@ -1533,6 +1609,19 @@ export interface components {
              * @default null
              */
             to?: string | null;
+        };
+        /** @description What became of a group's offsets. */
+        CopiedOffsets: {
+            /**
+             * Format: int64
+             * @description The number of offsets that were higher here already, and stayed.
+             */
+            ahead: number;
+            /**
+             * Format: int64
+             * @description The number of offsets that were added or raised.
+             */
+            copied: number;
         };
         /** @description The result of correcting a dead letter. */
         CorrectedMessage: {
@@ -1759,6 +1848,30 @@ export interface components {
          * @enum {string}
          */
         FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "expires_before_offload" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "protection_ignored" | "workers_saturated";
+        /** @description A Kafka or native consumer group on one channel of stored events. */
+        Group: {
+            /** @description The channel, which is a topic to Kafka clients. */
+            channel: string;
+            /** @description Whether it has Kafka members on this channel, or its offsets are Kafka commits. */
+            kafka: boolean;
+            /**
+             * Format: int64
+             * @description The number of stored events after its offsets. Null if it has no offset yet.
+             */
+            lag?: number | null;
+            /**
+             * Format: int64
+             * @description The number of its members. Null for a native group that subscribes to single partitions.
+             */
+            members?: number | null;
+            /** @description The name of the group. */
+            name: string;
+            /**
+             * Format: int64
+             * @description For a Kafka group, the number of partitions that have records but no committed offset. `lag` leaves them out.
+             */
+            uncommittedPartitions: number;
+        };
         /** @description What became of the messages of an import. After a dry run the counts are 0. */
         ImportResult: {
             /**
@@ -1976,8 +2089,18 @@ export interface components {
             metadata: string;
             /** @description When the backoff of a message ends, in RFC 3339. */
             nextAttemptAt?: string | null;
+            /**
+             * Format: int64
+             * @description The event's offset in that partition.
+             */
+            offset?: number | null;
             /** @description The queue that a dead letter came from, and to which a redrive returns it. */
             origin?: string | null;
+            /**
+             * Format: int32
+             * @description The Kafka partition of a stored event. An event that was deleted from its partition may have none.
+             */
+            partition?: number | null;
             /** @description Why the message became a dead letter. */
             reason?: string | null;
             /**
@@ -2106,6 +2229,58 @@ export interface components {
          * @enum {string}
          */
         MessageStatus: "ready" | "in_flight" | "behind_key" | "backing_off" | "delayed";
+        /** @description A topic that accepts only copies from its source. */
+        Mirror: {
+            /** @description The next offset to copy in each partition, by number. */
+            endOffsets: number[];
+            /** @description The name of the topic. */
+            topic: string;
+        };
+        /** @description What a request did to a mirror. */
+        MirrorChange: {
+            /** @description `create`, `grow` or `keep`. */
+            change: string;
+            /** @description One sentence for each of the source's settings that does not apply here. */
+            warnings: string[];
+        };
+        /** @description Describes the source of a mirror. */
+        MirrorInput: {
+            /** @description The keys that are set on the source topic. Unknown ones are left out, with a warning. */
+            config?: {
+                [key: string]: string;
+            };
+            /** @description The keys that the source topic takes from its brokers. They are set where this broker would behave differently. */
+            defaults?: {
+                [key: string]: string;
+            };
+            /**
+             * Format: int32
+             * @description The number of partitions.
+             */
+            partitions: number;
+        };
+        /** @description A committed offset in one partition. */
+        MirrorOffset: {
+            /** @description The text that was committed with it. */
+            metadata?: string;
+            /**
+             * Format: int64
+             * @description The offset of the next record to consume. It must not be beyond the mirror's end.
+             */
+            offset: number;
+            /**
+             * Format: int32
+             * @description The partition.
+             */
+            partition: number;
+        };
+        /** @description A consumer group's offsets in the source of a mirror. */
+        MirrorOffsets: {
+            /** @description The group id. */
+            group: string;
+            /** @description Its offsets. */
+            offsets: components["schemas"]["MirrorOffset"][];
+        };
         /** @description The progress of a subscriber. */
         Offset: {
             /**
@@ -2335,6 +2510,8 @@ export interface components {
                 inFlight: number;
                 /** @description The kind. */
                 kind: components["schemas"]["ChannelKind"];
+                /** @description Whether the channel mirrors a topic of another cluster, and so rejects every other writer. */
+                mirror?: boolean;
                 /** @description The name. */
                 name: string;
                 /**
@@ -2407,6 +2584,44 @@ export interface components {
             total?: number | null;
         };
         /** @description One page of a list. */
+        Page_Group: {
+            /** @description The items of this page. */
+            items: {
+                /** @description The channel, which is a topic to Kafka clients. */
+                channel: string;
+                /** @description Whether it has Kafka members on this channel, or its offsets are Kafka commits. */
+                kafka: boolean;
+                /**
+                 * Format: int64
+                 * @description The number of stored events after its offsets. Null if it has no offset yet.
+                 */
+                lag?: number | null;
+                /**
+                 * Format: int64
+                 * @description The number of its members. Null for a native group that subscribes to single partitions.
+                 */
+                members?: number | null;
+                /** @description The name of the group. */
+                name: string;
+                /**
+                 * Format: int64
+                 * @description For a Kafka group, the number of partitions that have records but no committed offset. `lag` leaves them out.
+                 */
+                uncommittedPartitions: number;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
         Page_Job: {
             /** @description The items of this page. */
             items: {
@@ -2444,6 +2659,27 @@ export interface components {
                  * @description The number of messages to scan, as of the start.
                  */
                 total: number;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_Mirror: {
+            /** @description The items of this page. */
+            items: {
+                /** @description The next offset to copy in each partition, by number. */
+                endOffsets: number[];
+                /** @description The name of the topic. */
+                topic: string;
             }[];
             /** @description The names of the nodes that did not respond. Their part is not included. */
             missing: string[];
@@ -4876,6 +5112,44 @@ export interface operations {
             };
         };
     };
+    list_groups: {
+        parameters: {
+            query?: {
+                /** @description Text that the name of the group or of its channel must contain, in any case. */
+                search?: string;
+                /** @description The order. */
+                sort?: "name" | "lag";
+                /** @description The max number of items: 100 by default, and at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Group"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     list_jobs: {
         parameters: {
             query?: {
@@ -5012,6 +5286,166 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Job"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_mirrors: {
+        parameters: {
+            query?: {
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_Mirror"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_mirror: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: never;
+            path: {
+                /** @description The name of the topic. */
+                topic: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "config": {
+                 *         "cleanup.policy": "compact"
+                 *       },
+                 *       "partitions": 3
+                 *     }
+                 */
+                "application/json": components["schemas"]["MirrorInput"];
+            };
+        };
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["MirrorChange"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    end_mirror: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the topic. */
+                topic: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The mirror just before it ended. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Mirror"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    copy_mirror_offsets: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the topic. */
+                topic: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "group": "billing",
+                 *       "offsets": [
+                 *         {
+                 *           "offset": 42,
+                 *           "partition": 0
+                 *         }
+                 *       ]
+                 *     }
+                 */
+                "application/json": components["schemas"]["MirrorOffsets"];
+            };
+        };
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["CopiedOffsets"];
                 };
             };
             /** @description The request failed. */
