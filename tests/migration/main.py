@@ -10,7 +10,7 @@ from confluent_kafka.admin import AdminClient, ConfigResource, OffsetSpec
 
 from brokers import Cluster
 from processes import Failure, Scope, expect, note, output_of
-from readers import FLINK_OUTPUT, READERS
+from readers import FLINK_OUTPUT, READERS, Spark
 from records import PARTITIONS, expect_same, offsets, partitions_of, read_all
 from source import Source
 from topics import LOADED, SETTINGS, TOPICS, Writer, create_history, load
@@ -84,6 +84,15 @@ class Migration:
         expect_same("the copied records", read_all(self.target, MOVED), originals)
         note(f"both brokers have the same {len(originals)} records")
 
+    def replay_with_spark(self):
+        """Spark plans ranges of offsets, so it must get across each gap, also one at the end of a partition."""
+        job = Spark(self.scope, "spark-replay")
+        expected = [record.line() for record in read_all(self.source, TOPICS)]
+
+        job.run(self.target, len(expected))
+        expect_same("the records that a new Spark job has read", job.lines(self.target), expected)
+        note("a new Spark job has read the mirrors from their start")
+
     def continue_writing(self):
         """Returns the old and the new records."""
         old = read_all(self.source, TOPICS)
@@ -131,6 +140,9 @@ class Migration:
             self.wait_for_progress()
 
         self.command("status", "--wait")
+        if "spark" in self.readers:
+            self.replay_with_spark()
+
         self.command("cutover", "--yes")
         self.target.kill_leader()
         self.target.recover()

@@ -44,8 +44,8 @@ class Spark:
     # Spark's launcher opens these too.
     OPENED_PACKAGES = ["java.lang", "java.lang.invoke", "java.net", "java.nio", "java.util", "sun.nio.ch"]
 
-    def __init__(self, scope):
-        self.directory = scope.directory.resolve() / "spark"
+    def __init__(self, scope, name="spark"):
+        self.directory = scope.directory.resolve() / name
 
     def run(self, broker, _count):
         options = ["-Xmx1g", *(f"--add-opens=java.base/{package}=ALL-UNNAMED" for package in self.OPENED_PACKAGES)]
