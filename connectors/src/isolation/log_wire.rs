@@ -1,8 +1,6 @@
 //! The arguments and results of a log reader's calls, as they pass between the processes.
 
-use bytes::Bytes;
-
-use crate::mirror::{self, Partition, SourceTopic};
+use crate::mirror::{self, EncodedRecords, Partition, SourceTopic};
 
 #[derive(prost::Message)]
 pub(super) struct Offsets {
@@ -104,8 +102,8 @@ struct Batch {
     topic: String,
     #[prost(int32, tag = 2)]
     number: i32,
-    #[prost(message, repeated, tag = 3)]
-    records: Vec<Record>,
+    #[prost(bytes = "vec", tag = 3)]
+    records: Vec<u8>,
     #[prost(int64, tag = 4)]
     next_offset: i64,
     #[prost(string, optional, tag = 5)]
@@ -114,48 +112,12 @@ struct Batch {
 
 impl From<mirror::Batch> for Batch {
     fn from(mirror::Batch { partition, records, next_offset, problem }: mirror::Batch) -> Self {
-        Self { topic: partition.topic, number: partition.number, records: convert(records), next_offset, problem }
+        Self { topic: partition.topic, number: partition.number, records: records.0, next_offset, problem }
     }
 }
 
 impl From<Batch> for mirror::Batch {
     fn from(Batch { topic, number, records, next_offset, problem }: Batch) -> Self {
-        Self { partition: Partition { topic, number }, records: convert(records), next_offset, problem }
-    }
-}
-
-#[derive(prost::Message)]
-struct Record {
-    #[prost(sfixed64, tag = 1)]
-    offset: i64,
-    #[prost(sfixed64, tag = 2)]
-    timestamp: i64,
-    #[prost(bytes = "bytes", optional, tag = 3)]
-    key: Option<Bytes>,
-    #[prost(bytes = "bytes", optional, tag = 4)]
-    value: Option<Bytes>,
-    #[prost(message, repeated, tag = 5)]
-    headers: Vec<Header>,
-}
-
-#[derive(prost::Message)]
-struct Header {
-    #[prost(string, tag = 1)]
-    name: String,
-    #[prost(bytes = "bytes", optional, tag = 2)]
-    value: Option<Bytes>,
-}
-
-impl From<mirror::Record> for Record {
-    fn from(mirror::Record { offset, timestamp, key, value, headers }: mirror::Record) -> Self {
-        let headers = headers.into_iter().map(|(name, value)| Header { name, value }).collect();
-        Self { offset, timestamp, key, value, headers }
-    }
-}
-
-impl From<Record> for mirror::Record {
-    fn from(Record { offset, timestamp, key, value, headers }: Record) -> Self {
-        let headers = headers.into_iter().map(|header| (header.name, header.value)).collect();
-        Self { offset, timestamp, key, value, headers }
+        Self { partition: Partition { topic, number }, records: EncodedRecords(records), next_offset, problem }
     }
 }

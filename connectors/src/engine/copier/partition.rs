@@ -190,7 +190,8 @@ impl PartitionCopy {
     }
 
     async fn append(&mut self, copier: &Copier, batch: Batch) -> Result<(), Failure> {
-        let Batch { mut records, next_offset, problem, .. } = batch;
+        let Batch { records, next_offset, problem, .. } = batch;
+        let mut records = records.decode().ok_or_else(|| Failure::unavailable("the driver sent malformed records"))?;
 
         let repeated = records.partition_point(|record| record.offset < self.end);
         records.drain(..repeated).try_for_each(|record| self.verify(&record))?;

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use super::*;
 use crate::config::{self, Tree, ValueResolver};
 use crate::engine::Phase;
-use crate::mirror::{Partition, Record};
+use crate::mirror::{EncodedRecords, Partition, Record};
 use crate::registry::ECHO_ONLY;
 use crate::saved_value::Content;
 
@@ -79,8 +79,11 @@ impl LogReader for Fake {
             return Ok(vec![Batch { partition, problem: Some("unreadable".to_owned()), ..Batch::default() }]);
         }
 
-        let records = sides.source.iter().filter(|record| (position..next_offset).contains(&record.offset));
-        Ok(vec![Batch { partition, records: records.cloned().collect(), next_offset, problem: None }])
+        let mut records = EncodedRecords::default();
+        for record in sides.source.iter().filter(|record| (position..next_offset).contains(&record.offset)) {
+            records.push(record.offset, record.timestamp, None, record.value.as_deref());
+        }
+        Ok(vec![Batch { partition, records, next_offset, problem: None }])
     }
 
     async fn publish_progress(&self, _: Vec<(Partition, i64)>) -> Result<(), Failure> {

@@ -6,10 +6,8 @@ use std::ffi::{CStr, CString, c_int, c_void};
 use std::ptr::{self, NonNull};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use kubemq_connectors::Failure;
-use kubemq_connectors::mirror::{Batch, Partition, Record};
-use kubemq_proto::kafka::Header;
+use kubemq_connectors::mirror::{Batch, EncodedRecords, Partition};
 use rdkafka::bindings;
 use rdkafka::consumer::Consumer as _;
 use rdkafka::error::RDKafkaErrorCode as Code;
@@ -20,7 +18,7 @@ use super::Client;
 const READ_TIMEOUT_MS: c_int = 250;
 /// The size at which a read ends.
 const MAX_READ_BYTES: usize = 4 << 20;
-/// What a record or a header weighs in addition to its bytes.
+/// What a message weighs in addition to its bytes.
 const OVERHEAD_BYTES: usize = 64;
 
 pub(super) struct Queue {
@@ -76,7 +74,9 @@ impl Queue {
                 Some(batch) => batch,
                 None => batches.entry(current.clone()).or_default(),
             };
-            bytes += OVERHEAD_BYTES + message.add_to(batch);
+            let before = batch.records.bytes();
+            message.add_to(batch);
+            bytes += OVERHEAD_BYTES + batch.records.bytes() - before;
         }
         Ok(batches.into_iter().map(|(partition, batch)| Batch { partition, ..batch }).collect())
     }
@@ -109,77 +109,56 @@ impl Message {
         Some(unsafe { CStr::from_ptr(bindings::rd_kafka_topic_name(topic.as_ptr())) })
     }
 
-    fn payload(&self) -> Option<Bytes> {
+    fn payload(&self) -> Option<&[u8]> {
         // SAFETY: the message owns these bytes.
-        unsafe { copy_bytes(self.fields().payload, self.fields().len) }
+        unsafe { nullable_slice(self.fields().payload, self.fields().len) }
     }
 
     /// Describes an error, whose payload is its text.
     fn problem(&self) -> String {
-        format!("cannot read from Kafka: {}", String::from_utf8_lossy(&self.payload().unwrap_or_default()))
+        format!("cannot read from Kafka: {}", String::from_utf8_lossy(self.payload().unwrap_or_default()))
     }
 
-    /// Adds the message to its partition's batch, and returns by how many bytes that has grown.
-    fn add_to(&self, batch: &mut Batch) -> usize {
+    /// Adds the message to its partition's batch.
+    fn add_to(&self, batch: &mut Batch) {
         // Do not read on: the library skips a batch that it cannot decode.
         if batch.problem.is_some() {
-            return 0;
+            return;
         }
 
         let offset = self.fields().offset;
         match Code::from(self.fields().err) {
-            Code::NoError => match self.record() {
-                Ok(record) => {
-                    let header_bytes: usize = record.headers.iter().map(header_bytes).sum();
-                    batch.next_offset = offset.saturating_add(1);
-                    batch.records.push(record);
-                    return self.fields().key_len + self.fields().len + header_bytes;
-                }
+            Code::NoError => match self.encode(&mut batch.records) {
+                Ok(()) => batch.next_offset = offset.saturating_add(1),
                 Err(code) => batch.problem = Some(format!("cannot decode the headers at offset {offset}: {code}")),
             },
             // This offset is after any transaction markers and aborted records.
             Code::PartitionEOF => batch.next_offset = batch.next_offset.max(offset),
             _ => batch.problem = Some(self.problem()),
         }
-        0
     }
 
-    fn record(&self) -> Result<Record, Code> {
+    /// Adds the record, unless its headers are malformed.
+    fn encode(&self, records: &mut EncodedRecords) -> Result<(), Code> {
+        let mut headers = ptr::null_mut();
+        // SAFETY: the message is alive, and keeps owning its headers.
+        let code = Code::from(unsafe { bindings::rd_kafka_message_headers(self.0.as_ptr(), &raw mut headers) });
+        if !matches!(code, Code::NoError | Code::NoEnt) {
+            return Err(code);
+        }
+
         let fields = self.fields();
         // SAFETY: the message is alive, and the pointer for the timestamp's type is optional.
         let timestamp = unsafe { bindings::rd_kafka_message_timestamp(self.0.as_ptr(), ptr::null_mut()) };
         // SAFETY: the message owns these bytes.
-        let key = unsafe { copy_bytes(fields.key, fields.key_len) };
+        let key = unsafe { nullable_slice(fields.key, fields.key_len) };
+        records.push(fields.offset, timestamp, key, self.payload());
 
-        Ok(Record { offset: fields.offset, timestamp, key, value: self.payload(), headers: self.headers()? })
-    }
-
-    fn headers(&self) -> Result<Vec<Header>, Code> {
-        let mut list = ptr::null_mut();
-        // SAFETY: the message is alive, and keeps owning the list.
-        match Code::from(unsafe { bindings::rd_kafka_message_headers(self.0.as_ptr(), &raw mut list) }) {
-            Code::NoError => {}
-            Code::NoEnt => return Ok(Vec::new()),
-            code => return Err(code),
+        if code == Code::NoError {
+            // SAFETY: the successful call has set the pointer.
+            unsafe { encode_headers(headers, records) };
         }
-
-        let mut headers = Vec::new();
-        let mut name = ptr::null();
-        let mut value = ptr::null();
-        let mut length = 0;
-        loop {
-            // SAFETY: a successful call points `name` and `value` into the list.
-            unsafe {
-                let index = headers.len();
-                let code =
-                    bindings::rd_kafka_header_get_all(list, index, &raw mut name, &raw mut value, &raw mut length);
-                if Code::from(code) != Code::NoError {
-                    return Ok(headers);
-                }
-                // Kafka's own client also replaces what is not UTF-8.
-                headers.push((CStr::from_ptr(name).to_string_lossy().into_owned(), copy_bytes(value, length)));
-            }
-        }
+        Ok(())
     }
 }
 
@@ -190,18 +169,34 @@ impl Drop for Message {
     }
 }
 
-fn header_bytes((name, value): &Header) -> usize {
-    OVERHEAD_BYTES + name.len() + value.as_ref().map_or(0, Bytes::len)
+/// # Safety
+///
+/// `list` must belong to a live message.
+unsafe fn encode_headers(list: *const bindings::rd_kafka_headers_t, records: &mut EncodedRecords) {
+    let mut name = ptr::null();
+    let mut value = ptr::null();
+    let mut length = 0;
+
+    for index in 0.. {
+        // SAFETY: a successful call points `name` and `value` into the list.
+        unsafe {
+            let code = bindings::rd_kafka_header_get_all(list, index, &raw mut name, &raw mut value, &raw mut length);
+            if Code::from(code) != Code::NoError {
+                return;
+            }
+            records.push_header(CStr::from_ptr(name).to_bytes(), nullable_slice(value, length));
+        }
+    }
 }
 
 /// # Safety
 ///
-/// `data` must be null, or point to `length` bytes.
-unsafe fn copy_bytes(data: *const c_void, length: usize) -> Option<Bytes> {
+/// `data` must be null, or point to `length` bytes that live for `'a`.
+unsafe fn nullable_slice<'a>(data: *const c_void, length: usize) -> Option<&'a [u8]> {
     if data.is_null() {
         return None;
     }
 
     // SAFETY: the caller guarantees it.
-    Some(Bytes::copy_from_slice(unsafe { std::slice::from_raw_parts(data.cast::<u8>(), length) }))
+    Some(unsafe { std::slice::from_raw_parts(data.cast::<u8>(), length) })
 }

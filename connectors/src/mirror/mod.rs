@@ -1,10 +1,13 @@
 //! The two ends of a binding with `keep_offsets`: a partitioned log, and the local topics that mirror it.
 
+mod encoded;
+
 use std::ops::Range;
 
 use async_trait::async_trait;
 pub use kubemq_proto::kafka::Record;
 
+pub use self::encoded::EncodedRecords;
 use crate::Failure;
 
 /// A partition of a topic.
@@ -35,7 +38,7 @@ pub struct Batch {
     /// Where they are from.
     pub partition: Partition,
     /// The records, by ascending offset. There may be none.
-    pub records: Vec<Record>,
+    pub records: EncodedRecords,
     /// The offset up to which the partition has now been read; 0 if nothing was read before the problem.
     pub next_offset: i64,
     /// Why reading failed there. Later batches may lack records until the partition is assigned again.
