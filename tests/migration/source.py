@@ -45,6 +45,8 @@ class Source(Broker):
             "transaction.state.log.replication.factor": size,
             "transaction.state.log.min.isr": majority,
             "group.initial.rebalance.delay.ms": 0,
+            "log.initial.task.delay.ms": 0,
+            "log.flush.start.offset.checkpoint.interval.ms": 1000,
             "log.cleaner.backoff.ms": 500,
             "log.cleaner.dedupe.buffer.size": 4 * 2**20,
         }
@@ -56,6 +58,14 @@ class Source(Broker):
             replicas = {len(part.isrs) for topic in metadata.topics.values() for part in topic.partitions.values()}
             if replicas | {len(metadata.brokers)} == {len(self.nodes)}:
                 return metadata
+
+    def wait_for_saved_start(self, topic, partition, start):
+        """A node that is killed earlier forgets a DeleteRecords, and the records return."""
+        line = f"{topic} {partition} {start}"
+
+        for node in self.nodes:
+            file = self.scope.directory / node.name / "log-start-offset-checkpoint"
+            self.scope.wait(f"{node.name} to save the start of {topic}", lambda: line in file.read_text().splitlines())
 
     def kill_leader(self, topic):
         """Kills the leader of its first partition, which stays down until `recover` unless it is the only node."""

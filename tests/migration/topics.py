@@ -111,6 +111,9 @@ def fill_trimmed(source, writer, topic, start):
     for deleted in source.admin.delete_records(starts).values():
         expect(f"the start of {topic}", deleted.result().low_watermark, start)
 
+    for partition in range(PARTITIONS):
+        source.wait_for_saved_start(topic, partition, start)
+
 
 def create_history(source, writer):
     for topic, settings in SETTINGS.items():
