@@ -9,14 +9,15 @@ impl Channel {
         self.topic.as_ref().is_some_and(|topic| topic.is_mirror)
     }
 
-    /// Makes `next` the next sequence. The sequences before it become a gap, which does not count as trimmed.
-    pub(crate) fn skip_to(&mut self, next: u64) {
+    /// Makes `next` the next sequence. The sequences before it become a gap, which ages from `time` on.
+    pub(crate) fn skip_to(&mut self, next: u64, time: u64) {
         if next <= self.next {
             return;
         }
 
         let start = self.start();
         self.topic_mut().start = Some(start);
+        self.topic_mut().aborted_at = Some(time);
         self.settled.mark(self.next, next, next);
         self.next = next;
     }

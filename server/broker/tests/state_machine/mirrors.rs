@@ -8,7 +8,7 @@ use kubemq_broker::{
 };
 
 use crate::common::Random;
-use crate::kafka::{append, event, id_of, offsets, restart, set_topic};
+use crate::kafka::{append, commit, event, id_of, offsets, restart, set_topic};
 use crate::operations::{Broker, item, name};
 use crate::packs::{MALFORMED, topic};
 use crate::quotas;
@@ -162,6 +162,17 @@ fn a_rejected_copy_leaves_no_gap() {
     let operations: Vec<Bytes> = with_records(head(0, 9, 2)).iter().map(Operation::to_bytes).collect();
     let rejection = Operation::Reject { count: 3_u16.try_into().unwrap() };
     assert_eq!(Operation::reject_sends(&operations), Some(vec![rejection.to_bytes()]), "a full disk rejects copies");
+}
+
+#[test]
+fn a_commit_does_not_keep_a_gap_from_expiring() {
+    let mut broker = with_mirror(1);
+    copy(&mut broker, head(0, 9, 0));
+    let copied_at = broker.time;
+    commit(&mut broker, "g", 0, 9, "");
+
+    assert!(!topic(&broker).is_expired_gap(copied_at));
+    assert!(topic(&broker).is_expired_gap(copied_at + 1));
 }
 
 #[test]

@@ -59,7 +59,7 @@ impl State {
                 if end == 0 {
                     channel.start_at(copy.log_start.min(copy.offset) + 1);
                 }
-                channel.skip_to(copy.offset + 1);
+                channel.skip_to(copy.offset + 1, context.time);
                 channel.last_activity = context.time;
             });
             context.mark_ready(id);
