@@ -68,7 +68,7 @@ pub(crate) struct TopicState {
     /// The sequence below which events were trimmed. `None` until records are aborted or a mirror has a gap.
     pub(crate) start: Option<u64>,
     /// When records were last aborted or skipped, in nanoseconds. Older protocol levels do not record it.
-    pub(crate) aborted_at: Option<u64>,
+    pub(crate) last_gap_at: Option<u64>,
     pub(crate) pending: PendingOffsets,
     /// By group.
     commits: BTreeMap<Box<str>, Commit>,

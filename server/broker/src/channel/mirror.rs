@@ -17,7 +17,7 @@ impl Channel {
 
         let start = self.start();
         self.topic_mut().start = Some(start);
-        self.topic_mut().aborted_at = Some(time);
+        self.topic_mut().last_gap_at = Some(time);
         self.settled.mark(self.next, next, next);
         self.next = next;
     }

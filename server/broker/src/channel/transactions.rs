@@ -54,7 +54,7 @@ impl Channel {
     #[must_use]
     pub fn is_expired_gap(&self, time: u64) -> bool {
         // The last activity is a poor substitute, because each commit of an offset renews it.
-        let left_at = self.topic.as_ref().and_then(|topic| topic.aborted_at).unwrap_or(self.last_activity);
+        let left_at = self.topic.as_ref().and_then(|topic| topic.last_gap_at).unwrap_or(self.last_activity);
 
         self.start() < self.next && self.first_sequence().is_none() && left_at < time
     }

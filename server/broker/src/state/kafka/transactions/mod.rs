@@ -229,13 +229,13 @@ impl State {
 
     /// Lets readers pass a transaction's records in one channel, unless that was deleted.
     fn end_records(&mut self, id: ChannelId, written: &Written, commits: bool, context: &mut ApplyContext) {
-        let aborted_at = self.documents.supports(Feature::GapTrims).then_some(context.time);
+        let last_gap_at = self.documents.supports(Feature::GapTrims).then_some(context.time);
 
         let mut removed = Removed::default();
         let found = self.update_channel(id, |channel| {
             if !commits {
                 channel.abort(&written.ranges, &mut removed);
-                channel.topic_mut().aborted_at = aborted_at;
+                channel.topic_mut().last_gap_at = last_gap_at;
             }
             channel.topic_mut().open.remove(&written.ranges[0].start);
         });

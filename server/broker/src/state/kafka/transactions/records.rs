@@ -38,7 +38,7 @@ pub(crate) fn of_channel(channel: &Channel) -> Records {
     if let Some(start) = topic.start {
         let out = records.record(OWN_START);
         put_number(out, start);
-        put_numbers(out, topic.aborted_at);
+        put_numbers(out, topic.last_gap_at);
     }
     for (group, producer, commit) in topic.pending.iter() {
         let out = records.item(PENDING_OFFSETS);
@@ -101,7 +101,7 @@ pub(crate) fn read_of_channel(tag: u8, record: &mut Bytes, channel: &mut Channel
     if tag == OWN_START {
         topic.start = Some(take_number(record).ok().filter(|start| (1..=first_event).contains(start))?);
         if !record.is_empty() {
-            topic.aborted_at = Some(take_number(record).ok()?);
+            topic.last_gap_at = Some(take_number(record).ok()?);
         }
         return Some(());
     }
