@@ -242,6 +242,9 @@ impl KafkaAdmin<'_> {
         if config.is_mirror() == was_mirror {
             return Ok(None);
         }
+
+        // A new cluster raises its level just after its first election, so the client should retry.
+        self.kafka.require_support(UNAVAILABLE)?;
         if !self.kafka.replica().supports(Feature::Mirrors) {
             return Err(ErrorCode::InvalidConfig.because("kubemq.mirror cannot be set until all nodes are upgraded"));
         }

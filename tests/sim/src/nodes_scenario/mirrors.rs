@@ -236,17 +236,21 @@ pub fn run(config: &RunConfig) -> RunReport {
 }
 
 /// Creates the mirror, and returns the partitions of its source.
-async fn create(admin: &Client, seconds: u64) -> Vec<Arc<Source>> {
+async fn create(admin: &Client, seconds: u64) -> Result<Vec<Arc<Source>>, String> {
     let partitions = 1 + admin.below(2) as i32;
     let create = move |kafka: KafkaSession| async move {
         let config = vec![(MIRROR.to_owned(), "true".to_owned())];
         kafka.admin().create_topic(&NewTopic { name: TOPIC.to_owned(), partitions, config }, false).await
     };
     // After an unknown outcome, the next attempt is rejected.
-    admin.until_done(create).await.ok();
+    if let Err(error) = admin.until_done(create).await
+        && error.code != ErrorCode::TopicAlreadyExists
+    {
+        return Err(format!("creating the mirror failed with {error:?}"));
+    }
 
     let count = (1 + seconds) * SOURCE_RECORDS_PER_SECOND;
-    (0..partitions).map(|partition| Arc::new(Source::draw(&admin.rng, partition, count))).collect()
+    Ok((0..partitions).map(|partition| Arc::new(Source::draw(&admin.rng, partition, count))).collect())
 }
 
 /// Runs the clients under faults, and then the final checks. Returns a summary of the work done.
@@ -255,7 +259,7 @@ async fn work(scenario: Scenario, plan: FaultPlan) -> Result<String, String> {
     let world = cluster.world();
     cluster.nodes().into_iter().for_each(|node| cluster.start(node));
     let admin = Client::new(&scenario, "admin", 1, u64::MAX);
-    let sources = Box::pin(create(&admin, plan.seconds)).await;
+    let sources = Box::pin(create(&admin, plan.seconds)).await?;
 
     let until = world.now() + plan.seconds * 1_000_000_000;
     let mut clients: Vec<BoxFuture<'static, Result<(), String>>> = Vec::new();
