@@ -83,7 +83,7 @@ function Contents({ binding: { name, status, spec, source, shadowed } }: { bindi
       )}
       <Stats
         stats={[
-          backlogOf(channels),
+          status.lag == null ? backlogOf(channels) : { label: "Lag", value: count(status.lag) },
           { label: "Messages", value: count(status.requests) },
           ...(spec.transform ? [{ label: "Dropped", value: count(status.dropped ?? 0) }] : []),
           { label: "In flight", value: count(status.inFlight) },
