@@ -181,11 +181,14 @@ async fn topic_that_no_longer_matches_waits_while_the_others_continue() {
     }
 
     // The binding cannot see the new topic before it is longer than its mirror.
-    api.ok("POST", &format!("{BINDING}/pause"), &json!({})).await;
-    api.get_when(BINDING, |binding| binding["status"]["lag"].is_null()).await;
+    // The new topic outgrows its mirror while the binding reads.
     delete(&mut source, "recreated").await;
     source.create("recreated", 1).await;
     source.produce("recreated", 0, varied(20)).await.unwrap();
+    wait_for_status(&api, "waiting", &["deleted and created again"]).await;
+
+    api.ok("POST", &format!("{BINDING}/pause"), &json!({})).await;
+    api.get_when(BINDING, |binding| binding["status"]["lag"].is_null()).await;
     source.produce("trimmed", 0, varied(10)).await.unwrap();
     trim(&mut source, "trimmed", 15).await;
     api.ok("POST", &format!("{BINDING}/resume"), &json!({})).await;

@@ -47,6 +47,8 @@ pub(crate) struct KafkaLog {
     selection: Topics,
     /// The channels that the records are sent to, if Kafka is this broker.
     own_channels: Vec<String>,
+    /// The id with which each topic was first listed.
+    topic_ids: tokio::sync::Mutex<BTreeMap<String, String>>,
     /// The offsets that the group has. Locked while a commit is in progress.
     committed: Arc<tokio::sync::Mutex<Vec<(Partition, i64)>>>,
 }
@@ -83,7 +85,8 @@ impl KafkaLog {
 
         let own_channels = own_cluster::shared_channels(&settings.local_channels, cluster_id.as_deref());
         let records = Arc::new(Queue::new(&client));
-        Ok(Self { client, records, selection, own_channels, committed: Arc::default() })
+        let topic_ids = tokio::sync::Mutex::default();
+        Ok(Self { client, records, selection, own_channels, topic_ids, committed: Arc::default() })
     }
 
     /// Runs blocking calls of the library.
@@ -93,6 +96,29 @@ impl KafkaLog {
     ) -> Result<T, Failure> {
         let client = Arc::clone(&self.client);
         blocking(move || call(&client)).await.map_err(|failure| self.client.context().explain(failure))
+    }
+
+    async fn remember_ids(&self, topics: &[Described], names: &BTreeSet<String>) {
+        let mut ids = self.topic_ids.lock().await;
+        ids.retain(|name, id| names.contains(name) && !id.is_empty());
+
+        for Described { topic, .. } in topics {
+            ids.entry(topic.name.clone()).or_insert_with(|| topic.id.clone());
+        }
+    }
+
+    /// Fails if a batch may be from a recreated topic. The library keeps its position there, and reports nothing.
+    async fn check_ids(&self, batches: &[Batch]) -> Result<(), Failure> {
+        let selection = Topics::Named(batches.iter().map(|batch| batch.partition.topic.clone()).collect());
+        let described = self.call(move |client| describe(client, &selection)).await?;
+        let ids = self.topic_ids.lock().await;
+
+        for Described { topic, .. } in &described {
+            if ids.get(&topic.name) != Some(&topic.id) {
+                return Err(Failure::unavailable(format_args!("the topic `{}` has changed in the source", topic.name)));
+            }
+        }
+        Ok(())
     }
 
     /// Looks up the offsets of each leader's partitions separately, so that one that is down affects no others.
@@ -129,6 +155,7 @@ impl LogReader for KafkaLog {
 
         let names: BTreeSet<String> = described.iter().map(|described| described.topic.name.clone()).collect();
         own_cluster::check_source(&self.own_channels, &names, true)?;
+        self.remember_ids(&described, &names).await;
 
         let mut offsets = self.offsets(&described).await;
         let mut topics = Vec::new();
@@ -166,7 +193,12 @@ impl LogReader for KafkaLog {
         if context.role.is_broken.load(Ordering::Relaxed) {
             return Err(context.explain(Failure::unavailable("the Kafka client has lost track of its partitions")));
         }
-        batches
+
+        let batches = batches?;
+        if !batches.is_empty() {
+            self.check_ids(&batches).await?;
+        }
+        Ok(batches)
     }
 
     async fn publish_progress(&self, offsets: Vec<(Partition, i64)>) -> Result<(), Failure> {
