@@ -6,7 +6,7 @@ use std::process::Output;
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
-use kafka_protocol::messages::{CreatePartitionsRequest, LeaveGroupRequest};
+use kafka_protocol::messages::{CreatePartitionsRequest, DeleteTopicsRequest, LeaveGroupRequest};
 use kubemq_tests::Server;
 use kubemq_tests::api::Api;
 use kubemq_tests::operator::{kubemq, printed};
@@ -107,7 +107,10 @@ async fn a_migration_is_planned_repeated_and_finished_after_an_interruption() {
     there.create("later", 1).await;
     there.create("last", 1).await;
     fails(&target, "status", "repeat `start`").await;
-    fails(&target, CUTOVER, "repeat `start`").await;
+    fails(&target, &format!("{CUTOVER} --topic orders"), "repeat `start`").await;
+    fails(&target, CUTOVER, "only at the source: last, later").await;
+    fails(&target, "cutover --exclude odrers", "matches no topic").await;
+    fails(&target, "cutover --without-source --exclude odrers", "matches no topic").await;
     succeeds(&target, "start --exclude taken").await;
     assert_eq!(succeeds(&target, "status --wait").await[2]["state"], "caught up");
     assert_eq!(values(&here.fetch("orders", 2, 0).await.unwrap()), ["d"]);
@@ -119,6 +122,7 @@ async fn a_migration_is_planned_repeated_and_finished_after_an_interruption() {
     api.ok("DELETE", "/mirrors/last", &json!({})).await;
     assert_eq!(succeeds(&target, CUTOVER).await, [json!({"topic": "orders", "endOffsets": [3, 0, 1]})]);
     assert!(succeeds(&target, CUTOVER).await.is_empty());
+    fails(&target, "cutover --topic odrers", "no topic that matches `odrers`").await;
     assert_eq!(api.get("/bindings").await["items"], json!([]));
     assert_eq!(here.produce("orders", 0, batch_of(&["x"])).await, Ok(3));
     assert_eq!(there.offset("orders", 0, LATEST).await, Ok(3));
@@ -192,6 +196,31 @@ async fn a_standby_takes_over_without_its_source_and_no_group_is_beyond_its_end(
     succeeds(&target, "cutover --without-source").await;
     assert_eq!(here.committed("billing", "orders", 0).await, 3);
     assert_eq!(here.produce("orders", 0, batch_of(&["x"])).await, Ok(3));
+}
+
+#[tokio::test]
+async fn a_recreated_topic_with_the_same_ends_is_stuck_and_holds_up_no_other() {
+    let Some(Sites { source, target, mut there, mut here }) = Sites::start().await else { return };
+    there.create("again", 1).await;
+    there.produce("again", 0, batch_of(&["old"])).await.unwrap();
+    succeeds(&target, &format!("start --from {}", address(&source))).await;
+    succeeds(&target, "status --wait").await;
+
+    let deletion = DeleteTopicsRequest::default().with_topic_names(vec![text("again")]);
+    assert_eq!(there.call(4, &deletion).await.responses[0].error_code, 0);
+    there.create("again", 1).await;
+    there.produce("again", 0, batch_of(&["new"])).await.unwrap();
+    for topic in ["again", "orders"] {
+        assert_eq!(there.commit(&Member::outside("billing"), topic, 0, 1).await, 0);
+    }
+    Api::of(&target).get_when(BINDING, |binding| binding["status"].to_string().contains("created again")).await;
+
+    fails(&target, "status --wait --timeout 0s", "again is stuck").await;
+    fails(&target, &format!("{CUTOVER} --timeout 0s"), "again is stuck").await;
+    fails(&target, "offsets --include-active", "the offsets in again were not copied").await;
+    assert_eq!(here.committed("billing", "again", 0).await, -1);
+    assert_eq!(here.committed("billing", "orders", 0).await, 1);
+    succeeds(&target, &format!("{CUTOVER} --topic orders")).await;
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use kubemq_api::Mirror;
+use kubemq_api::{Channel, Mirror};
 use kubemq_cli::management::{Method, encode};
 use kubemq_cli::output::{self, Failure};
 use kubemq_drivers::inspect::Extent;
@@ -25,11 +25,18 @@ pub(super) struct Options {
 pub(super) async fn run(migration: &Migration<'_>, scope: &Scope, options: Options) -> Result<(), Failure> {
     let bound = migration.topics();
     if !bound.iter().chain(migration.mirrors.keys()).any(|topic| scope.topics.selects(topic)) {
+        // A repeated cutover succeeds, but a mistyped one must not.
+        scope.topics.select(local_topics(migration).await?, "this cluster")?;
+
         output::note(format_args!("No selected topic is a mirror, so there is nothing to cut over."));
         return Ok(());
     }
 
     let selected = migration.select(&scope.topics)?;
+    if !options.has_source {
+        scope.topics.check_exclusions(&local_topics(migration).await?)?;
+    }
+
     let mirrors = migration.mirrors_among(&selected);
     let loss = if options.has_source { "" } else { " Records and offsets that were not copied will be missing." };
     progress::warn_of_bindings(migration);
@@ -102,6 +109,8 @@ async fn drain(
     quiet_period: Duration,
 ) -> Result<Drained, Failure> {
     let source = Source::connect(migration, &scope.source).await?;
+    Box::pin(check_selection(migration, scope, &source)).await?;
+
     let extents = source.extents(topics).await?;
     progress::check(topics, &extents, &migration.mirrors)?;
 
@@ -113,11 +122,9 @@ async fn drain(
     let before = source.groups(topics, &scope.groups).await?;
     reject_any(&offsets::active(&before), "these groups have members at the source:", group_advice)?;
 
-    let clock = &migration.broker.runtime().clock;
-    let quiet_at = clock.now() + quiet_period;
     output::note(format_args!("Waiting for the copy, and checking that the source stays idle."));
+    migration.broker.runtime().clock.sleep(quiet_period).await;
     let copied = progress::wait_for_copy(migration, &extents, scope.timeout).await?;
-    clock.sleep_until(quiet_at).await;
 
     // A consumer that assigns its own partitions, as Flink does, commits without being a member.
     let after = source.groups(topics, &scope.groups).await?;
@@ -128,6 +135,22 @@ async fn drain(
     let written = changed(&extents, &source.extents(topics).await?);
     reject_any(&written, "the source still gets records in", "stop the producers first")?;
     Ok(Drained { source, extents, groups })
+}
+
+/// Checks that the cutover neither leaves a selected topic behind, nor ends one whose exclusion was mistyped.
+async fn check_selection(migration: &Migration<'_>, scope: &Scope, source: &Source) -> Result<(), Failure> {
+    let here = local_topics(migration).await?;
+    let there = source.topics().await?;
+    scope.topics.check_exclusions(&here.union(&there).cloned().collect())?;
+
+    let missing: Names = there.difference(&here).filter(|topic| scope.topics.selects(topic)).cloned().collect();
+    reject_any(&missing, "these topics are only at the source:", "repeat `start`, or use --topic or --exclude")
+}
+
+async fn local_topics(migration: &Migration<'_>) -> Result<Names, Failure> {
+    let channels: Vec<Channel> = migration.broker.list("/api/v1/channels?kind=events_store", usize::MAX).await?;
+
+    Ok(channels.into_iter().map(|channel| channel.name).collect())
 }
 
 async fn end(migration: &Migration<'_>, topics: &Names) -> Result<Vec<Mirror>, Failure> {

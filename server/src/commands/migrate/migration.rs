@@ -96,6 +96,12 @@ impl<'a> Migration<'a> {
         self.bindings.iter().all(|binding| binding.status.state == "running")
     }
 
+    /// Returns whether a binding's status names the topic. Only the binding notices a source with other records.
+    pub(super) fn is_reported(&self, topic: &str) -> bool {
+        let label = format!("topic `{topic}`: ");
+        self.bindings.iter().filter_map(|binding| binding.status.error.as_ref()).any(|error| error.contains(&label))
+    }
+
     /// Describes the bindings that do not run, or that report an error.
     pub(super) fn remarks(&self) -> Vec<String> {
         let mut remarks = Vec::new();

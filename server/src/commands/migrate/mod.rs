@@ -40,7 +40,7 @@ const EXAMPLES: &str = "Examples:
   kubemq migrate kafka start --from kafka:9092 --topic 'orders*'
   kubemq migrate kafka status --wait
   kubemq migrate kafka offsets --group billing
-  kubemq migrate kafka cutover
+  kubemq migrate kafka cutover --topic 'orders*'
 
 Every step can be interrupted and repeated.
 

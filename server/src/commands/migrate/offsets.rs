@@ -35,14 +35,41 @@ pub(super) async fn run(migration: &Migration<'_>, scope: &Scope, includes_activ
 
     let consumed: Names = groups.iter().flat_map(|found| found.commits.keys().cloned()).collect();
     let extents = source.extents(&consumed).await?;
-    progress::check(&consumed, &extents, &migration.mirrors)?;
+    let mut stuck = Names::new();
+    if includes_active {
+        stuck = skip_stuck(migration, &consumed, &extents, &mut groups);
+    } else {
+        progress::check(&consumed, &extents, &migration.mirrors)?;
+    }
 
     // An offset beyond a mirror's end would reset its consumer. A standby takes what there is instead of waiting.
     let goals = if includes_active { Extents::new() } else { goals(&groups, extents) };
     let ends = progress::wait_for_copy(migration, &goals, scope.timeout).await?;
 
     let results = Box::pin(copy(migration, &groups, &ends)).await?;
-    print(&results, migration.broker.output())
+    print(&results, migration.broker.output())?;
+
+    if stuck.is_empty() {
+        return Ok(());
+    }
+    progress::warn_of_bindings(migration);
+    Err(Failure::Failed(format!("the offsets in {} were not copied", listed(&stuck))))
+}
+
+/// Removes the stuck topics from the groups and returns them, so that a standby keeps following the others.
+fn skip_stuck(migration: &Migration<'_>, topics: &Names, extents: &Extents, groups: &mut [SourceGroup]) -> Names {
+    let mut stuck = Names::new();
+    for topic in topics {
+        if let Some(reason) = progress::stuck_reason(migration, topic, extents) {
+            output::note(format_args!("{topic}: {reason}"));
+            stuck.insert(topic.clone());
+        }
+    }
+
+    for found in groups {
+        found.commits.retain(|topic, _| !stuck.contains(topic));
+    }
+    stuck
 }
 
 pub(super) fn active(groups: &[SourceGroup]) -> Names {

@@ -47,6 +47,14 @@ impl<'a> TopicStatus<'a> {
         Self { topic, partitions: extents.len(), offsets, lag, state, problem }
     }
 
+    fn with_report(mut self, migration: &Migration<'_>) -> Self {
+        if self.problem.is_none() && migration.is_reported(self.topic) {
+            self.state = "stuck";
+            self.problem = Some("its binding cannot copy it".to_owned());
+        }
+        self
+    }
+
     fn row(&self) -> Vec<String> {
         let percent = if self.offsets > 0 { (self.offsets - self.lag).saturating_mul(100) / self.offsets } else { 100 };
 
@@ -93,6 +101,11 @@ pub(super) fn check(topics: &Names, source: &Extents, mirrors: &Ends) -> Result<
     if problems.is_empty() { Ok(()) } else { Err(Failure::Failed(problems.join("\n  "))) }
 }
 
+/// Returns why a topic is stuck, by its offsets or according to its binding.
+pub(super) fn stuck_reason(migration: &Migration<'_>, topic: &str, source: &Extents) -> Option<String> {
+    TopicStatus::new(topic, source, &migration.mirrors).with_report(migration).problem
+}
+
 pub(super) async fn status(migration: &Migration<'_>, scope: &Scope, must_wait: bool) -> Result<(), Failure> {
     let topics = migration.select(&scope.topics)?;
     let source = Source::connect(migration, &scope.source).await?;
@@ -104,7 +117,8 @@ pub(super) async fn status(migration: &Migration<'_>, scope: &Scope, must_wait: 
 
     let migration = migration.reload().await?;
     let extents = source.extents(&topics).await?;
-    let statuses = topics.iter().map(|topic| TopicStatus::new(topic, &extents, &migration.mirrors));
+    let statuses =
+        topics.iter().map(|topic| TopicStatus::new(topic, &extents, &migration.mirrors).with_report(&migration));
     if migration.broker.output() == Format::Json {
         for status in statuses {
             output::json(&status)?;
@@ -116,7 +130,10 @@ pub(super) async fn status(migration: &Migration<'_>, scope: &Scope, must_wait: 
 
     warn_of_bindings(&migration);
     check(&topics, &extents, &migration.mirrors)?;
-    if must_wait || migration.is_running() { Ok(()) } else { Err(Failure::Failed("a binding is not running".into())) }
+    if must_wait || migration.remarks().is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Failed("a binding is not running, or reports a problem".into()))
 }
 
 pub(super) fn warn_of_bindings(migration: &Migration<'_>) {
@@ -125,7 +142,7 @@ pub(super) fn warn_of_bindings(migration: &Migration<'_>) {
     }
 }
 
-/// Waits until the mirrors have reached the stable offsets of `goals`, and returns their ends.
+/// Waits until the mirrors have reached the stable offsets of `goals` and have no problem, and returns their ends.
 pub(super) async fn wait_for_copy(
     migration: &Migration<'_>,
     goals: &Extents,
@@ -135,6 +152,10 @@ pub(super) async fn wait_for_copy(
         let mut behind = Names::new();
         let mut lag = 0;
         for (topic, extents) in goals {
+            if now.is_reported(topic) {
+                return Some(format!("{topic} is stuck"));
+            }
+
             for (partition, goal) in extents.iter().enumerate() {
                 let end = now.mirrors.get(topic).and_then(|ends| ends.get(partition)).copied().unwrap_or(0);
                 if end < goal.stable {

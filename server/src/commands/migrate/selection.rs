@@ -24,6 +24,13 @@ impl TopicFlags {
         selects(&self.topic, &self.exclude, topic)
     }
 
+    /// Checks that each exclusion matches one of the topics.
+    pub(super) fn check_exclusions(&self, topics: &Names) -> Result<(), Failure> {
+        let Some(pattern) = unmatched(&self.exclude, topics) else { return Ok(()) };
+
+        Err(Failure::Failed(format!("`--exclude {pattern}` matches no topic; correct or remove it")))
+    }
+
     /// Selects some of the topics of `owner`. A pattern that matches none is probably mistyped, and so is an error.
     pub(super) fn select(&self, mut topics: Names, owner: &str) -> Result<Names, Failure> {
         if let Some(pattern) = unmatched(&self.topic, &topics) {

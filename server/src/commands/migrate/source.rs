@@ -119,7 +119,9 @@ impl Source {
         let before = properties.insert(GROUP_PROPERTY.to_owned(), group.as_str().into());
         if before.is_some_and(|before| before != group.as_str()) {
             return Err(Failure::Failed(format!(
-                "the migration `{name}` began with another cluster than {cluster}; correct --from, or use another --name"
+                "the migration `{name}` began with another cluster than {cluster}; correct --from, or use another \
+                 --name. If the source was restored from a backup, run `cutover --without-source`, or delete the \
+                 mirrors and their bindings and start again"
             )));
         }
         Ok(Self { inspector, properties })
