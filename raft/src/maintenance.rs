@@ -92,12 +92,18 @@ impl RetryState {
 /// Schedules early snapshots: frequently while they free disk space, and with exponential backoff otherwise.
 pub(crate) struct EarlySnapshotSchedule {
     next_attempt: Instant,
+    /// The same without the exponential backoff.
+    earliest_attempt: Instant,
     backoff: Backoff,
 }
 
 impl Default for EarlySnapshotSchedule {
     fn default() -> Self {
-        Self { next_attempt: Instant::default(), backoff: Backoff::new(MIN_BACKOFF, MAX_BACKOFF) }
+        Self {
+            next_attempt: Instant::default(),
+            earliest_attempt: Instant::default(),
+            backoff: Backoff::new(MIN_BACKOFF, MAX_BACKOFF),
+        }
     }
 }
 
@@ -107,7 +113,9 @@ impl EarlySnapshotSchedule {
         if !is_unproductive {
             self.backoff.reset();
         }
-        self.next_attempt = now + self.backoff.next_delay().max(now.since(started) * BACKOFF_FACTOR);
+
+        self.earliest_attempt = now + MIN_BACKOFF.max(now.since(started) * BACKOFF_FACTOR);
+        self.next_attempt = self.earliest_attempt.max(now + self.backoff.next_delay());
     }
 }
 
@@ -201,22 +209,26 @@ impl Maintenance {
         if written.bytes >= threshold || (written.has_operations && idle) {
             return true;
         }
+
+        // Messages were removed, so a snapshot frees space even if the last ones did not.
+        let has_dead_bytes = written.has_operations && self.has_dead_bytes(written.bytes, last_bytes, now);
+        if has_dead_bytes && now >= self.early_snapshots.earliest_attempt {
+            return true;
+        }
+
         // When the disk is so full that sends are rejected, the remaining writes are settlements, which make space
         // reclaimable.
         let needs_disk_space = self.needs_new_plan() || (written.has_operations && self.shared.log.is_nearly_full());
-        let has_dead_bytes = written.has_operations && self.has_dead_bytes(written.bytes, last_bytes, now);
-        if (needs_disk_space || has_dead_bytes || self.has_full_follower_to_skip())
-            && now >= self.early_snapshots.next_attempt
-        {
+        if (needs_disk_space || self.has_full_follower_to_skip()) && now >= self.early_snapshots.next_attempt {
             return true;
         }
-        let last_requested_snapshot =
-            self.last_requested_snapshot.is_none_or(|at| now >= at + MIN_REQUESTED_SNAPSHOT_INTERVAL)
-                && self.engine.wants_snapshot();
-        if last_requested_snapshot {
+
+        let is_requested = self.last_requested_snapshot.is_none_or(|at| now >= at + MIN_REQUESTED_SNAPSHOT_INTERVAL)
+            && self.engine.wants_snapshot();
+        if is_requested {
             self.last_requested_snapshot = Some(now);
         }
-        last_requested_snapshot
+        is_requested
     }
 
     /// Returns whether a snapshot of about `snapshot_bytes` would free enough space to be worth writing.

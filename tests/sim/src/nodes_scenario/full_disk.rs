@@ -205,3 +205,28 @@ fn snapshots_from_before_the_disk_was_full_do_not_delay_reclaiming() {
     });
     assert!(left.is_empty(), "{left:?}");
 }
+
+#[test]
+fn snapshots_that_freed_nothing_on_a_full_disk_do_not_delay_reclaiming() {
+    let left = run(4 * RECLAIM_TIMEOUT, |fixture| async move {
+        for _ in 0..MESSAGES {
+            assert!(fixture.send("goes", MESSAGE_BYTES).await);
+        }
+        fixture.node.raft().snapshot().await.unwrap();
+
+        fixture.other.lock().fills_before = 0..u64::MAX;
+        fixture.runtime.clock.sleep(Duration::from_secs(3)).await;
+        assert!(fixture.node.log().is_nearly_full());
+
+        // These raise the backoff to its maximum.
+        for _ in 0..8 {
+            fixture.node.raft().snapshot().await.unwrap();
+        }
+
+        let segments = fixture.sealed_segments();
+        assert!(!segments.is_empty());
+        fixture.purge("goes").await;
+        fixture.wait_for_removal(segments).await
+    });
+    assert!(left.is_empty(), "{left:?}");
+}
