@@ -23,9 +23,12 @@ pub(crate) fn problems(binding: &Binding) -> Vec<String> {
     if !is_set(binding) {
         return Vec::new();
     }
-    let ([source], [target]) = (&binding.sources[..], &binding.targets[..]) else {
+    if binding.sources.len() != 1 || binding.targets.len() != 1 {
         return vec!["`keep_offsets` needs one source and one target: write a binding for each".to_owned()];
-    };
+    }
+
+    let source = &binding.sources[0];
+    let target = &binding.targets[0];
     let Some(log) = source.kind.about().log else {
         return vec!["`keep_offsets` needs the source `messaging.kafka`".to_owned()];
     };

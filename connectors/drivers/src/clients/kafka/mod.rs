@@ -19,6 +19,7 @@ pub(crate) mod producer;
 pub(crate) mod record;
 mod rounds;
 pub(crate) mod selection;
+mod standalone;
 mod tokens;
 
 use std::time::Duration;

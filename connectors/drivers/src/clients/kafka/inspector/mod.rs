@@ -9,14 +9,13 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kubemq_connectors::{Failure, LocalChannels, OnError, Settings, Siblings, Values};
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
+use rdkafka::error::KafkaResult;
 
 use self::admin::Position;
 use super::context::Context;
-use super::{REQUEST_TIMEOUT, blocking, config, errors, gate, spawn_thread};
+use super::{REQUEST_TIMEOUT, blocking, config, standalone};
 use crate::inspector::{Commits, Extent, Group, Inspector, TopicConfig};
 
-/// How long the thread waits for an event before it checks whether the client is still in use.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often a request is sent. The library does not repeat one whose leader or coordinator has moved.
 const MAX_ATTEMPTS: u32 = 3;
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
@@ -46,15 +45,7 @@ impl KafkaInspector {
             // This is also the timeout of an admin request.
             .set("socket.timeout.ms", REQUEST_TIMEOUT.as_millis().to_string());
         let context = Context::new(&settings, gate, Inspecting).await?;
-
-        let creating = blocking(move || {
-            let client: Arc<Client> = Arc::new(config.create_with_context(context).map_err(errors::of_creation)?);
-            gate::open(client.client());
-            let served = Arc::clone(&client);
-            spawn_thread(move || serve(&served))?;
-            Ok(client)
-        });
-        let client = creating.await?;
+        let client = standalone::create(config, context, log_error).await?;
 
         let contacting = Arc::clone(&client);
         client.context().first_contact(blocking(move || partition_counts(&contacting))).await?;
@@ -112,12 +103,9 @@ impl Inspector for KafkaInspector {
     }
 }
 
-/// Runs the callbacks for errors and tokens while the client is in use.
-fn serve(client: &Arc<Client>) {
-    while Arc::strong_count(client) > 1 {
-        if let Some(Err(error)) = client.poll(POLL_INTERVAL) {
-            tracing::debug!(%error, "Kafka client reported an error");
-        }
+fn log_error(_: &Inspecting, event: &KafkaResult<()>) {
+    if let Err(error) = event {
+        tracing::debug!(%error, "Kafka client reported an error");
     }
 }
 

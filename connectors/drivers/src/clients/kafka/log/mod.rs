@@ -9,24 +9,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
 use kubemq_connectors::mirror::{Batch, LogReader, Partition, SourceTopic};
 use kubemq_connectors::{Failure, Settings};
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext};
-use rdkafka::error::KafkaError;
+use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::{Offset, TopicPartitionList};
 
 use self::describe::{Described, describe};
 use self::queue::Queue;
 use super::context::Context;
 use super::selection::Topics;
-use super::{REQUEST_TIMEOUT, blocking, config, errors, gate, own_cluster, spawn_thread};
+use super::{REQUEST_TIMEOUT, blocking, config, own_cluster, spawn_thread, standalone};
 
-/// How long the thread waits for an event before it checks whether the client is still in use.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many bytes of all partitions are prefetched. One fetch of the same size may exceed it.
 const PREFETCH_BYTES: i64 = 16 << 20;
 
@@ -65,15 +62,7 @@ impl KafkaLog {
             .set("queued.max.messages.kbytes", (PREFETCH_BYTES >> 10).to_string());
 
         let context = Context::new(settings, gate, Health::default()).await?;
-        let creating = blocking(move || {
-            let client: Arc<Client> = Arc::new(config.create_with_context(context).map_err(errors::of_creation)?);
-            gate::open(client.client());
-
-            let served = Arc::clone(&client);
-            spawn_thread(move || serve(&served))?;
-            Ok(client)
-        });
-        let client = creating.await?;
+        let client = standalone::create(config, context, update_health).await?;
 
         let contacted = Arc::clone(&client);
         let topic = values.list("topics").first().map(|topic| (*topic).to_owned());
@@ -217,13 +206,10 @@ impl LogReader for KafkaLog {
     }
 }
 
-/// Serves the main queue while the client is in use.
-fn serve(client: &Arc<Client>) {
-    while Arc::strong_count(client) > 1 {
-        // A record arrives here only if the library has replaced a partition's queue.
-        if let Some(Ok(_) | Err(KafkaError::MessageConsumptionFatal(_))) = client.poll(POLL_INTERVAL) {
-            client.context().role.is_broken.store(true, Ordering::Relaxed);
-        }
+fn update_health(health: &Health, event: &KafkaResult<()>) {
+    // A record arrives in the main queue only if the library has replaced a partition's queue.
+    if matches!(event, Ok(()) | Err(KafkaError::MessageConsumptionFatal(_))) {
+        health.is_broken.store(true, Ordering::Relaxed);
     }
 }
 
