@@ -46,6 +46,7 @@ use crate::middleware::{log, metadata, rate_limit, retry};
 use crate::{Binding, Field, channel_target, runtime};
 
 pub use self::breaker::MAX_RETRY_AFTER;
+pub use self::copier::MAX_STUCK_TOPICS;
 pub use self::held::{Blocker, HELD_MESSAGE};
 pub use self::lease::Lease;
 pub use self::lookahead::MAX_LOOKAHEAD_MESSAGES;

@@ -38,6 +38,8 @@ pub struct Status {
     pub queue: Option<String>,
     /// With `keep_offsets`: how many offsets remain to be copied, if that is known.
     pub lag: Option<u64>,
+    stuck_topics: Vec<String>,
+    missed_offsets: u64,
     sources: Vec<BTreeMap<String, String>>,
     targets: Vec<BTreeMap<String, String>>,
 }
@@ -88,7 +90,7 @@ impl Engine {
     /// Returns the response to `GET /bindings/stats`.
     #[must_use]
     pub fn stats(&self) -> Value {
-        let row = |Status { name, source, target, stats, lag, .. }: Status| {
+        let row = |Status { name, source, target, stats, lag, stuck_topics, missed_offsets, .. }: Status| {
             let mut row = json!({
                 "binding": name,
                 "source_kind": source,
@@ -106,6 +108,10 @@ impl Engine {
             });
             if let Some(lag) = lag {
                 row["lag"] = lag.into();
+                row["stuck_topics"] = stuck_topics.into();
+            }
+            if missed_offsets > 0 {
+                row["missed_offsets"] = missed_offsets.into();
             }
             row
         };
@@ -156,6 +162,7 @@ pub fn error_response(error: &str) -> Value {
 fn status(worker: &Worker) -> Status {
     let binding = &worker.binding;
     let (phase, error) = worker.state.current();
+    let progress = worker.state.progress();
     let source = binding.sources.first();
     let target = binding.targets.first();
     let family_of = |channel: bool| if channel { "bridges" } else { "sources" };
@@ -173,7 +180,9 @@ fn status(worker: &Worker) -> Status {
                 family_of(source.is_some_and(|end| matches!(end.kind, SourceType::Channel(_))))
             }
         },
-        lag: worker.state.lag(),
+        lag: progress.as_ref().map(|progress| progress.lag),
+        stuck_topics: progress.map(|progress| progress.stuck_topics).unwrap_or_default(),
+        missed_offsets: worker.state.missed_offsets(),
         stats: worker.metrics.stats(),
         queue: queue.map(|end| end.values.text("channel").to_owned()),
         sources: binding.sources.iter().map(|end| end.masked.clone()).collect(),

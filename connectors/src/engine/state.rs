@@ -79,8 +79,18 @@ struct Inner {
     store_failure: Option<String>,
     /// When an event was last dropped, and why.
     last_drop: Option<(Instant, String)>,
-    /// How many offsets the mirrors are behind their source, while that is known.
-    lag: Option<u64>,
+    /// It is known only while the source is connected.
+    progress: Option<CopyProgress>,
+    /// How many offsets the source of the mirrors deleted before they were copied.
+    missed_offsets: u64,
+}
+
+/// How far a binding with `keep_offsets` is.
+#[derive(Clone, Debug)]
+pub(super) struct CopyProgress {
+    /// How many offsets the mirrors are behind their source.
+    pub(super) lag: u64,
+    pub(super) stuck_topics: Vec<String>,
 }
 
 impl State {
@@ -88,7 +98,7 @@ impl State {
         let mut inner = self.inner.lock();
         inner.phase = phase;
         inner.reason = reason;
-        inner.lag = None;
+        inner.progress = None;
         if phase == Phase::Paused {
             self.skips.clear();
             inner.rejections.record_pause();
@@ -133,12 +143,20 @@ impl State {
         self.inner.lock().store_failure = reason;
     }
 
-    pub(super) fn set_lag(&self, lag: u64) {
-        self.inner.lock().lag = Some(lag);
+    pub(super) fn set_progress(&self, progress: CopyProgress) {
+        self.inner.lock().progress = Some(progress);
     }
 
-    pub(super) fn lag(&self) -> Option<u64> {
-        self.inner.lock().lag
+    pub(super) fn progress(&self) -> Option<CopyProgress> {
+        self.inner.lock().progress.clone()
+    }
+
+    pub(super) fn set_missed_offsets(&self, count: u64) {
+        self.inner.lock().missed_offsets = count;
+    }
+
+    pub(super) fn missed_offsets(&self) -> u64 {
+        self.inner.lock().missed_offsets
     }
 
     pub(super) fn record_drop(&self, failure: &Failure) {

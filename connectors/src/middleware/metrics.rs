@@ -21,7 +21,6 @@ pub struct Metrics {
     unapplied_writes: AtomicU64,
     dropped: AtomicU64,
     ignored_fields: AtomicU64,
-    missed_offsets: AtomicU64,
     in_flight: AtomicI64,
     latency: Latency,
 }
@@ -98,15 +97,6 @@ impl Metrics {
     /// Counts a message for which the transform had no output.
     pub(crate) fn count_dropped(&self) {
         self.dropped.fetch_add(1, Ordering::Relaxed);
-    }
-
-    /// Counts offsets that the source of a mirror deleted before they were copied.
-    pub(crate) fn count_missed_offsets(&self, count: u64) {
-        self.missed_offsets.fetch_add(count, Ordering::Relaxed);
-    }
-
-    pub(crate) fn missed_offsets(&self) -> u64 {
-        self.missed_offsets.load(Ordering::Relaxed)
     }
 
     /// Counts a failure outside the middleware, such as that of a transform.

@@ -68,6 +68,12 @@ pub struct BindingStatus {
     /// With `keep_offsets`: how many offsets remain to be copied. It is absent while the source is not connected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lag: Option<u64>,
+    /// With `keep_offsets`: the first 1,000 topics that cannot be copied, by name. It is known only while `lag` is.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stuck_topics: Vec<String>,
+    /// With `keep_offsets`: how many offsets the source deleted before they were copied, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub missed_offsets: Option<u64>,
 }
 
 /// Creates or replaces a binding.

@@ -1,11 +1,11 @@
 //! Each binding as one item for the whole cluster, from its definition and from the rows that the nodes report.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_api::{BindingOrigin, BindingStatus};
 use kubemq_connectors::Binding;
 use kubemq_connectors::config::api::Spec;
-use kubemq_connectors::engine::Phase;
+use kubemq_connectors::engine::{MAX_STUCK_TOPICS, Phase};
 use serde_json::{Value, json};
 
 use super::definitions::{BINDINGS, Document};
@@ -80,6 +80,9 @@ impl Rows<'_> {
             own.or_else(|| self.list.iter().find_map(|row| row[key].as_str())).unwrap_or_default().to_owned()
         };
         let sum = |key: &str| self.stats.iter().filter_map(|row| row[key].as_u64()).sum();
+        let max = |key: &str| self.stats.iter().filter_map(|row| row[key].as_u64()).max();
+        let stuck = self.stats.iter().filter_map(|row| row["stuck_topics"].as_array()).flatten();
+        let stuck: BTreeSet<&str> = stuck.filter_map(Value::as_str).collect();
         let mut nodes: Vec<String> = self.stats.iter().map(|row| text(row, "node").to_owned()).collect();
         nodes.sort();
         BindingStatus {
@@ -93,7 +96,9 @@ impl Rows<'_> {
             dead_letters: sum("dead_letters_count"),
             dropped: sum("dropped_count"),
             in_flight: sum("in_flight"),
-            lag: self.stats.iter().filter_map(|row| row["lag"].as_u64()).max(),
+            lag: max("lag"),
+            stuck_topics: stuck.into_iter().take(MAX_STUCK_TOPICS).map(str::to_owned).collect(),
+            missed_offsets: max("missed_offsets"),
         }
     }
 

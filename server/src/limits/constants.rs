@@ -169,6 +169,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("levels of arrays and objects in a transform", Count(transform::MAX_DEPTH as u64)),
     ("outputs of a transform for one message", Count(transform::MAX_OUTPUTS as u64)),
     ("transforms that run at once on a node", Count(transform::MAX_LONG_RUNS as u64)),
+    ("stuck topics in the status of a binding", Count(kubemq_connectors::engine::MAX_STUCK_TOPICS as u64)),
     ("offsets and other values that bindings have saved", Count(node::bindings::MAX_STATE_DOCUMENTS as u64)),
     ("total size of the values that bindings have saved", Bytes(node::bindings::MAX_STATE_BYTES as u64)),
     ("messages that a binding sends to a database", Count(kubemq_connectors::Batching::WAITING.max_messages as u64)),

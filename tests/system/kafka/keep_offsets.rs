@@ -38,7 +38,7 @@ async fn create_mirror(kafka: &mut Connection, topic: &str, partitions: i32) {
     wait_until("a mirror", TIMEOUT, async || (kafka.try_create(topic.clone()).await == 0).then_some(())).await;
 }
 
-async fn trim(kafka: &mut Connection, topic: &str, offset: i64) {
+pub(super) async fn trim(kafka: &mut Connection, topic: &str, offset: i64) {
     let partitions = vec![DeleteRecordsPartition::default().with_offset(offset)];
     let topics = vec![DeleteRecordsTopic::default().with_name(text(topic)).with_partitions(partitions)];
 
@@ -51,7 +51,7 @@ async fn grow(kafka: &mut Connection, topic: &str, count: i32) {
     assert_eq!(kafka.call(3, &CreatePartitionsRequest::default().with_topics(topics)).await.results[0].error_code, 0);
 }
 
-async fn delete(kafka: &mut Connection, topic: &str) {
+pub(super) async fn delete(kafka: &mut Connection, topic: &str) {
     let request = DeleteTopicsRequest::default().with_topic_names(vec![text(topic)]);
     assert_eq!(kafka.call(4, &request).await.responses[0].error_code, 0);
 }
@@ -152,6 +152,11 @@ async fn copy_is_exact_through_kills_of_both_sides() {
     let is_committed = async || (source.committed("copier", "orders", 0).await == last + 1).then_some(());
     wait_until("the group's offset", TIMEOUT, is_committed).await;
     assert_eq!(wait_for_status(&Api::of(&nodes.cluster.nodes[0]), "running", &[]).await["lag"], 0);
+
+    delete(&mut source, "emptied").await;
+    for node in &nodes.cluster.nodes {
+        Api::of(node).get_when(BINDING, |binding| binding["status"]["stuckTopics"] == json!(["emptied"])).await;
+    }
 }
 
 #[tokio::test]
@@ -180,7 +185,6 @@ async fn topic_that_no_longer_matches_waits_while_the_others_continue() {
         assert_copied(&mut source, &mut mirror, topic, 0).await;
     }
 
-    // The binding cannot see the new topic before it is longer than its mirror.
     // The new topic outgrows its mirror while the binding reads.
     delete(&mut source, "recreated").await;
     source.create("recreated", 1).await;
@@ -224,6 +228,7 @@ async fn topic_that_no_longer_matches_waits_while_the_others_continue() {
 async fn settings_that_would_change_the_copy_are_rejected() {
     let server = start(&[]).await;
     let api = Api::of(&server);
+    let two_targets = json!({"kind": "kubemq.events-store", "connections": [{"keep_offsets": true}, {"channel": "b"}]});
 
     for (section, key, value, expected) in [
         ("", "transform", json!("."), "remove `transform`"),
@@ -232,6 +237,7 @@ async fn settings_that_would_change_the_copy_are_rejected() {
         ("", "order", json!("none"), "remove `order`"),
         ("", "properties", json!({"rate_per_seconds": 5}), "remove `properties`"),
         ("", "source", json!({"kind": "kubemq.queue", "properties": {"channel": "q"}}), "needs the source"),
+        ("", "target", two_targets, "one target"),
         ("/source/properties", "isolation_level", json!("read_uncommitted"), "remove `isolation_level`"),
         ("/source/properties", "tombstones", json!("skip"), "remove `tombstones`"),
         ("/source/properties", "initial_offset", json!("newest"), "remove `initial_offset`"),

@@ -6,7 +6,7 @@ use std::process::Output;
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
-use kafka_protocol::messages::{CreatePartitionsRequest, DeleteTopicsRequest, LeaveGroupRequest};
+use kafka_protocol::messages::{CreatePartitionsRequest, LeaveGroupRequest};
 use kubemq_tests::Server;
 use kubemq_tests::api::Api;
 use kubemq_tests::operator::{kubemq, printed};
@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::connection::{Connection, text};
 use super::error_codes::POLICY_VIOLATION;
+use super::keep_offsets::{delete, trim};
 use super::raw::{LATEST, Member, batch_of, new_topic, offset_fetch_request, values};
 use super::security::{token, with_policy};
 use super::transactions::Producer;
@@ -42,6 +43,29 @@ async fn fails(server: &Server, line: &str, reason: &str) {
     let output = migrate(server, line).await;
 
     assert!(!output.status.success() && String::from_utf8_lossy(&output.stderr).contains(reason), "{line}: {output:?}");
+}
+
+async fn pause(server: &Server) {
+    let api = Api::of(server);
+
+    api.ok("POST", &format!("{BINDING}/pause"), &json!({})).await;
+    api.get_when(BINDING, |binding| binding["status"]["lag"].is_null()).await;
+}
+
+/// Makes a change while the paused binding holds a cutover between its first and its last check. Returns the error.
+async fn failed_cutover(server: &Server, change: impl Future<Output = ()>) -> String {
+    let mut cutover = shell::command(server, &["migrate", "kafka", "cutover", "--quiet-period", "0s"]).spawn().unwrap();
+    let mut notes = BufReader::new(cutover.stderr.take().unwrap()).lines();
+    let waiting = runtime().tasks.spawn_blocking("notes", move || {
+        assert!(notes.any(|line| line.unwrap().starts_with("Waiting for the copy")));
+        notes
+    });
+    let notes = waiting.await.unwrap();
+
+    change.await;
+    Api::of(server).ok("POST", &format!("{BINDING}/resume"), &json!({})).await;
+    printed(&shell::finish(cutover, "").await, 1);
+    notes.last().unwrap().unwrap()
 }
 
 /// Returns whether the build has the Kafka driver. If not, the command must name the feature.
@@ -131,7 +155,6 @@ async fn a_migration_is_planned_repeated_and_finished_after_an_interruption() {
 #[tokio::test]
 async fn a_cutover_waits_for_groups_transactions_and_the_copy() {
     let Some(Sites { source, target, mut there, mut here }) = Sites::start().await else { return };
-    let api = Api::of(&target);
     let billing = there.join_alone("billing", "orders", &[0, 1]).await;
     assert_eq!(there.commit(&billing, "orders", 0, 2).await, 0);
     assert_eq!(there.commit(&Member::outside("early"), "orders", 0, 1).await, 0);
@@ -150,24 +173,14 @@ async fn a_cutover_waits_for_groups_transactions_and_the_copy() {
     assert_eq!(succeeds(&target, "status --wait").await[0]["state"], "open transaction");
     fails(&target, CUTOVER, "a transaction is open").await;
 
-    api.ok("POST", &format!("{BINDING}/pause"), &json!({})).await;
-    api.get_when(BINDING, |binding| binding["status"]["state"] == "paused").await;
+    pause(&target).await;
     assert_eq!(producer.end(false).await, 0);
     fails(&target, &format!("{CUTOVER} --timeout 0s"), "migrate-kafka-1 is paused").await;
 
-    // The paused binding holds the cutover between its first and its last check.
-    let mut cutover =
-        shell::command(&target, &["migrate", "kafka", "cutover", "--quiet-period", "0s"]).spawn().unwrap();
-    let mut notes = BufReader::new(cutover.stderr.take().unwrap()).lines();
-    let waiting = runtime().tasks.spawn_blocking("notes", move || {
-        assert!(notes.any(|line| line.unwrap().starts_with("Waiting for the copy")));
-        notes
-    });
-    let notes = waiting.await.unwrap();
-    let last = there.produce("orders", 0, batch_of(&["late"])).await.unwrap();
-    api.ok("POST", &format!("{BINDING}/resume"), &json!({})).await;
-    printed(&shell::finish(cutover, "").await, 1);
-    assert!(notes.last().unwrap().unwrap().contains("still gets records in orders"));
+    let mut last = 0;
+    let error =
+        failed_cutover(&target, async { last = there.produce("orders", 0, batch_of(&["late"])).await.unwrap() }).await;
+    assert!(error.contains("still gets records in orders"), "{error}");
 
     succeeds(&target, CUTOVER).await;
     assert_eq!(here.read_committed("orders", 0).await, ["a", "b", "c", "late"]);
@@ -181,12 +194,10 @@ async fn a_cutover_waits_for_groups_transactions_and_the_copy() {
 #[tokio::test]
 async fn a_standby_takes_over_without_its_source_and_no_group_is_beyond_its_end() {
     let Some(Sites { mut source, target, mut there, mut here }) = Sites::start().await else { return };
-    let api = Api::of(&target);
     succeeds(&target, &format!("start --from {}", address(&source))).await;
     succeeds(&target, "status --wait").await;
 
-    api.ok("POST", &format!("{BINDING}/pause"), &json!({})).await;
-    api.get_when(BINDING, |binding| binding["status"]["state"] == "paused").await;
+    pause(&target).await;
     there.produce("orders", 0, batch_of(&["lost"])).await.unwrap();
     let billing = there.join_alone("billing", "orders", &[0, 1]).await;
     assert_eq!(there.commit(&billing, "orders", 0, 4).await, 0);
@@ -206,8 +217,7 @@ async fn a_recreated_topic_with_the_same_ends_is_stuck_and_holds_up_no_other() {
     succeeds(&target, &format!("start --from {}", address(&source))).await;
     succeeds(&target, "status --wait").await;
 
-    let deletion = DeleteTopicsRequest::default().with_topic_names(vec![text("again")]);
-    assert_eq!(there.call(4, &deletion).await.responses[0].error_code, 0);
+    delete(&mut there, "again").await;
     there.create("again", 1).await;
     there.produce("again", 0, batch_of(&["new"])).await.unwrap();
     for topic in ["again", "orders"] {
@@ -221,6 +231,70 @@ async fn a_recreated_topic_with_the_same_ends_is_stuck_and_holds_up_no_other() {
     assert_eq!(here.committed("billing", "again", 0).await, -1);
     assert_eq!(here.committed("billing", "orders", 0).await, 1);
     succeeds(&target, &format!("{CUTOVER} --topic orders")).await;
+}
+
+#[tokio::test]
+async fn a_cutover_stops_at_a_stuck_topic_that_the_error_does_not_name() {
+    let Some(Sites { source, target, mut there, .. }) = Sites::start().await else { return };
+    let api = Api::of(&target);
+    let topics = ["t1", "t2", "t3", "t4", "t5", "t6"];
+    for topic in topics {
+        there.create(topic, 1).await;
+        there.produce(topic, 0, batch_of(&["old"])).await.unwrap();
+    }
+    succeeds(&target, &format!("start --from {}", address(&source))).await;
+    succeeds(&target, "status --wait").await;
+
+    pause(&target).await;
+    for topic in topics {
+        delete(&mut there, topic).await;
+        there.create(topic, 1).await;
+        there.produce(topic, 0, batch_of(&["new"])).await.unwrap();
+    }
+    let cutover = format!("{CUTOVER} --topic t6 --timeout 0s");
+    fails(&target, &cutover, "t6 is not being copied").await;
+
+    api.ok("POST", &format!("{BINDING}/resume"), &json!({})).await;
+    api.get_when(BINDING, |binding| binding["status"]["stuckTopics"] == json!(topics)).await;
+    fails(&target, &cutover, "t6 is stuck").await;
+}
+
+#[tokio::test]
+async fn a_mirror_that_is_ahead_does_not_keep_other_topics_from_starting() {
+    let Some(Sites { source, target, mut there, mut here }) = Sites::start().await else { return };
+    succeeds(&target, &format!("start --from {}", address(&source))).await;
+    succeeds(&target, "status --wait").await;
+
+    delete(&mut there, "orders").await;
+    there.create("orders", 1).await;
+    there.create("later", 1).await;
+    there.produce("later", 0, batch_of(&["d"])).await.unwrap();
+    assert_eq!(succeeds(&target, "start").await[0]["topics"][1]["change"], "stuck");
+
+    succeeds(&target, "status --wait --topic later").await;
+    assert_eq!(values(&here.fetch("later", 0, 0).await.unwrap()), ["d"]);
+    fails(&target, "status", "orders: the mirror is ahead").await;
+}
+
+#[tokio::test]
+async fn missed_offsets_are_reported_after_a_restart_and_before_a_cutover() {
+    let Some(Sites { source, mut target, mut there, .. }) = Sites::start().await else { return };
+    succeeds(&target, &format!("start --from {}", address(&source))).await;
+    succeeds(&target, "status --wait").await;
+
+    pause(&target).await;
+    there.produce("orders", 0, batch_of(&["lost", "lost", "d"])).await.unwrap();
+    let error = failed_cutover(&target, trim(&mut there, "orders", 5)).await;
+    assert!(error.contains("to accept the loss"), "{error}");
+
+    target.kill();
+    target.restart().await;
+    let loss = "migrate-kafka-1 missed 2 offsets";
+    Api::of(&target).get_when("/overview", |overview| overview["problems"].to_string().contains(loss)).await;
+    fails(&target, "status", loss).await;
+
+    let output = migrate(&target, CUTOVER).await;
+    assert!(output.status.success() && String::from_utf8_lossy(&output.stderr).contains(loss), "{output:?}");
 }
 
 #[tokio::test]

@@ -3,6 +3,7 @@
 //! Records bypass the scheduler and the middleware: none may be changed or skipped, so they move in whole batches. The
 //! mirror's end is the only position. After any failure a partition stops, and starts again from there.
 
+mod missed;
 mod partition;
 #[cfg(test)]
 mod tests;
@@ -18,7 +19,7 @@ use tokio::sync::mpsc;
 
 use self::partition::PartitionCopy;
 use self::topic::TopicCopy;
-use super::state::State;
+use super::state::{CopyProgress, State};
 use crate::middleware::metrics::Metrics;
 use crate::mirror::{Batch, LogReader, Mirrors, SourceTopic};
 use crate::runtime::{self, Instant};
@@ -27,18 +28,20 @@ use crate::{Binding, Failure};
 
 /// How often both sides are compared, and stopped partitions are retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// How many topics the status names.
+/// How many topics the status explains.
 const MAX_SHOWN_PROBLEMS: usize = 5;
+/// How many stuck topics the status lists.
+pub const MAX_STUCK_TOPICS: usize = 1000;
 
-/// Returns the value that holds the id of a mirror's source topic.
-type SavedId = dyn Fn(&str) -> Box<dyn SavedValue> + Send + Sync;
+/// Returns the binding's saved value with this name.
+type SavedValues = dyn Fn(&str) -> Box<dyn SavedValue> + Send + Sync;
 
 /// One run of a binding with `keep_offsets`.
 pub(super) struct Copier {
     pub(super) binding: Arc<Binding>,
     pub(super) reader: Arc<dyn LogReader>,
     pub(super) mirrors: Arc<dyn Mirrors>,
-    pub(super) saved_id: Box<SavedId>,
+    pub(super) saved_value: Box<SavedValues>,
     pub(super) state: Arc<State>,
     pub(super) metrics: Arc<Metrics>,
 }
@@ -142,6 +145,7 @@ impl Copier {
         join_all(checking).await;
         self.unassign_stopped(topics).await?;
         topics.retain(|name, _| listed.contains_key(name));
+        self.state.set_missed_offsets(topics.values().map(|topic| topic.missed.total()).sum());
 
         // One at a time, because each reads records from its mirror.
         let mut starts = Vec::new();
@@ -169,20 +173,24 @@ impl Copier {
     }
 
     fn report(&self, topics: &Topics) {
-        let mut problems: Vec<String> =
-            topics.iter().filter_map(|(name, topic)| Some(format!("topic `{name}`: {}", topic.problem()?))).collect();
-        if problems.len() > MAX_SHOWN_PROBLEMS {
-            let others = problems.split_off(MAX_SHOWN_PROBLEMS).len();
-            problems.push(format!("{others} more topics have problems"));
-        }
+        let stuck: BTreeMap<&String, String> =
+            topics.iter().filter_map(|(name, topic)| Some((name, topic.problem()?))).collect();
+        self.state.set_progress(CopyProgress {
+            lag: topics.values().flat_map(|topic| &topic.partitions).map(PartitionCopy::lag).sum(),
+            stuck_topics: stuck.keys().copied().take(MAX_STUCK_TOPICS).cloned().collect(),
+        });
 
-        self.state.set_lag(topics.values().flat_map(|topic| &topic.partitions).map(PartitionCopy::lag).sum());
+        let mut problems: Vec<String> =
+            stuck.iter().take(MAX_SHOWN_PROBLEMS).map(|(name, problem)| format!("topic `{name}`: {problem}")).collect();
+        if stuck.len() > MAX_SHOWN_PROBLEMS {
+            problems.push(format!("{} more topics have problems", stuck.len() - MAX_SHOWN_PROBLEMS));
+        }
         if !problems.is_empty() {
             self.state.set_target_failure(problems.join(". "));
             return;
         }
 
-        self.state.set_target_healthy(match self.metrics.missed_offsets() {
+        self.state.set_target_healthy(match self.state.missed_offsets() {
             0 => String::new(),
             count => format!("the source deleted {count} offsets before they were copied; the log names them"),
         });

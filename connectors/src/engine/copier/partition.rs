@@ -66,6 +66,16 @@ impl PartitionCopy {
         u64::try_from(self.available.end - self.end.max(self.available.start)).unwrap_or(0)
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.end == 0
+    }
+
+    /// Returns the offsets that its next start must skip. Until it has stopped, the reader may still deliver them.
+    pub(super) fn missed(&self) -> Option<Range<i64>> {
+        let offsets = self.end..self.available.start;
+        (self.is_stopped() && !self.is_empty() && !offsets.is_empty()).then_some(offsets)
+    }
+
     pub(super) fn progress(&self) -> Option<(Partition, i64)> {
         (self.phase == Phase::Reading).then(|| (self.source.clone(), self.end))
     }
@@ -164,7 +174,6 @@ impl PartitionCopy {
         copier.mirrors.skip_deleted(&self.mirror, self.end..start).await?;
 
         if self.end > 0 {
-            copier.metrics.count_missed_offsets(start.abs_diff(self.end));
             tracing::warn!(
                 binding = &*copier.binding.name,
                 topic = self.source.topic,

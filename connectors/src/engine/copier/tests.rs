@@ -20,7 +20,9 @@ struct Sides {
     position: Option<i64>,
     mirror: Vec<Record>,
     end: i64,
-    saved_id: Option<Content>,
+    saved: BTreeMap<String, Content>,
+    rejects_saves: bool,
+    rejects_skips: bool,
     calls: u32,
     /// Every call with a multiple of this number fails.
     failure_period: u32,
@@ -114,18 +116,31 @@ impl Mirrors for Fake {
     }
 
     async fn skip_deleted(&self, partition: &Partition, offsets: Range<i64>) -> Result<(), Failure> {
+        if self.0.lock().rejects_skips {
+            return Err(Failure::unavailable("cannot skip"));
+        }
         self.copy(partition, offsets, Vec::new()).await
     }
 }
 
+struct FakeValue {
+    sides: Arc<Mutex<Sides>>,
+    name: String,
+}
+
 #[async_trait]
-impl SavedValue for Fake {
+impl SavedValue for FakeValue {
     async fn load(&self) -> Result<Option<Content>, Failure> {
-        Ok(self.0.lock().saved_id.clone())
+        Ok(self.sides.lock().saved.get(&self.name).cloned())
     }
 
     async fn save(&self, content: Content) -> Result<(), Failure> {
-        self.0.lock().saved_id = Some(content);
+        let mut sides = self.sides.lock();
+        if sides.rejects_saves {
+            return Err(Failure::unavailable("cannot save"));
+        }
+
+        sides.saved.insert(self.name.clone(), content);
         Ok(())
     }
 }
@@ -151,12 +166,14 @@ impl Fake {
 
     /// Starts a copier, and cancels it after some minutes.
     async fn run(&self) -> Arc<State> {
-        let saved = self.clone();
+        let sides = Arc::clone(&self.0);
         let copier = Copier {
             binding: Arc::new(binding()),
             reader: Arc::new(self.clone()),
             mirrors: Arc::new(self.clone()),
-            saved_id: Box::new(move |_: &str| Box::new(saved.clone()) as Box<dyn SavedValue>),
+            saved_value: Box::new(move |name: &str| {
+                Box::new(FakeValue { sides: Arc::clone(&sides), name: name.to_owned() }) as Box<dyn SavedValue>
+            }),
             state: Arc::default(),
             metrics: Arc::default(),
         };
@@ -179,7 +196,7 @@ async fn failed_reads_and_writes_leave_no_gap_and_no_duplicate() {
         let fake = Fake::default();
         fake.0.lock().failure_period = failure_period;
         fake.0.lock().grow(90, "a");
-        assert_eq!(fake.run().await.lag(), Some(0));
+        assert_eq!(fake.run().await.progress().unwrap().lag, 0);
 
         let sides = fake.0.lock();
         assert_eq!(sides.mirror, sides.source, "{failure_period}");
@@ -230,4 +247,27 @@ async fn offline_partition_and_deleted_offsets_are_reported() {
     fake.0.lock().keep(42..60);
     fake.0.lock().is_offline = false;
     fake.expect(Phase::Running, "deleted 12 offsets", 60).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn missed_offsets_are_saved_first_counted_once_and_kept_as_long_as_the_mirror() {
+    let fake = Fake::copied().await;
+    fake.0.lock().grow(60, "new");
+    fake.0.lock().keep(42..60);
+    fake.0.lock().rejects_saves = true;
+    fake.expect(Phase::Waiting, "cannot save", 30).await;
+
+    fake.0.lock().rejects_saves = false;
+    fake.0.lock().rejects_skips = true;
+    fake.expect(Phase::Waiting, "cannot skip", 30).await;
+
+    fake.0.lock().keep(45..60);
+    fake.0.lock().rejects_skips = false;
+    fake.expect(Phase::Running, "deleted 15 offsets", 60).await;
+    assert_eq!(fake.run().await.missed_offsets(), 15);
+
+    fake.0.lock().mirror.clear();
+    fake.0.lock().end = 0;
+    fake.expect(Phase::Running, "", 60).await;
+    assert_eq!(fake.run().await.missed_offsets(), 0);
 }

@@ -1,6 +1,7 @@
 //! Decides whether a topic and its mirror belong together.
 
 use super::Copier;
+use super::missed::MissedOffsets;
 use super::partition::{PartitionCopy, START_OVER};
 use crate::Failure;
 use crate::mirror::{Partition, SourceTopic};
@@ -11,6 +12,7 @@ use crate::saved_value::Content;
 pub(super) struct TopicCopy {
     pub(super) mirror: String,
     pub(super) partitions: Vec<PartitionCopy>,
+    pub(super) missed: MissedOffsets,
     /// The id of the source topic, once it is known to be the saved one.
     source_id: String,
     /// Why no partition is copied.
@@ -19,7 +21,13 @@ pub(super) struct TopicCopy {
 
 impl TopicCopy {
     pub(super) fn new(mirror: String) -> Self {
-        Self { mirror, partitions: Vec::new(), source_id: String::new(), problem: None }
+        Self {
+            mirror,
+            partitions: Vec::new(),
+            missed: MissedOffsets::default(),
+            source_id: String::new(),
+            problem: None,
+        }
     }
 
     pub(super) fn problem(&self) -> Option<String> {
@@ -56,6 +64,7 @@ impl TopicCopy {
         for (index, (partition, offsets)) in self.partitions.iter_mut().zip(&source.partitions).enumerate() {
             partition.observe(offsets.clone(), ends.get(index).copied().unwrap_or(0));
         }
+        self.missed.update(copier, &self.mirror, &self.partitions).await?;
 
         if count != ends.len() {
             let advice = if count > ends.len() { "add partitions to the mirror" } else { START_OVER };
@@ -89,7 +98,7 @@ impl TopicCopy {
             return Ok(());
         }
 
-        let value = (copier.saved_id)(&self.mirror);
+        let value = (copier.saved_value)(&self.mirror);
         let is_empty = ends.iter().all(|end| *end == 0);
         match value.load().await? {
             Some(saved) if saved.body == id => {}

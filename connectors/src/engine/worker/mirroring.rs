@@ -20,13 +20,13 @@ impl Worker {
         let broker = self.run_broker();
         let binding = Arc::clone(&self.binding.name);
         let address = source.values.text(log.address_field).to_owned();
-        let saved_id = move |name: &str| broker.saved_value(ValueKey { binding: &binding, address: &address, name });
+        let saved_value = move |name: &str| broker.saved_value(ValueKey { binding: &binding, address: &address, name });
 
         let copier = Copier {
             binding: Arc::clone(&self.binding),
             reader,
             mirrors,
-            saved_id: Box::new(saved_id),
+            saved_value: Box::new(saved_value),
             state: Arc::clone(&self.state),
             metrics: Arc::clone(&self.metrics),
         };

@@ -321,7 +321,21 @@ pub(super) async fn of_bindings(call: &Call) -> Vec<Finding> {
     let Ok(Ok(bindings)) = call.gateway.runtime().clock.timeout(timeout, listing).await else {
         return Vec::new();
     };
-    bindings.items.iter().filter_map(|binding| of_binding(&binding.name, &binding.status)).collect()
+
+    let mut findings = Vec::new();
+    for binding in &bindings.items {
+        findings.extend(of_binding(&binding.name, &binding.status));
+        findings.extend(binding.status.missed_offsets.map(|count| of_missed_offsets(&binding.name, count)));
+    }
+    findings
+}
+
+fn of_missed_offsets(name: &str, count: u64) -> Finding {
+    let summary = format!("Binding {name} missed {} that its source had already deleted.", counted(count, "offset"));
+    let advice = "The mirrors lack those records, and the log names them. Raise the retention at the source.";
+
+    let found = finding(FindingCode::MessagesDropped, Severity::Warning, summary, advice);
+    Finding { subject: Some(name.to_owned()), ..found }
 }
 
 fn of_binding(name: &str, status: &BindingStatus) -> Option<Finding> {

@@ -126,6 +126,13 @@ async fn drain(
     migration.broker.runtime().clock.sleep(quiet_period).await;
     let copied = progress::wait_for_copy(migration, &extents, scope.timeout).await?;
 
+    // The operator has not seen this loss yet, and its report would disappear with the bindings.
+    let now = migration.reload().await?;
+    if now.missed_offsets() > migration.missed_offsets() {
+        progress::warn_of_bindings(&now);
+        return Err(Failure::Failed("the copy has missed offsets; repeat `cutover` to accept the loss".into()));
+    }
+
     // A consumer that assigns its own partitions, as Flink does, commits without being a member.
     let after = source.groups(topics, &scope.groups).await?;
     let moving: Names = after.iter().filter(|it| !before.contains(it)).map(|it| it.group.name.clone()).collect();

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use kubemq_api::{Binding, Mirror, NewBinding};
 use kubemq_cli::definitions::{Definition, Mode};
 use kubemq_cli::management::Management;
-use kubemq_cli::output::Failure;
+use kubemq_cli::output::{Failure, units};
 use kubemq_connectors::config::api::Spec;
+use kubemq_connectors::engine::MAX_STUCK_TOPICS;
 use serde_json::{Map, Value, json};
 
 use super::selection::{Names, TopicFlags};
@@ -26,6 +27,8 @@ pub(super) struct Migration<'a> {
     pub(super) name: &'a str,
     /// All mirrors of the cluster.
     pub(super) mirrors: Ends,
+    /// The topics that their bindings cannot copy. Only a binding notices a source with other records.
+    pub(super) stuck_topics: Names,
     bindings: Vec<Binding>,
     other_bindings: Vec<Binding>,
 }
@@ -39,9 +42,10 @@ impl<'a> Migration<'a> {
         let prefix = binding_prefix(name);
         let is_own = |binding: &Binding| binding.name.strip_prefix(&prefix).is_some_and(|it| it.parse::<u32>().is_ok());
         let all: Vec<Binding> = broker.list("/api/v1/bindings", usize::MAX).await?;
-        let (bindings, other_bindings) = all.into_iter().partition(is_own);
+        let (bindings, other_bindings): (Vec<Binding>, _) = all.into_iter().partition(is_own);
+        let stuck_topics = bindings.iter().flat_map(stuck_topics_of).collect();
 
-        Ok(Self { broker, name, mirrors, bindings, other_bindings })
+        Ok(Self { broker, name, mirrors, stuck_topics, bindings, other_bindings })
     }
 
     pub(super) async fn reload(&self) -> Result<Self, Failure> {
@@ -92,24 +96,26 @@ impl<'a> Migration<'a> {
         copied
     }
 
-    pub(super) fn is_running(&self) -> bool {
-        self.bindings.iter().all(|binding| binding.status.state == "running")
+    /// Returns the topics whose bindings are not connected to the source, and so cannot tell whether they are stuck.
+    pub(super) fn unchecked_topics(&self) -> Names {
+        self.bindings.iter().filter(|binding| binding.status.lag.is_none()).flat_map(topics_of).collect()
     }
 
-    /// Returns whether a binding's status names the topic. Only the binding notices a source with other records.
-    pub(super) fn is_reported(&self, topic: &str) -> bool {
-        let label = format!("topic `{topic}`: ");
-        self.bindings.iter().filter_map(|binding| binding.status.error.as_ref()).any(|error| error.contains(&label))
+    pub(super) fn missed_offsets(&self) -> u64 {
+        self.bindings.iter().filter_map(|binding| binding.status.missed_offsets).sum()
     }
 
-    /// Describes the bindings that do not run, or that report an error.
+    /// Describes the bindings that do not run, or that have missed offsets.
     pub(super) fn remarks(&self) -> Vec<String> {
         let mut remarks = Vec::new();
         for Binding { name, status, .. } in &self.bindings {
-            match &status.error {
-                Some(error) => remarks.push(format!("the binding {name} is {}: {error}", status.state)),
-                None if status.state != "running" => remarks.push(format!("the binding {name} is {}", status.state)),
-                None => {}
+            if status.state != "running" {
+                let reason = status.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+                remarks.push(format!("the binding {name} is {}{reason}", status.state));
+            }
+            if let Some(count) = status.missed_offsets {
+                let offsets = units::count(count, "offset");
+                remarks.push(format!("the binding {name} missed {offsets} that the source had already deleted"));
             }
         }
         remarks
@@ -175,6 +181,12 @@ fn topics_of(binding: &Binding) -> Names {
     }
 }
 
+/// A full list may leave out any of the binding's topics, so all of them then count as stuck.
+fn stuck_topics_of(binding: &Binding) -> Names {
+    let listed = &binding.status.stuck_topics;
+    if listed.len() < MAX_STUCK_TOPICS { listed.iter().cloned().collect() } else { topics_of(binding) }
+}
+
 /// Returns the topics of each binding. No topic changes its binding, so an interruption leaves none without one.
 fn distribute(mut bindings: BTreeMap<String, Names>, wanted: &Names, prefix: &str) -> BTreeMap<String, Names> {
     let mut unbound = wanted.clone();
@@ -200,6 +212,18 @@ fn distribute(mut bindings: BTreeMap<String, Names>, wanted: &Names, prefix: &st
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_list_of_stuck_topics_clears_no_topic() {
+        let topics: Names = (0..=MAX_STUCK_TOPICS).map(|number| number.to_string()).collect();
+        let mut binding = Binding { spec: spec(&Properties::new(), &topics), ..Binding::default() };
+
+        binding.status.stuck_topics = topics.iter().take(MAX_STUCK_TOPICS).cloned().collect();
+        assert_eq!(stuck_topics_of(&binding), topics);
+
+        binding.status.stuck_topics.pop();
+        assert_eq!(stuck_topics_of(&binding).len(), MAX_STUCK_TOPICS - 1);
+    }
 
     #[test]
     fn many_topics_share_few_bindings_and_stay_in_them() {

@@ -48,7 +48,7 @@ impl<'a> TopicStatus<'a> {
     }
 
     fn with_report(mut self, migration: &Migration<'_>) -> Self {
-        if self.problem.is_none() && migration.is_reported(self.topic) {
+        if self.problem.is_none() && migration.stuck_topics.contains(self.topic) {
             self.state = "stuck";
             self.problem = Some("its binding cannot copy it".to_owned());
         }
@@ -149,11 +149,15 @@ pub(super) async fn wait_for_copy(
     timeout: Duration,
 ) -> Result<Ends, Failure> {
     let pending = |now: &Migration<'_>| {
+        let unchecked = now.unchecked_topics();
         let mut behind = Names::new();
         let mut lag = 0;
         for (topic, extents) in goals {
-            if now.is_reported(topic) {
+            if now.stuck_topics.contains(topic) {
                 return Some(format!("{topic} is stuck"));
+            }
+            if unchecked.contains(topic) {
+                return Some(format!("{topic} is not being copied"));
             }
 
             for (partition, goal) in extents.iter().enumerate() {

@@ -18,6 +18,8 @@ use super::{Scope, progress};
 
 /// How long the bindings may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// The change of a mirror that is ahead of its source. It stays as it is.
+const STUCK: &str = "stuck";
 
 #[derive(Serialize)]
 struct TopicPlan {
@@ -55,7 +57,13 @@ pub(super) async fn start(migration: &Migration<'_>, scope: &Scope, is_confirmed
     output::announce(&format!("This will copy {count}. Producers cannot write here until the cutover."), is_confirmed)?;
 
     let mut line = Progress::default();
-    for (index, TopicPlan { topic, mirror, .. }) in topics.iter().enumerate() {
+    let mut added: Names = bound.difference(&migration.topics()).cloned().collect();
+    for (index, TopicPlan { topic, mirror, change, .. }) in topics.iter().enumerate() {
+        if change == "keep" || change == STUCK {
+            continue;
+        }
+
+        added.insert(topic.clone());
         line.show(format_args!("creating {topic} ({} of {})", index + 1, topics.len()));
         let created = migration.mirror(topic).put::<MirrorChange>(mirror, Mode::at(None)).await;
         created.map_err(|error| Failure::Failed(format!("cannot create {topic}: {error}; repeat `start` to go on")))?;
@@ -63,9 +71,13 @@ pub(super) async fn start(migration: &Migration<'_>, scope: &Scope, is_confirmed
     line.clear();
 
     Box::pin(migration.bind(&bound, &source.properties, false)).await?;
-    let pending = |now: &Migration<'_>| (!now.is_running()).then(|| "the copy is set up, but does not run".to_owned());
+    let pending = |now: &Migration<'_>| {
+        let is_running = now.unchecked_topics().is_empty() && now.stuck_topics.is_disjoint(&added);
+        (!is_running).then(|| "the copy is set up, but does not run".to_owned())
+    };
     progress::wait(migration, scope.timeout.min(START_TIMEOUT), &pending).await?;
 
+    progress::warn_of_bindings(&migration.reload().await?);
     output::note(format_args!("The cluster is copying. `kubemq migrate kafka status` shows how far it is."));
     Ok(())
 }
@@ -119,9 +131,15 @@ async fn plan_topic(
 ) -> Result<TopicPlan, Failure> {
     let config = source.config(&topic).await?;
     let partitions = i32::try_from(extents.len()).unwrap_or(i32::MAX);
+    let offsets = extents.iter().map(|extent| extent.end - extent.start).sum();
     let mirror = NewMirror { partitions, config: config.explicit, defaults: config.inherited };
 
     let mut problem = migration.mirrors.get(&topic).and_then(|ends| progress::divergence(extents, ends));
+    if problem.is_some() && migration.topics().contains(&topic) {
+        let warnings = problem.into_iter().collect();
+        return Ok(TopicPlan { topic, partitions, offsets, change: STUCK.to_owned(), warnings, problem: None, mirror });
+    }
+
     let MirrorChange { change, warnings } =
         match migration.mirror(&topic).put::<MirrorChange>(&mirror, Mode::DRY_RUN).await {
             Ok(change) => change,
@@ -132,7 +150,6 @@ async fn plan_topic(
             Err(error) => return Err(Failure::Failed(format!("cannot check {topic}: {error}"))),
         };
 
-    let offsets = extents.iter().map(|extent| extent.end - extent.start).sum();
     Ok(TopicPlan { topic, partitions, offsets, change, warnings, problem, mirror })
 }
 
