@@ -139,7 +139,8 @@ pub enum FindingCode {
     QueuePaused,
     /// Sends were rejected in the last minute. The subject is the channel.
     SendsRejected,
-    /// Messages were dropped unprocessed in the last minute. The subject is the channel.
+    /// Messages were dropped unprocessed in the last minute, or a mirror has missed offsets. The subject is the channel
+    /// or the binding.
     MessagesDropped,
     /// Consumers have settled nothing for a minute, or hold one message unusually long. The subject is the queue.
     ConsumersStuck,
