@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct Topic {
     /// The partitions, by number.
     pub partitions: Vec<TopicPartition>,
-    /// The groups that subscribe to the topic or have committed an offset in it, by name.
+    /// The first 100 groups that subscribe to the topic or have committed an offset in it, by name.
     pub groups: Vec<KafkaGroup>,
 }
 

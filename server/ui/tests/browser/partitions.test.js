@@ -184,6 +184,23 @@ test("a mirror is marked, and offers no way to send until its cutover", async (t
   await button(page, "Send a message").waitFor();
 });
 
+test("a topic with more groups than its tab shows says so, and links to all", async (t) => {
+  const [node] = broker.nodes;
+  await node.cli("events_store", "send", "popular", "hello");
+  const offsets = array([string("popular"), array([int(4, 0), int(8, 1), string("")])]);
+  for (let number = 100; number <= 200; number++) {
+    await call(8, 2, string(`team-${number}`), int(4, 0xffffffff), string(""), int(8, 0), offsets);
+  }
+
+  const page = await open(t, `${node.url}#/channels/events_store/popular?tab=partitions&group=team-200`);
+  await see(page, "only the first 100 groups");
+  assert.equal(await rows(page, "Kafka groups").count(), 100);
+  assert.equal(await page.getByText("with the offsets of").count(), 0);
+
+  await link(page, "See all groups").click();
+  await see(rows(page, "Consumer groups").first(), "popular");
+});
+
 test("deleting a topic warns about its consumers", async (t) => {
   broker.nodes[0].connect("reader", "events_store", "receive", "orders", "--start-first");
   const page = await open(t, `${broker.nodes[0].url}#/channels/events_store/orders`);

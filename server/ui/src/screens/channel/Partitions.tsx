@@ -3,12 +3,15 @@ import { useResource } from "../../api/resource";
 import { api } from "../../api/routes";
 import type { ChannelId, KafkaGroup, Topic } from "../../api/types";
 import { Card } from "../../components/Screen";
-import { Empty, Loaded } from "../../components/States";
+import { Empty, Loaded, Notice } from "../../components/States";
 import { Table } from "../../components/Table";
 import { Badge, Figure } from "../../components/Text";
 import { bytes, plural } from "../../lib/format";
-import { channelLink, useRoute } from "../../lib/router";
+import { channelLink, link, useRoute } from "../../lib/router";
 import { Transactions } from "./Transactions";
+
+/** How many groups the API returns with a topic. */
+const MAX_GROUPS = 100;
 
 /** The channel as Kafka clients see it. Choosing a group adds its members, and its offset in each partition. */
 export function Partitions({ channel }: { channel: ChannelId }) {
@@ -26,10 +29,17 @@ export function Partitions({ channel }: { channel: ChannelId }) {
   return (
     <Loaded resource={resource}>
       {(topic) => {
-        const group = topic.groups.find(({ name }) => name === query.get("group")) ?? topic.groups[0];
+        const chosen = query.get("group");
+        const group = chosen ? topic.groups.find(({ name }) => name === chosen) : topic.groups[0];
         return (
           <>
             <Transactions topic={channel.name} />
+            {topic.groups.length >= MAX_GROUPS && (
+              <Notice tone="info">
+                This tab shows only the first {MAX_GROUPS} groups.{" "}
+                <a href={link(["groups"], { search: channel.name })}>See all groups</a> with their lag.
+              </Notice>
+            )}
             <Groups channel={channel} topic={topic} />
             {group && group.members.length > 0 && <Members group={group} />}
             <Extents channel={channel} topic={topic} group={group} />
