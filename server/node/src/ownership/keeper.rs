@@ -90,8 +90,8 @@ impl Keeper {
         }
     }
 
-    /// Returns whether an unknown token is that of a clone, so that neither cluster knows which is the original. An
-    /// outdated clone knows that it is not.
+    /// Returns whether another copy of this cluster wrote the marker, and either one could be the original. A cluster
+    /// that started from an outdated copy knows that it is the clone, so it leaves the marker alone.
     fn is_contested(&self, observation: &Observation) -> bool {
         let Some(marker) = &observation.marker else { return false };
         let has_same_start = observation.claim.tokens.last().is_some_and(|token| marker.started_from.contains(token));
