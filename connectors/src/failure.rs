@@ -65,6 +65,7 @@ pub struct Failure {
     fault: Fault,
     is_denied: bool,
     is_partial: bool,
+    is_port_in_use: bool,
     effect: Effect,
     retry_after: Option<Duration>,
 }
@@ -80,6 +81,7 @@ impl Failure {
             fault,
             is_denied: false,
             is_partial: false,
+            is_port_in_use: false,
             effect: Effect::Rejected,
             retry_after: None,
         }
@@ -130,6 +132,11 @@ impl Failure {
     /// The external system did not respond, or cannot serve requests now.
     pub fn unavailable(text: impl fmt::Display) -> Self {
         Self::new(FailureClass::Unavailable, text)
+    }
+
+    /// A source cannot listen, because another socket has its port.
+    pub fn port_in_use(text: impl fmt::Display) -> Self {
+        Self { is_port_in_use: true, ..Self::unavailable(text) }
     }
 
     /// The login, its rights, a schema or the destination keep every message out. Messages wait as in an outage, so
@@ -239,6 +246,10 @@ impl Failure {
     #[must_use]
     pub fn is_denied(&self) -> bool {
         self.is_denied
+    }
+
+    pub(crate) fn is_port_in_use(&self) -> bool {
+        self.is_port_in_use
     }
 
     /// Returns how long the system asked not to be called.

@@ -40,6 +40,7 @@ pub struct Status {
     pub lag: Option<u64>,
     stuck_topics: Vec<String>,
     missed_offsets: u64,
+    is_port_in_use: bool,
     sources: Vec<BTreeMap<String, String>>,
     targets: Vec<BTreeMap<String, String>>,
 }
@@ -77,6 +78,7 @@ impl Engine {
                 "state": status.phase.name(),
                 "error": status.error,
                 "rejected_in_a_row": status.rejected_in_a_row,
+                "port_in_use": status.is_port_in_use,
                 "source_type": status.source,
                 "source_connection": connection(&status.sources),
                 "source_config": one_or_all(status.sources),
@@ -183,6 +185,7 @@ fn status(worker: &Worker) -> Status {
         lag: progress.as_ref().map(|progress| progress.lag),
         stuck_topics: progress.map(|progress| progress.stuck_topics).unwrap_or_default(),
         missed_offsets: worker.state.missed_offsets(),
+        is_port_in_use: worker.state.is_port_in_use(),
         stats: worker.metrics.stats(),
         queue: queue.map(|end| end.values.text("channel").to_owned()),
         sources: binding.sources.iter().map(|end| end.masked.clone()).collect(),

@@ -65,6 +65,8 @@ struct Inner {
     /// The phase, apart from the target's health.
     phase: Phase,
     reason: String,
+    /// Whether the reason is that a source's port is taken.
+    is_port_in_use: bool,
     unopened_sources: usize,
     /// The outcome of the last exchange with the target, with a remark or the reason; `None` before the first.
     target: Option<Result<String, String>>,
@@ -99,10 +101,25 @@ impl State {
         inner.phase = phase;
         inner.reason = reason;
         inner.progress = None;
+        inner.is_port_in_use = false;
         if phase == Phase::Paused {
             self.skips.clear();
             inner.rejections.record_pause();
         }
+    }
+
+    /// Records why a run has ended, until the next one has opened its sources.
+    pub(super) fn fail_run(&self, failure: &Failure) {
+        let mut inner = self.inner.lock();
+        inner.phase = Phase::Waiting;
+        inner.reason = failure.to_string();
+        inner.is_port_in_use = failure.is_port_in_use();
+        inner.progress = None;
+    }
+
+    pub(super) fn is_port_in_use(&self) -> bool {
+        let inner = self.inner.lock();
+        inner.phase == Phase::Waiting && inner.is_port_in_use
     }
 
     /// Begins a run with this many sources. The reason why the previous run failed stays until all of them are open.

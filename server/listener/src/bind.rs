@@ -18,6 +18,15 @@ pub struct BindError {
     interface: &'static str,
     address: SocketAddr,
     reason: String,
+    kind: io::ErrorKind,
+}
+
+impl BindError {
+    /// Returns whether another socket has the port.
+    #[must_use]
+    pub fn is_in_use(&self) -> bool {
+        self.kind == io::ErrorKind::AddrInUse
+    }
 }
 
 /// Binds an interface's port and returns the listener and its address. `::` means all IPv6 and IPv4 interfaces, or only
@@ -113,7 +122,7 @@ fn bind_error(interface: &'static str, address: SocketAddr, flag: &str, error: &
         io::ErrorKind::AddrNotAvailable => "this machine has no network interface with that address".to_owned(),
         _ => error.to_string(),
     };
-    BindError { interface, address, reason }
+    BindError { interface, address, reason, kind: error.kind() }
 }
 
 /// If the port is in use for only one address family, returns a phrase that names it and follows "in use".

@@ -162,7 +162,7 @@ impl Worker {
                 error = %failure.one_line(),
                 "binding failed; restarting it after a backoff"
             );
-            self.state.set(Phase::Waiting, failure.to_string());
+            self.state.fail_run(&failure);
             tokio::select! {
                 biased;
                 () = runtime::sleep(backoff.next_delay()) => {}

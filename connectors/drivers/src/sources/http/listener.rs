@@ -106,7 +106,9 @@ impl Drop for Registration {
 
 impl Listener {
     fn open(address: SocketAddr, tls: Option<Tls>) -> Result<Arc<Self>, Failure> {
-        let (socket, _) = bind::listen("the binding", address, "`listen`").map_err(Failure::unavailable)?;
+        let (socket, _) = bind::listen("the binding", address, "`listen`").map_err(|error| {
+            if error.is_in_use() { Failure::port_in_use(error) } else { Failure::unavailable(error) }
+        })?;
         let options = Options {
             max_connections: MAX_CONNECTIONS,
             tls: tls.clone().map(|tls| Arc::new(tls) as _),
