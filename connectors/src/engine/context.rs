@@ -223,6 +223,12 @@ impl StoredMessage {
 
     /// Stores its dead letter. The queue is chosen for each attempt, because the rule or a permission may change.
     pub(super) async fn dead_letter(&self, attempts: u32, reason: &str) {
+        let send = || (self.dead_letter_queue(), self.try_dead_letter(attempts, reason));
+        self.context.until_stored(send).await;
+    }
+
+    /// Makes one attempt to store its dead letter.
+    pub(super) async fn try_dead_letter(&self, attempts: u32, reason: &str) -> Result<(), Failure> {
         let context = &self.context;
         let failed = Failed {
             binding: &context.binding,
@@ -232,11 +238,7 @@ impl StoredMessage {
             attempts,
             reason,
         };
-        let send = || {
-            let queue = self.dead_letter_queue();
-            (queue.clone(), context.send_dead_letter(failed.dead_letter(queue), &self.policy))
-        };
-        context.until_stored(send).await;
+        context.send_dead_letter(failed.dead_letter(self.dead_letter_queue()), &self.policy).await
     }
 
     /// Returns the queue for its dead letter: the message's own, or else that of the binding or of the queue's rule.

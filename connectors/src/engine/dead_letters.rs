@@ -76,6 +76,12 @@ pub(super) fn with_note(failure: Failure, note: &str) -> Failure {
     failure.with_message(text).with_advice(note)
 }
 
+/// Logs that a message which `on_error: skip` tried to keep is dropped after all. Such a binding may have no usable
+/// dead-letter queue, and must go on without one.
+pub(super) fn warn_of_drop(binding: &str, id: &str, error: &Failure) {
+    tracing::warn!(binding, id, %error, "cannot store the dead letter, so `on_error: skip` drops the message");
+}
+
 /// Returns the event that a redriven dead letter was. Its channel is empty if the dead letter has lost that tag.
 pub(super) fn restore_event(mut message: Message, pattern: Pattern) -> Message {
     let channel = remove_record(&mut message);

@@ -15,7 +15,7 @@ use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 
 use super::context::reconnect_backoff;
-use super::dead_letters::Failed;
+use super::dead_letters::{Failed, warn_of_drop};
 use super::job::{Payload, RetryRule};
 use super::outputs;
 use super::scheduler::{Schedule, Scheduler, Verdict};
@@ -70,6 +70,7 @@ struct Conclusion {
     /// How many of them failed.
     attempts: u32,
     on_error: OnError,
+    is_worth_keeping: bool,
 }
 
 impl Payload for PendingItem {
@@ -246,9 +247,9 @@ impl Intake {
                 }
                 () = scheduler.advance() => {
                     for (job, verdict) in scheduler.verdicts.drain(..) {
-                        let attempts = job.attempts();
+                        let conclusion = Conclusion { verdict, attempts: job.attempts(), on_error: job.rule.on_error, is_worth_keeping: job.is_worth_keeping };
                         // The source may have stopped waiting.
-                        job.payload.verdict.send(Conclusion { verdict, attempts, on_error: job.rule.on_error }).ok();
+                        job.payload.verdict.send(conclusion).ok();
                     }
                 }
             }
@@ -262,7 +263,7 @@ impl Intake {
         conclusion: oneshot::Receiver<Conclusion>,
     ) -> Result<Response, Failure> {
         // A batch ends with more verdicts than a task's budget allows. All the others would be polled in vain each time.
-        let Ok(Conclusion { verdict, attempts, on_error }) = unconstrained(conclusion).await else {
+        let Ok(Conclusion { verdict, attempts, on_error, is_worth_keeping }) = unconstrained(conclusion).await else {
             return Err(Failure::unavailable("the binding is stopping"));
         };
         match verdict {
@@ -273,7 +274,8 @@ impl Intake {
             }
             Verdict::Returned(failure) => Err(failure),
             Verdict::GivenUp(failure) => {
-                Box::pin(self.give_up(&request, &failure, attempts, on_error)).await.map(|()| Response::done())
+                Box::pin(self.give_up(&request, &failure, attempts, on_error, is_worth_keeping)).await?;
+                Ok(Response::done())
             }
         }
     }
@@ -284,11 +286,12 @@ impl Intake {
         failure: &Failure,
         attempts: u32,
         on_error: OnError,
+        is_worth_keeping: bool,
     ) -> Result<(), Failure> {
         let binding = &*self.binding.name;
         let id = &request.message.id;
         let reason = failure.to_string();
-        if on_error == OnError::Skip {
+        if on_error == OnError::Skip && !is_worth_keeping {
             tracing::warn!(binding, id, reason, "item failed at the target and is dropped");
         } else {
             let queue = &self.binding.dead_letter_queue;
@@ -307,8 +310,13 @@ impl Intake {
                 attempts,
                 reason: &reason,
             };
-            let stored = self.store(failed.dead_letter(queue.clone())).await;
-            stored.map_err(|error| error.with_context("cannot store the dead letter"))?;
+            let dead_letter = failed.dead_letter(queue.clone());
+
+            if on_error != OnError::Skip {
+                self.store(dead_letter).await.map_err(|error| error.with_context("cannot store the dead letter"))?;
+            } else if let Err(error) = self.broker.send_dead_letter(dead_letter, &Policy::default()).await {
+                warn_of_drop(binding, id, &error);
+            }
         }
         self.metrics.count_dead_letter();
         Ok(())

@@ -66,6 +66,8 @@ pub(super) struct Job<P> {
     pub(super) failures: u32,
     /// Whether the target has rejected it outside a long run of rejections.
     pub(super) is_at_fault: bool,
+    /// Whether `on_error: skip` tries to store it as a dead letter before dropping it.
+    pub(super) is_worth_keeping: bool,
     /// Set while `on_unclear_error: wait` retries it without a limit.
     pub(super) hold: Option<Hold>,
     /// How many attempts found the target unavailable.
@@ -103,6 +105,7 @@ impl<P: Payload> Job<P> {
             arrived_at: Instant::now(),
             failures: 0,
             is_at_fault: false,
+            is_worth_keeping: false,
             hold: None,
             stalls: 0,
             ambiguous_failures: 0,

@@ -61,7 +61,7 @@ impl<P: Payload> Scheduler<P> {
         }
 
         if job.rule.on_error == OnError::Skip && !job.is_at_fault {
-            job.rule.on_error = OnError::DeadLetter;
+            job.is_worth_keeping = true;
             failure = with_note(failure, KEPT_NOTE);
         }
         if failure.is_ambiguous() {

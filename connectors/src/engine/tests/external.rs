@@ -262,3 +262,16 @@ async fn source_without_a_window_does_not_wait_for_a_batch_that_it_cannot_fill()
     assert_eq!(*harness.target.batches.lock().unwrap(), [3]);
     harness.shutdown().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn skip_keeps_items_after_ten_rejections_if_it_can() {
+    for (is_full, kept) in [(false, 2), (true, 0)] {
+        let harness = Harness::start("queue", &[], NO_LATENCY, |_, _| Err(Failure::permanent("no")));
+        harness.memory.set_full(is_full);
+
+        let items = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
+        let outcomes = tokio::time::timeout(600 * SECOND, deliver(&harness, OnError::Skip, &items)).await;
+        assert_eq!(outcomes.unwrap(), [None; 12]);
+        assert_eq!(harness.dead_letters().len(), kept);
+    }
+}

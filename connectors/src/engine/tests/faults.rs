@@ -145,3 +145,12 @@ async fn only_a_dead_letter_from_a_guess_names_the_setting() {
     assert!(!dead[0].tags[REASON_TAG].contains("on_unclear_error"));
     assert!(dead[1].tags[REASON_TAG].contains("`on_unclear_error: wait`"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn on_error_skip_goes_on_without_its_dead_letter_queue() {
+    let harness = start(&numbers(25), &[("on_error", "skip")], |_, _| Err(Failure::permanent("400")));
+    harness.memory.set_full(true);
+
+    tokio::time::sleep(600 * SECOND).await;
+    assert_eq!((harness.memory.stored("in").len(), harness.dead_letters().len()), (0, 0));
+}
