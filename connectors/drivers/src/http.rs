@@ -29,7 +29,12 @@ pub(crate) fn client(timeout: Duration) -> ClientBuilder {
     // The library uses the process-wide crypto provider. If one is already installed, it is the same one.
     crypto_provider().install_default().ok();
 
-    with_system_roots(Client::builder())
+    let builder = with_system_roots(Client::builder());
+    // Otherwise the kernel could deliver a request that has timed out, after the ones that have replaced it.
+    #[cfg(target_os = "linux")]
+    let builder = builder.tcp_user_timeout(IDLE_TIMEOUT.min(timeout));
+
+    builder
         .timeout(timeout)
         .connect_timeout(CONNECT_TIMEOUT.min(timeout))
         .pool_max_idle_per_host(MAX_IDLE_CONNECTIONS)

@@ -10,6 +10,7 @@ use crate::compliance;
 use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
+use crate::servers::line::FaultProxy;
 use crate::servers::mysql::Mysql;
 use crate::servers::uses_current_release;
 use crate::sql::{item_text, rows};
@@ -349,4 +350,15 @@ async fn tombstone_with_text_deletes_no_row_with_a_decimal_key() {
     let left = admin.execute(request(&[("method", "query")], b"select id from items order by id")).await.unwrap();
     assert_eq!(rows(&left), json!([{"id": "0"}, {"id": "12"}]));
     binding.stop().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn late_write_has_no_effect() {
+    let server = Mysql::start().await;
+    let proxy = FaultProxy::to(server.process.port).await;
+    let target = connected(&MYSQL, &properties(proxy.port)).await;
+
+    let sessions = "select id from information_schema.processlist where user = 'tester'";
+    crate::sql::late_write_has_no_effect(&*target, &proxy, sessions).await;
 }

@@ -59,11 +59,29 @@ pub(super) trait Database: Send + Sync + 'static {
     fn classify(&self, error: &dyn DatabaseError) -> Cause;
 }
 
+/// How the server identifies a connection.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct ServerSession {
+    pub(super) id: u64,
+    /// Its start time or client address. After a restart or a failover, another client may have the same id.
+    pub(super) fingerprint: Arc<str>,
+}
+
 #[async_trait]
 pub(super) trait Connection: Send + 'static {
     async fn ping(&mut self) -> Result<(), sqlx::Error>;
 
     async fn close(self: Box<Self>) -> Result<(), sqlx::Error>;
+
+    /// Returns the session that has to be ended if this connection is abandoned.
+    fn server_session(&self) -> Option<ServerSession> {
+        None
+    }
+
+    /// Ends the session of another connection, if it still exists.
+    async fn end_session(&mut self, _session: &ServerSession) -> Result<(), sqlx::Error> {
+        Ok(())
+    }
 
     /// Drops the prepared statements, whose types may be out of date.
     async fn clear_statements(&mut self) -> Result<(), sqlx::Error>;

@@ -1,5 +1,6 @@
 //! SQL databases: their settings and operations. `target.rs` serves all of them, and `driver.rs` hides how they differ.
 
+mod abandoned;
 pub(super) mod argument;
 mod assignments;
 mod cause;

@@ -12,9 +12,10 @@ use tokio::sync::SemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::abandoned::{AbandonGuard, AbandonedSessions};
 use super::driver::{Database, cause, describe_error};
 use super::logins::Logins;
-use super::session::Session;
+use super::session::{Session, no_response};
 use crate::targets::pool;
 
 /// How long a connection is assumed to be alive without a ping.
@@ -31,6 +32,7 @@ const MAX_EXPIRY_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) struct Pool {
     pub(super) database: Box<dyn Database>,
     sessions: Arc<pool::Pool<Session>>,
+    abandoned: AbandonedSessions,
     logins: Logins,
     lifetime: Duration,
     timeout: Duration,
@@ -41,6 +43,7 @@ pub(super) struct Pool {
 /// A borrowed connection. Unless it is [released](Pool::release) it is closed, which rolls back anything in progress.
 pub(super) struct Lease<'a> {
     pub(super) session: Session,
+    pub(super) guard: AbandonGuard<'a>,
     _permit: SemaphorePermit<'a>,
 }
 
@@ -55,7 +58,7 @@ impl Pool {
         let timeout = values.seconds("timeout_seconds");
         let connect_timeout = CONNECT_TIMEOUT.min(timeout).saturating_mul(database.server_count());
         let logins = Logins::new(connect_timeout, timeout);
-        Self { database, sessions, logins, lifetime, timeout, _expiry: expiry }
+        Self { database, sessions, abandoned: AbandonedSessions::default(), logins, lifetime, timeout, _expiry: expiry }
     }
 
     /// Waits for a connection. Requests take turns in the order in which they arrive.
@@ -67,16 +70,28 @@ impl Pool {
                 self.timeout.as_secs()
             )));
         };
+
         let timeout = CONNECT_TIMEOUT.min(self.timeout);
+        let mut session = self.take_or_connect(timeout).await?;
+
+        let ended = tokio::time::timeout(timeout, self.abandoned.end_all(&mut *session.connection)).await;
+        if let Err(error) = ended.unwrap_or_else(|_| Err(no_response(timeout))) {
+            self.discard_idle();
+            return Err(self.connect_failure(&error));
+        }
+
+        let guard = self.abandoned.guard(&*session.connection);
+        Ok(Lease { session, guard, _permit: permit })
+    }
+
+    async fn take_or_connect(&self, timeout: Duration) -> Result<Session, Failure> {
         let mut first_rejection = None;
         let error = loop {
             if let Some(session) = self.take_idle(timeout).await {
-                return Ok(Lease { session, _permit: permit });
+                return Ok(session);
             }
             let error = match self.logins.run(self.database.connect(self.timeout)).await {
-                Ok(connection) => {
-                    return Ok(Lease { session: Session::new(connection, self.timeout), _permit: permit });
-                }
+                Ok(connection) => return Ok(Session::new(connection, self.timeout)),
                 Err(error) => error,
             };
             let is_transient = error.as_database_error().is_some_and(|error| error.is_transient_in_connect_phase());
@@ -85,9 +100,13 @@ impl Pool {
             }
             tokio::time::sleep(CONNECT_BACKOFF).await;
         };
+        Err(self.connect_failure(&error))
+    }
+
+    fn connect_failure(&self, error: &sqlx::Error) -> Failure {
         let address = self.database.address();
-        let text = format!("cannot connect to the database at {address}: {}", describe_error(&error));
-        Err(cause(&*self.database, &error).connect_failure(text))
+        let text = format!("cannot connect to the database at {address}: {}", describe_error(error));
+        cause(&*self.database, error).connect_failure(text)
     }
 
     async fn take_idle(&self, timeout: Duration) -> Option<Session> {

@@ -95,13 +95,17 @@ impl Sql {
     /// Gives a connection back after its work, and converts the error if there was one.
     async fn finish<T>(
         &self,
-        lease: Lease<'_>,
+        mut lease: Lease<'_>,
         statements: &[Statement<'_>],
         result: Result<T, StatementError>,
     ) -> Result<T, Failure> {
         let database = &*self.pool.database;
         let cause = result.as_ref().err().map(|failed| driver::cause(database, &failed.error));
         let is_in_sync = result.as_ref().map_or_else(|failed| is_in_sync(&failed.error), |_| true);
+        if is_in_sync {
+            lease.guard.disarm();
+        }
+
         // In MySQL, some new privileges apply only to new connections.
         if matches!(cause, Some(Cause::Outage | Cause::Denied | Cause::Login)) {
             self.pool.discard_idle();

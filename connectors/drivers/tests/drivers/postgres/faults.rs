@@ -9,6 +9,7 @@ use super::{exec, prepared, properties, query};
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{connect, connected, extended, message};
 use crate::servers::free_port;
+use crate::servers::line::FaultProxy;
 use crate::servers::pgbouncer::PgBouncer;
 use crate::servers::postgres::Postgres;
 
@@ -112,4 +113,15 @@ async fn missing_partition_is_never_the_fault_of_a_message() {
     let add_partition = exec(&*admin, "create table high partition of t default");
     crate::sql::waits_at_the_row_without_a_partition(&*target, add_partition).await;
     assert_eq!(query(&*admin, "select count(*) as n from t").await, json!([{"n": 5}]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn late_write_has_no_effect() {
+    let server = Postgres::start(false).await;
+    let proxy = FaultProxy::to(server.process.port).await;
+    let target = connected(&POSTGRES, &properties(proxy.port)).await;
+
+    let sessions = "select pid from pg_stat_activity where backend_type = 'client backend'";
+    crate::sql::late_write_has_no_effect(&*target, &proxy, sessions).await;
 }

@@ -15,7 +15,7 @@ use super::login::Login;
 use super::{schema, values};
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::lock_timeout;
-use crate::targets::sql::driver::{Connection, Prepared, TableSchema, placeholder_labels};
+use crate::targets::sql::driver::{Connection, Prepared, ServerSession, TableSchema, placeholder_labels};
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::rows::Rows;
 use crate::targets::sql::text::Placeholders;
@@ -36,7 +36,7 @@ pub(super) async fn connect(login: &Arc<Login>, timeout: Duration) -> Result<Box
     let thread = match connection.fetch_all(sqlx::raw_sql(own)).await {
         Ok(rows) => rows.first().and_then(|row| {
             let text = |index: usize| row.try_get_unchecked::<String, _>(index).ok();
-            Some((text(0)?.parse().ok()?, text(1)?))
+            Some(ServerSession { id: text(0)?.parse().ok()?, fingerprint: text(1)?.into() })
         }),
         // Another database with this protocol may lack the table.
         Err(sqlx::Error::Database(_)) => None,
@@ -72,7 +72,7 @@ struct MysqlConnection {
 struct Watchdog {
     login: Arc<Login>,
     /// The connection's id in the server, and the client address that the server sees.
-    thread: Option<(u64, String)>,
+    thread: Option<ServerSession>,
     timeout: Duration,
 }
 
@@ -95,14 +95,21 @@ impl Watchdog {
     }
 
     async fn cancel(&self) -> Result<(), sqlx::Error> {
-        let Some((id, host)) = &self.thread else { return Err(sqlx::Error::RowNotFound) };
+        let Some(thread) = &self.thread else { return Err(sqlx::Error::RowNotFound) };
         let mut connection = self.login.connect().await?;
-        // A load balancer may lead to another server, where the same id belongs to another client.
-        let same = sqlx::query("SELECT 1 FROM information_schema.processlist WHERE id = ? AND host = ?");
-        connection.fetch_one(same.bind(id).bind(host)).await?;
-        connection.execute(sqlx::raw_sql(AssertSqlSafe(format!("KILL QUERY {id}")))).await?;
+        kill(&mut connection, "QUERY", thread).await?;
         connection.close().await
     }
+}
+
+/// Kills a thread's `QUERY` or its `CONNECTION`. Fails with `RowNotFound` if the server has no such thread.
+async fn kill(connection: &mut MySqlConnection, scope: &str, thread: &ServerSession) -> Result<(), sqlx::Error> {
+    // A load balancer may lead to another server, where the same id belongs to another client.
+    let same = sqlx::query("SELECT 1 FROM information_schema.processlist WHERE id = ? AND host = ?");
+    connection.fetch_one(same.bind(thread.id).bind(thread.fingerprint.to_string())).await?;
+
+    let sql = format!("KILL {scope} {}", thread.id);
+    connection.execute(sqlx::raw_sql(AssertSqlSafe(sql))).await.map(drop)
 }
 
 impl MysqlConnection {
@@ -119,6 +126,18 @@ impl Connection for MysqlConnection {
 
     async fn close(self: Box<Self>) -> Result<(), sqlx::Error> {
         self.connection.close().await
+    }
+
+    fn server_session(&self) -> Option<ServerSession> {
+        // An address without a port, as on a Unix socket, does not tell clients apart.
+        self.watchdog.thread.clone().filter(|thread| thread.fingerprint.contains(':'))
+    }
+
+    async fn end_session(&mut self, session: &ServerSession) -> Result<(), sqlx::Error> {
+        match kill(&mut self.connection, "CONNECTION", session).await {
+            Err(sqlx::Error::RowNotFound) => Ok(()),
+            result => result,
+        }
     }
 
     async fn clear_statements(&mut self) -> Result<(), sqlx::Error> {

@@ -18,7 +18,9 @@ use super::types::{cast, column_form, form};
 use super::values;
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::lock_timeout;
-use crate::targets::sql::driver::{Column, Connection, PasswordSource, Prepared, TableSchema, placeholder_labels};
+use crate::targets::sql::driver::{
+    Column, Connection, PasswordSource, Prepared, ServerSession, TableSchema, placeholder_labels,
+};
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::pool::CONNECT_TIMEOUT;
 use crate::targets::sql::rows::Rows;
@@ -105,7 +107,11 @@ impl Connector {
         {
             return Err(std::io::Error::other("the server is read-only, which `target_session_attrs` rules out").into());
         }
-        Ok(Box::new(PostgresConnection { connection, local_timeout, is_in_transaction: false }))
+
+        // A pooler shares its sessions. There, a late write has no effect, because its transaction is never committed.
+        let session =
+            if self.is_postgres && local_timeout.is_none() { own_session(&mut connection).await? } else { None };
+        Ok(Box::new(PostgresConnection { connection, session, local_timeout, is_in_transaction: false }))
     }
 
     async fn login(&self, server: &PgConnectOptions) -> Result<PgConnectOptions, sqlx::Error> {
@@ -149,12 +155,22 @@ async fn ask(connection: &mut PgConnection, sql: String) -> Result<Option<String
     }
 }
 
+async fn own_session(connection: &mut PgConnection) -> Result<Option<ServerSession>, sqlx::Error> {
+    let sql =
+        "SELECT pid || ' ' || extract(epoch FROM backend_start) FROM pg_stat_activity WHERE pid = pg_backend_pid()";
+    let text = ask(connection, sql.to_owned()).await?.unwrap_or_default();
+    let Some((id, started_at)) = text.split_once(' ') else { return Ok(None) };
+
+    Ok(id.parse().ok().map(|id| ServerSession { id, fingerprint: started_at.into() }))
+}
+
 fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 struct PostgresConnection {
     connection: PgConnection,
+    session: Option<ServerSession>,
     /// Behind a pooler: the statement that sets the timeout for one transaction.
     local_timeout: Option<String>,
     /// Behind a pooler: whether the caller has begun a transaction.
@@ -229,6 +245,20 @@ impl Connection for PostgresConnection {
 
     async fn close(self: Box<Self>) -> Result<(), sqlx::Error> {
         self.connection.close().await
+    }
+
+    fn server_session(&self) -> Option<ServerSession> {
+        self.session.clone()
+    }
+
+    async fn end_session(&mut self, session: &ServerSession) -> Result<(), sqlx::Error> {
+        let sql = format!(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_activity \
+             WHERE pid = {} AND extract(epoch FROM backend_start)::text = {}",
+            session.id,
+            literal(&session.fingerprint)
+        );
+        self.simple(sql).await.map(drop)
     }
 
     async fn clear_statements(&mut self) -> Result<(), sqlx::Error> {
