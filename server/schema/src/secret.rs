@@ -30,8 +30,8 @@ pub fn is_key_material(text: &str) -> bool {
 
 /// Returns the forms in which others may hold the same secret, starting with the one that its author meant.
 ///
-/// Editors add a byte order mark and a final line break. Versions up to 0.6.0 kept the mark, and converted `0x1f` in
-/// YAML to decimal.
+/// Editors add a byte order mark and a final line break. Versions up to 0.6.0 kept the mark, and a node whose YAML
+/// has `0x1f` without quotes reads it as 31.
 #[must_use]
 pub fn forms(text: &str) -> Vec<String> {
     let trimmed = text.trim_end_matches(['\r', '\n']);

@@ -139,15 +139,21 @@ impl Bindings {
             ..self.clone()
         };
         let mut problems = Vec::new();
-        let texts = self.files.iter().map(|path| {
-            let tree = file::read(path).and_then(|text| file::parse(&text, path));
-            (path.display().to_string(), path.parent().unwrap_or(Path::new("")), tree)
-        });
+        let mut trees = Vec::new();
+        for path in &self.files {
+            let location = path.display().to_string();
+            let tree = file::read(path).and_then(|text| {
+                new.warnings.extend(super::unquoted::warnings(&location, &text));
+                file::parse(&text, path)
+            });
+            trees.push((location, path.parent().unwrap_or(Path::new("")), tree));
+        }
+
         let inline = Some(Tree::List(self.inline.clone())).filter(|_| !self.inline.is_empty());
         let inline = inline.map(|tree| (keys::BINDINGS.name.to_owned(), Path::new(""), Ok(tree)));
         new.watched.add(self.files.iter().cloned());
 
-        for (location, directory, tree) in texts.chain(inline) {
+        for (location, directory, tree) in trees.into_iter().chain(inline) {
             let resolver = Resolver::new(self.environment.clone(), directory.to_owned());
             let problem = |text| Problem { location: location.clone(), text };
             let tree = match tree {

@@ -15,7 +15,7 @@ use kubemq_schema::spelling::{self, similarity};
 use kubemq_schema::{Entry, Resolver, Tree, file, home};
 
 use super::key::{Key, Kind};
-use super::{environment, keys, legacy, near_miss, temporary};
+use super::{environment, keys, legacy, near_miss, temporary, unquoted};
 
 /// The files that are searched for when none is specified.
 pub(super) const DEFAULT_FILES: [&str; 3] = ["config.yaml", "config.yml", "config.toml"];
@@ -400,7 +400,10 @@ fn find_file(
 ) -> Result<Option<(String, Tree)>, Problem> {
     if let Some(path) = &sources.file {
         let location = path.display().to_string();
-        let tree = file::read(path).and_then(|text| file::parse(&text, path));
+        let tree = file::read(path).and_then(|text| {
+            raw.warnings.extend(unquoted::warnings(&location, &text));
+            file::parse(&text, path)
+        });
         return tree.map(|tree| Some((location.clone(), tree))).map_err(|text| Problem { location, text });
     }
     let files = default_files(sources).map(|path| (path.display().to_string(), path, None));
@@ -422,7 +425,10 @@ fn find_file(
         let text = text.map_err(|text| Problem { location: location.clone(), text })?;
 
         match parse_ours(&text, &path) {
-            Ok(Some(tree)) => return Ok(Some((location, tree))),
+            Ok(Some(tree)) => {
+                raw.warnings.extend(unquoted::warnings(&location, &text));
+                return Ok(Some((location, tree)));
+            }
             Ok(None) => raw.warn_of_foreign_file(&location, &file::parse(&text, &path).unwrap_or(Tree::Null)),
             Err(text) => return Err(Problem { location, text }),
         }

@@ -61,6 +61,7 @@ mod security;
 mod show;
 mod temporary;
 mod traces;
+pub(crate) mod unquoted;
 pub(crate) mod watched;
 
 pub use foreign::advise;

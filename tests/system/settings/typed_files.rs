@@ -156,3 +156,21 @@ authentication: {enable: true, jwtConfig: {key: hush, signatureType: HS256}}";
     }
     assert!(run_in(directory.path(), "doctor export --data drill").contains("orders"));
 }
+
+#[test]
+fn unquoted_hex_keeps_its_decimal_value_and_causes_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    let text = "store: {storePath: 0xabcdef}
+authentication: {enable: true, jwtConfig: {key: 0xfedcba, signatureType: HS256}}
+bindings: [{name: '0x1f', source: {kind: events, properties: {channel: 0x1f}}, target: {kind: echo}}]";
+    std::fs::write(directory.path().join("config.yaml"), text).unwrap();
+
+    let shown = config(directory.path(), "show");
+    assert!(shown.contains("11259375"), "{shown}");
+
+    let checked = config(directory.path(), "check");
+    for key in ["`storePath` (line 1)", "`key` (line 2)", "`channel` (line 3)"] {
+        assert!(checked.contains(&format!("{key} is read as a number")), "{checked}");
+    }
+    assert!(!checked.contains("`name`") && !checked.contains("fedcba"), "{checked}");
+}

@@ -11,6 +11,7 @@ mod toml;
 mod yaml;
 
 pub use self::comments::without_json_comments;
+pub use self::yaml::converted_numbers;
 pub(crate) use self::yaml::value as yaml_value;
 
 /// The max size of a configuration file, or of a file that holds one value. A larger file is assumed to be the wrong
@@ -154,7 +155,9 @@ mod tests {
         let read = |text: &str| yaml(text).map(|tree| listed(&tree));
         let rows = [
             ("a: 1.10\nb:\n  c: 1e3\n  d: 'x: y'\n", "1 /a=1.10; 3 /b/c=1e3; 4 /b/d=x: y"),
-            ("a: 0x10\nb: 0o17\nc: ~\nd: [1, x, {y: 2}]\n", "1 /a=0x10; 2 /b=0o17; 4 /d=1,x,{…}"),
+            ("a: 0x10\nb: 0o17\nc: ~\nd: [1, x, {y: 2}]\n", "1 /a=16; 2 /b=15; 4 /d=1,x,{…}"),
+            ("a: '0x10'\ntags: {b: 0x10}\n", "1 /a=0x10; 2 /tags/b=0x10"),
+            ("a: 0x0123456789abcdef0123456789abcdef\n", "1 /a=0x0123456789abcdef0123456789abcdef"),
             ("a: 123456789012345678901234567890\n", "1 /a=123456789012345678901234567890"),
             ("---\na: &x {b: 1}\nc: *x\n---\n", "2 /a/b=1; 2 /c/b=1"),
             ("# nothing\n", ""),

@@ -14,6 +14,8 @@ use crate::{Entry, Tree};
 const MAX_EXPANDED_BYTES: usize = 2 * MAX_FILE_BYTES;
 /// The key whose value supplies the keys that its section lacks.
 const MERGE_KEY: &str = "<<";
+/// The key whose values are always text.
+const TAGS_KEY: &str = "tags";
 
 /// Parses a YAML document that must be a mapping.
 pub(super) fn document(text: &str) -> Result<Tree, String> {
@@ -25,6 +27,50 @@ pub(super) fn document(text: &str) -> Result<Tree, String> {
 
 /// Parses any YAML value.
 pub(crate) fn value(text: &str) -> Result<Tree, String> {
+    read(text, Integers::Decimal)
+}
+
+/// Returns the keys with an unquoted `0x1f` or `0o17` that is converted to decimal. Other formats than YAML have none.
+#[must_use]
+pub fn converted_numbers(text: &str) -> Vec<Entry> {
+    let text = super::without_bom(text);
+    let mut found = Vec::new();
+
+    if let Ok(converted) = value(text)
+        && let Ok(written) = read(text, Integers::AsWritten)
+    {
+        collect_differences(None, &converted, &written, &mut found);
+    }
+    found
+}
+
+/// Collects the keys whose values differ between two trees of the same shape.
+fn collect_differences(key: Option<&Entry>, left: &Tree, right: &Tree, found: &mut Vec<Entry>) {
+    match (left, right) {
+        (Tree::Section(left), Tree::Section(right)) => {
+            for (left, right) in left.iter().zip(right) {
+                collect_differences(Some(left), &left.tree, &right.tree, found);
+            }
+        }
+        (Tree::List(left), Tree::List(right)) => {
+            for (left, right) in left.iter().zip(right) {
+                collect_differences(key, left, right, found);
+            }
+        }
+        _ if left == right => {}
+        _ => found.extend(key.map(|key| Entry { name: key.name.clone(), line: key.line, tree: left.clone() })),
+    }
+}
+
+/// How an unquoted hex or octal integer of up to 64 bits is read.
+#[derive(Clone, Copy)]
+enum Integers {
+    /// Existing channels, directories and passwords depend on this form.
+    Decimal,
+    AsWritten,
+}
+
+fn read(text: &str, integers: Integers) -> Result<Tree, String> {
     let invalid = |error: serde_yaml::Error| {
         let message = error.to_string();
         let hint = if message.contains("mapping values") {
@@ -48,7 +94,7 @@ pub(crate) fn value(text: &str) -> Result<Tree, String> {
     // written.
     for (first, second) in serde_yaml::Deserializer::from_str(text).zip(serde_yaml::Deserializer::from_str(text)) {
         let shape = ShapeVisitor(&budget).deserialize(first).map_err(invalid)?;
-        match TreeVisitor(&shape, &keys).deserialize(second).map_err(invalid)? {
+        match TreeVisitor(&shape, &keys, integers).deserialize(second).map_err(invalid)? {
             Tree::Null => {}
             tree if document == Tree::Null => document = tree,
             _ => return Err("this is not valid YAML: it contains more than one document".to_owned()),
@@ -61,6 +107,8 @@ pub(crate) fn value(text: &str) -> Result<Tree, String> {
 enum Shape {
     Section(Vec<Self>),
     List(Vec<Self>),
+    Integer(u64),
+    /// Any other scalar.
     Value,
     Null,
 }
@@ -127,8 +175,9 @@ impl<'de> Visitor<'de> for ShapeVisitor<'_> {
         self.value()
     }
 
-    fn visit_u64<E: Error>(self, _: u64) -> Result<Shape, E> {
-        self.value()
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Shape, E> {
+        self.consume_budget(0)?;
+        Ok(Shape::Integer(number))
     }
 
     fn visit_i128<E: Error>(self, _: i128) -> Result<Shape, E> {
@@ -150,7 +199,7 @@ impl<'de> Visitor<'de> for ShapeVisitor<'_> {
 }
 
 /// The second pass, which reads a value whose shape is known.
-struct TreeVisitor<'a>(&'a Shape, &'a KeyLines<'a>);
+struct TreeVisitor<'a>(&'a Shape, &'a KeyLines<'a>, Integers);
 
 impl<'de> DeserializeSeed<'de> for TreeVisitor<'_> {
     type Value = Tree;
@@ -159,7 +208,7 @@ impl<'de> DeserializeSeed<'de> for TreeVisitor<'_> {
         match self.0 {
             Shape::Section(_) => deserializer.deserialize_map(self),
             Shape::List(_) => deserializer.deserialize_seq(self),
-            Shape::Value => deserializer.deserialize_str(self),
+            Shape::Integer(_) | Shape::Value => deserializer.deserialize_str(self),
             Shape::Null => IgnoredAny::deserialize(deserializer).map(|_| Tree::Null),
         }
     }
@@ -177,7 +226,8 @@ impl<'de> Visitor<'de> for TreeVisitor<'_> {
         let mut fields = Vec::with_capacity(shapes.len());
         for shape in shapes {
             let Some((name, line)) = map.next_key_seed(self.1)? else { break };
-            fields.push(Entry { name, line, tree: map.next_value_seed(TreeVisitor(shape, self.1))? });
+            let integers = if name.eq_ignore_ascii_case(TAGS_KEY) { Integers::AsWritten } else { self.2 };
+            fields.push(Entry { name, line, tree: map.next_value_seed(TreeVisitor(shape, self.1, integers))? });
         }
         // Consume the end of the mapping.
         map.next_key::<IgnoredAny>()?;
@@ -188,14 +238,19 @@ impl<'de> Visitor<'de> for TreeVisitor<'_> {
         let Shape::List(shapes) = self.0 else { return Ok(Tree::Null) };
         let mut items = Vec::with_capacity(shapes.len());
         for shape in shapes {
-            items.extend(seq.next_element_seed(TreeVisitor(shape, self.1))?);
+            items.extend(seq.next_element_seed(TreeVisitor(shape, self.1, self.2))?);
         }
         seq.next_element::<IgnoredAny>()?;
         Ok(Tree::List(items))
     }
 
     fn visit_str<E>(self, text: &str) -> Result<Tree, E> {
-        Ok(Tree::Value(text.to_owned()))
+        let has_prefix = text.starts_with("0x") || text.starts_with("0o");
+
+        Ok(Tree::Value(match (self.0, self.2) {
+            (Shape::Integer(number), Integers::Decimal) if has_prefix => number.to_string(),
+            _ => text.to_owned(),
+        }))
     }
 }
 

@@ -31,6 +31,7 @@ use crate::admin::access;
 use crate::bindings::definitions::{BINDINGS, Document};
 use crate::bindings::{LocalBindings, PauseError, SkipError, TryError, text};
 use crate::config::bindings::unapplied_sections;
+use crate::config::unquoted;
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -155,8 +156,10 @@ impl Submitted {
         let spec = text::parse_one(yaml)?;
         // An item of a list is no valid file, and has no other sections.
         let contents = file::parse(yaml, "binding.yaml".as_ref());
+        let mut warnings = contents.as_ref().map(unapplied_sections).unwrap_or_default();
+        warnings.extend(unquoted::warnings("the definition", yaml));
 
-        Ok(Self { spec, warnings: contents.as_ref().map(unapplied_sections).unwrap_or_default() })
+        Ok(Self { spec, warnings })
     }
 }
 

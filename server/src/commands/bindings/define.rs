@@ -13,6 +13,7 @@ use serde_json::json;
 use super::named;
 use crate::bindings::text::{list, to_json};
 use crate::config::bindings::unapplied_sections;
+use crate::config::unquoted;
 
 /// Reads the definitions in a bindings file, with their names. References are left for the broker to judge.
 pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
@@ -27,8 +28,9 @@ pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
     } else {
         file::read(path)
     };
-    let tree = text.and_then(|text| file::parse(&text, path)).map_err(invalid)?;
-    for warning in unapplied_sections(&tree) {
+    let text = text.map_err(invalid)?;
+    let tree = file::parse(&text, path).map_err(invalid)?;
+    for warning in [unapplied_sections(&tree), unquoted::warnings(&path.display().to_string(), &text)].concat() {
         output::note(format_args!("warning: {warning}"));
     }
 
