@@ -31,8 +31,6 @@ pub(in crate::targets) enum ParameterForm {
     /// A range of dates and times without a zone.
     LocalRange,
     Year,
-    /// A duration, in a database that reads any number as seconds.
-    Interval,
     /// Text that the database cuts after this many bytes.
     ShortText(usize),
     /// A UUID, in a database that ignores what follows it.
@@ -66,9 +64,6 @@ impl ParameterForm {
             Self::Time if has_offset(value) => Err("a time of day has an offset, which its column cannot store"),
             Self::LocalRange if value.split(',').any(has_offset) => {
                 Err("a time in a range has an offset, which its column cannot store")
-            }
-            Self::Interval if is_number(value) && value.contains(|digit| matches!(digit, '1'..='9')) => {
-                Err("a number is not an interval; send text with a unit, such as `90 seconds`")
             }
             #[cfg(feature = "mssql")]
             Self::Uuid if value.trim_matches(['{', '}']).len() > 36 => Err("a UUID has more than 36 characters"),
@@ -114,7 +109,6 @@ mod tests {
             (ParameterForm::Date, "2025-01-27 20250127 infinity", "20115 200115 -1 1999.008"),
             (ParameterForm::UtcTime, "2025-01-27T01:02:03+09:00 20250127010203", "1717200000 1.7e12"),
             (ParameterForm::Time, "12:00:00 -100:00:01 12:00:00Z 12:00+00:00", "120000 12:00:00+09:00 12:00-0330"),
-            (ParameterForm::Interval, "0 90s PT1H 01:00:00", "3600000000 -1.5"),
             (ParameterForm::ShortText(1), "a", "ab é"),
             (ParameterForm::Year, "2025", "25 0 true"),
             (ParameterForm::Integer, "5 -5.00 1.5e1 100e-2 true", "1.5 -0.1 15e-1 1e-400"),

@@ -92,6 +92,6 @@ async fn no_cast_cuts_or_pads_a_value() {
 
     exec(&*admin, "create table waits (wait interval)").await;
     let target = connected(&POSTGRES, &extended(properties(server.process.port), &[("table", "waits")])).await;
-    let failure = target.execute(message("m", br#"{"wait":3600000000}"#)).await.unwrap_err();
-    assert!(failure.to_string().starts_with("column `wait`: a number is not an interval"), "{failure}");
+    target.execute(message("m", br#"{"wait":90}"#)).await.unwrap();
+    assert_eq!(query(&*admin, "select wait::text from waits").await, json!([{"wait": "00:01:30"}]));
 }

@@ -14,7 +14,7 @@ use sqlx::{Arguments as _, AssertSqlSafe, Column as _, Connection as _, Either, 
 use sqlx::{SqlSafeStr as _, Statement as _};
 
 use super::options::Options;
-use super::types::{cast, column_form, form};
+use super::types::{cast, form};
 use super::values;
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::lock_timeout;
@@ -287,7 +287,7 @@ impl Connection for PostgresConnection {
         let identities = self.columns_where(table, "attidentity = 'a'").await?;
         let columns = described.columns().iter().map(|column| Column {
             name: column.name().to_owned(),
-            form: column_form(column.type_info()),
+            form: form(column.type_info()),
             cast: cast(column.type_info()),
             is_generated: generated.iter().any(|name| name == column.name()),
             is_identity: identities.iter().any(|name| name == column.name()),

@@ -8,16 +8,6 @@ use crate::targets::sql::form::ParameterForm;
 /// The size of the type `name`.
 const MAX_NAME_BYTES: usize = 63;
 
-/// Returns the form for a column of `table`. Unlike the author of a statement, nobody has chosen a unit for an interval.
-pub(super) fn column_form(kind: &PgTypeInfo) -> ParameterForm {
-    match (kind.name(), kind.kind()) {
-        (_, PgTypeKind::Domain(base)) => column_form(base),
-        (_, PgTypeKind::Array(element)) => ParameterForm::Array(column_form(element).into()),
-        ("INTERVAL", _) => ParameterForm::Interval,
-        _ => form(kind),
-    }
-}
-
 pub(super) fn form(kind: &PgTypeInfo) -> ParameterForm {
     match (kind.name(), kind.kind()) {
         (_, PgTypeKind::Domain(base)) => form(base),
