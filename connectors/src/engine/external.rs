@@ -247,7 +247,12 @@ impl Intake {
                 }
                 () = scheduler.advance() => {
                     for (job, verdict) in scheduler.verdicts.drain(..) {
-                        let conclusion = Conclusion { verdict, attempts: job.attempts(), on_error: job.rule.on_error, is_worth_keeping: job.is_worth_keeping };
+                        let conclusion = Conclusion {
+                            verdict,
+                            attempts: job.attempts(),
+                            on_error: job.rule.on_error,
+                            is_worth_keeping: job.is_worth_keeping,
+                        };
                         // The source may have stopped waiting.
                         job.payload.verdict.send(conclusion).ok();
                     }

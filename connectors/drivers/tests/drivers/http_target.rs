@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
@@ -399,4 +400,34 @@ async fn receiver_that_responds_before_it_reads_gets_the_whole_body() {
     let mut received = String::new();
     connection.read_to_string(&mut received).await.unwrap();
     assert_eq!(received.split_once("\r\n\r\n").unwrap().1.len(), BODY_BYTES);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn kernel_gives_up_on_a_request_that_has_timed_out() {
+    const BODY_BYTES: usize = 100_000;
+    // Most of the body has to wait in the sender's kernel.
+    let socket = tokio::net::TcpSocket::new_v4().unwrap();
+    socket.set_recv_buffer_size(8192).unwrap();
+    socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+    let server = socket.local_addr().unwrap();
+    let listener = socket.listen(1).unwrap();
+
+    let url = format!("http://{server}/");
+    let target = target("http", &[("url", &url), ("timeout_seconds", "2")]).await.unwrap();
+    target.execute(crate::compliance::message("m", &vec![b'x'; BODY_BYTES])).await.unwrap_err();
+    let (mut connection, client) = listener.accept().await.unwrap();
+
+    // The sender's socket disappears without a packet. With the library's default, that takes 30 seconds.
+    let sender = format!(":{:04X} 0100007F:{:04X} ", client.port(), server.port());
+    let discarded = async {
+        while std::fs::read_to_string("/proc/net/tcp").unwrap().contains(&sender) {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(20), discarded).await.unwrap();
+
+    let mut late = Vec::new();
+    connection.read_to_end(&mut late).await.ok();
+    assert!(late.len() < BODY_BYTES, "{} bytes arrived", late.len());
 }
