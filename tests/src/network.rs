@@ -173,6 +173,14 @@ print(client.getresponse().status)";
         command
     }
 
+    /// Returns whether `leader` reports that all nodes are healthy and have its whole log.
+    pub async fn has_caught_up(&self, leader: usize) -> bool {
+        let Some(status) = self.status(leader).await else { return false };
+        let is_current = |member: &serde_json::Value| member["ails"].is_null() && member["behind"] == 0;
+
+        status["members"].as_array().is_some_and(|members| members.iter().all(is_current))
+    }
+
     /// Waits until `node` knows a leader, and returns its view of the cluster.
     pub async fn view_of(&self, node: usize) -> ClusterView {
         wait_until("a leader", WAIT_TIMEOUT, async || {

@@ -24,11 +24,21 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(400);
 
 /// Sends a large message through one node, and checks that it arrives whole at another.
 async fn pass_large_message(sender: &Client, receiver: &Client, bytes: usize) {
+    let body = store_large_message(sender, bytes).await;
+    receive_large_message(receiver, &body).await;
+}
+
+/// Returns the body.
+async fn store_large_message(sender: &Client, bytes: usize) -> Vec<u8> {
     let mut body = vec![0; bytes];
     Random::from_seed(SEED).fill(&mut body);
     let started = now();
     timeout(TRANSFER_TIMEOUT, sender.fill("large", [body.clone()])).await.expect("the large message to be stored");
     eprintln!("{bytes} bytes were stored in {:?}", now().since(started));
+    body
+}
+
+async fn receive_large_message(receiver: &Client, body: &[u8]) {
     let arrival = async || receiver.receive("large", 1, 1).await.messages.pop();
     let received = wait_until("the large message", TRANSFER_TIMEOUT, arrival).await;
     assert!(received.body == body, "the large message has changed");
@@ -149,8 +159,17 @@ async fn the_largest_message_replicates_at_ten_megabits_without_an_election() {
     network.set("link 10 20");
     let before = wait_for_agreement(&network).await;
     let at_leader = network.client(before.leader).await;
-    let at_follower = network.client((before.leader + 1) % 3).await;
-    pass_large_message(&at_leader, &at_follower, 100_000_000).await;
+    let body = store_large_message(&at_leader, 100_000_000).await;
+
+    // TCP may split the leader's link unequally. The slower follower then sends its clients away until it has caught up.
+    let follower = (before.leader + 1) % 3;
+    wait_until("both followers to have the message", TRANSFER_TIMEOUT, async || {
+        (network.has_caught_up(before.leader).await && network.status_at(follower, "/ready").await == 200).then_some(())
+    })
+    .await;
+
+    let at_follower = network.client(follower).await;
+    receive_large_message(&at_follower, &body).await;
     at_follower.fill("small", ["next"]).await;
     assert_eq!(wait_for_agreement(&network).await, before);
 }
