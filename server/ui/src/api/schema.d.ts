@@ -1173,6 +1173,11 @@ export interface components {
              * @description With `keep_offsets`: how many offsets remain to be copied. It is absent while the source is not connected.
              */
             lag?: number | null;
+            /**
+             * Format: int64
+             * @description With `keep_offsets`: how many offsets the source deleted before they were copied, if any.
+             */
+            missedOffsets?: number | null;
             /** @description The names of the nodes that run it. */
             nodes: string[];
             /**
@@ -1184,6 +1189,8 @@ export interface components {
             sourceKind: string;
             /** @description The same state as in `GET /bindings`, such as `running`, `waiting`, `paused` or `idle`. */
             state: string;
+            /** @description With `keep_offsets`: the first 1,000 topics that cannot be copied, by name. It is known only while `lag` is. */
+            stuckTopics?: string[];
             /** @description The kind of its target. */
             targetKind: string;
         };
@@ -3289,7 +3296,7 @@ export interface components {
         };
         /** @description The partitions of a channel of stored events, and its Kafka consumer groups. */
         Topic: {
-            /** @description The groups that subscribe to the topic or have committed an offset in it, by name. */
+            /** @description The first 100 groups that subscribe to the topic or have committed an offset in it, by name. */
             groups: components["schemas"]["KafkaGroup"][];
             /** @description The partitions, by number. */
             partitions: components["schemas"]["TopicPartition"][];
