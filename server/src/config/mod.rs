@@ -266,6 +266,8 @@ impl Config {
         config.schedules = schedules?;
         config.warnings.extend(config.schedules.items.iter().filter_map(schedules::warning));
         config.bindings = Bindings::read(&config, &sources.environment)?;
+        // The bindings come from the main file too, so they repeat some of its warnings.
+        config.warnings.retain(|warning| !config.bindings.warnings.contains(warning));
         config.warnings.extend(config.bindings.warnings.iter().cloned());
         Ok(config)
     }

@@ -165,12 +165,12 @@ authentication: {enable: true, jwtConfig: {key: 0xfedcba, signatureType: HS256}}
 bindings: [{name: '0x1f', source: {kind: events, properties: {channel: 0x1f}}, target: {kind: echo}}]";
     std::fs::write(directory.path().join("config.yaml"), text).unwrap();
 
-    let shown = config(directory.path(), "show");
+    let shown = config(directory.path(), "print");
     assert!(shown.contains("11259375"), "{shown}");
 
     let checked = config(directory.path(), "check");
     for key in ["`storePath` (line 1)", "`key` (line 2)", "`channel` (line 3)"] {
-        assert!(checked.contains(&format!("{key} is read as a number")), "{checked}");
+        assert_eq!(checked.matches(&format!("{key} is read as a number")).count(), 1, "{checked}");
     }
     assert!(!checked.contains("`name`") && !checked.contains("fedcba"), "{checked}");
 }
