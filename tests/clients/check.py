@@ -121,6 +121,34 @@ def check_bindings():
         call(name, "copy")
 
 
+def check_users():
+    call("put_user", "shop", example("put_user"))
+    assert [user.name for user in call("list_users").items] == ["shop"]
+    assert call("get_user", "shop").spec.grants
+    assert call("disconnect_client", example("disconnect_client")).connections == 0
+
+    call("delete_user", "shop")
+    rejected(404, "get_user", "shop")
+
+
+def check_mirrors():
+    call("put_mirror", "clicks", api.MirrorInput(partitions=2))
+    assert [mirror.end_offsets for mirror in call("list_mirrors").items] == [[0, 0]]
+
+    offsets = api.MirrorOffsets(group="billing", offsets=[api.MirrorOffset(partition=0, offset=0)])
+    assert call("copy_mirror_offsets", "clicks", offsets).copied == 1
+    assert [group.name for group in call("list_groups").items] == ["billing"]
+
+    call("end_mirror", "clicks")
+    assert call("list_mirrors").items == []
+
+
+def check_bucket():
+    wait_until(lambda: call("get_bucket").owned)
+    assert call("check_bucket", api.BucketCheckRequest()).faulty_count == 0
+    assert call("adopt_bucket").owned
+
+
 def check_transactions():
     assert call("list_transactions").items == []
     rejected(404, "abort_transaction", api.TransactionAbort(transactional_id="billing"))
@@ -139,6 +167,9 @@ check_events()
 check_quotas()
 check_rules_and_schedules()
 check_bindings()
+check_users()
+check_mirrors()
+check_bucket()
 check_transactions()
 check_broker()
 
