@@ -6,7 +6,7 @@ metadata:
   name: kubemq
   labels: {app: kubemq}
   annotations:
-    checksum/pod: "745190c5d38f1e31d34f1aafa0ecd51e3a5ebde6d528e60d85d189ee9a52d312"
+    checksum/pod: "a4e82ca7210a49703acab388e2206294f545baed7414308c63bfeed16d7b4eba"
 spec:
   serviceName: kubemq
   replicas: 3
