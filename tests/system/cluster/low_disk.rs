@@ -177,7 +177,9 @@ async fn a_cluster_is_recovered_from_a_node_in_the_middle_of_a_resync() {
 
     let data = cluster.nodes[2].data();
     printed(&kubemq(&["doctor", "--files-only", "--data", data.to_str().unwrap()]).await, 0);
+    disk.leave_free(0).unwrap();
     printed(&kubemq(&["cluster", "recover", "--yes", "--data", data.to_str().unwrap()]).await, 0);
+    disk.remove_filler().unwrap();
     cluster.nodes[2].restart().await;
 
     // These get the entry indexes of the bodies that the resync has left.

@@ -43,11 +43,21 @@ impl Directory {
         Ok(StoppedNode { log, snapshots })
     }
 
-    /// Makes the node the only member of a new cluster, at `address`, and returns the cluster's id. The cluster
-    /// begins with `more`.
-    async fn found(&self, node: &StoppedNode, address: String, more: Vec<Operation>) -> Result<ClusterId, BackupError> {
+    async fn write_new_cluster_id(&self) -> Result<ClusterId, BackupError> {
         let id = ClusterId::random(&self.runtime);
-        let put_id = put_operation(CLUSTER_ID, None, Some(&id));
+        id.write(&*self.disk, &self.data).await?;
+        Ok(id)
+    }
+
+    /// Makes the node the only member of the new cluster `id`, at `address`. The cluster begins with `more`.
+    async fn found(
+        &self,
+        node: &StoppedNode,
+        id: &ClusterId,
+        address: String,
+        more: Vec<Operation>,
+    ) -> Result<(), BackupError> {
+        let put_id = put_operation(CLUSTER_ID, None, Some(id));
         let seconds = self.runtime.clock.wall().0 / 1_000_000_000;
         let put_epoch = put_operation(&format!("{EPOCH_PREFIX}{id}"), None, Some(&seconds));
 
@@ -59,9 +69,7 @@ impl Directory {
         let operations = first.into_iter().chain(put_id).chain(put_epoch).chain(more);
         let operations: Vec<Bytes> = operations.map(|operation| operation.to_bytes()).collect();
 
-        id.write(&*self.disk, &self.data).await?;
-        node.found_alone(new_node_id(&self.runtime), Member { address }, &operations).await?;
-        Ok(id)
+        Ok(node.found_alone(new_node_id(&self.runtime), Member { address }, &operations).await?)
     }
 }
 
@@ -81,8 +89,11 @@ pub fn restore<'a>(
         let restoring = async {
             let scratch = Scratch { disk: Arc::clone(&directory.disk), path: directory.data.join("restore.temporary") };
             let summary = copy(CheckingReader::new(input, scratch), &node).await?;
+
+            let id = directory.write_new_cluster_id().await?;
             let hold = put_operation(HOLD, None, Some(&true)).into_iter().collect();
-            Ok((summary, directory.found(&node, String::new(), hold).await?))
+            directory.found(&node, &id, String::new(), hold).await?;
+            Ok((summary, id))
         };
         let restored: Result<_, BackupError> = restoring.await;
         let closed = node.log.close().await;
@@ -161,13 +172,16 @@ pub fn recover<'a>(
     removals: Vec<Operation>,
 ) -> BoxFuture<'a, Result<ClusterId, BackupError>> {
     Box::pin(async move {
+        // An open log takes the last free bytes for its next segment, so the id comes first.
+        let id = directory.write_new_cluster_id().await?;
         let node = directory.open().await?;
+
         // The address is corrected at the next start if it is wrong. An empty one would mark a formerly standalone node,
         // which waits for its peers.
         let address = survivor.members.get(&survivor.node).map_or("unknown", |member| &member.address);
-        let founded = directory.found(&node, address.to_owned(), removals).await;
+        let founded = directory.found(&node, &id, address.to_owned(), removals).await;
         node.log.close().await?;
-        founded
+        founded.map(|()| id)
     })
 }
 
