@@ -68,6 +68,8 @@ mod http_source;
 mod http_target;
 #[cfg(feature = "kafka")]
 mod kafka;
+#[cfg(feature = "kafka")]
+mod kafka_inspector;
 mod memcached;
 #[cfg(feature = "mongodb")]
 mod mongodb;

@@ -76,8 +76,8 @@ impl SourceFlags {
 
     /// Validates the properties as a node would, and reads their secrets.
     fn resolve(&self, mut properties: Properties) -> Result<Values, Failure> {
-        // A binding needs a group and a topic. The connection uses neither.
-        properties.insert(GROUP_PROPERTY.to_owned(), "unused".into());
+        // A binding needs a group and a topic. The connection only looks up the group's coordinator.
+        properties.insert(GROUP_PROPERTY.to_owned(), format!("{GROUP_PREFIX}command").into());
         let spec = migration::spec(&properties, &Names::from(["unused".to_owned()]));
 
         let read = api::read("migrate", &spec, &kubemq_drivers::REGISTRY, self.secrets.as_deref());

@@ -1,4 +1,4 @@
-//! Reads a cluster's topics, offsets and groups, with a consumer that has no group.
+//! Reads a cluster's topics, offsets and groups, with a consumer that joins no group.
 
 mod admin;
 
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kubemq_connectors::{Failure, LocalChannels, OnError, Settings, Siblings, Values};
+use parking_lot::Mutex;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::KafkaResult;
 
@@ -26,7 +27,10 @@ impl ConsumerContext for Context<Inspecting> {}
 
 type Client = BaseConsumer<Context<Inspecting>>;
 
-pub(crate) struct KafkaInspector(Arc<Client>);
+pub(crate) struct KafkaInspector {
+    settings: Settings,
+    client: Mutex<Arc<Client>>,
+}
 
 impl KafkaInspector {
     /// Returns once a broker has responded.
@@ -39,17 +43,8 @@ impl KafkaInspector {
             siblings: Siblings::default(),
             local_channels: LocalChannels::default(),
         };
-        let (mut config, gate) = config::client(&settings).await?;
-        config
-            .set("allow.auto.create.topics", "false")
-            // This is also the timeout of an admin request.
-            .set("socket.timeout.ms", REQUEST_TIMEOUT.as_millis().to_string());
-        let context = Context::new(&settings, gate, Inspecting).await?;
-        let client = standalone::create(config, context, log_error).await?;
-
-        let contacting = Arc::clone(&client);
-        client.context().first_contact(blocking(move || partition_counts(&contacting))).await?;
-        Ok(Self(client))
+        let client = Mutex::new(connect(&settings).await?);
+        Ok(Self { settings, client })
     }
 
     /// Runs a blocking request, and repeats it if it fails.
@@ -59,15 +54,20 @@ impl KafkaInspector {
     ) -> Result<T, Failure> {
         let mut attempts = 1;
         loop {
-            let client = Arc::clone(&self.0);
+            let client = Arc::clone(&self.client.lock());
             let request = request.clone();
             match blocking(move || request(&client)).await {
                 Ok(response) => return Ok(response),
-                Err(failure) if attempts == MAX_ATTEMPTS => return Err(self.0.context().explain(failure)),
+                Err(failure) if attempts == MAX_ATTEMPTS => return Err(self.client.lock().context().explain(failure)),
                 Err(_) => attempts += 1,
             }
 
             tokio::time::sleep(RETRY_BACKOFF).await;
+
+            // A client keeps asking a group's former coordinator. If no new one connects, the next attempt says why.
+            if let Ok(client) = Box::pin(connect(&self.settings)).await {
+                *self.client.lock() = client;
+            }
         }
     }
 }
@@ -101,6 +101,23 @@ impl Inspector for KafkaInspector {
         let topics = topics.clone();
         self.call(move |client| admin::list_commits(client, &group, &topics)).await
     }
+}
+
+async fn connect(settings: &Settings) -> Result<Arc<Client>, Failure> {
+    let (mut config, gate) = config::client(settings).await?;
+    config
+        // Without a group id, librdkafka 2.16 crashes if it asks for offsets after their coordinator has moved.
+        .set("group.id", settings.values.text("consumer_group"))
+        .set("enable.auto.commit", "false")
+        .set("allow.auto.create.topics", "false")
+        // This is also the timeout of an admin request.
+        .set("socket.timeout.ms", REQUEST_TIMEOUT.as_millis().to_string());
+    let context = Context::new(settings, gate, Inspecting).await?;
+    let client = standalone::create(config, context, log_error).await?;
+
+    let contacting = Arc::clone(&client);
+    client.context().first_contact(blocking(move || partition_counts(&contacting))).await?;
+    Ok(client)
 }
 
 fn log_error(_: &Inspecting, event: &KafkaResult<()>) {
