@@ -53,11 +53,11 @@ impl Directory {
     async fn found(
         &self,
         node: &StoppedNode,
-        id: &ClusterId,
+        id: ClusterId,
         address: String,
         more: Vec<Operation>,
     ) -> Result<(), BackupError> {
-        let put_id = put_operation(CLUSTER_ID, None, Some(id));
+        let put_id = put_operation(CLUSTER_ID, None, Some(&id));
         let seconds = self.runtime.clock.wall().0 / 1_000_000_000;
         let put_epoch = put_operation(&format!("{EPOCH_PREFIX}{id}"), None, Some(&seconds));
 
@@ -92,7 +92,7 @@ pub fn restore<'a>(
 
             let id = directory.write_new_cluster_id().await?;
             let hold = put_operation(HOLD, None, Some(&true)).into_iter().collect();
-            directory.found(&node, &id, String::new(), hold).await?;
+            directory.found(&node, id, String::new(), hold).await?;
             Ok((summary, id))
         };
         let restored: Result<_, BackupError> = restoring.await;
@@ -179,7 +179,7 @@ pub fn recover<'a>(
         // The address is corrected at the next start if it is wrong. An empty one would mark a formerly standalone node,
         // which waits for its peers.
         let address = survivor.members.get(&survivor.node).map_or("unknown", |member| &member.address);
-        let founded = directory.found(&node, &id, address.to_owned(), removals).await;
+        let founded = directory.found(&node, id, address.to_owned(), removals).await;
         node.log.close().await?;
         founded.map(|()| id)
     })
