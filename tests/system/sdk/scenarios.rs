@@ -314,9 +314,10 @@ async fn sdk_matrix() {
     sdks.extend(on_three_nodes.into_iter().filter(|sdk| sdk.skip_reason.is_none()));
     let scenarios = list(&data, "groups").iter().flat_map(|group| list(group, "scenarios"));
     let scenarios: Vec<&str> = scenarios.map(|scenario| text(scenario, "id")).collect();
-    let report = report(&sdks, &scenarios);
-    std::fs::write(work_directory().join("results"), &report).unwrap();
-    eprintln!("\n{report}");
+
+    // `tests/run` prints this. Node can leave the shared stderr non-blocking, so a large write to it may fail.
+    std::fs::write(work_directory().join("results"), report(&sdks, &scenarios)).unwrap();
+
     let failed =
         sdks.iter().flat_map(|sdk| sdk.outcomes.iter().map(move |(scenario, outcome)| (sdk, scenario, outcome)));
     let failed = failed.filter(|(_, _, outcome)| outcome.result != "passed" && outcome.result != "left out");
