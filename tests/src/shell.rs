@@ -28,15 +28,18 @@ pub async fn run(server: &Server, arguments: &[&str], input: &str) -> Output {
 }
 
 /// Runs a short `bench` load and returns the report. On a busy machine the run may be too short to measure a single
-/// message, in which case it is repeated.
+/// message, in which case it is repeated for twice as long.
 ///
 /// # Panics
 ///
 /// Panics when the command fails.
 pub async fn measure(server: &Server, load: &[&str]) -> Value {
-    let short = ["--duration", "0.3", "--warmup", "0.1"];
+    let mut seconds = 0.3_f64;
     wait_until("a run that measures at least one message", WAIT_TIMEOUT, async || {
-        let output = run(server, &[&["bench"], load, &short].concat(), "").await;
+        let duration = seconds.to_string();
+        seconds *= 2.0;
+
+        let output = run(server, &[&["bench"], load, &["--duration", &duration, "--warmup", "0.1"]].concat(), "").await;
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         lines(&output).pop().filter(|report| report["messages"].as_u64() > Some(0))
     })
