@@ -3,7 +3,7 @@
 //! Dropping a [`Server`] always kills its process. Output goes to files, so nothing here can block on a pipe. The
 //! process gets a clean environment instead of inheriting the caller's.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
@@ -214,12 +214,12 @@ impl Server {
         lines.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok()).sum()
     }
 
-    /// Returns how many sockets the process has open.
+    /// Returns how many sockets the process has open. Its runtimes share one for signals, which counts once.
     #[must_use]
     pub fn sockets(&self) -> usize {
         let files = std::fs::read_dir(format!("/proc/{}/fd", self.id())).expect("the open files of the process");
-        let is_socket = |link: PathBuf| link.to_string_lossy().starts_with("socket:");
-        files.flatten().filter(|file| std::fs::read_link(file.path()).is_ok_and(is_socket)).count()
+        let links: BTreeSet<PathBuf> = files.flatten().flat_map(|file| std::fs::read_link(file.path())).collect();
+        links.iter().filter(|link| link.to_string_lossy().starts_with("socket:")).count()
     }
 
     fn status(&self, name: &str) -> u64 {

@@ -127,6 +127,9 @@ async fn assert_bindings(server: &Server) {
         let target = json!({"kind": "kubemq.queue", "properties": {"channel": name}});
         let spec = json!({"spec": {"source": source, "target": target}});
         Api::of(server).ok("PUT", &format!("/bindings/{name}"), &spec).await;
+        Api::of(server)
+            .get_when(&format!("/channels/queues/{name}"), |queue| queue["ready"].as_u64() >= Some(ALL.len() as u64))
+            .await;
 
         let mut copies = bodies(&client.take(name, ALL.len()).await);
         let mut expected = all_bodies();

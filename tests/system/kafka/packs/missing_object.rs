@@ -34,7 +34,8 @@ async fn consumers_stop_at_a_missing_object_and_continue_when_it_is_restored() {
     let hidden = bucket.path().join("hidden");
     std::fs::rename(&second, &hidden).unwrap();
 
-    let mut member = client.read(Subscribe { group: "g".to_owned(), ..from_first("history", "member") }).await;
+    let membership = Subscribe { group: "g".to_owned(), ..from_first("history", "member") };
+    let mut member = client.read(membership.clone()).await;
     assert_eq!(member.sequences(6).await, [1, 2, 3, 4, 5, 6]);
 
     let mut single = client.read(from_first("history", "single")).await;
@@ -55,11 +56,20 @@ async fn consumers_stop_at_a_missing_object_and_continue_when_it_is_restored() {
 
     // A member that joins again may get its last events twice.
     let mut received = 6;
-    while received < 12 {
-        let sequence = member.next().await.sequence;
+    wait_until("the group to get all events", WAIT_TIMEOUT, async || {
+        let Ok(event) = member.next_within(WAIT_TIMEOUT).await else {
+            assert!(follower.log().contains("now the leader"), "only a leader leaves the retry to the member");
+            member = client.read(membership.clone()).await;
+            return None;
+        };
+
+        let sequence = event?.sequence;
         assert!(sequence <= received + 1, "{sequence} follows {received}");
         received = received.max(sequence);
-    }
+        (received == 12).then_some(())
+    })
+    .await;
+
     for sequence in 1..=12 {
         assert!(client.take("copies", 1).await[0].body == noise(sequence), "copy {sequence} differs");
     }
