@@ -13,7 +13,12 @@ static ALLOCATOR: MiMalloc = MiMalloc;
 /// under a limit such as `ulimit -v`.
 const RESERVATION_KIB: std::ffi::c_long = 64 * 1024;
 
+/// A thread that frees memory takes its page back only if it owns at most this many of that size. Only the owner can
+/// release a page, so without a limit, worker threads that sleep after a burst would keep most of its memory.
+const MAX_RECLAIMED_PAGES: std::ffi::c_long = 4;
+
 /// Configures the allocator. It must run before the first allocation.
 pub extern "C" fn configure() {
     mimalloc::option_set(mimalloc::sys::mi_option_arena_reserve, RESERVATION_KIB);
+    mimalloc::option_set(mimalloc::sys::mi_option_page_max_reclaim, MAX_RECLAIMED_PAGES);
 }

@@ -100,7 +100,19 @@ async fn hundreds_of_connections_and_thousands_of_streams_take_kilobytes_each() 
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn an_idle_broker_returns_the_memory_of_a_burst() {
-    let server = start().await;
+    assert_memory_of_a_burst_is_returned(&start().await).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn idle_worker_threads_return_the_memory_of_a_burst() {
+    let arguments = ["--set", "workers.maxThreads=4", "--set", "workers.busyPercent=0"].map(str::to_owned).into();
+    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    assert_memory_of_a_burst_is_returned(&server).await;
+}
+
+#[cfg(target_os = "linux")]
+async fn assert_memory_of_a_burst_is_returned(server: &Server) {
     drop(Client::connect(&server.grpc()).await.downstream().await);
     let before = server.memory();
     // Use many small allocations. A very large one is unmapped as soon as it is freed.
