@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"kubemq-tests/soak/harness"
 )
@@ -17,6 +18,9 @@ const (
 	// The defaults of Kafka's consumers.
 	fetchBytes          = 50 * harness.MiB
 	fetchPartitionBytes = harness.MiB
+
+	// Later versions identify a topic by its id instead of its name.
+	maxFetchVersion = 12
 
 	// Five segments, so that three or more hold nothing else.
 	deletedMiB    = 320
@@ -126,11 +130,14 @@ func fetchAllChannels(node *harness.Node) (size int64, err error) {
 		request.Topics = append(request.Topics, kmsg.FetchRequestTopic{Topic: interleavedChannel(number), Partitions: partitions})
 	}
 
-	ctx, cancel := harness.Context()
-	defer cancel()
-	client := harness.Must(kgo.NewClient(kgo.SeedBrokers(harness.Address(node.KafkaPort)), kgo.RequestTimeoutOverhead(10*time.Minute)))
+	versions := kversion.Stable()
+	versions.SetMaxKeyVersion(request.Key(), maxFetchVersion)
+	seeds := kgo.SeedBrokers(harness.Address(node.KafkaPort))
+	client := harness.Must(kgo.NewClient(seeds, kgo.MaxVersions(versions), kgo.RequestTimeoutOverhead(10*time.Minute)))
 	defer client.Close()
 
+	ctx, cancel := harness.Context()
+	defer cancel()
 	response, err := request.RequestWith(ctx, client.SeedBrokers()[0])
 	if err != nil {
 		return 0, err

@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// A node with the default settings rejects sends below four segments of 64 MiB.
-	shortFreeBytes = 240 * harness.MiB
+	// A node with the default settings reserves four segments of 64 MiB, and one of its spare files counts as such.
+	shortFreeBytes = 176 * harness.MiB
 	resizeInterval = 200 * time.Millisecond
 	// Of the machine's memory.
 	maxDiskSize = "size=75%"

@@ -33,7 +33,7 @@ type store struct {
 }
 
 func (b *benchmark) newStore(state string) *store {
-	node := harness.NewNode(b.table.kind+"-"+state, memoryLimit, "limits.index=256MiB", "store.snapshotIdle=2", "store.packAfter=off")
+	node := harness.NewNode(b.table.kind+"-"+state, memoryLimit, "limits.index=256MiB", "store.snapshotIdle=2s", "store.packAfter=off")
 	return &store{benchmark: b, Node: node, state: state}
 }
 

@@ -15,7 +15,7 @@ const (
 	packingOn  = "store.packAfter=1s"
 	packingOff = "store.packAfter=off"
 	// Disk space is reclaimed only after a snapshot.
-	promptSnapshots = "store.snapshotIdle=2"
+	promptSnapshots = "store.snapshotIdle=2s"
 
 	// It is longer than a node takes to start packing, or a snapshot.
 	idlePeriod = 4 * time.Second
