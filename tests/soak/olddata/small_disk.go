@@ -9,7 +9,7 @@ import (
 )
 
 const (
-	// A node with the default settings reserves four segments of 64 MiB, and one of its spare files counts as such.
+	// A node with the default settings rejects sends below three free segments of 64 MiB. A spare file is the fourth.
 	shortFreeBytes = 176 * harness.MiB
 	resizeInterval = 200 * time.Millisecond
 	// Of the machine's memory.
