@@ -6,24 +6,32 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker, ready};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::task::coop;
+use tokio::task::{coop, yield_now};
 
+use crate::Clock;
 use crate::task::panic_message;
 
+/// After a member has run for this long at once, other tasks run before the next member does.
+///
+/// The cooperative budget counts operations, whatever their size. Without this limit, a connection would decode all of its
+/// large batches before the first is written, and the client, the worker thread and the disk would wait for each other.
+const LONG_TURN: Duration = Duration::from_micros(100);
+
 /// A future that runs its members, and completes when none is left. Dropping it drops them.
-#[derive(Default)]
 #[must_use = "the members run only while the group is polled"]
 pub struct Group {
     handle: GroupHandle,
     members: Vec<Option<Member>>,
     free_indexes: Vec<usize>,
+    clock: Clock,
 }
 
 /// Adds members to a [`Group`].
@@ -89,6 +97,10 @@ impl GroupHandle {
         }
     }
 
+    fn has_ready(&self) -> bool {
+        !self.0.lock().ready.is_empty()
+    }
+
     fn poll_pop(&self, cx: &Context<'_>) -> Poll<Ready> {
         let mut queue = self.0.lock();
         let ready = queue.ready.pop_front();
@@ -98,6 +110,11 @@ impl GroupHandle {
 }
 
 impl Group {
+    /// Creates a group without members.
+    pub fn new(clock: Clock) -> Self {
+        Self { handle: GroupHandle::default(), members: Vec::new(), free_indexes: Vec::new(), clock }
+    }
+
     /// Returns the handle that adds members.
     #[must_use]
     pub fn handle(&self) -> &GroupHandle {
@@ -136,6 +153,7 @@ impl Future for Group {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let mut turn_start = self.clock.now();
         loop {
             let index = match self.handle.poll_pop(cx) {
                 Poll::Ready(Ready::New(name, future)) => self.insert(name, future),
@@ -144,6 +162,13 @@ impl Future for Group {
                 Poll::Pending => return Poll::Pending,
             };
             self.run(index);
+
+            let turn_end = self.clock.now();
+            if turn_end.since(turn_start) >= LONG_TURN && self.handle.has_ready() {
+                // Unlike a plain wake-up, this also waits for the tasks that the runnable ones wake.
+                ready!(pin!(yield_now()).poll(cx));
+            }
+            turn_start = turn_end;
 
             // Charge this turn to the task's budget, and yield unless some is left for the next member.
             ready!(coop::poll_proceed(cx)).made_progress();
@@ -163,14 +188,64 @@ impl Drop for Group {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicU32;
+
     use futures_util::FutureExt as _;
     use tokio::sync::oneshot;
 
     use super::*;
+    use crate::clock::{Instant, TimeSource, UnixNanos};
+
+    /// A clock that advances by a fixed step whenever it is read.
+    struct SteppingTime {
+        step: Duration,
+        readings: AtomicU32,
+    }
+
+    impl TimeSource for SteppingTime {
+        fn now(&self) -> Instant {
+            Instant::default() + self.step * self.readings.fetch_add(1, Ordering::Relaxed)
+        }
+
+        fn wall(&self) -> UnixNanos {
+            UnixNanos(0)
+        }
+
+        fn sleep_until(&self, _: Instant) -> BoxFuture<'static, ()> {
+            std::future::pending().boxed()
+        }
+    }
+
+    /// Returns the order of three members whose turns last for `turn`, and of a task that the first wakes through another.
+    #[expect(clippy::disallowed_methods, reason = "this tests the order in which tokio runs tasks")]
+    async fn run_order(turn: Duration) -> Vec<&'static str> {
+        let order = Arc::new(Mutex::new(Vec::new()));
+        let record = |name| {
+            let order = Arc::clone(&order);
+            async move { order.lock().push(name) }
+        };
+
+        let group = Group::new(Clock::new(SteppingTime { step: turn, readings: AtomicU32::new(0) }));
+        let other = record("other task");
+        let start_other = |()| drop(tokio::spawn(async { drop(tokio::spawn(other)) }));
+        group.handle().spawn("first", record("first").map(start_other).boxed());
+        group.handle().spawn("second", record("second").boxed());
+        group.handle().spawn("third", record("third").boxed());
+
+        tokio::spawn(group).await.unwrap();
+        yield_now().await;
+        order.lock().clone()
+    }
+
+    #[tokio::test]
+    async fn other_tasks_run_after_a_long_turn_but_not_between_short_ones() {
+        assert_eq!(run_order(LONG_TURN).await, ["first", "other task", "second", "third"]);
+        assert_eq!(run_order(LONG_TURN * 3 / 4).await, ["first", "second", "third", "other task"]);
+    }
 
     #[test]
     fn a_member_outlives_the_one_that_spawned_it_and_panicked() {
-        let mut group = Group::default();
+        let mut group = Group::new(Clock::real());
         let handle = group.handle().clone();
         let (wake, woken) = oneshot::channel::<()>();
         let parent = async move {
@@ -192,7 +267,7 @@ mod tests {
             cx.waker().wake_by_ref();
             if turns < 1000 { Poll::Pending } else { Poll::Ready(()) }
         });
-        let mut group = Group::default();
+        let mut group = Group::new(Clock::real());
         group.handle().spawn("busy", busy.boxed());
 
         assert_eq!((&mut group).now_or_never(), None);
@@ -201,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_dropped_group_keeps_no_member() {
-        let group = Group::default();
+        let group = Group::new(Clock::real());
         let handle = group.handle().clone();
         let held = Arc::new(());
         let member = || std::future::ready(Arc::clone(&held)).map(drop).boxed();

@@ -123,7 +123,7 @@ impl Server {
         let disconnector = options.disconnector.clone();
         let shared = Arc::new(Shared { is_grpc, open, clock, stopping, disconnector });
         let serve = move |stream, peer| {
-            in_group(|group| async move {
+            in_group(shared.clock.clone(), |group| async move {
                 if let Some(_is_open) = weak_is_open.upgrade() {
                     shared.serve_connection(stream, peer, group).await;
                 }
@@ -157,8 +157,8 @@ struct Shared {
 }
 
 /// Returns a new group, whose first member serves a connection.
-fn in_group<F: Future<Output = ()> + Send + 'static>(serve: impl FnOnce(GroupHandle) -> F) -> Group {
-    let group = Group::default();
+fn in_group<F: Future<Output = ()> + Send + 'static>(clock: Clock, serve: impl FnOnce(GroupHandle) -> F) -> Group {
+    let group = Group::new(clock);
     group.handle().spawn("connection", serve(group.handle().clone()).boxed());
     group
 }

@@ -67,7 +67,8 @@ impl PrivateSocket {
                 continue;
             }
 
-            let serving = in_group(|group| serve_connection(Box::new(stream), Arc::clone(&handler), group));
+            let serve = |group| serve_connection(Box::new(stream), Arc::clone(&handler), group);
+            let serving = in_group(runtime.clock.clone(), serve);
             drop(runtime.tasks.spawn("socket-connection", OnFailure::Log, serving.map(move |()| drop(permit))));
         }
     }

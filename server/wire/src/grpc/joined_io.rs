@@ -194,8 +194,8 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for JoinedIo<T> {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
-    use kubemq_runtime::Random;
     use kubemq_runtime::group::Group;
+    use kubemq_runtime::{Clock, Random};
     use tokio::io::{AsyncWriteExt as _, duplex};
 
     use super::*;
@@ -203,7 +203,7 @@ mod tests {
     #[tokio::test]
     async fn writes_are_sent_together_as_soon_as_the_group_runs() {
         let (io, mut client) = duplex(64);
-        let mut group = Group::default();
+        let mut group = Group::new(Clock::real());
         let mut joined = JoinedIo::new(io, group.handle());
         let mut read = || client.read(&mut [0; 64]).now_or_never().map(Result::unwrap);
 
@@ -224,7 +224,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_that_does_not_read_blocks_writes_and_one_that_left_fails_them() {
         let (io, client) = duplex(1);
-        let group = Group::default();
+        let group = Group::new(Clock::real());
         let mut joined = JoinedIo::new(io, group.handle());
 
         let accepted = (0..1000).map_while(|_| joined.write(&[0; 1024]).now_or_never()).count();
@@ -247,7 +247,7 @@ mod tests {
             let random = Random::from_seed(seed);
             let size = move || SIZES[random.below(5) as usize];
             let (near, far) = duplex(size());
-            let group = Group::default();
+            let group = Group::new(Clock::real());
             let mut writer = JoinedIo::new(near, group.handle());
             let mut reader = JoinedIo::new(far, group.handle());
 
