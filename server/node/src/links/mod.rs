@@ -30,7 +30,7 @@ use kubemq_raft::network::{Peer, Peers, Replies, StreamKind};
 use kubemq_raft::{Node as Raft, PeerError, Status};
 use kubemq_runtime::Backoff;
 use kubemq_runtime::sync::{SyncArc, watch};
-use kubemq_runtime::task::AbortOnDrop;
+use kubemq_runtime::task::{AbortOnDrop, abort_all};
 use kubemq_runtime::{Clock, OnFailure, Runtime};
 use kubemq_storage::log::PartRead;
 use parking_lot::Mutex;
@@ -252,9 +252,15 @@ impl Links {
                 let now = status.borrow_and_update();
                 (others(&now), now.leader)
             };
+
             // A leader that removes itself still leads for a moment. If its links closed, it would redeliver what this
             // node's clients hold.
-            tasks.retain(|id, (address, _)| members.get(id).map_or(leader == Some(*id), |current| current == address));
+            let is_current =
+                |id: u64, address: &Arc<str>| members.get(&id).map_or(leader == Some(id), |now| now == address);
+            let outdated = tasks.extract_if(.., |id, (address, _)| !is_current(*id, address));
+            // A link unregisters by its peer's id, so it must end before another one to that peer opens.
+            abort_all(outdated.map(|(_, (_, task))| task).collect()).await;
+
             for (id, address) in members {
                 tasks.entry(id).or_insert_with(|| {
                     let peer = Peer { id, address: Arc::clone(&address) };
