@@ -1,4 +1,4 @@
-//! The scenario in which the topics of `streams` are offloaded and backed up to a [bucket](crate::bucket) that fails.
+//! The scenario in which the topics of `streams` are offloaded and backed up to a bucket that fails.
 //!
 //! While the faults last, a restored node runs beside the cluster. Then the bucket has a long `outage`. At the end all
 //! disks are lost, and the cluster returns from the bucket (`restores`). Throughout, all kept `backups` must restore.
