@@ -39,20 +39,20 @@ use workload::{Times, WORKLOADS};
 /// Benchmark the broker against the baselines of this machine
 #[derive(clap::Parser)]
 #[command(after_help = "Examples (nothing else should run on the machine):
-  cargo build --profile dist -p kubemq-server -p kubemq-bench --features kubemq-server/full,kubemq-bench/cassandra
-  target/dist/kubemq-bench table --write
-  target/dist/kubemq-bench table --only 'upstream stream, 64' --rounds 1
-  target/dist/kubemq-bench cluster --write
-  target/dist/kubemq-bench api --write
-  target/dist/kubemq-bench rules --write
-  target/dist/kubemq-bench quotas --write
-  tests/bench/bindings target/dist/kubemq-bench --write
-  target/dist/kubemq-bench push --list
-  target/dist/kubemq-bench push backlog-in-batches --scale 0.1
-  target/dist/kubemq-bench push --write
-  target/dist/kubemq-bench profile --seconds 5
-  target/dist/kubemq-bench floors
-  target/dist/kubemq-bench log")]
+  cargo build --release -p kubemq-server -p kubemq-bench --features kubemq-server/full,kubemq-bench/cassandra
+  target/release/kubemq-bench table --write
+  target/release/kubemq-bench table --only 'upstream stream, 64' --rounds 1
+  target/release/kubemq-bench cluster --write
+  target/release/kubemq-bench api --write
+  target/release/kubemq-bench rules --write
+  target/release/kubemq-bench quotas --write
+  tests/bench/bindings target/release/kubemq-bench --write
+  target/release/kubemq-bench push --list
+  target/release/kubemq-bench push backlog-in-batches --scale 0.1
+  target/release/kubemq-bench push --write
+  target/release/kubemq-bench profile --seconds 5
+  target/release/kubemq-bench floors
+  target/release/kubemq-bench log")]
 struct Arguments {
     #[command(subcommand)]
     command: Command,
