@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use kubemq_sim::run::{PlantedBug, RunConfig, Scenario};
 use kubemq_sim::runner::{DEFAULT_SECONDS, SeedRunner, now, print_line, report, run_on_new_thread};
-use kubemq_sim::seeds::Seed;
+use kubemq_sim::seeds::{self, Seed};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
@@ -112,7 +112,10 @@ fn fixed(arguments: &Arguments) -> anyhow::Result<bool> {
         max_failures: arguments.failures,
         ..defaults
     };
-    runner.run_checked_in(arguments.scenario)
+
+    let mut seeds = seeds::all()?;
+    seeds.retain(|seed| arguments.scenario.is_none_or(|only| only == seed.scenario));
+    runner.run_checked_in(seeds)
 }
 
 #[expect(clippy::disallowed_methods, reason = "this code drives the simulation and is not simulated itself")]

@@ -6,8 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::excuses::Excuses;
-use crate::run::{RunConfig, RunReport, Scenario, run};
-use crate::seeds::{self, Seed};
+use crate::run::{RunConfig, RunReport, run};
+use crate::seeds::Seed;
 use crate::world::Failure;
 
 /// The simulated duration of each seed's faults. The ceilings of the excuses are set for it.
@@ -123,14 +123,12 @@ impl SeedRunner {
         Ok(self.run_all(seeds)?.failed == 0)
     }
 
-    /// Runs the seeds of `seeds.txt`, or those of one scenario. Returns whether all passed without too many excuses.
+    /// Runs checked-in seeds. Returns whether all passed without too many excuses.
     ///
     /// # Errors
     ///
-    /// When the list is malformed, or a seed cannot be run or reported.
-    pub fn run_checked_in(&self, scenario: Option<Scenario>) -> anyhow::Result<bool> {
-        let mut seeds = seeds::checked_in()?;
-        seeds.retain(|seed| scenario.is_none_or(|only| only == seed.scenario));
+    /// When a seed cannot be run or reported.
+    pub fn run_checked_in(&self, seeds: Vec<Seed>) -> anyhow::Result<bool> {
         let totals = self.run_all(seeds.into_iter())?;
 
         let excessive = if self.seconds == DEFAULT_SECONDS { totals.excuses.above_ceilings() } else { Vec::new() };

@@ -7,10 +7,11 @@ mod replay;
 mod tripwire;
 
 use crate::runner::SeedRunner;
+use crate::seeds;
 
 #[test]
 fn the_checked_in_seeds_pass() {
-    let passed = SeedRunner::default().run_checked_in(None).unwrap();
+    let passed = SeedRunner::default().run_checked_in(seeds::for_ci().unwrap()).unwrap();
 
     assert!(passed, "a line with FAILED above gives the reason");
 }
