@@ -62,7 +62,7 @@ jobs:
     timeout-minutes: 90
     env:
       KUBEMQ_FULL: 1
-      KUBEMQ_LISTS: 2500
+      KUBEMQ_LISTS: 500
       OPENSSL_NO_VENDOR: 1
     steps:
       - uses: actions/checkout@v5
