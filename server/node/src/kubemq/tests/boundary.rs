@@ -1,6 +1,7 @@
 //! The session must not depend on KubeMQ's protocol, so that another protocol can be added without changing it.
 
 use std::path::Path;
+use std::sync::LazyLock;
 
 /// Paths and fields that belong to the protocol.
 const PROTOCOL: [&str; 6] = ["::kubemq", "kubemq::", ".kubemq()", "strings::", "tonic", "is_error"];
@@ -11,16 +12,23 @@ const GENERATED: &str = include_str!("../../../../../proto/src/generated/client.
 /// Wire types whose names are ordinary words. Only their path identifies them.
 const ORDINARY: [&str; 5] = ["Empty", "Event", "Request", "Response", "Result"];
 
-/// Returns the protocol name that a line of code uses, if any.
-fn protocol_name(line: &str) -> Option<&'static str> {
-    let code = line.split("//").next().unwrap_or_default();
-    let words = || code.split(|character: char| !character.is_alphanumeric() && character != '_');
-    let mut types = GENERATED.lines().filter_map(|line| {
+/// The other wire types.
+static WIRE_TYPES: LazyLock<Vec<&str>> = LazyLock::new(|| {
+    let declared = GENERATED.lines().filter_map(|line| {
         let line = line.trim_start();
         line.strip_prefix("pub struct ").or_else(|| line.strip_prefix("pub enum "))?.split([' ', '<']).next()
     });
-    let is_named = |name: &&str| !ORDINARY.contains(name) && code.contains(name) && words().any(|word| word == *name);
-    PROTOCOL.into_iter().find(|name| code.contains(name)).or_else(|| types.find(is_named))
+
+    declared.filter(|name| !ORDINARY.contains(name)).collect()
+});
+
+/// Returns the protocol name that a line of code uses, if any.
+fn protocol_name(line: &str) -> Option<&'static str> {
+    let code = line.split("//").next().unwrap_or_default();
+    let mut words = code.split(|character: char| !character.is_alphanumeric() && character != '_');
+    let wire_type = || words.find_map(|word| WIRE_TYPES.iter().copied().find(|name| *name == word));
+
+    PROTOCOL.into_iter().find(|name| code.contains(name)).or_else(wire_type)
 }
 
 fn find_in(directory: &Path, found: &mut Vec<String>) {
