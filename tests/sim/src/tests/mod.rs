@@ -3,6 +3,7 @@
 
 mod disk;
 mod executor;
+mod planted_bugs;
 mod replay;
 mod tripwire;
 
