@@ -17,3 +17,4 @@ mod retention;
 mod routing;
 mod rules;
 mod subscribers;
+mod unsubscribe;

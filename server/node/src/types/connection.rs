@@ -7,8 +7,8 @@
 //! [evidence](super::acceptance) that the client has accepted it.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -29,8 +29,6 @@ const PING_INTERVAL: Duration = Duration::from_millis(5);
 /// How far pings may run ahead of that rate: a burst of 64. This confirms delivery to a client that takes a few events
 /// and then leaves.
 const PING_BURST_ALLOWANCE: Duration = Duration::from_millis(64 * 5);
-/// A ping that is unacknowledged for this long is stuck on its way, as is the data before it.
-const STUCK_PING_AGE: Duration = Duration::from_millis(500);
 /// How long the subscription of a canceled stream may take to end.
 const CANCEL_TIME: Duration = Duration::from_secs(1);
 
@@ -69,8 +67,8 @@ struct Pings {
     clock: Clock,
     written: AtomicU64,
     acked: AtomicU64,
-    /// When the client last canceled a stream while a ping was stuck, and the value of `acked` then.
-    stuck_reset: Mutex<Option<(Instant, u64)>>,
+    /// Is filled and replaced when the client cancels a stream.
+    next_reset: Mutex<NextReset>,
     /// Whether data that needs confirmation was written since the last ping.
     is_wanted: AtomicBool,
     /// When the last ping was written, in nanoseconds.
@@ -85,14 +83,28 @@ struct Pings {
     ack_received: Notify,
 }
 
+/// The client's cancellation of a stream.
+#[derive(Debug)]
+struct Reset {
+    at: Instant,
+    /// The last ping that the client acknowledged before it.
+    acked: u64,
+}
+
+/// The first reset after some moment. Empty until there is one.
+type NextReset = Arc<OnceLock<Reset>>;
+
 impl Pings {
-    /// Returns the last ping that proves a delivery. A client discards the data of a stream that it has canceled, but
-    /// still acknowledges the pings, so those count only once that stream's subscription has ended.
-    fn confirming(&self) -> u64 {
+    /// Returns the last ping that proves a delivery to a stream, given the first reset since that stream's last write.
+    ///
+    /// A client discards the data of a stream that it has canceled, but still acknowledges the pings. The library does
+    /// not tell which stream a subscription uses, so later pings count only once it has outlived the reset.
+    fn confirming(&self, next_reset: &NextReset) -> u64 {
+        // Read first: an ack that follows a reset is then never seen without it.
         let acked = self.acked.load(Ordering::Acquire);
 
-        match *self.stuck_reset.lock() {
-            Some((at, acked_before)) if self.clock.now().since(at) < CANCEL_TIME => acked_before,
+        match next_reset.get() {
+            Some(reset) if self.clock.now().since(reset.at) < CANCEL_TIME => reset.acked,
             _ => acked,
         }
     }
@@ -134,7 +146,7 @@ impl Connection {
     pub fn over_network(clock: Clock) -> Self {
         let pings = Pings {
             clock,
-            stuck_reset: Mutex::default(),
+            next_reset: Mutex::default(),
             written: AtomicU64::new(0),
             acked: AtomicU64::new(0),
             is_wanted: AtomicBool::new(false),
@@ -249,12 +261,10 @@ impl Connection {
 
     /// Records that the client canceled a stream.
     pub fn record_reset(&self) {
-        let Some((pings, sent_at)) = self.0.pings.as_ref().zip(self.pending_ping_sent_at()) else { return };
+        let Some(pings) = &self.0.pings else { return };
 
-        let now = pings.clock.now();
-        if now.since(sent_at) >= STUCK_PING_AGE {
-            *pings.stuck_reset.lock() = Some((now, pings.acked.load(Ordering::Relaxed)));
-        }
+        let reset = Reset { at: pings.clock.now(), acked: pings.acked.load(Ordering::Relaxed) };
+        std::mem::take(&mut *pings.next_reset.lock()).get_or_init(|| reset);
     }
 
     /// Records whether the transport is processing incoming data. It writes nothing during that time, so any data that
@@ -307,6 +317,8 @@ struct Marks {
     delivered: u64,
     older: Mark,
     newer: Mark,
+    /// The first reset on the connection since the last write.
+    next_reset: NextReset,
 }
 
 /// The number of events written when this many pings had been sent. The next ping confirms them.
@@ -339,6 +351,7 @@ impl DeliveryTracker {
             marks.older = marks.newer;
         }
         marks.newer = Mark { events: events.max(marks.newer.events), ..now };
+        marks.next_reset = Arc::clone(&pings.next_reset.lock());
         pings.is_wanted.store(true, Ordering::Relaxed);
     }
 
@@ -381,8 +394,9 @@ impl DeliveryTracker {
         if self.connection.0.confirms {
             return Some(self.marks.lock().delivered);
         }
-        let acked = self.connection.0.pings.as_ref()?.confirming();
+        let pings = self.connection.0.pings.as_ref()?;
         let marks = self.marks.lock();
+        let acked = pings.confirming(&marks.next_reset);
         let mark = [marks.newer, marks.older].into_iter().find(|mark| mark.pings < acked);
         Some(mark.map_or(marks.delivered, |mark| mark.events))
     }
@@ -457,6 +471,35 @@ mod tests {
         tracker.record_written(3);
         connection.set_reading(false);
         assert_eq!(connection.ping(), None);
+    }
+
+    #[test]
+    fn an_ack_that_follows_a_reset_confirms_only_streams_that_were_written_since() {
+        let (connection, canceled) = connected();
+        let open = DeliveryTracker::new(connection.clone());
+        canceled.record_written(3);
+        connection.record_ping_ack(connection.ping().unwrap());
+        canceled.record_written(5);
+        open.record_written(1);
+
+        connection.record_reset();
+        open.record_written(2);
+        connection.record_ping_ack(connection.ping().unwrap());
+        connection.record_reset();
+
+        assert_eq!((canceled.delivered(), open.delivered()), (Some(3), Some(2)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_stream_is_confirmed_once_it_has_outlived_a_reset() {
+        let (connection, tracker) = connected();
+        tracker.record_written(3);
+        connection.record_reset();
+        connection.record_ping_ack(connection.ping().unwrap());
+        assert_eq!(tracker.delivered(), Some(0));
+
+        Clock::real().sleep(2 * CANCEL_TIME).await;
+        assert_eq!(tracker.delivered(), Some(3));
     }
 
     #[test]
