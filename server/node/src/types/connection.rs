@@ -414,9 +414,29 @@ impl DeliveryTracker {
 #[cfg(test)]
 mod tests {
     use futures_util::FutureExt as _;
+    use kubemq_runtime::UnixNanos;
+    use kubemq_runtime::clock::TimeSource;
 
     use super::*;
     use crate::types::acceptance::SizeCheck;
+
+    /// A clock that moves only when the test sets it.
+    #[derive(Clone, Default)]
+    struct ManualTime(Arc<Mutex<Duration>>);
+
+    impl TimeSource for ManualTime {
+        fn now(&self) -> Instant {
+            Instant::from_nanos(0) + *self.0.lock()
+        }
+
+        fn wall(&self) -> UnixNanos {
+            UnixNanos(0)
+        }
+
+        fn sleep_until(&self, _: Instant) -> BoxFuture<'static, ()> {
+            Box::pin(std::future::pending())
+        }
+    }
 
     fn connected() -> (Connection, DeliveryTracker) {
         let connection = Connection::over_network(Clock::real());
@@ -475,7 +495,8 @@ mod tests {
 
     #[test]
     fn an_ack_that_follows_a_reset_confirms_only_streams_that_were_written_since() {
-        let (connection, canceled) = connected();
+        let connection = Connection::over_network(Clock::new(ManualTime::default()));
+        let canceled = DeliveryTracker::new(connection.clone());
         let open = DeliveryTracker::new(connection.clone());
         canceled.record_written(3);
         connection.record_ping_ack(connection.ping().unwrap());
@@ -490,15 +511,18 @@ mod tests {
         assert_eq!((canceled.delivered(), open.delivered()), (Some(3), Some(2)));
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn an_idle_stream_is_confirmed_once_it_has_outlived_a_reset() {
-        let (connection, tracker) = connected();
+    #[test]
+    fn an_idle_stream_is_confirmed_once_it_has_outlived_a_reset() {
+        let time = ManualTime::default();
+        let connection = Connection::over_network(Clock::new(time.clone()));
+        let tracker = DeliveryTracker::new(connection.clone());
+
         tracker.record_written(3);
         connection.record_reset();
         connection.record_ping_ack(connection.ping().unwrap());
         assert_eq!(tracker.delivered(), Some(0));
 
-        Clock::real().sleep(2 * CANCEL_TIME).await;
+        *time.0.lock() = CANCEL_TIME;
         assert_eq!(tracker.delivered(), Some(3));
     }
 
