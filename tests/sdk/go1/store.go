@@ -192,6 +192,8 @@ func storeResume(w *world) {
 	first := w.follow(client, w.queue, "", kubemq.StartFromFirstEvent())
 	first.has(texts(1, 5)...)
 	first.unsubscribe()
+	// The SDK cancels the call in the background, without notice, and drops any event that arrives before then.
+	time.Sleep(500 * time.Millisecond)
 	w.store(sender, w.queue, texts(6, 8)...)
 	w.follow(client, w.queue, "", kubemq.StartFromFirstEvent()).has(texts(6, 8)...)
 }
