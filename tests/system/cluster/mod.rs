@@ -7,6 +7,7 @@ mod disks;
 mod elections;
 mod failover;
 mod faults;
+mod founding;
 pub(crate) mod health;
 mod identity;
 mod low_disk;

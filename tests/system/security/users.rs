@@ -224,10 +224,6 @@ async fn a_restore_brings_users_back_although_no_password_is_kept() {
 #[tokio::test]
 async fn a_restarted_node_accepts_the_admin_at_once_and_never_an_outdated_password() {
     let mut cluster = Cluster::start_with(&Options { errors_expected: true, ..with_users() }).await;
-    let is_upgraded =
-        async || run_as_admin(&cluster.nodes[0], "users create first").await.status.success().then_some(());
-    wait_until("the protocol version of users", WAIT_TIMEOUT, is_upgraded).await;
-
     put_orders(&cluster.nodes[0], PASSWORD).await;
     api_as(&cluster.nodes[2], ORDERS).get_when("/session", |session| session["name"] == "orders").await;
     cluster.nodes[2].stop().await;

@@ -14,6 +14,8 @@ use crate::replication::replica::Replica;
 
 /// How often the leader checks whether all members are upgraded.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a starting node waits for the level to be raised before it is ready anyway.
+pub(crate) const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether the level is at least `level`, and the cluster has an id.
 pub(crate) fn is_raised_to(documents: &Documents, level: u32) -> bool {
@@ -46,6 +48,25 @@ pub(crate) async fn raise_level(replica: Replica, peers: Arc<dyn Peers>, protoco
             }
         }
         replica.runtime().clock.sleep(CHECK_INTERVAL).await;
+    }
+}
+
+/// Waits until a new cluster has left the first level, at which it rejects users, rules and most other definitions.
+pub(super) async fn wait_for_first_raise(replica: &Replica, protocol: u32) {
+    if protocol < Feature::Catalog.level() {
+        return;
+    }
+
+    let catalog = Catalog::new(replica);
+    let timeout = async {
+        replica.leadership().wait_until_serving().await;
+        replica.runtime().clock.sleep(RAISE_TIMEOUT).await;
+    };
+
+    tokio::select! {
+        biased;
+        () = catalog.wait_for(|documents| is_raised_to(documents, Feature::Catalog.level())) => {}
+        () = timeout => {}
     }
 }
 

@@ -51,7 +51,7 @@ impl Membership {
             if let Some(verdict) = supervisor.check_directory().await {
                 return verdict;
             }
-            self.update(|standing| *standing = Standing::default());
+            self.update(|standing| *standing = Standing { awaits_level: standing.awaits_level, ..Standing::default() });
             supervisor.stay_member().await
         })
     }
@@ -68,7 +68,7 @@ impl Membership {
         !status.is_joint && same_role.get(&status.node).is_some_and(|own| own.address == topology.address())
     }
 
-    fn update(&self, change: impl FnOnce(&mut Standing)) {
+    pub(super) fn update(&self, change: impl FnOnce(&mut Standing)) {
         self.0.standing.send_if_modified(|standing| {
             let before = standing.clone();
             change(standing);

@@ -69,8 +69,6 @@ use crate::types::bucket::BucketHandle;
 
 /// How long a standalone node may take to replay its log.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(600);
-/// How long a standalone node waits for its protocol level to be raised before it serves anyway.
-const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The named background tasks of a layer above the node. They stop with the node, and it stops if one of them fails.
 #[derive(Default)]
@@ -391,6 +389,9 @@ impl OpenedNode {
                 critical("leader-changes", Box::pin(count_leader_changes(replica()))),
             ]);
         }
+        if let Some(membership) = node.membership().cloned() {
+            tasks.push(critical("first-level", Box::pin(membership.admit_after_first_raise(options.protocol))));
+        }
         let monitor = health::monitor(replica(), node.membership().cloned(), options.stall_timeout);
         tasks.push(critical("health", Box::pin(monitor)));
         tasks.push(critical("timeouts", Box::pin(enforce_processing_timeouts(node.gateway().clone()))));
@@ -425,7 +426,7 @@ impl OpenedNode {
                 if protocol >= Feature::Catalog.level() {
                     let catalog = Catalog::new(replica);
                     let raised = catalog.wait_for(|documents| level::is_raised_to(documents, protocol));
-                    replica.runtime().clock.timeout(RAISE_TIMEOUT, raised).await.ok();
+                    replica.runtime().clock.timeout(level::RAISE_TIMEOUT, raised).await.ok();
                 }
                 Ok(())
             }
