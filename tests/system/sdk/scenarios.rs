@@ -38,6 +38,9 @@ const PACK_AFTER: Duration = Duration::from_secs(1);
 /// A slow scenario that does not depend on the number of nodes, and the reason for skipping it on a cluster.
 const SINGLE_NODE_SCENARIO: (&str, &str) = ("events_idle", "each node responds to pings locally");
 
+/// A scenario that needs a stable leader. After a leader change, a group may get events twice or out of order.
+const STABLE_LEADER_SCENARIO: &str = "store_groups";
+
 /// A scenario's result, with its duration or the reason.
 #[derive(Clone)]
 struct Outcome {
@@ -226,7 +229,7 @@ async fn run_on_one_node(mut sdk: Sdk) -> Sdk {
     sdk
 }
 
-/// Runs an SDK's scenarios against its own three-node cluster. First, clients use two nodes while the third is
+/// Runs an SDK's scenarios against its own three-node cluster. For most, clients use two nodes while the third is
 /// repeatedly made leader and killed. Then the scenarios that stop a node themselves run with all clients on that node.
 async fn run_on_three_nodes(mut sdk: Sdk) -> Sdk {
     if sdk.scenarios.is_empty() {
@@ -240,10 +243,14 @@ async fn run_on_three_nodes(mut sdk: Sdk) -> Sdk {
     }
     let ends_a_node = |scenario: &String| scenario.contains("reconnect") || scenario.contains("restart");
     let (ending, others): (Vec<String>, Vec<String>) = sdk.scenarios.iter().cloned().partition(ends_a_node);
+    let (stable, others): (Vec<String>, Vec<String>) = others.into_iter().partition(|id| id == STABLE_LEADER_SCENARIO);
+
     let mut cluster = Cluster::start_with(&options()).await;
     compact_a_channel(&cluster.nodes).await;
     let [first, second, leader] = &mut cluster.nodes[..] else { unreachable!("three nodes") };
     let addresses = [sdk.address(first), sdk.address(second)];
+    sdk.run_scenarios(&stable, &addresses, None).await;
+
     let is_done = Cell::new(false);
     let running = async {
         sdk.run_scenarios(&others, &addresses, None).await;
