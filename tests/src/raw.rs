@@ -195,6 +195,25 @@ impl PythonStream {
         flow_control.release_capacity(flow_control.used_capacity()).expect("to release flow control capacity");
     }
 
+    /// Sends another request.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the stream has failed.
+    pub fn send(&mut self, body: &[u8]) {
+        self.sending.send_data(with_prefix(body), false).expect("to send the message");
+    }
+
+    /// Waits until the server resets the stream, and returns the reason.
+    ///
+    /// # Panics
+    ///
+    /// Panics if it does not.
+    pub async fn wait_for_reset(&mut self) -> h2::Reason {
+        let reset = std::future::poll_fn(|cx| self.sending.poll_reset(cx));
+        timeout(WAIT_TIMEOUT, reset).await.expect("a reset before the timeout").expect("an open connection")
+    }
+
     /// Resets the stream because a response is too large, and waits until the server has received that.
     pub async fn reject(mut self) {
         self.sending.send_reset(h2::Reason::ENHANCE_YOUR_CALM);
@@ -216,13 +235,17 @@ async fn python_call(
         .header("user-agent", "an-application/1.0 grpc-python/1.85.1 grpc-c/54.0.0 (linux; chttp2)");
     let (response, mut sending) = client.send_request(request.body(()).expect("a request"), false).expect("a stream");
 
-    let mut message = vec![0];
-    message.put_u32(u32::try_from(body.len()).expect("a small message"));
-    message.put_slice(body);
-    sending.send_data(message.into(), is_last).expect("to send the message");
+    sending.send_data(with_prefix(body), is_last).expect("to send the message");
 
     let response = timeout(WAIT_TIMEOUT, response).await.expect("a response before the timeout");
     (sending, response.expect("a response").into_body())
+}
+
+fn with_prefix(body: &[u8]) -> Bytes {
+    let mut message = vec![0];
+    message.put_u32(u32::try_from(body.len()).expect("a small message"));
+    message.put_slice(body);
+    message.into()
 }
 
 fn path(method: &str) -> PathAndQuery {

@@ -16,5 +16,6 @@ mod resume;
 mod retention;
 mod routing;
 mod rules;
+mod stream_end;
 mod subscribers;
 mod unsubscribe;
