@@ -374,12 +374,20 @@ pub(crate) mod tests {
     }
 
     pub(crate) async fn start_on(options: Options, disk: Arc<dyn Disk>) -> Node {
-        let index = IndexWriter::start(|| Ok((MemoryIndex::default(), OpenOutcome::Fresh)), &Runtime::real());
-        start_with_index(index, options, disk).await
+        start_in(Runtime::real(), options, disk).await
     }
 
-    pub(crate) async fn start_with_index(index: IndexWriter, options: Options, disk: Arc<dyn Disk>) -> Node {
-        let runtime = Runtime::real();
+    pub(crate) async fn start_in(runtime: Runtime, options: Options, disk: Arc<dyn Disk>) -> Node {
+        let index = IndexWriter::start(|| Ok((MemoryIndex::default(), OpenOutcome::Fresh)), &runtime);
+        start_with_index(runtime, index, options, disk).await
+    }
+
+    pub(crate) async fn start_with_index(
+        runtime: Runtime,
+        index: IndexWriter,
+        options: Options,
+        disk: Arc<dyn Disk>,
+    ) -> Node {
         let resources = NodeResources { runtime, disk, peers: Arc::new(kubemq_raft::network::NoPeers), index };
         Node::start(options, resources).await.unwrap()
     }

@@ -45,7 +45,7 @@ async fn draining_a_backlog_shrinks_the_on_disk_index() {
     let files = path.clone();
     let sled = SledOptions { min_shrink_bytes: 2 * MIB, ..SledOptions::default() };
     let index = IndexWriter::start(move || SledIndex::open(&path, sled), &Runtime::real());
-    let node = start_with_index(index, options(), Arc::new(MemoryDisk::default())).await;
+    let node = start_with_index(Runtime::real(), index, options(), Arc::new(MemoryDisk::default())).await;
     let disk_bytes = || {
         // Compaction replaces the directory, so it is briefly missing.
         let files = std::fs::read_dir(&files).into_iter().flatten().flatten();
