@@ -2,7 +2,7 @@
 //!
 //! An HTTP/2 library gives no control over the order of its frames, so the client here writes them itself.
 
-use kubemq_tests::stored::from_first;
+use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
 use kubemq_tests::{Server, connected};
 use prost::Message as _;
@@ -20,6 +20,7 @@ const ACK: u8 = 1;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const CANCEL: u32 = 8;
+const INITIAL_WINDOW_BYTES: usize = 65_535;
 
 fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
@@ -57,11 +58,12 @@ async fn subscribe(server: &Server, channel: &str) -> TcpStream {
     socket
 }
 
-/// Reads up to the ping that follows an event, and returns the frame that acknowledges it.
-async fn ack_for_event(socket: &mut TcpStream) -> Vec<u8> {
-    let mut has_event = false;
+/// Reads the ping that follows the first event, and `min_bytes` of events. Returns the frame that acknowledges the ping.
+async fn ack_for_events(socket: &mut TcpStream, min_bytes: usize) -> Vec<u8> {
+    let mut bytes = 0;
+    let mut ack = Vec::new();
 
-    loop {
+    while ack.is_empty() || bytes < min_bytes {
         let mut head = [0; 9];
         socket.read_exact(&mut head).await.unwrap();
         let [high, middle, low, kind, flags, ..] = head;
@@ -69,8 +71,8 @@ async fn ack_for_event(socket: &mut TcpStream) -> Vec<u8> {
         socket.read_exact(&mut payload).await.unwrap();
 
         match (kind, flags) {
-            (DATA, _) => has_event = true,
-            (PING, 0) if has_event => return frame(PING, ACK, 0, &payload),
+            (DATA, _) => bytes += payload.len(),
+            (PING, 0) if bytes > 0 && ack.is_empty() => ack = frame(PING, ACK, 0, &payload),
             (SETTINGS | PING, 0) => {
                 let echoed = if kind == PING { &payload[..] } else { &[] };
                 socket.write_all(&frame(kind, ACK, 0, echoed)).await.unwrap();
@@ -78,6 +80,7 @@ async fn ack_for_event(socket: &mut TcpStream) -> Vec<u8> {
             _ => {}
         }
     }
+    ack
 }
 
 #[tokio::test]
@@ -87,7 +90,7 @@ async fn an_event_counts_as_received_only_if_it_arrived_before_the_cancellation(
     for (channel, cancels_first, resumes_at) in [("discarded", true, 1), ("received", false, 2)] {
         client.store(channel, [1]).await;
         let mut socket = subscribe(&server, channel).await;
-        let ack = runtime().clock.timeout(WAIT_TIMEOUT, ack_for_event(&mut socket)).await.expect("an event");
+        let ack = runtime().clock.timeout(WAIT_TIMEOUT, ack_for_events(&mut socket, 1)).await.expect("an event");
 
         let reset = frame(RST_STREAM, 0, 1, &CANCEL.to_be_bytes());
         let frames = if cancels_first { [reset, ack] } else { [ack, reset] };
@@ -97,4 +100,20 @@ async fn an_event_counts_as_received_only_if_it_arrived_before_the_cancellation(
         client.store(channel, [2]).await;
         assert_eq!(again.next().await.sequence, resumes_at, "{channel}");
     }
+}
+
+#[tokio::test]
+async fn a_cancellation_during_a_backlog_skips_no_event() {
+    let (server, client) = connected().await;
+    client.store_all(&vec![stored("backlog", "x".repeat(2000)); 500]).await;
+
+    let mut socket = subscribe(&server, "backlog").await;
+    let full_window = ack_for_events(&mut socket, INITIAL_WINDOW_BYTES);
+    let ack = runtime().clock.timeout(WAIT_TIMEOUT, full_window).await.expect("events");
+
+    let reset = frame(RST_STREAM, 0, 1, &CANCEL.to_be_bytes());
+    socket.write_all(&[reset, ack].concat()).await.unwrap();
+
+    let mut again = client.read(from_first("backlog", "c")).await;
+    assert_eq!(again.next().await.sequence, 1);
 }

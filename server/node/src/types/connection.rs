@@ -7,8 +7,8 @@
 //! [evidence](super::acceptance) that the client has accepted it.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 
 use super::acceptance::{AcceptedSizes, LargeResponse};
 use super::fence::Fence;
+use super::resets::Resets;
 use crate::status::clients::Registration;
 
 /// The timeout for a client to acknowledge a ping, in the cases where the node waits for the acknowledgment.
@@ -29,8 +30,6 @@ const PING_INTERVAL: Duration = Duration::from_millis(5);
 /// How far pings may run ahead of that rate: a burst of 64. This confirms delivery to a client that takes a few events
 /// and then leaves.
 const PING_BURST_ALLOWANCE: Duration = Duration::from_millis(64 * 5);
-/// How long the subscription of a canceled stream may take to end.
-const CANCEL_TIME: Duration = Duration::from_secs(1);
 
 /// The connection of a client. Clones refer to the same connection. The default is that of an in-process caller.
 #[derive(Clone, Debug, Default)]
@@ -67,46 +66,26 @@ struct Pings {
     clock: Clock,
     written: AtomicU64,
     acked: AtomicU64,
-    /// Is filled and replaced when the client cancels a stream.
-    next_reset: Mutex<NextReset>,
+    resets: Resets,
     /// Whether data that needs confirmation was written since the last ping.
     is_wanted: AtomicBool,
     /// When the last ping was written, in nanoseconds.
     sent_at: AtomicU64,
     /// When the next ping would be due at the sustained rate, in nanoseconds.
     due: AtomicU64,
-    /// Whether the transport is processing incoming data.
-    is_reading: AtomicBool,
     /// The task that writes.
     writer: AtomicWaker,
     /// Notified of each ping acknowledgment.
     ack_received: Notify,
 }
 
-/// The client's cancellation of a stream.
-#[derive(Debug)]
-struct Reset {
-    at: Instant,
-    /// The last ping that the client acknowledged before it.
-    acked: u64,
-}
-
-/// The first reset after some moment. Empty until there is one.
-type NextReset = Arc<OnceLock<Reset>>;
-
 impl Pings {
-    /// Returns the last ping that proves a delivery to a stream, given the first reset since that stream's last write.
-    ///
-    /// A client discards the data of a stream that it has canceled, but still acknowledges the pings. The library does
-    /// not tell which stream a subscription uses, so later pings count only once it has outlived the reset.
-    fn confirming(&self, next_reset: &NextReset) -> u64 {
+    /// Returns the last ping that proves a delivery to a stream that has outlived this many [resets](super::resets).
+    fn confirming(&self, outlived: u64) -> u64 {
         // Read first: an ack that follows a reset is then never seen without it.
         let acked = self.acked.load(Ordering::Acquire);
 
-        match next_reset.get() {
-            Some(reset) if self.clock.now().since(reset.at) < CANCEL_TIME => reset.acked,
-            _ => acked,
-        }
+        self.resets.last_trusted_ack(outlived, &self.clock).unwrap_or(acked)
     }
 
     /// Returns whether a ping is needed and none is in flight.
@@ -146,13 +125,12 @@ impl Connection {
     pub fn over_network(clock: Clock) -> Self {
         let pings = Pings {
             clock,
-            next_reset: Mutex::default(),
+            resets: Resets::default(),
             written: AtomicU64::new(0),
             acked: AtomicU64::new(0),
             is_wanted: AtomicBool::new(false),
             sent_at: AtomicU64::new(0),
             due: AtomicU64::new(0),
-            is_reading: AtomicBool::new(false),
             writer: AtomicWaker::new(),
             ack_received: Notify::new(),
         };
@@ -261,17 +239,15 @@ impl Connection {
 
     /// Records that the client canceled a stream.
     pub fn record_reset(&self) {
-        let Some(pings) = &self.0.pings else { return };
-
-        let reset = Reset { at: pings.clock.now(), acked: pings.acked.load(Ordering::Relaxed) };
-        std::mem::take(&mut *pings.next_reset.lock()).get_or_init(|| reset);
+        if let Some(pings) = &self.0.pings {
+            pings.resets.record(pings.acked.load(Ordering::Relaxed), pings.clock.now());
+        }
     }
 
-    /// Records whether the transport is processing incoming data. It writes nothing during that time, so any data that
-    /// it drops then belonged to a stream that the client canceled, and was discarded.
-    pub fn set_reading(&self, is_reading: bool) {
+    /// Records that the transport has closed the streams of all resets so far.
+    pub fn mark_resets_applied(&self) {
         if let Some(pings) = &self.0.pings {
-            pings.is_reading.store(is_reading, Ordering::Relaxed);
+            pings.resets.mark_applied();
         }
     }
 
@@ -317,14 +293,16 @@ struct Marks {
     delivered: u64,
     older: Mark,
     newer: Mark,
-    /// The first reset on the connection since the last write.
-    next_reset: NextReset,
+    /// The number of resets on the connection that are known to have canceled other streams.
+    outlived_resets: u64,
+    /// The number of resets that the transport had applied when it last polled the stream.
+    resets_at_last_poll: u64,
 }
 
-/// The number of events written when this many pings had been sent. The next ping confirms them.
+/// The number of events written before a ping, which confirms them.
 #[derive(Clone, Copy, Debug, Default)]
 struct Mark {
-    pings: u64,
+    ping: u64,
     events: u64,
 }
 
@@ -333,25 +311,31 @@ impl DeliveryTracker {
         Self { connection, ..Self::default() }
     }
 
-    /// Records that the first `events` events were written.
+    /// Records that the transport, having just found the stream open, polls it for more data.
+    pub(crate) fn record_poll(&self) {
+        let Some(pings) = &self.connection.0.pings else { return };
+        let mut marks = self.marks.lock();
+
+        // Another thread may have applied a reset since that check, so it covers only those seen at the previous poll.
+        marks.outlived_resets = std::mem::replace(&mut marks.resets_at_last_poll, pings.resets.applied());
+    }
+
+    /// Records that the first `events` events were written, or discarded after a reset.
     pub(crate) fn record_written(&self, events: u64) {
         let Some(pings) = &self.connection.0.pings else {
             let mut marks = self.marks.lock();
             marks.delivered = marks.delivered.max(events);
             return;
         };
-        if pings.is_reading.load(Ordering::Relaxed) {
-            return;
-        }
-        let now = Mark { pings: pings.written.load(Ordering::Relaxed), events };
+
+        let ping = pings.written.load(Ordering::Relaxed) + 1;
         let mut marks = self.marks.lock();
-        if marks.newer.pings < now.pings {
-            // The ping after the older mark was acknowledged, or no later ping would have been sent.
+        if marks.newer.ping < ping && marks.older.ping <= pings.confirming(marks.outlived_resets) {
             marks.delivered = marks.older.events;
             marks.older = marks.newer;
         }
-        marks.newer = Mark { events: events.max(marks.newer.events), ..now };
-        marks.next_reset = Arc::clone(&pings.next_reset.lock());
+
+        marks.newer = Mark { ping, events: events.max(marks.newer.events) };
         pings.is_wanted.store(true, Ordering::Relaxed);
     }
 
@@ -396,8 +380,8 @@ impl DeliveryTracker {
         }
         let pings = self.connection.0.pings.as_ref()?;
         let marks = self.marks.lock();
-        let acked = pings.confirming(&marks.next_reset);
-        let mark = [marks.newer, marks.older].into_iter().find(|mark| mark.pings < acked);
+        let acked = pings.confirming(marks.outlived_resets);
+        let mark = [marks.newer, marks.older].into_iter().find(|mark| mark.ping <= acked);
         Some(mark.map_or(marks.delivered, |mark| mark.events))
     }
 
@@ -419,6 +403,7 @@ mod tests {
 
     use super::*;
     use crate::types::acceptance::SizeCheck;
+    use crate::types::resets::CANCEL_TIME;
 
     /// A clock that moves only when the test sets it.
     #[derive(Clone, Default)]
@@ -485,30 +470,57 @@ mod tests {
     }
 
     #[test]
-    fn events_discarded_with_a_stream_do_not_count_as_written() {
-        let (connection, tracker) = connected();
-        connection.set_reading(true);
+    fn events_discarded_with_a_stream_are_not_confirmed_by_later_pings() {
+        let connection = Connection::over_network(Clock::new(ManualTime::default()));
+        let tracker = DeliveryTracker::new(connection.clone());
         tracker.record_written(3);
-        connection.set_reading(false);
-        assert_eq!(connection.ping(), None);
+        connection.record_ping_ack(connection.ping().unwrap());
+        tracker.record_written(5);
+
+        connection.record_reset();
+        connection.mark_resets_applied();
+        tracker.record_poll();
+        for events in 6..10 {
+            connection.record_ping_ack(connection.ping().unwrap());
+            tracker.record_written(events);
+            assert_eq!(tracker.delivered(), Some(3));
+        }
     }
 
     #[test]
-    fn an_ack_that_follows_a_reset_confirms_only_streams_that_were_written_since() {
+    fn an_ack_that_follows_a_reset_confirms_only_streams_that_were_seen_open_since() {
         let connection = Connection::over_network(Clock::new(ManualTime::default()));
         let canceled = DeliveryTracker::new(connection.clone());
         let open = DeliveryTracker::new(connection.clone());
-        canceled.record_written(3);
-        connection.record_ping_ack(connection.ping().unwrap());
         canceled.record_written(5);
-        open.record_written(1);
-
-        connection.record_reset();
         open.record_written(2);
+
+        connection.record_reset();
         connection.record_ping_ack(connection.ping().unwrap());
+        canceled.record_poll();
+        canceled.record_poll();
+
+        connection.mark_resets_applied();
+        open.record_poll();
+        open.record_poll();
         connection.record_reset();
 
-        assert_eq!((canceled.delivered(), open.delivered()), (Some(3), Some(2)));
+        assert_eq!((canceled.delivered(), open.delivered()), (Some(0), Some(2)));
+    }
+
+    #[test]
+    fn an_old_reset_does_not_hide_a_new_one() {
+        let time = ManualTime::default();
+        let connection = Connection::over_network(Clock::new(time.clone()));
+        let tracker = DeliveryTracker::new(connection.clone());
+        tracker.record_written(3);
+        connection.record_reset();
+
+        *time.0.lock() = CANCEL_TIME;
+        connection.record_reset();
+        connection.record_ping_ack(connection.ping().unwrap());
+
+        assert_eq!(tracker.delivered(), Some(0));
     }
 
     #[test]
@@ -522,8 +534,12 @@ mod tests {
         connection.record_ping_ack(connection.ping().unwrap());
         assert_eq!(tracker.delivered(), Some(0));
 
+        *time.0.lock() = CANCEL_TIME / 2;
+        connection.record_reset();
+        assert_eq!(tracker.delivered(), Some(0));
+
         *time.0.lock() = CANCEL_TIME;
-        assert_eq!(tracker.delivered(), Some(3));
+        assert_eq!(tracker.delivered(), Some(3), "a reset that follows the ack does not matter");
     }
 
     #[test]

@@ -12,5 +12,6 @@ pub mod kafka;
 pub mod log_limiter;
 pub mod message;
 pub mod names;
+mod resets;
 pub(crate) mod response_budget;
 pub mod wall_clock;

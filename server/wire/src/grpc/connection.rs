@@ -190,7 +190,9 @@ impl<T: AsyncRead + Unpin> AsyncRead for MonitoredConnection<T> {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_close_delay(cx));
         self.connection.register_writer(cx.waker());
-        self.connection.set_reading(false);
+        // The library reads only after it has processed every complete frame.
+        self.connection.mark_resets_applied();
+
         let capacity = buf.remaining();
         let before = buf.filled().len();
         let result = match Pin::new(&mut self.io).poll_read(cx, buf) {
@@ -200,7 +202,6 @@ impl<T: AsyncRead + Unpin> AsyncRead for MonitoredConnection<T> {
         };
         let read = &buf.filled()[before..];
         self.scan(read);
-        self.connection.set_reading(!read.is_empty());
         let is_end = result.is_err() || (capacity > 0 && read.is_empty());
         if is_end && self.delay_close(cx) { Poll::Pending } else { Poll::Ready(result) }
     }
@@ -232,7 +233,6 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
         ready!(self.poll_ping(cx));
 
         let this = &mut *self;
-        this.connection.set_reading(false);
         if this.acceptance.is_between_sent_frames()
             && bufs.first().is_some_and(|frames| this.probes.holds_back(frames, &this.clock))
         {
@@ -257,7 +257,6 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // The library flushes only between frames.
-        self.connection.set_reading(false);
         ready!(self.poll_ping(cx));
         self.prepare_ping(cx);
         ready!(self.poll_ping(cx));

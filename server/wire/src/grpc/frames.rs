@@ -21,7 +21,8 @@ pub(super) const RST_STREAM: u8 = 3;
 pub(super) const PING: u8 = 6;
 pub(super) const GOAWAY: u8 = 7;
 pub(super) const ACK_FLAG: u8 = 1;
-const NO_ERROR: [u8; 4] = [0; 4];
+const ERROR_CODE_BYTES: usize = 4;
+const NO_ERROR: [u8; ERROR_CODE_BYTES] = [0; ERROR_CODE_BYTES];
 
 /// Encodes a ping frame with the given number as its payload.
 pub(super) fn ping(number: u64) -> [u8; HEAD_BYTES] {
@@ -36,6 +37,8 @@ pub struct Scanner {
     /// The part of the frame's head received so far.
     head: [u8; HEAD_BYTES],
     filled: usize,
+    /// How much of the payload belongs to the head. Zero until the header is complete.
+    head_payload: usize,
     /// The bytes that remain to be skipped.
     to_skip: usize,
     has_begun: bool,
@@ -51,7 +54,7 @@ impl Scanner {
             let skipped = self.to_skip.min(bytes.len());
             self.to_skip -= skipped;
             bytes = &bytes[skipped..];
-            let wanted = if self.filled >= HEADER_BYTES { HEAD_BYTES } else { HEADER_BYTES };
+            let wanted = HEADER_BYTES + self.head_payload;
             let (more, later) = bytes.split_at(bytes.len().min(wanted - self.filled));
             self.head[self.filled..self.filled + more.len()].copy_from_slice(more);
             self.filled += more.len();
@@ -65,14 +68,22 @@ impl Scanner {
     fn parse_head(&mut self) -> Option<ClientFrame> {
         let [high, middle, low, kind, flags, _, _, _, _, payload @ ..] = self.head;
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
-        let payload_bytes = self.filled - HEADER_BYTES;
-        if payload_bytes == 0 && length >= payload.len() && (kind == GOAWAY || (kind == PING && flags & ACK_FLAG != 0))
-        {
-            // Wait for the payload, which is part of the head.
+        let needed = match kind {
+            // A reset is reported only when the library has its whole frame too.
+            RST_STREAM => ERROR_CODE_BYTES,
+            GOAWAY => payload.len(),
+            PING if flags & ACK_FLAG != 0 => payload.len(),
+            _ => 0,
+        };
+        if self.head_payload < needed && needed <= length {
+            self.head_payload = needed;
             return None;
         }
+
+        let payload_bytes = std::mem::take(&mut self.head_payload);
         self.to_skip = length - payload_bytes;
         self.filled = 0;
+
         match kind {
             RST_STREAM => Some(ClientFrame::Reset),
             PING if payload_bytes > 0 => Some(ClientFrame::PingAck(u64::from_be_bytes(payload))),
@@ -121,5 +132,19 @@ pub(super) mod tests {
                 assert_eq!(found, expected, "in chunks of {size} bytes");
             }
         }
+    }
+
+    #[test]
+    fn a_reset_is_reported_only_with_its_last_byte() {
+        let input = frames(&[(RST_STREAM, &[0; 4])]);
+        let (start, last_byte) = input.split_at(input.len() - 1);
+        let mut scanner = Scanner::default();
+        let mut found = Vec::new();
+
+        scanner.scan(start, |frame| found.push(frame));
+        assert_eq!(found, []);
+
+        scanner.scan(last_byte, |frame| found.push(frame));
+        assert_eq!(found, [ClientFrame::Reset]);
     }
 }

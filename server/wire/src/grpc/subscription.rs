@@ -113,6 +113,9 @@ impl http_body::Body for WriteTrackingBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<http_body::Frame<Bytes>, Status>>> {
+        // hyper checks for a reset before each poll.
+        self.written.record_poll();
+
         if let Some(tail) = self.tail.take() {
             return Poll::Ready(Some(Ok(http_body::Frame::data(tail))));
         }

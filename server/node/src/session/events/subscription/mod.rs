@@ -330,6 +330,11 @@ impl WriteProgress {
         self.0.taken()
     }
 
+    /// Records that the transport, having just found the stream open, polls it for more data.
+    pub fn record_poll(&self) {
+        self.0.arrivals.record_poll();
+    }
+
     /// Records that the first `events` events were written.
     pub fn record_written(&self, events: u64) {
         self.0.arrivals.record_written(events);
