@@ -151,6 +151,11 @@ impl Maintenance {
                     shared.snapshots.release(Reserve::Compaction).await.ok();
                 }
                 if engine.status().is_leader() {
+                    // An entry that did not fit while this node followed no longer holds it back.
+                    if !batcher.has_parked() && shared.log.has_space_for(0) {
+                        shared.set_disk_full(false);
+                    }
+
                     // A single node has no peers that need to learn the time.
                     batcher.propose_tick(if has_peers { tick_interval } else { Duration::MAX });
                 }

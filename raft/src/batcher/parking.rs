@@ -45,6 +45,11 @@ impl Batcher {
         }
     }
 
+    /// Returns whether an entry is parked.
+    pub(crate) fn has_parked(&self) -> bool {
+        self.0.state.lock().parking == Parking::Parked
+    }
+
     /// Proposes the parked entry.
     pub(crate) fn admit(&self, entry: ParkedEntry) {
         let mut state = self.0.state.lock();

@@ -132,6 +132,36 @@ async fn an_admitted_message_that_fits_on_no_follower_does_not_block_the_drain()
     assert_all_return(&cluster).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_follower_that_is_elected_on_a_full_disk_is_healthy_once_space_is_freed() {
+    let (mut cluster, disks) = start([96; 3]).await;
+    let client = Client::connect(&cluster.nodes[0].grpc()).await;
+    let large = message("work", vec![7; 12 << 20]);
+    let is_full = |node: &Server| node.log().contains("this node stores nothing");
+    let are_full = async || cluster.nodes[1..].iter().all(is_full).then_some(());
+
+    // As above, the leader usually admits the message.
+    disks[1..].iter().for_each(|disk| disk.leave_free(0).unwrap());
+    tokio::select! {
+        () = wait_until("two full followers", WAIT_TIMEOUT, are_full) => {}
+        result = client.send(large) => assert!(result.is_error),
+    }
+
+    cluster.nodes[0].kill();
+    cluster.leader().await;
+    disks[1..].iter().for_each(|disk| disk.remove_filler().unwrap());
+    cluster.nodes[0].restart().await;
+
+    assert_all_return(&cluster).await;
+}
+
+fn segments_of_at_least(bytes: u64, disk: &SmallDisk) -> usize {
+    let files = std::fs::read_dir(disk.path().join("data/log")).unwrap();
+
+    files.flatten().filter(|file| file.metadata().is_ok_and(|metadata| metadata.len() >= bytes)).count()
+}
+
 /// Half a segment is more than the reserve for compaction.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs to mount a file system: tests/run all"]
@@ -144,6 +174,10 @@ async fn large_segments_are_compacted_on_a_disk_without_free_space() {
         client.fill("work", [vec![7; 1 << 20]]).await;
         client.fill("kept", [vec![7; 1 << 20]]).await;
     }
+
+    // Compaction borrows the second spare, which a node allocates a second after its start.
+    let has_spares = async || (segments_of_at_least(32 * MIB, &disk) == 6).then_some(());
+    wait_until("four segments and two spares", WAIT_TIMEOUT, has_spares).await;
 
     disk.leave_free(0).unwrap();
     let free = || server.metric("kubemq_store_free_bytes");

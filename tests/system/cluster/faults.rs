@@ -272,6 +272,7 @@ async fn node_with_a_full_disk_blocks_no_writes_and_catches_up_later() {
     disk.remove_filler().expect("to free disk space");
     cluster.nodes[2].wait_for_log("this node stores entries again").await;
     cluster.wait_until_healthy().await;
+    cluster.nodes[2].wait_until_in_service().await;
     cluster.nodes[0].kill();
     take_all(&Client::connect(&cluster.nodes[2].grpc()).await, "queue", &bodies).await;
 }
