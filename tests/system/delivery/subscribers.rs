@@ -10,6 +10,7 @@ use kubemq_proto::kubemq::Subscribe;
 use kubemq_proto::kubemq::subscribe::EventsStoreType;
 use kubemq_runtime::OnFailure;
 use kubemq_runtime::sync::watch;
+use kubemq_tests::api::Api;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::Options;
 use kubemq_tests::stored::{from, from_first, stored};
@@ -188,13 +189,14 @@ async fn clean_disconnect_causes_no_redelivery() {
         client.store("goodbye", [101 + number]).await;
         // The stream and the connection close together, as when a program exits.
         let other = Client::connect(&server.grpc()).await;
-        let mut subscription = wait_until("the client id to be released", WAIT_TIMEOUT, async || {
-            other.try_read(from_first("goodbye", "c")).await.ok()
-        })
-        .await;
+        let mut subscription = other.read(from_first("goodbye", "c")).await;
         let expected: Vec<u64> = if number == 0 { (1..=101).collect() } else { vec![101 + number] };
         assert_eq!(subscription.sequences(expected.len()).await, expected, "round {number}");
         drop((subscription, other));
+
+        // A subscription that overlaps with this one could start at its old offset.
+        let has_left = |list: &serde_json::Value| list["items"][0]["members"] == 0;
+        Api::of(&server).get_when("/channels/events_store/goodbye/subscribers", has_left).await;
     }
 }
 
