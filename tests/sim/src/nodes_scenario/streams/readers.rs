@@ -4,7 +4,7 @@
 use std::future::poll_fn;
 use std::time::Duration;
 
-use kubemq_broker::{Name, State, SubscriberKey};
+use kubemq_broker::{Channel, Name, State, SubscriberKey};
 use kubemq_node::session::{DeliveredEvent, Position, Subscriber};
 use kubemq_node::types::connection::Connection;
 use kubemq_node::types::kafka::{
@@ -147,12 +147,18 @@ impl StreamClient {
         };
 
         let min_entry = read_state(&running, State::entry);
+        let first_new = read_state(&running, |state| state.topic(self.stream.name).map_or(1, Channel::next_sequence));
         let position = reading.from.map_or(Position::First, Position::Sequence);
         let mut subscription = session.stored_events().subscribe_stored(&subscriber, position).await.ok()?;
         let mut next = reading.from;
 
         for count in 1.. {
             let event = poll_fn(|cx| subscription.poll_next(cx)).await.ok()?.into_event().ok()?;
+            // The requested event may still be on its way. A subscription past the end starts with the next new event.
+            if count == 1 && event.sequence >= first_new {
+                next = next.map(|from| from.min(event.sequence));
+            }
+
             self.check(self.check_event(&running, &event, next, min_entry));
             subscription.write_progress().record_written(count);
             if event.sequence >= reading.last {
