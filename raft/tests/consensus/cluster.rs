@@ -10,7 +10,7 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_raft::memory_network::{MemoryNetwork, NetworkConditions, PartitionMode, Traffic};
 use kubemq_raft::network::StreamKind;
-use kubemq_raft::{Error, Member, Node, Options, PeerError, Role, Store, TimeFile};
+use kubemq_raft::{Batch, Error, Member, Node, Options, Origin, PeerError, Role, Store, TimeFile};
 use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::watch;
 use kubemq_storage::fs::faulty::{Fault, Operation};
@@ -168,6 +168,34 @@ async fn a_leader_whose_disk_hangs_during_a_purge_still_commits() {
 
     cluster.write(10..15).await;
     assert!(leader.node.status().is_leader());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_that_is_elected_on_a_full_disk_stores_entries_once_space_is_freed() {
+    let mut cluster = Cluster::form(3, without_election_timeouts).await;
+    cluster.running[&1].node.elect();
+    cluster.write(0..5).await;
+    cluster.wait_until_converged().await;
+
+    // The entry is larger than the space that the followers have allocated or reserved.
+    for id in [2, 3] {
+        let disk = &cluster.disks[&id];
+        disk.set_capacity(u64::MAX - disk.free_space("/data".as_ref()).await.unwrap());
+    }
+    let operations = vec![vec![7; 16 << 20].into()].into();
+    let batch = Batch { origin: Origin { node: 8, epoch: 1 }, number: 1, operations };
+    cluster.running[&1].node.submit(batch, cluster.runtime.clock.now() + TEST_TIMEOUT, drop).unwrap();
+
+    let are_full = || [2, 3].iter().all(|id| cluster.running[id].node.is_disk_full());
+    cluster.until("two full followers", || are_full().then_some(())).await;
+
+    cluster.kill(1).await;
+    cluster.running.values().for_each(|voter| voter.node.on_leader_exit(1));
+    let leader = &cluster.running[&cluster.leader().await].node;
+
+    // No write follows, so the leader must notice the space by itself.
+    cluster.disks.values().for_each(|disk| disk.set_capacity(u64::MAX));
+    cluster.until("a leader with space", || (!leader.is_disk_full()).then_some(())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
