@@ -298,7 +298,7 @@ impl Leadership {
         }
     }
 
-    /// Acts as the leader until the future is dropped.
+    /// Acts as the leader until the future is dropped. Returns if the outbox fails first, so that the caller retries.
     async fn lead_in(&self, term: u64) {
         // Apply everything that earlier leaders committed before starting.
         self.catch_up().await;
@@ -309,11 +309,13 @@ impl Leadership {
         routing.followers.begin(term);
         self.open_outbox();
         // Do not redeliver messages that this node settled under earlier leaders, or that other nodes hold.
-        if outbox.applied().await.is_ok() {
-            self.wait_for_claims(term).await;
-            self.start_leading();
-            tracing::info!(term, "this node is now the leader");
+        if outbox.applied().await.is_err() {
+            return;
         }
+
+        self.wait_for_claims(term).await;
+        self.start_leading();
+        tracing::info!(term, "this node is now the leader");
         std::future::pending().await
     }
 
@@ -334,7 +336,7 @@ impl Leadership {
         self.routing.followers.all_claimed(term, others.len(), running, is_responsive, stretch, &self.clock).await;
     }
 
-    /// Follows `leader` until the link to it ends or this process stalls.
+    /// Follows `leader` until the link to it ends, the outbox fails, or this process stalls.
     async fn follow(&self, leader: u64, term: u64) {
         let Self { routing, outbox, clock, shared_state, node, .. } = self;
         let link = routing.links.wait_for_link(leader).await;
@@ -349,14 +351,17 @@ impl Leadership {
         let following = async {
             self.catch_up().await;
             self.open_outbox();
-            if outbox.applied().await.is_ok() {
-                let lost = shared_state.failover().release_unsettled(*node, || outbox.take_unsettled());
-                for (channel, sequences) in lost {
-                    remote.release(*node, channel, &mut sequences.into_iter());
-                }
-                self.serving.send(true);
-                tracing::info!(term, leader = routing.links.name_of(leader), "this node is now a follower");
+            if outbox.applied().await.is_err() {
+                return;
             }
+
+            let lost = shared_state.failover().release_unsettled(*node, || outbox.take_unsettled());
+            for (channel, sequences) in lost {
+                remote.release(*node, channel, &mut sequences.into_iter());
+            }
+
+            self.serving.send(true);
+            tracing::info!(term, leader = routing.links.name_of(leader), "this node is now a follower");
             link.ended().await;
         };
         tokio::select! {

@@ -313,3 +313,33 @@ async fn a_retired_epoch_is_followed_by_exactly_one_new_epoch() {
     }
     node.stop().await;
 }
+
+/// All tasks share one thread, so the spawned one runs between the opening of the outbox and its first batch.
+#[tokio::test]
+async fn a_new_leader_serves_even_if_its_outbox_gives_up_while_it_starts() {
+    let node = start(&MemoryDisk::default()).await;
+    node.ready().await;
+    let replica = node.replica().clone();
+    let runtime = node.replica().runtime();
+
+    let (done, gave_up) = oneshot::channel();
+    runtime.tasks.spawn("health check", OnFailure::Log, async move {
+        let outbox = replica.outbox();
+        loop {
+            let losses = replica.leadership().losses();
+            let epoch = outbox.inner.lock().epoch.unwrap();
+            outbox.retire(epoch);
+            replica.leadership().lost_since(losses).await;
+            replica.leadership().available_for_sends().await.unwrap();
+
+            if !replica.leadership().is_serving() && outbox.inner.lock().unconfirmed.is_empty() {
+                outbox.give_up();
+                return done.send(()).unwrap();
+            }
+        }
+    });
+
+    runtime.clock.timeout(TIMEOUT, gave_up).await.unwrap().unwrap();
+    runtime.clock.timeout(TIMEOUT, node.replica().leadership().wait_until_serving()).await.expect("a leader");
+    node.stop().await;
+}
