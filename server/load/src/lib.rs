@@ -53,6 +53,12 @@ const MIN_DURATION: Duration = Duration::from_millis(1);
 /// Default number of messages in flight for a closed loop.
 const CLOSED_LOOP_IN_FLIGHT: u64 = 64;
 
+/// Max attempts to delete a channel that still has subscribers.
+const DELETE_ATTEMPTS: u32 = 20;
+
+/// The pause after each of those attempts.
+const DELETE_BACKOFF: Duration = Duration::from_millis(50);
+
 /// Measure a broker's throughput and latency
 #[derive(Debug, clap::Args)]
 pub struct Bench {
@@ -348,13 +354,25 @@ impl Load {
 
     /// Deletes the load's channels with all their messages, except those in `kept`.
     async fn clean_up(&self, client: &mut Client, runtime: &Runtime, kept: &[String]) -> Result<(), Failure> {
-        for channel in (0..self.channels).map(|number| self.channel(number)) {
-            if kept.contains(&channel) {
-                output::note(format_args!("keeping {channel} because it existed before this run"));
-                continue;
+        for channel in kept {
+            output::note(format_args!("keeping {channel} because it existed before this run"));
+        }
+
+        let mut channels: Vec<String> = (0..self.channels).map(|number| self.channel(number)).collect();
+        for _ in 0..DELETE_ATTEMPTS {
+            channels.retain(|channel| !kept.contains(channel));
+            for channel in &channels {
+                let tags = [("channel_type", self.kind().name()), ("channel", channel.as_str())];
+                channels::manage(client, runtime, &self.client_id, "delete-channel", &tags).await?;
             }
-            let tags = [("channel_type", self.kind().name()), ("channel", channel.as_str())];
-            channels::manage(client, runtime, &self.client_id, "delete-channel", &tags).await?;
+
+            if channels.is_empty() || matches!(self.kind(), Kind::Queue | Kind::EventsStore) {
+                break;
+            }
+
+            // The other kinds stay listed while they have subscribers, and the broker may not have seen ours leave yet.
+            runtime.clock.sleep(DELETE_BACKOFF).await;
+            channels = self.existing(client, runtime).await.unwrap_or_default();
         }
         Ok(())
     }
