@@ -93,6 +93,10 @@ pub mod outbox {
     };
 }
 
+pub mod links {
+    pub use crate::links::FLUSH_TIMEOUT;
+}
+
 pub mod outgoing {
     pub use crate::links::outgoing::{MAX_OFFERED_BYTES, MAX_QUEUED_BYTES, MAX_WAITING_BYTES};
 }

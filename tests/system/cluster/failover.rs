@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{
     Event, EventReceive, QueueMessage, QueueMessagePolicy, QueuesDownstreamRequest,
@@ -14,6 +15,7 @@ use kubemq_runtime::{OnFailure, Random};
 use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_all, take_sent};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary, free_port};
+use kubemq_tests::pubsub::{executed, request};
 use kubemq_tests::settings::{kill_rounds_and_seed, setting};
 use kubemq_tests::shim::slow_disk;
 use kubemq_tests::wait::{WAIT_TIMEOUT, now, runtime, timeout, wait_until};
@@ -95,6 +97,35 @@ async fn messages_sent_to_one_node_are_received_at_any_node() {
             assert_eq!(response.unwrap().into_inner().body, "yes");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_that_shuts_down_passes_on_the_responses_that_it_has_accepted() {
+    // The wait at shutdown grows with the election timeout, so a busy machine cannot use it up.
+    let arguments = ["--set", "cluster.electionTimeoutMilliseconds=10000"].map(str::to_owned).into();
+    let cluster = Cluster::start_with(&Options { arguments, ..Options::default() }).await;
+    let leader = cluster.leader().await;
+    let [asking, stopping] = [1, 2].map(|step| &cluster.nodes[(leader + step) % 3]);
+    let requester = Client::connect(&asking.grpc()).await;
+    let responder = Client::connect(&stopping.grpc()).await;
+    let mut queries = responder.requests(SubscribeType::Queries, "lookup", "").await;
+
+    let respond_and_stop = async {
+        // The response is larger than a socket's buffer, so part of it is still on the stopping node.
+        let response = Response { body: vec![7; 6 << 20].into(), ..executed(&queries.next().await) };
+        let respond = async move {
+            responder.send_response(response).await.unwrap();
+            drop((queries, responder));
+            stopping.terminate();
+            // Long enough for a node that does not wait to exit.
+            sleep(Duration::from_millis(150)).await;
+        };
+        asking.freeze_during(respond).await;
+    };
+    let query = request(RequestType::Query, "lookup", "x", 20_000);
+    let (response, ()) = tokio::join!(requester.send_request(query), respond_and_stop);
+
+    assert_eq!(response.unwrap().body.len(), 6 << 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -51,8 +51,8 @@ const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Dura
 const STABLE_LINK_AGE: Duration = Duration::from_secs(1);
 /// How long a refused connection remains evidence that the peer's process has exited.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(50);
-/// How long a leader that shuts down waits for the other nodes to take note.
-const LEAVE_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a node that shuts down waits for the other nodes to receive what it has sent.
+pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between the response to a ping and the next ping on a link.
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a ping waits for its response, which may be behind a large message. The peer takes a longer gap between
@@ -234,11 +234,14 @@ impl Links {
     }
 
     /// Tells the other nodes that this node has no clients any more, so that the next leader does not wait for its claims.
-    pub(crate) async fn announce_leaving(&self) {
+    pub(crate) fn announce_leaving(&self) {
         self.notify_all(&Notification::Claims(Claims { term: ALL_TERMS, held: Vec::new(), received: Vec::new() }));
+    }
 
+    /// Waits until the other nodes have received what is queued on the links to them, such as responses to queries.
+    pub(crate) async fn flush(&self) {
         let flushed = self.broadcast(&Flush).into_stream().count();
-        self.0.runtime.clock.timeout(self.stretch(LEAVE_TIMEOUT), flushed).await.ok();
+        self.0.runtime.clock.timeout(self.stretch(FLUSH_TIMEOUT), flushed).await.ok();
     }
 
     /// Maintains a link to every other member of the cluster until the node stops.

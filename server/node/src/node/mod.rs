@@ -337,8 +337,9 @@ impl Node {
         }
 
         if replica.leadership().is_leader() {
-            replica.links().announce_leaving().await;
+            replica.links().announce_leaving();
         }
+        replica.links().flush().await;
 
         abort_all(self.tasks).await;
         log_drops(replica);
