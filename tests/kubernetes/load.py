@@ -5,6 +5,7 @@ import contextlib
 import http.client
 import itertools
 import json
+import socket
 import subprocess
 import threading
 
@@ -12,6 +13,14 @@ from release import ENVIRONMENT, PROGRAM, wait_until
 
 SENDS_PER_SECOND = 20
 CALL_TIMEOUT_SECONDS = 60
+
+
+def accepts_connections(address):
+    host, port = address.split(":")
+
+    with contextlib.suppress(OSError), socket.create_connection((host, port), CALL_TIMEOUT_SECONDS):
+        return True
+    return False
 
 
 class Load:
@@ -26,11 +35,15 @@ class Load:
         self.acknowledged = {"live": [], "backlog": []}
         self.uncertain = set()
         self.failures = []
-        wait_until("the Service", self.responds)
+        wait_until("the Service for REST", self.responds)
+
+        # Each Service opens at its own time, and the consumer does not retry its first connection.
+        grpc = test.address("grpc")
+        wait_until("the Service for gRPC", lambda: accepts_connections(grpc))
 
         self.received = test.directory / "received"
         with self.received.open("w") as output:
-            arguments = ["queues", "receive", "live", "--watch", "--raw", "--address", test.address("grpc")]
+            arguments = ["queues", "receive", "live", "--watch", "--raw", "--address", grpc]
             self.consumer = subprocess.Popen([PROGRAM, *arguments], stdout=output, env=ENVIRONMENT)
 
         self.stopping = threading.Event()
