@@ -216,11 +216,15 @@ impl Process {
                 tracing::warn!("shutdown cut off responses to slow clients; raise shutdown.graceSeconds to avoid this");
             }
         };
+
+        let clock = &self.runtime.clock;
+        let began = clock.now();
+        let time_allowed = grace.saturating_sub(EXIT_MARGIN);
         let stopping = async {
             tokio::join!(ports, bindings);
-            Box::pin(node.stop()).await;
+            node.stop_within(time_allowed.saturating_sub(clock.now().since(began))).await;
         };
-        let has_stopped = self.runtime.clock.timeout(grace.saturating_sub(EXIT_MARGIN), stopping).await.is_ok();
+        let has_stopped = clock.timeout(time_allowed, stopping).await.is_ok();
         if !has_stopped {
             tracing::warn!(grace_seconds = grace.as_secs(), "shutdown exceeded the grace period and was aborted");
         }

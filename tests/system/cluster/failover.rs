@@ -99,11 +99,33 @@ async fn messages_sent_to_one_node_are_received_at_any_node() {
     }
 }
 
+/// Starts a cluster whose nodes wait up to 20 s for each other at shutdown, because that wait grows with the election
+/// timeout.
+async fn cluster_with_long_shutdown_wait(grace_seconds: u32) -> Cluster {
+    let grace = format!("shutdown.graceSeconds={grace_seconds}");
+    let arguments = ["--set", "cluster.electionTimeoutMilliseconds=10000", "--set", &grace].map(str::to_owned).into();
+    Cluster::start_with(&Options { arguments, ..Options::default() }).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_frozen_node_does_not_use_up_the_grace_period_of_another() {
+    let mut cluster = cluster_with_long_shutdown_wait(8).await;
+    let leader = cluster.leader().await;
+    let [frozen, stopping] = cluster.nodes.get_disjoint_mut([(leader + 1) % 3, (leader + 2) % 3]).unwrap();
+
+    let stop = async {
+        stopping.terminate();
+        assert!(stopping.wait_exit(WAIT_TIMEOUT).await.success());
+    };
+    frozen.freeze_during(stop).await;
+
+    let log = stopping.log();
+    assert!(!log.contains("exceeded the grace period"), "{log}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_shuts_down_passes_on_the_responses_that_it_has_accepted() {
-    // The wait at shutdown grows with the election timeout, so a busy machine cannot use it up.
-    let arguments = ["--set", "cluster.electionTimeoutMilliseconds=10000"].map(str::to_owned).into();
-    let cluster = Cluster::start_with(&Options { arguments, ..Options::default() }).await;
+    let cluster = cluster_with_long_shutdown_wait(120).await;
     let leader = cluster.leader().await;
     let [asking, stopping] = [1, 2].map(|step| &cluster.nodes[(leader + step) % 3]);
     let requester = Client::connect(&asking.grpc()).await;

@@ -239,9 +239,9 @@ impl Links {
     }
 
     /// Waits until the other nodes have received what is queued on the links to them, such as responses to queries.
-    pub(crate) async fn flush(&self) {
+    pub(crate) async fn flush(&self, max_wait: Duration) {
         let flushed = self.broadcast(&Flush).into_stream().count();
-        self.0.runtime.clock.timeout(self.stretch(FLUSH_TIMEOUT), flushed).await.ok();
+        self.0.runtime.clock.timeout(self.stretch(FLUSH_TIMEOUT).min(max_wait), flushed).await.ok();
     }
 
     /// Maintains a link to every other member of the cluster until the node stops.

@@ -324,10 +324,15 @@ impl Node {
     /// Stops the node after its clients have disconnected. Commits the submitted operations, transfers leadership and
     /// syncs the log.
     pub fn stop(self) -> BoxFuture<'static, ()> {
-        Box::pin(self.drain_and_close())
+        self.stop_within(Duration::MAX)
     }
 
-    async fn drain_and_close(self) {
+    /// Stops the node like [`Self::stop`], in a process that exits after `time_left`.
+    pub fn stop_within(self, time_left: Duration) -> BoxFuture<'static, ()> {
+        Box::pin(self.drain_and_close(time_left))
+    }
+
+    async fn drain_and_close(self, time_left: Duration) {
         let replica = self.gateway.replica();
         // Without a leader nothing can be committed.
         if replica.outbox().is_open()
@@ -339,7 +344,8 @@ impl Node {
         if replica.leadership().is_leader() {
             replica.links().announce_leaving();
         }
-        replica.links().flush().await;
+        // A silent peer must not use up the time for the leadership transfer and the sync.
+        replica.links().flush(time_left / 4).await;
 
         abort_all(self.tasks).await;
         log_drops(replica);
