@@ -32,6 +32,7 @@ use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
 use kubemq_runtime::Runtime;
 use kubemq_schema::quantities;
 use tokio::runtime::Builder;
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
@@ -234,9 +235,13 @@ impl LoadFlags {
             output::line(heading(&load))?;
         }
         let kept = if self.delete { Vec::new() } else { load.existing(&mut client, runtime).await? };
+
+        let mut terminate = signal(SignalKind::terminate())
+            .map_err(|error| Failure::Failed(format!("cannot handle signals: {error}")))?;
         let report = tokio::select! {
             biased;
             _ = tokio::signal::ctrl_c() => Err(Failure::Failed("interrupted".to_owned())),
+            _ = terminate.recv() => Err(Failure::Failed("interrupted".to_owned())),
             report = load.run(runtime, |progress| output::note(format_args!("{}", progress_line(progress)))) => report,
         };
         if !self.keep {

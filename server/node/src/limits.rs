@@ -94,7 +94,7 @@ pub mod outbox {
 }
 
 pub mod links {
-    pub use crate::links::FLUSH_TIMEOUT;
+    pub use crate::links::{ANNOUNCEMENT_TIMEOUT, FLUSH_TIMEOUT};
 }
 
 pub mod outgoing {

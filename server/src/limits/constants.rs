@@ -39,6 +39,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("time to send a request body to the management port", Time(crate::admin::BODY_LIMITS.timeout)),
     ("time that a call waits for the node to start", Time(wire::STARTUP_WAIT)),
     ("calls that wait for the node to start", Count(wire::MAX_CALLS_AWAITING_STARTUP as u64)),
+    ("time after a start in which sends wait for other nodes' subscriptions", Time(node::links::ANNOUNCEMENT_TIMEOUT)),
     ("log lines in ten seconds about denials", Count(node::log_limiter::MAX_LOG_LINES as u64)),
     ("largest message that does not count against", Bytes(listener::ingest::MAX_UNRESERVED_BYTES as u64)),
     ("time in which an upload that holds ingest memory must send 256 KiB", Time(listener::ingest::STALL_TIMEOUT)),

@@ -123,6 +123,7 @@ impl Process {
             keepalive_interval: config.grpc.keepalive_interval,
             keepalive_timeout: config.grpc.keepalive_timeout,
             completes_go_polls: config.grpc.completes_go_polls,
+            responder_drain_timeout: config.grace / 2,
             ..grpc::GrpcOptions::default()
         };
         let setup = admin::Setup {

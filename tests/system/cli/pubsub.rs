@@ -246,3 +246,16 @@ async fn watching_commands_reconnect_after_a_broker_restart() {
     receiving.kill().unwrap();
     receiving.wait().unwrap();
 }
+
+#[tokio::test]
+async fn a_benchmark_that_is_terminated_deletes_its_channel() {
+    let server = Server::start().await;
+    let is_listed = async || !lines(&run(&server, &["queues", "list", "--filter", "bench"], "").await).is_empty();
+    let bench = command(&server, &["bench", "queue", "--duration", "60", "--rate", "20"]).spawn().unwrap();
+    wait_until("the benchmark's queue", WAIT_TIMEOUT, async || is_listed().await.then_some(())).await;
+
+    assert!(std::process::Command::new("kill").arg(bench.id().to_string()).status().unwrap().success());
+
+    assert_eq!(finish(bench, "").await.status.code(), Some(1));
+    assert!(!is_listed().await);
+}

@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{
     Event, EventReceive, QueueMessage, QueueMessagePolicy, QueuesDownstreamRequest,
@@ -15,7 +14,6 @@ use kubemq_runtime::{OnFailure, Random};
 use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_all, take_sent};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary, free_port};
-use kubemq_tests::pubsub::{executed, request};
 use kubemq_tests::settings::{kill_rounds_and_seed, setting};
 use kubemq_tests::shim::slow_disk;
 use kubemq_tests::wait::{WAIT_TIMEOUT, now, runtime, timeout, wait_until};
@@ -97,57 +95,6 @@ async fn messages_sent_to_one_node_are_received_at_any_node() {
             assert_eq!(response.unwrap().into_inner().body, "yes");
         }
     }
-}
-
-/// Starts a cluster whose nodes wait up to 20 s for each other at shutdown, because that wait grows with the election
-/// timeout.
-async fn cluster_with_long_shutdown_wait(grace_seconds: u32) -> Cluster {
-    let grace = format!("shutdown.graceSeconds={grace_seconds}");
-    let arguments = ["--set", "cluster.electionTimeoutMilliseconds=10000", "--set", &grace].map(str::to_owned).into();
-    Cluster::start_with(&Options { arguments, ..Options::default() }).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_frozen_node_does_not_use_up_the_grace_period_of_another() {
-    let mut cluster = cluster_with_long_shutdown_wait(8).await;
-    let leader = cluster.leader().await;
-    let [frozen, stopping] = cluster.nodes.get_disjoint_mut([(leader + 1) % 3, (leader + 2) % 3]).unwrap();
-
-    let stop = async {
-        stopping.terminate();
-        assert!(stopping.wait_exit(WAIT_TIMEOUT).await.success());
-    };
-    frozen.freeze_during(stop).await;
-
-    let log = stopping.log();
-    assert!(!log.contains("exceeded the grace period"), "{log}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_follower_that_shuts_down_passes_on_the_responses_that_it_has_accepted() {
-    let cluster = cluster_with_long_shutdown_wait(120).await;
-    let leader = cluster.leader().await;
-    let [asking, stopping] = [1, 2].map(|step| &cluster.nodes[(leader + step) % 3]);
-    let requester = Client::connect(&asking.grpc()).await;
-    let responder = Client::connect(&stopping.grpc()).await;
-    let mut queries = responder.requests(SubscribeType::Queries, "lookup", "").await;
-
-    let respond_and_stop = async {
-        // The response is larger than a socket's buffer, so part of it is still on the stopping node.
-        let response = Response { body: vec![7; 6 << 20].into(), ..executed(&queries.next().await) };
-        let respond = async move {
-            responder.send_response(response).await.unwrap();
-            drop((queries, responder));
-            stopping.terminate();
-            // Long enough for a node that does not wait to exit.
-            sleep(Duration::from_millis(150)).await;
-        };
-        asking.freeze_during(respond).await;
-    };
-    let query = request(RequestType::Query, "lookup", "x", 20_000);
-    let (response, ()) = tokio::join!(requester.send_request(query), respond_and_stop);
-
-    assert_eq!(response.unwrap().body.len(), 6 << 20);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,6 +16,7 @@ mod network;
 pub(crate) mod out_of_service;
 mod pods;
 mod pubsub;
+mod restarts;
 mod resync;
 mod runbooks;
 mod upgrade;

@@ -21,7 +21,7 @@ pub mod request;
 pub(crate) mod requests;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,7 +31,7 @@ use kubemq_raft::{Node as Raft, PeerError, Status};
 use kubemq_runtime::Backoff;
 use kubemq_runtime::sync::{SyncArc, watch};
 use kubemq_runtime::task::{AbortOnDrop, abort_all};
-use kubemq_runtime::{Clock, OnFailure, Runtime};
+use kubemq_runtime::{Clock, Instant, OnFailure, Runtime};
 use kubemq_storage::log::PartRead;
 use parking_lot::Mutex;
 
@@ -53,6 +53,8 @@ const STABLE_LINK_AGE: Duration = Duration::from_secs(1);
 const EXIT_TIMEOUT: Duration = Duration::from_millis(50);
 /// How long a node that shuts down waits for the other nodes to receive what it has sent.
 pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long after its start a node waits for the other nodes to announce their subscriptions.
+pub const ANNOUNCEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time between the response to a ping and the next ping on a link.
 const PING_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a ping waits for its response, which may be behind a large message. The peer takes a longer gap between
@@ -95,6 +97,9 @@ struct LinksInner {
     /// The nodes whose process this node saw exit, and that it has had no contact with since.
     exited: Mutex<BTreeSet<u64>>,
     names: Mutex<names::Names>,
+    /// The nodes that have announced their subscriptions before the deadline.
+    announced: watch::Sender<BTreeSet<u64>>,
+    announcement_deadline: OnceLock<Instant>,
 }
 
 impl Links {
@@ -119,6 +124,8 @@ impl Links {
             incarnations,
             exited: Mutex::default(),
             names: Mutex::default(),
+            announced: watch::channel(BTreeSet::new()).0,
+            announcement_deadline: OnceLock::new(),
         }))
     }
 
@@ -136,6 +143,32 @@ impl Links {
             incarnations.retain(|node, _| members.contains_key(node));
             incarnations.insert(hello.node, hello.incarnation) != Some(hello.incarnation)
         });
+    }
+
+    /// Returns when the wait for announcements ends. The first call starts it.
+    fn announcement_deadline(&self) -> Instant {
+        *self.0.announcement_deadline.get_or_init(|| self.0.runtime.clock.now() + self.stretch(ANNOUNCEMENT_TIMEOUT))
+    }
+
+    /// Records a ping from `node`. On a new link, the subscriptions precede the first one.
+    pub(crate) fn on_ping(&self, node: u64) {
+        if self.0.runtime.clock.now() < self.announcement_deadline() {
+            self.0.announced.send_if_modified(|announced| announced.insert(node));
+        }
+    }
+
+    /// Waits until every other member has announced its subscriptions, if this node has just started. Cancel safe.
+    pub(crate) async fn wait_for_announcements(&self) {
+        let clock = &self.0.runtime.clock;
+        let deadline = self.announcement_deadline();
+        if clock.now() >= deadline {
+            return;
+        }
+
+        let members = others(&self.0.raft.status());
+        let mut announced = self.0.announced.subscribe();
+        let has_all = |announced: &BTreeSet<u64>| members.keys().all(|node| announced.contains(node));
+        clock.timeout_at(deadline, Box::pin(announced.wait_for(has_all))).await.ok();
     }
 
     /// Returns whether the process of `node` has exited, as far as this node knows.
@@ -246,6 +279,8 @@ impl Links {
 
     /// Maintains a link to every other member of the cluster until the node stops.
     pub(crate) async fn maintain(self) {
+        self.announcement_deadline();
+
         let mut status = self.0.raft.watch();
         let mut tasks: BTreeMap<u64, (Arc<str>, AbortOnDrop<()>)> = BTreeMap::new();
         // A joining node first replays earlier memberships, whose addresses may now belong to another cluster.

@@ -241,3 +241,21 @@ async fn a_request_that_reaches_no_responder_fails_without_its_timeout() {
     assert_eq!(result, Err(NoResponse::NotPassedOn));
     assert_eq!(query(&peer.node, 1, long).await, Err(NoResponse::NotPassedOn));
 }
+
+#[tokio::test]
+async fn a_node_that_has_withdrawn_its_responders_gets_only_events() {
+    for level in [0, Feature::GroupMembers.level()] {
+        let sender = node(1);
+        let mut peer = Peer::new(&sender, 2, level);
+        let _responders = ["", "g"].map(|group| peer.subscribe(Pattern::Queries, group));
+        let mut events = peer.subscribe(Pattern::Events, "g");
+
+        assert!(peer.node.0.interests.withdraw_responders());
+        assert!(!peer.node.0.interests.withdraw_responders());
+        peer.exchange();
+
+        assert_eq!(query(&sender, 1, Duration::ZERO).await, Err(NoResponse::TimedOut));
+        publish(&sender, 1, 1);
+        assert_eq!((peer.exchange(), received(&mut events)), (1, vec![0]));
+    }
+}

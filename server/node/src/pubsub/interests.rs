@@ -13,6 +13,7 @@ use kubemq_broker::Feature;
 use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 
+use super::Pattern;
 use crate::links::Link;
 use crate::links::message::{GroupMember, Interest, Notification};
 use crate::links::request::Broadcast;
@@ -88,6 +89,22 @@ impl Interests {
         }
 
         Some(InterestGuard { status: MemberStatus { interests: self.clone(), id }, interest })
+    }
+
+    /// Ends the interests of all responders, which stay subscribed on this node. Returns whether there were any.
+    pub(super) fn withdraw_responders(&self) -> bool {
+        let is_responder = |interest: &Interest| interest.pattern != Pattern::Events.index();
+        let mut state = self.0.state.lock();
+
+        let mut ended: Vec<Interest> = Vec::new();
+        ended.extend(state.members.extract_if(.., |_, interest| is_responder(interest)).map(|(_, interest)| interest));
+        ended.extend(state.counts.extract_if(.., |interest, _| is_responder(interest)).map(|(interest, _)| interest));
+
+        let had_responders = !ended.is_empty();
+        for interest in ended {
+            state.announce(&Interest { ends: true, ..interest });
+        }
+        had_responders
     }
 
     /// Waits until the other nodes have processed all interests announced so far.

@@ -18,6 +18,7 @@ mod remote;
 mod remote_subscriptions;
 pub(crate) mod routes;
 mod subjects;
+mod unanswered;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +40,7 @@ use self::pending::{Pending, PendingRequest};
 pub(crate) use self::remote_subscriptions::RemoteSubscriptions;
 use self::routes::{Delivered, Route, Routes};
 use self::subjects::has_wildcard;
+use self::unanswered::Unanswered;
 
 pub use self::counters::OTHERS;
 pub use self::routes::Subscription;
@@ -157,6 +159,7 @@ struct PubSubInner {
     queries: Arc<Routes>,
     budget: Arc<Budget>,
     pending: Arc<Pending>,
+    unanswered: Unanswered,
     cache: Cache,
     traffic: Traffic,
     interests: Interests,
@@ -177,6 +180,7 @@ impl PubSub {
             traffic: traffic.clone(),
             budget: Arc::clone(&budget),
             pending: Pending::new(limits.pending_requests),
+            unanswered: Unanswered::new(limits.pending_requests),
             cache: Cache::new(limits.cache_bytes, limits.max_cache_ttl),
             interests: Interests::default(),
             runtime: runtime.clone(),

@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use kubemq_broker::Feature;
 use kubemq_proto::frame::Frame;
-use kubemq_proto::kubemq::{Request, Response};
+use kubemq_proto::kubemq::Response;
 use prost::Message as _;
 
 use super::filters::Filters;
 use super::routes::Recipients;
+use super::unanswered::ReplyTo;
 use super::{ChannelCounters, Pattern, PubSub, pending};
 use crate::links::message::{Interest, Notification, PubSubBatch, ResponseToken};
 use crate::links::outgoing::Offer;
@@ -19,6 +20,8 @@ use crate::links::{Link, LinkObserver, Links};
 
 /// How long another node may take to return its counters.
 const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a node that shuts down checks whether its responders have finished.
+const RESPONDER_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
 impl LinkObserver for PubSub {
     fn opened(&self, link: &Link) {
@@ -37,31 +40,41 @@ impl LinkObserver for PubSub {
         // The sender's node has applied the filters already, unless it is older or has not caught up after a start.
         let may_have_filters = pattern == Pattern::Events && !batch.groups.is_empty();
         let filters = may_have_filters.then(|| Filters::for_batch(&self.0.rules, &batch.subject, &frames)).flatten();
-        let request = frames.first().filter(|_| pattern != Pattern::Events).cloned();
+
+        // A request is recorded before its delivery, because the response may follow at once.
+        let request = frames.first().filter(|_| pattern != Pattern::Events).and_then(ReplyTo::of);
+        if let Some(request) = &request {
+            self.0.unanswered.add(request, self.now());
+        }
 
         let to =
             Recipients { each: batch.for_each, groups: Some(&batch.groups), parts: None, filters: filters.as_ref() };
         let route = self.routes(pattern).route(&batch.subject);
         let outcome = route.deliver_locally(&mut frames, to, self.0.runtime.clock.wall());
 
-        if let Some(request) = request.filter(|_| outcome.taken == 0 && outcome.dropped > 0) {
-            report_drop(link, request);
+        if let Some(ReplyTo { token, .. }) = request.filter(|_| outcome.taken == 0) {
+            self.0.unanswered.remove(&token);
+            if outcome.dropped > 0 && link.supports(Feature::GroupMembers) {
+                link.notify(Notification::RequestDropped(ResponseToken { token }));
+            }
         }
     }
 }
 
-/// Tells the requester's node that no responder here had buffer space for a request.
-fn report_drop(link: &Link, request: Frame) {
-    let [head, body] = request.into_parts();
-
-    if link.supports(Feature::GroupMembers)
-        && let Ok(request) = Request::decode(head.chain(body))
-    {
-        link.notify(Notification::RequestDropped(ResponseToken { token: request.reply_channel }));
-    }
-}
-
 impl PubSub {
+    /// Makes the other nodes stop sending requests to this node's responders, and waits for the responses to those
+    /// that they have sent.
+    pub(crate) async fn drain_responders(&self, links: &Links) {
+        if !self.0.interests.withdraw_responders() {
+            return;
+        }
+        self.wait_for_propagation(links).await;
+
+        while !self.0.unanswered.is_empty(self.now()) {
+            self.0.runtime.clock.sleep(RESPONDER_CHECK_INTERVAL).await;
+        }
+    }
+
     /// Routes a validated response to its requester, on this node or another, and waits while the link to that node is
     /// full. Discards it if no request is waiting. Returns `false` if it could not be passed on.
     pub(crate) async fn respond(&self, links: &Links, mut response: Response) -> bool {
@@ -70,6 +83,8 @@ impl PubSub {
             self.complete(&token, response);
             return true;
         };
+
+        self.0.unanswered.remove(&token);
         let Some(link) = links.get(node) else { return !links.may_be_running(node) };
 
         let payload = response.encode_to_vec().into();

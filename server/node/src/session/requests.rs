@@ -7,7 +7,7 @@ use kubemq_proto::{id, stored};
 use prost::Message as _;
 
 use super::client_limits::Sent;
-use super::{Error, Message, Request, RequestKind, Response, Session, Subscriber, Subscription, validate};
+use super::{Error, Gateway, Message, Request, RequestKind, Response, Session, Subscriber, Subscription, validate};
 use crate::policy::access::Action;
 use crate::pubsub::{NoResponse, Pattern, request_channel};
 use crate::status::traffic::Side;
@@ -156,6 +156,20 @@ impl Requests<'_> {
         let gateway = &self.session.gateway;
         let is_passed_on = gateway.pubsub().respond(gateway.replica().links(), response.into()).await;
         if is_passed_on { Ok(()) } else { Err(Error::NotPassedOn) }
+    }
+}
+
+impl Gateway {
+    /// Lets this node's responders finish the requests that they have from other nodes, which send them no new ones.
+    /// It is a step of the shutdown, which must bound the wait.
+    pub async fn drain_responders(&self) {
+        self.pubsub().drain_responders(self.replica().links()).await;
+    }
+
+    /// Waits until a node that has just started knows the subscribers of the other nodes. An event or a request that
+    /// is sent before would miss them.
+    pub async fn wait_for_remote_subscriptions(&self) {
+        self.replica().links().wait_for_announcements().await;
     }
 }
 

@@ -59,6 +59,8 @@ pub struct GrpcOptions {
     pub keepalive_timeout: Duration,
     /// Whether Go clients are told which of their polls are settled.
     pub completes_go_polls: bool,
+    /// How long responders may take at shutdown to finish the requests from other nodes. [`DRAIN_TIMEOUT`] also applies.
+    pub responder_drain_timeout: Duration,
 }
 
 impl Default for GrpcOptions {
@@ -74,6 +76,7 @@ impl Default for GrpcOptions {
             keepalive_interval: http::KEEP_ALIVE_INTERVAL,
             keepalive_timeout: http::KEEP_ALIVE_TIMEOUT,
             completes_go_polls: false,
+            responder_drain_timeout: DRAIN_TIMEOUT,
         }
     }
 }
@@ -106,14 +109,15 @@ pub fn serve(
     admission: Arc<Admission>,
     other_services: Routes,
 ) -> BoxFuture<'static, ()> {
+    let draining = drain(Arc::clone(&admission), options.responder_drain_timeout);
     let open = open_connection(Arc::clone(&admission), other_services.prepare(), options);
     let server = Server { listener, options: admission.client_port(Port::Grpc), is_grpc: true, open };
-    server.serve(admission.runtime.clone(), drain(admission))
+    server.serve(admission.runtime.clone(), draining)
 }
 
 /// Ends the calls in progress on all client ports: during each outage, and finally at the shutdown. Until then it also
 /// watches for stalls and for changes of the users.
-async fn drain(admission: Arc<Admission>) {
+async fn drain(admission: Arc<Admission>, responder_timeout: Duration) {
     tokio::select! {
         biased;
         () = admission.stopping() => {}
@@ -123,7 +127,16 @@ async fn drain(admission: Arc<Admission>) {
     }
 
     admission.raise_stop();
-    if admission.runtime.clock.timeout(DRAIN_TIMEOUT, admission.calls.idle()).await.is_err() {
+    let clock = &admission.runtime.clock;
+    let finished = async {
+        if let Phase::Stopping(gateway) = admission.phase()
+            && clock.timeout(responder_timeout, gateway.drain_responders()).await.is_err()
+        {
+            tracing::warn!("stopping although some requests from other nodes may have no response yet");
+        }
+        admission.calls.idle().await;
+    };
+    if clock.timeout(DRAIN_TIMEOUT, finished).await.is_err() {
         tracing::warn!("shutdown timed out; aborted the calls still in progress");
     }
     admission.raise_final_stop();

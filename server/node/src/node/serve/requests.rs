@@ -63,7 +63,12 @@ impl ServedLink {
                 let shared_state = replica.shared_state().clone();
                 self.respond(responder, async move { shared_state.wait_until_applied(request.entry).await }.map(Some));
             }
-            Incoming::Flush(_flush, responder) => self.sender.send(responder.respond(())),
+            Incoming::Flush(_flush, responder) => {
+                if let Some(peer) = &self.peer {
+                    replica.links().on_ping(peer.node);
+                }
+                self.sender.send(responder.respond(()));
+            }
             Incoming::SettleTransaction(settle, responder) => {
                 let outcome = server.gateway.settle_forwarded(settle);
                 self.respond(responder, outcome);
