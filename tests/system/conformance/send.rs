@@ -4,6 +4,7 @@
 //! `w_06` tests only `SendQueueMessage`, because all calls share one limit. `w_08` pings every five seconds, as SDKs
 //! do, and for a shorter time every second.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -200,8 +201,9 @@ fn table() -> String {
     ["/proc/net/tcp", "/proc/net/tcp6"].map(|path| std::fs::read_to_string(path).unwrap_or_default()).concat()
 }
 
-/// Returns the remote ports of the established connections to `port` on this machine.
-fn connections(port: u16) -> Vec<u16> {
+/// Returns the remote ports of the established connections to `port` on this machine. The kernel may list one twice
+/// if its table changes during the read.
+fn connections(port: u16) -> BTreeSet<u16> {
     let table = table();
     let port_of = |address: &str| u16::from_str_radix(address.rsplit(':').next().unwrap_or_default(), 16).ok();
     let established = |line: &str| -> Option<u16> {
