@@ -105,6 +105,10 @@ pub mod publishing {
     pub use crate::session::send::publishing::{MAX_PENDING_BYTES, MAX_PENDING_REQUESTS};
 }
 
+pub mod responders {
+    pub use crate::pubsub::remote::RESPONDER_TIMEOUT;
+}
+
 pub mod pubsub_counters {
     pub use crate::pubsub::counters::{MAX_NAME_BYTES, MAX_NAMED_CHANNELS};
 }

@@ -306,6 +306,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("size of a configuration file", Bytes(kubemq_schema::file::MAX_FILE_BYTES as u64)),
     ("time for calls in progress to finish at shutdown", Time(wire::DRAIN_TIMEOUT)),
     ("time for connections to close after the calls have ended at shutdown", Time(listener::http::CLOSE_TIMEOUT)),
+    ("time for responders to finish other nodes' requests at shutdown", Time(node::responders::RESPONDER_TIMEOUT)),
     ("time for other nodes to receive the last responses at shutdown", Time(node::links::FLUSH_TIMEOUT)),
     ("log lines buffered while standard error is not being read", Bytes(wire::MAX_BUFFERED_LOG_BYTES as u64)),
     ("spans waiting for export to the collector", Count(wire::MAX_QUEUED_SPANS as u64)),

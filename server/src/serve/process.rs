@@ -123,7 +123,7 @@ impl Process {
             keepalive_interval: config.grpc.keepalive_interval,
             keepalive_timeout: config.grpc.keepalive_timeout,
             completes_go_polls: config.grpc.completes_go_polls,
-            responder_drain_timeout: config.grace / 2,
+            responder_drain_timeout: config.grace / 4,
             ..grpc::GrpcOptions::default()
         };
         let setup = admin::Setup {

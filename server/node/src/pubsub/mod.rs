@@ -14,7 +14,7 @@ mod forwarding;
 mod inbox;
 mod interests;
 mod pending;
-mod remote;
+pub(crate) mod remote;
 mod remote_subscriptions;
 pub(crate) mod routes;
 mod subjects;

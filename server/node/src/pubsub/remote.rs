@@ -20,6 +20,11 @@ use crate::links::{Link, LinkObserver, Links};
 
 /// How long another node may take to return its counters.
 const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a node that shuts down waits for the responses to requests from other nodes. It is short because the node's
+/// clients may not move to another node before it exits, and because a response may never come.
+pub const RESPONDER_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long it first waits for the other nodes to confirm that they send no more requests.
+const WITHDRAWAL_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often a node that shuts down checks whether its responders have finished.
 const RESPONDER_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -62,16 +67,22 @@ impl LinkObserver for PubSub {
 }
 
 impl PubSub {
-    /// Makes the other nodes stop sending requests to this node's responders, and waits for the responses to those
-    /// that they have sent.
-    pub(crate) async fn drain_responders(&self, links: &Links) {
+    /// Makes the other nodes stop sending requests to this node's responders, and waits at most `max_wait` for the
+    /// responses to those that they have sent.
+    pub(crate) async fn drain_responders(&self, links: &Links, max_wait: Duration) {
         if !self.0.interests.withdraw_responders() {
             return;
         }
-        self.wait_for_propagation(links).await;
 
-        while !self.0.unanswered.is_empty(self.now()) {
-            self.0.runtime.clock.sleep(RESPONDER_CHECK_INTERVAL).await;
+        let clock = &self.0.runtime.clock;
+        let drained = async {
+            self.0.interests.wait_for_propagation(clock, links.stretch(WITHDRAWAL_TIMEOUT)).await;
+            while !self.0.unanswered.is_empty(clock.now()) {
+                clock.sleep(RESPONDER_CHECK_INTERVAL).await;
+            }
+        };
+        if clock.timeout(links.stretch(RESPONDER_TIMEOUT).min(max_wait), drained).await.is_err() {
+            tracing::info!("stopping although this node has seen no response to some requests from other nodes");
         }
     }
 

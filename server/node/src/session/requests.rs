@@ -161,9 +161,9 @@ impl Requests<'_> {
 
 impl Gateway {
     /// Lets this node's responders finish the requests that they have from other nodes, which send them no new ones.
-    /// It is a step of the shutdown, which must bound the wait.
-    pub async fn drain_responders(&self) {
-        self.pubsub().drain_responders(self.replica().links()).await;
+    /// It is a step of the shutdown, and takes at most `max_wait`.
+    pub async fn drain_responders(&self, max_wait: Duration) {
+        self.pubsub().drain_responders(self.replica().links(), max_wait).await;
     }
 
     /// Waits until a node that has just started knows the subscribers of the other nodes. An event or a request that

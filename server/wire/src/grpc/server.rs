@@ -59,7 +59,7 @@ pub struct GrpcOptions {
     pub keepalive_timeout: Duration,
     /// Whether Go clients are told which of their polls are settled.
     pub completes_go_polls: bool,
-    /// How long responders may take at shutdown to finish the requests from other nodes. [`DRAIN_TIMEOUT`] also applies.
+    /// The max time that a shutdown can spare for responders to finish the requests from other nodes.
     pub responder_drain_timeout: Duration,
 }
 
@@ -127,16 +127,14 @@ async fn drain(admission: Arc<Admission>, responder_timeout: Duration) {
     }
 
     admission.raise_stop();
-    let clock = &admission.runtime.clock;
     let finished = async {
-        if let Phase::Stopping(gateway) = admission.phase()
-            && clock.timeout(responder_timeout, gateway.drain_responders()).await.is_err()
-        {
-            tracing::warn!("stopping although some requests from other nodes may have no response yet");
-        }
+        // The responders serve the other nodes for as long as this node's own calls take.
         admission.calls.idle().await;
+        if let Phase::Stopping(gateway) = admission.phase() {
+            gateway.drain_responders(responder_timeout).await;
+        }
     };
-    if clock.timeout(DRAIN_TIMEOUT, finished).await.is_err() {
+    if admission.runtime.clock.timeout(DRAIN_TIMEOUT, finished).await.is_err() {
         tracing::warn!("shutdown timed out; aborted the calls still in progress");
     }
     admission.raise_final_stop();
