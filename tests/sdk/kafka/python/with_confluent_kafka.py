@@ -99,6 +99,10 @@ until("the records", lambda: poll(consumers, received) >= len(sent))
 assert by_key(received) == by_key(sent)
 described = result(admin.describe_consumer_groups([GROUP]))
 assert [len(member.assignment.topic_partitions) for member in described.members] == [2, 2]
+
+# The first member's leaving starts a rebalance, in which the other's commit at its close may be rejected, as in Kafka.
+for consumer in consumers:
+    consumer.commit(offsets=consumer.position(consumer.assignment()), asynchronous=False)
 for consumer in consumers:
     consumer.close()
 
