@@ -59,7 +59,8 @@ def abort(messages):
             consumer.seek(TopicPartition(INPUT, assigned.partition, starts[assigned.partition]))
 
 
-producer = Producer({**CONFIG, "transactional.id": NAME})
+# The manual asks for this strategy. With the default, librdkafka can hang after it has lost each node once.
+producer = Producer({**CONFIG, "transactional.id": NAME, "metadata.recovery.strategy": "none"})
 consumer = Consumer({**CONFIG, **GROUP})
 retry(producer.init_transactions)
 consumer.subscribe([INPUT])
