@@ -6,7 +6,7 @@ use kubemq_proto::kubemq::QueuesDownstreamRequestType::NAckAll;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message, message_with};
-use kubemq_tests::cluster::{Cluster, NAMES};
+use kubemq_tests::cluster::{Cluster, NAMES, take_all};
 use kubemq_tests::operator::printed;
 use kubemq_tests::shell::{lines, run};
 use kubemq_tests::wait::{WAIT_TIMEOUT, wall};
@@ -86,12 +86,12 @@ async fn messages_with_the_same_time_keep_their_order() {
     let time = Api::of(&server).get("/channels/queues/clock/messages/1").await["expiresAt"].clone();
     let time = time.as_str().unwrap();
     let mut sent = Vec::new();
-    // The sends go on until after that time.
+    // The sends go on until after that time. A fast machine sends more than one call can receive.
     while sent.len() < 20 || wall() < due + 100_000_000 {
         sent.push(sent.len().to_string());
         assert!(!client.send(tagged(time, message("q", sent[sent.len() - 1].clone()))).await.is_error);
     }
-    assert_eq!(bodies(&client.take("q", sent.len()).await), sent);
+    take_all(&client, "q", &sent).await;
 }
 
 /// The sweep of all queues comes ten seconds later, and would also empty the queue without bounds.
