@@ -2,14 +2,20 @@
 
 use std::time::Duration;
 
-use kubemq_proto::kubemq::Response;
 use kubemq_proto::kubemq::request::RequestType::Query;
 use kubemq_proto::kubemq::subscribe::SubscribeType::Queries;
+use kubemq_proto::kubemq::{Event, QueuesUpstreamRequest, Response};
+use kubemq_tests::api::Api;
+use kubemq_tests::client::message;
 use kubemq_tests::cluster::Cluster;
-use kubemq_tests::process::Options;
-use kubemq_tests::pubsub::{event, executed, request, texts};
+use kubemq_tests::http::http_get;
+use kubemq_tests::process::{Options, free_port};
+use kubemq_tests::pubsub::{event, executed, request};
+use kubemq_tests::rest::Rest;
 use kubemq_tests::wait::{WAIT_TIMEOUT, wait_until};
 use kubemq_tests::{Client, sleep};
+use serde_json::json;
+use tempfile::TempDir;
 
 /// Long enough for a node that does not wait to act.
 const PAUSE: Duration = Duration::from_millis(150);
@@ -88,6 +94,23 @@ async fn a_responder_finishes_a_query_from_another_node_before_its_node_shuts_do
     assert!(response.unwrap().executed);
 }
 
+/// Adds routing and two HTTP sources on `address` to a node: `/event` sends to `binding`, and `/query` to `lookup`.
+fn add_senders(options: &mut Options, address: &str, directory: &TempDir) {
+    let binding = |name: &str, kind: &str, channel: &str| {
+        let properties = json!({"methods": "post", "path": format!("/{name}"), "listen": address});
+        json!({
+            "name": name,
+            "source": {"kind": "http", "properties": properties},
+            "target": {"kind": kind, "properties": {"channel": channel}},
+        })
+    };
+    let bindings = [binding("event", "kubemq.events", "binding"), binding("query", "kubemq.query", "lookup")];
+    let file = directory.path().join("bindings.yaml");
+    std::fs::write(&file, json!({"bindings": bindings}).to_string()).unwrap();
+
+    options.arguments.extend(["--bindings", file.to_str().unwrap(), "--set", "routing.enable=true"].map(str::to_owned));
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_just_started_reaches_the_subscribers_of_a_slow_node() {
     let mut cluster = cluster_with_long_waits(120).await;
@@ -95,20 +118,50 @@ async fn a_node_that_has_just_started_reaches_the_subscribers_of_a_slow_node() {
     let [slow, restarted] = cluster.nodes.get_disjoint_mut(followers).unwrap();
     let subscriber = Client::connect(&slow.grpc()).await;
     let _responder = subscriber.respond(Queries, "lookup", "", |query| executed(&query)).await;
-    let mut events = subscriber.events("prices", "").await;
+    let mut events = subscriber.events("*", "").await;
+
+    let (_reserved, port) = free_port();
+    let source = Rest::new(format!("127.0.0.1:{port}"));
+    let directory = tempfile::tempdir().unwrap();
+    add_senders(restarted.options(), source.address(), &directory);
 
     restarted.stop().await;
     slow.signal("-STOP");
     restarted.restart().await;
+    wait_until("the source to listen", WAIT_TIMEOUT, async || http_get(source.address(), "/").ok()).await;
 
+    // If a stored event waited too, it would use up the time that the others have.
     let sender = Client::connect(&restarted.grpc()).await;
-    let resume = async {
-        sleep(PAUSE).await;
-        slow.signal("-CONT");
-    };
-    let query = sender.send_request(request(Query, "lookup", "x", 20_000));
-    let (response, sent, ()) = tokio::join!(query, sender.send_event(event("prices", "2.20")), resume);
+    assert!(sender.send_event(Event { store: true, ..event("history", "x") }).await.unwrap().sent);
 
-    assert!(response.unwrap().executed && sent.unwrap().sent);
-    assert_eq!(texts(&events.take(1).await), ["2.20"]);
+    let api = Api::of(restarted);
+    let body = json!({"body": "x"});
+    let (_stream, _upstream, ..) = tokio::join!(
+        async {
+            let stream = sender.events_stream().await;
+            stream.send(event("stream", "x")).await;
+            stream
+        },
+        async {
+            let upstream = sender.upstream().await;
+            let messages = vec![message("q;events:upstream", "x")];
+            upstream.send(QueuesUpstreamRequest { messages, ..QueuesUpstreamRequest::default() }).await;
+            upstream
+        },
+        async { assert!(sender.send_event(event("call", "x")).await.unwrap().sent) },
+        async { assert!(sender.send_event(event("other.side;routed-event", "x")).await.unwrap().sent) },
+        async { assert!(!sender.send(message("q;events:routed-message", "x")).await.is_error) },
+        async { assert!(sender.send_request(request(Query, "lookup", "x", 20_000)).await.unwrap().executed) },
+        api.ok("POST", "/channels/events/api/messages", &body),
+        async { assert_eq!(source.post("/event", &body).await.status, 200) },
+        async { assert_eq!(source.post("/query", &body).await.status, 200) },
+        async {
+            sleep(PAUSE).await;
+            slow.signal("-CONT");
+        },
+    );
+
+    let mut channels: Vec<String> = events.take(7).await.into_iter().map(|event| event.channel).collect();
+    channels.sort();
+    assert_eq!(channels, ["api", "binding", "call", "routed-event", "routed-message", "stream", "upstream"]);
 }

@@ -115,6 +115,7 @@ impl Publishing for EventStream {
     type Pending = PendingEvents;
 
     const REQUESTS_PER_YIELD: usize = 256;
+    const HAS_LIVE_EVENTS: bool = true;
 
     fn stores(event: &Event) -> bool {
         event.store

@@ -150,25 +150,25 @@ impl Links {
         *self.0.announcement_deadline.get_or_init(|| self.0.runtime.clock.now() + self.stretch(ANNOUNCEMENT_TIMEOUT))
     }
 
+    /// Returns whether this node has just started, and so may not know the subscriptions of the other nodes yet.
+    pub(crate) fn expects_announcements(&self) -> bool {
+        self.0.runtime.clock.now() < self.announcement_deadline()
+    }
+
     /// Records a ping from `node`. On a new link, the subscriptions precede the first one.
     pub(crate) fn on_ping(&self, node: u64) {
-        if self.0.runtime.clock.now() < self.announcement_deadline() {
+        if self.expects_announcements() {
             self.0.announced.send_if_modified(|announced| announced.insert(node));
         }
     }
 
-    /// Waits until every other member has announced its subscriptions, if this node has just started. Cancel safe.
+    /// Waits until every other member has announced its subscriptions, or the time for that is over. Cancel safe.
     pub(crate) async fn wait_for_announcements(&self) {
-        let clock = &self.0.runtime.clock;
-        let deadline = self.announcement_deadline();
-        if clock.now() >= deadline {
-            return;
-        }
-
         let members = others(&self.0.raft.status());
         let mut announced = self.0.announced.subscribe();
         let has_all = |announced: &BTreeSet<u64>| members.keys().all(|node| announced.contains(node));
-        clock.timeout_at(deadline, Box::pin(announced.wait_for(has_all))).await.ok();
+
+        self.0.runtime.clock.timeout_at(self.announcement_deadline(), announced.wait_for(has_all)).await.ok();
     }
 
     /// Returns whether the process of `node` has exited, as far as this node knows.

@@ -101,6 +101,8 @@ impl Requests<'_> {
     }
 
     async fn send_and_wait(self, pattern: Pattern, request: RequestRecord) -> Result<ResponseRecord, Error> {
+        self.session.events().wait_for_remote_subscriptions().await;
+
         let timeout = Duration::from_millis(u64::try_from(request.timeout).unwrap_or(0));
         let until = self.session.gateway.runtime().clock.now() + timeout;
         // If the caller's deadline is well before the request's timeout, let it expire, so that the caller sees a
@@ -164,12 +166,6 @@ impl Gateway {
     /// It is a step of the shutdown, and takes at most `max_wait`.
     pub async fn drain_responders(&self, max_wait: Duration) {
         self.pubsub().drain_responders(self.replica().links(), max_wait).await;
-    }
-
-    /// Waits until a node that has just started knows the subscribers of the other nodes. An event or a request that
-    /// is sent before would miss them.
-    pub async fn wait_for_remote_subscriptions(&self) {
-        self.replica().links().wait_for_announcements().await;
     }
 }
 

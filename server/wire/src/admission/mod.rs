@@ -47,8 +47,6 @@ const RESPONSE_METHOD: &str = "SendResponse";
 /// The method that works while the node is out of service. The command line finds the management port with it.
 const PING_METHOD: &str = "Ping";
 
-/// The methods whose messages go only to the subscribers that the node knows at that moment.
-const ROUTED_METHODS: [&str; 3] = ["SendEvent", "SendEventsStream", "SendRequest"];
 /// The methods that finish work which a client has taken, possibly on another connection.
 const SETTLING_METHODS: [&str; 2] = ["QueuesDownstream", RESPONSE_METHOD];
 
@@ -143,9 +141,6 @@ impl Admission {
             Phase::Stopping(_) if call.method != Some(RESPONSE_METHOD) => return Err(Rejection::Shutdown),
             Phase::Serving(gateway) | Phase::Stopping(gateway) => gateway.clone(),
         };
-        if call.method.is_some_and(|method| ROUTED_METHODS.contains(&method)) {
-            gateway.wait_for_remote_subscriptions().await;
-        }
 
         match gateway.status().outage() {
             Some(outage) if call.method != Some(PING_METHOD) => Err(Unavailable::from(outage).into()),

@@ -57,12 +57,33 @@ impl Events<'_> {
         }
 
         self.session.pace(&record.client_id, Sent::one(bytes)).await?;
+        self.wait_for_remote_subscriptions().await;
+
         let published = Published { id: record.event_id.clone(), result: Ok(Receipt::default()) };
         let mut publisher = self.session.gateway.pubsub().publisher();
         publisher.send(record);
         publisher.flush();
         publisher.wait_for_links().await;
         Ok(published)
+    }
+
+    /// Waits until a node that has just started knows the subscribers of the other nodes, or the call is stopped. An
+    /// event or a request that is sent before would miss them.
+    pub(super) async fn wait_for_remote_subscriptions(self) {
+        let links = self.session.gateway.replica().links();
+        if !links.expects_announcements() {
+            return;
+        }
+
+        // Boxed, so that the future of every later send stays small.
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                () = links.wait_for_announcements() => {}
+                () = self.session.caller.stop.raised() => {}
+            }
+        })
+        .await;
     }
 
     /// Stores one event.

@@ -44,6 +44,8 @@ pub trait Publishing {
 
     /// How many requests a stream processes before it yields to other tasks.
     const REQUESTS_PER_YIELD: usize;
+    /// Whether a request may be an event that is not stored. A route can turn any request into one.
+    const HAS_LIVE_EVENTS: bool = false;
 
     /// Returns whether a request may store a message, and so depends on the channel rules.
     fn stores(_request: &Self::Request) -> bool {
@@ -97,6 +99,10 @@ where
     P: Publishing,
     S: Stream<Item = Result<P::Request, E>> + Send + Unpin,
 {
+    if P::HAS_LIVE_EVENTS || session.sender().routing().is_enabled() {
+        session.events().wait_for_remote_subscriptions().await;
+    }
+
     let gateway = &session.gateway;
     let mut requests = requests.fuse();
     let mut response_sender = ResponseSender::new(responses, session.caller.stop.clone());

@@ -64,6 +64,10 @@ impl<'a> Sender<'a> {
     /// Like [`Sender::send_all`], but expands the channels that are routes.
     pub async fn send_all_routed(self, messages: impl IntoIterator<Item = Enqueue>) -> Vec<Published> {
         self.session.gateway.arrivals().wait_for_rules().await;
+        if self.routing().is_enabled() {
+            self.session.events().wait_for_remote_subscriptions().await;
+        }
+
         let mut producer = Producer::new(self.session);
         producer.enqueue_routed(messages);
         producer.commit().await
@@ -77,6 +81,7 @@ impl<'a> Sender<'a> {
     /// the result.
     pub async fn route_event(self, kind: Kind, event: Message) -> Result<Published, Error> {
         self.session.gateway.arrivals().wait_for_rules().await;
+        self.session.events().wait_for_remote_subscriptions().await;
         // Copies that are not stored leave at once, so the event waits and is counted first.
         self.session.pace(&event.client, Sent::one(content_bytes(&event))).await?;
 
