@@ -165,3 +165,49 @@ async fn a_node_that_has_just_started_reaches_the_subscribers_of_a_slow_node() {
     channels.sort();
     assert_eq!(channels, ["api", "binding", "call", "routed-event", "routed-message", "stream", "upstream"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_has_just_started_holds_a_query_for_less_than_its_timeout() {
+    let mut cluster = cluster_with_long_waits(120).await;
+    let followers = followers(&cluster).await;
+    let [silent, restarted] = cluster.nodes.get_disjoint_mut(followers).unwrap();
+
+    restarted.stop().await;
+    silent.signal("-STOP");
+    restarted.restart().await;
+
+    // The node would wait 20 s for the silent one.
+    let client = Client::connect(&restarted.grpc()).await;
+    let _responder = client.respond(Queries, "lookup", "", |query| executed(&query)).await;
+    let query = client.send_request(request(Query, "lookup", "x", 8_000));
+    let response = tokio::time::timeout(Duration::from_secs(8), query).await;
+
+    assert!(response.expect("a response within the query's timeout").unwrap().executed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_event_that_is_held_at_a_start_is_not_lost_in_a_shutdown() {
+    let mut cluster = cluster_with_long_waits(120).await;
+    let followers = followers(&cluster).await;
+    let [slow, restarted] = cluster.nodes.get_disjoint_mut(followers).unwrap();
+    let subscriber = Client::connect(&slow.grpc()).await;
+    let mut events = subscriber.events("prices", "").await;
+
+    restarted.stop().await;
+    slow.signal("-STOP");
+    restarted.restart().await;
+
+    let sender = Client::connect(&restarted.grpc()).await;
+    let stop = async {
+        sleep(PAUSE).await;
+        restarted.terminate();
+        sleep(PAUSE).await;
+        slow.signal("-CONT");
+    };
+    let (sent, ()) = tokio::join!(sender.send_event(event("prices", "2.20")), stop);
+
+    // On a stalled machine the shutdown may come first, and reject the event.
+    if sent.is_ok_and(|result| result.sent) {
+        assert_eq!(events.take(1).await.len(), 1);
+    }
+}

@@ -101,10 +101,14 @@ impl Requests<'_> {
     }
 
     async fn send_and_wait(self, pattern: Pattern, request: RequestRecord) -> Result<ResponseRecord, Error> {
-        self.session.events().wait_for_remote_subscriptions().await;
-
+        let clock = &self.session.gateway.runtime().clock;
         let timeout = Duration::from_millis(u64::try_from(request.timeout).unwrap_or(0));
-        let until = self.session.gateway.runtime().clock.now() + timeout;
+        let now = clock.now();
+        let until = now + timeout;
+
+        // The responders that are known already get the other half of the timeout.
+        clock.timeout_at(now + timeout / 2, self.session.events().wait_for_remote_subscriptions()).await.ok();
+
         // If the caller's deadline is well before the request's timeout, let it expire, so that the caller sees a
         // deadline error.
         let shortened = self.session.caller.deadline.limit_wait(until, RESPONSE_MARGIN);
@@ -124,7 +128,7 @@ impl Requests<'_> {
             }
         })?;
         if response.timestamp == 0 {
-            response.timestamp = stored::nanos(self.session.gateway.runtime().clock.wall().0);
+            response.timestamp = stored::nanos(clock.wall().0);
         }
         Ok(response)
     }

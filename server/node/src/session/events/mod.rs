@@ -67,23 +67,14 @@ impl Events<'_> {
         Ok(published)
     }
 
-    /// Waits until a node that has just started knows the subscribers of the other nodes, or the call is stopped. An
-    /// event or a request that is sent before would miss them.
+    /// Waits until a node that has just started knows the subscribers of the other nodes. An event or a request that is
+    /// sent before would miss them, so a shutdown does not end the wait. Cancel safe.
     pub(super) async fn wait_for_remote_subscriptions(self) {
         let links = self.session.gateway.replica().links();
-        if !links.expects_announcements() {
-            return;
+        if links.expects_announcements() {
+            // Boxed, so that the future of every later send stays small.
+            Box::pin(links.wait_for_announcements()).await;
         }
-
-        // Boxed, so that the future of every later send stays small.
-        Box::pin(async {
-            tokio::select! {
-                biased;
-                () = links.wait_for_announcements() => {}
-                () = self.session.caller.stop.raised() => {}
-            }
-        })
-        .await;
     }
 
     /// Stores one event.

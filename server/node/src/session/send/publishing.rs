@@ -103,6 +103,8 @@ where
         session.events().wait_for_remote_subscriptions().await;
     }
 
+    // If the stream was canceled or stopped during that wait, the requests that have arrived are read first.
+    let mut is_draining = responses.is_closed() || session.caller.stop.is_raised();
     let gateway = &session.gateway;
     let mut requests = requests.fuse();
     let mut response_sender = ResponseSender::new(responses, session.caller.stop.clone());
@@ -122,7 +124,7 @@ where
         let throttled_client = pipeline.throttled.as_deref().unwrap_or_default();
         let responses = tokio::select! {
             biased;
-            ended = response_sender.ended() => match ended {
+            ended = response_sender.ended(), if !is_draining => match ended {
                 // Requests that were already read still complete and get their responses.
                 Ended::Stopped => {
                     end = Some(Ok(Ended::Stopped));
@@ -161,6 +163,10 @@ where
                 }
                 continue;
             },
+            () = std::future::ready(()), if is_draining => {
+                is_draining = false;
+                continue;
+            }
         };
 
         for response in responses {
@@ -344,7 +350,7 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use kubemq_broker::Kind;
+    use kubemq_broker::{Channel, Kind};
     use kubemq_storage::fs::MemoryDisk;
     use tokio_stream::wrappers::ReceiverStream;
 
@@ -462,6 +468,38 @@ mod tests {
         let stored = node.replica().shared_state().read(|state| state.channel(Kind::EventsStore, "e").is_some());
         assert!(!stored);
         node.stop().await;
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn requests_are_read_if_a_stream_ends_before_it_is_served() {
+        for ended in [Ended::Disconnected, Ended::Stopped] {
+            let node = start(&MemoryDisk::default()).await;
+            node.ready().await;
+            let session = node.session();
+            let clock = &node.gateway().runtime().clock;
+
+            let requests = futures_util::stream::iter((0..3).map(|number| Ok::<_, Infallible>(event(number))));
+            let requests = requests.chain(futures_util::stream::pending());
+            let (responses, mut receiver) = mpsc::channel(3);
+            if ended == Ended::Stopped {
+                session.caller.stop.raise();
+            } else {
+                receiver.close();
+            }
+
+            let serving = serve::<Plain, _, _>(&session, requests, responses, Arc::default(), identity);
+            assert_eq!(clock.timeout(TEST_TIMEOUT, serving).await, Ok(Ok(ended)));
+
+            let state = node.replica().shared_state();
+            let next = || state.read(|state| state.channel(Kind::EventsStore, "e").map(Channel::next_sequence));
+            let stored = async {
+                while next() != Some(4) {
+                    clock.sleep(LEADER_RETRY_BACKOFF).await;
+                }
+            };
+            assert!(clock.timeout(TEST_TIMEOUT, stored).await.is_ok(), "{ended:?}");
+            node.stop().await;
+        }
     }
 
     /// Returns how many of `count` messages of `bytes` are read from a stream while there is no leader.
