@@ -12,7 +12,7 @@ use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, free_port};
 use kubemq_tests::pubsub::{event, executed, request};
 use kubemq_tests::rest::Rest;
-use kubemq_tests::wait::{WAIT_TIMEOUT, wait_until};
+use kubemq_tests::wait::{WAIT_TIMEOUT, timeout, wait_until};
 use kubemq_tests::{Client, sleep};
 use serde_json::json;
 use tempfile::TempDir;
@@ -148,6 +148,11 @@ async fn a_node_that_has_just_started_reaches_the_subscribers_of_a_slow_node() {
             upstream.send(QueuesUpstreamRequest { messages, ..QueuesUpstreamRequest::default() }).await;
             upstream
         },
+        async {
+            // The client disconnects without waiting for the result.
+            let mut socket = Rest::new(restarted.rest()).open("/send/stream").await.unwrap();
+            socket.send(json!({"ClientID": "sender", "Channel": "socket", "Metadata": "x"})).await;
+        },
         async { assert!(sender.send_event(event("call", "x")).await.unwrap().sent) },
         async { assert!(sender.send_event(event("other.side;routed-event", "x")).await.unwrap().sent) },
         async { assert!(!sender.send(message("q;events:routed-message", "x")).await.is_error) },
@@ -161,9 +166,9 @@ async fn a_node_that_has_just_started_reaches_the_subscribers_of_a_slow_node() {
         },
     );
 
-    let mut channels: Vec<String> = events.take(7).await.into_iter().map(|event| event.channel).collect();
+    let mut channels: Vec<String> = events.take(8).await.into_iter().map(|event| event.channel).collect();
     channels.sort();
-    assert_eq!(channels, ["api", "binding", "call", "routed-event", "routed-message", "stream", "upstream"]);
+    assert_eq!(channels, ["api", "binding", "call", "routed-event", "routed-message", "socket", "stream", "upstream"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -180,7 +185,7 @@ async fn a_node_that_has_just_started_holds_a_query_for_less_than_its_timeout() 
     let client = Client::connect(&restarted.grpc()).await;
     let _responder = client.respond(Queries, "lookup", "", |query| executed(&query)).await;
     let query = client.send_request(request(Query, "lookup", "x", 8_000));
-    let response = tokio::time::timeout(Duration::from_secs(8), query).await;
+    let response = timeout(Duration::from_secs(8), query).await;
 
     assert!(response.expect("a response within the query's timeout").unwrap().executed);
 }

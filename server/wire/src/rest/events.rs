@@ -40,6 +40,9 @@ async fn publish(session: &Session, event: Event) -> Result<Sent<EventResult>, R
 }
 
 pub(super) async fn open(Admitted(session): Admitted, upgrade: Upgrade) -> RestResult {
+    // The handshake waits instead of the events, which would be lost if the client closed the socket meanwhile.
+    session.events().wait_for_remote_subscriptions().await;
+
     Ok(upgrade.accept(move |mut socket| async move {
         let code = tokio::select! {
             biased;

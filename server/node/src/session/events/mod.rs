@@ -69,7 +69,7 @@ impl Events<'_> {
 
     /// Waits until a node that has just started knows the subscribers of the other nodes. An event or a request that is
     /// sent before would miss them, so a shutdown does not end the wait. Cancel safe.
-    pub(super) async fn wait_for_remote_subscriptions(self) {
+    pub async fn wait_for_remote_subscriptions(self) {
         let links = self.session.gateway.replica().links();
         if links.expects_announcements() {
             // Boxed, so that the future of every later send stays small.
