@@ -64,7 +64,15 @@ func (r run) waitForLeaders() {
 func (r run) produce(codec sarama.CompressionCodec, values []string) []string {
 	config := r.config()
 	config.Producer.Compression = codec
-	producer := Must(sarama.NewSyncProducer(Brokers, config))
+	client := Must(sarama.NewClient(Brokers, config))
+
+	// If two partitions open the same connection at once, Sarama can fail a send with "broker not connected". Its retry
+	// may then reorder the sequences. Leader opens the connection.
+	for partition := range int32(partitions) {
+		Must(client.Leader(r.topic, partition))
+	}
+
+	producer := Must(sarama.NewSyncProducerFromClient(client))
 	var messages []*sarama.ProducerMessage
 	for _, value := range values {
 		text := sarama.StringEncoder(value)
@@ -76,6 +84,7 @@ func (r run) produce(codec sarama.CompressionCodec, values []string) []string {
 	}
 	Check(err)
 	Check(producer.Close())
+	Check(client.Close())
 	return values
 }
 
