@@ -174,7 +174,11 @@ async fn strict_batches_skip_no_record_when_their_responses_are_lost() {
         ..message("orders", number.to_string())
     };
     let mut stored = Stored::new();
-    client.fill_with((0..ROUND).map(keyed)).await;
+
+    // Single messages and batches have a producer each. Both need the topic's metadata before the proxy goes silent.
+    client.fill_with([keyed(0)]).await;
+    read_back(&client, "back", 1, &mut stored).await;
+    client.fill_with((1..ROUND).map(keyed)).await;
     read_back(&client, "back", ROUND, &mut stored).await;
 
     for round in 1..4 {
