@@ -8,6 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kubemq_broker::{Kind, Name, Operation};
+use kubemq_node::status::service::Outage;
+use kubemq_node::types::connection::Connection;
 use kubemq_proto::kubemq::{AckAllQueueMessagesRequest, QueueMessage, QueueMessagePolicy};
 use kubemq_proto::strings::Rejection;
 use kubemq_raft::ClockOffset;
@@ -24,6 +26,8 @@ use crate::oracle::{
 pub(super) const CLIENT: &str = "simulated";
 /// The longest that a poll of the workload keeps a message before it responds: its wait, and the time to read bodies.
 const MAX_POLL_NANOS: u64 = 3_000_000_000;
+/// How often a client checks why its node is out of service.
+const OUTAGE_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns all clients of a run.
 pub(super) fn all(scenario: &Scenario, until: u64) -> Vec<BoxFuture<'static, ()>> {
@@ -167,6 +171,32 @@ pub(super) struct SettlementBatch {
 }
 
 impl ClientContext {
+    /// Runs the client's side of a consumer's stream, unless the node goes out of service for a full disk. The node then
+    /// gives up the messages of its clients, and its ports close their connections. The simulation has no ports.
+    pub(super) async fn until_disconnected<T>(
+        &self,
+        connection: &Connection,
+        client: impl Future<Output = T>,
+    ) -> Option<T> {
+        let replica = self.running.node.replica();
+        let disconnected = async {
+            while replica.outage() != Some(Outage::DiskFull) {
+                if replica.outage().is_some() {
+                    self.running.runtime.clock.sleep(OUTAGE_CHECK_INTERVAL).await;
+                } else {
+                    replica.leadership().wait_for_outage().await;
+                }
+            }
+            connection.mark_lost();
+        };
+
+        tokio::select! {
+            biased;
+            () = disconnected => None,
+            result = client => Some(result),
+        }
+    }
+
     /// Returns the leader, as far as this node knows.
     pub(super) fn leadership(&self) -> Leadership {
         self.running.leadership(self.node)

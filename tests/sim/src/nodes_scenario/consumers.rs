@@ -108,7 +108,7 @@ impl Client {
             context: context.clone(),
             channel,
             behavior,
-            connection,
+            connection: connection.clone(),
             taken: Vec::new(),
             requests: Some((requests, others)),
             last: 0,
@@ -118,8 +118,8 @@ impl Client {
             settling: VecDeque::new(),
             expected_offsets: BTreeMap::new(),
         };
-        let (ended, mut consumer) = join!(served, consumer.run(responses));
-        if ended == Ok(Ended::Finished) {
+        let (ended, consumer) = join!(served, context.until_disconnected(&connection, consumer.run(responses)));
+        if let (Ok(Ended::Finished), Some(mut consumer)) = (ended, consumer) {
             consumer.confirm_before(u64::MAX);
             if !consumer.gets.is_empty() {
                 context.fail(format!("a stream ended cleanly without responses to Gets {:?}", consumer.gets.keys()));

@@ -39,10 +39,10 @@ impl Client {
             let session = context.running.node.session();
             let served = queue_stream::serve(&session, incoming, sender, Arc::default());
             let until = context.running.runtime.clock.now();
-            let (context, requests) = (context.clone(), Some(requests));
-            let holder = Holder { client, context, channel, requests, responses, held: None, until };
+            let requests = Some(requests);
+            let holder = Holder { client, context: context.clone(), channel, requests, responses, held: None, until };
             // The responses show how the stream ended.
-            join!(served, holder.run()).0.ok();
+            join!(served, context.until_disconnected(&session.caller.connection, holder.run())).0.ok();
         });
         held.await;
     }
