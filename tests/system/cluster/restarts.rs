@@ -113,6 +113,8 @@ fn add_senders(options: &mut Options, address: &str, directory: &TempDir) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_has_just_started_reaches_the_subscribers_of_a_slow_node() {
+    // It outlives the nodes, which would report a bindings file that is gone.
+    let directory = tempfile::tempdir().unwrap();
     let mut cluster = cluster_with_long_waits(120).await;
     let followers = followers(&cluster).await;
     let [slow, restarted] = cluster.nodes.get_disjoint_mut(followers).unwrap();
@@ -122,7 +124,6 @@ async fn a_node_that_has_just_started_reaches_the_subscribers_of_a_slow_node() {
 
     let (_reserved, port) = free_port();
     let source = Rest::new(format!("127.0.0.1:{port}"));
-    let directory = tempfile::tempdir().unwrap();
     add_senders(restarted.options(), source.address(), &directory);
 
     restarted.stop().await;
