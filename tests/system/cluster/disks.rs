@@ -7,13 +7,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use kubemq_proto::strings::Rejection;
 use kubemq_tests::api::Api;
-use kubemq_tests::client::message;
+use kubemq_tests::client::{get, message};
 use kubemq_tests::cluster::{Cluster, take_all};
 use kubemq_tests::http::http_get;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, sleep, wait_until};
+use tonic::Code;
 
 use super::faults::make_leader;
 
@@ -90,6 +91,24 @@ async fn large_sends_through_all_nodes_at_once_cannot_overfill_the_disks() {
 
     drain(&cluster.nodes[1], results.len() - rejected.len()).await;
     assert_all_return(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_full_node_ends_the_stream_of_a_consumer_whose_message_it_gives_up() {
+    let (cluster, _disks) = start([80, 80, 36]).await;
+    let other = Client::connect(&cluster.nodes[0].grpc()).await;
+    other.fill("held", ["job"]).await;
+
+    let mut worker = Client::connect(&cluster.nodes[2].grpc()).await.downstream().await;
+    worker.send(get("held", 1, 20_000)).await;
+    assert_eq!(worker.next().await.messages.len(), 1);
+
+    fill(&cluster.nodes[1], 4, 100_000).await;
+
+    let status = worker.final_status().await;
+    assert!(status.code() == Code::Aborted && status.message().contains("disk is full"), "{status}");
+    assert_eq!(other.take("held", 1).await[0].body, "job");
 }
 
 #[tokio::test(flavor = "multi_thread")]
