@@ -192,8 +192,9 @@ impl ClientContext {
 
         tokio::select! {
             biased;
-            () = disconnected => None,
+            // The outage ends waiting Gets. Their messages count as delivered, so the client reads them first.
             result = client => Some(result),
+            () = disconnected => None,
         }
     }
 
