@@ -180,14 +180,14 @@ impl ClientContext {
     ) -> Option<T> {
         let replica = self.running.node.replica();
         let disconnected = async {
-            while replica.outage() != Some(Outage::DiskFull) {
-                if replica.outage().is_some() {
-                    self.running.runtime.clock.sleep(OUTAGE_CHECK_INTERVAL).await;
-                } else {
-                    replica.leadership().wait_for_outage().await;
+            loop {
+                replica.leadership().wait_for_outage().await;
+                if replica.outage() == Some(Outage::DiskFull) {
+                    return connection.mark_lost();
                 }
+
+                self.running.runtime.clock.sleep(OUTAGE_CHECK_INTERVAL).await;
             }
-            connection.mark_lost();
         };
 
         tokio::select! {
