@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use kubemq_raft::{Node as Raft, Role, Status};
+use kubemq_raft::{Node as Raft, Status};
 use kubemq_runtime::sync::oneshot;
 use kubemq_runtime::{Random, Runtime};
 use kubemq_storage::fs::{Disk, MemoryDisk};
@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 
 use crate::disk::{DiskFaults, SimDisk};
 use crate::excuses::Excuses;
+use crate::invariants::Invariants;
 use crate::network::{Endpoint, Network};
 use crate::run::RunReport;
 use crate::world::{Cause, Failure, Incarnation, Outage, Simulation, World};
@@ -118,33 +119,6 @@ impl<P: Program> Member<P> {
         self.synced == 0 && self.process.as_ref().is_none_or(|process| process.running.is_none())
     }
 }
-
-/// The history needed to check the invariants, such as values that must never decrease.
-#[derive(Default)]
-struct Invariants {
-    /// Per node: the term, which must survive every kind of restart.
-    terms: BTreeMap<usize, u64>,
-    /// Per node and incarnation: the committed index.
-    committed: BTreeMap<(usize, u64), u64>,
-    /// Per term and leader: the incarnation that was leader.
-    leaderships: BTreeMap<(u64, usize), u64>,
-    /// Per node and incarnation: its last log index when first observed, and how many entries it has received from a
-    /// leader since.
-    received: BTreeMap<(usize, u64), (u64, u64)>,
-    /// Per node and incarnation: since when it has known the cluster time.
-    knows_time_since: BTreeMap<(usize, u64), u64>,
-    /// Per node: the machine boot during which it has certainly saved the cluster time for its next incarnation.
-    time_saved_in_boot: BTreeMap<usize, u64>,
-    /// A node became leader without having learned the cluster time from another leader in this incarnation, and
-    /// without a saved time.
-    cold_start: bool,
-}
-
-/// After this many entries from a leader, an incarnation certainly knows the cluster time. The first entry may carry no
-/// time.
-const ENTRIES_TO_LEARN_TIME: u64 = 3;
-/// Nanoseconds after that until it has certainly saved the time.
-const TIME_SAVE_DELAY_NANOS: u64 = 1_000_000_000;
 
 /// The longest lease with default settings.
 const MAX_LEASE_NANOS: u64 = 2_000_000_000;
@@ -289,6 +263,12 @@ impl<P: Program> Cluster<P> {
         self.kill(node, None, KillMode::Crash, true);
     }
 
+    /// Returns whether the cluster has formed. Until then, the founder may have the only copy of the membership, so
+    /// there is no cluster that could survive the loss of a disk.
+    pub(crate) fn has_formed(&self) -> bool {
+        self.0.invariants.lock().has_committed()
+    }
+
     /// Returns the node whose synced data was corrupted, if any.
     pub(crate) fn corrupt_node(&self) -> Option<usize> {
         let members = self.0.members.lock();
@@ -331,10 +311,7 @@ impl<P: Program> Cluster<P> {
         if let Some(member) = self.0.members.lock().get_mut(&node) {
             (member.memory, member.synced) = (disk, 0);
         }
-        let mut invariants = self.0.invariants.lock();
-        invariants.terms.remove(&node);
-        invariants.time_saved_in_boot.remove(&node);
-        invariants.leaderships.retain(|(_, leader), _| *leader != node);
+        self.0.invariants.lock().forget_disk(node);
     }
 
     /// Sets whether a node may find that its log disagrees with a leader's. Otherwise that fails the run.
@@ -664,7 +641,7 @@ impl<P: Program> Cluster<P> {
     /// time from its wall clock.
     #[must_use]
     pub fn take_cold_start(&self) -> bool {
-        std::mem::take(&mut self.0.invariants.lock().cold_start)
+        self.0.invariants.lock().take_cold_start()
     }
 
     /// Finishes a run with the given result, and checks that it leaked nothing.
@@ -765,59 +742,4 @@ fn rival_leaders(leaders: &[Status]) -> Option<[&Status; 2]> {
         let shares_a_voter = |other: &&Status| other.voters.keys().any(|id| first.voters.contains_key(id));
         Some([first, leaders.iter().skip(position + 1).find(shares_a_voter)?])
     })
-}
-
-impl Invariants {
-    /// Records whether the next incarnation of `node` will know the cluster time.
-    fn track_saved_time(&mut self, node: usize, incarnation: &Incarnation, now: u64) {
-        if self.received.get(&(node, incarnation.number)).is_some_and(|received| received.1 >= ENTRIES_TO_LEARN_TIME) {
-            let since = *self.knows_time_since.entry((node, incarnation.number)).or_insert(now);
-            if now >= since + TIME_SAVE_DELAY_NANOS {
-                self.time_saved_in_boot.insert(node, incarnation.boot);
-            }
-        }
-    }
-
-    fn check(&mut self, node: usize, incarnation: &Incarnation, status: &Status) -> Result<(), String> {
-        let Incarnation { number: incarnation_number, boot, .. } = *incarnation;
-        let term = self.terms.entry(node).or_default();
-        if status.term < *term {
-            return Err(format!("node {node} went back from term {term} to {}", status.term));
-        }
-        *term = status.term;
-        let index = |id: Option<kubemq_storage::LogId>| id.map_or(0, |id| id.index);
-        let (committed, applied) = (index(status.committed), index(status.applied));
-        let (purged, snapshot) = (index(status.purged), index(status.snapshot));
-        let before = self.committed.entry((node, incarnation_number)).or_default();
-        if committed < *before {
-            return Err(format!("node {node} went back from committed index {before} to {committed}"));
-        }
-        *before = committed;
-        if purged > snapshot || snapshot > applied || applied > committed {
-            return Err(format!(
-                "node {node}: purged {purged} ≤ snapshot {snapshot} ≤ applied {applied} ≤ committed {committed} does \
-                 not hold"
-            ));
-        }
-        let last = status.last.unwrap_or(0);
-        let received = self.received.entry((node, incarnation_number)).or_insert((last, 0));
-        if status.role == Role::Leader {
-            self.cold_start |= received.1 < ENTRIES_TO_LEARN_TIME && self.time_saved_in_boot.get(&node) != Some(&boot);
-            // From now on this node is the source of cluster time.
-            received.1 = ENTRIES_TO_LEARN_TIME;
-        } else if status.leader.is_some() {
-            received.1 = received.1.max(last.saturating_sub(received.0));
-        }
-        if status.role == Role::Leader {
-            let first = *self.leaderships.entry((status.term, node)).or_insert(incarnation_number);
-            if first != incarnation_number {
-                return Err(format!(
-                    "node {node} is leader of term {} in incarnation {incarnation_number}, and already was in \
-                     incarnation {first}",
-                    status.term
-                ));
-            }
-        }
-        Ok(())
-    }
 }

@@ -332,7 +332,7 @@ pub(crate) fn start<P: Program>(cluster: &Cluster<P>, kind: FaultKind, rng: &Ran
         FaultKind::Shrink => cluster.change_membership(Change::Shrink(node)),
         FaultKind::BitFlip => {
             // While a node is being replaced, the other nodes hold the only copies.
-            if cluster.corrupt_node().is_none() && cluster.voter_sets().len() == 1 {
+            if cluster.has_formed() && cluster.corrupt_node().is_none() && cluster.voter_sets().len() == 1 {
                 cluster.corrupt_disk(node, |disk| flip_bit(cluster, node, disk, rng));
             }
         }

@@ -9,6 +9,7 @@ mod cuts;
 pub mod disk;
 pub mod excuses;
 pub mod faults;
+mod invariants;
 pub mod membership;
 pub mod network;
 pub mod nodes_scenario;

@@ -43,9 +43,7 @@ impl<P: Program> Cluster<P> {
         let voter_sets = self.voter_sets();
         let [old] = voter_sets.as_slice() else { return };
 
-        // Until the founder has reached another node, there is no cluster that could survive its loss.
-        let statuses = self.statuses();
-        if !statuses.is_empty() && statuses.values().all(|status| status.last.is_none()) {
+        if matches!(change, Change::Replace(_)) && !self.has_formed() {
             return;
         }
 
