@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_runtime::{Instant, Random};
-use openraft::AsyncRuntime;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
 use openraft::raft::VoteRequest;
+use openraft::{AsyncRuntime, RaftState, ServerState};
 
 use super::Core;
 use crate::elections::election_state::Schedule;
@@ -78,10 +78,17 @@ impl<R: AsyncRuntime> Core<R> {
     async fn start_round(&self) -> Result<(), Fatal<Types<R>>> {
         let shared = &self.machine.shared;
         // This waits while openraft is blocked, so that rounds do not pile up.
-        let membership = self.raft.with_raft_state(|state| Arc::clone(state.membership_state.effective())).await?;
+        let read = |state: &RaftState<Types<R>>| (state.server_state, Arc::clone(state.membership_state.effective()));
+        let (role, membership) = self.raft.with_raft_state(read).await?;
         let Some(vote) = self.elections.vote_if_free() else { return Ok(()) };
         if !self.candidacy.is_eligible(shared.log.state().last) {
             return Ok(());
+        }
+
+        // After a failed transfer, openraft stays a leader that sends nothing and cannot campaign. If it has the longest
+        // log, no other node can win either. The next round comes a lease later, so the others still go first.
+        if role == ServerState::Leader && self.elections.has_resigned(vote) {
+            return self.spend_vote(vote.leader_id.term + 1).await.map(drop);
         }
 
         if shared.leaders.last_contact().is_some() {
@@ -95,12 +102,20 @@ impl<R: AsyncRuntime> Core<R> {
         }
     }
 
-    /// Spends this node's vote in `term` on a candidate that does not exist, and starts an election in the next term.
+    /// Skips to `term`, and starts an election in the next term.
     async fn elect_after(&self, term: u64) -> Result<(), Fatal<Types<R>>> {
-        let blank = Vote::new(term, NO_NODE);
-        self.raft.vote(VoteRequest::new(blank, self.last_id())).await.map_err(|error| error.unwrap_fatal())?;
+        let blank = self.spend_vote(term).await?;
 
         // Another candidate may have come first.
         if self.elections.vote() == blank { self.raft.trigger().elect(false).await } else { Ok(()) }
+    }
+
+    /// Votes in `term` for a candidate that does not exist, and returns that vote. It is below every other vote of the
+    /// term, so it deposes no leader of that term.
+    async fn spend_vote(&self, term: u64) -> Result<Vote, Fatal<Types<R>>> {
+        let blank = Vote::new(term, NO_NODE);
+        self.raft.vote(VoteRequest::new(blank, self.last_id())).await.map_err(|error| error.unwrap_fatal())?;
+
+        Ok(blank)
     }
 }

@@ -17,6 +17,7 @@
 //! | A winner sends heartbeats while it saves its vote (`client/heartbeats.rs`) | The others would elect another leader | `a_winner_with_a_slow_disk_is_not_replaced_while_it_saves_its_vote` |
 //! | A follower answers a heartbeat before openraft handles it (`core/heartbeats.rs`) | A flush would count as a round trip | `slow_disks_need_one_election_and_no_longer_lease` |
 //! | A leader without a quorum sends only probes (`client/quorum_loss.rs`) | Its heartbeats would keep a follower from voting. openraft's `quorum_loss_probe_interval` would delay a returning quorum by seconds | `three_of_five_replace_a_leader_that_reaches_only_one_of_them`, `a_leader_resumes_as_soon_as_its_quorum_is_back` |
+//! | A leader whose transfer has failed raises its term (`core/campaign.rs`) | openraft ends such a transfer only with its own election timer | `a_leader_with_the_longest_log_is_elected_again_after_a_failed_transfer` |
 //! | Terms are skipped after a cold start (`term_skip.rs`) | A restored directory has forgotten the terms in which it led | `nodes_on_old_copies_do_not_lead_a_term_again` |
 //! | Probes are sent without their entries (`client/append.rs`) | Large messages would cross a slow link twice | `a_follower_that_returns_to_a_new_leader_gets_only_what_it_lacks` |
 //!
@@ -32,7 +33,7 @@
 //! - openraft retries when `limited_get_log_entries` returns nothing, as ours does on corruption. Its contract forbids an
 //!   empty result, and 0.10.2 tolerates it.
 //! - openraft collects `entries_stream` whole, so `MAX_APPLY_READ_BYTES` bounds memory only at startup.
-//! - `Trigger::elect` does nothing on a leader, so only another node can end a failed transfer.
+//! - `Trigger::elect` does nothing on a leader, and `vote` accepts a higher term during a transfer.
 
 pub(crate) mod candidacy;
 pub(crate) mod contact;

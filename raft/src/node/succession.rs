@@ -61,9 +61,16 @@ impl Node {
         };
         let mut watch = self.watch();
         self.transfer_leader(to).await?;
-        let replaced = watch.wait_for(|status| status.role != Role::Leader && status.leader.is_some());
-        let replaced = self.0.runtime.clock.timeout(self.stretch(LEADER_TRANSFER_TIMEOUT), replaced).await;
-        replaced.map(drop).map_err(|_| Error::Timeout("no other node took over as leader"))
+
+        // If the transfer fails, this node may win the next election.
+        let is_decided = |now: &Status| now.leader.is_some() && (now.role != Role::Leader || now.term > status.term);
+        let decided = watch.wait_for(is_decided);
+        let decided = self.0.runtime.clock.timeout(self.stretch(LEADER_TRANSFER_TIMEOUT), decided).await;
+
+        if decided.is_err() || self.status().is_leader() {
+            return Err(Error::Timeout("no other node took over as leader"));
+        }
+        Ok(())
     }
 
     /// Returns the most up-to-date voter that responds. A voter that has just died still looks up to date, and a transfer

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_tests::cluster::{Cluster, NAMES, take_all};
+use kubemq_tests::operator::kubemq;
 use kubemq_tests::settings::setting;
 use kubemq_tests::shim::slow_disk;
-use kubemq_tests::wait::WAIT_TIMEOUT;
+use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
 use kubemq_tests::{Client, Options, message, now, sleep, wait_until};
 
 const SENDERS: usize = 40;
@@ -39,6 +40,34 @@ async fn a_silent_leader_stays_for_the_configured_election_timeout() {
     cluster.nodes[leader].freeze(Duration::from_secs(3)).await;
     follower.fill("queue", &["after"]).await;
     assert_eq!(follower.metric("kubemq_raft_term"), term);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_that_steps_down_without_a_majority_leaves_a_cluster_that_can_elect() {
+    let mut cluster = Cluster::start_with(&Options { errors_expected: true, ..Options::default() }).await;
+    let leader = cluster.leader().await;
+    let behind = (leader + 1) % 3;
+    let management = cluster.nodes[leader].http();
+    let client = Client::connect(&cluster.nodes[leader].grpc()).await;
+    client.fill("queue", ["before"]).await;
+
+    // Only the leader gets this entry, so the node that returns cannot win. After two seconds it sends no more entries.
+    cluster.nodes[(leader + 2) % 3].kill();
+    cluster.nodes[behind].signal("-STOP");
+    timeout(Duration::from_secs(1), client.send(message("probe", "ahead"))).await.ok();
+    cluster.nodes[behind].kill();
+    sleep(Duration::from_secs(2)).await;
+
+    let recover = async {
+        sleep(Duration::from_secs(1)).await;
+        cluster.nodes[behind].restart().await;
+    };
+    let arguments = ["cluster", "transfer", "--management", &management];
+    tokio::join!(kubemq(&arguments), recover);
+
+    let is_stored = async || (!client.send(message("probe", "after")).await.is_error).then_some(());
+    wait_until("a send to succeed", WAIT_TIMEOUT, is_stored).await;
+    take_all(&client, "queue", &["before"]).await;
 }
 
 /// How a leader is replaced.

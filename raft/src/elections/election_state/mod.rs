@@ -256,6 +256,12 @@ impl ElectionState {
         });
     }
 
+    /// Returns whether this node won with `vote`, and no longer leads with it.
+    pub(crate) fn has_resigned(&self, vote: Vote) -> bool {
+        let state = self.0.state.lock();
+        state.vote == vote && vote.committed && vote.leader_id.node_id == self.0.node && state.won_at.is_none()
+    }
+
     /// Accepts a request from the leader with `vote`, and promises the `lease` that it asks for.
     pub(crate) fn accept_leader(&self, vote: Vote, lease: Option<Duration>) -> Result<(), NotAccepted> {
         let mut state = self.0.state.lock();

@@ -51,6 +51,8 @@ const RECONNECT_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Dura
 const STABLE_LINK_AGE: Duration = Duration::from_secs(1);
 /// How long a refused connection remains evidence that the peer's process has exited.
 const EXIT_TIMEOUT: Duration = Duration::from_millis(50);
+/// A link from the leader that ended longer ago than this did not end with its process.
+const MAX_EXIT_AGE: Duration = Duration::from_millis(200);
 /// How long a node that shuts down waits for the other nodes to receive what it has sent.
 pub const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long after its start a node waits for the other nodes to announce their subscriptions.
@@ -96,6 +98,8 @@ struct LinksInner {
     incarnations: watch::Sender<BTreeMap<u64, u64>>,
     /// The nodes whose process this node saw exit, and that it has had no contact with since.
     exited: Mutex<BTreeSet<u64>>,
+    /// When a link from each other member to this node last ended.
+    unlinked_at: Mutex<BTreeMap<u64, Instant>>,
     names: Mutex<names::Names>,
     /// The nodes that have announced their subscriptions before the deadline.
     announced: watch::Sender<BTreeSet<u64>>,
@@ -123,6 +127,7 @@ impl Links {
             open,
             incarnations,
             exited: Mutex::default(),
+            unlinked_at: Mutex::default(),
             names: Mutex::default(),
             announced: watch::channel(BTreeSet::new()).0,
             announcement_deadline: OnceLock::new(),
@@ -143,6 +148,15 @@ impl Links {
             incarnations.retain(|node, _| members.contains_key(node));
             incarnations.insert(hello.node, hello.incarnation) != Some(hello.incarnation)
         });
+    }
+
+    /// Records that a link from `node` to this node has ended.
+    pub(crate) fn on_incoming_link_ended(&self, node: u64) {
+        let members = others(&self.0.raft.status());
+        let mut unlinked_at = self.0.unlinked_at.lock();
+
+        unlinked_at.retain(|node, _| members.contains_key(node));
+        unlinked_at.insert(node, self.0.runtime.clock.now());
     }
 
     /// Returns when the wait for announcements ends. The first call starts it.
@@ -382,6 +396,12 @@ impl Links {
     /// Handles direct evidence that a peer's process has exited. If the peer was the leader, starts an election without
     /// waiting for its lease to expire.
     fn on_peer_exit(&self, peer: &Peer) {
+        // A leader behind a firewall gives up its lease when its link ends. One that had no link still relies on it.
+        let unlinked_at = self.0.unlinked_at.lock().get(&peer.id).copied();
+        if unlinked_at.is_none_or(|at| self.0.runtime.clock.now().since(at) > self.stretch(MAX_EXIT_AGE)) {
+            return;
+        }
+
         if self.0.raft.status().leader == Some(peer.id) {
             tracing::info!(node = self.name_of(peer.id), "the leader's process has exited; starting an election");
         }

@@ -153,6 +153,58 @@ fn a_winner_with_a_slow_disk_is_not_replaced_while_it_saves_its_vote() {
 }
 
 #[test]
+fn a_leader_with_the_longest_log_is_elected_again_after_a_failed_transfer() {
+    let failure = scripted(|scenario, leader| {
+        Box::pin(async move {
+            let cluster = &scenario.cluster;
+            let others = scenario.others(leader);
+            send(&scenario, leader).await?;
+            cluster.world().sleep(SECOND).await;
+
+            cluster.stop(others[0]);
+            scenario.isolate(others[1]);
+            assert!(!scenario.try_store(leader, "ahead", 10, SECOND / 10).await);
+            // The connection that carries this entry must break before the network heals.
+            cluster.world().sleep(15 * SECOND).await;
+            assert!(cluster.statuses()[&leader].last > cluster.statuses()[&others[1]].last);
+
+            let transfer = |running: Running| async move { running.node.raft().step_down(None).await.is_ok() };
+            let heal = async {
+                cluster.world().sleep(6 * SECOND).await;
+                cluster.network().heal();
+            };
+            let (has_moved, ()) = join!(cluster.call(leader, 10 * SECOND, transfer), heal);
+
+            scenario.expect_progress(&[leader, others[1]]).await?;
+            assert_eq!(cluster.leader(), Some(leader));
+            assert_eq!(has_moved, Some(false), "the transfer ends with the election");
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
+fn a_leader_that_resigns_while_it_is_cut_off_does_not_depose_its_successor() {
+    let failure = scripted(|scenario, old| {
+        Box::pin(async move {
+            let cluster = &scenario.cluster;
+            scenario.isolate(old);
+            let transfer = |running: Running| async move { running.node.raft().step_down(None).await.is_ok() };
+            assert_eq!(cluster.call(old, MINUTE, transfer).await, Some(false));
+            assert!(!cluster.statuses()[&old].is_leader());
+
+            let successor = cluster.leader_with_lease();
+            cluster.network().heal();
+            cluster.wait_until_converged().await?;
+            assert_eq!(cluster.leader_with_lease(), successor);
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
 fn lost_heartbeats_do_not_interrupt_the_lease() {
     let failure = scripted(|scenario, leader| {
         Box::pin(async move {
@@ -223,6 +275,42 @@ fn a_leader_behind_a_rejecting_firewall_delivers_no_settled_message() {
                 assert_eq!(cluster.call(old, MINUTE, poll).await, Some(0), "round {round}");
                 cluster.network().heal();
                 scenario.expect_progress(&[old]).await?;
+            }
+            Ok(())
+        })
+    });
+    assert_eq!(failure, None);
+}
+
+#[test]
+fn a_rejecting_firewall_is_no_exit_of_a_leader_that_had_no_link() {
+    let failure = scripted_within(10 * MINUTE, SIZES, |scenario, _| {
+        Box::pin(async move {
+            let cluster = &scenario.cluster;
+            let network = cluster.network();
+            for round in 0..40 {
+                let old = scenario.leader().await?;
+                let others = scenario.others(old);
+
+                // The leader's links break, and its next attempt to open them hangs beyond the end of the partition.
+                network.partition(others[0], old);
+                cluster.world().sleep(5 * SECOND + Duration::from_millis(37) * round).await;
+                network.heal();
+                cluster.world().sleep(SECOND / 4).await;
+
+                // The pings that wait for the end of this partition are all reset together.
+                scenario.isolate(old);
+                cluster.world().sleep(SECOND / 5).await;
+                for other in &others {
+                    network.reject(old, *other);
+                    network.reject(*other, old);
+                }
+                // The simulation checks at every instant that there is only one confirmed leader.
+                join_all(others.iter().map(|node| scenario.try_store(*node, "other", 10, MINUTE))).await;
+
+                network.heal();
+                cluster.wait_until_converged().await?;
+                cluster.world().sleep(2 * SECOND).await;
             }
             Ok(())
         })

@@ -317,6 +317,7 @@ impl ServedLink {
         drop(waiting);
         let Some(peer) = peer else { return };
         drop(peer.subscriptions);
+        server.gateway.replica().links().on_incoming_link_ended(peer.node);
         if !server.followers.disconnected(peer.node) {
             return;
         }
