@@ -160,9 +160,12 @@ func storeDelta(w *world) {
 	client := w.client()
 	defer client.Close()
 	w.store(client, w.queue, texts(1, 5)...)
+	pausedAt := time.Now()
 	time.Sleep(5 * time.Second)
 	w.store(client, w.queue, texts(6, 10)...)
-	w.follow(client, w.queue, "", kubemq.StartFromTimeDelta(3*time.Second)).has(texts(6, 10)...)
+
+	// The start falls into the pause, however long the sends took.
+	w.follow(client, w.queue, "", kubemq.StartFromTimeDelta(time.Since(pausedAt)-time.Second)).has(texts(6, 10)...)
 }
 
 func storeGroups(w *world) {

@@ -275,9 +275,13 @@ async function storeTime(w) {
 async function storeDelta(w) {
   const client = w.client('EventsStoreClient');
   await send(client, w.channel, ...texts(1, 5));
+  const pausedAt = performance.now();
   await sleep(5000);
   await send(client, w.channel, ...texts(6, 10));
-  const inbox = await toStore(client, w.channel, EventStoreType.StartAtTimeDelta, 3);
+
+  // The start falls into the pause, however long the sends took.
+  const seconds = Math.floor((performance.now() - pausedAt) / 1000) - 1;
+  const inbox = await toStore(client, w.channel, EventStoreType.StartAtTimeDelta, seconds);
   await inbox.has(...texts(6, 10));
 }
 

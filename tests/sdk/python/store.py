@@ -108,9 +108,13 @@ async def store_time(w):
 async def store_delta(w):
     async with w.events() as client:
         await store(client, w.channel, *texts(1, 5))
+        paused_at = time.monotonic()
         await asyncio.sleep(5)
         await store(client, w.channel, *texts(6, 10))
-        inbox = await to_store(w, client, w.channel, Start.StartAtTimeDelta, events_store_time_delta_seconds=3)
+
+        # The start falls into the pause, however long the sends took.
+        seconds = int(time.monotonic() - paused_at) - 1
+        inbox = await to_store(w, client, w.channel, Start.StartAtTimeDelta, events_store_time_delta_seconds=seconds)
         await inbox.has(*texts(6, 10))
 
 

@@ -431,9 +431,13 @@ final class Patterns {
     private static void storeDelta(World w) throws Exception {
         io.kubemq.sdk.event.Channel sender = sender(w, w.channel, true);
         send(sender, World.texts(1, 5));
+        long pausedAt = System.nanoTime();
         Thread.sleep(5000);
         send(sender, World.texts(6, 10));
-        toStore(w, EventsStoreType.StartAtTimeDelta, 3).has(World.texts(6, 10));
+
+        // The start falls into the pause, however long the sends took.
+        long seconds = TimeUnit.NANOSECONDS.toSeconds(System.nanoTime() - pausedAt) - 1;
+        toStore(w, EventsStoreType.StartAtTimeDelta, seconds).has(World.texts(6, 10));
     }
 
     private static void storeGroups(World w) throws Exception {

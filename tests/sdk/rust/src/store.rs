@@ -5,7 +5,7 @@ use crate::world::{World, body, list, must, texts, until};
 use kubemq::{EventStore, EventStoreReceive, EventsStoreSubscription as Start, KubemqClient, KubemqError};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Runs a scenario. Returns false if the id does not belong to this module.
 pub async fn run(id: &str, w: World) -> bool {
@@ -147,9 +147,12 @@ async fn store_time(w: World) {
 async fn store_delta(w: World) {
     let client = w.client().await;
     store(&client, &w.channel, &texts(1, 5)).await;
+    let paused_at = Instant::now();
     tokio::time::sleep(Duration::from_secs(5)).await;
     store(&client, &w.channel, &texts(6, 10)).await;
-    let start = Start::StartAtTimeDelta(Duration::from_secs(3));
+
+    // The start falls into the pause, however long the sends took.
+    let start = Start::StartAtTimeDelta(Duration::from_secs(paused_at.elapsed().as_secs() - 1));
     follow(&client, &w.channel, "", start).await.has(&texts(6, 10)).await;
 }
 
