@@ -63,6 +63,9 @@ class Writer:
             value = {0: None, 1: b""}.get(number % 11, b"%d " % number * 20)
             producer.produce(topic, value, key, number % PARTITIONS, headers=HEADERS[number % len(HEADERS)])
 
+        # A delivered record stays in the producer's queue until a poll takes its report.
+        producer.poll(0)
+
     def flush(self):
         expect("unsent records", self.plain.flush(WAIT_TIMEOUT), 0)
         expect("the producer's errors", self.errors, [])
