@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use fe2o3_amqp::types::definitions::{Error, ErrorCondition, Role};
 use fe2o3_amqp::types::messaging::message::__private::{Deserializable, Serializable};
@@ -20,6 +20,9 @@ use tokio::net::{TcpListener, TcpStream};
 pub const KEY: &str = "c2VjcmV0";
 pub const MAX_MESSAGE_BYTES: usize = 1_100_000;
 const LOCK_MILLISECONDS: i64 = 4000;
+/// A connection that is silent for this long is closed. Otherwise a half-open one would take each message again
+/// whenever its lock expires. As AMQP recommends, clients are told half of it.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(40);
 const WINDOW: u32 = 1 << 30;
 
 type AmqpMessage = Message<Body<Value>>;
@@ -92,9 +95,11 @@ impl Namespace {
         socket.read_u64().await?;
         socket.write_all(b"AMQP\0\x01\0\0").await?;
         let mut input = Vec::with_capacity(1 << 20);
-        while !peer.is_closed {
+        let mut read_at = Instant::now();
+        while !peer.is_closed && read_at.elapsed() < IDLE_TIMEOUT {
             if let Ok(read) = tokio::time::timeout(Duration::from_millis(20), socket.read_buf(&mut input)).await {
                 peer.is_closed = read? == 0;
+                read_at = Instant::now();
             }
             let length = |input: &[u8]| Some(u32::from_be_bytes(*input.first_chunk()?) as usize);
             while let Some(length) = length(&input).filter(|length| *length <= input.len()) {
@@ -180,7 +185,7 @@ impl Peer {
     fn receive(&mut self, state: &mut State, channel: u16, performative: Performative, payload: &[u8]) {
         match performative {
             Performative::Open(mut open) => {
-                open.idle_time_out = None;
+                open.idle_time_out = Some(IDLE_TIMEOUT.as_millis() as u32 / 2);
                 self.send(0, &open);
             }
             Performative::Begin(begin) => {
