@@ -10,7 +10,7 @@ use serde_json::json;
 
 use crate::clouds::{self, call, mapped, respond, run, send_batch, subject};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, request, retry_while_unavailable};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request};
 use crate::servers::clouds::Emulator;
 
 const ACCOUNT: &str = Emulator::AZURE_ACCOUNT;
@@ -78,8 +78,8 @@ async fn blobs_work() {
     let read = async |id: &str| {
         let url = container(port);
         let name = escape_path_segment(id);
-        let get = || request(&[("method", "get"), ("service_url", &url), ("file_name", &name)], b"");
-        binding::text_of(&retry_while_unavailable(async || target.execute(get()).await).await.data?)
+        let get = request(&[("method", "get"), ("service_url", &url), ("file_name", &name)], b"");
+        binding::text_of(&fetch(&*target, get).await?)
     };
     binding::all(&Store { kind: &blob::KIND, server: port, properties, rejected: None }, read, None).await;
 }

@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::clouds::{call, failure, mapped, respond, serve, subject};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, message, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, message, request};
 use crate::servers::{installed, run};
 
 const KEY: &str = "a2V5";
@@ -178,7 +178,7 @@ async fn passes_the_compliance_suite() {
         let escape = |name: String, reserved: char| name.replace(reserved, &format!("%{:02X}", u32::from(reserved)));
         let name = "\":|<>*?".chars().fold(escape_path_segment(id), escape);
         let get = request(&[("method", "get"), ("service_url", "orders"), ("file_name", &name)], b"");
-        binding::text_of(&target.execute(get).await.ok()?.data?)
+        binding::text_of(&fetch(&*target, get).await?)
     };
     binding::all(&Store { kind: &KIND, server: port, properties, rejected: None }, read, None).await;
 }

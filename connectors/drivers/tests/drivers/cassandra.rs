@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 use crate::clouds::{call, respond, run, send_batch, subject};
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{self, Properties, Subject, TlsProperties, connect, connected, extended, message, request};
+use crate::compliance::{
+    self, Properties, Subject, TlsProperties, connect, connected, extended, fetch, message, request,
+};
 use crate::servers::cassandra::Cassandra;
 
 fn node(port: u16) -> Properties {
@@ -54,9 +56,8 @@ async fn passes_the_compliance_suite() {
     }))
     .await;
 
-    let read_value = async |id: &str| {
-        binding::text_of(&admin.execute(request(&[("method", "get"), ("key", id)], b"")).await.ok()?.data?)
-    };
+    let read_value =
+        async |id: &str| binding::text_of(&fetch(&*admin, request(&[("method", "get"), ("key", id)], b"")).await?);
     let keys = extended(with_table(port), &[("key", "{body.id}"), ("ttl", "600")]);
     binding::only_bad_messages_fail_and_order_is_kept(&KIND, &keys, Some(r#"{"id":""}"#), &read_value).await;
     binding::message_text_never_becomes_syntax(&KIND, &keys, &read_value).await;
@@ -65,7 +66,7 @@ async fn passes_the_compliance_suite() {
 
     let read = async |id: &str| {
         let query = with_parameters("query", "SELECT text FROM shop.items WHERE id = :id", &json!({"id": id}));
-        let rows: Value = serde_json::from_slice(&admin.execute(query).await.ok()?.data?).ok()?;
+        let rows: Value = serde_json::from_slice(&fetch(&*admin, query).await?).ok()?;
         Some(rows[0]["text"].as_str()?.to_owned())
     };
     let lack_replicas = |is_short: bool| {

@@ -2,22 +2,21 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubemq_connectors::Response;
 use kubemq_connectors::template::escape_path_segment;
 use kubemq_drivers::targets::consul::KIND;
 use serde_json::{Value, json};
 
 use crate::clouds::{call, mapped, respond, run, subject};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request};
 use crate::servers::clouds::Emulator;
 
 fn agent(port: u16) -> Properties {
     vec![("address", format!("127.0.0.1:{port}")), ("token", Emulator::CONSUL_TOKEN.into())]
 }
 
-fn value(response: &Response) -> Vec<u8> {
-    let entry: Value = serde_json::from_slice(response.data.as_ref().unwrap()).unwrap();
+fn value(data: &[u8]) -> Vec<u8> {
+    let entry: Value = serde_json::from_slice(data).unwrap();
     STANDARD.decode(entry["Value"].as_str().unwrap_or_default()).unwrap()
 }
 
@@ -39,7 +38,7 @@ async fn passes_the_compliance_suite() {
     let write = |bytes: &[u8]| call("put", json!({"Key": "a/b+ü", "Value": STANDARD.encode(bytes)}).to_string());
     compliance::all(&Subject {
         read: Some(|| call("get key=a/b+ü", "")),
-        bytes: value,
+        bytes: |response| value(response.data.as_ref().unwrap()),
         bad_credentials: Some(|port| extended(agent(port), &[("token", "wrong-password")])),
         ..subject(&KIND, port, agent, write, call("get key=missing", ""))
     })
@@ -47,7 +46,7 @@ async fn passes_the_compliance_suite() {
     let properties = |port| mapped(agent(port), "put", &json!({"key": "orders/{body.id}"}));
     let read = async |id: &str| {
         let get = request(&[("method", "get"), ("key", &format!("orders/{}", escape_path_segment(id)))], b"");
-        binding::text_of(&value(&target.execute(get).await.ok()?))
+        binding::text_of(&value(&fetch(&*target, get).await?))
     };
     binding::all(&Store { kind: &KIND, server: port, properties, rejected: None }, read, None).await;
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::compliance;
 use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, connected, extended, message, request};
+use crate::compliance::{Properties, Subject, connected, extended, fetch, message, request};
 use crate::servers;
 use crate::servers::opensearch::OpenSearch;
 
@@ -81,7 +81,7 @@ async fn passes_the_binding_suite() {
     };
     let read = async |id: &str| {
         let get = request(&[("method", "get"), ("index", "items"), ("id", id)], b"");
-        binding::text_of(&requests.execute(get).await.ok()?.data?)
+        binding::text_of(&fetch(&*requests, get).await?)
     };
     binding::all(&store, &read, None).await;
 
@@ -139,7 +139,7 @@ async fn tombstones_delete() {
     let requests = connected(&KIND, &properties(server.process.port)).await;
     let read = async |id: &str| {
         let get = request(&[("method", "get"), ("index", "items"), ("id", id)], b"");
-        binding::text_of(&requests.execute(get).await.ok()?.data?)
+        binding::text_of(&fetch(&*requests, get).await?)
     };
     let keyed = extended(properties(server.process.port), &[("index", "items"), ("key", "{tags.kafka.key}")]);
     compliance::tombstones::mirrors_a_compacted_topic(&KIND, keyed, read).await;

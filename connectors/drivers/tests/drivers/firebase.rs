@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use crate::clouds::{call, failure, mapped, respond, run, serve, subject};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, connect, connected, extended, message, request};
+use crate::compliance::{self, Properties, connect, connected, extended, fetch, message, request};
 use crate::servers::clouds::Emulator;
 
 const KEY: &str = include_str!("../../../../server/src/auth/fixtures/rsa.key.pem");
@@ -53,7 +53,7 @@ async fn the_database_passes_the_compliance_suite() {
     let properties = |port| mapped(database(port), "set_db", &json!({"ref_path": "orders", "child_ref": "{body.id}"}));
     let read = async |id: &str| {
         let get = request(&[("method", "get_db"), ("ref_path", &format!("orders/{}", escape_path_segment(id)))], b"");
-        binding::text_of(&target.execute(get).await.ok()?.data?)
+        binding::text_of(&fetch(&*target, get).await?)
     };
     let rejected = Some(r#"{"id":"id-1","text":{".sv":"timestamp"}}"#);
     binding::all(&Store { kind: &KIND, server: port, properties, rejected }, read, None).await;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::clouds::{call, failure, mapped, respond, run, send_batch, serve, subject};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, connected, message, request};
+use crate::compliance::{self, Properties, connected, fetch, message, request};
 
 const NESTED_ARRAY: &str = r#"{"id":"rejected","text":[[1]]}"#;
 
@@ -113,7 +113,7 @@ pub async fn check_compliance(port: u16) {
     let properties = |port| mapped(project(port), "set", &json!({"collection": "orders", "item": "{body.id}"}));
     let read = async |id: &str| {
         let get = request(&[("method", "document_key"), ("collection", "orders"), ("item", id)], b"");
-        binding::text_of(&target.execute(get).await.ok()?.data?)
+        binding::text_of(&fetch(&*target, get).await?)
     };
     binding::all(&Store { kind: &KIND, server: port, properties, rejected: Some(NESTED_ARRAY) }, read, None).await;
 }

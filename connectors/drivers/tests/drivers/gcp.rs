@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use crate::brokers::{self, Broker, RunningSource, tagged};
 use crate::clouds::{self, call, mapped, respond, run, subject};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, request, retry_while_unavailable};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request, retry_while_unavailable};
 use crate::servers::clouds::Emulator;
 use crate::servers::line::FaultProxy;
 
@@ -83,7 +83,7 @@ async fn storage_works() {
     let properties = |port| mapped(endpoint(port), "upload", &json!({"bucket": "orders", "object": "{body.id}"}));
     let read = async |id: &str| {
         let get = request(&[("method", "download"), ("bucket", "orders"), ("object", &escape_path_segment(id))], b"");
-        binding::text_of(&target.execute(get).await.ok()?.data?)
+        binding::text_of(&fetch(&*target, get).await?)
     };
     binding::all(&Store { kind: &storage::KIND, server: port, properties, rejected: None }, read, None).await;
 }
@@ -121,7 +121,7 @@ async fn bigtable_works() {
     };
     let read = async |id: &str| {
         let get = request(&[("method", "get_row"), ("table_name", "orders"), ("row_key_prefix", id)], b"");
-        let row: Value = serde_json::from_slice(&target.execute(get).await.ok()?.data?).ok()?;
+        let row: Value = serde_json::from_slice(&fetch(&*target, get).await?).ok()?;
         // The newest version comes first.
         let cell = row["f"].as_array()?.iter().find(|cell| cell["Column"] == "f:text")?;
         serde_json::from_slice::<String>(&value(cell)).ok()

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::clouds::{call, respond, run, subject};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request};
 use crate::servers::hazelcast::Hazelcast;
 use crate::servers::line::FaultProxy;
 
@@ -56,8 +56,7 @@ async fn passes_the_compliance_suite() {
     })
     .await;
     let properties = |port| extended(member(port), &[("key", "{body.id}"), ("value_type", "json")]);
-    let read = async |id: &str| {
-        binding::text_of(&target.execute(request(&[("method", "get"), ("key", id)], b"")).await.ok()?.data?)
-    };
+    let read =
+        async |id: &str| binding::text_of(&fetch(&*target, request(&[("method", "get"), ("key", id)], b"")).await?);
     binding::all(&Store { kind: &KIND, server: port, properties, rejected: None }, read, None).await;
 }

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use crate::clouds::{call, client, respond, run, subject};
 use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{self, Properties, Subject, connected, extended, message, request, retry_while_unavailable};
+use crate::compliance::{
+    self, Properties, Subject, connected, extended, fetch, message, request, retry_while_unavailable,
+};
 use crate::servers::hdfs::Hdfs;
 
 fn name_node(port: u16) -> Properties {
@@ -71,9 +73,7 @@ async fn passes_the_compliance_suite() {
     let properties = |port| extended(name_node(port), &[("file_path", "/items/{body.id}")]);
     let read = async |id: &str| {
         let path = format!("/items/{}", escape_path_segment(id).replace(':', "%3A"));
-        binding::text_of(
-            &target.execute(request(&[("method", "read_file"), ("file_path", &path)], b"")).await.ok()?.data?,
-        )
+        binding::text_of(&fetch(&*target, request(&[("method", "read_file"), ("file_path", &path)], b"")).await?)
     };
     let fill = |is_full: bool| {
         let quota = format!("/items?op=SETQUOTA&storagespacequota={}", if is_full { 1 } else { 1_u64 << 40 });

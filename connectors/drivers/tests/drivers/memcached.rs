@@ -4,7 +4,7 @@ use kubemq_drivers::targets::memcached::KIND;
 
 use crate::compliance;
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, fetch, message, request};
 use crate::servers::memcached::Memcached;
 
 fn properties(port: u16) -> Properties {
@@ -88,8 +88,7 @@ async fn passes_the_binding_suite() {
         properties: |port| extended(properties(port), &[("key", "{body.id}"), ("ttl", "630720000")]),
         rejected: None,
     };
-    let read = async |id: &str| {
-        binding::text_of(&requests.execute(request(&[("method", "get"), ("key", id)], b"")).await.ok()?.data?)
-    };
+    let read =
+        async |id: &str| binding::text_of(&fetch(&*requests, request(&[("method", "get"), ("key", id)], b"")).await?);
     binding::all(&store, read, None).await;
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::compliance;
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, fetch, message, request};
 use crate::servers::mongodb::{Mongodb, start_mongod};
 
 fn properties(port: u16) -> Properties {
@@ -102,7 +102,7 @@ async fn passes_the_binding_suite() {
         rejected: Some(r#"{"$set":{"text":"an update"},"id":"id-1"}"#),
     };
     let read = async |id: &str| {
-        binding::text_of(&requests.execute(request(&[("method", "get_by_key"), ("key", id)], b"")).await.ok()?.data?)
+        binding::text_of(&fetch(&*requests, request(&[("method", "get_by_key"), ("key", id)], b"")).await?)
     };
     binding::all(&store, read, None).await;
 }
@@ -188,7 +188,7 @@ async fn tombstones_delete() {
     let (server, _folder) = start_mongod(&[]).await;
     let requests = connected(&KIND, &properties(server.port)).await;
     let read = async |id: &str| {
-        let data = requests.execute(request(&[("method", "get_by_key"), ("key", id)], b"")).await.ok()?.data?;
+        let data = fetch(&*requests, request(&[("method", "get_by_key"), ("key", id)], b"")).await?;
         Some(binding::text_of(&data).unwrap_or_default())
     };
     let keyed = extended(properties(server.port), &[("key", "{tags.kafka.key}")]);

@@ -7,7 +7,7 @@ use kubemq_drivers::targets::redis::KIND;
 use crate::compliance;
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, fetch, message, request};
 use crate::servers::free_port;
 use crate::servers::line::FaultProxy;
 use crate::servers::redis::Redis;
@@ -87,7 +87,7 @@ async fn configured_key_is_rendered_from_the_message() {
 }
 
 async fn read(target: &dyn Target, id: &str) -> Option<String> {
-    binding::text_of(&target.execute(request(&[("method", "get"), ("key", id)], b"")).await.ok()?.data?)
+    binding::text_of(&fetch(target, request(&[("method", "get"), ("key", id)], b"")).await?)
 }
 
 #[tokio::test]
@@ -269,7 +269,7 @@ async fn tombstones_delete() {
     let server = Redis::start().await;
     let requests = connected(&KIND, &properties(server.process.port)).await;
     let read = async |id: &str| {
-        let data = requests.execute(request(&[("method", "get"), ("key", id)], b"")).await.ok()?.data?;
+        let data = fetch(&*requests, request(&[("method", "get"), ("key", id)], b"")).await?;
         Some(binding::text_of(&data).unwrap_or_default())
     };
     let keyed = extended(properties(server.process.port), &[("key", "{tags.kafka.key}")]);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::clouds::{call, failure, mapped, respond, run, subject};
 use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{self, Properties, Subject, connected, extended, message, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, message, request};
 use crate::servers::clouds::Emulator;
 use crate::servers::line::FaultProxy;
 
@@ -82,7 +82,7 @@ async fn passes_the_compliance_suite() {
     let target = connected(&KIND, &server(port)).await;
     let read = async |id: &str| {
         let get = request(&[("method", "get"), ("db_name", "shop"), ("table", "orders"), ("key", id)], b"");
-        let found: Value = serde_json::from_slice(&target.execute(get).await.ok()?.data?).unwrap();
+        let found: Value = serde_json::from_slice(&fetch(&*target, get).await?).unwrap();
         Some(found[0]["text"].as_str()?.to_owned())
     };
     let properties = |port| {

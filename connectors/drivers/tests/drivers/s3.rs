@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::compliance;
 use crate::compliance::binding::{self, RunningBinding, Store};
-use crate::compliance::{Properties, Subject, connected, extended, message, request};
+use crate::compliance::{Properties, Subject, connected, extended, fetch, message, request};
 use crate::kinds;
 use crate::kinds::Channel;
 use crate::servers::seaweedfs::SeaweedFs;
@@ -167,7 +167,7 @@ async fn passes_the_binding_suite_and_collects_lines() {
     let requests = connected(&MINIO, &minio(port)).await;
     bucket(&*requests, "orders").await;
     let get = async |key: &str| {
-        requests.execute(request(&[("method", "get"), ("param1", "orders"), ("param2", key)], b"")).await.ok()?.data
+        fetch(&*requests, request(&[("method", "get"), ("param1", "orders"), ("param2", key)], b"")).await
     };
     let lines = [("bucket", "orders"), ("key", "all.jsonl"), ("format", "jsonl"), ("batch_max_age_seconds", "0")];
     let collecting = RunningBinding::start(&MINIO, &extended(minio(port), &lines), &["1".into(), "[2]".into()]).await;

@@ -7,6 +7,7 @@ pub mod tombstones;
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use kubemq_connectors::describe::Kind;
 use kubemq_connectors::{Failure, FailureClass, Field, Message, Request, Response, Target, TargetKind, Values};
 use tokio::time::{Instant, sleep, timeout};
@@ -329,6 +330,21 @@ pub async fn retry_while_unavailable<T>(mut attempt: impl AsyncFnMut() -> Result
             }
         }
     }
+}
+
+/// Reads stored data back. Returns `None` if the system responds without data or with an error, which is how most report
+/// a missing item. An unavailable system is retried, so that it does not look like a lost or a deleted item.
+pub async fn fetch(target: &dyn Target, request: Request) -> Option<Bytes> {
+    let attempt = async || match target.execute(request.clone()).await {
+        Ok(response) => Ok(response.data),
+        Err(failure) if failure.class() == FailureClass::Unavailable => Err(failure),
+        Err(failure) => {
+            eprintln!("nothing to read for {:?}: {failure}", request.metadata);
+            Ok(None)
+        }
+    };
+
+    retry_while_unavailable(attempt).await
 }
 
 fn assert_unavailable(failure: &Failure) {

@@ -12,7 +12,9 @@ use self::stand_in::StandIn;
 use crate::clouds::{call, failure, respond, subject};
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{self, Properties, Subject, TlsProperties, connect, connected, extended, message, request};
+use crate::compliance::{
+    self, Properties, Subject, TlsProperties, connect, connected, extended, fetch, message, request,
+};
 use crate::servers::clouds::Emulator;
 
 /// Runs a command of `Couchbase.java`.
@@ -55,9 +57,8 @@ async fn passes_the_compliance_suite() {
     })
     .await;
     let properties = |port| extended(bucket("single", port), &[("key", "{body.id}"), ("value_type", "json")]);
-    let read = async |id: &str| {
-        binding::text_of(&target.execute(request(&[("method", "get"), ("key", id)], b"")).await.ok()?.data?)
-    };
+    let read =
+        async |id: &str| binding::text_of(&fetch(&*target, request(&[("method", "get"), ("key", id)], b"")).await?);
     let degrade = |is_on: bool| {
         control(&mock, if is_on { "fail single ETMPFAIL -1" } else { "fail single SUCCESS 0" });
     };
