@@ -26,6 +26,8 @@ use crate::messaging::stream::{self, Stream};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// After this long without a frame, the connection counts as dead. The server is asked for heartbeats at half of it.
 const IDLE_TIMEOUT_MILLISECONDS: u32 = 60_000;
+/// After the socket has closed, how long the library has to process the last frames, such as the server's reason.
+const LAST_FRAMES_DELAY: Duration = Duration::from_secs(1);
 /// The bounds for the time until a token is replaced, which is otherwise half of its remaining lifetime.
 const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(1200);
@@ -33,7 +35,7 @@ const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(1200);
 pub(crate) struct Connection {
     handle: Mutex<ConnectionHandle<()>>,
     /// Cancelled once the socket is closed. Cancelling it closes the socket.
-    closed: CancellationToken,
+    pub(super) closed: CancellationToken,
     /// The client's unique name, from which its links take theirs.
     pub(super) id: String,
     pub(super) undecodable: Arc<Undecodable>,
@@ -43,6 +45,23 @@ pub(crate) struct Connection {
 pub(super) async fn within_timeout<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let result = tokio::time::timeout(REQUEST_TIMEOUT, work).await;
     result.unwrap_or_else(|_| Err(Failure::unavailable("the server did not respond in time")))
+}
+
+/// Fails a send once its connection is closed. The library would go on waiting for the server's confirmation.
+pub(super) async fn while_open<T>(
+    closed: &CancellationToken,
+    sending: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let lost = async {
+        closed.cancelled().await;
+        tokio::time::sleep(LAST_FRAMES_DELAY).await;
+    };
+
+    tokio::select! {
+        biased;
+        result = sending => result,
+        () = lost => Err(errors::connection_lost()),
+    }
 }
 
 impl Connection {
@@ -74,7 +93,7 @@ impl Connection {
             let client = CbsClient::attach(&mut session).await.map_err(Failure::unavailable)?;
             let mut authorizer = Authorizer { client, claims: Arc::clone(claims), _session: session };
             let token = claims.token().await?;
-            authorizer.put(&token).await?;
+            while_open(&closed, authorizer.put(&token)).await?;
             tokio::spawn(async move {
                 if let Some(error) = closed.run_until_cancelled(authorizer.renew(token).boxed()).await {
                     tracing::warn!(%error, "cannot renew the token of an AMQP connection; reconnecting");

@@ -6,8 +6,9 @@ use fe2o3_amqp::types::primitives::{SimpleValue, Value};
 use fe2o3_amqp::{Receiver, Sender};
 use futures_util::FutureExt as _;
 use kubemq_connectors::Failure;
+use tokio_util::sync::CancellationToken;
 
-use super::connection::{Connection, within_timeout};
+use super::connection::{Connection, while_open, within_timeout};
 use super::{errors, message};
 use crate::chosen_by::ChosenBy;
 use crate::cloud;
@@ -18,6 +19,7 @@ pub(crate) struct Management {
     receiver: Receiver,
     reply_to: String,
     next_id: u64,
+    closed: CancellationToken,
     _session: SessionHandle<()>,
 }
 
@@ -54,7 +56,7 @@ impl Management {
             let builder = Receiver::builder().name(reply_to.clone()).source(node).target(reply_to.clone());
             let receiver = builder.auto_accept(true).attach(&mut session).await;
             let receiver = receiver.map_err(|error| errors::receiver_attach(&error))?;
-            Ok(Self { sender, receiver, reply_to, next_id: 0, _session: session })
+            Ok(Self { sender, receiver, reply_to, next_id: 0, closed: connection.closed.clone(), _session: session })
         };
         within_timeout(attaching.boxed()).await
     }
@@ -72,7 +74,8 @@ impl Management {
             errors::outcome(outcome, ChosenBy::Binding)?;
             self.receiver.recv::<Body<Value>>().await.map_err(Failure::unavailable)
         };
-        let response = within_timeout(exchanging.boxed()).await.map_err(Failure::unavailable)?.into_message();
+        let exchanging = while_open(&self.closed, exchanging.boxed());
+        let response = within_timeout(exchanging).await.map_err(Failure::unavailable)?.into_message();
         // The two services spell the names differently.
         let properties = message::application_json(&response);
         let either = |names: [&str; 2]| names.into_iter().find_map(|name| properties.get(name));

@@ -15,7 +15,7 @@ use kubemq_connectors::Failure;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use super::connection::Connection;
+use super::connection::{Connection, while_open};
 use super::{Endpoint, errors};
 use crate::chosen_by::ChosenBy;
 use crate::cloud;
@@ -101,7 +101,9 @@ impl Publisher {
     pub(crate) async fn send(&self, address: &str, message: &Sendable<Body<Value>>) -> Result<(), Failure> {
         let deadline = Instant::now() + self.timeout;
         let links = timeout_at(deadline, self.links().boxed()).await.map_err(timed_out)??;
-        match timeout_at(deadline, self.transfer(&links, address, message).boxed()).await {
+        let sending = while_open(&links.connection.closed, self.transfer(&links, address, message).boxed());
+
+        match timeout_at(deadline, sending).await {
             Ok(result) => result,
             Err(elapsed) => links.connection.ping(PING_TIMEOUT.min(self.timeout)).await.and(Err(timed_out(elapsed))),
         }

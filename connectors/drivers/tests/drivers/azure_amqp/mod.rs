@@ -199,6 +199,26 @@ async fn messages_wait_for_an_entity() {
 }
 
 #[tokio::test]
+async fn a_send_fails_with_its_connection_and_not_at_its_timeout() {
+    let namespace = Namespace::start(1).await;
+    let proxy = FaultProxy::to(namespace.port).await;
+    let target = connected(&servicebus::KIND, &extended(queue(proxy.port), &[("timeout_seconds", "600")])).await;
+
+    let mut sent = proxy.intercept(b"in flight");
+    let disconnect = async {
+        sent.recv().await.unwrap();
+        proxy.close_existing();
+    };
+    let sending = tokio::time::timeout(Duration::from_secs(60), target.execute(tagged(b"in flight", &[])));
+    let (result, ()) = tokio::join!(sending, disconnect);
+    let failure = result.expect("the send ends").unwrap_err();
+    assert_eq!(failure.class(), FailureClass::Unavailable, "{failure}");
+
+    target.execute(tagged(b"next", &[])).await.unwrap();
+    assert_eq!(namespace.state().queue.len(), 1);
+}
+
+#[tokio::test]
 async fn events_keep_their_annotations_lists_and_undecodable_bytes() {
     let namespace = Namespace::start(1).await;
     // Each string becomes something of the same length: the list `["a"]`, and a string that is not UTF-8.
