@@ -4,7 +4,7 @@
 /// The level of a state that was never raised. Every release can apply its operations.
 pub const FIRST_LEVEL: u32 = 2;
 /// The highest level whose operations this program can apply.
-pub const NEWEST_LEVEL: u32 = 8;
+pub const NEWEST_LEVEL: u32 = 9;
 
 /// Something that nodes of older releases cannot do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,6 +91,20 @@ pub enum Feature {
     WaitingBindings,
     /// A Kafka batch is stored as one part, as its producer sent it.
     WholeBatches,
+    /// A receive limit without a named dead-letter queue moves the message to the default one.
+    DefaultDeadLetters,
+    /// A channel that is deleted for being idle keeps its next sequence.
+    KeptSequences,
+    /// The next owner of a binding subscribes before the current one stops.
+    BindingHandover,
+    /// The settings of bindings that name allowed hosts and ignored fields.
+    BindingLists,
+    /// A topic that is created again gets a new leader epoch.
+    TopicEpochs,
+    /// Each Kafka transaction ends with a new producer epoch.
+    TransactionEpochs,
+    /// A group member's unread events go to the other members when its connection breaks.
+    GroupRewinds,
 }
 
 impl Feature {
@@ -135,6 +149,13 @@ impl Feature {
             | Self::Users
             | Self::WaitingBindings
             | Self::WholeBatches => 8,
+            Self::DefaultDeadLetters
+            | Self::KeptSequences
+            | Self::BindingHandover
+            | Self::BindingLists
+            | Self::TopicEpochs
+            | Self::TransactionEpochs
+            | Self::GroupRewinds => 9,
         }
     }
 }

@@ -18,7 +18,7 @@ use kubemq_storage::fs::{Anchor, DirLock, Disk, small};
 use kubemq_storage::snapshot::Reserve;
 
 /// The format version that this program writes.
-pub const FORMAT_VERSION: u32 = 8;
+pub const FORMAT_VERSION: u32 = 9;
 /// The oldest supported version. An older directory is upgraded to [`FORMAT_VERSION`] when a node starts on it. Every
 /// component can read the older formats, and the log adds the footers that older body files lack. The marker keeps out
 /// older programs, which would not understand newly written data.
