@@ -27,6 +27,9 @@ pub struct Settings {
     pub siblings: Siblings,
     /// The stored events of the local broker that are at the other end of the binding.
     pub local_channels: LocalChannels,
+    /// Identifies the binding among those of all clusters, if only one node at a time runs it. Whatever an external
+    /// system still holds under this id is left from an earlier run.
+    pub exclusive_id: Option<String>,
 }
 
 /// Events-store channels of the broker that a binding runs in. Kafka clients reach them as topics, so the Kafka driver
@@ -243,11 +246,6 @@ pub trait Target: Send + Sync + 'static {
     /// the target has to cancel a request in the external system.
     fn max_duration(&self) -> Duration {
         DEFAULT_MAX_DURATION
-    }
-
-    /// Returns how many fields of confirmed messages were not stored since the last call.
-    fn take_ignored_fields(&self) -> u64 {
-        0
     }
 
     /// Checks that the external system is reachable and accepts the credentials. It has no side effects.

@@ -142,10 +142,6 @@ impl Target for FencedTarget {
         self.target.max_duration()
     }
 
-    fn take_ignored_fields(&self) -> u64 {
-        self.target.take_ignored_fields()
-    }
-
     async fn probe(&self) -> Result<(), Failure> {
         self.target.probe().await
     }

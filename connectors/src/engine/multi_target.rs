@@ -116,10 +116,6 @@ impl Target for AllTargets {
         self.targets.iter().map(|target| target.max_duration()).max().unwrap_or_default()
     }
 
-    fn take_ignored_fields(&self) -> u64 {
-        self.targets.iter().map(|target| target.take_ignored_fields()).sum()
-    }
-
     async fn probe(&self) -> Result<(), Failure> {
         probe(&self.targets, self.one_is_enough).await
     }
@@ -166,10 +162,6 @@ impl Target for AnyTarget {
 
     fn max_duration(&self) -> Duration {
         self.targets.iter().map(|target| target.max_duration()).sum()
-    }
-
-    fn take_ignored_fields(&self) -> u64 {
-        self.targets.iter().map(|target| target.take_ignored_fields()).sum()
     }
 
     async fn probe(&self) -> Result<(), Failure> {

@@ -165,6 +165,7 @@ fn settings(kind: &KindInfo, endpoint: Endpoint) -> Settings {
         local_broker: None,
         siblings: Siblings::default(),
         local_channels: LocalChannels { cluster_id: endpoint.cluster_id, names: endpoint.local_channels },
+        exclusive_id: None,
     }
 }
 

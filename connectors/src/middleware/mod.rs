@@ -102,7 +102,6 @@ impl Chain {
         let result = self.retry.run(request, progress, &self.metrics, &self.rate, &*self.target).await;
         self.unapplied.record(result.iter(), &self.metrics);
         in_flight.end(&result);
-        self.metrics.count_ignored_fields(self.target.take_ignored_fields());
         if let Some((lost, count)) = lost.filter(|_| result.is_ok()) {
             lost.record(count, &self.metrics);
         }
@@ -183,7 +182,6 @@ impl Chain {
     ) {
         self.unapplied.record(results.clone().take(requests.len()).flatten(), &self.metrics);
         batch.in_flight.end_batch(requests, results.clone());
-        self.metrics.count_ignored_fields(self.target.take_ignored_fields());
         if let Some(lost) = &self.lost_metadata {
             let confirmed = requests.iter().zip(results.clone()).filter(|(_, result)| result.is_ok());
             lost.record(confirmed.map(|(request, _)| lost.count(request)).sum(), &self.metrics);

@@ -21,6 +21,9 @@ use super::local::Idle;
 use super::{LocalBindings, starts};
 use crate::cluster::members::Members;
 
+/// How long the bindings of a new cluster wait for its id. It gets none while a founding member is unreachable.
+const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Applies each change of the configuration or the assignment, until the node stops. The node has accepted events since
 /// `started_at`.
 pub(super) async fn run(
@@ -50,6 +53,10 @@ pub(super) async fn run(
         return;
     }
     catalog.wait_for_stored_hold().await;
+
+    // A binding marks its database sessions with the cluster's id, which a new cluster gets with its first level.
+    let has_id = catalog.wait_for(|documents| documents.supports(Feature::Catalog));
+    runtime.clock.timeout(CLUSTER_ID_TIMEOUT, has_id).await.ok();
 
     let live = BTreeSet::from_iter(members.is_none().then(|| gateway.node_id()));
     let (heartbeats, mut grants) = watch::channel(Grant { live, lease: None });

@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::servers::line::FaultProxy;
 use crate::servers::postgres::Postgres;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagesBatchRequest};
 use kubemq_runtime::OnFailure;
 use kubemq_tests::client::message;
 use kubemq_tests::process::Options;
 use kubemq_tests::settings::setting;
-use kubemq_tests::wait::runtime;
+use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
 use kubemq_tests::{Client, Server, sleep, wait_until};
 
 /// The binding's maximum number of messages in flight. Each kill can duplicate this many.
@@ -106,4 +107,39 @@ async fn no_message_is_lost_when_broker_and_database_are_killed() {
     println!("{count} messages, {rounds} kills of each: none lost, {duplicates} duplicates");
     // A batch whose confirmation was lost in a kill is also sent twice.
     assert!(duplicates <= rounds * (2 * CONCURRENCY + BATCH), "{duplicates} messages were duplicated");
+}
+
+/// A session that stays open could still deliver a write that waits in the network.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a real server: tests/services"]
+async fn binding_ends_the_session_of_its_earlier_run_but_not_that_of_another_broker() {
+    let database = Postgres::start(false).await;
+    let tables = format!("{TABLES}; ALTER TABLE orders ADD pid int DEFAULT pg_backend_pid()");
+    wait_until("tables", WAIT_TIMEOUT, async || database.query(&tables)).await;
+
+    let proxy = FaultProxy::to(database.process.port).await;
+    let folder = tempfile::tempdir().expect("a temporary directory");
+    let file = folder.path().join("bindings.yaml");
+    std::fs::write(&file, binding(&Postgres::url(proxy.port))).expect("to write the file");
+    let options =
+        || Options { arguments: vec!["--bindings".to_owned(), file.display().to_string()], ..Options::default() };
+    let write = async |server: &Server, id: &str| {
+        deliver(&server.grpc(), vec![QueueMessage { message_id: id.to_owned(), ..message("orders", "order") }]).await;
+        let written = format!("SELECT id FROM orders WHERE id = '{id}'");
+        wait_until("the row", WAIT_TIMEOUT, async || database.query(&written).filter(|found| found == id)).await;
+    };
+
+    let other = Server::start_with(options()).await;
+    write(&other, "other").await;
+    let mut server = Server::start_with(options()).await;
+    write(&server, "earlier").await;
+
+    proxy.strand_existing();
+    server.kill();
+    server.restart().await;
+    write(&server, "later").await;
+
+    let open = "SELECT string_agg(id, ' ' ORDER BY id) FROM orders JOIN pg_stat_activity USING (pid)";
+    let expected = async || database.query(open).filter(|ids| ids == "later other");
+    wait_until("the earlier session to end", WAIT_TIMEOUT, expected).await;
 }

@@ -86,6 +86,13 @@ impl Consul {
             if values.flag("tls") || has_certificate || values.text("scheme") == "https" { "https" } else { "http" };
         let url = if address.contains("://") { address.to_owned() } else { format!("{scheme}://{address}") };
         let base = cloud::parse_url("address", &url)?;
+        if scheme == "https" && base.scheme() != "https" {
+            return Err(Failure::permanent(
+                "`ca_cert`, `client_certificate`, `tls` or `scheme` asks for TLS, but `address` starts with `http://`; \
+                 write `https://`, or remove that setting",
+            ));
+        }
+
         let mut client = http::client(values.seconds(cloud::TIMEOUT.name));
         if base.scheme() == "https" {
             client = client.tls_backend_preconfigured(tls::config(values)?);

@@ -28,8 +28,6 @@ pub mod hazelcast;
 pub mod hdfs;
 #[cfg(feature = "http")]
 pub mod http;
-#[cfg(any(feature = "mongodb", feature = "sql"))]
-mod ignored;
 #[cfg(feature = "kafka")]
 pub mod kafka;
 mod keys;
@@ -60,6 +58,8 @@ mod scram;
 #[cfg(feature = "sql")]
 pub mod sql;
 mod tombstone;
+#[cfg(any(feature = "redis", feature = "sql"))]
+mod writer;
 
 use std::time::Duration;
 

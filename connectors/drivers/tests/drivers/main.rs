@@ -40,6 +40,8 @@ mod config;
 mod consul;
 #[cfg(feature = "couchbase")]
 mod couchbase;
+#[cfg(feature = "full")]
+mod database_tls;
 #[cfg(feature = "sql")]
 mod debezium;
 #[cfg(feature = "http")]

@@ -223,7 +223,11 @@ async fn table_respects_its_indexes_engine_and_types() {
     let outcome = target.execute_batch(&[0, 1, 2, 3].map(|id| body(json!({"id": id})))).await;
     assert_eq!((outcome.confirmed.len(), select("select id from isam").await), (2, json!([{"id": 0}, {"id": 1}])));
 
-    let target = connected(&MYSQL, &extended(base(), &[("table", "typed"), ("key", "id")])).await;
+    let typed = extended(base(), &[("table", "typed"), ("key", "id")]);
+    let failure = connected(&MYSQL, &typed).await.execute(body(json!({"id": 1, "twice": 7}))).await.unwrap_err();
+    assert!(failure.is_setup() && failure.to_string().contains("generates itself"), "{failure}");
+
+    let target = connected(&MYSQL, &extended(typed, &[("ignore_fields", "twice")])).await;
     let time = "2024-06-01T02:00:00.25+09:00";
     target.execute(body(json!({"id": 1, "doc": "123", "at": time, "day": time, "twice": 7}))).await.unwrap();
     assert_eq!(
@@ -361,4 +365,28 @@ async fn late_write_has_no_effect() {
 
     let sessions = "select id from information_schema.processlist where user = 'tester'";
     crate::sql::late_write_has_no_effect(&*target, &proxy, sessions).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn field_without_a_column_waits_for_it() {
+    let server = Mysql::start().await;
+    let requests = connected(&MYSQL, &properties(server.process.port)).await;
+    run(&*requests, "exec", "create table t (id int primary key)").await;
+
+    crate::sql::field_waits_for_its_column(&MYSQL, properties(server.process.port), &*requests).await;
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn new_owner_ends_only_the_sessions_of_the_former_one() {
+    let server = Mysql::start().await;
+    let admin = connected(&MYSQL, &properties(server.process.port)).await;
+    let schema = "create table t (n int); insert into t values (0);
+        create user app@'%' identified by 'app'; grant select, update on t to app@'%'";
+    run(&*admin, "exec", schema).await;
+
+    let as_app = |port| vec![("connection", format!("app:app@(127.0.0.1:{port})/store"))];
+    let sessions = "select id from information_schema.processlist where user = 'app' order by id";
+    crate::sql::former_owner_is_fenced(&MYSQL, server.process.port, as_app, &*admin, sessions).await;
 }

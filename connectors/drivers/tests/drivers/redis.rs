@@ -193,6 +193,37 @@ async fn command_that_timed_out_cannot_overwrite_a_later_one() {
 
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
+async fn new_owner_closes_only_the_connection_of_the_former_one() {
+    let server = Redis::start().await;
+    let proxy = FaultProxy::to(server.process.port).await;
+    let keyed = |port| extended(properties(port), &[("key", "a")]);
+    let named = || {
+        let clients = server.command("client list");
+        let named = clients.lines().filter(|client| client.contains("name=kubemq-"));
+        named.map(|client| client.split(' ').next().unwrap().to_owned()).collect::<Vec<_>>()
+    };
+
+    let _other_binding = compliance::owned(&KIND, &keyed(server.process.port), "cluster/other").await;
+    let _other_cluster = compliance::owned(&KIND, &keyed(server.process.port), "other/orders").await;
+    let former = compliance::owned(&KIND, &keyed(proxy.port), "cluster/orders").await;
+    let before = named();
+    proxy.strand_existing();
+    let late = former.execute(message("1", b"old"));
+    tokio::time::timeout(std::time::Duration::from_millis(300), late).await.unwrap_err();
+
+    let next = compliance::owned(&KIND, &keyed(server.process.port), "cluster/orders").await;
+    next.execute(message("2", b"new")).await.unwrap();
+    let after = named();
+    assert!(after.len() == 3 && after[..2] == before[..2] && after[2] != before[2], "{before:?} {after:?}");
+
+    server.command("acl setuser app on >app ~* +set");
+    let url = format!("redis://app:app@127.0.0.1:{}", server.process.port);
+    let restricted = compliance::owned(&KIND, &vec![("url", url), ("key", "b".to_owned())], "cluster/b").await;
+    restricted.execute(message("3", b"written")).await.unwrap();
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
 async fn set_up_faults_cost_no_message() {
     let server = Redis::start().await;
     server.command("acl setuser app on >app ~* +set");

@@ -299,7 +299,9 @@ impl Worker {
         let siblings = crate::Siblings::of(values, self.binding.sources.iter().map(|source| &source.values))
             .or_else(|| crate::Siblings::of(values, self.binding.targets.iter().map(|target| &target.values)))
             .unwrap_or_default();
-        Settings { binding, values: values.clone(), on_error, local_broker, siblings, local_channels }
+        let is_exclusive = !self.binding.runs_on_every_node() && !self.binding.may_share_requests();
+        let exclusive_id = self.local_broker.cluster_id().filter(|_| is_exclusive).map(|id| format!("{id}/{binding}"));
+        Settings { binding, values: values.clone(), on_error, local_broker, siblings, local_channels, exclusive_id }
     }
 
     /// Returns whether an endpoint's channel is in the local broker.

@@ -128,10 +128,6 @@ impl Target for LateTarget {
         self.target.get().unwrap_or(&self.sibling).max_duration()
     }
 
-    fn take_ignored_fields(&self) -> u64 {
-        self.target.get().map_or(0, |target| target.take_ignored_fields())
-    }
-
     async fn probe(&self) -> Result<(), Failure> {
         self.connected()?.probe().await
     }

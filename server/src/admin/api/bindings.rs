@@ -326,6 +326,10 @@ async fn check(call: &Call, name: String, spec: Spec, warnings: Vec<String>) -> 
     })?;
     // A node of an older version could be assigned the binding, and would find it invalid.
     let calls_debezium = read.binding.transform.as_ref().is_some_and(|transform| transform.calls_debezium());
+    let ignores_fields = read.binding.targets.iter().any(|end| end.values.has("ignore_fields"));
+    if ignores_fields {
+        require_feature(&call.session, Feature::BindingLists).await?;
+    }
     if sets_on_unclear_error || calls_debezium {
         require_feature(&call.session, Feature::WaitingBindings).await?;
     } else if read.binding.transform.is_some() {

@@ -368,6 +368,7 @@ fn settings(fields: &[Field], properties: &[(&str, &str)]) -> anyhow::Result<Set
         local_broker: None,
         siblings: Default::default(),
         local_channels: Default::default(),
+        exclusive_id: None,
     })
 }
 

@@ -113,6 +113,7 @@ mod tests {
                 local_broker: None,
                 siblings,
                 local_channels: Default::default(),
+                exclusive_id: None,
             })
         };
         let [first, second, third, elsewhere] = all.each_ref().map(id);

@@ -27,6 +27,11 @@ pub(super) fn context(values: &Values, server_name: Option<&str>) -> Result<SslC
     roots.into_iter().try_for_each(|root| store.add_cert(root)).map_err(invalid)?;
     builder.set_cert_store(store.build());
     if given("insecure") == Some("true") {
+        if values.has("ca_cert") {
+            return Err(Failure::permanent(
+                "`ca_cert` is set, but `insecure` turns verification off; remove one of them",
+            ));
+        }
         builder.set_verify(SslVerifyMode::NONE);
     } else if let Some(name) = server_name {
         builder.verify_param_mut().set_host(name).map_err(invalid)?;

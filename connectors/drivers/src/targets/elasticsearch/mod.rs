@@ -131,6 +131,12 @@ pub(super) fn signed(settings: &Settings, signer: crate::cloud::aws::Signer) -> 
 pub(super) fn client(values: &Values) -> Result<Client, Failure> {
     let mut client = http::client(values.seconds("timeout_seconds"));
     if let Some(certificates) = values.optional("ca_cert") {
+        if values.list("urls").into_iter().any(|url| Url::parse(url).is_ok_and(|url| url.scheme() == "http")) {
+            return Err(Failure::permanent(
+                "`ca_cert` is set, but `urls` has a URL without TLS; write `https://`, or remove `ca_cert`",
+            ));
+        }
+
         let certificates = Certificate::from_pem_bundle(certificates.as_bytes());
         let certificates =
             certificates.map_err(|_| Failure::permanent("`ca_cert` does not contain a PEM certificate"))?;

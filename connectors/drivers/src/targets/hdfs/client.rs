@@ -62,6 +62,14 @@ impl Client {
         if name_nodes.is_empty() {
             return Err(Failure::permanent("`address` is empty"));
         }
+        let has_certificate = values.has(tls::CA_CERT.name) || values.has(tls::CLIENT_CERTIFICATE.name);
+        if has_certificate && name_nodes.iter().any(|url| url.scheme() != "https") {
+            return Err(Failure::permanent(
+                "`ca_cert` or `client_certificate` is set, but `address` has a NameNode without TLS; write \
+                 `https://HOST:PORT`, or remove that setting",
+            ));
+        }
+
         let mut client = http::client(values.seconds(cloud::TIMEOUT.name));
         if name_nodes.iter().any(|url| url.scheme() == "https") {
             client = client.tls_backend_preconfigured(tls::config(values)?);

@@ -23,8 +23,6 @@ pub(super) struct Keyed {
     pub(super) key: String,
     pub(super) id: Bson,
     pub(super) operation: Operation,
-    /// Whether the body has another `_id`, which is not stored.
-    pub(super) ignores_id: bool,
 }
 
 pub(super) enum Operation {
@@ -42,19 +40,28 @@ impl Mapping {
     pub(super) fn resolve(&self, message: &Message) -> Result<Keyed, Failure> {
         let (key, action) = self.keys.resolve(message)?;
         let id = if self.uses_own_id { own_id(message)? } else { key.as_str().into() };
-        let mut ignores_id = false;
         let operation = match action {
             Action::Get => Operation::Get,
             Action::Delete => Operation::Delete,
             Action::Set { value, .. } => {
                 let mut document = replacement(&value)?;
-                ignores_id = document.remove("_id").is_some_and(|own| own != id);
+                let own_id = document.remove("_id");
                 check(&document, value.len())?;
+                if own_id.is_some_and(|own| own != id) {
+                    return Err(other_id());
+                }
                 Operation::Replace(document)
             }
         };
-        Ok(Keyed { key, id, operation, ignores_id })
+        Ok(Keyed { key, id, operation })
     }
+}
+
+/// Returns the failure for a body whose `_id` would be lost.
+fn other_id() -> Failure {
+    Failure::setup("the `_id` in the body differs from the one that `key` gives the document").partial().with_advice(
+        "set `key: \"{body._id}\"`, remove the field with `transform: del(.body._id)`, or skip the message",
+    )
 }
 
 fn own_id(message: &Message) -> Result<Bson, Failure> {
@@ -114,7 +121,11 @@ mod tests {
         for id in [r#"{"$ne":null}"#, "[1]", r#"{"$regularExpression":{"pattern":".","options":""}}"#] {
             assert!(resolve("{body._id}", &format!(r#"{{"_id":{id}}}"#)).is_err(), "{id}");
         }
-        let other = resolve("{body.n}", r#"{"_id":7,"n":1}"#).unwrap();
-        assert!(other.id == Bson::from("1") && other.ignores_id);
+    }
+
+    #[test]
+    fn other_id_in_the_body_is_not_dropped() {
+        assert!(resolve("{body.n}", r#"{"_id":7,"n":1}"#).err().unwrap().is_setup());
+        assert_eq!(resolve("{body.n}", r#"{"_id":"1","n":1}"#).unwrap().id, Bson::from("1"));
     }
 }

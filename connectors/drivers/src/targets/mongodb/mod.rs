@@ -25,7 +25,6 @@ use tokio::time::Instant;
 use self::errors::{Scope, classify};
 use self::json::{document, documents, text};
 use self::keyed::{Keyed, Mapping, Operation as KeyedOperation};
-use crate::targets::ignored::IgnoredFields;
 use crate::targets::keys::{self, KeyMapping};
 use crate::targets::{MAX_RESPONSE_BYTES, tombstone, with_timeout};
 
@@ -94,7 +93,7 @@ pub const KIND: TargetKind = TargetKind {
         notes: "With `key`, each message is stored as one document. A body that is a JSON object supplies the \
              document's fields, and any other body is stored in its `value` field. An object that is not valid \
              extended JSON is rejected. The `_id` is the key as a string, but with `key: \"{body._id}\"` it keeps its \
-             type, such as a number or an ObjectId. Another `_id` in the body is counted, logged and ignored. A \
+             type, such as a number or an ObjectId. A message with another `_id` in its body waits. A \
              redelivered message overwrites \
              the same document. A repeated `insert` creates a duplicate unless the document has an `_id`. With `key`, \
              messages that are waiting are written with one ordered bulk write. A number that neither a 64-bit \
@@ -130,7 +129,6 @@ struct Mongodb {
     collection: Collection<Document>,
     timeout: Duration,
     mapping: Option<Mapping>,
-    ignored_fields: IgnoredFields,
     used_at: Mutex<Instant>,
 }
 
@@ -147,7 +145,6 @@ impl Mongodb {
             client,
             timeout: Some(values.seconds("timeout_seconds")).filter(|timeout| !timeout.is_zero()).unwrap_or(NO_TIMEOUT),
             mapping: Mapping::read(values)?,
-            ignored_fields: IgnoredFields::new(&settings.binding),
             used_at: Mutex::new(Instant::now()),
         })
     }
@@ -304,19 +301,13 @@ impl Mongodb {
     }
 
     async fn execute_keyed(&self, keyed: Keyed, session: &mut ClientSession) -> Result<Response, Failure> {
-        let Keyed { key, id, operation, ignores_id } = keyed;
+        let Keyed { key, id, operation } = keyed;
         let done = match operation {
             KeyedOperation::Get => self.get(&key, id).await,
             KeyedOperation::Delete => self.delete(&key, id, session).await,
             KeyedOperation::Replace(document) => self.set(&key, id, document, session).await,
         };
-        done.inspect(|_| self.record_ignored_id(ignores_id)).map_err(|error| classify(&error, Scope::Command))
-    }
-
-    fn record_ignored_id(&self, is_ignored: bool) {
-        if is_ignored {
-            self.ignored_fields.record("_id", "the document's `_id` comes from `key`");
-        }
+        done.map_err(|error| classify(&error, Scope::Command))
     }
 
     /// Writes documents in order with one command, up to the first that fails or needs the other command. The
@@ -325,7 +316,6 @@ impl Mongodb {
         let deletes = |write: &Keyed| matches!(write.operation, KeyedOperation::Delete);
         let is_delete = writes.first().is_some_and(deletes);
         writes.truncate(writes.iter().take_while(|write| deletes(write) == is_delete).count());
-        let ignored_ids: Vec<bool> = writes.iter().map(|write| write.ignores_id).collect();
         let (name, list) = if is_delete { ("delete", "deletes") } else { ("update", "updates") };
         let statements = writes.into_iter().map(|Keyed { key, id, operation, .. }| match operation {
             KeyedOperation::Replace(document) => {
@@ -350,7 +340,6 @@ impl Mongodb {
         let error = reply.get_array("writeErrors").ok().and_then(|errors| errors.first()?.as_document());
         let index = |error: &Document| usize::try_from(error.get_i32("index").unwrap_or(0)).unwrap_or(0);
         confirmed.truncate(error.map_or(usize::MAX, index));
-        ignored_ids.into_iter().take(confirmed.len()).for_each(|is_ignored| self.record_ignored_id(is_ignored));
         let failure = error.map(|error| {
             errors::of_code(
                 error.get_i32("code").unwrap_or(0),
@@ -414,10 +403,6 @@ impl Target for Mongodb {
             self.run(id, self.write_all(writes, &mut session).boxed()).await
         };
         writing.await.unwrap_or_else(BatchOutcome::failed)
-    }
-
-    fn take_ignored_fields(&self) -> u64 {
-        self.ignored_fields.take_count()
     }
 
     async fn probe(&self) -> Result<(), Failure> {

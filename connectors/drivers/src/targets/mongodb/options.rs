@@ -12,11 +12,15 @@ use mongodb::options::{Acknowledgment, ClientOptions, CollectionOptions, ReadCon
 /// Timeout for server selection and for connecting.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The options with which the server's certificate is not verified.
+const UNVERIFIED: [&str; 4] = ["ssl=false", "tls=false", "tlsAllowInvalidCertificates=true", "tlsInsecure=true"];
+
 /// Reads a binding's settings. Keep the returned certificate file until the client is created.
 pub(super) async fn read(
     values: &Values,
 ) -> Result<(ClientOptions, CollectionOptions, Option<CertificateFile>), Failure> {
     let address = address(values);
+    check_verification(&address, values)?;
     if address.starts_with("mongodb+srv:") {
         // Parsing such an address looks up its DNS records.
         kubemq_connectors::check::before_connecting()?;
@@ -73,6 +77,23 @@ fn address(values: &Values) -> String {
     let options: Vec<&str> = query.split('&').chain(added).filter(|option| !option.is_empty()).collect();
     let separator = if options.is_empty() { "" } else { "?" };
     format!("{scheme}://{login}{servers}/{database}{separator}{}", options.join("&"))
+}
+
+/// Rejects a CA that the options of the address would leave unused.
+fn check_verification(address: &str, values: &Values) -> Result<(), Failure> {
+    let query = address.split_once('?').map_or("", |(_, query)| query);
+    let has_ca_file = query.split('&').any(|option| option.to_ascii_lowercase().starts_with("tlscafile="));
+    if !values.has("ca_cert") && !has_ca_file {
+        return Ok(());
+    }
+
+    let ca_setting = if values.has("ca_cert") { "ca_cert" } else { "tlsCAFile" };
+    match query.split('&').find(|option| UNVERIFIED.iter().any(|known| known.eq_ignore_ascii_case(option))) {
+        Some(option) => Err(Failure::permanent(format_args!(
+            "`{ca_setting}` is set, but the option `{option}` turns verification off; remove one of them"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the write concern: that of the setting, or else that of the address, or else a majority.

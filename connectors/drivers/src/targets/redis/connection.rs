@@ -7,13 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_connectors::{Failure, FailureClass, Values};
+use kubemq_connectors::{Failure, FailureClass, Settings};
 use parking_lot::Mutex;
 use redis::aio::{ConnectionLike, MultiplexedConnection};
 use redis::cluster_async::ClusterConnection;
 use redis::{Cmd, Pipeline, RedisFuture, Value};
 use tokio::time::Instant;
 
+use super::clients::{ClientIdentity, Fence};
 use super::topology::{CONNECT_TIMEOUT, Topology, Watch};
 use crate::targets::with_timeout;
 
@@ -61,6 +62,7 @@ pub(super) struct Connector {
     current: Mutex<Option<Current>>,
     /// The last connection on which a request timed out, until the server has been asked to close it.
     abandoned: Mutex<Option<Arc<ClientIdentity>>>,
+    fence: Option<Fence>,
     /// Lets one request at a time check or replace the connection, and counts the connections.
     connecting: tokio::sync::Mutex<u64>,
 }
@@ -75,30 +77,6 @@ struct Current {
     confirmed_at: Instant,
 }
 
-/// How a server knows a connection. The id alone could be another client's after a restart or a failover.
-struct ClientIdentity {
-    id: String,
-    address: String,
-}
-
-impl ClientIdentity {
-    /// Returns `None` before Redis 6.2, or if the user lacks the permission.
-    async fn of(connection: &mut MultiplexedConnection) -> Option<Self> {
-        let info: String = redis::cmd("CLIENT").arg("INFO").query_async(connection).await.ok()?;
-        let field = |name: &str| info.split(' ').find_map(|pair| pair.strip_prefix(name)).map(str::to_owned);
-        Some(Self { id: field("id=")?, address: field("addr=")? })
-    }
-
-    /// Closes this connection on the server, which discards the commands that it has not executed.
-    async fn kill(&self, through: &mut MultiplexedConnection) {
-        let mut command = redis::cmd("CLIENT");
-        command.arg(&["KILL", "ID", &self.id, "ADDR", &self.address]);
-        if let Err(error) = command.exec_async(through).await {
-            tracing::debug!(%error, "could not close an abandoned Redis connection on the server");
-        }
-    }
-}
-
 /// An ambiguous failure is a response such as a denied permission, which another connection would get too.
 fn needs_new_connection(failure: &Failure) -> bool {
     failure.class() == FailureClass::Unavailable && !failure.is_ambiguous()
@@ -106,7 +84,8 @@ fn needs_new_connection(failure: &Failure) -> bool {
 
 impl Connector {
     /// Reads a binding's settings. It connects on the first request.
-    pub(super) fn new(values: &Values) -> Result<Self, Failure> {
+    pub(super) fn new(settings: &Settings) -> Result<Self, Failure> {
+        let values = &settings.values;
         let topology = Topology::read(values)?;
         let timeout = values.seconds("timeout_seconds");
         Ok(Self {
@@ -114,6 +93,7 @@ impl Connector {
             timeout,
             current: Mutex::default(),
             abandoned: Mutex::default(),
+            fence: Fence::new(settings),
             connecting: tokio::sync::Mutex::default(),
         })
     }
@@ -204,20 +184,34 @@ impl Connector {
             None => {
                 *count += 1;
                 let (mut connection, watch) = self.topology.connect().await?;
-                let mut identity = None;
-                if let Connection::Server(server) = &mut connection {
-                    let abandoned = self.abandoned.lock().clone();
-                    if let Some(abandoned) = abandoned {
-                        abandoned.kill(server).await;
-                        self.abandoned.lock().take_if(|last| Arc::ptr_eq(last, &abandoned));
-                    }
-                    identity = ClientIdentity::of(server).await.map(Arc::new);
-                }
+                let identity = match &mut connection {
+                    Connection::Server(server) => self.replace_old_connections(server).await?,
+                    Connection::Cluster(_) => None,
+                };
                 Current { connection, number: *count, watch: Arc::new(watch), identity, confirmed_at: Instant::now() }
             }
         };
         *self.current.lock() = Some(current.clone());
         Ok(current)
+    }
+
+    /// Has the server close the connections that a new one replaces, and returns the identity of the new one.
+    async fn replace_old_connections(
+        &self,
+        connection: &mut MultiplexedConnection,
+    ) -> Result<Option<Arc<ClientIdentity>>, Failure> {
+        let abandoned = self.abandoned.lock().clone();
+        if let Some(abandoned) = abandoned {
+            if let Err(error) = abandoned.kill(connection).await {
+                tracing::debug!(%error, "could not close an abandoned Redis connection on the server");
+            }
+            self.abandoned.lock().take_if(|last| Arc::ptr_eq(last, &abandoned));
+        }
+
+        if let Some(fence) = &self.fence {
+            fence.enter(connection).await?;
+        }
+        Ok(ClientIdentity::of(connection).await.map(Arc::new))
     }
 
     pub(super) fn close(&self) {

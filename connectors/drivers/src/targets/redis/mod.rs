@@ -1,5 +1,6 @@
 //! Redis and Redis-compatible servers.
 
+mod clients;
 mod connection;
 mod errors;
 mod topology;
@@ -49,9 +50,10 @@ pub const KIND: TargetKind = TargetKind {
         notes: "A repeated `set` writes the same value again, and a repeated `delete` finds nothing. Requests write a \
              hash with the fields `data` and `version`, as KubeMQ does, whereas the `key` property writes a plain \
              value. `get` reads both formats. With `key`, messages that are waiting are written in one pipeline. \
-             After a timeout, the old connection is closed with `CLIENT KILL` before the retry, so that a delayed \
-             command cannot overwrite a later one. That needs Redis 6.2 and the permission for `CLIENT`, and is not \
-             done with `mode: cluster`. A command that Redis has already executed is executed again. The binding \
+             After a timeout, a restart or a move to another node, the old connection is closed with `CLIENT KILL`, so \
+             that a command that waits in a proxy cannot overwrite a later one. That needs Redis 6.2 and the \
+             permission for `CLIENT`, and is not done with `mode: cluster`. A command that Redis has already executed \
+             is executed again. The binding \
              asks Sentinel for the primary five times a second. Redis replicates asynchronously, so a write at the \
              moment of a failover can be lost.",
         example: "url: redis://localhost:6379\nkey: orders/{body.id}",
@@ -115,7 +117,7 @@ struct Redis {
 impl Redis {
     fn new(settings: &Settings) -> Result<Self, Failure> {
         Ok(Self {
-            connector: Connector::new(&settings.values)?,
+            connector: Connector::new(settings)?,
             set: Script::new(SET_SCRIPT),
             delete: Script::new(DELETE_SCRIPT),
             mapping: KeyMapping::read(&settings.values)?,

@@ -88,6 +88,13 @@ impl Topology {
             return Err(Failure::permanent(format_args!("`{}` has no effect with `mode: {mode}`", field.name)));
         }
         let info = values.text("url").into_connection_info().map_err(invalid)?;
+        if values.has("ca_cert") && !matches!(info.addr(), ConnectionAddr::TcpTls { insecure: false, .. }) {
+            return Err(Failure::permanent(
+                "`ca_cert` is set, but `url` does not use verified TLS; write `rediss://` without `#insecure`, or \
+                 remove `ca_cert`",
+            ));
+        }
+
         let certificates = values
             .optional("ca_cert")
             .map(|ca| TlsCertificates { client_tls: None, root_cert: Some(ca.as_bytes().to_vec()) });

@@ -1,4 +1,4 @@
-//! Ends the server sessions of connections that were dropped in the middle of a request.
+//! Ends the server sessions of connections that were dropped in the middle of a request, or left by an earlier run.
 //!
 //! The kernel keeps sending what a closed socket held. After a network outage, such a write could arrive later than the
 //! ones that have replaced it. It cannot take effect once its session has ended.
@@ -9,13 +9,17 @@ use parking_lot::Mutex;
 
 use super::driver::{Connection, ServerSession};
 
-/// No request starts until these have ended, so there are at most as many as the pool has connections.
+/// No request starts until these have ended, so there are at most as many as this pool and earlier ones have connections.
 #[derive(Default)]
 pub(super) struct AbandonedSessions(Mutex<BTreeSet<ServerSession>>);
 
 impl AbandonedSessions {
     pub(super) fn guard(&self, connection: &dyn Connection) -> AbandonGuard<'_> {
         AbandonGuard { abandoned: self, session: connection.server_session() }
+    }
+
+    pub(super) fn extend(&self, sessions: Vec<ServerSession>) {
+        self.0.lock().extend(sessions);
     }
 
     pub(super) async fn end_all(&self, connection: &mut dyn Connection) -> Result<(), sqlx::Error> {

@@ -67,6 +67,15 @@ pub(super) struct ServerSession {
     pub(super) fingerprint: Arc<str>,
 }
 
+/// What a session shows to the others, in the form of locks that it holds until it ends.
+#[derive(Clone, Copy)]
+pub(super) struct Marks {
+    /// The same in all runs of a binding's target.
+    pub(super) writer: u64,
+    /// Different in each run.
+    pub(super) run: u64,
+}
+
 #[async_trait]
 pub(super) trait Connection: Send + 'static {
     async fn ping(&mut self) -> Result<(), sqlx::Error>;
@@ -76,6 +85,16 @@ pub(super) trait Connection: Send + 'static {
     /// Returns the session that has to be ended if this connection is abandoned.
     fn server_session(&self) -> Option<ServerSession> {
         None
+    }
+
+    /// Marks this session. The mark of the run comes first, so that the session never looks like that of another run.
+    async fn mark(&mut self, _marks: Marks) -> Result<(), sqlx::Error> {
+        Ok(())
+    }
+
+    /// Returns the sessions that have the mark of this writer, but not that of this run.
+    async fn earlier_sessions(&mut self, _marks: Marks) -> Result<Vec<ServerSession>, sqlx::Error> {
+        Ok(Vec::new())
     }
 
     /// Ends the session of another connection, if it still exists.

@@ -1,6 +1,6 @@
 //! The names under which KubeMQ knows the clouds' databases. They are reached like any other.
 
-use kubemq_connectors::{Failure, Field, KindInfo, Settings, TargetKind};
+use kubemq_connectors::{Failure, Field, KindInfo, Settings, TargetKind, field_list};
 
 use super::{MYSQL, POSTGRES, fields, postgres};
 
@@ -67,10 +67,13 @@ pub const CLOUD_SQL_POSTGRES: TargetKind = TargetKind {
     ..POSTGRES
 };
 
-const CLOUD_SQL_FIELDS: [Field; 12] = {
-    let connection = Field::text("connection", "the connection string of the instance or of a Cloud SQL Auth Proxy");
-    let [a, b, c, d, e, f, g, h, i, j, k] = fields(connection.required().secret());
-    [a, b, c, d, e, f, g, h, i, j, k, Field::flag("use_proxy", "must be `false`: no proxy is built in")]
+const CLOUD_SQL_FIELDS: [Field; 13] = {
+    const CONNECTION: Field =
+        Field::text("connection", "the connection string of the instance or of a Cloud SQL Auth Proxy")
+            .required()
+            .secret();
+    const SHARED: &[Field] = &fields(CONNECTION);
+    field_list![..SHARED, Field::flag("use_proxy", "must be `false`: no proxy is built in")]
 };
 
 /// The settings of KubeMQ's built-in proxy.

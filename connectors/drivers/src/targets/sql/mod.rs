@@ -6,6 +6,7 @@ mod assignments;
 mod cause;
 mod deletion;
 mod driver;
+mod fence;
 pub(super) mod form;
 mod logins;
 mod managed;
@@ -37,13 +38,20 @@ pub(crate) use self::postgres::{postgres_failure, postgres_servers};
 pub use self::rds::{RDS_MYSQL, RDS_POSTGRES};
 
 /// Returns the fields of a kind. Only `connection` differs between kinds.
-const fn fields(connection: Field) -> [Field; 11] {
+const fn fields(connection: Field) -> [Field; 12] {
     field_list![connection, ..MESSAGE_FIELDS, CA, MAX_CONNECTIONS, LIFETIME, TIMEOUT]
 }
 
 /// The settings that turn a message into SQL.
-const MESSAGE_FIELDS: &[Field] =
-    &[STATEMENT, table::TABLE, table::COLUMNS, table::KEY, table::ON_CONFLICT, crate::targets::tombstone::DELETE];
+const MESSAGE_FIELDS: &[Field] = &[
+    STATEMENT,
+    table::TABLE,
+    table::COLUMNS,
+    table::IGNORE_FIELDS,
+    table::KEY,
+    table::ON_CONFLICT,
+    crate::targets::tombstone::DELETE,
+];
 
 const STATEMENT: Field = Field::text(
     "statement",
@@ -106,5 +114,5 @@ const NOTES: &str = "A message may be delivered twice if the broker or the datab
      with a unique key, and either name that column in `key` or make the statement skip rows that already exist. \
      `table` needs the privileges SELECT and INSERT, UPDATE to overwrite rows, DELETE for tombstones, and in \
      PostgreSQL USAGE on the sequence of a `serial` column. A binding reads the table's \
-     columns again when a new field appears, and otherwise once a second. For up to a second after `ALTER TABLE` it \
-     may therefore use a column's old type, or ignore a field that it already ignored before.";
+     columns again when a field has no column, and otherwise once a second. For up to a second after `ALTER TABLE` it \
+     may therefore use a column's old type.";

@@ -7,13 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kubemq_connectors::{Failure, Values};
+use kubemq_connectors::{Failure, Settings};
 use tokio::sync::SemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::abandoned::{AbandonGuard, AbandonedSessions};
 use super::driver::{Database, cause, describe_error};
+use super::fence::Fence;
 use super::logins::Logins;
 use super::session::{Session, no_response};
 use crate::targets::pool;
@@ -33,6 +34,7 @@ pub(super) struct Pool {
     pub(super) database: Box<dyn Database>,
     sessions: Arc<pool::Pool<Session>>,
     abandoned: AbandonedSessions,
+    fence: Option<Fence>,
     logins: Logins,
     lifetime: Duration,
     timeout: Duration,
@@ -44,12 +46,15 @@ pub(super) struct Pool {
 pub(super) struct Lease<'a> {
     pub(super) session: Session,
     pub(super) guard: AbandonGuard<'a>,
+    /// The fence that the session has entered.
+    fence: Option<&'a Fence>,
     _permit: SemaphorePermit<'a>,
 }
 
 impl Pool {
     /// Creates a pool, which connects on the first request.
-    pub(super) fn new(database: Box<dyn Database>, values: &Values) -> Self {
+    pub(super) fn new(database: Box<dyn Database>, settings: &Settings) -> Self {
+        let values = &settings.values;
         let sessions = Arc::new(pool::Pool::with_limit(values.count("max_open_connections"), MAX_IDLE));
         let lifetime = values.seconds("connection_max_lifetime_seconds");
         let mut expiry = JoinSet::new();
@@ -58,11 +63,29 @@ impl Pool {
         let timeout = values.seconds("timeout_seconds");
         let connect_timeout = CONNECT_TIMEOUT.min(timeout).saturating_mul(database.server_count());
         let logins = Logins::new(connect_timeout, timeout);
-        Self { database, sessions, abandoned: AbandonedSessions::default(), logins, lifetime, timeout, _expiry: expiry }
+        Self {
+            database,
+            sessions,
+            abandoned: AbandonedSessions::default(),
+            fence: Fence::new(settings),
+            logins,
+            lifetime,
+            timeout,
+            _expiry: expiry,
+        }
     }
 
     /// Waits for a connection. Requests take turns in the order in which they arrive.
     pub(super) async fn lease(&self) -> Result<Lease<'_>, Failure> {
+        self.lease_behind(self.fence.as_ref()).await
+    }
+
+    /// Waits for a connection that is only pinged. That needs no fence, and must not disturb a run that is still stopping.
+    pub(super) async fn lease_for_ping(&self) -> Result<Lease<'_>, Failure> {
+        self.lease_behind(None).await
+    }
+
+    async fn lease_behind<'a>(&'a self, fence: Option<&'a Fence>) -> Result<Lease<'a>, Failure> {
         let Ok(permit) = self.sessions.permit(self.timeout).await else {
             return Err(Failure::unavailable(format_args!(
                 "all connections to the database at {} were busy for {} s; raise `max_open_connections`",
@@ -74,14 +97,20 @@ impl Pool {
         let timeout = CONNECT_TIMEOUT.min(self.timeout);
         let mut session = self.take_or_connect(timeout).await?;
 
-        let ended = tokio::time::timeout(timeout, self.abandoned.end_all(&mut *session.connection)).await;
+        let ending = async {
+            if let Some(fence) = fence {
+                fence.enter(&mut session, &self.abandoned).await?;
+            }
+            self.abandoned.end_all(&mut *session.connection).await
+        };
+        let ended = tokio::time::timeout(timeout, ending).await;
         if let Err(error) = ended.unwrap_or_else(|_| Err(no_response(timeout))) {
             self.discard_idle();
             return Err(self.connect_failure(&error));
         }
 
         let guard = self.abandoned.guard(&*session.connection);
-        Ok(Lease { session, guard, _permit: permit })
+        Ok(Lease { session, guard, fence, _permit: permit })
     }
 
     async fn take_or_connect(&self, timeout: Duration) -> Result<Session, Failure> {
@@ -126,6 +155,9 @@ impl Pool {
 
     /// Returns a connection that has no transaction open and no setting changed.
     pub(super) fn release(&self, lease: Lease<'_>) {
+        if let Some(fence) = lease.fence {
+            fence.complete();
+        }
         self.sessions.put(lease.session);
     }
 

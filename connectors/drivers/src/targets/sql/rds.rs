@@ -57,7 +57,7 @@ const CA: Field = Field::text(
      that systems trust by default",
 );
 
-const fn fields(default_port: &'static str) -> [Field; 22] {
+const fn fields(default_port: &'static str) -> [Field; 23] {
     field_list![
         aws::REGION,
         ..credentials::FIELDS,

@@ -1,6 +1,6 @@
 //! Runs statements on one connection, each within a timeout, and keeps their descriptions up to date.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,8 +17,6 @@ use super::text::Placeholders;
 const DESCRIPTION_TTL: Duration = Duration::from_secs(1);
 /// Maximum number of descriptions that a connection keeps.
 const MAX_DESCRIPTIONS: usize = 64;
-/// Maximum number of fields without a column that a connection remembers.
-const MAX_IGNORED_FIELDS: usize = 1024;
 /// How long after the timeout the server has to confirm that it has canceled a statement.
 pub(super) const CANCEL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The SQLSTATE with which all of these databases ask for a transaction to be retried.
@@ -82,11 +80,11 @@ impl StatementError {
 pub(super) struct Session {
     pub(super) connection: Box<dyn Connection>,
     pub(super) opened_at: Instant,
+    /// Whether a later run of the binding can find it.
+    pub(super) is_marked: bool,
     timeout: Duration,
     descriptions: BTreeMap<Arc<Placeholders>, Prepared>,
     schema: Option<Arc<TableSchema>>,
-    /// The fields that had no column in a schema that was read after they first appeared.
-    ignored_fields: BTreeSet<String>,
     /// When the oldest description was made.
     described_at: Option<Instant>,
 }
@@ -96,10 +94,10 @@ impl Session {
         Self {
             connection,
             opened_at: Instant::now(),
+            is_marked: false,
             timeout,
             descriptions: BTreeMap::new(),
             schema: None,
-            ignored_fields: BTreeSet::new(),
             described_at: None,
         }
     }
@@ -142,23 +140,6 @@ impl Session {
         self.described_at.get_or_insert_with(Instant::now);
         self.schema = Some(Arc::clone(&schema));
         Ok(schema)
-    }
-
-    /// Drops the cached schema if a field without a column appears for the first time: its column may be new.
-    pub(super) async fn expire_schema_for<'a>(
-        &mut self,
-        unknown_fields: impl FnOnce(&TableSchema) -> BTreeSet<&'a str>,
-    ) -> Result<(), StatementError> {
-        let mut fields = self.schema.as_deref().map(unknown_fields).unwrap_or_default();
-        fields.retain(|field| !self.ignored_fields.contains(*field));
-        if fields.is_empty() {
-            return Ok(());
-        }
-        if self.ignored_fields.len() + fields.len() > MAX_IGNORED_FIELDS {
-            self.ignored_fields.clear();
-        }
-        self.ignored_fields.extend(fields.into_iter().take(MAX_IGNORED_FIELDS).map(str::to_owned));
-        self.clear_descriptions().await
     }
 
     /// Runs a statement whose rows are not needed.

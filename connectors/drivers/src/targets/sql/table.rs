@@ -10,11 +10,10 @@ use super::argument::{Argument, members};
 use super::deletion;
 use super::driver::{Column, Insert, TableSchema, UniqueIndex};
 use super::form::ParameterForm;
-use crate::targets::ignored::IgnoredFields;
 use crate::targets::tombstone;
 
-/// No database allows a longer name for a column.
-const MAX_COLUMN_NAME_BYTES: usize = 256;
+/// A longer name of a field is truncated in an error.
+const MAX_SHOWN_NAME_CHARACTERS: usize = 128;
 
 pub(super) const TABLE: Field = Field::text(
     "table",
@@ -25,9 +24,12 @@ pub(super) const TABLE: Field = Field::text(
 pub(super) const COLUMNS: Field = Field::map(
     "columns",
     "with `table`: the part of the message for each column, named like the placeholders of `statement`. By default, \
-     each field of the JSON body goes into the column of the same name, and other fields are counted, logged and ignored",
+     each field of the JSON body goes into the column of the same name, and a message waits while one has no column",
 )
 .example(r#"{"id": "message_id", "total": "body.total"}"#);
+pub(super) const IGNORE_FIELDS: Field =
+    Field::list("ignore_fields", "with `table`, instead of `columns`: the fields of the body that are never written")
+        .example("trace_id");
 pub(super) const KEY: Field =
     Field::list("key", "with `table`: the columns of a unique key, for messages whose row may already exist")
         .example("id");
@@ -41,6 +43,9 @@ pub(super) const ON_CONFLICT: Field = Field::choice(
 /// A message's values by field or column name.
 pub(super) type Row = BTreeMap<String, Argument>;
 
+/// A row's values by column index.
+type Cells<'r> = BTreeMap<usize, &'r Argument>;
+
 pub(super) struct Table {
     pub(super) name: String,
     /// The configured columns; empty if the fields of the body name them.
@@ -48,7 +53,7 @@ pub(super) struct Table {
     key: Vec<String>,
     overwrites: bool,
     deletes_on_tombstone: bool,
-    pub(super) ignored_fields: IgnoredFields,
+    ignored_fields: BTreeSet<String>,
     /// The columns that a message has filled since the binding started.
     filled: Mutex<BTreeSet<String>>,
 }
@@ -57,7 +62,9 @@ impl Table {
     /// Reads a binding's settings. Returns `None` if they have no `table`.
     pub(super) fn read(settings: &Settings) -> Result<Option<Self>, Failure> {
         let values = &settings.values;
-        for (field, needed) in [(COLUMNS, TABLE), (KEY, TABLE), (ON_CONFLICT, KEY), (tombstone::DELETE, KEY)] {
+        let dependencies =
+            [(COLUMNS, TABLE), (IGNORE_FIELDS, TABLE), (KEY, TABLE), (ON_CONFLICT, KEY), (tombstone::DELETE, KEY)];
+        for (field, needed) in dependencies {
             if values.has(field.name) && !values.has(needed.name) {
                 return Err(Failure::permanent(format_args!(
                     "`{}` has no effect without `{}`",
@@ -65,6 +72,10 @@ impl Table {
                 )));
             }
         }
+        if values.has(COLUMNS.name) && values.has(IGNORE_FIELDS.name) {
+            return Err(Failure::permanent("set either `columns` or `ignore_fields`, not both"));
+        }
+
         let Some(name) = values.optional(TABLE.name) else { return Ok(None) };
         let mapping = values.map(COLUMNS.name).into_iter().map(|(column, part)| {
             let part = MessagePart::parse(part.trim_matches([':', '{', '}', ' ']));
@@ -76,9 +87,13 @@ impl Table {
             key: values.list(KEY.name).into_iter().map(str::to_owned).collect(),
             overwrites: values.text(ON_CONFLICT.name) == "update",
             deletes_on_tombstone: tombstone::deletes(values),
-            ignored_fields: IgnoredFields::new(&settings.binding),
+            ignored_fields: values.list(IGNORE_FIELDS.name).into_iter().map(str::to_owned).collect(),
             filled: Mutex::default(),
         };
+        if let Some(key) = table.key.iter().find(|key| table.ignored_fields.contains(*key)) {
+            return Err(Failure::permanent(format_args!("`ignore_fields` has `{key}`, which is a column of `key`")));
+        }
+
         let mut parts = table.key.iter().filter(|_| table.deletes_on_tombstone).filter_map(|key| table.part_of(key));
         if let Some(part) = parts.find(|part| tombstone::differs(part) && !matches!(part, MessagePart::Field(_))) {
             return Err(Failure::permanent(format_args!(
@@ -159,16 +174,9 @@ impl Table {
             .map_err(|error| Failure::permanent(format_args!("the body is not a JSON object: {error}")))?;
         Ok(fields
             .into_iter()
+            .filter(|(name, _)| !self.ignored_fields.contains(name))
             .map(|(name, json)| (name, Argument::from_field(json.get(), message.has_typed_values)))
             .collect())
-    }
-
-    /// Returns the fields that have no column, but could get one.
-    pub(super) fn unknown_fields<'a>(schema: &TableSchema, rows: &'a [Row]) -> BTreeSet<&'a str> {
-        let mut fields: BTreeSet<&str> = BTreeSet::new();
-        fields.extend(rows.iter().flat_map(Row::keys).map(String::as_str));
-        fields.retain(|name| name.len() <= MAX_COLUMN_NAME_BYTES && column_index(&schema.columns, name).is_none());
-        fields
     }
 
     /// Checks that the key has a unique index, and returns whether rows can conflict only on that.
@@ -193,7 +201,8 @@ impl Table {
     ///
     /// # Errors
     ///
-    /// A permanent failure if the first row cannot be written, and a set-up fault if the settings do not fit the table.
+    /// A permanent failure if the first row cannot be written, and a set-up fault if the table does not fit the
+    /// settings or lacks a column for that row.
     pub(super) fn insert<'a>(
         &'a self,
         schema: &'a TableSchema,
@@ -219,9 +228,8 @@ impl Table {
         let mut values = Vec::new();
         let mut seen_keys = BTreeSet::new();
         for row in rows.iter().take(max_rows) {
-            let cells = self.cells(all, row, |_, _| {});
-            let row_key = match self.key_of(all, &key, &cells) {
-                Ok(row_key) => row_key,
+            let (cells, row_key) = match self.check_row(all, &key, row) {
+                Ok(checked) => checked,
                 Err(failure) if values.is_empty() => return Err(failure),
                 Err(_) => break,
             };
@@ -251,27 +259,61 @@ impl Table {
         })
     }
 
-    /// Returns a row's values by column index. `ignore` gets the name of each other field, and the reason.
-    fn cells<'r>(&self, all: &[Column], row: &'r Row, ignore: impl Fn(&str, &str)) -> BTreeMap<usize, &'r Argument> {
-        let mut cells = BTreeMap::new();
+    /// Checks that all of a row can be written. Returns its values, and those of its key.
+    fn check_row<'r>(&self, all: &[Column], key: &[usize], row: &'r Row) -> Result<(Cells<'r>, Vec<Vec<u8>>), Failure> {
+        let mut cells = Cells::new();
+        let mut unwritable = None;
         for (name, value) in row {
-            let Some(index) = column_index(all, name) else {
-                ignore(name, "the table has no such column");
+            let index = column_index(all, name);
+            let column = index.map(|index| &all[index]);
+            if column.is_some_and(|column| column.is_identity) && *value == Argument::Null {
+                continue;
+            }
+
+            let Some(index) = index.filter(|index| self.may_write(&all[*index])) else {
+                unwritable.get_or_insert((name, column));
                 continue;
             };
-            let column = &all[index];
-            if column.is_identity && *value == Argument::Null {
-                continue;
-            }
-            if column.is_generated || column.is_identity && !self.names(column) {
-                ignore(name, "the database generates its column");
-            } else if column.name != *name && (row.contains_key(&column.name) || cells.contains_key(&index)) {
-                ignore(name, "another field has the same column");
-            } else {
-                cells.insert(index, value);
+            if cells.insert(index, value).is_some() {
+                return Err(Failure::permanent(format_args!(
+                    "several fields of the message have the column `{}`",
+                    all[index].name
+                )));
             }
         }
-        cells
+
+        // No new column helps a message that lacks its key, so that must not make the binding wait.
+        let row_key = self.key_of(all, key, &cells)?;
+        match unwritable {
+            Some((field, column)) => Err(self.unwritable_field(field, column)),
+            None => Ok((cells, row_key)),
+        }
+    }
+
+    fn may_write(&self, column: &Column) -> bool {
+        !column.is_generated && (!column.is_identity || self.names(column))
+    }
+
+    /// Returns the failure for a field whose value would be lost.
+    fn unwritable_field(&self, field: &str, column: Option<&Column>) -> Failure {
+        let table = &self.name;
+        let Some(Column { name, is_identity, .. }) = column else {
+            let field: String = field.chars().take(MAX_SHOWN_NAME_CHARACTERS).collect();
+            return Failure::setup(format_args!("the table {table} has no column for the field `{field}`"))
+                .partial()
+                .with_advice("add the column, list the field in `ignore_fields`, or skip the message");
+        };
+
+        let advice = if !self.mapping.is_empty() {
+            "remove it from `columns`"
+        } else if *is_identity {
+            "name the column in `key` or `columns` to write it, or list the field in `ignore_fields`"
+        } else {
+            "list the field in `ignore_fields`"
+        };
+        Failure::setup(format_args!("the message has a value for `{name}`, which the table {table} generates itself"))
+            .partial()
+            .with_advice(advice)
     }
 
     /// Returns whether `key` or `columns` names a column.
@@ -285,27 +327,18 @@ impl Table {
         !self.mapping.iter().any(|(name, _)| name.eq_ignore_ascii_case(column)) && !self.filled.lock().contains(column)
     }
 
-    /// Records the columns and the ignored fields of rows that were written with the same `column_count` columns.
-    pub(super) fn record_written(&self, schema: &TableSchema, rows: &[Row], column_count: usize) {
+    /// Records the columns of a row that was written.
+    pub(super) fn record_written(&self, schema: &TableSchema, row: &Row) {
         let mut filled = self.filled.lock();
-        for index in rows.iter().take(1).flat_map(Row::keys).filter_map(|name| column_index(&schema.columns, name)) {
+        for index in row.keys().filter_map(|name| column_index(&schema.columns, name)) {
             if !filled.contains(&schema.columns[index].name) {
                 filled.insert(schema.columns[index].name.clone());
             }
         }
-        drop(filled);
-        for row in rows.iter().filter(|row| row.len() > column_count) {
-            self.cells(&schema.columns, row, |name, reason| self.ignored_fields.record(name, reason));
-        }
     }
 
     /// Checks that a row can be written, and returns the values of its key.
-    fn key_of(
-        &self,
-        all: &[Column],
-        key: &[usize],
-        cells: &BTreeMap<usize, &Argument>,
-    ) -> Result<Vec<Vec<u8>>, Failure> {
+    fn key_of(&self, all: &[Column], key: &[usize], cells: &Cells<'_>) -> Result<Vec<Vec<u8>>, Failure> {
         if cells.is_empty() {
             return Err(Failure::permanent(format_args!(
                 "no field of the body is a column of the table {}",

@@ -89,7 +89,7 @@ impl Sql {
             (Some(_), false) => return Err(Failure::permanent("set either `table` or `statement`, not both")),
         };
         let timeout = values.seconds("timeout_seconds");
-        Ok(Box::new(Self { pool: Pool::new(database, values), operations, timeout, mode }))
+        Ok(Box::new(Self { pool: Pool::new(database, settings), operations, timeout, mode }))
     }
 
     /// Gives a connection back after its work, and converts the error if there was one.
@@ -271,7 +271,7 @@ impl Sql {
         let mut written = 0;
         let mut max_rows = rows.len();
         let mut rejection = None;
-        let mut result = lease.session.expire_schema_for(|schema| Table::unknown_fields(schema, rows)).await;
+        let mut result = Ok(());
         let started_at = tokio::time::Instant::now();
         // Rows that do not fit in the time of one statement wait for the next batch.
         while result.is_ok() && written < rows.len() && started_at.elapsed() < self.timeout {
@@ -330,10 +330,9 @@ impl Sql {
             Err(failure) => return Ok(Err(failure)),
         };
         let count = insert.rows.len();
-        let column_count = insert.columns.len();
         let (prepared, arguments) = self.pool.database.insert(insert);
         session.execute(&prepared, &arguments).await?;
-        table.record_written(schema, &rows[..count], column_count);
+        table.record_written(schema, &rows[0]);
         Ok(Ok(count))
     }
 
@@ -402,12 +401,8 @@ impl Target for Sql {
         DEFAULT_MAX_DURATION.max(4 * (self.timeout + CANCEL_TIMEOUT))
     }
 
-    fn take_ignored_fields(&self) -> u64 {
-        if let Mode::Table(table) = &self.mode { table.ignored_fields.take_count() } else { 0 }
-    }
-
     async fn probe(&self) -> Result<(), Failure> {
-        let mut lease = self.pool.lease().await?;
+        let mut lease = self.pool.lease_for_ping().await?;
         let pinged = async { Ok(lease.session.connection.ping().await) };
         let result = with_timeout(self.timeout, "the database", pinged).await?;
         self.finish(lease, &[], result.map_err(StatementError::from)).await

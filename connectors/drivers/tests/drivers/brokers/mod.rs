@@ -64,6 +64,7 @@ impl RunningSource {
             local_broker: None,
             siblings: Default::default(),
             local_channels: Default::default(),
+            exclusive_id: None,
         };
         adjust(&mut settings);
         let mut source = retry_while_unavailable(async || (kind.open)(settings.clone()).await).await;

@@ -95,6 +95,17 @@ pub async fn connected(kind: &TargetKind, properties: &Properties) -> Box<dyn Ta
     target
 }
 
+/// Creates a target as a run of a binding with one owner does.
+pub async fn owned(kind: &TargetKind, properties: &Properties, exclusive_id: &str) -> Box<dyn Target> {
+    let pairs: Vec<_> = properties.iter().map(|(name, value)| (*name, value.as_str())).collect();
+    let mut settings = crate::kinds::standalone(&kind.about, &pairs).expect("the settings are valid");
+    settings.exclusive_id = Some(exclusive_id.to_owned());
+
+    let target = (kind.connect)(settings).await.expect("the target is created");
+    retry_while_unavailable(async || target.probe().await).await;
+    target
+}
+
 /// Adds to a list of properties.
 pub fn extended(mut properties: Properties, more: &[(&'static str, &str)]) -> Properties {
     properties.extend(more.iter().map(|(name, value)| (*name, (*value).to_owned())));

@@ -30,6 +30,7 @@ pub(crate) fn standalone(about: &KindInfo, settings: &[(&str, &str)]) -> Result<
         local_broker: None,
         siblings: Default::default(),
         local_channels: Default::default(),
+        exclusive_id: None,
     })
 }
 

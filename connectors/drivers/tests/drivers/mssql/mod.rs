@@ -65,7 +65,8 @@ async fn passes_the_binding_suite() {
 #[tokio::test]
 async fn table_is_written_within_the_limit_for_parameters() {
     let server = StandIn::start();
-    let items = connected(&MSSQL, &extended(plain(server.port), &[("table", "items"), ("key", "id")])).await;
+    let settings = [("table", "items"), ("key", "id"), ("ignore_fields", "serial")];
+    let items = connected(&MSSQL, &extended(plain(server.port), &settings)).await;
     assert_eq!(send_batch(&*items, &[r#"{"id":"a","text":"1","serial":1}"#, r#"{"id":"b","text":"2"}"#]).await, 2);
     assert_eq!(
         server.take_log(),
@@ -138,10 +139,13 @@ async fn connection_is_encrypted_and_follows_a_redirect() {
     let gateway = StandIn::start();
     let node = StandIn::start();
     gateway.state.lock().redirect = Some(node.port);
-    connected(&AZURE_SQL, &with_options(gateway.port, "")).await;
+    connected(&AZURE_SQL, &with_options(gateway.port, "TrustServerCertificate=true")).await;
     assert_eq!(node.state.lock().logins.pop(), Some(("localhost\\node7".to_owned(), true)));
 
-    let untrusting = with_options(node.port, "encrypt=true");
+    let untrusting = with_options(node.port, "");
+    let failure = compliance::connect(&MSSQL, &untrusting).await.unwrap().probe().await.unwrap_err();
+    assert!(failure.to_string().contains("set `ca_cert`"), "{failure}");
+
     let trusting = extended(untrusting.clone(), &[("ca_cert", &node.ca)]);
     compliance::certificates_are_checked(&AZURE_SQL, &TlsProperties { trusting: trusting.clone(), untrusting }).await;
 

@@ -1,6 +1,7 @@
 //! `stores.postgres` and the other kinds that use its protocol, against PostgreSQL.
 
 mod faults;
+mod fence;
 mod values;
 
 use std::time::Duration;
@@ -13,9 +14,10 @@ use serde_json::{Value, json};
 use crate::compliance;
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, message, request};
-use crate::servers::free_port;
+use crate::servers::certificates::Certificates;
 use crate::servers::pgbouncer::PgBouncer;
 use crate::servers::postgres::Postgres;
+use crate::servers::{folder, free_port};
 use crate::sql::{item_text, rows};
 
 fn properties(port: u16) -> Properties {
@@ -70,6 +72,11 @@ async fn all_kinds_pass_the_compliance_suite() {
         vec![("connection", Postgres::url(server.process.port)), ("ca_cert", server.certificates.ca.clone())];
     let untrusting = vec![("connection", url("verify-full"))];
     compliance::certificates_are_checked(&POSTGRES, &TlsProperties { trusting, untrusting }).await;
+
+    let requiring = |ca: &str| vec![("connection", url("require")), ("ca_cert", ca.to_owned())];
+    let other = Certificates::new(folder().path());
+    let encrypted = TlsProperties { trusting: requiring(&server.certificates.ca), untrusting: requiring(&other.ca) };
+    compliance::certificates_are_checked(&POSTGRES, &encrypted).await;
 }
 
 #[tokio::test]
@@ -257,7 +264,9 @@ async fn table_maps_fields_to_columns() {
         create table mapped (id text primary key, body jsonb, region text)"#;
     let (server, requests) = prepared(tables).await;
     let base = || properties(server.process.port);
-    let target = connected(&POSTGRES, &extended(base(), &[("table", "public.t"), ("key", "id")])).await;
+    let target =
+        connected(&POSTGRES, &extended(base(), &[("table", "public.t"), ("key", "id"), ("ignore_fields", "unknown")]))
+            .await;
     let bodies = [
         r#"{"id":1,"total":25000000000000000001.10,"doc":"5","raw":"a","sizes":[1,null],"unknown":0}"#,
         r#"{"id":2,"total":null,"doc":{"n":1.10},"raw":null,"sizes":[]}"#,
@@ -312,15 +321,23 @@ async fn table_writes_a_large_batch_in_order_and_as_a_whole() {
 
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
-async fn table_fills_a_new_column_at_once_and_skips_a_generated_one() {
+async fn table_fills_a_new_column_at_once_and_skips_an_ignored_field() {
     let table = "create table t (id int primary key, twice int generated always as (id * 2) stored)";
     let (server, requests) = prepared(table).await;
-    let settings = extended(properties(server.process.port), &[("table", "t"), ("key", "id")]);
+    let settings =
+        extended(properties(server.process.port), &[("table", "t"), ("key", "id"), ("ignore_fields", "twice")]);
     let target = connected(&POSTGRES, &settings).await;
     target.execute(message("m1", br#"{"id":1,"twice":7}"#)).await.unwrap();
     exec(&*requests, "alter table t add added int").await;
     target.execute(message("m2", br#"{"id":1,"added":5}"#)).await.unwrap();
     assert_eq!(query(&*requests, "select * from t").await, json!([{"id": 1, "twice": 2, "added": 5}]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn field_without_a_column_waits_for_it() {
+    let (server, requests) = prepared("create table t (id int primary key)").await;
+    crate::sql::field_waits_for_its_column(&POSTGRES, properties(server.process.port), &*requests).await;
 }
 
 #[tokio::test]

@@ -1,11 +1,10 @@
 //! Values that PostgreSQL would change or reject if they were passed on as they are.
 
-use kubemq_connectors::FailureClass;
+use kubemq_connectors::{FailureClass, Fault};
 use kubemq_drivers::targets::sql::POSTGRES;
 use serde_json::json;
 
 use super::{exec, prepared, properties, query};
-use crate::compliance::binding::RunningBinding;
 use crate::compliance::{connected, extended, message};
 use crate::servers::postgres::Postgres;
 
@@ -42,14 +41,21 @@ async fn offsets_and_json_elements_keep_their_meaning() {
 
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
-async fn identity_is_written_only_as_the_key_and_ignored_fields_are_counted() {
+async fn identity_is_written_only_as_the_key_and_no_value_is_dropped() {
     let (server, admin) =
         prepared("create table t (id int generated always as identity primary key, sku text unique, n int)").await;
     let keyed_by = |key| extended(properties(server.process.port), &[("table", "t"), ("key", key)]);
-    let bodies = [r#"{"id":50,"sku":"a","n":1,"N":0,"x":0}"#, r#"{"id":50,"sku":"a","n":2}"#, r#"{"x":0}"#];
-    let binding = RunningBinding::start(&POSTGRES, &keyed_by("sku"), &bodies.map(str::to_owned)).await;
-    binding.drained().await;
-    assert_eq!((binding.status().stats.ignored_fields, binding.dead_letters().len()), (4, 1));
+    let by_sku = connected(&POSTGRES, &keyed_by("sku")).await;
+    for (body, fault) in [
+        (r#"{"id":50,"sku":"a"}"#, Fault::Setup),
+        (r#"{"sku":"a","n":1,"N":0}"#, Fault::Message),
+        (r#"{"x":0}"#, Fault::Message),
+    ] {
+        assert_eq!(by_sku.execute(message("m", body.as_bytes())).await.unwrap_err().fault(), fault, "{body}");
+    }
+    let ignoring = connected(&POSTGRES, &extended(keyed_by("sku"), &[("ignore_fields", "id")])).await;
+    ignoring.execute(message("m", br#"{"id":50,"sku":"a","n":1}"#)).await.unwrap();
+    by_sku.execute(message("m", br#"{"id":null,"sku":"a","n":2}"#)).await.unwrap();
 
     let target = connected(&POSTGRES, &keyed_by("id")).await;
     for body in [r#"{"id":70,"n":3}"#, r#"{"id":70,"n":4}"#, r#"{"n":5}"#] {

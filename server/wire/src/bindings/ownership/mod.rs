@@ -6,7 +6,8 @@
 //!
 //! The previous owner's outbox can still deliver acknowledgements, offsets and saved values after all that. Each run of
 //! a binding therefore writes a document before it reads, and sends those operations in chains that require its
-//! revision (`server/node/src/session/bindings/takeover.rs`).
+//! revision (`server/node/src/session/bindings/takeover.rs`). Its requests to a database can be late too, so
+//! a run ends the earlier sessions there before it writes (`connectors/drivers/src/targets/writer.rs`).
 
 mod grant;
 mod handover;

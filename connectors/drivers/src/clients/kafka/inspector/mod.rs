@@ -42,6 +42,7 @@ impl KafkaInspector {
             local_broker: None,
             siblings: Siblings::default(),
             local_channels: LocalChannels::default(),
+            exclusive_id: None,
         };
         let client = Mutex::new(connect(&settings).await?);
         Ok(Self { settings, client })

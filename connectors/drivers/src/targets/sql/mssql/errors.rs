@@ -44,7 +44,7 @@ impl ServerError {
 
 /// Converts an error of the driver.
 pub(super) fn convert(error: tiberius::error::Error) -> sqlx::Error {
-    use tiberius::error::Error::{Conversion, Encoding, Io, Server, Utf8, Utf16};
+    use tiberius::error::Error::{Conversion, Encoding, Io, Server, Tls, Utf8, Utf16};
     match error {
         Server(token) => {
             let number = token.code();
@@ -52,6 +52,11 @@ pub(super) fn convert(error: tiberius::error::Error) -> sqlx::Error {
             sqlx::Error::Database(Box::new(ServerError { number, message, cause: cause(number, token.class()) }))
         }
         Io { kind, message } => std::io::Error::new(kind, message).into(),
+        Tls(reason) => std::io::Error::other(format!(
+            "the TLS handshake failed: {reason}; if the server's certificate is self-signed, set `ca_cert`, or add \
+             `TrustServerCertificate=true` to `connection` to skip the verification"
+        ))
+        .into(),
         Conversion(_) | Encoding(_) | Utf8 | Utf16 => sqlx::Error::Decode(error.into()),
         other => std::io::Error::other(other).into(),
     }

@@ -26,8 +26,8 @@ const CONNECTION: Field = Field::text(
     "connection",
     "the connection string: `sqlserver://USER:PASSWORD@HOST:PORT?database=NAME&encrypt=true` or \
      `server=HOST,PORT;user id=USER;password=PASSWORD;database=NAME`. `encrypt` is `true`, `strict`, `false` (only the \
-     login is encrypted) or `disable`. Without it, the connection is encrypted, but the server is verified only in \
-     Azure or with `ca_cert`. In Azure, `fedauth=ActiveDirectoryDefault` logs in with the broker's identity",
+     login is encrypted) or `disable`. The default is `true`. A server with a self-signed certificate needs \
+     `ca_cert`, or `TrustServerCertificate=true`, which skips the verification. In Azure, `fedauth=ActiveDirectoryDefault` logs in with the broker's identity",
 )
 .required()
 .secret()

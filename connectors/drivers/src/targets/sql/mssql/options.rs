@@ -128,7 +128,7 @@ fn login(options: &Options, ca_cert: Option<&str>) -> Result<Login, &'static str
     certificate_name.into_iter().for_each(|name| config.hostname_in_certificate(name));
 
     let is_azure = host.to_ascii_lowercase().ends_with(&format!(".{AZURE}"));
-    let is_verified = set_encryption(&mut config, options, ca_cert, is_azure)?;
+    let is_verified = set_encryption(&mut config, options, ca_cert)?;
     let tokens = set_authentication(&mut config, options, is_azure && is_verified)?;
     Ok(Login { config, host: host.to_owned(), port, has_certificate_name: certificate_name.is_some(), tokens })
 }
@@ -148,24 +148,22 @@ fn host_and_port(options: &Options) -> Result<(&str, u16), &'static str> {
 }
 
 /// Returns whether the connection is encrypted and the server is verified.
-fn set_encryption(
-    config: &mut Config,
-    options: &Options,
-    ca_cert: Option<&str>,
-    is_azure: bool,
-) -> Result<bool, &'static str> {
-    let (level, verifies) = match word(options, &["encrypt"]).as_deref() {
-        None => (EncryptionLevel::Required, is_azure),
-        Some("1" | "mandatory" | "true" | "yes") => (EncryptionLevel::Required, true),
-        Some("strict") => (EncryptionLevel::Strict, true),
-        Some("0" | "false" | "no" | "optional") => (EncryptionLevel::Off, is_azure),
-        Some("disable") => (EncryptionLevel::NotSupported, false),
+fn set_encryption(config: &mut Config, options: &Options, ca_cert: Option<&str>) -> Result<bool, &'static str> {
+    let level = match word(options, &["encrypt"]).as_deref() {
+        None | Some("1" | "mandatory" | "true" | "yes") => EncryptionLevel::Required,
+        Some("strict") => EncryptionLevel::Strict,
+        Some("0" | "false" | "no" | "optional") => EncryptionLevel::Off,
+        Some("disable") => EncryptionLevel::NotSupported,
         Some(_) => return Err("`encrypt` is not one of: true, strict, false, disable"),
     };
     config.encryption(level);
-    let verifies = is_on(options, &["trustservercertificate"]).map_or(verifies || ca_cert.is_some(), |trusts| !trusts);
+
+    let verifies = is_on(options, &["trustservercertificate"]) != Some(true);
     match ca_cert {
-        Some(_) if !verifies => return Err("`TrustServerCertificate` contradicts `ca_cert`"),
+        Some(_) if !verifies => return Err("`TrustServerCertificate` contradicts `ca_cert`; remove one of them"),
+        Some(_) if matches!(level, EncryptionLevel::Off | EncryptionLevel::NotSupported) => {
+            return Err("`ca_cert` is set, but `encrypt` turns TLS off; write `encrypt=true`, or remove `ca_cert`");
+        }
         Some(pem) if openssl::x509::X509::from_pem(pem.as_bytes()).is_err() => {
             return Err("`ca_cert` does not contain a PEM certificate");
         }

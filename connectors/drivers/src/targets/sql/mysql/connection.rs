@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::TryStreamExt as _;
-use sqlx::mysql::{MySqlArguments, MySqlConnection, MySqlStatement};
+use sqlx::mysql::{MySqlArguments, MySqlConnection, MySqlRow, MySqlStatement};
 use sqlx::types::Decimal;
 use sqlx::{Arguments as _, AssertSqlSafe, Column as _, Connection as _, Either, Executor as _, Row as _};
 use sqlx::{SqlSafeStr as _, Statement as _};
@@ -15,7 +15,7 @@ use super::login::Login;
 use super::{schema, values};
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::lock_timeout;
-use crate::targets::sql::driver::{Connection, Prepared, ServerSession, TableSchema, placeholder_labels};
+use crate::targets::sql::driver::{Connection, Marks, Prepared, ServerSession, TableSchema, placeholder_labels};
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::rows::Rows;
 use crate::targets::sql::text::Placeholders;
@@ -24,6 +24,8 @@ use crate::targets::sql::text::Placeholders;
 const VALUE_OVERHEAD_BYTES: usize = 16;
 /// The shortest lock timeout is one second, and must end before that of its statement.
 const MIN_STATEMENT_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Lists sessions in the form that [`parse_session`] reads. A user sees its own without any privilege.
+const SELECT_SESSIONS: &str = "SELECT CAST(id AS CHAR), host FROM information_schema.processlist";
 
 pub(super) async fn connect(login: &Arc<Login>, timeout: Duration) -> Result<Box<dyn Connection>, sqlx::Error> {
     let timeout = timeout.max(MIN_STATEMENT_TIMEOUT);
@@ -32,18 +34,30 @@ pub(super) async fn connect(login: &Arc<Login>, timeout: Duration) -> Result<Box
     limit_lock_waits(&mut connection, timeout).await?;
     let max_packet = schema::variable(&mut connection, "max_allowed_packet").await?;
     let max_packet_bytes = max_packet.parse().unwrap_or(usize::MAX);
-    let own = "SELECT CAST(id AS CHAR), host FROM information_schema.processlist WHERE id = CONNECTION_ID()";
-    let thread = match connection.fetch_all(sqlx::raw_sql(own)).await {
-        Ok(rows) => rows.first().and_then(|row| {
-            let text = |index: usize| row.try_get_unchecked::<String, _>(index).ok();
-            Some(ServerSession { id: text(0)?.parse().ok()?, fingerprint: text(1)?.into() })
-        }),
+    let own = format!("{SELECT_SESSIONS} WHERE id = CONNECTION_ID()");
+    let thread = match connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(own))).await {
+        Ok(rows) => rows.first().and_then(parse_session),
         // Another database with this protocol may lack the table.
         Err(sqlx::Error::Database(_)) => None,
         Err(error) => return Err(error),
     };
     let watchdog = Watchdog { login: Arc::clone(login), thread, timeout };
     Ok(Box::new(MysqlConnection { connection, watchdog, max_packet_bytes }))
+}
+
+fn parse_session(row: &MySqlRow) -> Option<ServerSession> {
+    let text = |index: usize| row.try_get_unchecked::<String, _>(index).ok();
+    Some(ServerSession { id: text(0)?.parse().ok()?, fingerprint: text(1)?.into() })
+}
+
+/// An address without a port, as on a Unix socket, does not tell clients apart.
+fn is_distinct(session: &ServerSession) -> bool {
+    session.fingerprint.contains(':')
+}
+
+/// Returns the expression for the name of a mark's lock. Only one session can hold a lock, so the name has its id.
+fn lock_name(mark: u64, session_id: &str) -> String {
+    format!("CONCAT('kubemq-{mark:016x}-', {session_id})")
 }
 
 /// Ends a wait for a lock before the watchdog would. A shorter timeout of the server or the session stays.
@@ -108,8 +122,9 @@ async fn kill(connection: &mut MySqlConnection, scope: &str, thread: &ServerSess
     let same = sqlx::query("SELECT 1 FROM information_schema.processlist WHERE id = ? AND host = ?");
     connection.fetch_one(same.bind(thread.id).bind(thread.fingerprint.to_string())).await?;
 
+    // A pooler such as ProxySQL takes the id in a plain `KILL` for one of its own, so the statement is prepared.
     let sql = format!("KILL {scope} {}", thread.id);
-    connection.execute(sqlx::raw_sql(AssertSqlSafe(sql))).await.map(drop)
+    connection.execute(sqlx::query(AssertSqlSafe(sql)).persistent(false)).await.map(drop)
 }
 
 impl MysqlConnection {
@@ -129,8 +144,27 @@ impl Connection for MysqlConnection {
     }
 
     fn server_session(&self) -> Option<ServerSession> {
-        // An address without a port, as on a Unix socket, does not tell clients apart.
-        self.watchdog.thread.clone().filter(|thread| thread.fingerprint.contains(':'))
+        self.watchdog.thread.clone().filter(is_distinct)
+    }
+
+    async fn mark(&mut self, marks: Marks) -> Result<(), sqlx::Error> {
+        for mark in [marks.run, marks.writer] {
+            let sql = format!("SELECT GET_LOCK({}, 0)", lock_name(mark, "CONNECTION_ID()"));
+            self.connection.execute(sqlx::raw_sql(AssertSqlSafe(sql))).await?;
+        }
+        Ok(())
+    }
+
+    async fn earlier_sessions(&mut self, marks: Marks) -> Result<Vec<ServerSession>, sqlx::Error> {
+        // Unlike `AND`, `IF` checks the locks in this order, which is the opposite of that in which they are taken.
+        let sql = format!(
+            "{SELECT_SESSIONS} WHERE IF(IS_USED_LOCK({}) = id, IS_USED_LOCK({}) IS NULL, FALSE)",
+            lock_name(marks.writer, "id"),
+            lock_name(marks.run, "id")
+        );
+
+        let rows = self.connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))).await?;
+        Ok(rows.iter().filter_map(parse_session).filter(is_distinct).collect())
     }
 
     async fn end_session(&mut self, session: &ServerSession) -> Result<(), sqlx::Error> {

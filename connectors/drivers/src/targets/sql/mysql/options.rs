@@ -32,6 +32,8 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
         parse_dsn(&text[..query]).map_err(|error| invalid(&error))?
     };
     let mut mode = None;
+    let mut skips_verification = false;
+    let mut ca_setting = None;
     let mut variables = Vec::new();
     for (name, value) in form_urlencoded::parse(text[query..].trim_start_matches('?').as_bytes()) {
         options = match &*name {
@@ -39,8 +41,7 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
             "collation" => options.collation(&value),
             "socket" => options.socket(&*value),
             "ssl-ca" | "sslca" => {
-                // As in MySQL's own client, naming a CA turns on verification.
-                mode = mode.or(Some(MySqlSslMode::VerifyCa));
+                ca_setting = Some("ssl-ca");
                 options.ssl_ca(&*value)
             }
             "ssl-cert" | "sslcert" => options.ssl_client_cert(&*value),
@@ -49,6 +50,7 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
             "clientFoundRows" => options.found_rows(matches!(&*value, "1" | "true")),
             "time_zone" | "timezone" => options.timezone(Some(value.trim_matches('\'').to_owned())),
             "tls" | "ssl-mode" | "sslmode" | "sslMode" => {
+                skips_verification = value.eq_ignore_ascii_case("skip-verify");
                 mode = Some(match &*value.to_ascii_lowercase() {
                     "false" => MySqlSslMode::Disabled,
                     "true" => MySqlSslMode::VerifyIdentity,
@@ -67,14 +69,35 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
     }
     if let Some(certificates) = values.optional("ca_cert") {
         options = options.ssl_ca_from_pem(certificates.as_bytes().to_vec());
-        mode = mode.or(Some(MySqlSslMode::VerifyIdentity));
+        ca_setting = Some("ca_cert");
     }
     let driver = options
-        .ssl_mode(mode.unwrap_or(MySqlSslMode::Preferred))
+        .ssl_mode(ssl_mode(mode, skips_verification, ca_setting)?)
         .pipes_as_concat(false)
         .no_engine_substitution(false)
         .disable_statement_logging();
     Ok(Options { driver, variables })
+}
+
+/// Returns the mode for the connection. `ca_setting` is the setting that gives a CA, if any does.
+fn ssl_mode(
+    mode: Option<MySqlSslMode>,
+    skips_verification: bool,
+    ca_setting: Option<&str>,
+) -> Result<MySqlSslMode, Failure> {
+    let Some(ca_setting) = ca_setting else { return Ok(mode.unwrap_or(MySqlSslMode::Preferred)) };
+
+    match mode {
+        Some(MySqlSslMode::VerifyCa) => Ok(MySqlSslMode::VerifyCa),
+        // The driver also trusts the system's CAs, so only the name tells this server from any other.
+        None | Some(MySqlSslMode::Required | MySqlSslMode::VerifyIdentity) if !skips_verification => {
+            Ok(MySqlSslMode::VerifyIdentity)
+        }
+        _ => Err(Failure::permanent(format_args!(
+            "`{ca_setting}` is set, but `tls` or `ssl-mode` in `connection` allows an unverified connection; write \
+             `tls=true`, or remove `{ca_setting}`"
+        ))),
+    }
 }
 
 /// As in KubeMQ's driver, a parameter that is not the driver's own sets a system variable.
@@ -155,6 +178,16 @@ mod tests {
         }
         assert_eq!(read("u@unix(/run/s.sock)/d").unwrap().get_socket().unwrap().to_str(), Some("/run/s.sock"));
         assert_eq!((read("@(h)/").unwrap().get_host(), read("@([::1]:1)/").unwrap().get_host()), ("h", "::1"));
+    }
+
+    #[test]
+    fn ca_always_means_verification() {
+        let mode = |query: &str| read(&format!("u@(h)/d?{query}")).unwrap().get_ssl_mode();
+
+        assert!(matches!(mode("ssl-ca=a"), MySqlSslMode::VerifyIdentity));
+        assert!(matches!(mode("ssl-ca=a&ssl-mode=REQUIRED"), MySqlSslMode::VerifyIdentity));
+        assert!(matches!(mode("ssl-mode=VERIFY_CA&ssl-ca=a"), MySqlSslMode::VerifyCa));
+        assert!(matches!(mode("tls=skip-verify"), MySqlSslMode::Required));
     }
 
     #[test]

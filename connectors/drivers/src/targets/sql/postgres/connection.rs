@@ -2,7 +2,10 @@
 //!
 //! A pooler may lead each transaction to another server session, which other clients use too. Named statements and
 //! session settings would mix between them, so behind a pooler each statement is unnamed and runs in a transaction that
-//! sets its own timeout.
+//! sets its own timeouts.
+//!
+//! Such a session is never ended, and needs no fence. A late statement is never committed. A late `COMMIT` cannot overtake
+//! anything, because its transaction still holds the locks on its rows.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -19,7 +22,7 @@ use super::values;
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::lock_timeout;
 use crate::targets::sql::driver::{
-    Column, Connection, PasswordSource, Prepared, ServerSession, TableSchema, placeholder_labels,
+    Column, Connection, Marks, PasswordSource, Prepared, ServerSession, TableSchema, placeholder_labels,
 };
 use crate::targets::sql::form::ParameterForm;
 use crate::targets::sql::pool::CONNECT_TIMEOUT;
@@ -29,6 +32,8 @@ use crate::targets::sql::text::{Placeholders, Quotes, TransactionControl, transa
 
 /// The SQLSTATE with which PgBouncer rejects a startup parameter.
 const PROTOCOL_VIOLATION: &str = "08P01";
+/// The setting that ends a transaction whose client has gone silent, and so releases its locks.
+const IDLE_TRANSACTION_TIMEOUT: &str = "idle_in_transaction_session_timeout";
 /// Statements that may run in a transaction. Some others, such as `VACUUM`, may not.
 const TRANSACTIONAL_KEYWORDS: [&str; 6] = ["delete", "insert", "merge", "select", "update", "with"];
 
@@ -71,16 +76,14 @@ impl Connector {
             if self.is_behind_pooler.load(Ordering::Relaxed) { None } else { self.connect_directly(server).await? };
         let (mut connection, local_timeout) = match direct {
             Some(mut connection) => {
-                // A shorter timeout of the role or the database stays.
-                let limit = format!(
-                    "SELECT set_config(name, '{milliseconds}', false) FROM pg_settings \
-                     WHERE name = 'statement_timeout' AND setting::bigint NOT BETWEEN 1 AND {milliseconds}"
-                );
+                let limit = limit_setting("statement_timeout", timeout);
                 if !self.is_postgres || ask(&mut connection, limit).await?.is_none() {
                     ask(&mut connection, format!("SET statement_timeout = {milliseconds}")).await?;
                 }
                 if self.is_postgres {
+                    let limit_idling = limit_setting(IDLE_TRANSACTION_TIMEOUT, timeout);
                     ask(&mut connection, LIMIT_LOCK_WAITS.to_owned()).await?;
+                    ask(&mut connection, limit_idling).await?;
                 } else if ask(&mut connection, "SHOW lock_timeout".to_owned()).await?.as_deref() == Some("0") {
                     ask(&mut connection, format!("SET lock_timeout = {}", lock_timeout(timeout).as_millis())).await?;
                 }
@@ -93,6 +96,7 @@ impl Connector {
                 let mut limits = format!("SET LOCAL statement_timeout = {milliseconds}");
                 if self.is_postgres {
                     limits.push_str(&format!("; SET LOCAL lock_timeout = {}", lock_timeout(timeout).as_millis()));
+                    limits.push_str(&format!("; SET LOCAL {IDLE_TRANSACTION_TIMEOUT} = {milliseconds}"));
                 }
                 (connection, Some(limits))
             }
@@ -108,7 +112,6 @@ impl Connector {
             return Err(std::io::Error::other("the server is read-only, which `target_session_attrs` rules out").into());
         }
 
-        // A pooler shares its sessions. There, a late write has no effect, because its transaction is never committed.
         let session =
             if self.is_postgres && local_timeout.is_none() { own_session(&mut connection).await? } else { None };
         Ok(Box::new(PostgresConnection { connection, session, local_timeout, is_in_transaction: false }))
@@ -138,6 +141,15 @@ impl Connector {
     }
 }
 
+/// Returns the statement that sets a timeout for the session, unless the role or the database has a shorter one.
+fn limit_setting(name: &str, timeout: Duration) -> String {
+    let milliseconds = timeout.as_millis();
+    format!(
+        "SELECT set_config(name, '{milliseconds}', false) FROM pg_settings \
+         WHERE name = '{name}' AND setting::bigint NOT BETWEEN 1 AND {milliseconds}"
+    )
+}
+
 /// Sets the [`lock_timeout`] for the session's statement timeout, unless the role or the database has a shorter one.
 const LIMIT_LOCK_WAITS: &str = "SELECT set_config(l.name, (s.setting::bigint * 9 / 10)::text, false) \
     FROM pg_settings l, pg_settings s WHERE l.name = 'lock_timeout' AND s.name = 'statement_timeout' \
@@ -155,13 +167,22 @@ async fn ask(connection: &mut PgConnection, sql: String) -> Result<Option<String
     }
 }
 
-async fn own_session(connection: &mut PgConnection) -> Result<Option<ServerSession>, sqlx::Error> {
-    let sql =
-        "SELECT pid || ' ' || extract(epoch FROM backend_start) FROM pg_stat_activity WHERE pid = pg_backend_pid()";
-    let text = ask(connection, sql.to_owned()).await?.unwrap_or_default();
-    let Some((id, started_at)) = text.split_once(' ') else { return Ok(None) };
+/// Lists sessions in the form that [`parse_session`] reads. Those of another user have no start time, and are null.
+const SELECT_SESSIONS: &str = "SELECT pid || ' ' || extract(epoch FROM backend_start) FROM pg_stat_activity";
 
-    Ok(id.parse().ok().map(|id| ServerSession { id, fingerprint: started_at.into() }))
+fn parse_session(text: &str) -> Option<ServerSession> {
+    let (id, started_at) = text.split_once(' ')?;
+    Some(ServerSession { id: id.parse().ok()?, fingerprint: started_at.into() })
+}
+
+async fn own_session(connection: &mut PgConnection) -> Result<Option<ServerSession>, sqlx::Error> {
+    let text = ask(connection, format!("{SELECT_SESSIONS} WHERE pid = pg_backend_pid()")).await?;
+    Ok(text.as_deref().and_then(parse_session))
+}
+
+/// Returns the key of the advisory lock for a mark, which is a positive `bigint`.
+fn lock_key(mark: u64) -> u64 {
+    mark >> 1
 }
 
 fn literal(text: &str) -> String {
@@ -249,6 +270,35 @@ impl Connection for PostgresConnection {
 
     fn server_session(&self) -> Option<ServerSession> {
         self.session.clone()
+    }
+
+    /// Any user may take and list advisory locks, and `application_name` stays the operator's.
+    async fn mark(&mut self, marks: Marks) -> Result<(), sqlx::Error> {
+        if self.session.is_none() {
+            return Ok(());
+        }
+
+        let locks =
+            [marks.run, marks.writer].map(|mark| format!("SELECT pg_try_advisory_lock_shared({})", lock_key(mark)));
+        self.simple(locks.join("; ")).await.map(drop)
+    }
+
+    async fn earlier_sessions(&mut self, marks: Marks) -> Result<Vec<ServerSession>, sqlx::Error> {
+        if self.session.is_none() {
+            return Ok(Vec::new());
+        }
+
+        // The view shows a `bigint` key as two halves.
+        let holds = |mark| format!("bool_or((classid::bigint << 32 | objid::bigint) = {})", lock_key(mark));
+        let sql = format!(
+            "{SELECT_SESSIONS} WHERE pid IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory' AND objsubid = 1 \
+             GROUP BY pid HAVING {} AND NOT {})",
+            holds(marks.writer),
+            holds(marks.run)
+        );
+
+        let rows = self.connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(sql))).await?;
+        Ok(rows.iter().filter_map(|row| parse_session(row.try_get_unchecked(0).ok()?)).collect())
     }
 
     async fn end_session(&mut self, session: &ServerSession) -> Result<(), sqlx::Error> {

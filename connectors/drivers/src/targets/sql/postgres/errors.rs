@@ -84,6 +84,8 @@ fn cause_of_code(code: &str) -> Cause {
         "57014" => Cause::TimedOut,
         // The server is a read-only standby, as after a failover.
         "25006" => Cause::Outage,
+        // The server has ended a session that was silent in a transaction.
+        "25P03" => Cause::Outage,
         // The connection; resources such as disk space; a shutdown; the server's own I/O.
         _ if ["08", "53", "57", "58"].iter().any(|class| code.starts_with(class)) => Cause::Outage,
         _ => Cause::Unknown,

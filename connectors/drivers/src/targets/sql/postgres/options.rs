@@ -71,6 +71,7 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
     let mut hosts = String::new();
     let mut ports = String::new();
     let mut mode = None;
+    let mut ca_setting = None;
     let mut must_be_writable = false;
     for (name, value) in pairs {
         options = match name.as_str() {
@@ -94,12 +95,12 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
                 must_be_writable = true;
                 options
             }
-            // The system's CA certificates are always trusted.
-            "sslrootcert" if value == "system" => {
-                mode = mode.or(Some(PgSslMode::VerifyFull));
-                options
+            "sslrootcert" if value.is_empty() => options,
+            "sslrootcert" => {
+                ca_setting = Some("sslrootcert");
+                // The system's CA certificates are always trusted.
+                if value == "system" { options } else { options.ssl_root_cert(value) }
             }
-            "sslrootcert" => options.ssl_root_cert(value),
             "sslcert" => options.ssl_client_cert(value),
             "sslkey" => options.ssl_client_key(value),
             "sslmode" => {
@@ -123,11 +124,26 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
     }
     if let Some(certificates) = values.optional("ca_cert") {
         options = options.ssl_root_cert_from_pem(certificates.as_bytes().to_vec());
-        mode = mode.or(Some(PgSslMode::VerifyFull));
+        ca_setting = Some("ca_cert");
     }
-    let driver = options.ssl_mode(mode.unwrap_or(PgSslMode::Prefer)).disable_statement_logging();
+    let driver = options.ssl_mode(ssl_mode(mode, ca_setting)?).disable_statement_logging();
     let servers = servers(&driver, &hosts, &ports).map_err(|error| invalid(&error))?;
     Ok(Options { servers, time_zone, must_be_writable })
+}
+
+/// Returns the mode for the connection. `ca_setting` is the setting that gives a CA, if any does.
+fn ssl_mode(mode: Option<PgSslMode>, ca_setting: Option<&str>) -> Result<PgSslMode, Failure> {
+    let Some(ca_setting) = ca_setting else { return Ok(mode.unwrap_or(PgSslMode::Prefer)) };
+
+    match mode {
+        Some(PgSslMode::VerifyCa) => Ok(PgSslMode::VerifyCa),
+        // libpq checks only the CA for `require`. This driver also trusts the system's CAs, so it needs the name too.
+        None | Some(PgSslMode::Require | PgSslMode::VerifyFull) => Ok(PgSslMode::VerifyFull),
+        Some(PgSslMode::Disable | PgSslMode::Allow | PgSslMode::Prefer) => Err(Failure::permanent(format_args!(
+            "`{ca_setting}` is set, but the `sslmode` in `connection` allows a connection without TLS; write \
+             `sslmode=verify-full`, or remove `{ca_setting}`"
+        ))),
+    }
 }
 
 /// Parses a URL. The driver reads only one host, so a list becomes the parameters `host` and `port`.
@@ -274,9 +290,15 @@ mod tests {
     }
 
     #[test]
-    fn ca_cert_enables_verification_by_default() {
-        assert!(matches!(read("postgres://h", "pem").unwrap().get_ssl_mode(), PgSslMode::VerifyFull));
-        assert!(matches!(read("postgres://h?sslmode=require", "pem").unwrap().get_ssl_mode(), PgSslMode::Require));
+    fn ca_always_means_verification() {
+        for (query, ca) in
+            [("", "pem"), ("sslmode=require", "pem"), ("sslmode=require&sslrootcert=a", ""), ("sslrootcert=a", "")]
+        {
+            let options = read(&format!("postgres://h?{query}"), ca).unwrap();
+            assert!(matches!(options.get_ssl_mode(), PgSslMode::VerifyFull), "{query}");
+        }
+        assert!(matches!(read("postgres://h?sslmode=verify-ca", "pem").unwrap().get_ssl_mode(), PgSslMode::VerifyCa));
+        assert!(matches!(read("postgres://h?sslmode=require", "").unwrap().get_ssl_mode(), PgSslMode::Require));
     }
 
     #[test]
