@@ -22,6 +22,8 @@ use crate::messaging::stream;
 /// How long the types of a statement's placeholders are trusted. The driver keeps them when a table is recreated.
 const PREPARED_TTL: Duration = Duration::from_secs(5);
 const MAX_PREPARED: usize = 256;
+/// How many replicas a new keyspace gets, if the cluster has as many nodes.
+const DEFAULT_REPLICAS: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Service {
@@ -59,8 +61,8 @@ pub(super) struct Cluster {
     pub(super) consistency: Consistency,
     /// The table of keys and values, with its keyspace.
     pub(super) default_table: Option<String>,
-    /// The statements that create it.
-    schema: Vec<String>,
+    /// The number of replicas for a keyspace that has to be created, if it is set.
+    replication_factor: Option<usize>,
     pub(super) timeout: Duration,
     /// The timeout for a new session, which may wait for several nodes.
     pub(super) connect_timeout: Duration,
@@ -96,28 +98,18 @@ impl Cluster {
         };
         let timeout = values.seconds(TIMEOUT.name);
         let profile = ExecutionProfile::builder().request_timeout(Some(timeout)).serial_consistency(Some(serial));
-        let mut default_table = None;
-        let mut schema = Vec::new();
-        if let (Some(keyspace), Some(table)) =
-            (values.optional(DEFAULT_KEYSPACE.name), values.optional(DEFAULT_TABLE.name))
-        {
-            let table = default_table.insert(table_name(keyspace, table)?);
-            let strategy = match service {
-                Service::Cassandra => {
-                    format!("'SimpleStrategy', 'replication_factor': {}", values.number("replication_factor"))
-                }
-                Service::Keyspaces => "'SingleRegionStrategy'".to_owned(),
-            };
-            schema.push(format!("CREATE KEYSPACE IF NOT EXISTS {keyspace} WITH replication = {{'class': {strategy}}}"));
-            schema.push(format!("CREATE TABLE IF NOT EXISTS {table} (key text PRIMARY KEY, value blob)"));
-        }
+        let default_table = match (values.optional(DEFAULT_KEYSPACE.name), values.optional(DEFAULT_TABLE.name)) {
+            (Some(keyspace), Some(table)) => Some(table_name(keyspace, table)?),
+            _ => None,
+        };
+        let sets_replication = service == Service::Cassandra && values.has("replication_factor");
         let waits = u32::try_from(values.list(HOSTS.name).len() + 2).unwrap_or(u32::MAX);
         Ok(Self {
             builder: builder.default_execution_profile_handle(profile.build().into_handle()),
             service,
             consistency,
             default_table,
-            schema,
+            replication_factor: sets_replication.then(|| values.count("replication_factor")),
             timeout,
             connect_timeout: values.seconds(CONNECT_TIMEOUT.name).saturating_mul(waits),
             current: Mutex::default(),
@@ -155,9 +147,9 @@ impl Cluster {
             return Ok(());
         }
         let mut errors = Vec::new();
-        for statement in &self.schema {
+        for statement in self.schema(session, table) {
             // The keyspace may exist although the user may not create one, so only the last error counts.
-            match session.query_unpaged(statement.as_str(), ()).await {
+            match session.query_unpaged(statement, ()).await {
                 Ok(_) => errors.clear(),
                 Err(error) => errors.push(errors::failure(&error, ChosenBy::Binding).to_string()),
             }
@@ -166,6 +158,24 @@ impl Cluster {
             return Ok(());
         }
         Err(Failure::setup(format_args!("cannot create the table {table}: {}", errors.join("; "))))
+    }
+
+    /// Returns the statements that create the default table and its keyspace.
+    fn schema(&self, session: &Session, table: &str) -> [String; 2] {
+        let keyspace = table.split_once('.').map_or(table, |(keyspace, _)| keyspace);
+        let strategy = match self.service {
+            Service::Cassandra => {
+                let nodes = session.get_cluster_state().get_nodes_info().len();
+                let factor = self.replication_factor.unwrap_or(nodes.clamp(1, DEFAULT_REPLICAS));
+                format!("'SimpleStrategy', 'replication_factor': {factor}")
+            }
+            Service::Keyspaces => "'SingleRegionStrategy'".to_owned(),
+        };
+
+        [
+            format!("CREATE KEYSPACE IF NOT EXISTS {keyspace} WITH replication = {{'class': {strategy}}}"),
+            format!("CREATE TABLE IF NOT EXISTS {table} (key text PRIMARY KEY, value blob)"),
+        ]
     }
 
     /// Returns a prepared statement, from the cache unless that is too old.

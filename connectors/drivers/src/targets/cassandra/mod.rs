@@ -42,8 +42,12 @@ pub const KIND: TargetKind = TargetKind {
             STATEMENT,
             DEFAULT_KEYSPACE,
             DEFAULT_TABLE,
-            Field::number("replication_factor", 1, i32::MAX as i64, "for `default_keyspace`, if it has to be created")
-                .default("1"),
+            Field::number(
+                "replication_factor",
+                1,
+                i32::MAX as i64,
+                "for `default_keyspace`, if it has to be created; defaults to 3, or to the number of nodes if that is lower",
+            ),
             keys::KEY,
             keys::METHOD,
             keys::VALUE,
