@@ -15,8 +15,8 @@ pub(super) const EXCLUDE: Field = Field::list(
 
 pub(super) const EXCLUDE_TOOL_FILES: Field = Field::flag(
     "exclude_tool_files",
-    "whether to leave alone what version control, file managers and editors create, such as `.git`, `.gitkeep`, \
-     `.DS_Store`, `Thumbs.db`, `.a.swp` and `a~`",
+    "whether to leave alone what version control, file managers, editors and unfinished transfers create, such as \
+     `.git`, `.gitkeep`, `.DS_Store`, `Thumbs.db`, `.a.swp`, `a~` and `a.part`",
 )
 .default("true");
 
@@ -52,6 +52,8 @@ const EDITORS: &[&str] = &[
     ".~lock.*#",
     "~$*",
 ];
+/// A transfer that was interrupted leaves these closed, to resume them later.
+const TRANSFERS: &[&str] = &["*.crdownload", "*.filepart", "*.part", "*.partial"];
 
 const OPTIONS: MatchOptions =
     MatchOptions { case_sensitive: true, require_literal_separator: true, require_literal_leading_dot: false };
@@ -67,7 +69,7 @@ impl Exclusions {
     pub(super) fn read(values: &Values, folder: &str) -> Result<Self, Failure> {
         let mut texts = values.list(EXCLUDE.name);
         if values.flag(EXCLUDE_TOOL_FILES.name) {
-            texts.extend([VERSION_CONTROL, FILE_MANAGERS, EDITORS].concat());
+            texts.extend([VERSION_CONTROL, FILE_MANAGERS, EDITORS, TRANSFERS].concat());
         }
 
         let mut exclusions = Self::default();

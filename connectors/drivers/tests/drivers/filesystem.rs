@@ -76,9 +76,12 @@ async fn each_message_becomes_a_file() {
     }
 }
 
+/// The second setting matters where the source cannot tell whether a file is open, as on macOS.
+const SCANS: [(&str, &str); 2] = [("scan_interval", "1"), ("quiet_seconds", "0")];
+
 /// Runs a source until `until` completes.
 async fn run(settings: &[(&str, &str)], channel: &Channel, until: impl Future<Output = ()>) -> Result<(), Failure> {
-    let settings: Vec<_> = [("scan_interval", "1")].into_iter().chain(settings.iter().copied()).collect();
+    let settings: Vec<_> = SCANS.into_iter().chain(settings.iter().copied()).collect();
     let mut source = source("storage.filesystem", &settings).await?;
     let stop = CancellationToken::new();
     let running = source.run(channel.sink(), stop.clone());
@@ -100,7 +103,7 @@ async fn wait_until(condition: impl Fn() -> bool) {
 }
 
 fn files(folder: &Path) -> usize {
-    std::fs::read_dir(folder).unwrap().count()
+    std::fs::read_dir(folder).unwrap().flatten().filter(|file| file.file_name() != ".kubemq-ingested").count()
 }
 
 #[tokio::test]
@@ -131,6 +134,30 @@ async fn files_are_ingested_when_complete_and_moved_when_stored() {
     assert_eq!(std::fs::read(backup.path().join("slow.txt")).unwrap().len(), 90);
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn stalled_upload_is_ingested_only_after_it_is_closed() {
+    use std::io::Write as _;
+
+    let (folder, path) = folder();
+    let channel = Channel::default();
+    let mut upload = std::fs::File::create(folder.path().join("a.csv")).unwrap();
+    upload.write_all(b"first").unwrap();
+    // The oldest file goes first, so this one shows that the upload has had its turn.
+    std::fs::write(folder.path().join("b.csv"), "later").unwrap();
+
+    let finishing = async {
+        channel.wait_for(1).await;
+        upload.write_all(b" second").unwrap();
+        drop(upload);
+        wait_until(|| std::fs::read_dir(folder.path()).unwrap().count() == 0).await;
+    };
+    run(&[("folders", &path)], &channel, finishing).await.unwrap();
+
+    let bodies: Vec<_> = channel.items().into_iter().map(|item| item.data).collect();
+    assert_eq!(bodies, ["later", "first second"]);
+}
+
 #[tokio::test]
 async fn excluded_files_and_those_of_tools_stay_in_place() {
     let of_tools = [
@@ -144,6 +171,7 @@ async fn excluded_files_and_those_of_tools_stay_in_place() {
         "~$a.xlsx",
         "a.csv___jb_tmp___",
         "$RECYCLE.BIN/a.csv",
+        "a.csv.part",
     ];
     let excluded = ["a/b.tmp", "a/old/c.csv", "drafts/d.csv", "keep/g.csv"];
     let others = [".env", "a/keep/g.csv", "a/drafts/d.csv", "drafts/e/f.csv", "z.csv"];
@@ -184,7 +212,7 @@ async fn files_that_are_not_stored_stay_in_place() {
         [("folders", path.as_str()), ("bucket_type", "minio"), ("bucket_name", "b"), ("max_file_bytes", "4")];
     let channel = Channel::default();
     channel.fail_with(Some(Failure::unavailable("no broker")));
-    let mut stopped = source("storage.filesystem", &[&settings[..], &[("scan_interval", "1")]].concat()).await.unwrap();
+    let mut stopped = source("storage.filesystem", &[&settings[..], &SCANS].concat()).await.unwrap();
     let failure = stopped.run(channel.sink(), CancellationToken::new()).await.unwrap_err();
     assert_eq!(failure.class(), FailureClass::Unavailable);
     assert_eq!(files(folder.path()), 3);

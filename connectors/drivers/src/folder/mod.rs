@@ -1,5 +1,7 @@
 //! A sandboxed local folder. No path or symbolic link can reach a file outside it.
 
+mod platform;
+
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -7,12 +9,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cap_std::ambient_authority;
-use cap_std::fs::{Dir, Metadata, OpenOptions, OpenOptionsExt as _};
+use cap_std::fs::{Dir, File, Metadata, OpenOptions, OpenOptionsExt as _};
 use kubemq_connectors::Failure;
 use kubemq_runtime::{Random, Tasks};
 
-/// The name prefix of a file that is still being written.
+/// The name prefix of a file that is still being written, and of anything else that listings omit.
 const TEMP_FILE_PREFIX: &str = ".kubemq-";
+/// The subfolder for the files that are [moved aside](Folder::move_aside).
+const ASIDE_FOLDER: &str = ".kubemq-ingested";
 /// How many numbered names are tried for a file whose name is taken, before a random one.
 const MAX_NUMBERED_NAMES: u64 = 100;
 /// Maximum number of entries in one listing.
@@ -25,6 +29,7 @@ pub(crate) struct Folder {
     tasks: Tasks,
     random: Random,
     file_mode: Option<u32>,
+    write_state: fn(&File) -> WriteState,
 }
 
 /// A file or folder in a listing.
@@ -36,6 +41,15 @@ pub(crate) struct FolderEntry {
     pub(crate) metadata: Metadata,
     /// Whether it is a folder whose contents this user may not list.
     pub(crate) is_unreadable: bool,
+}
+
+/// Whether any process has a file open for writing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(not(target_os = "linux"), allow(dead_code, reason = "only Linux can tell"))]
+pub(crate) enum WriteState {
+    Open,
+    Closed,
+    Unknown,
 }
 
 impl Folder {
@@ -50,6 +64,7 @@ impl Folder {
             tasks: Tasks::tokio(),
             random: Random::from_system(),
             file_mode: None,
+            write_state: platform::write_state,
         };
         folder.run_blocking(PathBuf::new(), |_, _| Ok(())).await?;
         Ok(folder)
@@ -119,26 +134,62 @@ impl Folder {
 
     /// Moves a file to the same path in another folder. If that name is taken, it gets a number, as in `a-1.txt`.
     pub(crate) async fn move_to(&self, path: PathBuf, to: &Self) -> Result<(), Failure> {
+        self.transfer(path, to, |dir, path, to, reserved| match dir.rename(path, to, reserved) {
+            // The destination is on another file system.
+            Err(error) if error.kind() == ErrorKind::CrossesDevices => {
+                copy(dir, path, to, reserved).and_then(|()| dir.remove_file(path))
+            }
+            moved => moved,
+        })
+        .await
+    }
+
+    /// Like [`move_to`](Self::move_to), but leaves the file in place.
+    pub(crate) async fn copy_to(&self, path: PathBuf, to: &Self) -> Result<(), Failure> {
+        self.transfer(path, to, copy).await
+    }
+
+    async fn transfer(
+        &self,
+        path: PathBuf,
+        to: &Self,
+        fill: fn(&Dir, &Path, &Dir, &Path) -> io::Result<()>,
+    ) -> Result<(), Failure> {
         let to = Arc::clone(&to.root);
         let random = self.random.u64();
         self.run_blocking(path, move |dir, path| {
             let to = Dir::open_ambient_dir(to, ambient_authority())?;
-            if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
-                create_folders(&to, parent)?;
-            }
-            let reserved = reserve(&to, path, random)?;
-            match dir.rename(path, &to, &reserved) {
-                // The destination is on another file system.
-                Err(error) if error.kind() == ErrorKind::CrossesDevices => dir
-                    .copy(path, &to, &reserved)
-                    .and_then(|_| to.open(&reserved)?.sync_all())
-                    .and_then(|()| dir.remove_file(path)),
-                moved => moved,
-            }
-            // The source file is still there, and a failure to remove the copy must not hide the error.
-            .inspect_err(|_| drop(to.remove_file(&reserved)))
+            fill_free_name(&to, path, random, |reserved| fill(dir, path, &to, reserved)).map(drop)
         })
         .await
+    }
+
+    /// Moves a file into a hidden subfolder next to it, and returns its new path. That is on the same file system, so a
+    /// process that has the file open goes on writing to it.
+    pub(crate) async fn move_aside(&self, path: PathBuf) -> Result<PathBuf, Failure> {
+        let aside = path.with_file_name(ASIDE_FOLDER).join(path.file_name().unwrap_or_default());
+        self.rename(path, aside).await
+    }
+
+    /// Renames a file, and returns its new path. If that name is taken, it gets a number.
+    pub(crate) async fn rename(&self, path: PathBuf, new_path: PathBuf) -> Result<PathBuf, Failure> {
+        let random = self.random.u64();
+        self.run_blocking(path, move |dir, path| {
+            fill_free_name(dir, &new_path, random, |reserved| dir.rename(path, dir, reserved))
+        })
+        .await
+    }
+
+    /// Returns whether any process has a file open for writing.
+    pub(crate) async fn write_state(&self, path: PathBuf) -> Result<WriteState, Failure> {
+        let write_state = self.write_state;
+        self.run_blocking(path, move |dir, path| Ok(write_state(&dir.open(path)?))).await
+    }
+
+    /// Makes the folder behave like a network share.
+    #[cfg(test)]
+    pub(crate) fn hide_write_states(&mut self) {
+        self.write_state = |_| WriteState::Unknown;
     }
 
     /// Returns a file's metadata, without following a symbolic link.
@@ -192,6 +243,28 @@ impl Folder {
         });
         done.await.unwrap_or_else(|task_error| Err(Failure::unavailable(task_error)))
     }
+}
+
+/// Reserves `path` or a similar name, has `fill` put a file there, and returns the name.
+fn fill_free_name(
+    dir: &Dir,
+    path: &Path,
+    random: u64,
+    fill: impl FnOnce(&Path) -> io::Result<()>,
+) -> io::Result<PathBuf> {
+    if let Some(parent) = path.parent().filter(|parent| !parent.as_os_str().is_empty()) {
+        create_folders(dir, parent)?;
+    }
+
+    let reserved = reserve(dir, path, random)?;
+    // The source file is still there, and a failure to remove the copy must not hide the error.
+    fill(&reserved).inspect_err(|_| drop(dir.remove_file(&reserved)))?;
+    Ok(reserved)
+}
+
+fn copy(dir: &Dir, path: &Path, to: &Dir, new_path: &Path) -> io::Result<()> {
+    dir.copy(path, to, new_path)?;
+    to.open(new_path)?.sync_all()
 }
 
 /// Creates an empty file at `path`, or under a similar name if that is taken, and returns its path.
