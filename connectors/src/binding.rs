@@ -11,14 +11,9 @@ use crate::secret::{self, MASK};
 use crate::transform::{self, Transform};
 use crate::{Field, OnError, SourceKind, TargetKind, Values, channels, loopback};
 
-/// The setting that chooses an [`OnUnclearError`].
-pub const ON_UNCLEAR_ERROR: Field = Field::choice(
-    "on_unclear_error",
-    &["look_ahead", "wait"],
-    "what to do if either the message or the target may be at fault: `wait` retries the message until it succeeds or \
-     is skipped; `look_ahead` sends later messages, and blames the first if they succeed",
-)
-.default("look_ahead");
+/// A setting that earlier releases had. It is accepted with either value, and has no effect.
+pub const ON_UNCLEAR_ERROR: Field =
+    Field::choice("on_unclear_error", &["look_ahead", "wait"], "has no effect: a binding always waits");
 
 /// The binding's own settings, apart from those of its source, target and middleware.
 pub const FIELDS: &[Field] = &[
@@ -42,7 +37,6 @@ pub const FIELDS: &[Field] = &[
         "what to do with a message that fails permanently or reaches its retry limit; each kind of source lists the \
          values that it supports",
     ),
-    ON_UNCLEAR_ERROR,
     Field::text("dead_letter_queue", "the queue for failed messages that do not name their own dead-letter queue")
         .aliases(&["dead_letter_channel"]),
     Field::choice(
@@ -75,8 +69,6 @@ pub struct Binding {
     pub has_own_receive_limit: bool,
     /// What to do with a message that reached the retry limit, unless its own policy says otherwise.
     pub on_error: OnError,
-    /// What to do if either the message or the target may be at fault.
-    pub on_unclear_error: OnUnclearError,
     /// The dead-letter queue.
     pub dead_letter_queue: String,
     /// Whether that queue is configured. If not, the rule of the source's queue overrides it.
@@ -249,15 +241,6 @@ impl PartialEq for Binding {
     }
 }
 
-/// What a binding does about an [ambiguous](crate::Failure::ambiguous) failure, and about a long run of rejections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnUnclearError {
-    /// Blame the message if the target accepts later ones, and trust every rejection.
-    LookAhead,
-    /// Retry the message until the target accepts it or an operator skips it.
-    Wait,
-}
-
 /// The order in which messages reach the target.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
@@ -317,12 +300,6 @@ impl SourceType {
             Self::Channel(pattern) => channels::on_error(*pattern),
             Self::External(kind) => kind.on_error,
         }
-    }
-
-    /// Returns whether a failed message can wait for a retry.
-    #[must_use]
-    pub fn can_wait(&self) -> bool {
-        !matches!(self, Self::Channel(Pattern::Events)) && !self.on_error().is_empty()
     }
 }
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::Failure;
-use crate::binding::{Binding, BindingEndpoint, OnUnclearError, SourceType, TargetType, bound_to_itself};
+use crate::binding::{Binding, BindingEndpoint, SourceType, TargetType, bound_to_itself};
 use crate::broker::{LocalBroker, Pattern};
 use crate::engine::{EndpointProblem, Role, colliding_placeholder, dry_run, unfilled_placeholders};
 
@@ -92,7 +92,6 @@ pub fn warnings(binding: &Binding) -> Vec<String> {
     warnings.extend(binding.sources.iter().flat_map(|source| (source.kind.about().warnings)(&source.values)));
     warnings.extend(unfilled_placeholders(binding));
     warnings.extend(returns_to_source(binding));
-    warnings.extend(cannot_wait(binding));
     warnings.extend(loses_types(binding));
     warnings.extend(binding.sources.iter().filter_map(foreign_wildcard));
     warnings.extend(binding.transform.iter().flat_map(|transform| transform.warnings()));
@@ -110,19 +109,6 @@ fn loses_types(binding: &Binding) -> Option<String> {
          binding decodes: to mirror a table, call it in the binding that has the SQL target"
             .to_owned(),
     )
-}
-
-fn cannot_wait(binding: &Binding) -> Option<String> {
-    let kind = binding.sources.first()?.kind;
-    if binding.on_unclear_error != OnUnclearError::Wait || kind.can_wait() {
-        return None;
-    }
-
-    Some(format!(
-        "`on_unclear_error: wait` has no effect, because the source {} does not keep a message that fails: remove it, \
-         or pass the messages through a queue",
-        kind.about().name
-    ))
 }
 
 /// Returns a message for each setting that sends messages back to the queue that the binding reads.

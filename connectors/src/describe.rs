@@ -45,8 +45,6 @@ pub struct KindInfo {
     pub example: &'static str,
     /// Whether the target is another message broker, from which a message can come back.
     pub is_broker: bool,
-    /// The settings with which a broker target ignores all metadata of a request.
-    pub overrides_metadata: &'static [&'static str],
     /// Whether it reads or writes the server's own files, which only a bindings file may make it do.
     pub uses_server_files: bool,
     /// The default placement of a source whose input belongs to one machine.
@@ -75,7 +73,6 @@ impl KindInfo {
         notes: "",
         example: "",
         is_broker: false,
-        overrides_metadata: &[],
         uses_server_files: false,
         local_placement: None,
         batch_window: None,

@@ -5,7 +5,7 @@
 //! | The message | [`Failure::permanent`], [`Failure::retryable`] | Is given up, at once or at its retry limit |
 //! | The set-up | [`Failure::setup`] | Waits |
 //! | Availability | [`Failure::unavailable`] | Waits |
-//! | Unknown | [`Failure::ambiguous`] | Waits; with `on_unclear_error: look_ahead`, only until the target accepts others |
+//! | Unknown | [`Failure::ambiguous`] | Waits |
 //!
 //! A target's response blames the message only by a specific code in the driver's table, never by a range of codes.
 
@@ -42,19 +42,6 @@ pub enum Fault {
     Unknown,
 }
 
-/// What the external system's response says about the request's write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Effect {
-    /// It was made before.
-    Duplicate,
-    /// It was made before, or it conflicts with another write.
-    Conflict,
-    /// Nothing suggests that it was made.
-    Rejected,
-    /// It may have been made before the error.
-    Possible,
-}
-
 /// A failed request, connection or configuration. Its message is shown to the sender of the request, so it must not
 /// contain passwords.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,7 +53,6 @@ pub struct Failure {
     is_denied: bool,
     is_partial: bool,
     is_port_in_use: bool,
-    effect: Effect,
     retry_after: Option<Duration>,
 }
 
@@ -82,7 +68,6 @@ impl Failure {
             is_denied: false,
             is_partial: false,
             is_port_in_use: false,
-            effect: Effect::Rejected,
             retry_after: None,
         }
     }
@@ -95,17 +80,6 @@ impl Failure {
     /// A retryable failure: the external system rejected this request.
     pub fn retryable(text: impl fmt::Display) -> Self {
         Self::new(FailureClass::Retryable, text)
-    }
-
-    /// A retryable failure: what the request creates already exists. This confirms the repeat of a message that the
-    /// target has accepted before.
-    pub fn duplicate(text: impl fmt::Display) -> Self {
-        Self::retryable(text).with_effect(Effect::Duplicate)
-    }
-
-    /// A retryable failure that may mean either a [duplicate](Self::duplicate) or a conflict with another write.
-    pub fn conflict(text: impl fmt::Display) -> Self {
-        Self::retryable(text).with_effect(Effect::Conflict)
     }
 
     /// A command or query that got no response in time. It can be retried.
@@ -145,15 +119,10 @@ impl Failure {
         Self { fault: Fault::Setup, ..Self::unavailable(text) }
     }
 
-    /// A failure that either an outage or this request can cause, such as status 404 or a statement that timed out. The
-    /// binding's `on_unclear_error` decides whether it can count against the message.
+    /// A failure that either an outage or this request can cause, such as status 404 or a statement that timed out. It
+    /// never counts against the message.
     pub fn ambiguous(text: impl fmt::Display) -> Self {
         Self { fault: Fault::Unknown, ..Self::unavailable(text) }
-    }
-
-    /// An ambiguous failure in the middle of a request, such as status 500. The request may have taken effect.
-    pub fn server_error(text: impl fmt::Display) -> Self {
-        Self::ambiguous(text).with_effect(Effect::Possible)
     }
 
     /// Marks an outage or a set-up fault that may affect only some messages, such as a locked row.
@@ -171,15 +140,7 @@ impl Failure {
     /// Replaces the class, as a binding's settings may demand, and keeps what is known about the request.
     #[must_use]
     pub fn with_class(self, class: FailureClass) -> Self {
-        Self { is_timeout: self.is_timeout, effect: self.effect, ..Self::new(class, self.text) }
-    }
-
-    pub(crate) fn with_effect(self, effect: Effect) -> Self {
-        Self { effect, ..self }
-    }
-
-    pub(crate) fn effect(&self) -> Effect {
-        self.effect
+        Self { is_timeout: self.is_timeout, ..Self::new(class, self.text) }
     }
 
     /// Sets how long an unavailable system asked not to be called.

@@ -19,21 +19,6 @@ use crate::{Failure, Field, Values};
 /// The tag with the partition of a Kafka record.
 pub(crate) const PARTITION_TAG: &str = "kafka.partition";
 
-/// For each kind of broker, a tag that its source adds to every message. Tags stay with a message in a channel.
-pub const SOURCE_TAGS: &[&str] = &[
-    "activemq.destination",
-    "amqp.address",
-    "eventhubs.address",
-    "kafka.offset",
-    "mqtt.topic",
-    "nats.subject",
-    "postgres.id",
-    "pubsub.message_id",
-    "rabbitmq.routing_key",
-    "servicebus.address",
-    "sqs.message_id",
-];
-
 /// The message that carried a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Message {
@@ -47,8 +32,6 @@ pub struct Message {
     pub output_number: usize,
     /// Whether a transform changed its Kafka key but not its partition, which then belongs to the old key.
     pub has_stale_partition: bool,
-    /// Whether only a transform has made it look like a request, which is no sign that it is one.
-    pub is_plain: bool,
     /// Whether its transform writes [typed values](crate::transform::typed). In any other message, they are plain JSON.
     pub has_typed_values: bool,
     /// Its sequence in the channel; 0 if the channel has no sequences.
@@ -63,34 +46,6 @@ pub struct Message {
     pub body: Bytes,
     /// Its tags.
     pub tags: BTreeMap<String, String>,
-}
-
-impl Message {
-    /// Returns whether a target that takes both plain messages and requests should take it for a request.
-    #[must_use]
-    pub fn looks_like_request(&self) -> bool {
-        !self.is_plain && !SOURCE_TAGS.iter().any(|tag| self.tags.contains_key(*tag)) && has_request_format(&self.body)
-    }
-}
-
-/// Returns whether a body is a JSON object with only `metadata` and `data`, in the format that clients write.
-fn has_request_format(body: &[u8]) -> bool {
-    let body = bytes_without_bom(body);
-    let start = body.trim_ascii_start();
-    let Some(first) = start.strip_prefix(b"{").map(<[u8]>::trim_ascii_start) else { return false };
-    // The first key rules out most bodies without parsing them.
-    if !["\"metadata\"", "\"data\""].iter().any(|name| starts_with(first, name.as_bytes())) {
-        return false;
-    }
-    let Ok(Value::Object(body)) = serde_json::from_slice(body) else { return false };
-    let part = |name: &str| body.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value);
-    body.len() == 2
-        && matches!(part("metadata"), Some(Value::Null | Value::Object(_)))
-        && matches!(part("data"), Some(Value::Null | Value::String(_)))
-}
-
-fn starts_with(text: &[u8], name: &[u8]) -> bool {
-    text.get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name))
 }
 
 /// A request to a target.
@@ -114,6 +69,11 @@ impl Request {
         let message = message.into();
         let Some(body) = object(bytes_without_bom(&message.body)) else { return Ok(Self::raw(message)) };
         let part = |name: &str| body.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, raw)| raw.get());
+        // As a request it would have no data, and the body would be lost.
+        if !body.is_empty() && part("metadata").is_none() && part("data").is_none() {
+            return Ok(Self::raw(message));
+        }
+
         let Some(metadata) = scalar_map(part("metadata")) else { return Ok(Self::raw(message)) };
         let raw = part("data").unwrap_or("null");
         let data = match raw.as_bytes().first() {
@@ -300,7 +260,8 @@ mod tests {
             read(br#"{"data":{"b": 123456789012345678901234.50, "a":1}}"#).unwrap().1.as_ref(),
             br#"{"b": 123456789012345678901234.50, "a":1}"#
         );
-        for payload in [&b""[..], b"plain", b"[1]", b"\xff\xfe", br#"{"metadata":{"a":{}},"data":"x"}"#] {
+        for payload in [&b""[..], b"plain", b"[1]", br#"{"id":1}"#, b"\xff\xfe", br#"{"metadata":{"a":{}},"data":"x"}"#]
+        {
             assert_eq!(read(payload).unwrap(), (BTreeMap::new(), Bytes::from_static(payload)));
         }
         assert!(read(br#"{"data":5}"#).unwrap_err().starts_with("invalid request format"));

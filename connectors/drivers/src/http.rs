@@ -190,16 +190,14 @@ pub(crate) fn status_failure(status: StatusCode, body: &[u8]) -> Failure {
         text => format!("the service responded with {status}: {text}"),
     };
     let failure = match status.as_u16() {
-        500 => Failure::server_error(text),
-        501 | 505 => Failure::ambiguous(text),
+        500 | 501 | 505 => Failure::ambiguous(text),
         // Credentials can be fixed on the service's side, and until then no message is at fault.
         401 | 407 => Failure::setup(text),
         408 | 425 | 429 | 502.. => Failure::unavailable(text),
         // The request is invalid, and will be on every retry.
         400 | 406 | 411 | 413..=417 | 422 | 431 => Failure::permanent(text),
         // The request conflicts with the current state of its resource.
-        409 | 412 => Failure::conflict(text),
-        423 | 424 => Failure::retryable(text),
+        409 | 412 | 423 | 424 => Failure::retryable(text),
         // A wrong permission, path or method may affect this request or all of them.
         _ => Failure::ambiguous(text),
     };

@@ -2,9 +2,9 @@
 
 use kubemq_schema::spelling::{did_you_mean, nearest};
 
-use super::{Entry, Location, STRUCTURAL_KEYS, Tree, ValueResolver, is_one_of, read_with_warnings};
+use super::{Entry, Location, OWN_FIELDS, STRUCTURAL_KEYS, Tree, ValueResolver, is_one_of, read_with_warnings};
 use crate::Registry;
-use crate::binding::{self, Binding};
+use crate::binding::Binding;
 
 /// The key that holds the bindings.
 const BINDINGS_KEY: &str = "bindings";
@@ -43,7 +43,7 @@ pub fn read_file(
         if is_one_of(name, &IGNORED_KEYS) || is_other_key(name) || tree.holds_anchors(entry) {
             continue;
         }
-        if is_one_of(name, &STRUCTURAL_KEYS) || binding::FIELDS.iter().any(|field| field.has_name(name)) {
+        if is_one_of(name, &STRUCTURAL_KEYS) || OWN_FIELDS.iter().copied().flatten().any(|field| field.has_name(name)) {
             problems.push(format!("`{name}` belongs to a binding in `{BINDINGS_KEY}`: indent it (line {line})"));
         } else if lists.is_empty() || nearest(name, [BINDINGS_KEY]).is_some() || holds_bindings(&entry.tree) {
             let near = did_you_mean(name, [BINDINGS_KEY]);

@@ -12,7 +12,7 @@ pub use kubemq_schema::{Entry, Resolver as ValueResolver, Tree};
 pub use self::file::{File, read_file};
 use self::problem::{Location, Problem};
 use self::secrets::Secrets;
-use crate::binding::{self, Binding, BindingEndpoint, OnUnclearError, Order, SourceType};
+use crate::binding::{self, Binding, BindingEndpoint, Order, SourceType};
 use crate::describe::Placement;
 use crate::engine::PROPERTY_FIELDS;
 use crate::transform::{self, Transform};
@@ -26,6 +26,9 @@ mod secrets;
 
 /// The keys of a binding that are not fields.
 const STRUCTURAL_KEYS: [&str; 6] = ["name", "properties", "source", "sources", "target", "targets"];
+
+/// The keys of a binding that are fields.
+const OWN_FIELDS: &[&[Field]] = &[binding::FIELDS, &[binding::ON_UNCLEAR_ERROR]];
 
 /// The properties that restrict the callers of a source, and that accept any caller when they are empty.
 const ACCESS_FIELDS: [&str; 3] = ["auth", "jwt_issuer", "jwt_audience"];
@@ -146,7 +149,7 @@ impl<'a> ConfigReader<'a> {
         let missing = |name: &str| Location::MissingBeside(line, name.to_owned());
         let own: Vec<Entry> =
             entries.iter().filter(|entry| !is_one_of(&entry.name, &STRUCTURAL_KEYS)).cloned().collect();
-        let (own_raw, own) = self.values(&own, &missing, &[binding::FIELDS], &[], &STRUCTURAL_KEYS);
+        let (own_raw, own) = self.values(&own, &missing, OWN_FIELDS, &[], &STRUCTURAL_KEYS);
         let properties = self.section(entries, "properties");
         let (properties_raw, properties) = self.values(&properties, &missing, PROPERTY_FIELDS, &[], &[]);
         let mut raw_settings = binding::RawSettings(vec![own_raw, properties_raw]);
@@ -176,10 +179,6 @@ impl<'a> ConfigReader<'a> {
             has_own_dead_letter_queue: own.has("dead_letter_queue"),
             has_own_receive_limit: own.has("max_receive_count"),
             on_error: on_error.unwrap_or_default(),
-            on_unclear_error: match own.text(binding::ON_UNCLEAR_ERROR.name) {
-                "wait" => OnUnclearError::Wait,
-                _ => OnUnclearError::LookAhead,
-            },
             max_receive_count: u32::try_from(own.number("max_receive_count")).unwrap_or(1),
             name: name.into(),
             sources,

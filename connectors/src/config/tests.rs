@@ -174,11 +174,9 @@ fn transform_is_compiled_and_a_changed_one_restarts_its_binding() {
 }
 
 #[test]
-fn a_source_that_cannot_wait_gets_a_warning() {
-    for (kind, expected) in [("queue", 0), ("events-store", 0), ("events", 1), ("command", 1), ("query", 1)] {
-        let text = format!("{ECHO}  on_unclear_error: Wait\n").replace("kubemq.queue", kind);
-        let warnings = crate::check::warnings(&read_text(&text).unwrap()[0]);
-        assert_eq!(warnings.concat().matches("`on_unclear_error: wait` has no effect").count(), expected, "{kind}");
+fn on_unclear_error_is_accepted_with_the_values_of_earlier_releases() {
+    for (value, is_valid) in [("wait", true), ("look_ahead", true), ("guess", false)] {
+        assert_eq!(read_text(&format!("{ECHO}  on_unclear_error: {value}\n")).is_ok(), is_valid, "{value}");
     }
 }
 

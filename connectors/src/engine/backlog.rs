@@ -144,25 +144,6 @@ impl<P: Payload> Backlog<P> {
             .filter(|job| !job.ordering_key(&self.order).is_some_and(|key| self.busy_keys.contains_key(key)))
     }
 
-    /// Returns the waiting messages that have to stay behind no other message than `taken`.
-    pub(super) fn unblocked_without<'a>(&'a self, taken: &'a Job<P>) -> impl Iterator<Item = &'a Job<P>> {
-        let own = taken.ordering_key(&self.order);
-        self.waiting.iter().filter(move |job| {
-            job.ordering_key(&self.order).is_none_or(|key| Some(key) == own || !self.busy_keys.contains_key(key))
-        })
-    }
-
-    /// Returns the waiting messages that follow `job` and have its ordering key, or like it have none.
-    pub(super) fn behind<'a>(&'a mut self, job: &'a Job<P>) -> impl Iterator<Item = &'a mut Job<P>> {
-        let order = &self.order;
-        let key = job.ordering_key(order);
-        self.waiting.iter_mut().filter(move |later| later.rank() > job.rank() && later.ordering_key(order) == key)
-    }
-
-    pub(super) fn has_waiting(&self, matches: impl Fn(&Job<P>) -> bool) -> bool {
-        self.waiting.iter().any(matches)
-    }
-
     /// Returns the priority of the first waiting message.
     pub(super) fn first_priority(&self) -> Option<u8> {
         self.waiting.front().map(|job| job.priority)
@@ -172,7 +153,7 @@ impl<P: Payload> Backlog<P> {
     pub(super) fn take_excess(&mut self, max: Volume) -> Vec<Job<P>> {
         let mut jobs = Vec::new();
         while self.waiting.len() > 1 && (self.waiting.len() > max.messages || self.waiting_bytes > max.bytes) {
-            if self.waiting.back().is_some_and(|job| job.has_failed() || job.early_confirmation.is_some()) {
+            if self.waiting.back().is_some_and(Job::has_failed) {
                 break;
             }
             jobs.extend(self.waiting.pop_back().inspect(|job| self.waiting_bytes -= job.bytes()));

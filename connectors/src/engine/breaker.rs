@@ -66,7 +66,7 @@ impl Breaker {
         matches!(self.circuit, Circuit::Closed)
     }
 
-    pub(super) fn is_half_open(&self) -> bool {
+    fn is_half_open(&self) -> bool {
         matches!(self.circuit, Circuit::HalfOpen { .. })
     }
 

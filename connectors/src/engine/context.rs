@@ -228,7 +228,7 @@ impl StoredMessage {
     }
 
     /// Makes one attempt to store its dead letter.
-    pub(super) async fn try_dead_letter(&self, attempts: u32, reason: &str) -> Result<(), Failure> {
+    async fn try_dead_letter(&self, attempts: u32, reason: &str) -> Result<(), Failure> {
         let context = &self.context;
         let failed = Failed {
             binding: &context.binding,

@@ -9,7 +9,7 @@ use crate::binding::{Binding, SourceType};
 use crate::broker::Pattern;
 use crate::channel_target::CHANNEL_SUFFIX_KEY;
 use crate::dead_letter::{ATTEMPTS_TAG, BINDING_TAG, DeadLetter, ORIGIN_KIND_TAG, ORIGIN_TAG, REASON_TAG};
-use crate::{Failure, Item, Message, path};
+use crate::{Item, Message, path};
 
 /// Maximum length of the error message in a dead letter, in bytes.
 const MAX_REASON_BYTES: usize = 1024;
@@ -66,20 +66,6 @@ impl Failed<'_> {
         let reason = self.reason[..self.reason.floor_char_boundary(MAX_REASON_BYTES)].to_owned();
         DeadLetter { message, reason, attempts: self.attempts, pattern, origin, binding: self.binding.name.to_string() }
     }
-}
-
-/// Appends a note to a failure. A long error is cut first, so that its dead letter keeps the note.
-pub(super) fn with_note(failure: Failure, note: &str) -> Failure {
-    let mut text = failure.to_string();
-    text.truncate(text.floor_char_boundary(MAX_REASON_BYTES.saturating_sub(note.len() + "; ".len())));
-
-    failure.with_message(text).with_advice(note)
-}
-
-/// Logs that a message which `on_error: skip` tried to keep is dropped after all. Such a binding may have no usable
-/// dead-letter queue, and must go on without one.
-pub(super) fn warn_of_drop(binding: &str, id: &str, error: &Failure) {
-    tracing::warn!(binding, id, %error, "cannot store the dead letter, so `on_error: skip` drops the message");
 }
 
 /// Returns the event that a redriven dead letter was. Its channel is empty if the dead letter has lost that tag.

@@ -15,7 +15,7 @@ use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 
 use super::context::reconnect_backoff;
-use super::dead_letters::{Failed, warn_of_drop};
+use super::dead_letters::Failed;
 use super::job::{Payload, RetryRule};
 use super::outputs;
 use super::scheduler::{Schedule, Scheduler, Verdict};
@@ -70,7 +70,6 @@ struct Conclusion {
     /// How many of them failed.
     attempts: u32,
     on_error: OnError,
-    is_worth_keeping: bool,
 }
 
 impl Payload for PendingItem {
@@ -213,17 +212,8 @@ impl Intake {
         }
         let calls_in_order = self.is_target_local && order == Order::Unordered;
         let transform = binding.transform.clone();
-        let schedule = Schedule {
-            batching,
-            order,
-            concurrency,
-            resumes_in_order,
-            transform,
-            calls_in_order,
-            on_unclear_error: binding.on_unclear_error,
-        };
+        let schedule = Schedule { batching, order, concurrency, resumes_in_order, transform, calls_in_order };
         let mut scheduler = Scheduler::new(&binding.name, &self.chain, &self.state, schedule);
-        scheduler.may_look_ahead &= binding.on_error != OnError::Block;
         let mut arrived = Vec::<PendingItem>::new();
         let mut is_stopping = false;
         let mut stopped = std::pin::pin!(self.stop.cancelled());
@@ -251,7 +241,6 @@ impl Intake {
                             verdict,
                             attempts: job.attempts(),
                             on_error: job.rule.on_error,
-                            is_worth_keeping: job.is_worth_keeping,
                         };
                         // The source may have stopped waiting.
                         job.payload.verdict.send(conclusion).ok();
@@ -268,18 +257,14 @@ impl Intake {
         conclusion: oneshot::Receiver<Conclusion>,
     ) -> Result<Response, Failure> {
         // A batch ends with more verdicts than a task's budget allows. All the others would be polled in vain each time.
-        let Ok(Conclusion { verdict, attempts, on_error, is_worth_keeping }) = unconstrained(conclusion).await else {
+        let Ok(Conclusion { verdict, attempts, on_error }) = unconstrained(conclusion).await else {
             return Err(Failure::unavailable("the binding is stopping"));
         };
         match verdict {
             Verdict::Confirmed(response) => Ok(response),
-            // The item is at fault, but its source would take an ambiguous failure for an outage.
-            Verdict::Returned(failure) if failure.is_ambiguous() && self.binding.on_error == OnError::Requeue => {
-                Err(Failure::retryable(failure))
-            }
             Verdict::Returned(failure) => Err(failure),
             Verdict::GivenUp(failure) => {
-                Box::pin(self.give_up(&request, &failure, attempts, on_error, is_worth_keeping)).await?;
+                Box::pin(self.give_up(&request, &failure, attempts, on_error)).await?;
                 Ok(Response::done())
             }
         }
@@ -291,12 +276,11 @@ impl Intake {
         failure: &Failure,
         attempts: u32,
         on_error: OnError,
-        is_worth_keeping: bool,
     ) -> Result<(), Failure> {
         let binding = &*self.binding.name;
         let id = &request.message.id;
         let reason = failure.to_string();
-        if on_error == OnError::Skip && !is_worth_keeping {
+        if on_error == OnError::Skip {
             tracing::warn!(binding, id, reason, "item failed at the target and is dropped");
         } else {
             let queue = &self.binding.dead_letter_queue;
@@ -316,12 +300,7 @@ impl Intake {
                 reason: &reason,
             };
             let dead_letter = failed.dead_letter(queue.clone());
-
-            if on_error != OnError::Skip {
-                self.store(dead_letter).await.map_err(|error| error.with_context("cannot store the dead letter"))?;
-            } else if let Err(error) = self.broker.send_dead_letter(dead_letter, &Policy::default()).await {
-                warn_of_drop(binding, id, &error);
-            }
+            self.store(dead_letter).await.map_err(|error| error.with_context("cannot store the dead letter"))?;
         }
         self.metrics.count_dead_letter();
         Ok(())

@@ -1,4 +1,4 @@
-//! The failed messages that a binding with `on_unclear_error: wait` retries without a limit.
+//! The failed messages that a binding retries without a limit.
 //!
 //! The target may accept other messages meanwhile, so its last response does not show that these are stuck.
 

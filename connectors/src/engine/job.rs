@@ -6,7 +6,6 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use super::held::{Blocker, Hold};
-use super::lookahead::EarlyConfirmation;
 use crate::binding::Order;
 use crate::broker::QueueRule;
 use crate::runtime::Instant;
@@ -66,27 +65,12 @@ pub(super) struct Job<P> {
     pub(super) failures: u32,
     /// Whether the target has rejected it outside a long run of rejections.
     pub(super) is_at_fault: bool,
-    /// Whether `on_error: skip` tries to store it as a dead letter before dropping it.
-    pub(super) is_worth_keeping: bool,
-    /// Set while `on_unclear_error: wait` retries it without a limit.
+    /// Set while it is retried without a limit.
     pub(super) hold: Option<Hold>,
     /// How many attempts found the target unavailable.
     pub(super) stalls: u32,
-    /// How many of those were ambiguous failures of this message alone.
-    pub(super) ambiguous_failures: u32,
-    /// When the first of those happened.
-    pub(super) failing_since: Option<Instant>,
-    /// The number of the first request that started after an ambiguous failure last counted against it.
-    pub(super) blamed_since: u64,
-    /// Its last attempt counts only after the target has confirmed the request with this number, or a later one.
-    pub(super) recheck_since: Option<u64>,
-    /// Whether the target rejected it in a lookahead, with an error that is about this message.
-    pub(super) is_rejected_early: bool,
-    pub(super) early_confirmation: Option<Box<EarlyConfirmation>>,
     /// Its priority in a local queue. It waits before all messages of a lower one.
     pub(super) priority: u8,
-    /// The number of the first request that started after the target was first unavailable for this message alone.
-    pub(super) suspect_since: Option<u64>,
     /// The size of the largest batch that it may join. It is halved each time its batch fails.
     pub(super) max_batch: usize,
     pub(super) progress: Progress,
@@ -105,17 +89,9 @@ impl<P: Payload> Job<P> {
             arrived_at: Instant::now(),
             failures: 0,
             is_at_fault: false,
-            is_worth_keeping: false,
             hold: None,
             stalls: 0,
-            ambiguous_failures: 0,
-            failing_since: None,
-            blamed_since: 0,
-            recheck_since: None,
-            is_rejected_early: false,
-            early_confirmation: None,
             priority: 0,
-            suspect_since: None,
             max_batch: usize::MAX,
             progress: Progress::default(),
             outputs: Vec::new(),
@@ -155,23 +131,8 @@ impl<P: Payload> Job<P> {
         attempts >= self.payload.queue_rule(attempts).max_receive_count.unwrap_or(self.rule.max_attempts)
     }
 
-    /// Returns whether one more failed attempt would reach its receive limit.
-    pub(super) fn is_last_attempt(&self) -> bool {
-        self.is_limit(self.attempts().saturating_add(1))
-    }
-
     pub(super) fn has_failed(&self) -> bool {
         self.stalls > 0 || self.failures > 0
-    }
-
-    /// Returns how many of its targets, statements or outputs are done.
-    pub(super) fn parts_done(&self) -> PartsDone {
-        PartsDone { outputs: self.confirmed_outputs.len(), steps: count_steps(&self.progress) }
-    }
-
-    pub(super) fn forget_progress(&mut self) {
-        self.progress = Progress::default();
-        self.confirmed_outputs.clear();
     }
 
     /// Returns the key that it shares with the messages that it must not overtake; `None` if there are none.
@@ -183,17 +144,4 @@ impl<P: Payload> Job<P> {
             Order::Unordered => None,
         }
     }
-}
-
-/// Changes whenever a part of a message takes effect.
-#[derive(PartialEq, Eq)]
-pub(super) struct PartsDone {
-    outputs: usize,
-    /// Those of the current output.
-    steps: usize,
-}
-
-fn count_steps(progress: &Progress) -> usize {
-    let of_parts: usize = progress.parts.iter().map(count_steps).sum();
-    progress.steps + usize::from(progress.response.is_some()) + of_parts
 }

@@ -4,7 +4,6 @@
 //! `scheduler`, which decides what a failure means.
 
 mod backlog;
-mod blame;
 mod breaker;
 mod context;
 mod copier;
@@ -13,7 +12,6 @@ mod external;
 mod held;
 mod job;
 mod lease;
-mod lookahead;
 mod multi_target;
 mod outputs;
 mod placeholders;
@@ -49,7 +47,6 @@ pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::copier::MAX_STUCK_TOPICS;
 pub use self::held::{Blocker, HELD_MESSAGE};
 pub use self::lease::Lease;
-pub use self::lookahead::MAX_LOOKAHEAD_MESSAGES;
 pub(crate) use self::placeholders::{colliding_placeholder, unfilled_placeholders};
 pub use self::rejections::REJECTIONS_OF_A_FAULT;
 pub use self::report::{Status, error_response};

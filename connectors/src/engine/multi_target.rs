@@ -8,7 +8,6 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 
-use crate::failure::Effect;
 use crate::target::InputFormat;
 use crate::{Failure, FailureClass, Field, Progress, Request, Response, Target, Values};
 
@@ -73,11 +72,8 @@ impl AllTargets {
         };
 
         let reason = results.iter().flatten().find_map(Response::unapplied_reason).unwrap_or_default().to_owned();
-        // It is a duplicate only if all failed targets say so, and may have been written if any does.
-        let effect = results.iter().filter_map(|result| result.as_ref().err()).map(Failure::effect).max();
-        let result = results.into_iter().min_by_key(rank).unwrap_or_else(|| Ok(Response::default()));
+        let response = results.into_iter().min_by_key(rank).unwrap_or_else(|| Ok(Response::default()))?;
 
-        let response = result.map_err(|failure| failure.with_effect(effect.unwrap_or(Effect::Rejected)))?;
         Ok(response.unapplied_if(!reason.is_empty(), &reason))
     }
 }

@@ -15,7 +15,6 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 
 use super::context::{SourceContext, StoredMessage};
-use super::dead_letters::warn_of_drop;
 use super::job::Job;
 use crate::binding::Order;
 use crate::broker::{Pattern, StoredConsumer};
@@ -103,9 +102,8 @@ impl Settler {
         context.metrics.count_dead_letter();
         let attempts = job.attempts();
         let on_error = job.rule.on_error;
-        let is_worth_keeping = job.is_worth_keeping;
         let stored = job.payload;
-        let queue = (on_error != OnError::Skip || is_worth_keeping).then(|| stored.dead_letter_queue());
+        let queue = (on_error != OnError::Skip).then(|| stored.dead_letter_queue());
         let binding = &*context.binding.name;
         let id = &stored.message.id;
         match &queue {
@@ -127,8 +125,6 @@ impl Settler {
                 }
                 if on_error != OnError::Skip {
                     stored.dead_letter(attempts, &reason).await;
-                } else if is_worth_keeping && let Err(error) = stored.try_dead_letter(attempts, &reason).await {
-                    warn_of_drop(&context.binding.name, &stored.message.id, &error);
                 }
                 Completion::ReadyToSettle(stored.sequence)
             }

@@ -73,15 +73,8 @@ pub(super) async fn forward(
 
     let concurrency = context.concurrency;
     let transform = context.binding.transform.clone();
-    let schedule = Schedule {
-        order,
-        concurrency,
-        batching,
-        resumes_in_order: concurrency == 1,
-        transform,
-        calls_in_order: false,
-        on_unclear_error: context.binding.on_unclear_error,
-    };
+    let schedule =
+        Schedule { order, concurrency, batching, resumes_in_order: concurrency == 1, transform, calls_in_order: false };
     let mut pipeline = Pipeline {
         context: Arc::clone(context),
         scheduler: Scheduler::new(&context.binding.name, &context.chain, &context.state, schedule),
@@ -325,9 +318,7 @@ impl Pipeline {
         let Some(queue) = self.consumer.as_local_queue() else { return };
         // With this margin, the broker agrees that they have expired, and does not deliver them again.
         let before = runtime::wall().0.saturating_sub(EXPIRY_MARGIN_NANOS);
-        // A message that the target has accepted in a lookahead was delivered in time.
-        let has_expired =
-            |job: &Job<StoredMessage>| job.payload.has_expired(before) && job.early_confirmation.is_none();
+        let has_expired = |job: &Job<StoredMessage>| job.payload.has_expired(before);
         let expired = std::iter::from_fn(|| self.scheduler.backlog.take_one(has_expired));
         let jobs: Vec<Job<StoredMessage>> = expired.collect();
         self.release(queue, &jobs);

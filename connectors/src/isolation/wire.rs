@@ -171,46 +171,21 @@ pub(super) struct Request {
     tags: BTreeMap<String, String>,
     #[prost(string, optional, tag = 11)]
     output_channel: Option<String>,
-    #[prost(bool, tag = 12)]
-    is_plain: bool,
 }
 
 impl From<crate::Request> for Request {
     fn from(crate::Request { metadata: fields, data, message }: crate::Request) -> Self {
-        let crate::Message {
-            id,
-            channel,
-            output_channel,
-            sequence,
-            sent_at,
-            client,
-            metadata,
-            body,
-            tags,
-            is_plain,
-            ..
-        } = Arc::unwrap_or_clone(message);
+        let crate::Message { id, channel, output_channel, sequence, sent_at, client, metadata, body, tags, .. } =
+            Arc::unwrap_or_clone(message);
         let data = (data != body).then_some(data);
-        Self { fields, data, id, channel, output_channel, sequence, sent_at, client, metadata, body, tags, is_plain }
+        Self { fields, data, id, channel, output_channel, sequence, sent_at, client, metadata, body, tags }
     }
 }
 
 impl From<Request> for crate::Request {
     fn from(request: Request) -> Self {
-        let Request {
-            fields,
-            data,
-            id,
-            channel,
-            output_channel,
-            sequence,
-            sent_at,
-            client,
-            metadata,
-            body,
-            tags,
-            is_plain,
-        } = request;
+        let Request { fields, data, id, channel, output_channel, sequence, sent_at, client, metadata, body, tags } =
+            request;
         let data = data.unwrap_or_else(|| body.clone());
         let message = crate::Message {
             id,
@@ -222,7 +197,6 @@ impl From<Request> for crate::Request {
             metadata,
             body,
             tags,
-            is_plain,
             ..crate::Message::default()
         };
         Self { metadata: fields, data, message: Arc::new(message) }
@@ -405,7 +379,6 @@ mod tests {
             id: "id".into(),
             channel: "orders".into(),
             output_channel: Some("eu".into()),
-            is_plain: true,
             sequence: 7,
             sent_at: -1,
             client: "shop".into(),

@@ -5,7 +5,6 @@
 //! are sent again, alone if they keep failing.
 
 pub mod log;
-mod lost_metadata;
 pub mod metadata;
 pub mod metrics;
 pub mod rate_limit;
@@ -18,7 +17,6 @@ use std::sync::Arc;
 use futures_util::FutureExt as _;
 
 use self::log::Log;
-use self::lost_metadata::LostMetadata;
 use self::metadata::Metadata;
 use self::metrics::{InFlightRequest, Metrics};
 use self::rate_limit::RateLimit;
@@ -26,16 +24,13 @@ use self::retry::Retry;
 use self::unapplied::UnappliedWrites;
 use crate::binding::Order;
 use crate::trace::{RequestSpan, RequestTracer};
-use crate::{
-    BatchOutcome, Batching, Binding, Failure, InputFormat, Progress, Request, Response, Target, Values, runtime,
-};
+use crate::{BatchOutcome, Batching, Failure, Progress, Request, Response, Target, Values, runtime};
 
 /// A target wrapped in its binding's middleware.
 pub struct Chain {
     metadata: Metadata,
     log: Log,
     unapplied: UnappliedWrites,
-    lost_metadata: Option<LostMetadata>,
     metrics: Arc<Metrics>,
     retry: Retry,
     rate: RateLimit,
@@ -51,7 +46,6 @@ impl Chain {
             metadata: Metadata::new(properties),
             log: Log::new(binding, properties),
             unapplied: UnappliedWrites::new(binding),
-            lost_metadata: None,
             metrics,
             retry: Retry::new(properties),
             rate: RateLimit::new(properties),
@@ -64,13 +58,6 @@ impl Chain {
     #[must_use]
     pub fn with_tracer(self, tracer: Option<Box<dyn RequestTracer>>) -> Self {
         Self { tracer, ..self }
-    }
-
-    /// Counts and logs the metadata that is lost when the binding's target takes a body for a request.
-    #[must_use]
-    pub fn with_lost_metadata_counted(self, binding: &Binding) -> Self {
-        let lost_metadata = LostMetadata::new(binding).filter(|_| self.target.input_format() == InputFormat::Messages);
-        Self { lost_metadata, ..self }
     }
 
     /// Returns the wrapped target.
@@ -95,16 +82,12 @@ impl Chain {
     /// Executes the part of a request that earlier attempts have left.
     pub(crate) async fn resume(&self, mut request: Request, progress: &mut Progress) -> Result<Response, Failure> {
         self.metadata.apply(&mut request.metadata);
-        let lost = self.lost_metadata.as_ref().map(|lost| (lost, lost.count(&request)));
         let summary = self.log.summarize(&request);
         let span = self.tracer.as_ref().and_then(|tracer| tracer.begin(&request.message));
         let in_flight = self.metrics.begin(request.data.len());
         let result = self.retry.run(request, progress, &self.metrics, &self.rate, &*self.target).await;
         self.unapplied.record(result.iter(), &self.metrics);
         in_flight.end(&result);
-        if let Some((lost, count)) = lost.filter(|_| result.is_ok()) {
-            lost.record(count, &self.metrics);
-        }
 
         if let Some(span) = span {
             span.end(result.as_ref().err());
@@ -182,10 +165,6 @@ impl Chain {
     ) {
         self.unapplied.record(results.clone().take(requests.len()).flatten(), &self.metrics);
         batch.in_flight.end_batch(requests, results.clone());
-        if let Some(lost) = &self.lost_metadata {
-            let confirmed = requests.iter().zip(results.clone()).filter(|(_, result)| result.is_ok());
-            lost.record(confirmed.map(|(request, _)| lost.count(request)).sum(), &self.metrics);
-        }
 
         for (span, result) in batch.spans.into_iter().zip(results.clone()) {
             if let Some(span) = span {

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use kubemq_runtime::Backoff;
 
-use crate::failure::Effect;
 use crate::middleware::guarded;
 use crate::middleware::metrics::Metrics;
 use crate::middleware::rate_limit::RateLimit;
@@ -73,7 +72,6 @@ impl Retry {
     ) -> Result<Response, Failure> {
         let mut text = String::new();
         let mut timed_out = false;
-        let mut may_have_written = false;
         let mut request = Some(request);
         let mut attempt = 0;
         loop {
@@ -94,17 +92,12 @@ impl Retry {
                 text.push_str(&format!("\n#{attempt}: {failure}"));
                 timed_out |= failure.is_timeout();
             }
-            may_have_written |= failure.effect() == Effect::Possible;
 
             let delay = self.delay_after(attempt);
             // A longer wait is up to the circuit breaker, or to the sender.
             let is_too_soon = failure.retry_after().is_some_and(|retry_after| retry_after > delay);
             if is_last || is_too_soon || failure.class() == FailureClass::Permanent {
-                let effect = match failure.effect() {
-                    Effect::Rejected if may_have_written => Effect::Possible,
-                    effect => effect,
-                };
-                return Err(failure.with_message(text).with_timeout(timed_out).with_effect(effect));
+                return Err(failure.with_message(text).with_timeout(timed_out));
             }
             tracing::debug!(attempt, failure = %failure.one_line(), "attempt failed; retrying");
             metrics.count_retry();

@@ -39,12 +39,6 @@ pub(super) fn transform(program: &Program, source: &Message) -> Result<Vec<Messa
             number_ids(output, source, index + 1);
         }
     }
-    // A target that unwrapped such an output would lose the fields that the program has put beside `data`.
-    if outputs.iter().any(Message::looks_like_request) && !source.looks_like_request() {
-        for output in &mut outputs {
-            output.is_plain = true;
-        }
-    }
     Ok(outputs)
 }
 

@@ -1,6 +1,5 @@
 bindings:
   - name: archive
-    on_unclear_error: wait
     source:
       kind: kubemq.events-store
       properties: {channel: sales, start_from: first}

@@ -1,6 +1,5 @@
 bindings:
   - name: to-office
-    on_unclear_error: wait
     source:
       kind: kubemq.queue
       properties: {channel: orders}

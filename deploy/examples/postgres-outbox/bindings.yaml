@@ -1,6 +1,5 @@
 bindings:
   - name: outbox
-    on_unclear_error: wait
     source:
       kind: stores.postgres
       properties: {connection: "env:DATABASE_URL", table: outbox, body_column: body, notify_channel: outbox}

@@ -1,6 +1,5 @@
 bindings:
   - name: orders-to-postgres
-    on_unclear_error: wait
     source:
       kind: kubemq.queue
       properties:

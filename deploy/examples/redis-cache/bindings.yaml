@@ -1,7 +1,6 @@
 bindings:
   # The binding chooses the operation: each message is written under its item's key.
   - name: price-updates
-    on_unclear_error: wait
     source:
       kind: kubemq.queue
       properties: {channel: price-updates}

@@ -237,49 +237,6 @@ mod tests {
         }
     }
 
-    #[cfg(feature = "full")]
-    #[tokio::test]
-    async fn metadata_that_a_broker_target_drops_is_counted() {
-        use kubemq_connectors::middleware::Chain;
-        use kubemq_connectors::middleware::metrics::Metrics;
-        use kubemq_connectors::{InputFormat, Request, Response, Target};
-
-        struct Accepting;
-
-        #[async_trait]
-        impl Target for Accepting {
-            fn input_format(&self) -> InputFormat {
-                InputFormat::Messages
-            }
-
-            async fn execute(&self, _: Request) -> Result<Response, Failure> {
-                Ok(Response::done())
-            }
-
-            async fn probe(&self) -> Result<(), Failure> {
-                Ok(())
-            }
-        }
-
-        let body = r#"{"metadata": {"key": "YQ==", "qos": 1}, "data": "eA=="}"#;
-        for (kind, properties, expected) in [
-            ("messaging.kafka", json!({"brokers": "127.0.0.1:1", "topic": "t"}), 1),
-            ("messaging.mqtt", json!({"host": "127.0.0.1:1", "topic": "t"}), 2),
-            ("messaging.mqtt", json!({"host": "127.0.0.1:1", "topic": "t", "body_mode": "raw"}), 0),
-        ] {
-            let source = json!({"kind": "queue", "properties": {"channel": "q"}});
-            let target = json!({"kind": kind, "properties": properties});
-            let binding = read(&json!([{"name": "b", "source": source, "target": target}])).remove(0);
-            let metrics = Arc::new(Metrics::default());
-            let chain = Chain::new(&binding.name, &binding.properties, Arc::clone(&metrics), Arc::new(Accepting));
-
-            let request = Request::raw(Message { body: body.into(), ..Message::default() });
-            chain.with_lost_metadata_counted(&binding).execute(request).await.unwrap();
-
-            assert_eq!(metrics.stats().ignored_fields, expected, "{target}");
-        }
-    }
-
     #[test]
     fn a_partition_may_not_be_bound_to_its_own_topic() {
         let end = |kind: &str, channel: &str| format!("{{kind: {kind}, properties: {{channel: '{channel}'}}}}");

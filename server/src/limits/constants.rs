@@ -175,7 +175,6 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("total size of the values that bindings have saved", Bytes(node::bindings::MAX_STATE_BYTES as u64)),
     ("messages that a binding sends to a database", Count(kubemq_connectors::Batching::WAITING.max_messages as u64)),
     ("time that a binding waits", Time(kubemq_connectors::engine::MAX_RETRY_AFTER)),
-    ("messages that a binding tries behind one", Count(kubemq_connectors::engine::MAX_LOOKAHEAD_MESSAGES as u64)),
     ("bindings that are created through the API", Count(crate::bindings::definitions::MAX_API_BINDINGS as u64)),
     // Kafka topics, producers and groups
     ("records of a Kafka batch that are stored atomically", Count(broker::MAX_APPEND_RECORDS as u64)),

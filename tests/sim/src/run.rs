@@ -55,8 +55,8 @@ pub enum PlantedBug {
     UnchainedCopy,
     /// A binding ignores the end of its node's lease.
     NoFence,
-    /// A binding that should wait looks ahead.
-    Lookahead,
+    /// The errors of a partial outage count against their messages.
+    BlamedOutage,
     /// The reads that verify an upload do not reach the bucket.
     UnreadUpload,
     /// The leader deletes objects without regard to the kept backups.
@@ -94,7 +94,7 @@ impl PlantedBug {
             Self::UnguardedEnd,
             Self::UnchainedCopy,
             Self::NoFence,
-            Self::Lookahead,
+            Self::BlamedOutage,
             Self::UnreadUpload,
             Self::IgnoredBackups,
             Self::SecondOwner,
@@ -129,7 +129,7 @@ impl fmt::Display for PlantedBug {
             Self::UnguardedEnd => "unguarded-end",
             Self::UnchainedCopy => "unchained-copy",
             Self::NoFence => "no-fence",
-            Self::Lookahead => "lookahead",
+            Self::BlamedOutage => "blamed-outage",
             Self::UnreadUpload => "unread-upload",
             Self::IgnoredBackups => "ignored-backups",
             Self::SecondOwner => "second-owner",

@@ -1,4 +1,4 @@
-//! Guarantee: with `on_unclear_error: wait`, a message keeps its position through a pause and a failover, until an operator
+//! Guarantee: after an unclear error, a message keeps its position through a pause and a failover, until an operator
 //! skips it.
 
 use std::process::Command;
@@ -39,9 +39,7 @@ async fn a_message_waits_through_a_pause_and_a_failover_until_it_is_skipped() {
     let mut cluster = Cluster::start().await;
     cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
-    let mut spec = unanswered();
-    spec["on_unclear_error"] = "wait".into();
-    bind(&api, "b", spec).await;
+    bind(&api, "b", unanswered()).await;
     send(&api, &["ann", "bob", "cat"]).await;
     owner_waiting_for(&api, "ann").await;
     api.get_when("/overview", |overview| overview["problems"].to_string().contains("(id ann)")).await;

@@ -67,9 +67,6 @@ impl Entry<'_> {
             text.push_str(&format!(" {notes}"));
         }
         text.push_str(&format!(" Tested with {}.\n\n```yaml\n", about.tested_with));
-        if self.source().is_some_and(|source| source.can_wait()) {
-            text.push_str("on_unclear_error: wait\n");
-        }
         text.push_str(&format!("{end}:\n  kind: {}\n", about.name));
         let example = about.example.trim();
         if !example.is_empty() && example != "{}" {

@@ -80,8 +80,7 @@ impl Cause {
                 unknown_error(status, text)
             }
             // The service has checked the login by now, so the probe passes.
-            (_, Scope::Probe) | (Self::Conflict, _) => Failure::retryable(text),
-            (Self::Duplicate, _) => Failure::duplicate(text),
+            (_, Scope::Probe) | (Self::Conflict | Self::Duplicate, _) => Failure::retryable(text),
             (Self::Invalid, _) | (Self::Parameter, Scope::Message) => Failure::permanent(text),
             (Self::Parameter | Self::Unknown(_), _) => Failure::ambiguous(text),
             (Self::Missing, Scope::Binding) | (Self::MissingParent, Scope::Binding | Scope::Within) => {
@@ -106,7 +105,7 @@ pub(crate) fn unknown_error(status: StatusCode, text: String) -> Failure {
         413 => Failure::permanent(text),
         300..=399 => Failure::setup(text).with_advice("check the endpoint and the region"),
         401 | 407 => Failure::setup(text).with_advice("check the credentials"),
-        500 => Failure::server_error(text),
+        500 => Failure::ambiguous(text),
         408 | 429 | 502.. => Failure::unavailable(text),
         _ => Failure::ambiguous(text),
     }

@@ -1,19 +1,18 @@
 //! Decides whether a message is sent unchanged, or is a request that describes what to send.
 //!
-//! Senders that know the target write `{"metadata": {...}, "data": "<base64>"}`; all others send arbitrary bodies. If
-//! the binding names the destination, both forms may arrive. A message that came from another broker is
-//! never guessed to be a request, because its sender does not know this format.
+//! Senders that know the target write `{"metadata": {...}, "data": "<base64>"}`; all others send arbitrary bodies. The
+//! two can look alike, so only the binding's settings can tell them apart.
 
 use kubemq_connectors::channel_target::CHANNEL_SUFFIX_KEY;
 use kubemq_connectors::source::POLICY_TAG_PREFIX;
 use kubemq_connectors::{Failure, Field, Request};
 
-/// The setting for how a target distinguishes the two forms.
+/// The setting that says which of the two forms a target gets.
 pub(crate) const MODE: Field = Field::choice(
     "body_mode",
     &["auto", "raw", "request"],
-    "how to interpret a body: `raw` sends it unchanged, `request` parses it as {\"metadata\": {}, \"data\": \"\"}, \
-     and `auto` decides by its format, but sends a message that came from another broker unchanged",
+    "how to interpret a body: `raw` sends it unchanged, and `request` parses it as {\"metadata\": {}, \"data\": \"\"}; \
+     `auto` means `raw` if the binding names the destination, and otherwise `request`",
 )
 .default("auto");
 
@@ -26,8 +25,8 @@ pub(crate) enum Form {
     Request,
 }
 
-/// Parses an unparsed message according to `mode`. A request that is already parsed is unchanged. Metadata added by the
-/// binding is kept.
+/// Reads a message for a binding that names the destination. A request that is already parsed is unchanged. Metadata
+/// added by the binding is kept.
 ///
 /// # Errors
 ///
@@ -35,7 +34,7 @@ pub(crate) enum Form {
 pub(crate) fn read(request: Request, mode: &str) -> Result<(Form, Request), Failure> {
     let body = &request.message.body;
     let is_unparsed = request.data.as_ptr() == body.as_ptr() && request.data.len() == body.len();
-    if is_unparsed && (mode == "request" || mode == "auto" && request.message.looks_like_request()) {
+    if is_unparsed && mode == "request" {
         let mut parsed = Request::parse((*request.message).clone())?;
         parsed.metadata.extend(request.metadata);
         return Ok((Form::Request, parsed));
@@ -47,12 +46,22 @@ pub(crate) fn read(request: Request, mode: &str) -> Result<(Form, Request), Fail
     Ok((form, request))
 }
 
+/// Reads a message for a target that takes its destination from the request's field `destination`. The binding's own
+/// `metadata` may fill that field.
+///
+/// # Errors
+///
+/// As [`read`].
+pub(crate) fn read_addressed(request: Request, mode: &str, destination: &str) -> Result<(Form, Request), Failure> {
+    let is_named = request.metadata.keys().any(|name| name.eq_ignore_ascii_case(destination));
+
+    read(request, if mode == "auto" && !is_named { "request" } else { mode })
+}
+
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
     use kubemq_connectors::Message;
-    use kubemq_connectors::request::SOURCE_TAGS;
-    use kubemq_connectors::transform::Transform;
 
     use super::*;
 
@@ -62,43 +71,20 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_recognized_by_their_format() {
-        assert_eq!(data(r#"{"metadata":{"key":"YQ=="},"data":"eA=="}"#, "auto"), "x");
-        assert_eq!(data(r#" { "Data": "eA==", "metadata": null }"#, "auto"), "x");
-        for raw in
-            ["", "x", "{}", r#"{"id":1}"#, r#"{"data":{"id":1}}"#, r#"{"data":"eA=="}"#, r#"{"data":[],"metadata":{}}"#]
-        {
-            assert_eq!(data(raw, "auto"), raw);
-        }
+    fn body_in_the_format_of_a_request_is_sent_unchanged_to_a_named_destination() {
+        let body = r#"{"metadata":{"customer":"ann"},"data":"paid"}"#;
+        assert_eq!(data(body, "auto"), body);
     }
 
     #[test]
-    fn body_from_another_broker_is_a_request_only_if_the_binding_says_so() {
-        let body = r#"{"metadata":{},"data":"eA=="}"#;
-        for tag in SOURCE_TAGS {
-            let tags = [((*tag).to_owned(), String::new())].into();
-            let request = Request::raw(Message { body: body.into(), tags, ..Message::default() });
-            let (form, unchanged) = read(request.clone(), "auto").unwrap();
-            assert_eq!((form, unchanged.data), (Form::Message, Bytes::from(body)), "{tag}");
-            assert_eq!(read(request, "request").unwrap().1.data, "x", "{tag}");
-        }
-    }
+    fn body_is_a_request_if_the_binding_names_no_destination() {
+        let body = r#"{"metadata":{"queue":"a"},"data":"eA=="}"#;
+        let mut request = Request::raw(Message { body: body.into(), ..Message::default() });
+        assert_eq!(read_addressed(request.clone(), "auto", "queue").unwrap().1.data, "x");
+        assert_eq!(read_addressed(request.clone(), "raw", "queue").unwrap().1.data, body);
 
-    #[test]
-    fn output_of_a_transform_is_taken_for_a_request_only_if_its_message_is() {
-        let request = r#"{"metadata":{},"data":"eA=="}"#;
-        let wrap = ".body = {metadata: {}, data: (.body | @base64)}";
-        for (code, body, tag, mode, expected) in [
-            (wrap, "x", "region", "auto", request),
-            (wrap, "x", "region", "request", "x"),
-            ("{body}", request, "kafka.offset", "auto", request),
-            (r#".body.data = "eQ==""#, request, "region", "auto", "y"),
-        ] {
-            let tags = [(tag.to_owned(), "1".to_owned())].into();
-            let message = Message { body: body.into(), tags, ..Message::default() };
-            let output = Transform::compile(code).unwrap().run_blocking(&message).unwrap().remove(0);
-            assert_eq!(read(Request::raw(output), mode).unwrap().1.data, expected, "{code} with {mode}");
-        }
+        request.metadata.insert("queue".to_owned(), "b".to_owned());
+        assert_eq!(read_addressed(request, "auto", "queue").unwrap().1.data, body);
     }
 
     #[test]
@@ -113,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn explicit_mode_overrides_detection() {
+    fn explicit_mode_applies_to_every_body() {
         let request = r#"{"metadata":{},"data":"eA=="}"#;
         assert_eq!(data(request, "raw"), request);
         assert_eq!(data(r#"{"data":"eA=="}"#, "request"), "x");

@@ -27,9 +27,7 @@ pub const KIND: TargetKind = TargetKind {
              `persistent` is false. Tags become headers, except for names that ActiveMQ interprets, such as \
              `priority`. A message that came from ActiveMQ gets its type, priority and reply address back; any other \
              is sent as a `BytesMessage`, unless its tag `activemq.body_type` is `text`. A repeated request sends a duplicate.",
-        example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n\
-             body_mode: raw\n",
-        overrides_metadata: &["destination"],
+        example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },
@@ -102,7 +100,10 @@ impl ActiveMq {
                 reject_injected_syntax(values.text("destination"), &destination)?;
                 (destination, body::read(request, values.text(body::MODE.name))?.1)
             }
-            None => (request.values(&[REQUEST])?.text("destination").to_owned(), request),
+            None => {
+                let (_, request) = body::read_addressed(request, values.text(body::MODE.name), "destination")?;
+                (request.values(&[REQUEST])?.text("destination").to_owned(), request)
+            }
         };
         let message_tags = &request.message.tags;
         let declared = Content::of(&request.message, &request.data).media_type.unwrap_or("text/plain");
@@ -169,7 +170,11 @@ async fn open(settings: &Settings) -> Result<StompClient, Failure> {
 #[async_trait]
 impl Target for ActiveMq {
     fn input_format(&self) -> InputFormat {
-        if self.destination.is_some() { InputFormat::Messages } else { InputFormat::Requests }
+        if self.destination.is_some() || self.settings.values.text(body::MODE.name) == "raw" {
+            InputFormat::Messages
+        } else {
+            InputFormat::Requests
+        }
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

@@ -41,7 +41,7 @@ pub const KIND: TargetKind = TargetKind {
              messages, unless `address_type` is `queue`. Tags become application properties. A message that came from \
              the source of this kind gets its properties and their types back. A repeated request sends a duplicate.",
         example: "url: amqp://localhost:5672\nusername: user\npassword: password\naddress: orders\n\
-             address_type: queue\nbody_mode: raw",
+             address_type: queue",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },
@@ -88,6 +88,8 @@ impl Amqp {
             request.metadata.retain(|name, _| !name.eq_ignore_ascii_case("address"));
             request.metadata.insert("address".to_owned(), template.try_render(&request.message, &check_name)?);
             request.metadata.entry("durable".to_owned()).or_insert_with(|| self.values.text("durable").to_owned());
+        } else {
+            request = body::read_addressed(request, self.values.text(body::MODE.name), "address")?.1;
         }
         let values = request.values(&[REQUEST])?;
         let mut tags = request.message.tags.clone();
@@ -118,7 +120,11 @@ fn check_name(value: &str) -> Result<String, Failure> {
 #[async_trait]
 impl Target for Amqp {
     fn input_format(&self) -> InputFormat {
-        if self.address.is_some() { InputFormat::Messages } else { InputFormat::Requests }
+        if self.address.is_some() || self.values.text(body::MODE.name) == "raw" {
+            InputFormat::Messages
+        } else {
+            InputFormat::Requests
+        }
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

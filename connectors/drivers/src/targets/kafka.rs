@@ -36,7 +36,7 @@ pub const KIND: TargetKind = TargetKind {
              partition and keep their order. Tags become headers, and a message that came from Kafka gets its \
              key, headers and timestamp back. The producer's own retries add no duplicates, but a request that is \
              repeated after `timeout_seconds` can.",
-        example: "brokers: localhost:9092\ntopic: orders\nkey: \"{body.customer}\"\nbody_mode: raw\n",
+        example: "brokers: localhost:9092\ntopic: orders\nkey: \"{body.customer}\"\n",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },

@@ -27,8 +27,7 @@ pub const KIND: TargetKind = TargetKind {
         notes: "With QoS 1 or 2, a message is confirmed once the MQTT broker has it. With QoS 0, it is only known to \
              have been written to the connection. With `version: 5`, tags are sent as user properties; MQTT 3.1.1 \
              cannot carry them. A repeated request publishes a duplicate.",
-        example: "host: localhost:1883\ntopic: devices/{tags.device}/orders\nbody_mode: raw\n",
-        overrides_metadata: &["topic"],
+        example: "host: localhost:1883\ntopic: devices/{tags.device}/orders\n",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },
@@ -129,7 +128,11 @@ fn validate_topic(topic: &str) -> Result<(), Failure> {
 #[async_trait]
 impl Target for Mqtt {
     fn input_format(&self) -> InputFormat {
-        if self.topic.is_some() { InputFormat::Messages } else { InputFormat::Requests }
+        if self.topic.is_some() || self.settings.values.text(body::MODE.name) == "raw" {
+            InputFormat::Messages
+        } else {
+            InputFormat::Requests
+        }
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
@@ -146,6 +149,7 @@ impl Target for Mqtt {
                 (topic, values.number("qos"), request.data)
             }
             None => {
+                let (_, request) = body::read_addressed(request, values.text(body::MODE.name), "topic")?;
                 let requested = request.values(&[REQUEST])?;
                 let qos = if requested.has("qos") { &requested } else { values }.number("qos");
                 (requested.text("topic").to_owned(), qos, request.data)

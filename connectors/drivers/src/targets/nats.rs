@@ -38,8 +38,7 @@ pub const KIND: TargetKind = TargetKind {
              stream's confirmation. Tags become headers, except for the `Nats-Expected-*` and `Nats-Batch-*` headers \
              that a message had in another stream. A repeated request publishes a duplicate; with \
              `deduplicate_by: \"{channel}-{sequence}-{message_id}\"`, a stream drops such duplicates.",
-        example: "url: nats://localhost:4222\nsubject: orders.{tags.region}\nbody_mode: raw\n",
-        overrides_metadata: &["subject"],
+        example: "url: nats://localhost:4222\nsubject: orders.{tags.region}\n",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },
@@ -225,7 +224,11 @@ impl Nats {
 #[async_trait]
 impl Target for Nats {
     fn input_format(&self) -> InputFormat {
-        if self.subject.is_some() { InputFormat::Messages } else { InputFormat::Requests }
+        if self.subject.is_some() || self.values.text(body::MODE.name) == "raw" {
+            InputFormat::Messages
+        } else {
+            InputFormat::Requests
+        }
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
@@ -235,7 +238,10 @@ impl Target for Nats {
                 reject_injected_dollar(self.values.text("subject"), &subject)?;
                 (subject, body::read(request, self.values.text(body::MODE.name))?.1)
             }
-            None => (request.values(&[REQUEST])?.text("subject").to_owned(), request),
+            None => {
+                let (_, request) = body::read_addressed(request, self.values.text(body::MODE.name), "subject")?;
+                (request.values(&[REQUEST])?.text("subject").to_owned(), request)
+            }
         };
         validate_subject(&subject)?;
         self.within_timeout(Box::pin(self.send(&subject, request))).await

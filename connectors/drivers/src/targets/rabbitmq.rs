@@ -32,8 +32,7 @@ pub const KIND: TargetKind = TargetKind {
              is set. If a message chose a queue or exchange that is missing, that message fails; if the binding's only \
              destination is missing or full, the binding waits. Tags become headers. A repeated request publishes a duplicate, because \
              RabbitMQ does not deduplicate.",
-        example: "url: amqp://guest:guest@localhost:5672/\nrouting_key: orders\nbody_mode: raw\n",
-        overrides_metadata: &["exchange", "routing_key"],
+        example: "url: amqp://guest:guest@localhost:5672/\nrouting_key: orders\n",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },
@@ -178,13 +177,20 @@ fn route_by_request(request: Request) -> Result<Publication, Failure> {
 #[async_trait]
 impl Target for RabbitMq {
     fn input_format(&self) -> InputFormat {
-        if self.route.is_some() { InputFormat::Messages } else { InputFormat::Requests }
+        if self.route.is_some() || self.settings.values.text(body::MODE.name) == "raw" {
+            InputFormat::Messages
+        } else {
+            InputFormat::Requests
+        }
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let publication = match &self.route {
             Some(route) => self.route_by_settings(request, route)?,
-            None => route_by_request(request)?,
+            None => {
+                let mode = self.settings.values.text(body::MODE.name);
+                route_by_request(body::read_addressed(request, mode, "queue")?.1)?
+            }
         };
         let chosen_by = ChosenBy::of(&self.settings.values, &["exchange", "routing_key"]);
         self.within_timeout(|publisher| async move { publisher.publish(publication, chosen_by).await }).await?;

@@ -2,14 +2,11 @@
 //!
 //! A failure counts against a message only if the message was sent alone and the error is about that message. A failed
 //! batch is halved until that is the case. Any other failure is an outage: the circuit breaker opens and the messages
-//! wait.
-//!
-//! With `on_unclear_error: look_ahead`, an ambiguous failure counts too if the target accepts other messages. If the
-//! order lets no other message go first, a [`Lookahead`] supplies that evidence.
+//! wait. That includes an ambiguous failure, whatever the target does with other messages: an outage can be partial.
 
 mod rejected;
 
-use std::future::{pending, ready};
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,15 +17,13 @@ use kubemq_runtime::Backoff;
 use tokio::sync::watch;
 
 use super::backlog::Backlog;
-use super::blame::{Evidence, Stall};
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
 use super::job::{Job, Payload, RetryRule};
-use super::lookahead::{self, Lookahead};
 use super::outputs;
 use super::skip::SKIPPED;
 use super::state::State;
 use super::turns::Turns;
-use crate::binding::{OnUnclearError, Order};
+use crate::binding::Order;
 use crate::middleware::Chain;
 use crate::runtime::{self, Instant};
 use crate::source::OnError;
@@ -45,13 +40,12 @@ pub(super) struct Schedule {
     pub(super) concurrency: usize,
     pub(super) batching: Batching,
     /// Whether a message for which the target was unavailable is retried before any later one, whatever `order` allows.
-    /// After an ambiguous failure, later ones still go first if `concurrency` allows it: only they can show whose fault
-    /// it is.
+    /// After an ambiguous failure, later ones still go first if `concurrency` allows it, because it may affect only
+    /// this message.
     pub(super) resumes_in_order: bool,
     pub(super) transform: Option<Arc<Transform>>,
     /// Whether the order of the messages depends only on the order in which concurrent calls of the target start.
     pub(super) calls_in_order: bool,
-    pub(super) on_unclear_error: OnUnclearError,
 }
 
 /// The batches that the target gets from a source.
@@ -87,11 +81,6 @@ pub(super) struct Scheduler<P> {
     /// The messages that the source must now settle.
     pub(super) verdicts: Vec<(Job<P>, Verdict)>,
     next_position: u64,
-    next_request: u64,
-    on_unclear_error: OnUnclearError,
-    evidence: Evidence,
-    pub(super) may_look_ahead: bool,
-    lookahead: Lookahead,
     last_request_was_retry: bool,
     wake_at: Option<Instant>,
     /// Changes when an operator skips a message.
@@ -100,13 +89,10 @@ pub(super) struct Scheduler<P> {
 
 /// A finished request.
 struct Attempt<P> {
-    number: u64,
     jobs: Vec<Job<P>>,
     outcome: BatchOutcome,
     /// Whether the target has confirmed a message. One that a transform drops is confirmed without it.
     is_accepted: bool,
-    /// Whether anything may have taken effect at the target, even if the request failed.
-    may_have_written: bool,
 }
 
 impl<P: Payload> Scheduler<P> {
@@ -125,11 +111,6 @@ impl<P: Payload> Scheduler<P> {
             in_flight: FuturesUnordered::new(),
             verdicts: Vec::new(),
             next_position: 0,
-            next_request: 0,
-            on_unclear_error: schedule.on_unclear_error,
-            evidence: Evidence::default(),
-            may_look_ahead: schedule.on_unclear_error == OnUnclearError::LookAhead,
-            lookahead: Lookahead::default(),
             last_request_was_retry: false,
             wake_at: None,
             skipped: state.skips.subscribe(),
@@ -159,22 +140,19 @@ impl<P: Payload> Scheduler<P> {
     /// Returns whether another request could start if there were a message for it.
     pub(super) fn has_capacity(&self) -> bool {
         let capacity = self.breaker.capacity(self.concurrency) + usize::from(self.bypasses_breaker());
-        !self.lookahead.is_active() && self.in_flight.len() < capacity.min(self.concurrency)
+        self.in_flight.len() < capacity.min(self.concurrency)
     }
 
     /// Returns whether one request may exceed the limit of the circuit breaker, if its messages are not held. Held ones
     /// can fail for days, and each failure would otherwise delay all other keys by a backoff.
     fn bypasses_breaker(&self) -> bool {
-        self.waits()
-            && self.breaker.limits_on_suspicion()
-            && self.in_flight.len() >= self.breaker.capacity(self.concurrency)
+        self.breaker.limits_on_suspicion() && self.in_flight.len() >= self.breaker.capacity(self.concurrency)
     }
 
     /// Starts as many requests as the order, the concurrency and the circuit breaker allow. Returns whether a batch is
     /// among them. They are sent once [`advance`](Self::advance) is called.
     pub(super) fn start_requests(&mut self) -> bool {
         self.wake_at = None;
-        self.continue_lookahead();
 
         let now = Instant::now();
         let mut has_batch = false;
@@ -190,11 +168,7 @@ impl<P: Payload> Scheduler<P> {
                 self.backlog.release(&withdrawn);
             }
             has_batch |= jobs.len() > 1;
-            if let [job] = jobs.as_mut_slice()
-                && let Some(early) = job.early_confirmation.take_if(|early| !early.is_overwritten)
-            {
-                self.confirm_without_request(jobs, early.response);
-            } else if !jobs.is_empty() {
+            if !jobs.is_empty() {
                 self.start_request(jobs);
             }
         }
@@ -208,13 +182,8 @@ impl<P: Payload> Scheduler<P> {
             let turn = OptionFuture::from(self.turns.as_mut().map(Turns::next));
             (transform, Arc::clone(&self.binding), turn)
         });
-        let number = self.next_request;
-        self.next_request += 1;
 
         self.in_flight.push(Box::pin(async move {
-            let started_at = Instant::now();
-            let parts_done = jobs.first().map(Job::parts_done);
-
             let (outcome, is_accepted) = match transform {
                 Some((transform, binding, turn)) => {
                     let turn = turn.await;
@@ -227,31 +196,13 @@ impl<P: Payload> Scheduler<P> {
                 }
             };
 
-            let is_unknown = |failure| lookahead::is_outcome_unknown(failure, started_at.elapsed());
-            let may_have_written = is_accepted
-                || jobs.len() > 1
-                || jobs.first().map(Job::parts_done) != parts_done
-                || outcome.failure.as_ref().is_some_and(is_unknown);
-            Attempt { number, jobs, outcome, is_accepted, may_have_written }
+            Attempt { jobs, outcome, is_accepted }
         }));
-    }
-
-    /// Confirms a message in its turn with the response that it got in a lookahead. That says nothing about the target now.
-    fn confirm_without_request(&mut self, jobs: Vec<Job<P>>, response: Response) {
-        let outcome = BatchOutcome::confirmed(vec![response]);
-        let attempt = Attempt { number: self.next_request, jobs, outcome, is_accepted: false, may_have_written: false };
-        self.in_flight.push(ready(attempt).boxed());
     }
 
     /// Takes the messages that are not in flight, because the binding is stopping or its queue is paused.
     pub(super) fn take_unstarted(&mut self) -> Vec<Job<P>> {
         self.wake_at = None;
-        // The message in flight would otherwise come first, and be confirmed before those that it has overtaken.
-        if self.lookahead.is_active() && !self.is_idle() {
-            return Vec::new();
-        }
-
-        self.lookahead.cancel();
         self.backlog.take_all()
     }
 
@@ -335,23 +286,16 @@ impl<P: Payload> Scheduler<P> {
 
     /// Dead-letters a message that an operator has skipped, whatever `on_error` says.
     fn give_up_skipped(&mut self, mut job: Job<P>, failure: Failure) {
-        self.lookahead.forget_outage();
         job.rule.on_error = OnError::DeadLetter;
         self.report_given_up(&job, &failure);
         self.verdicts.push((job, Verdict::GivenUp(failure)));
     }
 
-    fn finish(&mut self, Attempt { number, jobs, outcome, is_accepted, may_have_written }: Attempt<P>) {
+    fn finish(&mut self, Attempt { jobs, outcome, is_accepted }: Attempt<P>) {
         let is_alone = jobs.len() == 1;
-        if may_have_written {
-            self.lookahead.record_write(&jobs, is_accepted, &mut self.backlog);
-        }
         if is_accepted {
             self.state.record_acceptance();
-            self.record_working_target(number);
-        }
-        if self.lookahead.is_active() {
-            return self.finish_in_lookahead(number, jobs, outcome, is_accepted);
+            self.record_working_target();
         }
 
         if !self.state.skips.is_empty() {
@@ -369,7 +313,7 @@ impl<P: Payload> Scheduler<P> {
             return self.end_idle_outage();
         };
 
-        let failure = self.reclassify(failure);
+        let failure = reclassify(failure);
         if is_alone {
             jobs.into_iter().for_each(|job| self.fail_alone(job, failure.clone()));
         } else {
@@ -377,20 +321,8 @@ impl<P: Payload> Scheduler<P> {
         }
     }
 
-    /// A command or query times out if its responder is down, so a binding that waits must not count that. It also
-    /// treats a partial outage as ambiguous, in order to find the affected messages and hold only those.
-    fn reclassify(&self, failure: Failure) -> Failure {
-        let is_counted_timeout = failure.is_timeout() && failure.class() == FailureClass::Retryable;
-
-        if self.waits() && (is_counted_timeout || failure.is_partial()) { Failure::ambiguous(failure) } else { failure }
-    }
-
-    fn waits(&self) -> bool {
-        self.on_unclear_error == OnUnclearError::Wait
-    }
-
     fn fail_alone(&mut self, mut job: Job<P>, failure: Failure) {
-        let is_blamed = failure.class() != FailureClass::Unavailable || failure.is_ambiguous() && self.judge(&mut job);
+        let is_blamed = failure.class() != FailureClass::Unavailable;
         if !is_blamed && !self.state.skips.covers(&failure) {
             return self.stall(vec![job], &failure);
         }
@@ -421,33 +353,11 @@ impl<P: Payload> Scheduler<P> {
         }
     }
 
-    fn record_working_target(&mut self, request: u64) {
-        self.lookahead.forget_outage();
-        self.evidence.record_confirmation(request);
+    fn record_working_target(&mut self) {
         self.breaker.record_success();
         if self.breaker.is_closed() {
             self.state.set_target_healthy(String::new());
         }
-    }
-
-    /// Decides whether an ambiguous failure counts against its message.
-    fn judge(&self, job: &mut Job<P>) -> bool {
-        if self.waits() || !self.evidence.blames(job.suspect_since) {
-            return false;
-        }
-        if self.may_look_ahead && lookahead::needs_recheck(job, &self.backlog) {
-            let since = job.recheck_since.get_or_insert(self.next_request);
-            return self.evidence.has_confirmation_since(*since);
-        }
-
-        // A new outage cannot be ruled out, so dropping the message could lose a good one.
-        let is_uncertain = job.is_last_attempt() && !self.evidence.has_confirmation_since(job.blamed_since);
-        if is_uncertain && job.rule.on_error == OnError::Skip {
-            job.rule.on_error = OnError::DeadLetter;
-        }
-
-        job.blamed_since = self.next_request;
-        true
     }
 
     fn conclude(&mut self, job: Job<P>, verdict: Verdict) {
@@ -465,34 +375,11 @@ impl<P: Payload> Scheduler<P> {
     /// Holds messages for which the target was unavailable.
     fn stall(&mut self, mut jobs: Vec<Job<P>>, failure: &Failure) {
         let is_ambiguous = failure.is_ambiguous();
-        let is_trial = self.breaker.is_half_open();
-        let was_reachable = self.breaker.has_just_responded();
-        let stall = Stall { is_ambiguous, is_trial, next_request: self.next_request };
         self.breaker.record_outage(failure);
-        // A binding that waits offers only its held messages for a skip.
-        if !self.waits()
-            && let Some(first) = jobs.first()
-        {
-            self.state.skips.set_blocker(first.to_blocker(failure));
-        }
-        match jobs.as_mut_slice() {
-            [job] => job.suspect_since = Some(self.evidence.record_stall(job.suspect_since, &stall)),
-            _ => drop(self.evidence.record_stall(None, &Stall { is_trial: false, ..stall })),
-        }
         jobs.iter_mut().for_each(|job| job.stalls = job.stalls.saturating_add(1));
+        self.hold_first(&mut jobs, failure);
 
-        if self.waits() {
-            self.hold_first(&mut jobs, failure);
-        } else if is_ambiguous && let [job] = jobs.as_mut_slice() {
-            job.ambiguous_failures = job.ambiguous_failures.saturating_add(1);
-            job.failing_since.get_or_insert_with(Instant::now);
-            // A target that fails its probe is down, which needs no further evidence.
-            if was_reachable && self.needs_lookahead(job) {
-                return self.lookahead.start(jobs.remove(0), &mut self.backlog);
-            }
-        }
-
-        if failure.is_ambiguous() && jobs.len() > 1 {
+        if is_ambiguous && jobs.len() > 1 {
             self.split(jobs);
         } else if self.resumes_in_order && (self.concurrency == 1 || !is_ambiguous) {
             self.backlog.put_back(jobs);
@@ -505,7 +392,7 @@ impl<P: Payload> Scheduler<P> {
     /// Shows operators the first of these stalled messages, unless their batch must be halved to find the one that fails.
     fn hold_first(&self, jobs: &mut [Job<P>], failure: &Failure) {
         let Some((job, others)) = jobs.split_first_mut() else { return };
-        if !lookahead::is_outage(failure) {
+        if failure.class() != FailureClass::Unavailable || failure.is_ambiguous() {
             if !others.is_empty() {
                 return;
             }
@@ -516,52 +403,14 @@ impl<P: Payload> Scheduler<P> {
         let hold = job.hold.get_or_insert_with(|| self.state.held.new_hold());
         hold.record(&self.binding, blocker);
     }
+}
 
-    /// Returns whether the messages behind one that has just failed are tried now.
-    fn needs_lookahead(&self, job: &Job<P>) -> bool {
-        if !self.may_look_ahead || !self.is_idle() {
-            return false;
-        }
-        // Messages that may go first anyway show whose fault it is.
-        if self.concurrency > 1 && self.backlog.unblocked().next().is_some() {
-            return false;
-        }
+/// A command or query times out if its responder is down, so that must not count against a message. A partial outage is
+/// treated as ambiguous too, in order to find the affected messages and hold only those.
+fn reclassify(failure: Failure) -> Failure {
+    let is_counted_timeout = failure.is_timeout() && failure.class() == FailureClass::Retryable;
 
-        self.lookahead.is_due(job, &self.backlog)
-    }
-
-    /// Sends the next message of a lookahead, although the circuit breaker is open.
-    fn continue_lookahead(&mut self) {
-        while self.lookahead.is_active() && self.is_idle() {
-            if let Some(job) = self.lookahead.take_next(&mut self.backlog)
-                && !job.payload.is_withdrawn()
-            {
-                self.start_request(vec![job]);
-            }
-        }
-    }
-
-    /// Handles the outcome of a message that was sent before its turn.
-    fn finish_in_lookahead(&mut self, number: u64, mut jobs: Vec<Job<P>>, outcome: BatchOutcome, is_accepted: bool) {
-        let Some(job) = jobs.pop() else { return };
-
-        match outcome.into_single() {
-            Ok(response) if is_accepted => self.lookahead.record_success(job, response, &mut self.backlog),
-            // A message that the transform drops has no order to keep.
-            Ok(response) => self.verdicts.push((job, Verdict::Confirmed(response))),
-            Err(failure) => {
-                if failure.class() == FailureClass::Unavailable {
-                    self.evidence.record_failed_lookahead();
-                } else if lookahead::is_recognized(&job, &failure) {
-                    self.record_working_target(number);
-                }
-                if lookahead::is_outage(&failure) {
-                    self.breaker.record_outage(&failure);
-                }
-                self.lookahead.record_failure(job, &failure, &mut self.backlog);
-            }
-        }
-    }
+    if is_counted_timeout || failure.is_partial() { Failure::ambiguous(failure) } else { failure }
 }
 
 /// Sends messages that have no transform.

@@ -1,16 +1,11 @@
 //! Decides what happens to a message that the target has rejected: it is retried, returned, given up or held.
 
 use super::{RETRY_BACKOFF, Scheduler, Verdict};
-use crate::engine::dead_letters::with_note;
 use crate::engine::job::{Job, Payload};
 use crate::engine::rejections::{REJECTIONS_OF_A_FAULT, Rejection};
 use crate::runtime::Instant;
 use crate::source::OnError;
-use crate::{Failure, FailureClass, Response};
-
-const GUESS_NOTE: &str = "the message was blamed only because the target accepted others; set `on_unclear_error: wait` \
-                          to retry such messages instead";
-const KEPT_NOTE: &str = "kept despite `on_error: skip`, because the target has rejected many messages in a row";
+use crate::{Failure, FailureClass};
 
 impl<P: Payload> Scheduler<P> {
     pub(super) fn reject(&mut self, mut job: Job<P>, failure: Failure) {
@@ -23,7 +18,7 @@ impl<P: Payload> Scheduler<P> {
         };
 
         job.is_at_fault |= !self.state.doubts_rejection(fingerprint);
-        if self.waits() && !job.is_at_fault {
+        if !job.is_at_fault {
             let context = format!("more than {REJECTIONS_OF_A_FAULT} messages in a row were rejected");
             self.stall(vec![job], &failure.clone().with_context(context));
             return self.state.record_rejection(&rejection);
@@ -32,12 +27,6 @@ impl<P: Payload> Scheduler<P> {
         job.hold = None;
         job.failures = job.failures.saturating_add(1);
         let is_final = failure.class() == FailureClass::Permanent || job.is_limit(job.attempts());
-        if (is_final || job.rule.on_error == OnError::Requeue)
-            && let Some(early) = job.early_confirmation.take_if(|early| early.stands_despite(&failure))
-        {
-            return self.confirm_duplicate(job, early.response, &failure);
-        }
-
         if is_final && matches!(job.rule.on_error, OnError::Skip | OnError::DeadLetter) {
             self.give_up(job, failure.clone());
             return self.state.record_rejection(&Rejection { is_final, ..rejection });
@@ -55,17 +44,9 @@ impl<P: Payload> Scheduler<P> {
         self.state.record_rejection(&rejection);
     }
 
-    fn give_up(&mut self, mut job: Job<P>, mut failure: Failure) {
+    fn give_up(&mut self, job: Job<P>, failure: Failure) {
         if self.breaker.is_closed() {
             self.report_given_up(&job, &failure);
-        }
-
-        if job.rule.on_error == OnError::Skip && !job.is_at_fault {
-            job.is_worth_keeping = true;
-            failure = with_note(failure, KEPT_NOTE);
-        }
-        if failure.is_ambiguous() {
-            failure = with_note(failure, GUESS_NOTE);
         }
 
         self.conclude(job, Verdict::GivenUp(failure));
@@ -96,20 +77,5 @@ impl<P: Payload> Scheduler<P> {
         }
         let backoff = queue_rule.backoff.unwrap_or_else(|| RETRY_BACKOFF.delay_after(job.failures));
         self.backlog.back_off(vec![job], Instant::now() + backoff);
-    }
-
-    /// Confirms a message that the target accepted in a lookahead and now rejects as a duplicate.
-    fn confirm_duplicate(&mut self, job: Job<P>, response: Response, failure: &Failure) {
-        tracing::warn!(
-            binding = &*self.binding,
-            id = job.payload.message().id,
-            failure = %failure.one_line(),
-            "target accepted the message before its turn and rejects the repeat as a duplicate; it counts as delivered"
-        );
-        if self.breaker.is_closed() {
-            self.state.set_target_healthy(String::new());
-        }
-
-        self.conclude(job, Verdict::Confirmed(response));
     }
 }

@@ -174,17 +174,6 @@ async fn rejected_tombstone_becomes_a_dead_letter_instead_of_blocking() {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn later_items_show_that_an_ambiguous_failure_is_the_fault_of_its_item() {
-    let script: ResponseScript =
-        |body, _| if body == "a1" { Err(Failure::ambiguous("404")) } else { Ok(Response::done()) };
-    let harness = Harness::start("queue", &[("max_receive_count", "1")], SECOND, script);
-    let delivered = deliver_with(&harness, OnError::DeadLetter, &["a1", "b1", "b2", "b3"], KEYED, false);
-    assert_eq!(tokio::time::timeout(600 * SECOND, delivered).await.unwrap(), [None; 4]);
-    assert_eq!(harness.dead_letters(), ["a1"]);
-    harness.shutdown().await;
-}
-
 #[test]
 fn item_without_an_id_gets_a_unique_one() {
     let id = |id| crate::engine::external::request(Item { id, ..Item::default() }).message.id.clone();
@@ -261,17 +250,4 @@ async fn source_without_a_window_does_not_wait_for_a_batch_that_it_cannot_fill()
     assert!(start.elapsed() < SECOND);
     assert_eq!(*harness.target.batches.lock().unwrap(), [3]);
     harness.shutdown().await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn skip_keeps_items_after_ten_rejections_if_it_can() {
-    for (is_full, kept) in [(false, 2), (true, 0)] {
-        let harness = Harness::start("queue", &[], NO_LATENCY, |_, _| Err(Failure::permanent("no")));
-        harness.memory.set_full(is_full);
-
-        let items = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l"];
-        let outcomes = tokio::time::timeout(600 * SECOND, deliver(&harness, OnError::Skip, &items)).await;
-        assert_eq!(outcomes.unwrap(), [None; 12]);
-        assert_eq!(harness.dead_letters().len(), kept);
-    }
 }

@@ -18,7 +18,8 @@ async fn setup_fault_counts_against_no_message() {
     let script: ResponseScript = |body, _| if body == "0" { Err(Failure::setup("no right")) } else { always_ok("", 0) };
     let harness = start(&numbers(20), &[("max_receive_count", "1"), ("order", "none")], script);
     tokio::time::sleep(600 * SECOND).await;
-    assert_eq!(harness.worker.state.current(), (Phase::Waiting, "All attempts fail:\n#1: no right".to_owned()));
+    let (phase, reason) = harness.worker.state.current();
+    assert!(phase == Phase::Waiting && reason.ends_with("no right"), "{phase:?}: {reason}");
     assert_eq!((bodies(&harness.memory.stored("in")), harness.dead_letters()), (numbers(1), Vec::new()));
 }
 
@@ -114,43 +115,14 @@ async fn ordered_binding_acknowledges_nothing_ahead_of_an_unstored_dead_letter()
 
 #[tokio::test(start_paused = true)]
 async fn on_error_skip_drops_only_ten_messages_in_a_row() {
-    let permanent: ResponseScript =
-        |body, _| if body == "good" { always_ok("", 0) } else { Err(Failure::permanent("400")) };
-    let retryable: ResponseScript =
-        |body, _| if body == "good" { always_ok("", 0) } else { Err(Failure::retryable("409")) };
+    let permanent: ResponseScript = |_, _| Err(Failure::permanent("400"));
+    let retryable: ResponseScript = |_, _| Err(Failure::retryable("409"));
 
     for (order, script) in [("strict", permanent), ("none", permanent), ("strict", retryable), ("none", retryable)] {
         let harness = start(&numbers(25), &[("on_error", "skip"), ("order", order)], script);
         tokio::time::sleep(600 * SECOND).await;
-        assert_eq!(harness.dead_letters().len(), 15, "{order}");
-        assert!(harness.memory.stored("b.dead-letters")[0].tags[REASON_TAG].contains("despite `on_error: skip`"));
 
-        for body in ["good", "dropped"] {
-            harness.memory.put("in", body, &[]);
-            harness.memory.wait_for_count("in", 0).await;
-        }
-        assert_eq!(harness.dead_letters().len(), 15, "{order}");
+        assert_eq!((harness.memory.stored("in").len(), harness.dead_letters().len()), (15, 0), "{order}");
+        assert_eq!(phase(&harness), Phase::Waiting, "{order}");
     }
-}
-
-#[tokio::test(start_paused = true)]
-async fn only_a_dead_letter_from_a_guess_names_the_setting() {
-    let harness = start(&numbers(3), &[], |body, _| match body {
-        "0" => Err(Failure::permanent("400")),
-        "1" => Err(Failure::ambiguous("é".repeat(2000))),
-        _ => always_ok("", 0),
-    });
-
-    let dead = harness.memory.wait_for_count("b.dead-letters", 2).await;
-    assert!(!dead[0].tags[REASON_TAG].contains("on_unclear_error"));
-    assert!(dead[1].tags[REASON_TAG].contains("`on_unclear_error: wait`"));
-}
-
-#[tokio::test(start_paused = true)]
-async fn on_error_skip_goes_on_without_its_dead_letter_queue() {
-    let harness = start(&numbers(25), &[("on_error", "skip")], |_, _| Err(Failure::permanent("400")));
-    harness.memory.set_full(true);
-
-    tokio::time::sleep(600 * SECOND).await;
-    assert_eq!((harness.memory.stored("in").len(), harness.dead_letters().len()), (0, 0));
 }

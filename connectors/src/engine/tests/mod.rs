@@ -1,7 +1,6 @@
 mod batches;
 mod external;
 mod faults;
-mod lookahead;
 mod outages;
 mod queue_rules;
 mod redriven;

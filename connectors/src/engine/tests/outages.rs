@@ -3,7 +3,7 @@
 use super::*;
 use crate::engine::breaker::probe_at_start;
 use crate::engine::state::State;
-use crate::engine::{MAX_LOOKAHEAD_MESSAGES, MAX_PENDING_MESSAGES, MAX_RETRY_AFTER, Phase};
+use crate::engine::{MAX_PENDING_MESSAGES, MAX_RETRY_AFTER, Phase};
 
 /// Fails the bodies that are multiples of three, as a topic does with one of its partitions down.
 fn one_partition_is_down(body: &str, _: usize) -> Result<Response, Failure> {
@@ -17,7 +17,7 @@ fn one_partition_is_down(body: &str, _: usize) -> Result<Response, Failure> {
 async fn target_that_passes_probes_and_fails_requests_makes_no_dead_letters() {
     let scripts: [ResponseScript; 2] =
         [|_, _| Err(Failure::unavailable("overloaded")), |_, _| Err(Failure::ambiguous("overloaded"))];
-    for (script, tried) in scripts.into_iter().zip([numbers(1), numbers(1 + MAX_LOOKAHEAD_MESSAGES)]) {
+    for script in scripts {
         for order in [("order", "strict"), ("order", "none"), ("concurrency", "1")] {
             let settings = [order, ("max_receive_count", "1")];
             let harness = Harness::with(filled(&numbers(40)), "queue", &settings, SECOND / 100, script);
@@ -26,22 +26,25 @@ async fn target_that_passes_probes_and_fails_requests_makes_no_dead_letters() {
             let (phase, reason) = harness.worker.state.current();
             assert!(phase == Phase::Waiting && reason.contains("overloaded"), "{phase:?}: {reason}");
             assert!(harness.received().len() < 120, "{order:?}: {} requests", harness.received().len());
-            assert!(order.1 == "none" || harness.received().iter().all(|body| tried.contains(body)), "{order:?}");
+            assert!(order.1 == "none" || harness.received().iter().all(|body| body == "0"), "{order:?}");
             harness.shutdown().await;
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn ambiguous_failure_is_blamed_on_a_message_if_others_are_accepted() {
-    let harness = Harness::with(filled(&numbers(40)), "queue", &[("concurrency", "4")], SECOND / 100, |body, _| {
-        if body == "2" { Err(Failure::ambiguous("status 500")) } else { Ok(Response::done()) }
-    });
-    harness.memory.wait_for_count("in", 0).await;
-    assert_eq!(harness.dead_letters(), ["2"]);
-    let (phase, remark) = harness.worker.state.current();
-    assert!(phase == Phase::Running && remark.contains("status 500"), "{phase:?}: {remark}");
-    harness.shutdown().await;
+async fn ambiguous_failure_is_not_blamed_on_a_message_although_others_are_accepted() {
+    let script: ResponseScript =
+        |body, _| if body == "2" { Err(Failure::ambiguous("status 500")) } else { Ok(Response::done()) };
+
+    for settings in [&[("concurrency", "4")][..], &[("concurrency", "4"), ("on_unclear_error", "look_ahead")]] {
+        let harness = Harness::with(filled(&numbers(40)), "queue", settings, SECOND / 100, script);
+        tokio::time::sleep(600 * SECOND).await;
+
+        assert_eq!(bodies(&harness.memory.stored("in")), ["2"]);
+        assert_eq!(harness.dead_letters(), [""; 0]);
+        harness.shutdown().await;
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! `on_unclear_error: wait`, and skips with a count.
+//! Messages that wait after an unclear error, and skips with a count.
 
 use std::cell::Cell;
 
@@ -8,7 +8,6 @@ use crate::OnError;
 use crate::broker::QueueRule;
 use crate::engine::Phase;
 
-const WAIT: (&str, &str) = ("on_unclear_error", "wait");
 const ORDERS: [(&str, &str); 4] = [("order", "strict"), ("order", "key:key"), ("order", "none"), ("concurrency", "1")];
 const LONG: Duration = Duration::from_secs(400);
 
@@ -48,8 +47,7 @@ fn send(harness: &Harness, words: &str) {
 fn start(kind: &str, settings: &[(&str, &str)], batching: Batching) -> Harness {
     IS_REPAIRED.set(false);
 
-    let settings = [settings, &[WAIT]].concat();
-    Harness::batching(MemoryBroker::default(), kind, &settings, SECOND / 100, by_status, batching)
+    Harness::batching(MemoryBroker::default(), kind, settings, SECOND / 100, by_status, batching)
 }
 
 async fn run(words: &str, settings: &[(&str, &str)], batching: Batching) -> Harness {
@@ -110,7 +108,7 @@ async fn flaky_target_gets_every_message() {
         let failures = body.parse::<usize>().unwrap() % 9;
         if attempt <= failures { Err(Failure::ambiguous("404")) } else { Ok(Response::done()) }
     };
-    let harness = Harness::with(filled(&numbers(100)), "queue", &[WAIT, ("order", "none")], SECOND / 100, script);
+    let harness = Harness::with(filled(&numbers(100)), "queue", &[("order", "none")], SECOND / 100, script);
 
     harness.memory.wait_for_count("in", 0).await;
     assert!(harness.dead_letters().is_empty());
@@ -163,7 +161,7 @@ async fn no_receive_limit_applies_and_a_stop_keeps_the_order() {
     harness.shutdown().await;
     assert_eq!(state.held.reason(None), None);
 
-    let next = Harness::with(memory, "queue", &[WAIT], NO_LATENCY, always_ok);
+    let next = Harness::with(memory, "queue", &[], NO_LATENCY, always_ok);
     next.memory.wait_for_count("in", 0).await;
     assert_eq!(next.done(), ["404", "b"]);
 }
@@ -298,7 +296,7 @@ async fn batch_waits_only_at_its_locked_row() {
 #[tokio::test(start_paused = true)]
 async fn nothing_is_skipped_while_a_batch_is_halved() {
     let memory = filled(&[numbers(15), vec!["locked".to_owned()]].concat());
-    let harness = Harness::batching(memory, "queue", &[WAIT], 10 * SECOND, by_status, Batching::WAITING);
+    let harness = Harness::batching(memory, "queue", &[], 10 * SECOND, by_status, Batching::WAITING);
 
     tokio::time::sleep(15 * SECOND).await;
     assert_waits(&harness, "a locked row");

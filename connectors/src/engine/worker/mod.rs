@@ -203,7 +203,6 @@ impl Worker {
         let target = lease::fence(super::multi_target::combine(targets, &self.binding.properties), self.lease.get());
         let binding = &self.binding;
         let chain = Chain::new(&binding.name, &binding.properties, Arc::clone(&self.metrics), Arc::clone(&target));
-        let chain = chain.with_lost_metadata_counted(binding);
         let chain = Arc::new(chain.with_tracer(self.local_broker.tracer(&binding.name)));
         *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&chain));
         // When one source ends, the others finish their in-flight work, and then all restart.

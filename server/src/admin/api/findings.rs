@@ -358,7 +358,7 @@ fn of_binding(name: &str, status: &BindingStatus) -> Option<Finding> {
         "failing" => (
             FindingCode::BindingWaiting,
             format!("Binding {name} is failing: {error}."),
-            "Without `on_unclear_error: wait`, it may give up on every message. Pause it until the cause is fixed.",
+            "Fix the cause. Stored messages wait from the next rejection on.",
         ),
         _ => (
             FindingCode::BindingWaiting,

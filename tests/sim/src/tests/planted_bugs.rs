@@ -92,12 +92,11 @@ fn repeated_batches_and_undone_commits_are_detected() {
 }
 
 #[test]
-fn a_lookahead_in_a_partial_outage_is_detected() {
+fn a_dead_letter_in_a_partial_outage_is_detected() {
     let config =
-        |seed| RunConfig { planted_bug: PlantedBug::Lookahead, ..RunConfig::new(Scenario::Bindings, seed, 30) };
-    let mut seeds = (1..=30).filter(|seed| crate::nodes_scenario::bindings::waits(*seed));
+        |seed| RunConfig { planted_bug: PlantedBug::BlamedOutage, ..RunConfig::new(Scenario::Bindings, seed, 30) };
 
-    let reason = seeds.find_map(|seed| failure_of(config(seed))).unwrap();
+    let reason = (1..=10).find_map(|seed| failure_of(config(seed))).unwrap();
     assert!(reason.contains("are dead letters") || reason.contains("overtook"), "{reason}");
 }
 

@@ -48,8 +48,7 @@ pub const KIND: TargetKind = TargetKind {
              empty. `queue` and the two FIFO ids may have placeholders. A repeated request sends a duplicate, which a \
              FIFO queue drops if it has the same deduplication id and arrives within five minutes.",
         example: "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
-             queue: https://sqs.eu-west-1.amazonaws.com/123456789012/orders\nbody_mode: raw",
-        overrides_metadata: &["queue"],
+             queue: https://sqs.eu-west-1.amazonaws.com/123456789012/orders",
         ..KindInfo::DEFAULTS
     },
     operations: &[Operation {
@@ -99,7 +98,12 @@ impl Sqs {
 
     /// Returns the queue's URL and the entry for a request.
     fn entry(&self, request: &Request) -> Result<(String, Value), Failure> {
-        let (form, mut request) = body::read(request.clone(), self.values.text(body::MODE.name))?;
+        let mode = self.values.text(body::MODE.name);
+        let (form, mut request) = if self.values.has("queue") {
+            body::read(request.clone(), mode)?
+        } else {
+            body::read_addressed(request.clone(), mode, "queue")?
+        };
         if self.values.has("queue") {
             // As in KubeMQ, the binding's queue overrides all metadata.
             request.metadata.clear();
@@ -137,7 +141,11 @@ impl Sqs {
 #[async_trait]
 impl Target for Sqs {
     fn input_format(&self) -> InputFormat {
-        if self.values.has("queue") { InputFormat::Messages } else { InputFormat::Requests }
+        if self.values.has("queue") || self.values.text(body::MODE.name) == "raw" {
+            InputFormat::Messages
+        } else {
+            InputFormat::Requests
+        }
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

@@ -31,7 +31,7 @@ pub const KIND: TargetKind = TargetKind {
              long as their key is the same. An event above the hub's size limit fails. While the namespace throttles, \
              the binding waits. A repeated request sends a duplicate, with the same message id.",
         example: "end_point: sb://shop.servicebus.windows.net\nshared_access_key_name: send\n\
-             shared_access_key: c2VjcmV0\nentity_path: clicks\npartition_key: \"{body.user}\"\nbody_mode: raw",
+             shared_access_key: c2VjcmV0\nentity_path: clicks\npartition_key: \"{body.user}\"",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },

@@ -38,7 +38,7 @@ pub const KIND: TargetKind = TargetKind {
              an entity with duplicate detection drops. If such an entity is also partitioned, it rejects batches \
              without a common key, so set `partition_key`, or the queue source's `batch_size` to 1.",
         example: "end_point: sb://shop.servicebus.windows.net\nshared_access_key_name: send\n\
-             shared_access_key: c2VjcmV0\nqueue_name: orders\nlabel: \"{channel}\"\nbody_mode: raw",
+             shared_access_key: c2VjcmV0\nqueue_name: orders\nlabel: \"{channel}\"",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },

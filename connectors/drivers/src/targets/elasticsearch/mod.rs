@@ -423,9 +423,8 @@ fn classify(status: StatusCode, result: &Value, chosen_by: ChosenBy) -> Failure 
         (413, _) => Failure::permanent(text),
         // A document is missing, or has changed meanwhile.
         (404, "" | "resource_not_found_exception") if chosen_by == ChosenBy::Message => Failure::retryable(text),
-        (409, _) if reason.contains("already exists") => Failure::duplicate(text),
         (409, _) => Failure::retryable(text),
-        (500, _) => Failure::server_error(text),
+        (500, _) => Failure::ambiguous(text),
         _ => Failure::ambiguous(text),
     }
 }

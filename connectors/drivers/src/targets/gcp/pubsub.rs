@@ -38,7 +38,7 @@ pub const KIND: TargetKind = TargetKind {
         notes: "Messages that are waiting are published with one call, as long as their topic and ordering key are the \
              same. Tags become attributes, except those that start with `goog`, which Pub/Sub reserves. \
              A repeated request publishes a duplicate.",
-        example: "project_id: shop\nendpoint: http://localhost:8085\ntopic_id: orders\nbody_mode: raw",
+        example: "project_id: shop\nendpoint: http://localhost:8085\ntopic_id: orders",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },
@@ -73,7 +73,12 @@ impl Publisher {
 
     /// Returns the topic's id and the message for a request.
     fn message(&self, request: &Request) -> Result<(String, PubsubMessage), Failure> {
-        let (_, mut request) = body::read(request.clone(), self.values.text(body::MODE.name))?;
+        let mode = self.values.text(body::MODE.name);
+        let (_, mut request) = if self.values.has("topic_id") {
+            body::read(request.clone(), mode)?
+        } else {
+            body::read_addressed(request.clone(), mode, "topic_id")?
+        };
         for (name, template) in &self.templates {
             request.metadata.retain(|given, _| !given.eq_ignore_ascii_case(name));
             request.metadata.insert((*name).to_owned(), template.render(&request.message, str::to_owned)?);
@@ -96,7 +101,11 @@ impl Publisher {
 #[async_trait]
 impl Target for Publisher {
     fn input_format(&self) -> InputFormat {
-        if self.values.has("topic_id") { InputFormat::Messages } else { InputFormat::Requests }
+        if self.values.has("topic_id") || self.values.text(body::MODE.name) == "raw" {
+            InputFormat::Messages
+        } else {
+            InputFormat::Requests
+        }
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

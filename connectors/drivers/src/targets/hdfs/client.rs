@@ -188,7 +188,7 @@ fn failure(reply: &Reply, chosen_by: ChosenBy) -> Failure {
         ) => Failure::unavailable(text),
         // Another client holds the lease of the file.
         ("AlreadyBeingCreatedException" | "RecoveryInProgressException", _) => Failure::unavailable(text),
-        ("FileAlreadyExistsException", ChosenBy::Message) => Failure::duplicate(text),
+        ("FileAlreadyExistsException", ChosenBy::Message) => Failure::retryable(text),
         (
             "AccessControlException"
             | "FileNotFoundException"

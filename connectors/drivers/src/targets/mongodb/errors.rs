@@ -66,7 +66,7 @@ pub(super) fn of_code(code: i32, text: &str, scope: Scope) -> Failure {
             Failure::permanent(text)
         }
         // DuplicateKey.
-        11000 => Failure::duplicate(text),
+        11000 => Failure::retryable(text),
         // UserNotFound, AuthenticationFailed, MechanismUnavailable.
         11 | 18 | 334 => login_failure(text),
         // Unauthorized. A user may be allowed only some operations.

@@ -59,8 +59,7 @@ impl Cause {
         const GRANT: &str = "grant the privilege to the binding's user";
         match (self, is_configured) {
             (Self::Invalid, _) | (Self::Statement, false) => Failure::permanent(text),
-            (Self::Duplicate, _) => Failure::duplicate(text),
-            (Self::Rejected, _) | (Self::Schema, false) => Failure::retryable(text),
+            (Self::Duplicate | Self::Rejected, _) | (Self::Schema, false) => Failure::retryable(text),
             (Self::Statement | Self::Schema, true) => {
                 Failure::setup(text).with_advice("change the schema or the binding so that they fit")
             }

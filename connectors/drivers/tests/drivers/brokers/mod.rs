@@ -200,13 +200,7 @@ async fn bodies_and_order_are_preserved(broker: &Broker) {
     }
     let request = br#"{"metadata":{},"data":"aGVsbG8="}"#;
     target.execute(tagged(request, &[])).await.expect("the message is sent");
-    assert_eq!(source.next().await.data, "hello", "a body in KubeMQ's request format is unwrapped");
-    let from_broker = tagged(request, &[("kafka.offset", "0")]);
-    target.execute(from_broker).await.expect("the message is sent");
-    let item = source.next().await;
-    assert_eq!(item.data, &request[..], "unless it came from another broker");
-    target.execute(item_to_request(&item)).await.expect("the message is sent");
-    assert_eq!(source.next().await.data, &request[..], "which includes this one");
+    assert_eq!(source.next().await.data, &request[..], "a body in the format of a request is sent unchanged");
     let numbers: Vec<String> = (0..500).map(|number| number.to_string()).collect();
     for number in &numbers {
         target.execute(tagged(number.as_bytes(), &[])).await.expect("the message is sent");

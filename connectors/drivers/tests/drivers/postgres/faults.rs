@@ -30,8 +30,7 @@ async fn set_up_faults_cost_no_message() {
         let set_fault = async |is_on| exec(&*admin, if is_on { break_it } else { repair }).await;
         faults::waits(&POSTGRES, &table, case, set_fault).await;
 
-        // A fault that ends during a lookahead repeats a message.
-        assert_eq!(query(&*admin, "select count(distinct id) as n from t").await, json!([{"n": 6}]));
+        assert_eq!(query(&*admin, "select count(*) as n from t").await, json!([{"n": 6}]));
         exec(&*admin, "truncate t").await;
     }
 }

@@ -12,7 +12,6 @@ import { nameIn, toYaml } from "../../lib/yaml";
 const EXAMPLE = {
   source: { kind: "kubemq.queue", properties: { channel: "orders" } },
   target: { kind: "http", properties: { url: "http://127.0.0.1:8000" } },
-  on_unclear_error: "wait",
 };
 
 /** JSON is sent as it is, so that its numbers and flags keep their types. */

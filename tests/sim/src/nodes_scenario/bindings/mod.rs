@@ -37,11 +37,6 @@ pub(crate) fn fault_plan(seed: u64, seconds: u64) -> FaultPlan {
     plan
 }
 
-/// Returns whether the bindings of a seed have `on_unclear_error: wait`. Only those can survive partial outages.
-pub(crate) fn waits(seed: u64) -> bool {
-    seed % 3 == 2
-}
-
 /// Runs the scenario.
 #[must_use]
 pub fn run(config: &RunConfig) -> RunReport {
@@ -51,17 +46,17 @@ pub fn run(config: &RunConfig) -> RunReport {
     let sizes = Sizes::draw(&simulation.world().random("sizes"));
     let scenario = Scenario::new(Cluster::new(&simulation, NODES, Nodes::new(sizes)), config.planted_bug);
 
-    scenario.run(simulation, sizes, Box::pin(forward(scenario.clone(), plan, waits(config.seed))))
+    scenario.run(simulation, sizes, Box::pin(forward(scenario.clone(), plan)))
 }
 
 /// Runs the bindings under faults, and then the final checks. Returns a summary of the work done.
-async fn forward(scenario: Scenario, plan: FaultPlan, waits: bool) -> Result<String, String> {
+async fn forward(scenario: Scenario, plan: FaultPlan) -> Result<String, String> {
     let cluster = &scenario.cluster;
     let world = cluster.world();
     let pipelines = [
-        Pipeline::new(&scenario, "strict", Kind::Queue, "strict", waits),
-        Pipeline::new(&scenario, "keyed", Kind::Queue, "key:key", waits),
-        Pipeline::new(&scenario, "stored", Kind::EventsStore, "strict", waits),
+        Pipeline::new(&scenario, "strict", Kind::Queue, "strict"),
+        Pipeline::new(&scenario, "keyed", Kind::Queue, "key:key"),
+        Pipeline::new(&scenario, "stored", Kind::EventsStore, "strict"),
     ];
     let bindings = pipelines.iter().map(Pipeline::binding).collect::<Result<_, _>>()?;
 

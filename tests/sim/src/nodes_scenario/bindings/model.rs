@@ -30,8 +30,8 @@ pub(super) struct Model {
     pub(super) sent: Vec<Sent>,
     /// Whether the order holds only within each key.
     is_keyed: bool,
-    /// Whether the binding has `on_unclear_error: wait`, so that no outage excuses overtaking.
-    pub(super) waits: bool,
+    /// The planted bug: whether the errors of a partial outage blame their messages.
+    pub(super) blames_messages: bool,
     pub(super) partial_outage: Option<PartialOutage>,
     requests: u64,
     partial_failures: u64,
@@ -39,8 +39,6 @@ pub(super) struct Model {
     outage: Option<Failure>,
     /// How many more requests fail, if that ends the outage.
     remaining_failures: Option<u64>,
-    /// The messages that failed in an ambiguous outage. A lookahead may overtake them.
-    suspects: BTreeSet<usize>,
     written: BTreeSet<usize>,
     /// The sequences that were written to each key, in order.
     writes: BTreeMap<u64, Vec<u64>>,
@@ -56,7 +54,7 @@ impl Model {
         self.remaining_failures = None;
     }
 
-    /// Ends the outage after this many requests. A lookahead is so short that a random time rarely falls into it.
+    /// Ends the outage after this many requests. A random time rarely falls into the halving of a batch.
     pub(super) fn end_outage_after(&mut self, failures: u64) {
         self.remaining_failures = Some(failures);
     }
@@ -73,9 +71,6 @@ impl Model {
             Some(remaining) => *remaining -= 1,
             None => {}
         }
-        if !self.waits && self.outage.as_ref().is_some_and(Failure::is_ambiguous) {
-            self.suspects.insert(number);
-        }
 
         self.requests += 1;
         let is_affected = match self.partial_outage {
@@ -85,7 +80,8 @@ impl Model {
         };
         if is_affected {
             self.partial_failures += 1;
-            return Err(Failure::ambiguous("status 404"));
+            let failure = if self.blames_messages { Failure::retryable } else { Failure::ambiguous };
+            return Err(failure("status 404"));
         }
 
         self.outage.as_ref().or(self.sent[number].poison.as_ref()).cloned().map_or(Ok(()), Err)
@@ -100,7 +96,7 @@ impl Model {
         let is_overtaken = |earlier: &usize| {
             let sent = &self.sent[*earlier];
             let must_precede = sent.is_acknowledged && sent.poison.is_none() && (!self.is_keyed || sent.key == key);
-            must_precede && !self.written.contains(earlier) && !self.suspects.contains(earlier)
+            must_precede && !self.written.contains(earlier)
         };
         (0..number).find(is_overtaken).map_or(Ok(()), |earlier| Err(format!("message {number} overtook {earlier}")))
     }
@@ -109,16 +105,6 @@ impl Model {
     pub(super) fn first_missing(&self, dead_letters: &BTreeSet<usize>) -> Option<usize> {
         let is_handled = |number: &usize| self.written.contains(number) || dead_letters.contains(number);
         (0..self.sent.len()).find(|number| self.sent[*number].is_acknowledged && !is_handled(number))
-    }
-
-    /// Returns whether the order is by key, and no good message waits behind a bad one.
-    pub(super) fn has_nothing_to_look_ahead_to(&self, dead_letters: &BTreeSet<usize>) -> bool {
-        let is_waiting = |(number, sent): (usize, &Sent)| {
-            let is_handled = self.written.contains(&number) || dead_letters.contains(&number);
-            sent.is_acknowledged && sent.poison.is_none() && !is_handled
-        };
-
-        self.is_keyed && !self.sent.iter().enumerate().any(is_waiting)
     }
 
     /// Checks the state after the binding has drained its channel.

@@ -23,9 +23,9 @@ const LIVE_KEYS: u64 = 3;
 const MESSAGES_PER_KEY_SET: u64 = 12;
 /// Only the first two of this many messages can be poison. A longer row would look like an outage.
 const POISON_INTERVAL: u64 = 25;
-/// Enough for a batch to be halved, for its first message to reach its limit, and for a lookahead.
+/// Enough for a batch to be halved, and for its first message to fail more often than its limit allows.
 const MAX_SHORT_OUTAGE_REQUESTS: u64 = 9;
-/// How long a binding may take to drain. After a lookahead in an outage, it waits five minutes for the next one.
+/// How long a binding may take to drain.
 const DRAIN_SECONDS: u64 = 420;
 /// Time for the repeats that follow the last new message.
 const QUIET_PERIOD: Duration = Duration::from_secs(15);
@@ -36,18 +36,16 @@ pub(super) struct Pipeline {
     name: &'static str,
     kind: Kind,
     order: &'static str,
-    /// Whether the binding has `on_unclear_error: wait`.
-    waits: bool,
     model: Arc<Mutex<Model>>,
 }
 
 impl Pipeline {
-    pub(super) fn new(scenario: &Scenario, name: &'static str, kind: Kind, order: &'static str, waits: bool) -> Self {
+    pub(super) fn new(scenario: &Scenario, name: &'static str, kind: Kind, order: &'static str) -> Self {
         let model = Arc::new(Mutex::new(Model::new(order != "strict")));
-        model.lock().waits = waits;
+        model.lock().blames_messages = scenario.planted_bug == PlantedBug::BlamedOutage;
         target::register(name, Arc::clone(&model), scenario.cluster.world().random(name));
 
-        Self { scenario: scenario.clone(), name, kind, order, waits, model }
+        Self { scenario: scenario.clone(), name, kind, order, model }
     }
 
     pub(super) fn binding(&self) -> Result<Binding, String> {
@@ -56,12 +54,10 @@ impl Pipeline {
             Kind::Queue => ("kubemq.queue", section([channel])),
             _ => ("kubemq.events-store", section([channel, ("start_from", value("first"))])),
         };
-        let looks_ahead = !self.waits || self.scenario.planted_bug == PlantedBug::Lookahead;
         let binding = section([
             ("name", value(self.name)),
             ("order", value(self.order)),
             ("on_error", value("dead_letter")),
-            ("on_unclear_error", value(if looks_ahead { "look_ahead" } else { "wait" })),
             ("max_receive_count", value("3")),
             ("source", section([("kind", value(kind)), ("properties", properties)])),
             ("target", section([("kind", value("model"))])),
@@ -85,8 +81,6 @@ impl Pipeline {
                 _ if number % POISON_INTERVAL >= 2 => None,
                 0 => Some(Failure::permanent("malformed")),
                 1 => Some(Failure::retryable("rejected")),
-                // Only an operator would get a binding that waits past this one.
-                2 if !self.waits => Some(Failure::ambiguous("status 404")),
                 _ => None,
             };
 
@@ -132,8 +126,8 @@ impl Pipeline {
             };
 
             let partial_outage = match choice {
-                3..=5 if self.waits => Some(PartialOutage::Keys(client.rng.below(3))),
-                6 | 7 if self.waits => Some(PartialOutage::Requests(2 + client.rng.below(4))),
+                3..=5 => Some(PartialOutage::Keys(client.rng.below(3))),
+                6 | 7 => Some(PartialOutage::Requests(2 + client.rng.below(4))),
                 _ => None,
             };
 
@@ -151,22 +145,17 @@ impl Pipeline {
 
     /// Waits until the binding has drained its channel, and checks the target. Returns a summary.
     pub(super) async fn finish(&self) -> Result<String, String> {
-        // A lookahead needs a good message behind the last bad one.
+        // Without faults, a new message must get through too.
         if !self.send(self.scenario.leader().await?, Sent { key: u64::MAX, ..Sent::default() }).await {
             return Err(format!("{}: a send failed without faults", self.name));
         }
 
         let world = self.scenario.cluster.world();
         let mut dead_letters = BTreeSet::new();
-        for second in 0..DRAIN_SECONDS {
+        for _ in 0..DRAIN_SECONDS {
             dead_letters.extend(self.take_dead_letters().await?);
             if self.model.lock().first_missing(&dead_letters).is_none() && self.is_settled() {
                 break;
-            }
-
-            // That message has another key, so it can have been written before the last bad one first failed.
-            if second == DRAIN_SECONDS / 2 && self.model.lock().has_nothing_to_look_ahead_to(&dead_letters) {
-                self.send(self.scenario.leader().await?, Sent { key: u64::MAX, ..Sent::default() }).await;
             }
             world.sleep(Duration::from_secs(1)).await;
         }
