@@ -128,6 +128,21 @@ impl Binding {
         self.targets.iter().any(|target| target.kind.about().uses_server_files || loopback::is_used(&target.values))
     }
 
+    /// Returns whether the source is events, commands or queries, which are lost while the binding is not subscribed.
+    #[must_use]
+    pub fn has_pubsub_source(&self) -> bool {
+        self.reads_events() || receives_requests(&self.sources)
+    }
+
+    /// Returns whether the source is events that wait for the target, and become dead letters if they cannot.
+    pub(crate) fn keeps_events(&self) -> bool {
+        self.reads_events() && self.on_error == OnError::DeadLetter
+    }
+
+    fn reads_events(&self) -> bool {
+        self.sources.iter().any(|source| matches!(source.kind, SourceType::Channel(Pattern::Events)))
+    }
+
     /// Returns whether the source reads from the machine that it runs on.
     #[must_use]
     pub fn has_local_source(&self) -> bool {

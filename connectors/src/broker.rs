@@ -101,6 +101,8 @@ pub struct Subscription {
     pub start: Start,
     /// The name of its offset in the local broker, if that is not the client id.
     pub offset_name: Option<String>,
+    /// Whether it gets its group's pub/sub messages only while no other member does. Only the local broker honors this.
+    pub is_standby: bool,
 }
 
 /// Where a new subscriber to stored events starts. A returning subscriber resumes at its saved offset.
@@ -500,6 +502,9 @@ pub trait PubSubSubscriber: Send + 'static {
     /// [`Failure`] if the subscription has ended.
     async fn next(&mut self) -> Result<IncomingMessage, Failure>;
 
-    /// Makes the other nodes of the local broker send no more messages, and waits for those in transit.
+    /// Makes a standby an ordinary member of its group.
+    fn activate(&self) {}
+
+    /// Makes the local broker send no more messages, and waits for those in transit.
     async fn withdraw(&mut self) {}
 }

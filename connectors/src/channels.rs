@@ -77,8 +77,8 @@ static SOURCE_KINDS: [KindInfo; 5] = [
         )
     },
     KindInfo {
-        notes: "Events are not stored: an event that fails at the target is logged, counted and lost, unless \
-             `on_error` sends it to the dead-letter queue.",
+        notes: "Events wait in memory while the target fails, and become dead letters if there are too many or the \
+             binding stops. A crash loses those that wait. With `on_error: skip`, an event is dropped at its first failure.",
         ..about(
             "kubemq.events",
             "Subscribes to the events of a channel, or of all channels that match a wildcard (`*` or `>`).",
@@ -192,7 +192,7 @@ pub fn on_error(pattern: Pattern) -> &'static [OnError] {
     match pattern {
         Pattern::Queue => &[OnError::DeadLetter, OnError::Block, OnError::Requeue, OnError::Skip],
         Pattern::EventsStore => &[OnError::DeadLetter, OnError::Block, OnError::Skip],
-        Pattern::Events => &[OnError::Skip, OnError::DeadLetter],
+        Pattern::Events => &[OnError::DeadLetter, OnError::Skip],
         Pattern::Commands | Pattern::Queries => &[],
     }
 }

@@ -18,7 +18,7 @@ use crate::middleware::metrics::Metrics;
 use crate::source::OnError;
 use crate::source::POLICY_TAG_PREFIX;
 use crate::target::InputFormat;
-use crate::{Failure, Message, Request, path, runtime};
+use crate::{Failure, FailureClass, Message, Request, path, runtime};
 
 /// Maximum backoff between two attempts.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
@@ -93,7 +93,8 @@ impl SourceContext {
         }
     }
 
-    /// Sends a response to the response channel. If that fails, the response is lost, as in KubeMQ.
+    /// Sends a response to the response channel. A channel that stores it is waited for while it is unavailable. After
+    /// any other failure the response is lost, as in KubeMQ.
     pub(super) async fn respond(&self, to: &Message, body: Bytes) {
         let tags = [("x-kubemq-request-id", &*to.id), ("x-kubemq-binding", &*self.binding.name)];
         let response = Message {
@@ -102,7 +103,22 @@ impl SourceContext {
             tags: tags.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
             ..Message::default()
         };
-        if let Err(error) = self.broker.send(self.pattern(), response, &Policy::default()).await {
+
+        let is_stored = self.pattern() != Pattern::Events;
+        let mut backoff = reconnect_backoff(Duration::from_millis(200));
+        let result = loop {
+            match self.broker.send(self.pattern(), response.clone(), &Policy::default()).await {
+                Err(error) if is_stored && error.class() == FailureClass::Unavailable => {
+                    self.state
+                        .set_store_failure(Some(format!("cannot store a response in {}: {error}", response.channel)));
+                    runtime::sleep(backoff.next_delay()).await;
+                    self.state.set_store_failure(None);
+                }
+                result => break result,
+            }
+        };
+
+        if let Err(error) = result {
             let binding = &*self.binding.name;
             let channel = &self.response_channel;
             tracing::warn!(binding, channel, %error, "could not send to the response channel; the response is dropped");

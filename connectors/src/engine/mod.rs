@@ -8,6 +8,7 @@ mod breaker;
 mod context;
 mod copier;
 mod dead_letters;
+mod events;
 mod external;
 mod held;
 mod job;
@@ -22,6 +23,7 @@ mod report;
 mod scheduler;
 mod settle;
 mod skip;
+mod standby;
 mod state;
 mod stored;
 #[cfg(test)]
@@ -35,9 +37,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
 use kubemq_runtime::Task;
 
+use self::standby::Standbys;
 use self::worker::Worker;
 use crate::broker::LocalBroker;
 use crate::middleware::{log, metadata, rate_limit, retry};
@@ -45,6 +48,7 @@ use crate::{Binding, Field, channel_target, runtime};
 
 pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::copier::MAX_STUCK_TOPICS;
+pub use self::events::{MAX_BUFFERED_EVENT_BYTES, MAX_BUFFERED_EVENTS};
 pub use self::held::{Blocker, HELD_MESSAGE};
 pub use self::lease::Lease;
 pub(crate) use self::placeholders::{colliding_placeholder, unfilled_placeholders};
@@ -70,6 +74,7 @@ pub struct Engine {
     local_broker: Arc<dyn LocalBroker>,
     /// In configuration order.
     running: Mutex<Vec<Running>>,
+    standbys: Standbys,
     /// The names of the paused bindings, including those that do not run here. Locked before `running`.
     paused: Mutex<BTreeSet<String>>,
     /// The lease under which bindings start. A standalone broker has none.
@@ -90,6 +95,7 @@ impl Engine {
         Self {
             local_broker,
             running: Mutex::default(),
+            standbys: Standbys::default(),
             paused: Mutex::default(),
             lease: Mutex::default(),
             has_stopped: tokio::sync::Mutex::default(),
@@ -129,13 +135,16 @@ impl Engine {
         }
 
         let (previous, new) = self.keep_unchanged(bindings);
+        self.subscribe_for_changed(&previous, &new).await;
         stop_all(previous, STOP_GRACE_PERIOD).await;
         let paused = self.paused.lock().unwrap_or_else(PoisonError::into_inner);
         let started: Vec<Running> = new
             .into_iter()
             .map(|binding| {
-                let worker = Worker::new(binding, Arc::clone(&self.local_broker));
-                worker.set_lease(self.lease.lock().unwrap_or_else(PoisonError::into_inner).as_ref());
+                let worker = self.new_worker(binding);
+                if let Some(standby) = self.standbys.take(&worker.binding) {
+                    worker.adopt_subscribers(&standby);
+                }
                 if paused.contains(&*worker.binding.name) {
                     worker.pause();
                 }
@@ -143,6 +152,12 @@ impl Engine {
             })
             .collect();
         self.lock().extend(started);
+    }
+
+    fn new_worker(&self, binding: Binding) -> Arc<Worker> {
+        let worker = Worker::new(binding, Arc::clone(&self.local_broker));
+        worker.set_lease(self.lease.lock().unwrap_or_else(PoisonError::into_inner).as_ref());
+        worker
     }
 
     /// Returns the bindings to stop and those to start. The others stay visible to reports and pauses throughout.
@@ -168,7 +183,8 @@ impl Engine {
         Box::pin(async move {
             *self.has_stopped.lock().await = true;
             let running = std::mem::take(&mut *self.lock());
-            stop_all(running, grace).await;
+            let standbys = runtime::timeout(grace, standby::end_all(self.standbys.close()));
+            join(stop_all(running, grace), standbys.map(drop)).await;
         })
     }
 
@@ -205,7 +221,7 @@ impl Engine {
 
 async fn stop_all(running: Vec<Running>, grace: Duration) {
     for Running { worker, .. } in &running {
-        worker.stop.cancel();
+        worker.stop(grace);
     }
 
     join_all(running.into_iter().map(|Running { worker, mut task }| async move {

@@ -1,22 +1,21 @@
-//! Forwards pub/sub messages to the target: events, and commands and queries with their responses.
+//! Forwards the pub/sub messages that get one attempt: commands and queries with their responses, and the events of a
+//! binding with `on_error: skip`.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 
 use futures_util::future::join;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
+use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 
 use super::context::SourceContext;
-use super::dead_letters::Failed;
 use super::outputs;
 use super::stored::MAX_PENDING_MESSAGES;
-use crate::broker::{IncomingMessage, Pattern, Policy, PubSubSubscriber, RpcResponse};
+use crate::broker::{IncomingMessage, Pattern, PubSubSubscriber, RpcResponse};
 use crate::channel_target::RESPONSE_METADATA_KEY;
 use crate::request::failure_to_json;
-use crate::source::OnError;
 use crate::{Failure, Response, runtime};
 
 /// Forwards incoming messages until `stop` is cancelled, then finishes those in flight and returns.
@@ -43,7 +42,7 @@ pub(super) async fn forward(
         }
     }
 
-    let (waiting, _) = join(unsubscribe(subscriber, context.pattern()), in_flight.by_ref().count()).await;
+    let (waiting, _) = join(unsubscribe(subscriber, MAX_PENDING_MESSAGES), in_flight.by_ref().count()).await;
     for request in waiting {
         if in_flight.len() >= context.concurrency {
             in_flight.next().await;
@@ -55,14 +54,10 @@ pub(super) async fn forward(
     Ok(())
 }
 
-/// Ends a subscription. Returns the commands or queries that were already routed to it, which no other node gets.
-async fn unsubscribe(mut subscriber: Box<dyn PubSubSubscriber>, pattern: Pattern) -> Vec<IncomingMessage> {
-    if pattern == Pattern::Events {
-        return Vec::new();
-    }
-
+/// Ends a subscription. Returns up to `max` messages that were already routed to it, which no other node gets.
+pub(super) async fn unsubscribe(mut subscriber: Box<dyn PubSubSubscriber>, max: usize) -> Vec<IncomingMessage> {
     subscriber.withdraw().await;
-    std::iter::from_fn(|| subscriber.next().now_or_never()?.ok()).take(MAX_PENDING_MESSAGES).collect()
+    std::iter::from_fn(|| unconstrained(subscriber.next()).now_or_never()?.ok()).take(max).collect()
 }
 
 async fn handle(context: Arc<SourceContext>, IncomingMessage { message, reply_to }: IncomingMessage) {
@@ -95,37 +90,14 @@ async fn handle(context: Arc<SourceContext>, IncomingMessage { message, reply_to
     let Some(reply_to) = reply_to else {
         let result = result.await;
         if let Err(error) = &result {
-            let binding = &context.binding;
-            let id = &message.id;
             context.metrics.count_dead_letter();
-            if binding.on_error == OnError::DeadLetter {
-                tracing::warn!(
-                    binding = &*binding.name,
-                    id,
-                    error = %error.one_line(),
-                    "event failed at the target; sending it to the dead-letter queue"
-                );
-                let failed = Failed {
-                    binding,
-                    source: context.source,
-                    message: &message,
-                    request_metadata: &BTreeMap::new(),
-                    attempts: 1,
-                    reason: &error.to_string(),
-                };
-                let queue = &binding.dead_letter_queue;
-                let policy = Policy::default();
-                let send = || (queue.clone(), context.send_dead_letter(failed.dead_letter(queue.clone()), &policy));
-                context.until_stored(send).await;
-            } else {
-                context.state.record_drop(error);
-                tracing::warn!(
-                    binding = &*binding.name,
-                    id,
-                    error = %error.one_line(),
-                    "event failed at the target and is dropped"
-                );
-            }
+            context.state.record_drop(error);
+            tracing::warn!(
+                binding = &*context.binding.name,
+                id = message.id,
+                error = %error.one_line(),
+                "event failed at the target and is dropped"
+            );
         }
         if !context.response_channel.is_empty() {
             context.respond(&message, json(&result)).await;

@@ -15,6 +15,8 @@ use crate::{Failure, FailureClass, Response};
 /// How the remark of a running binding starts for a minute after it has dropped an event.
 pub const DROPPED_EVENT: &str = "dropped an event in the last minute";
 const DROP_WINDOW: Duration = Duration::from_secs(60);
+/// Minimum interval between two warnings about a full buffer of events.
+const OVERFLOW_LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The phase that a binding is in.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,6 +83,7 @@ struct Inner {
     store_failure: Option<String>,
     /// When an event was last dropped, and why.
     last_drop: Option<(Instant, String)>,
+    overflow_logged_at: Option<Instant>,
     /// It is known only while the source is connected.
     progress: Option<CopyProgress>,
     /// How many offsets the source of the mirrors deleted before they were copied.
@@ -178,6 +181,17 @@ impl State {
 
     pub(super) fn record_drop(&self, failure: &Failure) {
         self.inner.lock().last_drop = Some((Instant::now(), failure.to_string()));
+    }
+
+    /// Returns whether a warning about a full buffer of events is due, and records it if so.
+    pub(super) fn may_log_overflow(&self) -> bool {
+        let mut inner = self.inner.lock();
+        let is_due = inner.overflow_logged_at.is_none_or(|time| time.elapsed() >= OVERFLOW_LOG_INTERVAL);
+
+        if is_due {
+            inner.overflow_logged_at = Some(Instant::now());
+        }
+        is_due
     }
 
     /// Records that the target accepted a message.

@@ -91,6 +91,7 @@ pub(super) async fn execute_audited(
         | ControlRequest::Pause(_)
         | ControlRequest::Bindings
         | ControlRequest::Skip(_)
+        | ControlRequest::Move(_)
         | ControlRequest::Try(_) => None,
     };
     // A node cannot store a record after it has removed itself.

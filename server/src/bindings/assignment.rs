@@ -4,6 +4,7 @@
 //! has published, by rendezvous hashing: a binding belongs to the member with the highest hash of binding name and
 //! member id. Most bindings therefore stay where they are when a member joins or leaves.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_connectors::Binding;
@@ -38,6 +39,8 @@ pub(super) struct Assignment {
     pub(super) is_on_hold: bool,
     /// Whether all members subscribe to commands and queries in the same group, so that only one executes each.
     pub(super) shares_requests: bool,
+    /// The bindings that a member has passed to this node when it shut down.
+    pub(super) inherited: BTreeSet<String>,
 }
 
 /// Where a binding runs.
@@ -73,15 +76,31 @@ impl Assignment {
     }
 
     fn place_on_one_node(&self, name: &str) -> Place {
-        let has_binding = |member: &u64| self.names.get(member).is_none_or(|names| names.contains(name));
+        let has_binding = |member: &u64| self.has_binding(*member, name);
         if !self.voters.contains(&self.node) {
             return if self.voters.iter().any(has_binding) { Place::Elsewhere(None) } else { Place::OnlyOnReplicas };
         }
         match owner(name, self.live.iter().copied().filter(has_binding)).filter(|_| self.live.contains(&self.node)) {
-            Some(owner) if owner == self.node => Place::Here,
+            Some(owner) if owner == self.node || self.inherited.contains(name) => Place::Here,
             Some(owner) => Place::Elsewhere(Some(owner)),
             None => Place::Unassigned,
         }
+    }
+
+    fn has_binding(&self, member: u64, name: &str) -> bool {
+        self.names.get(&member).is_none_or(|names| names.contains(name))
+    }
+
+    /// Returns the other members that could run a binding, starting with its owner once this node is gone.
+    pub(super) fn successors(&self, name: &str) -> Vec<u64> {
+        let mut others: Vec<u64> = self
+            .live
+            .iter()
+            .copied()
+            .filter(|member| *member != self.node && self.has_binding(*member, name))
+            .collect();
+        others.sort_by_key(|member| Reverse(weight(name, *member)));
+        others
     }
 
     /// Returns whether a binding that this node gains with this assignment may still be running on another node. A

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::assignment::published_names;
 use super::{LocalBindings, TryError, standby};
-use crate::cluster::control::{ListBindings, NodeBindings, PauseBinding, SkipMessage, TryBinding};
+use crate::cluster::control::{ListBindings, MoveBinding, NodeBindings, PauseBinding, SkipMessage, TryBinding};
 use crate::cluster::members::{BindingHost, Members};
 
 /// How long the other nodes may take to list their bindings.
@@ -24,7 +24,10 @@ const MAX_FORWARDED_BYTES: usize = MAX_HANDSHAKE_BYTES * 3 / 4;
 #[async_trait]
 impl BindingHost for LocalBindings {
     fn list(&self) -> NodeBindings {
-        let claims = self.claims().clone();
+        // In this order, a binding is listed while it passes from the first set to the second.
+        let mut claims = self.moves().inherited();
+        claims.extend(self.claims().iter().cloned());
+
         NodeBindings { claims, ..self.report() }
     }
 
@@ -38,6 +41,11 @@ impl BindingHost for LocalBindings {
 
     async fn execute(&self, request: &TryBinding) -> Value {
         self.engine().request(&request.binding, request.payload.as_bytes()).await
+    }
+
+    async fn accept_move(&self, request: MoveBinding) -> Result<(), String> {
+        let binding = self.find(&request.binding).ok_or("the node does not have this binding")?;
+        self.moves().accept(binding, &request).await
     }
 }
 

@@ -23,6 +23,7 @@ use serde_json::{Value, json};
 use super::changes::Changes;
 use super::cluster;
 use super::definitions::{BINDINGS, Loaded, PAUSED};
+use super::moves::Moves;
 use crate::cluster::control::NodeBindings;
 use crate::cluster::members::Members;
 use crate::viewer::Viewer;
@@ -46,6 +47,7 @@ struct Inner {
     secrets_directory: Option<PathBuf>,
     idle: Mutex<Vec<Idle>>,
     claims: Mutex<BTreeSet<String>>,
+    moves: Moves,
     /// The bindings that do not run because they would close a circle, each with the reason.
     conflicts: Mutex<BTreeMap<String, String>>,
     /// The pauses that are not in the catalog yet.
@@ -110,6 +112,7 @@ impl LocalBindings {
         let current = file.clone();
         let names = move || current.borrow().iter().map(|binding| &*binding.name).collect();
         Self(SyncArc::new(Inner {
+            moves: Moves::new(Arc::clone(&engine), gateway.clone()),
             engine,
             catalog: gateway.catalog(),
             definitions: Definitions::new(&BINDINGS, &gateway, names),
@@ -139,6 +142,10 @@ impl LocalBindings {
     /// Locks the names of the bindings that no other node may start; see [`handover`](super::handover).
     pub(super) fn claims(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.0.claims.lock()
+    }
+
+    pub(crate) fn moves(&self) -> &Moves {
+        &self.0.moves
     }
 
     pub(super) fn catalog(&self) -> &Catalog {

@@ -11,6 +11,7 @@ mod check;
 mod cluster;
 pub(crate) mod definitions;
 mod local;
+mod moves;
 mod reconcile;
 mod redact;
 pub(crate) mod sample;

@@ -1,9 +1,10 @@
 //! Keeps the engine running exactly the bindings that are assigned to this node.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kubemq_broker::Feature;
 use kubemq_connectors::Binding;
 use kubemq_connectors::engine::Lease;
@@ -18,11 +19,16 @@ use super::assignment::{Assignment, Place, published_names};
 use super::changes::Changes;
 use super::definitions::Loaded;
 use super::local::Idle;
+use super::moves::Successors;
 use super::{LocalBindings, starts};
+use crate::cluster::control::MoveStep;
 use crate::cluster::members::Members;
 
 /// How long the bindings of a new cluster wait for its id. It gets none while a founding member is unreachable.
 const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a binding keeps running here after it was assigned to a node that does not subscribe for it. That node starts
+/// it much later even if it cannot reach this one.
+const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Applies each change of the configuration or the assignment, until the node stops. The node has accepted events since
 /// `started_at`.
@@ -67,24 +73,36 @@ pub(super) async fn run(
 
     let mut documents = Changes::new(&catalog);
     let mut reconciler = Reconciler {
-        local,
+        local: local.clone(),
         gateway: gateway.clone(),
         members,
         assignment: Assignment::default(),
         lease: None,
         handover: Handover::default(),
         handover_at: runtime.clock.now(),
+        leaving_since: BTreeMap::new(),
     };
     loop {
         let definitions = Arc::clone(&defined.borrow_and_update());
         let grant = Grant::clone(&grants.borrow_and_update());
+        let mut successors = local.moves().successors.lock().await;
+        if successors.is_none() {
+            // The heartbeats go on while `grants` exists, so that the lease lasts until the bindings have stopped.
+            drop(successors);
+            while documents.next().await {}
+            return;
+        }
+
         reconciler.update(grant);
         let retry = reconciler.apply(&definitions).await;
+        *successors = Some(reconciler.successors(&definitions));
+        drop(successors);
 
         tokio::select! {
             biased;
             Ok(()) = grants.changed() => {}
             Ok(()) = defined.changed() => {}
+            () = local.moves().changed() => {}
             has_changed = documents.next() => if !has_changed {
                 return;
             },
@@ -102,6 +120,8 @@ struct Reconciler {
     handover: Handover,
     /// No binding is taken over before this time.
     handover_at: Instant,
+    /// The bindings that still run here because their next owner has not subscribed, and since when.
+    leaving_since: BTreeMap<String, Instant>,
 }
 
 impl Reconciler {
@@ -111,6 +131,7 @@ impl Reconciler {
             // Other nodes may have run this node's bindings between the two leases.
             self.handover = Handover::default();
             self.assignment = Assignment::default();
+            self.local.moves().forget_inherited();
             if let Some(lease) = &lease {
                 self.local.engine().set_lease(lease.clone());
             }
@@ -125,6 +146,7 @@ impl Reconciler {
             names: if self.members.is_some() { published_names(catalog) } else { [].into() },
             is_on_hold: catalog.is_on_hold(),
             shares_requests: catalog.documents().supports(Feature::SharedRequests) && catalog.cluster_id().is_some(),
+            inherited: self.local.moves().inherited(),
         };
 
         if let Some(members) = &self.members
@@ -140,15 +162,20 @@ impl Reconciler {
         self.local.update_conflicts(definitions);
         let runnable: Vec<&Binding> = definitions.runnable().filter(|it| !self.local.has_conflict(it)).collect();
 
+        self.announce_moves(&runnable).await;
+
         let assignment = &self.assignment;
+        let runs_here =
+            |it: &&Binding| assignment.place(it) == Place::Here || self.leaving_since.contains_key(&*it.name);
         let clock = &self.gateway.runtime().clock;
-        let mut here: Vec<Binding> =
-            runnable.iter().copied().filter(|it| assignment.place(it) == Place::Here).cloned().collect();
+        let mut here: Vec<Binding> = runnable.iter().copied().filter(runs_here).cloned().collect();
         let claims: BTreeSet<String> = here
             .iter()
             .filter(|it| self.members.is_some() && assignment.has_one_owner(it))
             .map(|it| it.name.to_string())
             .collect();
+
+        self.handover.owned.extend(claims.intersection(&assignment.inherited).cloned());
 
         // A binding that becomes shared is left out once too, so that it subscribes again in the group of the others.
         let assigned = here.len();
@@ -161,6 +188,8 @@ impl Reconciler {
         self.local.engine().apply(here).await;
         self.local.set_idle(runnable.iter().filter_map(|binding| self.why_idle(binding)).collect());
         let has_released = self.reduce_claims(claims).await;
+        let is_moving =
+            self.local.moves().prune(&self.handover.owned, &assignment.live) || !self.leaving_since.is_empty();
 
         if let Some(members) = &self.members
             && !self.handover.waiting.is_empty()
@@ -169,7 +198,46 @@ impl Reconciler {
         {
             return Some(Duration::ZERO);
         }
-        (!is_complete || !has_released).then_some(HANDOVER_POLL_INTERVAL)
+        (!is_complete || !has_released || is_moving).then_some(HANDOVER_POLL_INTERVAL)
+    }
+
+    /// Returns whether this node owns a binding whose next owner must subscribe before it stops here.
+    fn needs_successor(&self, binding: &Binding) -> bool {
+        binding.has_pubsub_source() && self.handover.owned.contains(&*binding.name) && self.local.moves().is_supported()
+    }
+
+    fn successors(&self, definitions: &Loaded) -> Successors {
+        let owned = definitions.runnable().filter(|it| self.needs_successor(it));
+        owned.map(|it| (it.name.to_string(), self.assignment.successors(&it.name))).collect()
+    }
+
+    /// Has the next owners of the bindings that leave this node subscribe, and records for which that must be repeated.
+    async fn announce_moves(&mut self, runnable: &[&Binding]) {
+        let Some(members) = &self.members else { return };
+        let now = self.gateway.runtime().clock.now();
+
+        let mut leaving = Vec::new();
+        let mut requests = Vec::new();
+        for binding in runnable.iter().filter(|it| self.needs_successor(it)) {
+            if let Place::Elsewhere(Some(node)) = self.assignment.place(binding) {
+                leaving.push(&*binding.name);
+                requests.push(self.local.moves().request(members, &binding.name, node, MoveStep::Subscribe));
+            }
+        }
+        let responses = join_all(requests).await;
+
+        let before = std::mem::take(&mut self.leaving_since);
+        for (name, _) in leaving.into_iter().zip(responses).filter(|(_, has_subscribed)| !has_subscribed) {
+            let since = before.get(name).copied().unwrap_or(now);
+            if now.since(since) < members.scale(SUBSCRIBE_TIMEOUT) {
+                self.leaving_since.insert(name.to_owned(), since);
+            } else {
+                tracing::warn!(
+                    binding = name,
+                    "the next owner of a binding did not subscribe; messages are missed until it does"
+                );
+            }
+        }
     }
 
     /// Gives up all other claims once the messages of their bindings are back. Returns whether that is done.

@@ -58,6 +58,8 @@ pub enum ControlRequest {
     Try(TryBinding),
     /// See [`SkipMessage`].
     Skip(SkipMessage),
+    /// See [`MoveBinding`].
+    Move(MoveBinding),
 }
 
 impl<T: Serialize + serde::de::DeserializeOwned> ResponseCodec<T> for Control {
@@ -94,6 +96,7 @@ request!(PauseBinding => bool, ControlRequest::Pause);
 request!(ListBindings => NodeBindings, |_| ControlRequest::Bindings);
 request!(TryBinding => Value, ControlRequest::Try);
 request!(SkipMessage => Option<kubemq_api::SkippedMessage>, ControlRequest::Skip);
+request!(MoveBinding => Completed, ControlRequest::Move);
 
 /// Asks the leader for the members and their health.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,6 +167,27 @@ pub struct SkipMessage {
     pub binding: String,
     /// The max number of messages; 1 by default. Nodes before protocol version 8 ignore it.
     pub count: Option<std::num::NonZeroU32>,
+}
+
+/// Tells a node that a binding with a pub/sub source moves to it. Needs protocol version 9.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MoveBinding {
+    /// The binding's name.
+    pub binding: String,
+    /// The id of its owner.
+    pub from: u64,
+    /// What the receiving node is to do.
+    pub step: MoveStep,
+}
+
+/// A step in the move of a binding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum MoveStep {
+    /// Subscribe as a standby, because the owner is about to stop the binding.
+    Subscribe,
+    /// Run the binding, because the owner has stopped it and is shutting down.
+    Start,
 }
 
 /// The rows of `GET /bindings` and `GET /bindings/stats`.

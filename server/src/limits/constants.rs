@@ -163,6 +163,8 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     // Bindings and transforms
     ("bytes of queue messages that a binding fetches at once", Bytes(wire::MAX_FETCH_BYTES)),
     ("failed messages that a binding holds for a retry", Count(kubemq_connectors::engine::MAX_PENDING_MESSAGES as u64)),
+    ("number of events that wait in a binding", Count(kubemq_connectors::engine::MAX_BUFFERED_EVENTS as u64)),
+    ("size of the events that wait in a binding", Bytes(kubemq_connectors::engine::MAX_BUFFERED_EVENT_BYTES as u64)),
     ("size of a binding's `transform`", Bytes(transform::MAX_PROGRAM_BYTES as u64)),
     ("steps of a transform for one message", Count(transform::MAX_STEPS as u64)),
     ("memory that a transform allocates for one message", Bytes(transform::MAX_ALLOCATED_BYTES as u64)),

@@ -200,6 +200,13 @@ impl Process {
     /// Stops the node within the grace period: new calls are rejected, calls in progress finish, and everything is
     /// fsynced. Returns whether it finished in time.
     pub(super) async fn stop(&mut self, node: Node, grace: Duration) -> bool {
+        let began = self.runtime.clock.now();
+        let mut departure = None;
+        if let Some((bindings, members)) = self.handles.bindings.get().zip(self.handles.members.get()) {
+            let moves = bindings.moves();
+            departure = Some(moves.finish_departure(members, moves.begin_departure(members, grace / 6).await));
+        }
+
         self.phase.send(Phase::Stopping(node.gateway().clone()));
         let grpc = &mut self.grpc;
         let engine = self.handles.engine.get();
@@ -209,6 +216,7 @@ impl Process {
             if let Some(engine) = engine {
                 engine.stop(grace / 2).await;
             }
+            OptionFuture::from(departure).await;
         };
         let ports = async {
             // The node needs the rest of the period to hand over the leadership.
@@ -219,13 +227,12 @@ impl Process {
         };
 
         let clock = &self.runtime.clock;
-        let began = clock.now();
         let time_allowed = grace.saturating_sub(EXIT_MARGIN);
         let stopping = async {
             tokio::join!(ports, bindings);
             node.stop_within(time_allowed.saturating_sub(clock.now().since(began))).await;
         };
-        let has_stopped = clock.timeout(time_allowed, stopping).await.is_ok();
+        let has_stopped = clock.timeout_at(began + time_allowed, stopping).await.is_ok();
         if !has_stopped {
             tracing::warn!(grace_seconds = grace.as_secs(), "shutdown exceeded the grace period and was aborted");
         }

@@ -6,6 +6,7 @@ mod delivery;
 mod examples;
 mod gateway;
 mod kafka;
+mod moves;
 mod outbox;
 mod owners;
 mod placement;

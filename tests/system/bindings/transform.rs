@@ -124,7 +124,7 @@ async fn programs_are_checked_and_tried_without_a_broker() {
     std::fs::write(&file, example.replace("100", "")).unwrap();
     let problem = printed(&kubemq(&["bindings", "check", &file]).await, 1);
     assert!(
-        problem.contains("at line 1, column 22 of the program: expected term") && problem.contains("(line 6)"),
+        problem.contains("at line 1, column 22 of the program: expected term") && problem.contains("(line 5)"),
         "{problem}"
     );
 }

@@ -117,9 +117,11 @@ impl<P: Payload> Scheduler<P> {
         }
     }
 
-    /// Adds a message behind all others.
-    pub(super) fn push(&mut self, payload: P, rule: RetryRule) {
+    /// Adds a message behind all others, and returns its position.
+    pub(super) fn push(&mut self, payload: P, rule: RetryRule) -> u64 {
+        let position = self.next_position;
         self.push_with_priority(payload, rule, 0);
+        position
     }
 
     /// Adds a message behind all others of the same or a higher priority.
@@ -131,6 +133,11 @@ impl<P: Payload> Scheduler<P> {
     /// Returns whether no request is in flight, and the circuit breaker lets none start.
     pub(super) fn is_waiting_for_target(&self) -> bool {
         self.in_flight.is_empty() && self.breaker.capacity(1) == 0
+    }
+
+    /// Returns whether the target is unavailable, or a message waits for its retry.
+    pub(super) fn is_retrying(&self) -> bool {
+        !self.breaker.is_closed() || self.backlog.retries().next().is_some()
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -204,6 +211,17 @@ impl<P: Payload> Scheduler<P> {
     pub(super) fn take_unstarted(&mut self) -> Vec<Job<P>> {
         self.wake_at = None;
         self.backlog.take_all()
+    }
+
+    /// Gives up on a message that is backing off, or else on the first that waits. Returns whether there was one.
+    pub(super) fn give_up_oldest(&mut self, reason: &str) -> bool {
+        let Some(job) = self.backlog.take_one(|_| true) else { return false };
+        if job.has_failed() {
+            self.state.skips.forget(job.fingerprint());
+        }
+
+        self.verdicts.push((job, Verdict::GivenUp(Failure::unavailable(reason))));
+        true
     }
 
     /// Takes the place of [`start_requests`](Self::start_requests) while no request may start.

@@ -84,7 +84,7 @@ async fn a_binding_waits_while_it_cannot_store_a_dead_letter() {
 #[tokio::test(start_paused = true)]
 async fn a_dropped_event_is_reported_for_a_minute() {
     let script: ResponseScript = |body, _| if body == "bad" { Err(Failure::permanent("no")) } else { always_ok("", 0) };
-    let harness = Harness::start("events", &[], NO_LATENCY, script);
+    let harness = Harness::start("events", &[("on_error", "skip")], NO_LATENCY, script);
     harness.worker.state.begin_run(1);
     tokio::time::sleep(SECOND).await;
     for body in ["bad", "good"] {

@@ -1,4 +1,5 @@
 mod batches;
+mod events;
 mod external;
 mod faults;
 mod outages;

@@ -73,9 +73,14 @@ async fn stalled_key_does_not_hold_up_the_keys_behind_its_backlog() {
 async fn messages_that_wait_for_a_retry_are_bounded() {
     let settings = [("order", "none"), ("on_error", "block")];
     let memory = filled(&numbers(2 * MAX_PENDING_MESSAGES));
-    let harness = Harness::with(memory, "queue", &settings, SECOND / 1000, |_, _| Err(Failure::permanent("no")));
+    // The binding would wait at a long row of rejections, so every fifth message is accepted.
+    let script: ResponseScript =
+        |body, _| if body.ends_with(['0', '5']) { Ok(Response::done()) } else { Err(Failure::permanent("no")) };
+    let harness = Harness::with(memory, "queue", &settings, SECOND / 1000, script);
     tokio::time::sleep(SECOND * 2 / 5).await;
-    let held = harness.received().into_iter().collect::<std::collections::BTreeSet<_>>().len();
+
+    let rejected = harness.received().into_iter().filter(|body| script(body, 0).is_err());
+    let held = rejected.collect::<std::collections::BTreeSet<_>>().len();
     assert!((MAX_PENDING_MESSAGES..MAX_PENDING_MESSAGES + 200).contains(&held), "{held}");
     harness.shutdown().await;
 }

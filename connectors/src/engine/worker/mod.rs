@@ -1,5 +1,6 @@
 //! Runs one binding: connects its source and target, forwards messages, and restarts after any failure.
 
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -13,18 +14,19 @@ use super::context::{SourceContext, StoredMessage, reconnect_backoff};
 use super::lease::{self, LEASE_ENDED, Lease};
 use super::state::{Phase, State};
 use super::stored::Fetching;
-use super::{external, pubsub, stored};
+use super::{STOP_GRACE_PERIOD, events, external, pubsub, stored};
 use crate::binding::{Binding, BindingEndpoint, Order, SourceType, TargetType, bound_to_itself};
-use crate::broker::{Broker, LocalBroker, Pattern, Start, StoredConsumer};
+use crate::broker::{Broker, LocalBroker, Pattern, PubSubSubscriber, Start, StoredConsumer};
 use crate::channel_target::{Channel, name_templates};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
 use crate::remote::Remote;
 use crate::runtime::{self, Instant};
 use crate::target::Target;
-use crate::{Failure, FailureClass, LocalChannels, Settings, Values, keep_offsets, path};
+use crate::{Failure, FailureClass, LocalChannels, Settings, Values, check, keep_offsets, path};
 
 mod dry_run;
+mod early;
 mod mirroring;
 mod redriven;
 pub mod shared_offsets;
@@ -51,8 +53,12 @@ pub(super) struct Worker {
     /// The middleware chain, while the target is connected.
     chain: Mutex<Option<Arc<Chain>>>,
     lease: OnceLock<Lease>,
+    /// The subscriptions that no run reads yet, by the index of their source.
+    early_subscribers: parking_lot::Mutex<BTreeMap<usize, Box<dyn PubSubSubscriber>>>,
     /// Stops the binding.
-    pub(super) stop: CancellationToken,
+    stop: CancellationToken,
+    /// How long after that it is aborted.
+    grace: OnceLock<Duration>,
     /// Cancels the current run. `None` while the binding is paused.
     session: tokio::sync::watch::Sender<Option<CancellationToken>>,
 }
@@ -69,7 +75,9 @@ impl Worker {
             local_broker,
             chain: Mutex::default(),
             lease: OnceLock::new(),
+            early_subscribers: parking_lot::Mutex::default(),
             stop,
+            grace: OnceLock::new(),
             session,
         })
     }
@@ -77,6 +85,17 @@ impl Worker {
     /// Returns the middleware chain, if the target is connected.
     pub(super) fn chain(&self) -> Option<Arc<Chain>> {
         self.chain.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Stops the binding, which must be done within `grace`.
+    pub(super) fn stop(&self, grace: Duration) {
+        self.grace.get_or_init(|| grace);
+        self.stop.cancel();
+    }
+
+    /// Returns how long a run that ends keeps sending its events. It needs the rest of the grace period for dead letters.
+    fn drain_timeout(&self) -> Duration {
+        *self.grace.get().unwrap_or(&STOP_GRACE_PERIOD) / 2
     }
 
     /// Pauses the binding after its in-flight work has finished.
@@ -113,6 +132,7 @@ impl Worker {
 
         if !lease.run(sessions).await {
             self.stop.cancel();
+            self.early_subscribers.lock().clear();
             *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = None;
             self.state.set(Phase::Waiting, LEASE_ENDED.to_owned());
         }
@@ -127,6 +147,7 @@ impl Worker {
         while !self.stop.is_cancelled() {
             let session = sessions.borrow_and_update().clone();
             let Some(session) = session else {
+                self.end_early_subscriptions().await;
                 self.state.set(Phase::Paused, String::new());
                 tokio::select! {
                     biased;
@@ -154,6 +175,7 @@ impl Worker {
                     "binding cannot run; fix its configuration"
                 );
                 self.state.set(Phase::Invalid, failure.to_string());
+                self.end_early_subscriptions().await;
                 session.cancelled().await;
                 continue;
             }
@@ -163,12 +185,17 @@ impl Worker {
                 "binding failed; restarting it after a backoff"
             );
             self.state.fail_run(&failure);
+            // Only events that are kept wait for the next run.
+            if !self.binding.keeps_events() {
+                self.end_early_subscriptions().await;
+            }
             tokio::select! {
                 biased;
                 () = runtime::sleep(backoff.next_delay()) => {}
                 () = session.cancelled() => {}
             }
         }
+        self.end_early_subscriptions().await;
         self.state.set(Phase::Stopped, String::new());
     }
 
@@ -195,9 +222,15 @@ impl Worker {
             };
         }
 
+        let connecting = async {
+            if self.binding.keeps_events() && !check::is_checking() {
+                self.subscribe_early(false).await?;
+            }
+            self.connect_targets().await
+        };
         let (targets, late_targets) = tokio::select! {
             biased;
-            targets = self.connect_targets() => targets?,
+            targets = connecting => targets?,
             () = session.cancelled() => return Ok(()),
         };
         let target = lease::fence(super::multi_target::combine(targets, &self.binding.properties), self.lease.get());
@@ -405,9 +438,18 @@ impl Worker {
                 }
             }
             _ => {
-                let subscriber = broker.subscribe(pattern, &subscription).await?;
+                let early = self.early_subscribers.lock().remove(&index);
+                let subscriber = match early {
+                    Some(subscriber) => subscriber,
+                    None => broker.subscribe(pattern, &subscription).await?,
+                };
                 self.state.source_opened();
-                pubsub::forward(&context, subscriber, stop).await
+
+                if self.binding.keeps_events() {
+                    events::forward(&context, subscriber, stop, &|| self.drain_timeout()).await
+                } else {
+                    pubsub::forward(&context, subscriber, stop).await
+                }
             }
         }
     }

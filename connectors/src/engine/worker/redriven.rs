@@ -35,7 +35,7 @@ impl Worker {
         stored::forward(&contexts[0], &consumer, DEFAULT_FETCHING, &accept, stop).await
     }
 
-    fn source_context(
+    pub(super) fn source_context(
         &self,
         source: &BindingEndpoint<SourceType>,
         chain: &Arc<Chain>,

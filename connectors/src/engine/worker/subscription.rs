@@ -9,6 +9,8 @@ use crate::broker::{Broker, Pattern, Start, StoredConsumer, Subscription};
 use crate::saved_value::{Content, SavedValue, ValueKey};
 use crate::{Failure, Values, runtime};
 
+/// The broker applies no filter to a group with this prefix.
+const OWNER_GROUP_PREFIX: &str = "kubemq-owner-";
 /// The suffix of the saved value that says when a source was defined.
 const DEFINITION_TIME: &str = "start";
 /// How often a source checks whether its subscription has moved to a channel that was created again.
@@ -20,11 +22,11 @@ impl Worker {
         let values = &self.binding.sources[index].values;
         let group = match pattern {
             Pattern::Queue => String::new(),
-            _ if self.binding.may_share_requests() && values.text("group").is_empty() => self.own_group(index),
-            _ => values.text("group").to_owned(),
+            Pattern::EventsStore => values.text("group").to_owned(),
+            _ => self.pubsub_group(index),
         };
         let channel = values.text("channel").to_owned();
-        let mut subscription = Subscription { channel, group, start: Start::New, offset_name: None };
+        let mut subscription = Subscription { channel, group, ..Subscription::default() };
         if pattern == Pattern::EventsStore {
             subscription.offset_name = self.offset_name(index).await?;
             subscription.start = self.start(index, &subscription).await?;
@@ -33,10 +35,26 @@ impl Worker {
         Ok(subscription)
     }
 
-    /// Returns the group in which the nodes share a source's requests. Another cluster may have a binding of this name.
-    fn own_group(&self, index: usize) -> String {
-        let cluster = self.local_broker.cluster_id().unwrap_or_else(|| self.local_broker.id());
-        format!("bindings-{}-{index}-{cluster}", self.binding.name).replace(char::is_whitespace, "_")
+    /// Returns the group of a pub/sub source. Unless it names one, that is a group of its own, in which the nodes share its
+    /// requests, or one owner hands over to the next. Another cluster may have a binding of this name.
+    pub(super) fn pubsub_group(&self, index: usize) -> String {
+        let values = &self.binding.sources[index].values;
+        if let Some(group) = values.optional("group") {
+            return group.to_owned();
+        }
+
+        let name = self.binding.name.replace(char::is_whitespace, "_");
+        let cluster = || self.local_broker.cluster_id().unwrap_or_else(|| self.local_broker.id());
+        if self.binding.may_share_requests() {
+            format!("bindings-{name}-{index}-{}", cluster())
+        } else if self.is_local(values) {
+            format!("{OWNER_GROUP_PREFIX}{name}-{index}")
+        } else if self.lease.get().is_some() {
+            format!("{OWNER_GROUP_PREFIX}{name}-{index}-{}", cluster())
+        } else {
+            // Copies of a standalone broker have the same id, and each needs every event.
+            String::new()
+        }
     }
 
     async fn start(&self, index: usize, subscription: &Subscription) -> Result<Start, Failure> {

@@ -95,6 +95,8 @@ pub(super) struct Owner {
     pub(super) group: Box<str>,
     /// The authorization policy.
     pub(super) access: Access,
+    /// Whether it starts as a standby, which the other members of its group are preferred to.
+    pub(super) is_standby: bool,
 }
 
 /// The queue of one subscriber.
@@ -119,6 +121,8 @@ struct InboxQueue {
     dropped: u64,
     /// Whether the other nodes were told that the subscriber is behind.
     is_announced_behind: bool,
+    /// A standby counts as behind until it is activated.
+    is_standby: bool,
 }
 
 /// How many frames an inbox accepted and dropped.
@@ -131,7 +135,17 @@ pub(super) struct PushOutcome {
 impl Inbox {
     pub(super) fn new(owner: Owner, max_bytes: usize, budget: Arc<Budget>, status: Option<MemberStatus>) -> Self {
         budget.inboxes.fetch_add(1, Ordering::Relaxed);
-        Self { owner, max_bytes, budget, queue: Mutex::default(), status }
+        let is_standby = owner.is_standby;
+        let queue = InboxQueue { is_standby, is_announced_behind: is_standby, ..InboxQueue::default() };
+
+        Self { owner, max_bytes, budget, queue: Mutex::new(queue), status }
+    }
+
+    /// Makes a standby an ordinary member of its group.
+    pub(super) fn activate(&self) {
+        let mut queue = self.queue.lock();
+        queue.is_standby = false;
+        self.announce_backlog(&mut queue);
     }
 
     /// Returns whether the subscriber may read a channel. With a wildcard subscription it may be allowed only some of
@@ -197,14 +211,14 @@ impl Inbox {
     /// Returns whether the queue is so full that another member of the group should be preferred.
     pub(super) fn is_behind(&self) -> bool {
         let queue = self.queue.lock();
-        queue.closed || queue.bytes > self.max_bytes / 2
+        queue.closed || queue.is_standby || queue.bytes > self.max_bytes / 2
     }
 
     /// Tells the other nodes when the subscriber falls behind, and when it has worked off half of that backlog.
     fn announce_backlog(&self, queue: &mut InboxQueue) {
         let Some(status) = &self.status else { return };
         let threshold = if queue.is_announced_behind { self.max_bytes / 4 } else { self.max_bytes / 2 };
-        let is_behind = queue.bytes > threshold;
+        let is_behind = queue.is_standby || queue.bytes > threshold;
 
         if std::mem::replace(&mut queue.is_announced_behind, is_behind) != is_behind {
             status.set_behind(is_behind);
@@ -337,7 +351,7 @@ mod tests {
 
     fn inbox(max_bytes: usize, budget: &Arc<Budget>) -> InboxReader {
         let access = Access::default();
-        let owner = Owner { client: "c".into(), channel: "a".into(), group: "".into(), access };
+        let owner = Owner { client: "c".into(), channel: "a".into(), group: "".into(), access, is_standby: false };
         InboxReader::new(Arc::new(Inbox::new(owner, max_bytes, Arc::clone(budget), None)))
     }
 

@@ -222,14 +222,26 @@ impl PubSub {
     /// Subscribes with a validated request. Every message sent on this node after this returns is received.
     #[must_use]
     pub fn subscribe(&self, pattern: Pattern, subscribe: &Subscribe, access: &Access) -> Subscription {
+        self.subscribe_as(pattern, subscribe, access, false)
+    }
+
+    /// Like [`Self::subscribe`]. A standby gets its group's messages only while no other member keeps up.
+    pub(crate) fn subscribe_as(
+        &self,
+        pattern: Pattern,
+        subscribe: &Subscribe,
+        access: &Access,
+        is_standby: bool,
+    ) -> Subscription {
         let owner = Owner {
+            is_standby,
             access: access.clone(),
             client: subscribe.client_id.as_str().into(),
             channel: subscribe.channel.as_str().into(),
             group: subscribe.group.as_str().into(),
         };
 
-        let mut member = GroupMember::default();
+        let mut member = GroupMember { is_behind: is_standby, ..GroupMember::default() };
         if access.is_limited() && has_wildcard(&subscribe.channel) {
             member.client = Some(subscribe.client_id.clone());
             member.client_groups = access.groups().to_vec();

@@ -365,6 +365,18 @@ impl Subscription {
         drop(self.interest.take());
     }
 
+    /// Ends the subscription at this node. The frames that are queued can still be read.
+    pub(crate) fn detach(&self) {
+        let mut subscriptions = self.routes.subscriptions.write();
+        subscriptions.subjects.remove(&self.channel, |other| Arc::ptr_eq(other, self.reader.inbox()));
+        self.routes.changed(&mut subscriptions, &self.channel);
+    }
+
+    /// Makes a standby an ordinary member of its group.
+    pub(crate) fn activate(&self) {
+        self.reader.inbox().activate();
+    }
+
     /// Returns the next frame. The subscription itself never ends.
     pub fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Frame>> {
         self.reader.poll_next(cx)
@@ -373,13 +385,8 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let inbox = self.reader.inbox();
-        inbox.close();
-        {
-            let mut subscriptions = self.routes.subscriptions.write();
-            subscriptions.subjects.remove(&self.channel, |other| Arc::ptr_eq(other, inbox));
-            self.routes.changed(&mut subscriptions, &self.channel);
-        }
+        self.reader.inbox().close();
+        self.detach();
         self.counters.unsubscribed();
     }
 }
@@ -416,7 +423,8 @@ mod tests {
         }
 
         fn subscribe_under(&self, channel: &str, group: &str, max_bytes: usize, access: Access) -> Subscription {
-            let owner = Owner { client: "c".into(), channel: channel.into(), group: group.into(), access };
+            let owner =
+                Owner { client: "c".into(), channel: channel.into(), group: group.into(), access, is_standby: false };
             self.routes.subscribe(owner, max_bytes, None)
         }
 

@@ -119,6 +119,8 @@ pub struct Caller {
     pub idempotency_key: Option<IdempotencyKey>,
     /// The name of the caller's offsets in stored events, if that is not its client id. Only bindings set this.
     pub offset_name: Option<Arc<str>>,
+    /// Whether its pub/sub subscriptions get a group's messages only while no other member does. Only bindings set this.
+    pub is_standby: bool,
     /// Raised at shutdown, to end all waits.
     pub stop: Stop,
 }

@@ -344,7 +344,7 @@ fn of_binding(name: &str, status: &BindingStatus) -> Option<Finding> {
         "running" if error.starts_with(DROPPED_EVENT) => (
             FindingCode::MessagesDropped,
             format!("Binding {name} {error}."),
-            "It is lost. Set `on_error: dead_letter` to keep such events.",
+            "It is lost. Remove `on_error: skip` to keep such events.",
         ),
         "running" | "paused" | "idle" => return None,
         "waiting" if error.contains(BEHIND_TRANSACTION) => {

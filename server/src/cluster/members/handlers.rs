@@ -13,8 +13,8 @@ use serde_json::Value;
 
 use super::Members;
 use crate::cluster::control::{
-    AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, ListBindings, NodeBindings,
-    PauseBinding, RemoveMember, SkipMessage, TakeSnapshot, TransferLeadership, TryBinding,
+    AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, ListBindings, MoveBinding,
+    NodeBindings, PauseBinding, RemoveMember, SkipMessage, TakeSnapshot, TransferLeadership, TryBinding,
 };
 
 /// How often a leader attempts a membership change.
@@ -40,6 +40,9 @@ pub trait BindingHost: Send + Sync {
 
     /// Executes a test request on a binding's target.
     async fn execute(&self, request: &TryBinding) -> Value;
+
+    /// Takes a step towards running a binding that moves here. Returns why it cannot.
+    async fn accept_move(&self, request: MoveBinding) -> Result<(), String>;
 }
 
 #[async_trait]
@@ -69,6 +72,7 @@ impl Administration for Members {
             ControlRequest::Pause(request) => self.respond(request).await,
             ControlRequest::Bindings => self.respond(ListBindings).await,
             ControlRequest::Skip(request) => self.respond(request).await,
+            ControlRequest::Move(request) => self.respond(request).await,
             ControlRequest::Try(request) => self.respond(request).await,
         }
     }
@@ -195,6 +199,13 @@ impl Handler<TryBinding> for Members {
     async fn handle(&self, request: TryBinding) -> Result<Value, String> {
         let bindings = self.bindings.get().ok_or("the node is not serving yet")?;
         Ok(bindings.execute(&request).await)
+    }
+}
+
+impl Handler<MoveBinding> for Members {
+    async fn handle(&self, request: MoveBinding) -> Result<Completed, String> {
+        let bindings = self.bindings.get().ok_or("the node is not serving yet")?;
+        bindings.accept_move(request).await.map(|()| Completed {})
     }
 }
 

@@ -118,7 +118,7 @@ impl Members {
     }
 
     /// Returns the transport to a member.
-    fn control(&self, member: u64) -> Result<Control, String> {
+    pub(crate) fn control(&self, member: u64) -> Result<Control, String> {
         let address = self.membership.address_of(member).map_err(|error| error.to_string())?;
         Ok(Control { sockets: Arc::clone(&self.sockets), address: address.to_string() })
     }
@@ -181,9 +181,11 @@ impl Members {
             }
             ControlRequest::Snapshot => self.forward(TakeSnapshot).await,
             ControlRequest::Heartbeat(heartbeat) => self.forward(heartbeat).await,
-            ControlRequest::Pause(_) | ControlRequest::Bindings | ControlRequest::Try(_) | ControlRequest::Skip(_) => {
-                Err("use /bindings for bindings".to_owned())
-            }
+            ControlRequest::Pause(_)
+            | ControlRequest::Bindings
+            | ControlRequest::Try(_)
+            | ControlRequest::Skip(_)
+            | ControlRequest::Move(_) => Err("use /bindings for bindings".to_owned()),
         }
     }
 

@@ -217,7 +217,7 @@ keys! {
         aliases: &[],
         env: &["CLUSTER_PROTOCOL"],
         kind: Kind::Number { min: FIRST as u64, max: NEWEST as u64, unit: "(a version)" },
-        default: "8",
+        default: "9",
         doc: "The highest version of the peer protocol that this node uses. A version's features are enabled only \
              once all members support it, so a lower value on one node holds back the whole cluster.",
         since: "0.3",

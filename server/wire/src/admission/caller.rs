@@ -120,6 +120,7 @@ impl Admission {
             idempotency_key: None,
             stop: stop.clone(),
             offset_name: None,
+            is_standby: false,
         }
     }
 }

@@ -342,10 +342,13 @@ impl Broker for Client {
         subscription: &Subscription,
     ) -> Result<Box<dyn PubSubSubscriber>, Failure> {
         let subscriber = self.subscriber(subscription);
+        let mut session = self.session.clone();
+        session.caller.is_standby = subscription.is_standby;
+
         let subscription = match pattern {
-            Pattern::Commands => self.session.requests().subscribe_requests(RequestKind::Command, &subscriber).await,
-            Pattern::Queries => self.session.requests().subscribe_requests(RequestKind::Query, &subscriber).await,
-            _ => self.session.events().subscribe_events(&subscriber).await,
+            Pattern::Commands => session.requests().subscribe_requests(RequestKind::Command, &subscriber).await,
+            Pattern::Queries => session.requests().subscribe_requests(RequestKind::Query, &subscriber).await,
+            _ => session.events().subscribe_events(&subscriber).await,
         };
         let expects_response = matches!(pattern, Pattern::Commands | Pattern::Queries);
         Ok(Box::new(PubSubSubscription {
@@ -409,6 +412,10 @@ impl PubSubSubscription {
 impl PubSubSubscriber for PubSubSubscription {
     async fn next(&mut self) -> Result<IncomingMessage, Failure> {
         poll_fn(|cx| self.poll_next(cx)).await
+    }
+
+    fn activate(&self) {
+        self.subscription.activate();
     }
 
     async fn withdraw(&mut self) {

@@ -17,6 +17,9 @@ use crate::policy::filter::Filter;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
+/// The prefix of the groups in which a binding without a `group` moves between nodes. No filter applies to them.
+const OWNER_GROUP_PREFIX: &str = "kubemq-owner-";
+
 /// The longest backoff.
 pub const MAX_BACKOFF: Duration = DAY;
 /// The longest de-duplication window.
@@ -221,7 +224,8 @@ impl Settings {
     /// Returns the filter of a group. A subscriber without a group has none.
     #[must_use]
     pub fn filter_for(&self, group: &str) -> Option<&Arc<Filter>> {
-        let applies = |pattern: &str| !group.is_empty() && wildcard::matches(pattern, group);
+        let is_chosen = !group.is_empty() && !group.starts_with(OWNER_GROUP_PREFIX);
+        let applies = |pattern: &str| is_chosen && wildcard::matches(pattern, group);
         self.filters.iter().find(|(pattern, _)| applies(pattern)).map(|(_, filter)| filter)
     }
 

@@ -123,8 +123,9 @@ impl Events<'_> {
             .inspect_err(|_| self.session.count_rejected(pattern.kind(), Side::Receive))?;
         self.session.gateway.0.notices.check_wildcards(subscriber);
 
+        let caller = &self.session.caller;
         let subscription =
-            self.session.gateway.pubsub().subscribe(pattern, &subscriber.into(), &self.session.caller.access);
+            self.session.gateway.pubsub().subscribe_as(pattern, &subscriber.into(), &caller.access, caller.is_standby);
         self.session.gateway.pubsub().wait_for_propagation(self.session.gateway.replica().links()).await;
         Ok(Subscription {
             subscription,
@@ -171,10 +172,16 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    /// Makes the other nodes send no more messages for this subscription, and waits for those in transit.
+    /// Makes all nodes send no more messages for this subscription, and waits for those in transit.
     pub async fn withdraw(&mut self, gateway: &Gateway) {
         self.subscription.withdraw();
         gateway.pubsub().wait_for_propagation(gateway.replica().links()).await;
+        self.subscription.detach();
+    }
+
+    /// Makes a standby an ordinary member of its group.
+    pub fn activate(&self) {
+        self.subscription.activate();
     }
 
     /// Polls for the next message. Fails once the subscriber may no longer read the channel.
