@@ -105,7 +105,6 @@ impl Engine {
                 "retries_count": stats.retries,
                 "dead_letters_count": stats.dead_letters,
                 "dropped_count": stats.dropped,
-                "ignored_fields_count": stats.ignored_fields,
                 "in_flight": stats.in_flight,
             });
             if let Some(lag) = lag {

@@ -20,7 +20,6 @@ pub struct Metrics {
     dead_letters: AtomicU64,
     unapplied_writes: AtomicU64,
     dropped: AtomicU64,
-    ignored_fields: AtomicU64,
     in_flight: AtomicI64,
     latency: Latency,
 }
@@ -42,8 +41,6 @@ pub struct BindingStats {
     pub unapplied_writes: u64,
     /// Messages for which the transform had no output.
     pub dropped: u64,
-    /// Fields of confirmed messages that the target did not store.
-    pub ignored_fields: u64,
     /// Requests in flight.
     pub in_flight: u64,
     /// How long requests took, retries included.
@@ -83,12 +80,6 @@ impl Metrics {
         self.retries.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn count_ignored_fields(&self, count: u64) {
-        if count > 0 {
-            self.ignored_fields.fetch_add(count, Ordering::Relaxed);
-        }
-    }
-
     /// Counts a message that was dead-lettered or skipped.
     pub(crate) fn count_dead_letter(&self) {
         self.dead_letters.fetch_add(1, Ordering::Relaxed);
@@ -117,7 +108,6 @@ impl Metrics {
             dead_letters: load(&self.dead_letters),
             unapplied_writes: load(&self.unapplied_writes),
             dropped: load(&self.dropped),
-            ignored_fields: load(&self.ignored_fields),
             in_flight: u64::try_from(self.in_flight.load(Ordering::Relaxed)).unwrap_or(0),
             latency: self.latency.read(),
         }

@@ -16,7 +16,7 @@ use crate::viewer::Viewer;
 type BindingMetric = (&'static str, &'static str, MetricType, fn(&Status) -> u64);
 
 /// The metrics reported for each binding.
-const BINDING_METRICS: [BindingMetric; 14] = [
+const BINDING_METRICS: [BindingMetric; 13] = [
     ("requests_count", "requests sent to the target", MetricType::COUNTER, |of| of.stats.requests.0),
     ("requests_volume", "bytes of data in requests to the target", MetricType::COUNTER, |of| of.stats.requests.1),
     ("responses_count", "responses from the target", MetricType::COUNTER, |of| of.stats.responses.0),
@@ -33,9 +33,6 @@ const BINDING_METRICS: [BindingMetric; 14] = [
         of.stats.unapplied_writes
     }),
     ("dropped_total", "messages for which the transform had no output", MetricType::COUNTER, |of| of.stats.dropped),
-    ("ignored_fields_total", "fields of messages that the target did not store", MetricType::COUNTER, |of| {
-        of.stats.ignored_fields
-    }),
     ("in_flight", "requests in flight to the target", MetricType::GAUGE, |of| of.stats.in_flight),
     (
         "rejected_in_a_row",
