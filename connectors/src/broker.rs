@@ -309,6 +309,12 @@ pub trait Broker: Send + Sync + 'static {
         Ok(())
     }
 
+    /// Marks a subscription's saved offset as used, so that retention spares the events after it. Only the local broker
+    /// does that.
+    async fn refresh_offset(&self, _subscription: &Subscription) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Returns the sequence after which a subscription resumes. Only the local broker knows it.
     fn saved_offset(&self, _subscription: &Subscription) -> Option<u64> {
         None

@@ -16,6 +16,7 @@ use crate::machine::reclaim::discard::discard_bodies_after;
 use crate::node::startup::last_stamp;
 use crate::state_machine::RestoreError;
 use crate::status::Member;
+use crate::time::Stamp;
 use crate::types::{self, Entry, Malformed, Proposal};
 
 /// Max bytes per read when the log is searched for the membership.
@@ -73,8 +74,7 @@ impl StoppedNode {
     pub async fn found_alone(&self, node: u64, member: Member, operations: &[Bytes]) -> Result<(), Error> {
         let state = self.log.state();
         let last = state.last.ok_or_else(|| Error::Membership("the log is empty".to_owned()))?;
-        let in_snapshot = self.snapshot_meta().await?.last;
-        let stamp = last_stamp(&self.log).await?.filter(|last| last.time > in_snapshot.time).unwrap_or(in_snapshot);
+        let stamp = self.last_stamp().await?;
         let term = state.vote.term.max(last.term) + 1;
         let id = |after: u64| storage::LogId { term, node, index: last.index + after };
 
@@ -112,6 +112,23 @@ impl StoppedNode {
         // The commit index is written together with the next frame.
         self.log.save_committed(end);
         Ok(self.log.save_node_id(node).await?)
+    }
+
+    /// Returns the wall-clock time of the last entry, in nanoseconds since the Unix epoch.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the log or the snapshot cannot be read.
+    pub async fn last_wall_time(&self) -> Result<u64, Error> {
+        let stamp = self.last_stamp().await?;
+
+        Ok(stamp.offset.to_wall_time(stamp.time))
+    }
+
+    async fn last_stamp(&self) -> Result<Stamp, Error> {
+        let in_snapshot = self.snapshot_meta().await?.last;
+
+        Ok(last_stamp(&self.log).await?.filter(|last| last.time > in_snapshot.time).unwrap_or(in_snapshot))
     }
 
     /// Returns the metadata of the snapshot that the log points to, or the default if there is none.

@@ -323,6 +323,13 @@ impl<'a> ConfigReader<'a> {
         if !text.is_empty() {
             let field = if self.is_from_api() && secrets::is_referred_to(tree) { field.secret() } else { *field };
             crate::values::normalize(&field, &text).map_err(|failure| failure.to_string())?;
+            field.require_unit(&text).map_err(|problem| {
+                if field.secret {
+                    format!("`{name}` needs a unit: s, m, h or d")
+                } else {
+                    format!("`{name}`: {problem}")
+                }
+            })?;
         }
         Ok(text)
     }

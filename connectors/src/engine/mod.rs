@@ -122,6 +122,13 @@ impl Engine {
         Box::pin(async move { worker.save_start(since).await })
     }
 
+    /// Keeps the default retention from deleting the stored events that a binding has yet to read, even if it is paused
+    /// or cannot start. It must be called again before the binding's offsets lapse. The binding need not run here.
+    pub fn hold_events(&self, binding: &Binding) -> BoxFuture<'static, Result<(), crate::Failure>> {
+        let worker = Worker::new(binding.clone(), Arc::clone(&self.local_broker));
+        Box::pin(async move { worker.hold_events().await })
+    }
+
     /// Runs exactly these bindings. Unchanged bindings keep running. A changed binding finishes its in-flight work,
     /// stops and restarts. Call this on the runtime that the bindings should run on.
     pub fn apply(&self, bindings: Vec<Binding>) -> BoxFuture<'_, ()> {

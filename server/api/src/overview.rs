@@ -178,6 +178,9 @@ pub enum FindingCode {
     ProtectionIgnored,
     /// A node's worker threads have been fully busy for ten seconds or more. The subject is the node.
     WorkersSaturated,
+    /// Events are older than the default retention, and stay because an offset has not read them. The subject is the
+    /// channel.
+    RetentionHeld,
 }
 
 /// How urgent a problem is.

@@ -10,7 +10,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | `state` | The [`State`], its operations, its snapshots and its memory |
-//! | `channel`, `timers`, `catalog`, `origins`, `keys`, `producers`, `transactions` | The parts of the state |
+//! | `channel`, `timers`, `catalog`, `origins`, `keys`, `producers`, `transactions`, `first_sequences` | The parts of the state |
 //! | `runs`, `packed`, `due_window`, `topic`, `quota_table` | The index of a channel's messages; its packed prefix; the delayed messages that are due next; a channel as a Kafka topic; the usage of quotas |
 //! | `effect`, `copies`, `packed_sizes` | The results of applying an entry; the messages that were stored again; the sizes of packed events |
 //! | `operation` | The changes that entries contain, and their encoding |
@@ -29,6 +29,7 @@ mod cursors;
 mod due_window;
 mod effect;
 mod failed_deliveries;
+mod first_sequences;
 mod groups;
 mod keys;
 mod levels;

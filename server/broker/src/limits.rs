@@ -75,6 +75,15 @@ pub(crate) const BATCH_UNIT_BYTES: usize = 64;
 /// The highest offset that a mirror takes from its source. It leaves sequences for the records after the cutover.
 pub const MAX_COPIED_OFFSET: u64 = 1 << 53;
 
+/// The min number of sequences that a restore skips.
+pub const MIN_RESTORE_GAP: u64 = 1_000_000_000;
+
+/// The highest sequence that a restore skips to. Kafka's offsets are signed.
+pub const MAX_SKIPPED_SEQUENCE: u64 = 1 << 62;
+
+/// Max number of deleted idle channels whose next sequence is kept. Beyond it, all new channels start higher.
+pub const MAX_KEPT_SEQUENCES: usize = 100_000;
+
 /// Max number of partitions of a topic.
 pub const MAX_PARTITIONS: u16 = 1_024;
 

@@ -65,7 +65,7 @@ pub(crate) struct TopicState {
     pub(crate) savings: Savings,
     /// The first record of each open transaction, by its sequence.
     pub(crate) open: BTreeMap<u64, FirstRecord>,
-    /// The sequence below which events were trimmed. `None` until records are aborted or a mirror has a gap.
+    /// The sequence below which events were trimmed. `None` until records are aborted or sequences are skipped.
     pub(crate) start: Option<u64>,
     /// When records were last aborted or skipped, in nanoseconds. Older protocol levels do not record it.
     pub(crate) last_gap_at: Option<u64>,

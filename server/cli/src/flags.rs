@@ -32,13 +32,22 @@ where
     }
 }
 
-/// Returns a parser for a duration that the broker acts on, such as a TTL. A bare number means seconds, with a warning.
+/// Returns a parser for a duration that the broker acts on, such as a delay. A bare number means seconds, with a warning.
 pub(crate) fn seconds<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
 where
     T: TryFrom<u64> + PartialOrd + Display + Clone + Send + Sync + 'static,
 {
     let parse = integer("seconds", range);
     move |text| parse(text).inspect(|_| warn_if_no_unit(text))
+}
+
+/// Returns a parser for a TTL in seconds. It needs a unit, unless it is 0.
+pub(crate) fn ttl<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
+where
+    T: TryFrom<u64> + PartialOrd + Display + Clone + Send + Sync + 'static,
+{
+    let parse = integer("seconds", range);
+    move |text| quantities::require_unit(text, "seconds").and_then(|()| parse(text))
 }
 
 /// Warns that a bare number is read as seconds.

@@ -26,10 +26,10 @@ const NESTED_SETTINGS: [&str; 2] = ["backoff", "filters"];
   kubemq rules unset queues 'orders.*' backoff
   kubemq rules delete queues 'orders.*'
 
-Settings of queues: maxReceiveCount, deadLetterQueue, maxAge, onExpiry,
-  maxMessages, maxBytes, overflow, maxDelay, backoff.first, backoff.factor,
-  backoff.max, processingTimeout, batchWait, dedupBy, dedupWindow, orderBy,
-  priorityBy, deliverAt, delayKey
+Settings of queues: maxReceiveCount, deadLetterQueue, onReceiveLimit, maxAge,
+  onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff.first,
+  backoff.factor, backoff.max, processingTimeout, batchWait, dedupBy,
+  dedupWindow, orderBy, priorityBy, deliverAt, delayKey
 Settings of events_store: maxAge, maxMessages, maxBytes, dedupBy, dedupWindow,
   compactBy, offloadAfter, startPosition, filters.GROUP
 Settings of events: filters.GROUP

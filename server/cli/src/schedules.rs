@@ -101,7 +101,7 @@ struct Set {
     #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
     /// TTL of each queue message; 0 means that it never expires
-    #[arg(short, long, value_name = "TIME", default_value = "0", value_parser = crate::flags::seconds::<u32>(0..=u32::MAX))]
+    #[arg(short, long, value_name = "TIME", default_value = "0", value_parser = crate::flags::ttl::<u32>(0..=u32::MAX))]
     expiration: u32,
     /// Max number of times that a queue message may be received; 0 uses the broker's limit
     #[arg(short = 'r', long, value_name = "TIMES", default_value_t = 0, value_parser = integer::<u32>("times", 0..=u32::MAX))]

@@ -7,7 +7,7 @@
 //! | `cluster/epochs/ID` | The time of a restore or a recovery, which starts a leader epoch for Kafka clients |
 //! | `cluster/leader-changes` | How often Kafka clients had to look for the leader within that epoch |
 //! | `cluster/brokers/LISTENER` | The Kafka broker id of each advertised address |
-//! | `cluster/receive-limits/COUNT` | Exists if a node has had this default receive limit |
+//! | `cluster/receive-limits/COUNT` | Left by version 0.7.0, and unused |
 //! | `cluster/hold` | Exists while the cluster is on hold |
 //! | `bucket/claim`, `bucket/suspended` | The cluster's claim to its bucket, and that a hold has suspended it |
 //! | `jobs/…` | Running and ended jobs |
@@ -46,7 +46,7 @@ pub const HOLD: &str = "cluster/hold";
 pub const USER_PREFIX: &str = "users/";
 /// The prefix of the documents with the ids of the Kafka brokers.
 pub(crate) const KAFKA_BROKERS: &str = "cluster/brokers/";
-/// The prefix of the documents that record the default receive limits.
+/// The prefix of the documents in which version 0.7.0 recorded the default receive limits. Nothing reads them.
 pub(crate) const DEFAULT_RECEIVE_LIMITS: &str = "cluster/receive-limits/";
 /// The prefix of the members' own documents.
 pub(crate) const MEMBERS: &str = "members/";

@@ -26,6 +26,8 @@ pub struct Field {
     pub secret: bool,
     /// Whether it names files or directories of the server, so that `~` is the home directory.
     pub is_path: bool,
+    /// Whether it is a duration after which data is deleted, so that a setting must state its unit.
+    pub deletes_data: bool,
     /// The default value; empty if there is none.
     pub default: &'static str,
     /// An example value.
@@ -50,6 +52,7 @@ impl Field {
             required: false,
             secret,
             is_path,
+            deletes_data: false,
             default: "",
             example: "",
             about,
@@ -143,6 +146,13 @@ impl Field {
         self
     }
 
+    /// Marks the field as a duration after which data is deleted.
+    #[must_use]
+    pub const fn deletes_data(mut self) -> Self {
+        self.deletes_data = true;
+        self
+    }
+
     /// Sets the default value.
     #[must_use]
     pub const fn default(mut self, value: &'static str) -> Self {
@@ -190,6 +200,18 @@ impl Field {
         if text.trim() == self.default { None } else { quantities::missing_unit(text, self.implicit_unit()?) }
     }
 
+    /// Checks that a duration which deletes data has a unit, or is 0. This is for settings. The numbers in requests come
+    /// from programs.
+    ///
+    /// # Errors
+    ///
+    /// A message that shows how to write the value.
+    pub fn require_unit(&self, text: &str) -> Result<(), String> {
+        let unit = if let Kind::Number { .. } = self.kind { self.implicit_unit() } else { Some("seconds") };
+
+        unit.filter(|_| self.deletes_data).map_or(Ok(()), |unit| quantities::require_unit(text, unit))
+    }
+
     /// Parses a value and checks its bounds.
     ///
     /// # Errors
@@ -210,6 +232,20 @@ const fn ends_with(name: &str, suffix: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_duration_that_deletes_data_needs_a_unit_unless_its_name_has_one() {
+        let ttl = Field::seconds("ttl", 0, 1 << 30, "");
+
+        for text in ["30", " +30 ", "1_000", "1e3", "0x1e"] {
+            assert!(ttl.deletes_data().require_unit(text).is_err(), "{text}");
+            assert_eq!(ttl.require_unit(text), Ok(()));
+            assert_eq!(Field { name: "ttl_seconds", ..ttl.deletes_data() }.require_unit(text), Ok(()));
+        }
+        for text in ["0", "30s", "1h30m"] {
+            assert_eq!(ttl.deletes_data().require_unit(text), Ok(()));
+        }
+    }
 
     #[test]
     fn the_name_of_a_number_declares_its_unit() {

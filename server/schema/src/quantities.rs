@@ -86,10 +86,33 @@ pub fn format_size(bytes: u64) -> String {
 pub fn missing_unit(text: &str, unit: &str) -> Option<String> {
     let text = text.trim();
     let suffix = time_suffix(unit)?;
-    let (number, rest) = Number::read(text)?;
 
-    (rest.is_empty() && number.digits > 0)
+    is_bare_number(text)
         .then(|| format!("{text} has no unit and is read in {unit}: write {text}{suffix}, or the unit that you mean"))
+}
+
+/// Rejects a number other than zero without a unit, for a duration after which data is deleted. `unit` is the one that
+/// the number most likely has.
+///
+/// # Errors
+///
+/// A message that shows how to write the duration.
+pub fn require_unit(text: &str, unit: &str) -> Result<(), String> {
+    let text = text.trim();
+    if !is_bare_number(text) {
+        return Ok(());
+    }
+
+    let suffix = time_suffix(unit).unwrap_or("s");
+    Err(format!(
+        "{text} needs a unit, because this duration deletes data: write {text}{suffix} for {unit}, {text}h for hours or \
+         {text}d for days"
+    ))
+}
+
+/// Returns whether `text` is a number other than zero, and nothing else.
+fn is_bare_number(text: &str) -> bool {
+    Number::read(text).is_some_and(|(number, rest)| rest.is_empty() && number.digits > 0)
 }
 
 /// Returns the shortest spelling of a unit of time, such as `m` for `minutes`.

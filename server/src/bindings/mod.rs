@@ -10,6 +10,7 @@ mod changes;
 mod check;
 mod cluster;
 pub(crate) mod definitions;
+mod holds;
 mod local;
 mod moves;
 mod reconcile;

@@ -48,6 +48,8 @@ pub(super) async fn run(
     starts::save(local.engine(), &files, Some(started_at.0)).await;
     let following = starts::follow(Arc::clone(local.engine()), defined.clone(), runtime.clock.clone());
     drop(runtime.tasks.spawn("binding-starts", OnFailure::Log, following));
+    let holding = super::holds::refresh(Arc::clone(local.engine()), defined.clone(), gateway.clone());
+    drop(runtime.tasks.spawn("binding-holds", OnFailure::Log, holding));
 
     // A node that has never had a binding sends no heartbeats. Until it has read the definitions from the log, a binding
     // could advance an offset that it shares with one of those.

@@ -283,7 +283,8 @@ impl Checked {
         let rules = retention::parse(&self.text(&keys::RETENTION_RULES)).unwrap_or_default();
         let [offsets, idle] = [&keys::OFFSET_RETENTION, &keys::IDLE_CHANNELS].map(|key| nonzero(key).map(minutes));
         let offload_after = keys::duration_or_off(&self.text(&keys::OFFLOAD_AFTER)).unwrap_or_default();
-        Retention { defaults: all, rules, offset_ttl: offsets, idle, offload_after }
+        let spares_unread = self.origin(&keys::RETENTION) == Some(&Origin::Default);
+        Retention { defaults: all, spares_unread, rules, offset_ttl: offsets, idle, offload_after }
     }
 
     fn pubsub_limits(&self) -> pubsub::Limits {
@@ -436,14 +437,14 @@ mod tests {
         assert_eq!(with(&[("LIMITS_INDEX", "auto")]).unwrap().memory.index_bytes, None);
         let key_bytes = |text| with(&[("LIMITS_KEYS", text)]).unwrap().memory.key_bytes;
         assert_eq!((key_bytes("2GiB"), key_bytes("auto")), (Some(2 << 30), None));
-        let kept = with(&[("STORE_MAX_RETENTION", "5"), ("STORE_MAX_MESSAGES", "6"), ("STORE_MAX_QUEUE_SIZE", "7")]);
+        let kept = with(&[("STORE_MAX_RETENTION", "5m"), ("STORE_MAX_MESSAGES", "6"), ("STORE_MAX_QUEUE_SIZE", "7")]);
         let keep = RetentionLimits { age: Some(Duration::from_secs(300)), events: Some(6), bytes: Some(7) };
         assert_eq!(kept.unwrap().retention.defaults, keep);
         assert_eq!(with(&[("STORE_MAX_RETENTION", "0")]).unwrap().retention.defaults, RetentionLimits::default());
         let offsets = |minutes| with(&[("STORE_READER_RETENTION", minutes)]).unwrap().retention.offset_ttl;
-        assert_eq!((offsets("2"), offsets("0")), (Some(Duration::from_secs(120)), None));
+        assert_eq!((offsets("2m"), offsets("0")), (Some(Duration::from_secs(120)), None));
         let idle = |minutes| with(&[("STORE_MAX_PURGE_INACTIVE", minutes)]).unwrap().retention.idle;
-        assert_eq!((idle("3"), idle("0")), (Some(Duration::from_secs(180)), None));
+        assert_eq!((idle("3m"), idle("0")), (Some(Duration::from_secs(180)), None));
         let rules = with(&[("STORE_RETENTION", "a.*: events=5")]).unwrap().retention;
         assert_eq!((rules.limits_for("a.b").events, rules.limits_for("b").events), (Some(5), None));
         assert!(with(&[("STORE_RETENTION", "a.*: events=none")]).is_err());
@@ -458,14 +459,29 @@ mod tests {
     }
 
     #[test]
-    fn the_file_that_kubemq_writes_is_accepted() {
-        let file = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/samples/kubemq-2.4.yaml");
-        let config = Config::load(&Sources { file: Some(file), ..Sources::default() }).unwrap();
+    fn the_file_that_kubemq_writes_is_accepted_once_its_retention_has_units() {
+        let original = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/samples/kubemq-2.4.yaml");
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, std::fs::read_to_string(&original).unwrap().replace(": 1440", ": 1440m")).unwrap();
+
+        let rejected = Config::load(&Sources { file: Some(original), ..Sources::default() }).unwrap_err();
+        assert_eq!(rejected.to_string().matches("write 1440m for minutes").count(), 2, "{rejected}");
+
+        let config = Config::load(&Sources { file: Some(file.path().into()), ..Sources::default() }).unwrap();
         assert_eq!(config.rest.options.body_limit, 104_857_600);
 
         let others: Vec<_> =
             config.warnings.iter().filter(|it| !it.contains("has no effect in this version")).collect();
-        assert!(matches!(others[..], [only] if only.contains("1440 has no unit")), "{others:?}");
+        assert!(others.is_empty(), "{others:?}");
+    }
+
+    #[test]
+    fn only_the_default_retention_spares_unread_events() {
+        let default = with(&[]).unwrap().retention;
+        let configured = with(&[("STORE_MAX_RETENTION", "7d")]).unwrap().retention;
+
+        assert_eq!(default, Retention::default());
+        assert_eq!(configured, Retention { spares_unread: false, ..default });
     }
 
     #[test]

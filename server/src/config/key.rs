@@ -48,5 +48,6 @@ pub(super) fn read(key: &Key, tree: &Tree, resolver: &Resolver) -> Result<Value,
             return Err("refers to a variable or file that is empty".to_owned());
         }
     }
+    key.require_unit(&text)?;
     key.parse(text.trim()).map_err(|invalid| invalid.message)
 }

@@ -54,10 +54,8 @@ fn rule(text: &str) -> Result<(String, RetentionLimits), String> {
 }
 
 fn age(text: &str) -> Result<Duration, String> {
-    // The global retention is in minutes, so a bare number here would be ambiguous.
-    if text.ends_with(|last: char| last.is_ascii_digit()) {
-        return Err(format!("the age {text:?} needs a unit: s, m, h or d"));
-    }
+    quantities::require_unit(text, "seconds").map_err(|problem| format!("the age {problem}"))?;
+
     let age = quantities::duration(text, "seconds")?;
     if age < Duration::from_secs(1) { Err(format!("the age {text} is less than 1s")) } else { Ok(age) }
 }

@@ -121,9 +121,9 @@ pub fn example() -> String {
 }
 
 /// Returns whether a copy of the example must not state this key's default. Stating `requireClientId` turns a check off,
-/// and stating `protocol` would hold a cluster back after its next upgrade.
+/// stating `protocol` would hold a cluster back after its next upgrade, and stating `maxRetention` deletes unread events.
 fn is_commented_out(key: &Key) -> bool {
-    [keys::REQUIRE_CLIENT_ID.name, keys::PROTOCOL.name].contains(&key.name)
+    [keys::REQUIRE_CLIENT_ID.name, keys::PROTOCOL.name, keys::RETENTION.name].contains(&key.name)
 }
 
 fn wrap(text: &str, width: usize) -> Vec<String> {

@@ -70,6 +70,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("bytes in the name of a pub/sub channel", Bytes(kubemq_proto::validate::MAX_SUBJECT_BYTES as u64)),
     ("nodes whose recent batches are remembered for deduplication", Count(broker::MAX_ORIGINS)),
     ("batches per node whose results are remembered for retries", Count(broker::BATCHES_KEPT as u64)),
+    ("removed idle channels whose next sequence is kept", Count(broker::MAX_KEPT_SEQUENCES as u64)),
     ("offsets of clients and groups stored for one channel", Count(broker::MAX_CURSORS_PER_CHANNEL as u64)),
     ("message ranges in one settlement", Count(broker::MAX_SEQUENCE_RANGES as u64)),
     ("messages in one move", Count(broker::MAX_MOVE_ITEMS as u64)),

@@ -39,8 +39,8 @@ pub(crate) async fn run(source: BackupSource, directory: Directory, format: Form
         "Start this node, alone or with --peers, and any other nodes with empty data directories.\n\
          Bindings, retention and expiry are on hold until you run `kubemq cluster resume`.\n\
          Users have the passwords and grants of the backup, even if they were deleted since.\n\
-         Messages that were consumed after the backup are delivered again, and the sequence numbers that were assigned \
-         after it are assigned again."
+         Messages that were consumed after the backup are delivered again.\n\
+         New stored events get much higher sequences, so that readers with their own position miss none."
     ));
     if source.is_in_bucket() || !summary.objects.is_empty() {
         output::note(format_args!("{}", offline::ADOPT_ADVICE));

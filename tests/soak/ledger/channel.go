@@ -51,6 +51,8 @@ type Channel struct {
 	onRestore []func()
 	// Aborted transactions leave gaps in the sequences.
 	hasGaps bool
+	// A restore leaves a gap of at least restoreGap sequences.
+	isRestored bool
 }
 
 // NewChannel returns an empty history. A body has at least 8 bytes.
@@ -175,6 +177,7 @@ func (b *Backup) Restore() {
 	c.lock.Lock()
 	defer c.lock.Unlock()
 
+	c.isRestored = true
 	for number := range c.messages {
 		message := &c.messages[number]
 		if number >= b.excluded {

@@ -1,5 +1,8 @@
 package ledger
 
+// restoreGap is the min number of sequences that a restore skips.
+const restoreGap = 1_000_000_000
+
 // Reader checks a consumer of stored events: it gets every acknowledged one, in the order in which they were sent.
 type Reader struct {
 	channel   *Channel
@@ -49,7 +52,8 @@ func (r *Reader) Receive(sequence uint64, body []byte) error {
 	c.lock.Lock()
 	defer c.lock.Unlock()
 
-	isNext := sequence == r.sequence+1 || c.hasGaps && sequence > r.sequence
+	passesGap := c.hasGaps && sequence > r.sequence || c.isRestored && sequence > r.sequence+restoreGap
+	isNext := sequence == r.sequence+1 || passesGap
 	if !r.mayRepeat && !isNext {
 		return c.errorf("sequence %d followed sequence %d", sequence, r.sequence)
 	}

@@ -34,6 +34,49 @@ async fn an_applied_binding_gets_the_events_from_before_it_has_a_node() {
     wait_for_bodies(&api, "copies", &["1", "2"]).await;
 }
 
+const OFFSETS: &str = "/channels/events_store/sales/subscribers";
+
+/// Defines a binding that reads the channel `sales`.
+async fn define_archive(api: &Api, start_from: &str) {
+    let source = json!({"kind": "kubemq.events-store", "properties": {"channel": "sales", "start_from": start_from}});
+    let spec = json!({"source": source, "target": endpoint("queue", "copies")});
+
+    api.ok("PUT", "/bindings/archive", &json!({"spec": spec})).await;
+}
+
+#[tokio::test]
+async fn a_binding_that_has_never_run_holds_its_events_with_an_offset() {
+    let server = Server::start_with(crate::settings::options(&["cluster.hold=true"])).await;
+    let api = Api::of(&server);
+    Client::connect(&server.grpc()).await.store("sales", [1, 2]).await;
+
+    define_archive(&api, "first").await;
+
+    api.get_when(OFFSETS, |offsets| offsets["items"][0]["lag"] == 2).await;
+}
+
+#[tokio::test]
+#[ignore = "depends on a duration: tests/run timing"]
+async fn timing_the_offset_of_a_paused_binding_does_not_lapse() {
+    let server = Server::start_with(crate::settings::options(&["store.readerRetention=1m"])).await;
+    let api = Api::of(&server);
+    define_archive(&api, "new").await;
+    server.manage(&["bindings", "pause", "archive"]).await;
+    api.get_when("/bindings/archive", |binding| binding["status"]["state"] == "paused").await;
+
+    // This offset is younger than the binding's, and is removed when it lapses.
+    let client = Client::connect(&server.grpc()).await;
+    let subscription = client.read(kubemq_tests::stored::from_first("sales", "gone")).await;
+    api.get_when(OFFSETS, |offsets| offsets.to_string().contains("gone")).await;
+    drop(subscription);
+
+    let left = wait_until("an offset to lapse", 3 * WAIT_TIMEOUT, async || {
+        sleep(Duration::from_secs(1)).await;
+        Some(api.get(OFFSETS).await.to_string()).filter(|offsets| !offsets.contains("gone"))
+    });
+    assert!(left.await.contains("bindings-archive"));
+}
+
 #[tokio::test]
 async fn a_paused_binding_gets_the_events_of_a_channel_that_was_created_again() {
     let server = Server::start().await;

@@ -21,6 +21,7 @@ async fn a_hint_names_the_real_cause() {
     typed(&server, "events_store send sales x", 0).await;
 
     for (line, code, expected) in [
+        ("queues send later x --expiration 600", 2, "write 600s for seconds"),
         ("queues send later x --delay 600", 0, "600 has no unit and is read in seconds"),
         ("queues browse odrers", 1, "did you mean queues/orders?"),
         ("queues info odrers", 3, "did you mean 'orders'?"),

@@ -46,11 +46,26 @@ async fn dead_letters_do_not_expire() {
 }
 
 #[tokio::test]
+async fn every_receive_limit_leads_to_a_dead_letter_queue() {
+    let (server, client) = connected().await;
+    server.manage(&["rules", "set", "queues", "ruled", "maxReceiveCount=2"]).await;
+    let own_limit = QueueMessagePolicy { max_receive_count: 2, ..QueueMessagePolicy::default() };
+
+    let _by_rule = send_and_nack(&client, "ruled", QueueMessagePolicy::default(), 2).await;
+    let _by_sender = send_and_nack(&client, "asked", own_limit.clone(), 2).await;
+    server.wait_for_queue("ruled.dead", &["job"]).await;
+    server.wait_for_queue("asked.dead", &["job"]).await;
+
+    let _long = send_and_nack(&client, &"q".repeat(256), own_limit, 2).await;
+    let are_dead = async || (server.metric("kubemq_dead_letter_total") == 3.0).then_some(());
+    wait_until("three dead letters", WAIT_TIMEOUT, are_dead).await;
+}
+
+#[tokio::test]
 async fn the_default_receive_limit_keeps_a_dead_letter_unless_a_rule_or_strict_mode_drops_it() {
-    let start = async |compatibility: &[&str]| {
-        let arguments = [&["--set", "queue.maxReceiveCount=2"], compatibility].concat();
-        Server::start_with(Options { arguments: arguments.into_iter().map(Into::into).collect(), ..Options::default() })
-            .await
+    let start = async |compatibility: &str| {
+        let arguments = with_settings(&["queue.maxReceiveCount=2", compatibility]);
+        Server::start_with(Options { arguments, ..Options::default() }).await
     };
     let assert_dropped = async |server: &Server, queue: &str| {
         let client = Client::connect(&server.grpc()).await;
@@ -59,7 +74,7 @@ async fn the_default_receive_limit_keeps_a_dead_letter_unless_a_rule_or_strict_m
         wait_until("the message to be dropped", WAIT_TIMEOUT, is_dropped).await;
     };
 
-    let server = start(&[]).await;
+    let server = start("compatibility=lenient").await;
     let client = Client::connect(&server.grpc()).await;
     let _stream = send_and_nack(&client, "orders", QueueMessagePolicy::default(), 2).await;
     let is_listed = |overview: &serde_json::Value| overview.to_string().contains("orders.dead holds 1 dead letter");
@@ -67,35 +82,17 @@ async fn the_default_receive_limit_keeps_a_dead_letter_unless_a_rule_or_strict_m
     server.manage(&["queues", "redrive", "orders.dead"]).await;
     server.wait_for_queue("orders", &["job"]).await;
 
-    server.manage(&["rules", "set", "queues", "ruled", "maxReceiveCount=2"]).await;
+    server.manage(&["rules", "set", "queues", "ruled", "onReceiveLimit=drop"]).await;
     assert_dropped(&server, "ruled").await;
-    assert_dropped(&start(&["--set", "compatibility=strict"]).await, "orders").await;
+    assert_dropped(&start("compatibility=strict").await, "orders").await;
+
+    let named = QueueMessagePolicy { max_receive_queue: "own".into(), ..QueueMessagePolicy::default() };
+    let _stream = send_and_nack(&client, "ruled", named, 2).await;
+    server.wait_for_queue("own", &["job"]).await;
 }
 
 fn with_settings(settings: &[&str]) -> Vec<String> {
     settings.iter().flat_map(|setting| ["--set".to_owned(), (*setting).to_owned()]).collect()
-}
-
-#[tokio::test]
-async fn a_message_that_was_sent_under_an_earlier_default_limit_is_kept() {
-    let arguments = with_settings(&["queue.maxReceiveCount=2"]);
-    let mut server = Server::start_with(Options { arguments, ..Options::default() }).await;
-    // The node records its default as soon as it serves, so before these round trips are complete.
-    let stream = send_and_nack(&Client::connect(&server.grpc()).await, "first", QueueMessagePolicy::default(), 2).await;
-    server.wait_for_queue("first.dead", &["job"]).await;
-    drop(stream);
-    server.fill("orders", &["job"]).await;
-
-    server.stop().await;
-    server.options().arguments = with_settings(&["queue.maxReceiveCount=5"]);
-    server.restart().await;
-
-    let mut stream = Client::connect(&server.grpc()).await.downstream().await;
-    for _ in 0..2 {
-        let (transaction, _) = stream.hold("orders", 1).await;
-        stream.send(settle(Kind::NAckAll, &transaction)).await;
-    }
-    server.wait_for_queue("orders.dead", &["job"]).await;
 }
 
 #[tokio::test]
@@ -117,6 +114,7 @@ async fn a_message_is_retried_until_its_dead_letter_queue_can_be_created() {
 #[tokio::test]
 async fn dropped_messages_are_counted_and_logged_once() {
     let (server, client) = connected().await;
+    server.manage(&["rules", "set", "queues", "limited", "onReceiveLimit=drop"]).await;
     let limited = QueueMessagePolicy { max_receive_count: 2, ..QueueMessagePolicy::default() };
     let _stream = send_and_nack(&client, "limited", limited, 2).await;
     client.fill("emptied", ["1", "2", "3"]).await;

@@ -292,7 +292,9 @@ async fn confluent_kafka_survives_a_failover_and_a_restore(packages: &str) {
     let mut restored = Server::prepare(with_kafka(Options::default(), &[&port]));
     printed(&kubemq(&["backup", "restore", &backup, "--data", restored.data().to_str().unwrap()]).await, 0);
     restored.restart().await;
-    assert_eq!(round_trip("new"), "2:new");
+    let read = round_trip("new");
+    let end = Connection::open(&addresses[survivor]).await.offset("orders", 0, super::raw::LATEST).await.unwrap();
+    assert_eq!(read, format!("{}:new", end - 1));
 
     drop(input);
     assert!(client.wait().unwrap().success());

@@ -45,7 +45,8 @@ async fn check_id_of_new_topic(kafka: &mut Connection, earlier_upper_half: u64) 
     let id = kafka.call(12, &metadata_request("later")).await.topics[0].topic_id;
     let lost_id = format!("{earlier_upper_half:016x}{:016x}", id.as_u64_pair().1);
 
-    let mut request = fetch_request("", 0, 0).with_max_wait_ms(0);
+    let first = kafka.offset("later", 0, LATEST).await.unwrap();
+    let mut request = fetch_request("", 0, first).with_max_wait_ms(0);
     request.topics[0].topic_id = id;
     assert_eq!(fetched(&kafka.call(13, &request).await).err(), None);
 
@@ -83,7 +84,11 @@ async fn a_restore_starts_an_epoch_and_a_restart_does_not() {
     printed(&kubemq(&["backup", "restore", &file, "--data", restored.data().to_str().unwrap()]).await, 0);
     restored.restart().await;
     let mut kafka = Connection::open(&address(&restored)).await;
-    kafka.produce(TOPIC, 0, batch_of(&["new"; 5])).await.unwrap();
+    assert_eq!(end_of(&mut kafka, 0, 0).await, (0, 2));
+    let end = kafka.produce(TOPIC, 0, batch_of(&["new"; 5])).await.unwrap() + 5;
+
+    // A consumer that has kept its own position, but no epoch, misses none of the new records.
+    assert_eq!(fetched(&kafka.call(12, &fetch_request(TOPIC, 0, 4)).await).unwrap().len(), 5);
 
     let epoch = current_epoch(&mut kafka).await;
     assert_eq!(fetch_in(&mut kafka, 0, 4).await, Err(FENCED_LEADER_EPOCH));
@@ -95,19 +100,19 @@ async fn a_restore_starts_an_epoch_and_a_restart_does_not() {
 
     assert_eq!(kafka.call(12, &metadata_request(TOPIC)).await.topics[0].topic_id, saved_id);
     check_id_of_new_topic(&mut kafka, saved_id.as_u64_pair().0).await;
-    check_epochs_of_commits(&mut kafka, epoch, 7).await;
+    check_epochs_of_commits(&mut kafka, epoch, end).await;
 
     let growth = CreatePartitionsTopic::default().with_name(text(TOPIC)).with_count(2).with_assignments(None);
     kafka.call(3, &CreatePartitionsRequest::default().with_topics(vec![growth])).await;
-    kafka.produce(TOPIC, 1, batch_of(&["new"])).await.unwrap();
+    let first = kafka.produce(TOPIC, 1, batch_of(&["new"])).await.unwrap();
     restored.kill();
     restored.restart().await;
 
     let mut kafka = Connection::open(&address(&restored)).await;
     assert_eq!(current_epoch(&mut kafka).await, epoch);
-    assert_eq!(end_of(&mut kafka, 0, epoch).await, (epoch, 7));
+    assert_eq!(end_of(&mut kafka, 0, epoch).await, (epoch, end));
     assert_eq!(end_of(&mut kafka, 0, 0).await, (0, 2));
-    assert_eq!(end_of(&mut kafka, 1, 0).await, (0, 0));
+    assert_eq!(end_of(&mut kafka, 1, 0).await, (0, first));
 }
 
 /// Waits until Metadata has this many replicas in sync and an epoch above `earlier`. Returns the leader and the epoch.

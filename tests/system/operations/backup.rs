@@ -5,11 +5,14 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::process::{Command, Stdio};
 
+use kubemq_proto::kubemq::Subscribe;
+use kubemq_proto::kubemq::subscribe::EventsStoreType;
 use kubemq_tests::client::bodies;
 use kubemq_tests::cluster::send_until;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::process::binary;
 use kubemq_tests::rest::Rest;
+use kubemq_tests::stored::from_first;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, wait_until};
 
@@ -49,6 +52,40 @@ async fn a_backup_under_load_restores_and_a_damaged_one_does_not() {
         saved.len() <= count && saved.iter().zip(0..).all(|(body, number)| *body == format!("{number}")),
         "{saved:?}"
     );
+}
+
+#[tokio::test]
+async fn a_subscriber_with_its_own_position_misses_no_event_after_a_restore() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("backup").display().to_string();
+    let server = Server::start().await;
+    Client::connect(&server.grpc()).await.store("saved", 1..=2).await;
+    server.manage(&["backup", "save", &file]).await;
+
+    // The subscriber has read three events of each channel, and the backup has only some of them.
+    let mut next = [("saved", 4), ("lost", 4)];
+    for _ in 0..2 {
+        let mut restored = Server::prepare(Options::default());
+        printed(&kubemq(&["backup", "restore", &file, "--data", restored.data().to_str().unwrap()]).await, 0);
+        restored.restart().await;
+        let client = Client::connect(&restored.grpc()).await;
+
+        for (channel, next) in &mut next {
+            client.store(channel, 10..15).await;
+            let subscribe = Subscribe {
+                events_store_type_data: EventsStoreType::StartAtSequence.into(),
+                events_store_type_value: *next,
+                ..from_first(channel, "job")
+            };
+
+            let mut events = client.read(subscribe).await;
+            for number in 10..15 {
+                let event = events.next().await;
+                assert_eq!(event.body, number.to_string());
+                *next = event.sequence.cast_signed() + 1;
+            }
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

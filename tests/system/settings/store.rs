@@ -39,7 +39,7 @@ async fn a_channel_keeps_the_configured_number_and_size_of_events() {
 #[ignore = "depends on a duration: tests/run timing"]
 async fn timing_events_offsets_and_idle_channels_are_kept_for_the_configured_minute() {
     let (server, client) =
-        connected(&["store.maxRetention=1", "store.readerRetention=1", "store.maxPurgeInactive=1"]).await;
+        connected(&["store.maxRetention=1m", "store.readerRetention=1m", "store.maxPurgeInactive=1m"]).await;
     let api = Api::of(&server);
     let started = now();
 

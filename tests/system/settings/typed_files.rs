@@ -25,7 +25,7 @@ fn the_check_names_what_has_no_effect_or_another_meaning() {
     let write = |name: &str, text: &str| std::fs::write(directory.path().join(name), text).unwrap();
     write(
         "config.yaml",
-        "store: {maxRetention: 1, retention: 'logs.#: age=1d'}
+        "store: {maxRetention: 1m, snapshotIdle: 7, retention: 'logs.#: age=1d'}
 kafka: {port: 9093}
 grpc: {port: 1}
 connectors: {files: hooks.yaml, grpc: {port: 2}, skipInvalid: false, secretDir: x}
@@ -46,7 +46,7 @@ bindings:
 
     let checked = config(directory.path(), "check");
     for expected in [
-        "1 has no unit and is read in minutes",
+        "7 has no unit and is read in seconds",
         "the rule for `logs.#` may match no channel",
         "`kafka.port` has no effect without `kafka.enable`",
         "is the same setting",
@@ -66,6 +66,39 @@ bindings:
 
     let listed = config(directory.path(), "print");
     assert!(listed.lines().any(|line| line.starts_with("store.maxRetention") && line.contains(" 1m ")), "{listed}");
+}
+
+#[test]
+fn a_duration_that_deletes_data_needs_a_unit() {
+    let directory = tempfile::tempdir().unwrap();
+    let check = |file: &str, variables: &[(&str, &str)]| {
+        std::fs::write(directory.path().join("config.yaml"), file).unwrap();
+        let mut command = Command::new(binary());
+        command.args(["config", "check"]).current_dir(directory.path()).env_clear().envs(variables.iter().copied());
+        let output = command.output().unwrap();
+
+        assert!(!output.status.success(), "{file}");
+        printed(&output, output.status.code().unwrap())
+    };
+
+    for (file, spelling) in [
+        ("store: {maxRetention: 30}", "write 30m for minutes, 30h for hours or 30d for days"),
+        ("store: {readerRetention: 43200}", "write 43200m"),
+        ("store: {maxPurgeInactive: 1e3}", "write 1e3m"),
+        ("store: {retention: 'a: age=30'}", "write 30s"),
+        ("bucket: {deleteDelay: 7}", "7d for days"),
+        ("backup: {interval: 1}", "1h for hours"),
+        ("channels: [{kind: queues, pattern: a, maxAge: 30}]", "30d"),
+    ] {
+        let checked = check(file, &[]);
+        assert!(checked.contains("needs a unit") && checked.contains(spelling), "{checked}");
+    }
+    assert!(check("store: {maxRetention: 0}", &[("STORE_MAX_RETENTION", "30")]).contains("write 30m"));
+
+    let target = "{kind: cache.redis, properties: {url: 'redis://127.0.0.1:1', key: a, ttl: 30}}";
+    let binding =
+        format!("bindings: [{{name: a, source: {{kind: queue, properties: {{channel: a}}}}, target: {target}}}]");
+    assert!(check(&binding, &[]).contains("`ttl`: 30 needs a unit"));
 }
 
 #[test]

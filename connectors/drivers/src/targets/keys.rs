@@ -20,7 +20,9 @@ pub(super) const VALUE: Field =
     Field::text("value", "the value that `set` writes; defaults to the whole body").example("{body.name}");
 /// The key's TTL.
 pub(super) const TTL: Field =
-    Field::seconds("ttl", 0, i32::MAX as u64, "the key's TTL in seconds; 0 means that it never expires").default("0");
+    Field::seconds("ttl", 0, i32::MAX as u64, "the key's TTL, such as `10m`; 0 means that it never expires")
+        .default("0")
+        .deletes_data();
 
 /// The operation to perform for each message.
 pub(super) struct KeyMapping {

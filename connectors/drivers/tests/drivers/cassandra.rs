@@ -58,7 +58,7 @@ async fn passes_the_compliance_suite() {
 
     let read_value =
         async |id: &str| binding::text_of(&fetch(&*admin, request(&[("method", "get"), ("key", id)], b"")).await?);
-    let keys = extended(with_table(port), &[("key", "{body.id}"), ("ttl", "600")]);
+    let keys = extended(with_table(port), &[("key", "{body.id}"), ("ttl", "10m")]);
     binding::only_bad_messages_fail_and_order_is_kept(&KIND, &keys, Some(r#"{"id":""}"#), &read_value).await;
     binding::message_text_never_becomes_syntax(&KIND, &keys, &read_value).await;
     let ttl = run(admin, "query", "SELECT ttl(value) AS ttl FROM shop.blobs WHERE key = 'canary'").await;

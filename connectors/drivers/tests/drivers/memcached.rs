@@ -85,7 +85,7 @@ async fn passes_the_binding_suite() {
         kind: &KIND,
         server: server.process.port,
         // This TTL ends after 2038.
-        properties: |port| extended(properties(port), &[("key", "{body.id}"), ("ttl", "630720000")]),
+        properties: |port| extended(properties(port), &[("key", "{body.id}"), ("ttl", "7300d")]),
         rejected: None,
     };
     let read =

@@ -208,6 +208,32 @@ impl Worker {
         Ok(())
     }
 
+    /// See [`Engine::hold_events`](crate::Engine::hold_events).
+    pub(in crate::engine) async fn hold_events(&self) -> Result<(), Failure> {
+        for (index, source) in self.binding.sources.iter().enumerate() {
+            let is_stored = matches!(source.kind, SourceType::Channel(Pattern::EventsStore));
+            if !is_stored || !self.is_local(&source.values) || self.channel_id(index).is_none() {
+                continue;
+            }
+
+            let broker = self.broker(&source.values)?;
+            let subscription = self.subscription(index, Pattern::EventsStore).await?;
+            if broker.saved_offset(&subscription).is_some() {
+                broker.refresh_offset(&subscription).await?;
+                continue;
+            }
+
+            match subscription.start {
+                Start::First => broker.create_offset_after(&subscription, 0).await?,
+                Start::Sequence(first) => broker.create_offset_after(&subscription, first.saturating_sub(1)).await?,
+                // The other starts depend on when the binding first runs, or have got their offset with the definition.
+                _ => {}
+            }
+        }
+
+        Ok(())
+    }
+
     async fn defined_at(&self, values: &Values) -> Result<Option<u64>, Failure> {
         Ok(self.saved(values, DEFINITION_TIME).load().await?.and_then(|content| content.body.parse().ok()))
     }

@@ -1,4 +1,5 @@
-//! The gaps of a mirror. They are settled like aborted records, but no run covers them, so their length costs nothing.
+//! The gaps of a mirror or a restore. They are settled like aborted records, but no run covers them, so their length
+//! costs nothing.
 
 use super::Channel;
 

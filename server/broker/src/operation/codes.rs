@@ -80,8 +80,9 @@ pub(super) const FORGET_OBJECTS: u8 = 51;
 pub(super) const SET_QUOTA: u8 = 52;
 pub(super) const IN_ORDER: u8 = 53;
 pub(super) const COPY_RECORDS: u8 = 54;
+pub(super) const SKIP_SEQUENCES: u8 = 55;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = COPY_RECORDS;
+pub(super) const LAST_CODE: u8 = SKIP_SEQUENCES;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

@@ -10,7 +10,7 @@ use super::codes::{
     IN_ORDER, INIT_TRANSACTIONS, LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR,
     MOVE_CURSOR_VERSION, MOVE_VERSION, OFFLOAD, OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
     RECORD_START, REJECT, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR,
-    SET_GROUP, SET_QUOTA, SET_TOPIC, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
+    SET_GROUP, SET_QUOTA, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
 use super::{
     Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, SetQuota, TransactionOperation,
@@ -170,6 +170,7 @@ impl Operation {
                 Self::Cancel { channel: Name::from_bytes(take_bytes(&mut rest)?)?, key: KeyHash::decode(&mut rest)? }
             }
             SET_QUOTA => Self::SetQuota(Box::new(SetQuota::decode(&mut rest)?)),
+            SKIP_SEQUENCES => Self::SkipSequences { count: take_number(&mut rest)? },
             FORGET_KEYS => Self::ForgetKeys,
             ALL_OR_NONE => match take_number_u16(&mut rest)? {
                 count @ ..=MAX_ATOMIC_PUBLISHES => Self::AllOrNone { count },

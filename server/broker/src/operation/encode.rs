@@ -7,7 +7,7 @@ use super::codes::{
     ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, END_DELAYS, FAIL_DELIVERY,
     FORGET_KEYS, IN_ORDER, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION,
     OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT, RELEASE, REMOVE_STALE_CURSORS,
-    RESET_CURSOR, RESUME_CURSOR, SET_QUOTA, TICK, TRIM, VERSION, latest_version,
+    RESET_CURSOR, RESUME_CURSOR, SET_QUOTA, SKIP_SEQUENCES, TICK, TRIM, VERSION, latest_version,
 };
 use super::{MoveItem, Operation};
 use crate::codec::put_number;
@@ -184,6 +184,10 @@ impl Operation {
             Self::SetQuota(change) => {
                 put_header(out, SET_QUOTA);
                 change.encode(out);
+            }
+            Self::SkipSequences { count } => {
+                put_header(out, SKIP_SEQUENCES);
+                put_number(out, *count);
             }
             Self::ForgetKeys => put_header(out, FORGET_KEYS),
             Self::AllOrNone { count } => {

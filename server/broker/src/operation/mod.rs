@@ -58,7 +58,7 @@ pub enum MoveMode {
 pub enum DropReason {
     /// Their TTL expired.
     Expired = 1,
-    /// They reached their receive limit and have no dead-letter channel.
+    /// They reached their receive limit, and a rule or strict compatibility asks to drop them.
     ReceiveLimit = 2,
     /// Their channel was purged.
     Purged = 3,
@@ -356,6 +356,12 @@ pub enum Operation {
     Reject {
         /// The number of those operations.
         count: NonZeroU16,
+    },
+    /// Leaves a gap after the last event of every events-store channel but a mirror, and makes future ones start as much
+    /// higher. A restore begins with it, so that no sequence of a lost event is assigned again. Needs level 9.
+    SkipSequences {
+        /// The length of the gap.
+        count: u64,
     },
 }
 

@@ -291,6 +291,7 @@ fn examples() -> Vec<Operation> {
         PackOperation::AbandonUploads { before: 7 }.into(),
         PackOperation::ForgetObjects(vec![object, ObjectId::default()]).into(),
         Operation::LimitChannels { channels: 1 << 40 },
+        Operation::SkipSequences { count: 1 << 40 },
         Operation::Put { name: name("a/b"), revision: None, value: Bytes::from_static(b"{}") },
         Operation::Put { name: name("a/b"), revision: Some(0), value: Bytes::new() },
         Operation::Chain {

@@ -5,7 +5,7 @@ use super::State;
 use super::kafka::transactions::records as transactions;
 use super::records::Records;
 use super::snapshot::{outcome_as_numbers, totals_as_list};
-use super::{clock, packs, quotas};
+use super::{clock, first_sequences, packs, quotas};
 use crate::channel::Channel;
 use crate::codec::Checksum;
 use crate::levels::Feature;
@@ -46,6 +46,7 @@ pub(crate) fn digest(state: &State) -> u64 {
         }
     }
     add_records(&mut sum, clock::records(state));
+    add_records(&mut sum, first_sequences::records(state));
     add_records(&mut sum, packs::records::of_unused(&state.unused_objects));
     add_records(&mut sum, quotas::records(state));
     state.keys.add_to(&mut sum);

@@ -1,5 +1,6 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! `publish`, `queue`, `events_store`, `kafka`, `packs`, `chain`, `quotas`, `clock` and [`crate::catalog`]; no other code changes the state.
+//! `publish`, `queue`, `events_store`, `kafka`, `packs`, `chain`, `quotas`, `clock`, `first_sequences` and [`crate::catalog`].
+//! No other code changes the state.
 
 pub(crate) mod audit;
 mod chain;
@@ -8,6 +9,7 @@ mod digest;
 mod end_delays;
 mod events_store;
 pub(crate) mod expiries;
+mod first_sequences;
 pub(crate) mod kafka;
 pub(crate) mod memory;
 pub(crate) mod packs;
@@ -38,6 +40,7 @@ use self::snapshot::Snapshot;
 use crate::catalog::Documents;
 use crate::channel::Channel;
 use crate::effect::{Applied, BatchOutcome, BatchResponse, Effect, OperationError, Outcome};
+use crate::first_sequences::FirstSequences;
 use crate::keys::Keys;
 use crate::levels::Feature;
 use crate::limits::{ENTRY_BOUND, Limits};
@@ -68,6 +71,7 @@ pub struct State {
     pub(crate) quotas: QuotaTable,
     pub(crate) kafka: KafkaState,
     pub(crate) unused_objects: UnusedObjects,
+    pub(crate) first_sequences: FirstSequences,
 }
 
 /// Collects the effects of one call of `apply`.
@@ -109,6 +113,7 @@ impl State {
             quotas: QuotaTable::default(),
             kafka: KafkaState::default(),
             unused_objects: UnusedObjects::default(),
+            first_sequences: FirstSequences::default(),
         }
     }
 
@@ -267,6 +272,7 @@ impl State {
                 self.limits.channels = channels;
                 Ok(Outcome::Recorded)
             }
+            Operation::SkipSequences { count } => self.skip_sequences(count, context),
             Operation::SetQuota(change) => self.set_quota(at.entry(), *change),
             Operation::Chain { steps } => self.run_chain(at, steps, context),
             Operation::Defer { channel, items } => self.defer(channel, &items, context.time),
@@ -423,6 +429,7 @@ impl State {
             quotas: self.quotas.clone(),
             kafka: self.kafka.clone(),
             unused_objects: self.unused_objects.clone(),
+            first_sequences: self.first_sequences.clone(),
         })
     }
 

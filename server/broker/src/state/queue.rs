@@ -59,6 +59,9 @@ impl State {
         let id = if self.is_audit_trail(kind, name) { AUDIT_ID } else { self.new_channel_id(at, context)? };
         let name: Arc<str> = Arc::from(name.as_str());
         let mut channel = Channel::new(id, kind, Arc::clone(&name), context.time);
+        if kind == Kind::EventsStore {
+            channel.start_at(self.first_sequences.take(&name));
+        }
         channel.explicit = id == AUDIT_ID;
         channel.set_quotas(self.quotas_for(kind, &name));
 
@@ -358,6 +361,10 @@ impl State {
         let Some(channel) = self.channels.get(&id) else { return Outcome::Deleted { existed: false } };
         if !self.is_disposable(channel) || channel.last_activity != last_activity {
             return Outcome::Kept;
+        }
+
+        if channel.kind() == Kind::EventsStore && self.documents.supports(Feature::KeptSequences) {
+            self.first_sequences.keep(channel.name(), channel.next_sequence());
         }
         Outcome::Deleted { existed: self.remove(id, context) }
     }

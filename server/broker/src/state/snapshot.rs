@@ -5,8 +5,8 @@
 //! A record consists of its length, its tag and its content. The stream starts with a header and ends with a checksum
 //! of everything before it. Each channel is written as its header, its settled set, its cursors, its blocks of runs and
 //! its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists, the
-//! origins, the catalog, the quotas, the clock's changes, the unused objects, the keys, and Kafka's producers, groups and
-//! transactions.
+//! origins, the catalog, the quotas, the clock's changes, the first sequences of future channels, the unused objects, the
+//! keys, and Kafka's producers, groups and transactions.
 
 use std::collections::btree_map;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::records::Records;
 use super::referenced::ReferenceWalk;
 use super::restore::RestoreError;
 use super::snapshot_reader::{PreviousSnapshot, WalkStep};
-use super::{clock, packs, quotas};
+use super::{clock, first_sequences, packs, quotas};
 use crate::channel::{Channel, Totals};
 use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
@@ -74,7 +74,7 @@ pub(crate) const BACKOFFS: u8 = 17;
 pub(crate) const DEDUP_KEYS: u8 = 18;
 pub(crate) const DELAYED_OPTIONS: u8 = 19;
 // The tags from 20 to 28 are in `kafka::records`, 30 to 32 and 49 to 51 in `packs::records`, 33 to 39 in
-// `kafka::transactions::records`, 48 in `clock`, and 52 in `quotas`.
+// `kafka::transactions::records`, 48 in `clock`, 52 in `quotas`, and 56 and 57 in `first_sequences`.
 pub(crate) const START_HISTORIES: u8 = 29;
 
 /// Max number of items in one record.
@@ -297,6 +297,7 @@ impl SnapshotChunks {
                 self.documents();
                 self.records(quotas::records(&self.state));
                 self.records(clock::records(&self.state));
+                self.records(first_sequences::records(&self.state));
                 self.records(packs::records::of_unused(&self.state.unused_objects));
                 Stage::Keys(0)
             }

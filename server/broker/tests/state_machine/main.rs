@@ -7,6 +7,7 @@ mod catalog;
 mod common;
 mod corrupt_bytes;
 mod digests;
+mod first_sequences;
 mod kafka;
 mod keys;
 mod management;

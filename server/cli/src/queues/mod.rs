@@ -122,7 +122,7 @@ struct SendMessage {
     #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = parse_tag)]
     tags: Vec<(String, String)>,
     /// TTL after which the message can no longer be received; 0 means that it never expires
-    #[arg(short, long, value_name = "TIME", default_value = "0", value_parser = crate::flags::seconds::<i32>(0..=i32::MAX))]
+    #[arg(short, long, value_name = "TIME", default_value = "0", value_parser = crate::flags::ttl::<i32>(0..=i32::MAX))]
     expiration: i32,
     /// Delay before the message can be received
     #[arg(short, long, value_name = "TIME", default_value = "0", value_parser = crate::flags::seconds::<i32>(0..=i32::MAX))]
@@ -404,7 +404,7 @@ mod tests {
             ));
         }
         assert!(matches!(
-            parse("queues s a b -e 1 -d 2 -r 3 -q dead -i 2 -m meta").command,
+            parse("queues s a b -e 1s -d 2 -r 3 -q dead -i 2 -m meta").command,
             QueuesCommand::Grpc(GrpcCommand::Send(_))
         ));
         assert!(matches!(parse("queues p a -m 2 -w 1").command, QueuesCommand::Grpc(GrpcCommand::Peek(_))));

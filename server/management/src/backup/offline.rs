@@ -5,9 +5,11 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
+use kubemq_broker::limits::MIN_RESTORE_GAP;
 use kubemq_broker::{Feature, Operation, TransactionOperation};
 use kubemq_node::catalog::{CLUSTER_ID, HOLD, put_operation};
 use kubemq_node::membership::{ClusterId, new_node_id};
@@ -58,19 +60,28 @@ impl Directory {
         more: Vec<Operation>,
     ) -> Result<(), BackupError> {
         let put_id = put_operation(CLUSTER_ID, None, Some(&id));
-        let seconds = self.runtime.clock.wall().0 / 1_000_000_000;
+        let now = self.runtime.clock.wall().0;
+        let seconds = now / 1_000_000_000;
         let put_epoch = put_operation(&format!("{EPOCH_PREFIX}{id}"), None, Some(&seconds));
 
-        // A producer that has outlived the old cluster must not commit a transaction whose later records were lost. A
-        // state from before transactions rejects this.
+        // A producer that has outlived the old cluster must not commit a transaction whose later records were lost.
         let forget = Operation::from(TransactionOperation::ForgetAll);
 
-        let first = [Operation::Raise { level: Feature::Catalog.level() }, forget];
-        let operations = first.into_iter().chain(put_id).chain(put_epoch).chain(more);
+        let lost_time = Duration::from_nanos(now.saturating_sub(node.last_wall_time().await?));
+        let skip = Operation::SkipSequences { count: sequence_gap(lost_time) };
+
+        let first = [Operation::Raise { level: Feature::KeptSequences.level() }, forget];
+        let operations = first.into_iter().chain(put_id).chain(put_epoch).chain(more).chain([skip]);
         let operations: Vec<Bytes> = operations.map(|operation| operation.to_bytes()).collect();
 
         Ok(node.found_alone(new_node_id(&self.runtime), Member { address }, &operations).await?)
     }
+}
+
+/// Returns more sequences than a channel can have assigned in `lost_time`: one for each microsecond, and a reserve for a
+/// wrong clock. Because the gap grows with time, a second restore of the same backup also passes those of the first.
+fn sequence_gap(lost_time: Duration) -> u64 {
+    MIN_RESTORE_GAP.saturating_add(u64::try_from(lost_time.as_micros()).unwrap_or(u64::MAX))
 }
 
 /// Restores a backup into an empty directory, as a standalone node that is on hold. Returns what the backup holds and

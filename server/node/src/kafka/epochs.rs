@@ -1,5 +1,8 @@
 //! Reports the [leader epoch](crate::types::kafka::epochs), and where earlier ones ended.
 
+use kubemq_broker::ChannelId;
+use kubemq_broker::limits::MIN_RESTORE_GAP;
+
 use super::fetch::KafkaReader;
 use super::{locate, signed, storage_error};
 use crate::types::kafka::epochs::{EpochEnd, LeaderChanges, LeaderEpochs};
@@ -80,10 +83,26 @@ impl KafkaReader<'_> {
         for (channel, end) in extents {
             let first = self.kafka.replica().index().first_from_body(channel, entry, 0).await;
             let first = first.map_err(|error| storage_error(&error))?;
+            let first = self.before_restore_gap(channel, first).await?;
             if first < end {
                 return Ok(EpochEnd { epoch, offset: signed(first) - 1 });
             }
         }
         Ok(EpochEnd { epoch, offset: next })
+    }
+
+    /// Returns where the gap of a restore starts, if one ends at `sequence`. A consumer whose position is in that gap has
+    /// read records that are lost, and learns so from the epoch's end.
+    async fn before_restore_gap(self, channel: ChannelId, sequence: u64) -> KafkaResult<u64> {
+        if sequence <= MIN_RESTORE_GAP {
+            return Ok(sequence);
+        }
+
+        let replica = self.kafka.replica();
+        let before = replica.index().messages(channel, sequence - 1, true, 1).await;
+        let last = before.map_err(|error| storage_error(&error))?.pop();
+        let start = last.map(|last| last.sequence + 1).or_else(|| replica.events().start(channel));
+
+        Ok(start.filter(|start| start + MIN_RESTORE_GAP <= sequence).unwrap_or(sequence))
     }
 }

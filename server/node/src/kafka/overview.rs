@@ -77,6 +77,12 @@ impl TopicSettings<'_> {
         }
     }
 
+    /// Returns how often an offset must be used, so that it does not lapse.
+    #[must_use]
+    pub fn offset_refresh_interval(self) -> Duration {
+        crate::maintenance::offsets::refresh_interval(self.gateway.kafka_state().retention.own().offset_ttl)
+    }
+
     /// Returns whether a topic accepts only copies, which keep the offsets of their source.
     #[must_use]
     pub fn is_mirror(self, topic: &str) -> bool {

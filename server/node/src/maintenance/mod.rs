@@ -8,7 +8,6 @@ pub(crate) mod keys;
 pub(crate) mod offsets;
 pub mod packing;
 pub(crate) mod queues;
-pub(crate) mod receive_limits;
 pub mod repair;
 pub mod retention;
 mod shared_rules;

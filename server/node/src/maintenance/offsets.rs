@@ -14,11 +14,15 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(400);
 /// The maximum time between commits of an offset that does not move. An offset expires if it is unused for too long.
 const MAX_REFRESH_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// Returns how often an offset that does not move is marked as used, if an unused one is retained for `retention`.
+pub(crate) fn refresh_interval(retention: Option<Duration>) -> Duration {
+    retention.map_or(MAX_REFRESH_INTERVAL, |retention| (retention / 4).clamp(COMMIT_INTERVAL, MAX_REFRESH_INTERVAL))
+}
+
 /// Commits subscriber offsets until the node stops. `retention` is how long an unused offset is retained.
 pub(crate) async fn commit_offsets(replica: Replica, retention: Option<Duration>) {
     let clock = replica.runtime().clock.clone();
-    let refresh = retention
-        .map_or(MAX_REFRESH_INTERVAL, |retention| (retention / 4).clamp(COMMIT_INTERVAL, MAX_REFRESH_INTERVAL));
+    let refresh = refresh_interval(retention);
     let mut refreshed = clock.now();
     let subscribers = replica.shared_state().subscribers();
     let first_subscription = subscribers.first_subscription_signal();

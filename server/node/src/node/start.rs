@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{Documents, Feature, State};
-use kubemq_proto::validate::DEFAULT_MAX_RECEIVE_COUNT;
 use kubemq_raft::network::Peers;
 use kubemq_raft::{Start as StartRaft, Store, TimeFile};
 use kubemq_runtime::sync::watch;
@@ -36,7 +35,6 @@ use crate::maintenance::queues::drops::log_drops_periodically;
 use crate::maintenance::queues::expiry::{drop_expired_messages, free_bounded_queues};
 use crate::maintenance::queues::overflow::drop_overflow;
 use crate::maintenance::queues::timers::{release_when_due, wake_queues};
-use crate::maintenance::receive_limits::record_default_limit;
 use crate::maintenance::repair::repair_from_peers;
 use crate::maintenance::repair::scrub::scrub_periodically;
 use crate::maintenance::repair::scrub_progress::ScrubProgress;
@@ -273,6 +271,7 @@ impl GatewayParts {
             corruption: CorruptionTracker::default(),
             pack_cache: PackCache::new(options.index_bytes),
             packing: PackingStatus::default(),
+            spared_events: Vec::new().into(),
             documents,
             rules,
             client_quotas,
@@ -404,11 +403,6 @@ impl OpenedNode {
         }
         if let Some(bucket) = node.replica().bucket() {
             tasks.push(critical("bucket-owner", Box::pin(keep_ownership(replica(), bucket.clone()))));
-        }
-
-        let receive_limit = options.queue.max_receive_count.unsigned_abs();
-        if receive_limit != DEFAULT_MAX_RECEIVE_COUNT.unsigned_abs() {
-            tasks.push(critical("receive-limit", Box::pin(record_default_limit(replica(), receive_limit))));
         }
 
         tasks.extend(Packer::new(replica(), options.pack_after, retention).with_offloading(options.offloading).spawn());

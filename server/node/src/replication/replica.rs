@@ -32,6 +32,7 @@ use crate::status::health::{ClusterHealth, HealthReport};
 use crate::status::packing::PackingStatus;
 use crate::status::protections::ProtectionStatus;
 use crate::status::quarantine::Quarantines;
+use crate::status::report::SparedEvents;
 use crate::status::service::{Outage, ServiceState};
 use crate::types::bucket::BucketHandle;
 use crate::types::wall_clock::{WallClock, past_wall_time};
@@ -118,6 +119,7 @@ pub(crate) struct ReplicaParts {
     pub(crate) pack_cache: PackCache,
     pub(crate) chunks: ChunkCache,
     pub(crate) packing: PackingStatus,
+    pub(crate) spared_events: Mutex<Vec<SparedEvents>>,
     pub(crate) documents: watch::Receiver<Documents>,
     pub(crate) rules: Rules,
     pub(crate) client_quotas: ClientQuotas,
@@ -193,6 +195,11 @@ impl Replica {
     #[must_use]
     pub fn packing(&self) -> &PackingStatus {
         &self.0.packing
+    }
+
+    /// Returns the events that retention spared at this node's last check.
+    pub(crate) fn spared_events(&self) -> &Mutex<Vec<SparedEvents>> {
+        &self.0.spared_events
     }
 
     /// Returns when a message was stored, unless the disk fails or hangs. Operators must get the other figures then.

@@ -49,6 +49,8 @@ pub struct NodeReport {
     pub overdue: Vec<OverdueMessage>,
     /// The overdue jobs on packs, the oldest first. Only the leader has any.
     pub pack_jobs: Vec<OverduePackJob>,
+    /// The channels in which offsets hold events beyond the default age. Only the leader has any.
+    pub spared_events: Vec<SparedEvents>,
     /// The node's clients, if they were asked for.
     pub clients: Vec<ClientReport>,
 }
@@ -111,6 +113,21 @@ pub struct OverduePackJob {
     pub lag: Duration,
     /// Why its last attempt failed, or why it waits.
     pub problem: Option<String>,
+}
+
+/// Events that are older than the default retention, and stay because a subscriber has not read them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SparedEvents {
+    /// The name of the channel.
+    pub channel: String,
+    /// The client or group whose offset holds the most.
+    pub holder: String,
+    /// Whether that is a group.
+    pub is_group: bool,
+    /// How many it holds.
+    pub events: u64,
+    /// How many other offsets hold some.
+    pub other_holders: u64,
 }
 
 /// A node's part of a channel's figures.

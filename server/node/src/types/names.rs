@@ -31,7 +31,7 @@ pub fn is_return_queue(queue: &str) -> bool {
 /// What the name of a queue's default dead-letter queue adds to it.
 pub(crate) const DEAD_LETTER_SUFFIX: &str = ".dead";
 
-/// Returns the queue that keeps the messages of `queue` that have reached the default receive limit.
+/// Returns the queue that keeps the dead letters of `queue`, unless their sender or a rule names another.
 pub(crate) fn default_dead_letter_queue(queue: &str) -> String {
     // Clients could not use the name if it had the empty segment of a return queue.
     shortened("", &queue.replace("..", "."), DEAD_LETTER_SUFFIX)

@@ -13,7 +13,7 @@ use kubemq_management::transactions::withheld_from_group;
 use kubemq_node::session::Session;
 use kubemq_node::session::inspect::lag::{Lag, topic_lags};
 use kubemq_node::status::packing::PackJob;
-use kubemq_node::status::report::{Incident, OverdueMessage, OverduePackJob};
+use kubemq_node::status::report::{Incident, OverdueMessage, OverduePackJob, SparedEvents};
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
@@ -93,6 +93,7 @@ impl Trends {
 
         findings.extend(self.groups_behind(group_lags(session, &candidates.stored_events), now));
         findings.extend(reports.nodes.values().flat_map(|report| &report.pack_jobs).filter_map(of_pack_job));
+        findings.extend(reports.nodes.values().flat_map(|report| &report.spared_events).map(of_spared_events));
         let unconfirmed = session.gateway().topic_settings().unconfirmed_compactions();
         findings.extend(unconfirmed.iter().map(|(topic, policy)| of_unconfirmed_compaction(topic, policy)));
         let ignored = session.gateway().topic_settings().ignored_topic_settings();
@@ -141,7 +142,7 @@ impl Trends {
             if samples.front().is_some_and(|(time, earlier)| now.since(*time) >= TREND_WINDOW && lag > *earlier) {
                 let (channel, name) = &group;
                 let summary = format!("Group {name} is falling behind in {channel}, by {} now.", counted(lag, "event"));
-                let advice = "Start its subscribers or add some, before retention removes events that it has not read.";
+                let advice = "Start its subscribers or add some. A configured retention also removes unread events.";
                 let found = finding(FindingCode::GroupBehind, Severity::Warning, summary, advice);
                 findings.push(about(Kind::EventsStore, channel, found));
             }
@@ -182,7 +183,7 @@ fn of_incidents(reports: &Reports, now: Instant) -> Vec<Finding> {
         let name = if channel.is_empty() { "some channels" } else { channel.as_str() };
         let found = if *is_loss {
             let summary = format!("Messages of {name} were dropped in the last minute: {cause}.");
-            let advice = "They are lost. Add or speed up consumers, or give a queue a dead-letter queue.";
+            let advice = "They are lost. Add or speed up consumers, or change the rule that drops them.";
             finding(FindingCode::MessagesDropped, Severity::Warning, summary, advice)
         } else {
             let summary = format!("Sends to {name} were rejected in the last minute: {cause}.");
@@ -237,6 +238,21 @@ fn of_pack_job(OverduePackJob { job, channel, lag, problem }: &OverduePackJob) -
     };
 
     Some(about(Kind::EventsStore, channel, finding(FindingCode::PackingBehind, Severity::Warning, summary, advice)))
+}
+
+fn of_spared_events(SparedEvents { channel, holder, is_group, events, other_holders }: &SparedEvents) -> Finding {
+    let kind = if *is_group { "Group" } else { "Client" };
+    let others = match other_holders {
+        0 => String::new(),
+        count => format!(" Such events are also unread at {}.", counted(*count, "other offset")),
+    };
+    let events = counted(*events, "event");
+    let summary =
+        format!("{kind} {holder} has not read {events} of {channel} that retention would otherwise delete.{others}");
+    let advice = "Start that subscriber or binding, or remove its offset with `kubemq subscribers delete`. To delete \
+                  unread events too, set `store.maxRetention` or the rule `maxAge`.";
+
+    about(Kind::EventsStore, channel, finding(FindingCode::RetentionHeld, Severity::Warning, summary, advice))
 }
 
 fn of_unconfirmed_compaction(topic: &str, policy: &str) -> Finding {

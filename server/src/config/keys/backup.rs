@@ -11,6 +11,7 @@ keys! {
         aliases: &[],
         env: &["KUBEMQ_BACKUP_INTERVAL"],
         kind: Kind::Custom { values: "a duration from 1s to 365d, or off", parse: check_duration_or_off },
+        deletes_data: true,
         default: "off",
         doc: "How often the leader saves a backup into the bucket, such as `1h`. It needs `bucket.url`. After a backup, \
              the next one waits at least as long as that one took.",

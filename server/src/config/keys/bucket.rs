@@ -73,6 +73,7 @@ keys! {
         aliases: &[],
         env: &["KUBEMQ_BUCKET_DELETE_DELAY"],
         kind: Kind::Number { min: 0, max: 3650 * 24 * 3600, unit: "seconds" },
+        deletes_data: true,
         default: "7d",
         doc: "How long offloaded events stay in the bucket after they have expired or were deleted. A backup file that \
              is older than this may name objects that are gone. Scheduled backups keep their objects regardless.",

@@ -59,9 +59,8 @@ keys! {
         env: &["QUEUE_MAX_RECEIVE_COUNT"],
         kind: Kind::Number { min: 0, max: I32_MAX, unit: "deliveries" },
         default: "1024",
-        doc: "The maximum receive count that a message may specify, and the default for messages that specify none. At this \
-            limit, a message without a dead-letter queue is moved to `QUEUE.dead`, or dropped with \
-            `compatibility: strict`.",
+        doc: "The maximum receive count that a message may specify, and the default for messages that specify none. At its \
+            limit, a message that names no dead-letter queue is moved to `QUEUE.dead`.",
         since: "0.1",
     }
 

@@ -12,6 +12,7 @@ macro_rules! keys {
         aliases: $aliases:expr,
         env: $env:expr,
         kind: $kind:expr,
+        $(deletes_data: $deletes_data:literal,)?
         default: $default:expr,
         doc: $doc:expr,
         since: $since:expr,
@@ -20,8 +21,14 @@ macro_rules! keys {
 
         $(
             #[doc = concat!("The key `", $name, "`.")]
-            pub static $key: Key =
-                Key { aliases: $aliases, env: $env, default: $default, since: $since, ..Key::new($name, $kind, $doc) };
+            pub static $key: Key = Key {
+                aliases: $aliases,
+                env: $env,
+                $(deletes_data: $deletes_data,)?
+                default: $default,
+                since: $since,
+                ..Key::new($name, $kind, $doc)
+            };
         )*
         pub(super) static SECTION: &[&Key] = &[$(&$key),*];
     };

@@ -11,8 +11,8 @@ keys! {
         default: "",
         doc: "Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. \
              Each has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, \
-             deadLetterQueue, maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, batchWait, \
-             processingTimeout, dedupBy, dedupWindow, orderBy, priorityBy, deliverAt, delayKey, compactBy, \
+             deadLetterQueue, onReceiveLimit, maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, \
+             batchWait, processingTimeout, dedupBy, dedupWindow, orderBy, priorityBy, deliverAt, delayKey, compactBy, \
              offloadAfter, startPosition, filters or without. \
              They are reloaded when the file changes. Give all nodes the same rules, or set them once with `kubemq rules set`.",
         since: "0.3",

@@ -115,9 +115,11 @@ keys! {
         aliases: &[],
         env: &["STORE_MAX_RETENTION"],
         kind: Kind::Number { min: 0, max: 52_704_000, unit: "minutes" },
-        default: "10080",
-        doc: "How long stored events are kept; 0 means forever. It does not apply to queues, which keep their \
-             messages until they are consumed.",
+        deletes_data: true,
+        default: "7d",
+        doc: "How long stored events are kept; 0 means forever. Unless you set it, older events stay for as long as a \
+             binding or a saved offset has not read them. A value that you set is a hard limit. It does not apply to \
+             queues, which keep their messages until they are consumed.",
         since: "0.1",
     }
 
@@ -160,11 +162,12 @@ keys! {
         aliases: &[],
         env: &["STORE_READER_RETENTION"],
         kind: Kind::Number { min: 0, max: 52_704_000, unit: "minutes" },
-        default: "43200",
+        deletes_data: true,
+        default: "30d",
         doc: "How long the offset of a client or consumer group in an events store channel is kept after its last \
-             use; 0 means forever. An offset from which the subscriber can still resume without a gap is kept \
-             regardless of its age. A channel keeps at most 100000 offsets; above that, new clients and groups are \
-             rejected.",
+             use; 0 means forever. After that, the default retention deletes the events that it has not read. An \
+             offset from which the subscriber can still resume without a gap is kept regardless of its age. A channel \
+             keeps at most 100000 offsets; above that, new clients and groups are rejected.",
         since: "0.1",
     }
 
@@ -185,10 +188,12 @@ keys! {
         aliases: &[],
         env: &["STORE_MAX_PURGE_INACTIVE"],
         kind: Kind::Number { min: 0, max: 52_704_000, unit: "minutes" },
-        default: "1440",
+        deletes_data: true,
+        default: "1d",
         doc: "How long an empty, unused queue or events store channel is kept; 0 means forever. A channel is never \
              removed if it was created explicitly, holds messages or has a subscriber's offset. The next message \
-             recreates a removed channel. Once 90% of `store.maxQueues` is in use, idle channels are \
+             recreates a removed channel, and stored events continue its sequences. \
+             Once 90% of `store.maxQueues` is in use, idle channels are \
              removed after one minute.",
         since: "0.1",
     }
@@ -214,7 +219,8 @@ keys! {
         default: "lenient",
         doc: "By default (lenient), this broker departs from KubeMQ 2.4 where that protects messages or helps users. \
              strict, meant for comparison, restores the behavior of KubeMQ 2.4: delays and TTLs are at most 12 hours \
-             by default, a dead-lettered message keeps its remaining TTL, \
+             by default, a dead-lettered message keeps its remaining TTL, a message that names no dead-letter queue \
+             is dropped at its receive limit, \
              a consumer's broken connection does not count as a delivery of its unacknowledged \
              messages, a queue that has ever been read reports one subscriber, and a client that reads an events \
              store channel without a group is rejected if it subscribes to that channel again.",

@@ -28,7 +28,8 @@ const inGroup = (group: string, fields: Omit<SettingField, "group">[]): SettingF
 const FIELDS = [
   ...inGroup("Retries", [
     { name: "maxReceiveCount", kinds: QUEUES, type: "number", hint: "Max deliveries of a message." },
-    { name: "deadLetterQueue", kinds: QUEUES, hint: "A queue, such as `{channel}.dead`." },
+    { name: "deadLetterQueue", kinds: QUEUES, hint: "A queue; `{channel}.dead` by default." },
+    { name: "onReceiveLimit", kinds: QUEUES, choices: ["dead_letter", "drop"] },
     {
       name: "processingTimeout",
       kinds: QUEUES,

@@ -24,8 +24,7 @@ export function DeadLettersScreen() {
             rowKey={(queue) => queue.name}
             empty={
               <Empty icon="ok" title="No dead letters">
-                A message lands here when it reaches its receive limit and names a dead-letter queue, or when a binding
-                gives up on it.
+                A message lands here when it reaches its receive limit, or when a binding gives up on it.
               </Empty>
             }
             columns={[

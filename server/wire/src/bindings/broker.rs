@@ -315,6 +315,14 @@ impl Broker for Client {
             .map_err(classify_stored)
     }
 
+    async fn refresh_offset(&self, subscription: &Subscription) -> Result<(), Failure> {
+        self.session_for(subscription)
+            .stored_events()
+            .refresh_offset(&self.subscriber(subscription))
+            .await
+            .map_err(classify_stored)
+    }
+
     fn saved_offset(&self, subscription: &Subscription) -> Option<u64> {
         self.session_for(subscription).stored_events().saved_offset(&self.subscriber(subscription))
     }

@@ -74,8 +74,24 @@ const MAX_NODES: u64 = 256;
 const WALL_CLOCK_TOLERANCE: Duration = Duration::from_millis(100);
 
 /// The workload's channels: three general queues, one with a single consumer, one for dead letters, one that is purged,
-/// deleted and recreated, and one with at-most-once consumers, which may lose responses.
-const CHANNELS: [&str; 7] = ["work-0", "work-1", "work-2", "solo", "dead", "scrap", "once"];
+/// deleted and recreated, and one with at-most-once consumers, which may lose responses. Their default dead-letter queues
+/// follow.
+const CHANNELS: [&str; 2 * crate::oracle::DEFAULT_DEAD_LETTERS] = [
+    "work-0",
+    "work-1",
+    "work-2",
+    "solo",
+    "dead",
+    "scrap",
+    "once",
+    "work-0.dead",
+    "work-1.dead",
+    "work-2.dead",
+    "solo.dead",
+    "dead.dead",
+    "scrap.dead",
+    "once.dead",
+];
 const SINGLE_CONSUMER: ChannelNumber = 3;
 const DEAD_LETTERS: ChannelNumber = 4;
 const SCRATCH: ChannelNumber = 5;

@@ -44,9 +44,9 @@ pub struct Sent {
     pub delay: u64,
     /// The TTL in seconds, counted from when it becomes visible; 0 means none.
     pub expiration: u64,
-    /// The number of deliveries after which it is dead-lettered or dropped; 0 means no limit.
+    /// The number of deliveries after which it is dead-lettered; 0 means no limit.
     pub max_receive: u32,
-    /// Its dead-letter channel.
+    /// Its dead-letter channel, if it names one.
     pub dead_letter: Option<ChannelNumber>,
     /// The size of the body in bytes, not counting the id at its start.
     pub size: usize,
@@ -153,10 +153,10 @@ impl Sent {
             Settle::Nack if cleared || self.max_receive == 0 || count < self.max_receive => {
                 Location::At { channel, count: count + 1, cleared }
             }
-            Settle::Nack => match self.dead_letter {
-                Some(dead) => Location::At { channel: dead, count: 1, cleared: true },
-                None => Location::Gone,
-            },
+            Settle::Nack => {
+                let dead = self.dead_letter.unwrap_or(channel + super::DEFAULT_DEAD_LETTERS);
+                Location::At { channel: dead, count: 1, cleared: true }
+            }
         }
     }
 }

@@ -35,6 +35,9 @@ pub type Id = u64;
 /// Identifies a channel of the workload.
 pub type ChannelNumber = usize;
 
+/// What the number of a channel's default dead-letter queue adds to that of the channel.
+pub const DEFAULT_DEAD_LETTERS: ChannelNumber = 7;
+
 /// A leader and its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {

@@ -46,7 +46,7 @@ async fn read(kafka: &mut Connection, topic: &str, partition: i32) -> Vec<String
     all
 }
 
-async fn assert_contents(server: &Server) {
+async fn assert_contents(server: &Server, is_restored: bool) {
     // This aborts the open transaction.
     Producer::init(&address(server), "open", LONG_TIMEOUT_MS).await;
     let mut kafka = Connection::open(&address(server)).await;
@@ -58,7 +58,10 @@ async fn assert_contents(server: &Server) {
     for partition in 0..2 {
         let expected = sent("payments", committed_payments().filter(|number| number % 2 == partition));
         assert_eq!(read(&mut kafka, "payments", partition as i32).await, expected);
-        assert_eq!(kafka.stable_offset("payments", partition as i32).await, Ok(160));
+
+        // A restore moves the end behind its gap.
+        let end = if is_restored { kafka.offset("payments", partition as i32, LATEST).await } else { Ok(160) };
+        assert_eq!(kafka.stable_offset("payments", partition as i32).await, end);
     }
     kafka.wait_for_coordinator("readers").await;
     assert_eq!(kafka.committed("readers", "grown", 1).await, 14);
@@ -72,17 +75,17 @@ async fn assert_contents(server: &Server) {
 }
 
 /// Starts a server on a directory twice, and checks its contents each time.
-async fn serve(data: &Path) {
+async fn serve(data: &Path, is_restored: bool) {
     let options = Options { data: Some(data.to_owned()), ..Options::default() };
     // Disable retention, because the stored events and offsets get older every day.
     let mut server =
         Server::start_with(with_kafka(options, &["store.maxRetention=0", "store.readerRetention=0"])).await;
-    assert_contents(&server).await;
+    assert_contents(&server, is_restored).await;
     assert!(server.metric("kubemq_events_stored_bytes") < server.metric("kubemq_events_original_bytes") / 2.0);
 
     server.kill();
     server.restart().await;
-    assert_contents(&server).await;
+    assert_contents(&server, is_restored).await;
 
     server.stop().await;
     printed(&kubemq(&["doctor", "--files-only", "--data", data.to_str().unwrap()]).await, 0);
@@ -92,7 +95,7 @@ async fn serve(data: &Path) {
 async fn a_directory_of_format_6_is_served() {
     let directory = unpack("format-6-packs");
 
-    serve(&directory.path().join("data")).await;
+    serve(&directory.path().join("data"), false).await;
 }
 
 #[tokio::test]
@@ -102,5 +105,5 @@ async fn a_backup_of_format_6_is_restored() {
     let data = directory.path().join("restored");
 
     printed(&kubemq(&["backup", "restore", backup.to_str().unwrap(), "--data", data.to_str().unwrap()]).await, 0);
-    serve(&data).await;
+    serve(&data, true).await;
 }

@@ -74,7 +74,7 @@ pub const KIND: TargetKind = TargetKind {
 
 const MAP: Field = Field::text("map_name", "the map; defaults to the binding's");
 const KEY: Field = Field::text("key", "the key").required();
-const TTL: Field = Field { about: "the key's TTL in seconds; with 0, the map's TTL applies", ..keys::TTL };
+const TTL: Field = Field { about: "the key's TTL, such as `10m`; with 0, the map's TTL applies", ..keys::TTL };
 
 struct Hazelcast {
     client: Client,

@@ -85,7 +85,13 @@ impl State {
         if let Some(is_mirror) = change.mirror {
             self.kafka.may_have_topics = true;
             self.kafka.may_have_mirrors |= is_mirror;
-            self.update_channel(topic, |topic| topic.topic_mut().is_mirror = is_mirror);
+            self.update_channel(topic, |topic| {
+                // A mirror takes its offsets from its source, whatever an earlier channel of this name has assigned.
+                if is_mirror && change.id.is_none() {
+                    topic.start_at(1);
+                }
+                topic.topic_mut().is_mirror = is_mirror;
+            });
         }
 
         for (name, part) in names.iter().zip(1..) {
@@ -109,11 +115,12 @@ impl State {
         self.kafka.may_have_topics = true;
         let mut moved = Vec::new();
         let mut pending = PendingOffsets::default();
+        let floor = self.first_sequences.floor();
         let start = self.update_channel(topic, |topic| {
             let split = topic.next_sequence();
             if let Layout::Partitioned { partitions, .. } = &mut topic.topic_mut().layout {
                 partitions.push(partition);
-                return 1;
+                return if topic.is_mirror() { 1 } else { floor };
             }
             topic.topic_mut().layout = Layout::Partitioned { split, partitions: vec![partition] };
             pending = std::mem::take(&mut topic.topic_mut().pending);
@@ -162,7 +169,7 @@ impl Channel {
     /// its name, and the subscriptions continue there.
     #[must_use]
     pub fn is_placeholder(&self) -> bool {
-        !self.is_explicit() && self.next_sequence() == 1
+        !self.is_explicit() && self.totals().sent == 0
     }
 }
 

@@ -21,6 +21,7 @@ use crate::runs::{Run, Runs, SEALED_LIST_BYTES, Seal};
 use crate::settled::{Bits, Settled};
 use crate::state::State;
 use crate::state::clock::{self, CLOCK_CHANGES};
+use crate::state::first_sequences::{self, KEPT_SEQUENCES, SEQUENCE_FLOOR};
 use crate::state::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC};
 use crate::state::kafka::transactions::records::{self as transactions, ENDINGS, OFFSETS, OWN_START, PENDING_OFFSETS};
 use crate::state::memory::ChannelMemory;
@@ -144,6 +145,9 @@ impl PartialState {
             DOCUMENT => read_document(record, &mut self.state.documents).ok_or(RestoreError::Record(tag)),
             QUOTA => quotas::read(record, &mut self.state).ok_or(RestoreError::Record(tag)),
             CLOCK_CHANGES => clock::read(record, &mut self.state).ok_or(RestoreError::Record(tag)),
+            SEQUENCE_FLOOR | KEPT_SEQUENCES => {
+                first_sequences::read(tag, record, &mut self.state).ok_or(RestoreError::Record(tag))
+            }
             TOPIC..=COMMITS => kafka::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
             UPLOADS | RETIRED_OBJECTS => {
                 packs::read_unused(tag, record, &mut self.state.unused_objects).ok_or(RestoreError::Record(tag))

@@ -437,6 +437,7 @@ impl Model {
             | Operation::ResetCursor { .. }
             | Operation::Kafka(_)
             | Operation::Pack(_)
+            | Operation::SkipSequences { .. }
             | Operation::LimitChannels { .. } => {
                 panic!("the model covers channels only; see the tests of the catalog")
             }

@@ -419,3 +419,138 @@ async fn an_expired_topic_is_empty_once_its_last_abort_has_expired() {
         fixture.node.stop().await;
     }
 }
+
+const DAY_NANOS: u64 = 24 * 3600 * 1_000_000_000;
+
+impl Fixture {
+    /// Runs retention as it would this many days from now.
+    async fn enforce_retention_in(&self, days: u64) -> u64 {
+        self.enforce_retention_at(self.node.replica().time().0 + days * DAY_NANOS, &mut Known::default()).await
+    }
+
+    /// Returns who holds the topic's old events, and how many.
+    fn spared(&self) -> Vec<(String, u64)> {
+        let report = self.node.gateway().inspector().report(false);
+
+        report.spared_events.into_iter().map(|spared| (spared.holder, spared.events)).collect()
+    }
+
+    async fn save_offset(&self, client: &str, next: u64) {
+        let subscriber = Subscriber { client: client.into(), ..subscriber("t", "") };
+
+        self.node.session().stored_events().create_offset(&subscriber, Position::Sequence(next)).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_default_age_spares_unread_events_until_their_offset_lapses() {
+    let fixture = Fixture::new(1).await;
+    fixture.produce(batch(0, &["1", "2", "3", "4", "5"])).await.unwrap();
+    fixture.save_offset("once-look", 1).await;
+    fixture.save_offset("archive", 3).await;
+    fixture.commit(&outside("g"), 0, 4).await.unwrap();
+
+    assert_eq!(fixture.enforce_retention_in(8).await, 3);
+    assert_eq!(fixture.spared(), [("archive".to_owned(), 3)]);
+    assert_eq!(fixture.contents(0).await, ["3", "4", "5"]);
+
+    assert_eq!(fixture.enforce_retention_in(31).await, 0);
+    assert_eq!(fixture.spared(), []);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_configured_age_deletes_unread_events() {
+    let retention = Retention { spares_unread: false, ..Retention::default() };
+    let by_rule = vec![rule("t", &json!({"maxAge": "7d"}))];
+
+    for (options, rules, config) in [
+        (Options { retention, ..options() }, Vec::new(), &[][..]),
+        (options(), by_rule, &[]),
+        (options(), Vec::new(), &[MAX_AGE]),
+    ] {
+        let fixture = Fixture::with(options, 1, config).await;
+        fixture.node.replica().rules().set_file_rules(rules);
+        fixture.produce(batch(0, &["unread"])).await.unwrap();
+        fixture.save_offset("archive", 1).await;
+
+        assert_eq!(fixture.enforce_retention_in(8).await, 0);
+        fixture.node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_offset_holds_events_in_all_channels_of_a_topic_that_has_grown() {
+    for is_packed in [false, true] {
+        let fixture = Fixture::new(1).await;
+        let padding = "x".repeat(20_000);
+        fixture.produce(batch(0, &[&padding, "old"])).await.unwrap();
+        fixture.kafka.admin().create_partitions("t", 2, false).await.unwrap();
+        for partition in [1, 0, 1] {
+            fixture.produce(batch(partition, &["new"])).await.unwrap();
+        }
+        if is_packed {
+            fixture.pack().await;
+        }
+
+        // The group has yet to read a record from before the topic grew.
+        fixture.commit(&outside("g"), 0, 1).await.unwrap();
+        fixture.save_offset("archive", 5).await;
+        assert_eq!(fixture.enforce_retention_in(8).await, 4);
+        assert_eq!(fixture.spared(), [("g".to_owned(), 2)]);
+        assert_eq!(fixture.contents(0).await, ["old", "new"]);
+
+        // The partitions are read, but a subscriber to the whole topic lacks the last record.
+        fixture.commit(&outside("g"), 0, 3).await.unwrap();
+        assert_eq!(fixture.enforce_retention_in(8).await, 1);
+        assert_eq!([fixture.offsets_of(0), fixture.offsets_of(1)], [3..3, 1..2]);
+        fixture.node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_holds_its_partition_for_as_long_as_it_has_members() {
+    let fixture = Fixture::new(2).await;
+    for partition in [0, 1, 0, 1] {
+        fixture.produce(batch(partition, &["record"])).await.unwrap();
+    }
+    let member = fixture.join("g").await;
+    fixture.commit(&member, 0, 1).await.unwrap();
+    fixture.commit(&member, 1, 2).await.unwrap();
+
+    fixture.enforce_retention_in(31).await;
+
+    assert_eq!(fixture.spared(), [("g".to_owned(), 1)]);
+    assert_eq!([fixture.offsets_of(0), fixture.offsets_of(1)], [1..2, 2..2]);
+    assert_eq!(fixture.contents(0).await, ["record"]);
+    fixture.node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_gap_of_a_restore_is_read_packed_and_trimmed_like_any_other() {
+    const GAP: i64 = 1 << 40;
+
+    for partitions in [1, 2] {
+        let fixture = Fixture::new(partitions).await;
+        let padding = "x".repeat(20_000);
+        fixture.produce(batch(0, &[&padding])).await.unwrap();
+        let skip = kubemq_broker::Operation::SkipSequences { count: GAP.unsigned_abs() };
+        fixture.node.replica().submit(vec![skip.to_bytes()]).await.unwrap();
+
+        // The gap stays while a group is before its end.
+        fixture.commit(&outside("g"), 0, 1).await.unwrap();
+        fixture.pack().await;
+        assert_eq!(fixture.enforce_retention_in(8).await, 0);
+        assert_eq!(fixture.offsets_of(0).start, 1);
+
+        assert_eq!(fixture.produce(batch(0, &[&padding])).await, Ok(GAP + 1));
+        fixture.node.replica().submit(vec![skip.to_bytes()]).await.unwrap();
+        fixture.produce(batch(0, &["last"])).await.unwrap();
+        fixture.pack().await;
+
+        assert_eq!(values(&fixture.fetch(0, GAP + 100).await.unwrap()), ["last"]);
+        assert_eq!(fixture.receive("t", "native", 2).await[1].body, "last");
+        assert_eq!(fixture.enforce_retention_in(31).await, 0);
+        fixture.node.stop().await;
+    }
+}

@@ -138,7 +138,7 @@ pub(crate) fn expiry_queue(replica: &Replica, queue: &str) -> Option<Arc<str>> {
 }
 
 fn expiry_queue_under(members: &[Arc<RuleSet>], queue: &str) -> Option<Arc<str>> {
-    members.iter().find_map(|rules| rules.resolve(Kind::Queue, queue)?.expiry_queue().cloned())
+    members.iter().find_map(|rules| rules.resolve(Kind::Queue, queue)?.expiry_queue(queue))
 }
 
 /// Returns the operations that move expired messages to the queue `to`. Until all members are upgraded, the dead letters

@@ -3,7 +3,7 @@
 //!
 //! | Limit | Applies to | An event goes if |
 //! |---|---|---|
-//! | Age | the topic's channel and each partition | it was stored too long ago |
+//! | Age | the topic's channel and each partition | it was stored too long ago, and no [offset holds it](super::holders) |
 //! | Count and size, from rules and the store | the topic's channel, which the partitions follow | it does not fit beside the newer events |
 //! | `retention.bytes` | each partition; the topic's channel gets the sum | the packed events after its span reach the limit |
 //!
@@ -77,6 +77,8 @@ pub(super) struct Decision {
     pub(super) trims: BTreeMap<ChannelId, u64>,
     /// The last sequence to remove from the topic's channel after its split.
     pub(super) after_split: Option<u64>,
+    /// The last sequence that is too old, for each channel in which an offset holds such events.
+    pub(super) spared: BTreeMap<ChannelId, u64>,
 }
 
 /// Returns what to remove from a topic, or else the questions that must be answered first.
@@ -139,11 +141,35 @@ impl Decider<'_> {
 
     fn limit_age(&mut self) {
         let Some(time) = self.topic.expired_before else { return };
+        let own = &self.topic.own;
 
+        let mut cuts = BTreeMap::new();
         for channel in self.topic.channels().filter(|channel| !channel.sequences.is_empty()) {
-            if let Some(first_kept) = self.ask(Question::FirstSince { channel: channel.id, time }) {
-                self.cut(channel.id, first_kept.saturating_sub(1));
+            let Some(first_kept) = self.ask(Question::FirstSince { channel: channel.id, time }) else { continue };
+            let expired = first_kept.saturating_sub(1);
+            let upto = expired.min(channel.last_removable.unwrap_or(u64::MAX));
+
+            if upto < expired {
+                self.cuts.spared.insert(channel.id, expired);
             }
+            cuts.insert(channel.id, upto);
+        }
+
+        // The topic's channel drops what its partitions have dropped, so they keep the events that are held there.
+        let is_topic_held = own.last_removable.is_some()
+            && !own.sequences.is_empty()
+            && (self.cuts.spared.contains_key(&own.id) || !cuts.contains_key(&own.id));
+        if is_topic_held {
+            let followed = self.follow_topic(cuts.get(&own.id).copied().unwrap_or(0)).unwrap_or_default();
+            let followed: BTreeMap<ChannelId, u64> = followed.into_iter().map(|cut| (cut.channel, cut.upto)).collect();
+
+            for (channel, upto) in cuts.iter_mut().filter(|(channel, _)| **channel != own.id) {
+                *upto = followed.get(channel).copied().unwrap_or(0).min(*upto);
+            }
+        }
+
+        for (channel, upto) in cuts {
+            self.cut(channel, upto);
         }
     }
 
@@ -319,7 +345,7 @@ impl Decider<'_> {
     /// Moves each cut back to the last event that it removes, and leaves out those that remove none.
     fn end_at_events(&mut self) -> Decision {
         let TopicView { own, split, .. } = self.topic;
-        let mut decision = Decision::default();
+        let mut decision = Decision { spared: std::mem::take(&mut self.cuts.spared), ..Decision::default() };
 
         for channel in self.topic.channels() {
             let upto = self.cuts.trims.get(&channel.id).copied().unwrap_or(0);
@@ -369,7 +395,14 @@ mod tests {
         let sequences = 1..1 + 100 * sizes.len() as u64;
 
         TopicView {
-            own: ChannelView { id: ID, sequences, is_compacted: false, has_aborts: false, pieces },
+            own: ChannelView {
+                id: ID,
+                sequences,
+                is_compacted: false,
+                has_aborts: false,
+                last_removable: None,
+                pieces,
+            },
             partitions: Vec::new(),
             split: None,
             max_gap_end: 0,

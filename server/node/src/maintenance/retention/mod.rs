@@ -1,6 +1,6 @@
 //! Retention of stored events by age, count and size, with defaults and per-channel rules, and retention of subscriber
-//! offsets and producer states. See `idle` for the channels themselves, and
-//! `shared` for members whose settings differ.
+//! offsets and producer states. See `idle` for the channels themselves, `holders` for the events that the default age
+//! spares, and `shared` for members whose settings differ.
 //!
 //! Every ten seconds, the leader takes a view of each topic. One pure function makes the decision what to trim. Where
 //! the view has no exact figure, it asks for a lookup in the index or the log.
@@ -9,30 +9,39 @@
 //! blocks instead, which its directories suffice for.
 
 mod decision;
+mod holders;
 mod lookup;
 pub(crate) mod shared;
 mod view;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, Feature, KafkaOperation, Kind, Operation, State, wildcard};
+use kubemq_broker::{Channel, ChannelId, Feature, KafkaOperation, Kind, Operation, State, wildcard};
 use serde::{Deserialize, Serialize};
 
 use self::decision::{Answers, Decision, Question, decide};
+use self::holders::Holders;
 use self::lookup::Lookups;
 use self::shared::{MemberSettings, SharedRetention};
 use self::view::{Revision, TopicView};
 use crate::catalog::Catalog;
 use crate::replication::reads::packs::{EXACT_LOOKUP_TIMEOUT, Precision};
 use crate::replication::replica::{Replica, Unavailable};
+use crate::status::report::SparedEvents;
 use crate::types::kafka::config::TopicConfig;
 
 /// How often retention is enforced.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// The backoff while a member has not published its settings.
 const UNKNOWN_SETTINGS_BACKOFF: Duration = Duration::from_millis(500);
+
+/// How long a node leads before it lets offsets lapse. After an outage or a hold, subscribers need time to return.
+const LAPSE_DELAY: Duration = Duration::from_secs(60);
+/// The max number of channels with spared events that are reported.
+const MAX_REPORTED_CHANNELS: usize = 100;
 
 /// With more partitions, offloaded events are always cut between blocks. An exact cut would download most of an object.
 const MAX_EXACT_PARTITIONS: usize = 16;
@@ -74,6 +83,9 @@ pub struct TopicRetention {
 pub struct Retention {
     /// The default limits, which apply where a channel's rule sets none.
     pub defaults: RetentionLimits,
+    /// Whether the default age was not configured, and so spares the events that a saved offset has not read.
+    #[serde(default)]
+    pub spares_unread: bool,
     /// Limits for channels whose names match a pattern. The first match applies.
     pub rules: Vec<(String, RetentionLimits)>,
     /// How long an unused subscriber offset is kept; it is then removed if it is no longer useful. `None` keeps offsets
@@ -92,7 +104,14 @@ impl Default for Retention {
         let month = Duration::from_secs(30 * 24 * 3600);
         let day = Duration::from_secs(24 * 3600);
         let defaults = RetentionLimits { age: Some(week), ..RetentionLimits::default() };
-        Self { defaults, rules: Vec::new(), offset_ttl: Some(month), idle: Some(day), offload_after: None }
+        Self {
+            defaults,
+            spares_unread: true,
+            rules: Vec::new(),
+            offset_ttl: Some(month),
+            idle: Some(day),
+            offload_after: None,
+        }
     }
 }
 
@@ -124,12 +143,24 @@ impl Retention {
 pub(crate) async fn enforce_retention(replica: Replica, mut shared: SharedRetention) {
     let clock = replica.runtime().clock.clone();
     let mut known = Known::default();
+    let catalog = Catalog::new(&replica);
+    let mut active_since = None;
     loop {
-        Catalog::new(&replica).wait_until_active_leader().await;
-        let Some(retention) = shared.of_members(&replica) else {
+        if !replica.leadership().is_leader() || catalog.is_on_hold() {
+            active_since = None;
+            replica.spared_events().lock().clear();
+        }
+        catalog.wait_until_active_leader().await;
+        let active_for = clock.now().since(*active_since.get_or_insert(clock.now()));
+
+        let Some(mut retention) = shared.of_members(&replica) else {
             clock.sleep(UNKNOWN_SETTINGS_BACKOFF).await;
             continue;
         };
+        if retention.offset_ttl().is_some_and(|ttl| active_for < ttl.min(LAPSE_DELAY)) {
+            retention = retention.keeping_offsets();
+        }
+
         enforce_once(&replica, &retention, &mut known, replica.time().0).await;
         clock.sleep(CHECK_INTERVAL).await;
     }
@@ -137,8 +168,7 @@ pub(crate) async fn enforce_retention(replica: Replica, mut shared: SharedRetent
 
 /// Removes what has exceeded its limits at the cluster time `now`.
 pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, known: &mut Known, now: u64) {
-    let limits_for = |name: &str, config: &TopicConfig| retention.topic_limits(name, config);
-    let topics = replica.shared_state().read(|state| view_topics(state, limits_for, now));
+    let topics = replica.shared_state().read(|state| view_topics(state, retention, now));
     known.retain_only(&topics);
     let (offloaded, local): (Vec<TopicView>, Vec<TopicView>) = topics.into_iter().partition(|topic| topic.has_objects);
 
@@ -166,12 +196,42 @@ pub(crate) async fn enforce_once(replica: &Replica, retention: &MemberSettings, 
         propose(replica, operations).await;
     }
 
-    let operations = replica.shared_state().read(|state| gap_trims(state, limits_for, now));
+    let operations = replica.shared_state().read(|state| gap_trims(state, retention, now));
     propose(replica, operations).await;
+
+    let spared = replica.shared_state().read(|state| describe_spared(state, retention, known, now));
+    *replica.spared_events().lock() = spared;
+}
+
+/// Returns the offsets for which a topic's age limit spares events, unless it is a hard limit.
+fn holders<'a>(
+    state: &'a State,
+    topic: &'a Channel,
+    retention: &MemberSettings,
+    config: &TopicConfig,
+    now: u64,
+) -> Option<Holders<'a>> {
+    let used_since = retention.offset_ttl().map_or(0, |ttl| time_before(now, ttl));
+
+    retention.spares_unread(topic.name(), config).then_some(Holders { state, topic, used_since })
+}
+
+/// Returns the topics in which the most events were spared.
+fn describe_spared(state: &State, retention: &MemberSettings, known: &Known, now: u64) -> Vec<SparedEvents> {
+    let describe = |(id, expired): (&ChannelId, _)| {
+        let topic = state.topic_by_id(*id)?;
+        let (config, _) = TopicConfig::read(state.documents(), topic.name());
+        holders(state, topic, retention, &config, now)?.describe(expired)
+    };
+
+    let mut spared: Vec<SparedEvents> = known.spared.iter().filter_map(describe).collect();
+    spared.sort_by_key(|spared| Reverse(spared.events));
+    spared.truncate(MAX_REPORTED_CHANNELS);
+    spared
 }
 
 /// Returns the trims for channels in which only an expired gap is left. Kafka's tools would count its offsets as records.
-fn gap_trims(state: &State, limits_for: impl Fn(&str, &TopicConfig) -> RetentionLimits, now: u64) -> Vec<Bytes> {
+fn gap_trims(state: &State, retention: &MemberSettings, now: u64) -> Vec<Bytes> {
     let mut trims = Vec::new();
     if !state.documents().supports(Feature::GapTrims) {
         return trims;
@@ -184,9 +244,16 @@ fn gap_trims(state: &State, limits_for: impl Fn(&str, &TopicConfig) -> Retention
         }
 
         let (config, _) = TopicConfig::read(state.documents(), topic.name());
-        let Some(age) = limits_for(topic.name(), &config).age else { continue };
+        let Some(age) = retention.topic_limits(topic.name(), &config).age else { continue };
+        let holders = holders(state, topic, retention, &config, now);
+
         for channel in channels().filter(|channel| channel.is_expired_gap(time_before(now, age))) {
-            trims.push(Operation::Trim { channel: channel.id(), upto: channel.next_sequence() - 1 }.to_bytes());
+            // A Kafka consumer whose offset is below the start is reset, and may then skip new records.
+            let held = holders.and_then(|holders| holders.last_removable(channel));
+            let upto = held.unwrap_or(channel.next_sequence() - 1);
+            if upto >= channel.start() {
+                trims.push(Operation::Trim { channel: channel.id(), upto }.to_bytes());
+            }
         }
     }
     trims
@@ -224,12 +291,14 @@ async fn propose(replica: &Replica, operations: Vec<Bytes>) {
     }
 }
 
-fn view_topics(state: &State, limits_for: impl Fn(&str, &TopicConfig) -> RetentionLimits, now: u64) -> Vec<TopicView> {
+fn view_topics(state: &State, retention: &MemberSettings, now: u64) -> Vec<TopicView> {
     let topics = state.channels(Kind::EventsStore).filter_map(|topic| {
         let (config, _) = TopicConfig::read(state.documents(), topic.name());
-        TopicView::new(state, topic, limits_for(topic.name(), &config), config.max_partition_bytes().flatten(), now)
+        let limits = retention.topic_limits(topic.name(), &config);
+        let holders = holders(state, topic, retention, &config, now);
+        TopicView::new(state, topic, limits, holders, config.max_partition_bytes().flatten(), now)
     });
-    let audit_trail = state.audit_trail().and_then(|trail| TopicView::new(state, trail, AUDIT_LIMITS, None, now));
+    let audit_trail = state.audit_trail().and_then(|trail| TopicView::new(state, trail, AUDIT_LIMITS, None, None, now));
 
     topics.chain(audit_trail).collect()
 }
@@ -240,6 +309,8 @@ pub(crate) struct Known {
     /// The answers on which each topic's last decision rested.
     answers: BTreeMap<ChannelId, (Revision, Precision, Answers)>,
     lookups: Lookups,
+    /// The [`Decision::spared`] of each topic that has any.
+    spared: BTreeMap<ChannelId, BTreeMap<ChannelId, u64>>,
 }
 
 impl Known {
@@ -247,6 +318,7 @@ impl Known {
         let ids: BTreeSet<ChannelId> = topics.iter().flat_map(TopicView::channels).map(|channel| channel.id).collect();
 
         self.answers.retain(|id, _| ids.contains(id));
+        self.spared.retain(|id, _| ids.contains(id));
         self.lookups.retain_only(&ids);
     }
 
@@ -286,6 +358,12 @@ impl Known {
                 answers.insert(question, answer);
             }
         };
+
+        if decision.spared.is_empty() {
+            self.spared.remove(&topic.own.id);
+        } else {
+            self.spared.insert(topic.own.id, decision.spared.clone());
+        }
 
         // The next check asks about another time.
         answers.retain(|question, _| !matches!(question, Question::FirstSince { .. }));
@@ -383,7 +461,8 @@ mod tests {
         let mut state = State::default();
         let _applied = state.apply(1, 1, &[batch]);
         let defaults = RetentionLimits { age: None, events: Some(1), bytes: None };
-        let trail = &view_topics(&state, |_, _| defaults, u64::MAX)[0];
+        let retention = MemberSettings(vec![Retention { defaults, ..Retention::default() }], Vec::new());
+        let trail = &view_topics(&state, &retention, u64::MAX)[0];
         assert_eq!(trail.room, Some(view::Room { events: u64::MAX, bytes: Some(MAX_AUDIT_BYTES) }));
         assert_eq!(trail.expired_before, Some(time_before(u64::MAX, AUDIT_RETENTION)));
     }

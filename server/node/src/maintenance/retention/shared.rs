@@ -33,7 +33,7 @@ impl SharedRetention {
         Self { own: Arc::new(own), missing_since: None }
     }
 
-    pub(in crate::maintenance) fn own(&self) -> &Retention {
+    pub(crate) fn own(&self) -> &Retention {
         &self.own
     }
 
@@ -66,7 +66,7 @@ impl SharedRetention {
 }
 
 /// The settings of one or more members, and their channel rules.
-pub(crate) struct MemberSettings(Vec<Retention>, Vec<Arc<RuleSet>>);
+pub(crate) struct MemberSettings(pub(super) Vec<Retention>, pub(super) Vec<Arc<RuleSet>>);
 
 impl MemberSettings {
     /// Returns the limits of a channel as a whole. Its configuration as a topic replaces the store's defaults, and can
@@ -104,6 +104,25 @@ impl MemberSettings {
         });
         let limits = under_rules.reduce(generous).unwrap_or_else(|| fallback(false));
         RetentionLimits { age: limits.age.into_iter().chain(config.max_age().flatten()).min(), ..limits }
+    }
+
+    /// Returns whether a channel's age limit spares unread events. It does unless all members have configured one.
+    pub(super) fn spares_unread(&self, channel: &str, config: &TopicConfig) -> bool {
+        let has_default_age = |member: &Retention| {
+            member.spares_unread && member.rule_for(channel).is_none_or(|(_, limits)| limits.age.is_none())
+        };
+        let sets_age =
+            |rules: &Arc<RuleSet>| rules.resolve(Kind::EventsStore, channel).is_some_and(|rule| rule.max_age.is_some());
+
+        config.max_age().is_none() && self.0.iter().any(has_default_age) && !self.1.iter().all(sets_age)
+    }
+
+    /// Returns these settings, but with offsets that never lapse.
+    pub(super) fn keeping_offsets(mut self) -> Self {
+        for member in &mut self.0 {
+            member.offset_ttl = None;
+        }
+        self
     }
 
     /// Returns how a channel is compacted: by its configuration as a topic, or else by a rule that all members have.
@@ -202,6 +221,29 @@ mod tests {
             assert_eq!(age(&[Some(5)], &[], &[("local.retention.ms", value)]), expected);
             assert_eq!(age(&[None], &[], &[("local.retention.ms", value)]), None);
         }
+    }
+
+    #[test]
+    fn an_age_spares_unread_events_unless_all_members_have_configured_it() {
+        let rules = |spec: &str| {
+            let rule = crate::policy::rules::Rule::new("events_store", "a", serde_json::from_str(spec).unwrap());
+            Arc::new(RuleSet::default().with_file_rules(vec![rule.unwrap()]))
+        };
+        let spares = |members: &[&Retention], specs: &[&str]| {
+            let members = members.iter().copied().cloned().collect();
+            MemberSettings(members, specs.iter().copied().map(rules).collect())
+                .spares_unread("a", &TopicConfig::default())
+        };
+        let default = Retention::default();
+        let configured = Retention { spares_unread: false, ..Retention::default() };
+        let by_name = Retention { rules: vec![("a".to_owned(), default.defaults)], ..Retention::default() };
+        let size = r#"{"maxBytes": 5}"#;
+        let age = r#"{"maxAge": "7d"}"#;
+
+        assert!(spares(&[&default], &[size]));
+        assert!(spares(&[&default, &configured], &[size, age]));
+        assert!(!spares(&[&configured, &by_name], &[size]));
+        assert!(!spares(&[&default], &[age]));
     }
 
     #[test]

@@ -4,6 +4,7 @@ use std::ops::Range;
 
 use kubemq_broker::{Channel, ChannelId, Feature, Piece, State};
 
+use super::holders::Holders;
 use super::{RetentionLimits, time_before};
 use crate::replication::reads::packs::Precision;
 
@@ -52,6 +53,8 @@ pub(super) struct ChannelView {
     pub(super) sequences: Range<u64>,
     pub(super) is_compacted: bool,
     pub(super) has_aborts: bool,
+    /// The last sequence that the age may remove, if an offset holds the events after it.
+    pub(super) last_removable: Option<u64>,
     /// Its events, oldest first, as far as a limit on their number or size needs them. No piece spans the topic's split.
     pub(super) pieces: Vec<Piece>,
 }
@@ -82,11 +85,12 @@ pub(super) struct TopicView {
 }
 
 impl TopicView {
-    /// Returns `None` if the topic has no events.
+    /// Returns `None` if the topic has no events. The age spares the events that `holders` have not read.
     pub(super) fn new(
         state: &State,
         topic: &Channel,
         limits: RetentionLimits,
+        holders: Option<Holders<'_>>,
         partition_bytes: Option<u64>,
         now: u64,
     ) -> Option<Self> {
@@ -112,10 +116,13 @@ impl TopicView {
         let starts_in_topic = state.partition(topic, 0).is_some_and(|partition| partition.extents().count() > 1);
         let split = if starts_in_topic { topic.split() } else { None };
         let events = channels().map(Channel::waiting).fold(0, u64::saturating_add);
+        let view = |channel: &Channel, detail| {
+            ChannelView::new(channel, detail, holders.and_then(|holders| holders.last_removable(channel)))
+        };
 
         Some(Self {
-            own: ChannelView::new(topic, if may_exceed { Detail::All } else { detail }),
-            partitions: state.partition_channels(topic).map(|channel| ChannelView::new(channel, detail)).collect(),
+            own: view(topic, if may_exceed { Detail::All } else { detail }),
+            partitions: state.partition_channels(topic).map(|channel| view(channel, detail)).collect(),
             split,
             max_gap_end: topic.max_gap_end(),
             has_trimmed_partition: state.partition_channels(topic).any(|channel| channel.totals().expired > 0),
@@ -142,7 +149,7 @@ enum Detail {
 }
 
 impl ChannelView {
-    fn new(channel: &Channel, detail: Detail) -> Self {
+    fn new(channel: &Channel, detail: Detail, last_removable: Option<u64>) -> Self {
         let next = channel.next_sequence();
         let split = channel.split().unwrap_or(1);
 
@@ -159,6 +166,7 @@ impl ChannelView {
             sequences: channel.first_sequence().unwrap_or(next)..next,
             is_compacted: channel.compacted() > 0,
             has_aborts: channel.has_aborts(),
+            last_removable,
             pieces,
         }
     }

@@ -39,7 +39,7 @@ impl Exemption {
     #[must_use]
     pub fn problem(&self) -> String {
         let Self { pattern, source_pattern, queue, settings, is_default_queue } = self;
-        let cause = if *is_default_queue { "the default receive limit of" } else { "the rule for" };
+        let cause = if *is_default_queue { "the receive limit of" } else { "the rule for" };
 
         format!(
             "rule for queues {pattern} cannot act on the dead letters that {cause} {source_pattern} sends to {queue}, \

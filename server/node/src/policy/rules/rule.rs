@@ -95,6 +95,9 @@ impl Rule {
         if settings.dead_letters_expired && settings.dead_letter_queue.is_none() {
             return Err(RuleError::new("onExpiry", "dead_letter needs a deadLetterQueue in the same rule"));
         }
+        if settings.drops_at_receive_limit == Some(true) && settings.dead_letter_queue.is_some() {
+            return Err(RuleError::new("onReceiveLimit", "drop has no effect with a deadLetterQueue; remove one"));
+        }
         if settings.dead_letter_queue.as_deref() == Some(pattern) {
             return Err(RuleError::new("deadLetterQueue", "is the queue itself; name another, such as {channel}.dead"));
         }
@@ -123,6 +126,9 @@ impl Rule {
     #[must_use]
     pub fn feature(&self) -> Feature {
         let names = |setting: &str| self.spec.contains_key(setting) || self.without().any(|name| name == setting);
+        if names("onReceiveLimit") {
+            return Feature::DefaultDeadLetters;
+        }
         if names("offloadAfter") {
             return Feature::Offloading;
         }

@@ -14,6 +14,7 @@ use serde_json::Value;
 
 use super::rule::{check_pattern, precedence};
 use crate::policy::filter::Filter;
+use crate::types::names::default_dead_letter_queue;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -44,9 +45,10 @@ const QUEUES: &[Kind] = &[Kind::Queue];
 const STORED: &[Kind] = &[Kind::Queue, Kind::EventsStore];
 
 /// The name of each setting, and the kinds of channels that can have it.
-pub const SETTINGS: [(&str, &[Kind]); 22] = [
+pub const SETTINGS: [(&str, &[Kind]); 23] = [
     ("maxReceiveCount", QUEUES),
     ("deadLetterQueue", QUEUES),
+    ("onReceiveLimit", QUEUES),
     ("maxAge", STORED),
     ("onExpiry", QUEUES),
     ("maxMessages", STORED),
@@ -76,6 +78,8 @@ pub struct Settings {
     pub max_receive_count: Option<u32>,
     /// `deadLetterQueue`, with the channel's name filled in.
     pub dead_letter_queue: Option<Arc<str>>,
+    /// Whether `onReceiveLimit` is `drop`, if it is set.
+    pub drops_at_receive_limit: Option<bool>,
     /// `maxAge`.
     pub max_age: Option<Duration>,
     /// Whether `onExpiry` is `dead_letter`.
@@ -200,10 +204,12 @@ impl Settings {
             || self.delay_key.is_some()
     }
 
-    /// Returns the queue that expired messages are moved to, or `None` if they are dropped.
+    /// Returns the queue that the expired messages of `queue` are moved to, or `None` if they are dropped.
     #[must_use]
-    pub fn expiry_queue(&self) -> Option<&Arc<str>> {
-        self.dead_letter_queue.as_ref().filter(|_| self.dead_letters_expired)
+    pub fn expiry_queue(&self, queue: &str) -> Option<Arc<str>> {
+        let named = self.dead_letter_queue.clone();
+
+        self.dead_letters_expired.then(|| named.unwrap_or_else(|| default_dead_letter_queue(queue).into()))
     }
 
     /// Applies `maxAge` to the TTL of a queue message, where zero means that it never expires.
@@ -238,6 +244,7 @@ impl Settings {
         match name {
             "maxReceiveCount" => self.max_receive_count = u32::try_from(count(value, i32::MAX as u64)?).ok(),
             "deadLetterQueue" => self.dead_letter_queue = Some(dead_letter_queue(&text(value)?)?),
+            "onReceiveLimit" => self.drops_at_receive_limit = Some(is_second_choice(value, ["dead_letter", "drop"])?),
             "maxAge" => self.max_age = Some(duration(value, second..=DAY.saturating_mul(36_600))?),
             "onExpiry" => self.dead_letters_expired = is_second_choice(value, ["drop", "dead_letter"])?,
             "maxMessages" => self.max_messages = Some(count(value, i64::MAX as u64)?),
@@ -324,7 +331,7 @@ fn duration(value: &Value, allowed: RangeInclusive<Duration>) -> Result<Duration
     let text = text(value)?;
     // Other brokers read a bare number as milliseconds, and KubeMQ as seconds or minutes.
     if text != "0" && text.parse::<f64>().is_ok() {
-        return Err(format!("{text} needs a unit: ms, s, m, h or d"));
+        return Err(format!("{text} needs a unit: write {text}ms, {text}s, {text}m, {text}h or {text}d"));
     }
     let min = allowed.start();
     let days = allowed.end().as_secs() / DAY.as_secs();

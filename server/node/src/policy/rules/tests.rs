@@ -112,6 +112,12 @@ fn an_error_names_the_key_and_the_allowed_values() {
         ("queues", "a".repeat(MAX_PATTERN_BYTES + 1).as_str(), json!({"maxAge": "1s"}), "pattern: a pattern has 1 to"),
         ("events_store", "a", json!({"dedupBy": "message_id"}), "dedupBy: stored events need a tag"),
         ("queues", "a", json!({"overflow": "drop"}), "overflow: \"drop\" is not one of reject, drop_oldest"),
+        (
+            "queues",
+            "a",
+            json!({"onReceiveLimit": "drop", "deadLetterQueue": "b"}),
+            "onReceiveLimit: drop has no effect",
+        ),
         ("queues", "a", json!({"onExpiry": "dead_letter"}), "onExpiry: dead_letter needs a deadLetterQueue"),
         ("queues", "a", json!({"deadLetterQueue": "{queue}.dead"}), "deadLetterQueue: \"{queue}.dead\" is not the"),
         ("queues", "a", json!({"deadLetterQueue": "{channel}"}), "deadLetterQueue: \"{channel}\" is not the"),
@@ -198,6 +204,7 @@ fn every_setting_that_spares_dead_letters_is_reported_for_their_queue() {
         "maxReceiveCount": 1, "deadLetterQueue": "other", "maxAge": "1s", "onExpiry": "drop", "maxMessages": 1,
         "maxBytes": 1, "overflow": "drop_oldest", "maxDelay": "1s", "dedupBy": "tags.k", "dedupWindow": "1s",
         "orderBy": "tags.k", "priorityBy": "tags.p", "deliverAt": "tags.t", "delayKey": "tags.k",
+        "onReceiveLimit": "drop",
     });
     for (name, value) in exempt.as_object().unwrap() {
         let rules = queues(&[source.clone(), ("standby", json!({name: value}))]).current();
@@ -241,4 +248,13 @@ fn a_rule_for_a_default_dead_letter_queue_is_reported() {
         assert_eq!(exempt_queues(&[(pattern, json!({"maxAge": "1s"}))]), [pattern]);
     }
     assert_eq!(exempt_queues(&[("orders.dead", json!({"processingTimeout": "1s"}))]), [""; 0]);
+}
+
+#[test]
+fn expired_messages_go_to_the_default_dead_letter_queue_if_an_exception_removes_the_named_one() {
+    let wide = (">", json!({"onExpiry": "dead_letter", "deadLetterQueue": "dead"}));
+    let rules = queues(&[wide, ("a", json!({"without": ["deadLetterQueue"]}))]);
+    let expiry_queue = |queue| rules.resolve(Kind::Queue, queue).unwrap().expiry_queue(queue).unwrap().to_string();
+
+    assert_eq!(["a", "b"].map(expiry_queue), ["a.dead", "dead"]);
 }

@@ -97,7 +97,9 @@ impl Inspector<'_> {
 fn cause_of(reason: DropReason) -> Option<&'static str> {
     match reason {
         DropReason::Expired => Some("they expired"),
-        DropReason::ReceiveLimit => Some("they reached their receive limit and have no dead-letter queue"),
+        DropReason::ReceiveLimit => {
+            Some("they reached their receive limit under `onReceiveLimit: drop` or `compatibility: strict`")
+        }
         DropReason::Overflow => Some("the queue is full and drops its oldest messages"),
         DropReason::Purged | DropReason::Deleted | DropReason::Canceled => None,
     }

@@ -64,6 +64,7 @@ impl Inspector<'_> {
             incidents: if with_clients { Vec::new() } else { self.incidents() },
             overdue: if with_clients { Vec::new() } else { self.overdue_messages(self.gateway.runtime().clock.now()) },
             pack_jobs: if with_clients { Vec::new() } else { self.overdue_pack_jobs() },
+            spared_events: if with_clients { Vec::new() } else { replica.spared_events().lock().clone() },
             clients: if with_clients { self.client_reports() } else { Vec::new() },
         }
     }

@@ -1,7 +1,7 @@
 //! Deliveries that end because the consumer closes its stream or transaction.
 //!
 //! A consumer that shuts down looks the same as one that fails on a message and starts over. So the first closes of a
-//! message are free, and later ones count only if it has a dead-letter queue: a close never discards a message. Each node
+//! message are free, and later ones count only if a dead-letter queue is named: a close never discards one. Each node
 //! counts in memory, so a free close needs no log entry. A forgotten count only allows more free closes.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -231,7 +231,7 @@ impl Held {
         self.unsettled.sequences()
     }
 
-    /// Returns whether an unsettled message would be dead-lettered at its receive limit.
+    /// Returns whether the sender or a rule names a dead-letter queue for an unsettled message.
     pub(super) fn has_dead_letter_queue(&self, sequence: u64) -> bool {
         let has_rule = self.settings().is_some_and(|settings| settings.dead_letter_queue.is_some());
         let has_queue = |message: &Unsettled| {

@@ -1,4 +1,4 @@
-//! Leader epochs, by which a consumer notices that offsets were assigned again (KIP-320).
+//! Leader epochs, by which a consumer notices that records which it has read are lost (KIP-320).
 //!
 //! Only a restore or a recovery loses applied entries, so only they start an epoch, for all partitions at once. Each
 //! writes a document, whose revision is the log entry at which the epoch starts. Before the first, the epoch is 0.

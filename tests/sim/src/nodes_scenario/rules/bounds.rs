@@ -41,7 +41,7 @@ pub(super) const DROP_OLDEST: Workload = Workload {
     rules: |_| {
         json!([{
             "kind": "queues", "pattern": "overflow", "maxMessages": MAX_MESSAGES, "overflow": "drop_oldest",
-            "maxReceiveCount": 2,
+            "maxReceiveCount": 2, "onReceiveLimit": "drop",
         }])
     },
     planted_bugs: &[("drop-in-flight", "while it was in flight"), ("uncounted-drop", "without being counted")],

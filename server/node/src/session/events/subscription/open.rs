@@ -122,6 +122,34 @@ impl<'a> StoredEvents<'a> {
         self.submit_offset_change(&open).await
     }
 
+    /// Marks the subscriber's saved offset as used, if it has one, so that it does not lapse.
+    ///
+    /// # Errors
+    ///
+    /// If the subscriber may not read the channel, or the offset may not have been marked.
+    pub async fn refresh_offset(self, subscriber: &Subscriber) -> Result<(), Error> {
+        self.session.check(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
+        let (_, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
+
+        let refresh = self.session.gateway.replica().shared_state().read(|state| {
+            let channel = state.channel(Kind::EventsStore, &key.channel)?;
+            let after = channel.cursor(&key.subscriber)?;
+            // Moving the cursor would discard what a Kafka client has committed with it.
+            if key.subscriber.is_group() && channel.has_kafka_commit(key.subscriber.name()) {
+                return None;
+            }
+
+            let generation = channel.cursor_generation(&key.subscriber);
+            let subscriber = key.subscriber.clone();
+            Some(Operation::MoveCursor { channel: channel.id(), subscriber, after, events: 0, bytes: 0, generation })
+        });
+
+        match refresh {
+            Some(refresh) => self.submit_offset_change(&refresh).await,
+            None => Ok(()),
+        }
+    }
+
     /// Returns the subscriber's saved offset, as far as this node knows it.
     #[must_use]
     pub fn saved_offset(self, subscriber: &Subscriber) -> Option<u64> {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use kubemq_broker::{Arrival, Cause, Death, Kind, MoveItem, PublishOptions};
 
 use super::{Arrivals, PublishPlan};
-use crate::maintenance::receive_limits::was_default;
 use crate::policy::access::Action;
 use crate::policy::rules::Settings;
 use crate::session::send::Sender;
@@ -58,7 +57,7 @@ pub(in crate::session) enum Verdict {
     Expired(MoveItem),
     /// It reached its receive limit, and goes to this queue.
     DeadLetter(Arc<str>, MoveItem),
-    /// It reached a receive limit that its sender or a rule set without a dead-letter queue.
+    /// It reached its receive limit, and a rule or strict compatibility asks to drop it.
     Discard,
 }
 
@@ -91,10 +90,10 @@ pub(in crate::session) fn judge_failure(
     let named = policy.max_receive_queue.as_ref().or(settings.and_then(|it| it.dead_letter_queue.as_ref()));
     let to = match named {
         Some(named) => Arc::clone(named),
-        None if is_default_limit(gateway, limit, settings) && !gateway.is_strict() => {
-            default_dead_letter_queue(queue).into()
+        None if settings.and_then(|it| it.drops_at_receive_limit).unwrap_or(gateway.is_strict()) => {
+            return Verdict::Discard;
         }
-        None => return Verdict::Discard,
+        None => default_dead_letter_queue(queue).into(),
     };
 
     // A rejected move would leave the message with a consumer that has already settled it.
@@ -115,15 +114,6 @@ pub(in crate::session) fn judge_failure(
         gateway.is_strict() && policy.expiration_seconds > 0 && settings.is_none_or(|it| it.max_age.is_none());
     let cause = if attempts == limit { Cause::ReceiveLimit } else { Cause::OverLimit };
     Verdict::DeadLetter(to, item(cause, if keeps_expiration { message.expires_at } else { 0 }))
-}
-
-/// Returns whether neither a sender nor a rule asked for a receive limit. A message is stored with the default filled in,
-/// so a sender's limit that equals the default, or an earlier one, counts as the default.
-fn is_default_limit(gateway: &Gateway, limit: u32, settings: Option<&Settings>) -> bool {
-    let is_default = limit == gateway.limits().max_receive_count.unsigned_abs()
-        || was_default(&gateway.replica().documents().borrow(), limit);
-
-    is_default && settings.is_none_or(|settings| settings.max_receive_count != Some(limit))
 }
 
 /// Returns whether the queue exists, or the limit on channels allows it to be created.
