@@ -85,6 +85,7 @@ pub mod management {
 
 pub mod member {
     pub use crate::dispatch::subscriptions::member::MAX_RECENT_SPANS;
+    pub use crate::session::events::subscription::sent_events::{MAX_SENT_RUNS, MAX_UNREAD_AGE};
 }
 
 pub mod outbox {

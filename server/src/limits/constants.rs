@@ -273,6 +273,8 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("consumers and requests from one node that are waiting on another node", Count(node::serve::MAX_WAITING as u64)),
     ("stored events buffered on a follower for one member", Count(node::remote_events::MAX_BUFFERED_EVENTS as u64)),
     ("ranges of recently delivered events remembered for a new leader", Count(node::member::MAX_RECENT_SPANS as u64)),
+    ("age of the stored events that are delivered again after", Time(node::member::MAX_UNREAD_AGE)),
+    ("ranges of sent events remembered for a broken connection", Count(node::member::MAX_SENT_RUNS as u64)),
     ("time for nodes to report their clients' unacknowledged messages", Time(node::followers::CLAIM_TIMEOUT)),
     ("backoff between the failed attempts of a resync", Time(raft::resync::MAX_RETRY_BACKOFF)),
     ("size of one message from another node", Bytes(wire::MAX_PEER_MESSAGE_BYTES as u64)),

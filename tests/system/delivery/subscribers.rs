@@ -154,6 +154,54 @@ async fn store_many(client: &Client, channel: &str, count: u64) {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn the_unread_events_of_a_crashed_subscriber_are_delivered_again() {
+    // The client's library reports reads in steps of 256 events.
+    const READ: u64 = 600;
+    const STORED: u64 = 700;
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    let client = Client::connect(&cluster.nodes[leader].grpc()).await;
+    let api = Api::of(&cluster.nodes[leader]);
+
+    let check = async |channel: &str, node: usize, group: &str, has_other_member: bool| {
+        let member = || Subscribe { group: group.into(), ..from_first(channel, "c") };
+        let subscribers = format!("/channels/events_store/{channel}/subscribers");
+        store_many(&client, channel, STORED).await;
+
+        let network = FaultyProxy::to(cluster.nodes[node].grpc()).await;
+        let mut crashing = Client::connect(&network.address).await.read(member()).await;
+        while crashing.next().await.sequence < READ {}
+        api.get_when(&subscribers, |list| list["items"][0]["lag"] == 0).await;
+
+        let mut successor = if has_other_member {
+            let other = client.read(member()).await;
+            network.breaks.send(true);
+            other
+        } else {
+            network.breaks.send(true);
+            api.get_when(&subscribers, |list| list["items"][0]["lag"] != 0).await;
+            client.read(member()).await
+        };
+
+        let mut missing: BTreeSet<u64> = (READ + 1..=STORED).collect();
+        while !missing.is_empty() {
+            let sequence = successor.next().await.sequence;
+            assert!(sequence > 200, "{channel}: event {sequence} is known to be read");
+            missing.remove(&sequence);
+        }
+    };
+
+    tokio::join!(
+        check("alone-at-leader", leader, "g", false),
+        check("alone-at-follower", follower, "g", false),
+        check("shared-at-leader", leader, "g", true),
+        check("shared-at-follower", follower, "g", true),
+        check("without-group", follower, "", false),
+    );
+}
+
 #[tokio::test]
 async fn group_resumes_after_a_kill() {
     let mut server = Server::start().await;

@@ -10,7 +10,7 @@ use super::codes::{
     IN_ORDER, INIT_TRANSACTIONS, LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR,
     MOVE_CURSOR_VERSION, MOVE_VERSION, OFFLOAD, OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
     RECORD_START, REJECT, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR,
-    SET_GROUP, SET_QUOTA, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
+    REWIND_CURSOR, SET_GROUP, SET_QUOTA, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
 use super::{
     Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, SetQuota, TransactionOperation,
@@ -138,6 +138,12 @@ impl Operation {
                 let bytes = take_number(&mut rest)?;
                 let generation = if version < MOVE_CURSOR_VERSION { 0 } else { take_number(&mut rest)? };
                 Self::MoveCursor { channel, subscriber, after, events, bytes, generation }
+            }
+            REWIND_CURSOR => {
+                let channel = take_id(&mut rest)?;
+                let subscriber = SubscriberKey::decode(&mut rest)?;
+                let after = take_number(&mut rest)?;
+                Self::RewindCursor { channel, subscriber, after, generation: take_number(&mut rest)? }
             }
             RESET_CURSOR => {
                 let channel = take_id(&mut rest)?;

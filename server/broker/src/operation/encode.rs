@@ -7,7 +7,7 @@ use super::codes::{
     ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, END_DELAYS, FAIL_DELIVERY,
     FORGET_KEYS, IN_ORDER, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION,
     OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT, RELEASE, REMOVE_STALE_CURSORS,
-    RESET_CURSOR, RESUME_CURSOR, SET_QUOTA, SKIP_SEQUENCES, TICK, TRIM, VERSION, latest_version,
+    RESET_CURSOR, RESUME_CURSOR, REWIND_CURSOR, SET_QUOTA, SKIP_SEQUENCES, TICK, TRIM, VERSION, latest_version,
 };
 use super::{MoveItem, Operation};
 use crate::codec::put_number;
@@ -124,6 +124,13 @@ impl Operation {
                 for number in [*after, *events, *bytes].into_iter().chain(generation) {
                     put_number(out, number);
                 }
+            }
+            Self::RewindCursor { channel, subscriber, after, generation } => {
+                put_header(out, REWIND_CURSOR);
+                put_number(out, channel.0);
+                subscriber.encode(out);
+                put_number(out, *after);
+                put_number(out, *generation);
             }
             Self::ResetCursor { channel, subscriber, to } => {
                 put_header(out, RESET_CURSOR);

@@ -241,7 +241,7 @@ pub enum Operation {
         /// The sequence that it asked for, or 0 for another kind of position.
         sequence: u64,
     },
-    /// Advances the cursor of an events-store subscriber. A cursor never moves backward.
+    /// Advances the cursor of an events-store subscriber. It never moves a cursor backward.
     MoveCursor {
         /// The channel.
         channel: ChannelId,
@@ -255,6 +255,18 @@ pub enum Operation {
         bytes: u64,
         /// The cursor's [generation](crate::Channel::cursor_generation) when the subscription started. The move is
         /// ignored if the cursor has a later one.
+        generation: u64,
+    },
+    /// Moves a cursor back before events that a lost client may not have read. It never advances or creates a cursor.
+    /// Needs level 9.
+    RewindCursor {
+        /// The channel.
+        channel: ChannelId,
+        /// The subscriber.
+        subscriber: SubscriberKey,
+        /// The sequence before the first of those events.
+        after: u64,
+        /// As in [`Self::MoveCursor`].
         generation: u64,
     },
     /// Moves a cursor in either direction, or removes it, and starts a new generation of it. It is rejected as a

@@ -106,6 +106,12 @@ fn examples() -> Vec<Operation> {
             bytes: 4000,
             generation: 1 << 30,
         },
+        Operation::RewindCursor {
+            channel: ChannelId(9),
+            subscriber: SubscriberKey::group(&name("gr")),
+            after: 300,
+            generation: 7,
+        },
         Operation::ResetCursor { channel: ChannelId(9), subscriber: SubscriberKey::group(&name("gr")), to: None },
         Operation::ResetCursor {
             channel: ChannelId(9),

@@ -101,6 +101,31 @@ impl State {
         Ok(Outcome::Advanced { after })
     }
 
+    pub(crate) fn rewind_cursor(
+        &mut self,
+        id: ChannelId,
+        subscriber: &SubscriberKey,
+        after: u64,
+        generation: u64,
+        context: &ApplyContext,
+    ) -> Result<Outcome, OperationError> {
+        self.documents.require(Feature::GroupRewinds)?;
+        let channel = self.stored_events(id).ok_or(OperationError::Conflict)?;
+        let saved = channel.cursor(subscriber).ok_or(OperationError::Conflict)?;
+        self.check_no_kafka_client(channel.name(), subscriber)?;
+
+        let after = after.max(channel.start() - 1);
+        if after >= saved || generation < channel.cursor_generation(subscriber) {
+            return Ok(Outcome::Advanced { after: saved });
+        }
+
+        self.update_channel(id, |channel| {
+            channel.forget_commit(subscriber);
+            channel.cursors.set(subscriber.as_bytes(), Cursor { after, last_used: context.time });
+        });
+        Ok(Outcome::Advanced { after })
+    }
+
     pub(crate) fn reset_cursor(
         &mut self,
         at: Reference,

@@ -260,6 +260,9 @@ impl State {
             Operation::MoveCursor { channel, subscriber, after, events, bytes, generation } => {
                 self.move_cursor(channel, &subscriber, Progress { after, events, bytes, generation }, context)
             }
+            Operation::RewindCursor { channel, subscriber, after, generation } => {
+                self.rewind_cursor(channel, &subscriber, after, generation, context)
+            }
             Operation::ResetCursor { channel, subscriber, to } => {
                 self.reset_cursor(at, channel, &subscriber, to, context)
             }

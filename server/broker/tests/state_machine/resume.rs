@@ -113,3 +113,26 @@ fn a_reset_wins_over_a_forced_position_until_the_cursor_moves() {
         }
     }
 }
+
+#[test]
+fn a_rewind_only_moves_back_and_never_undoes_a_reset() {
+    let rewind = |broker: &mut Broker, after| {
+        let channel = channel_id(broker);
+        broker.apply(Operation::RewindCursor { channel, subscriber: client(), after, generation: 0 });
+        broker.state.channel_by_id(channel).unwrap().cursor(&client())
+    };
+
+    let mut older = filled(Feature::GroupRewinds.level() - 1);
+    read(&mut older, Start::First);
+    assert_eq!(rewind(&mut older, 4), Some(9));
+
+    let mut broker = filled(Feature::GroupRewinds.level());
+    assert_eq!(rewind(&mut broker, 4), None);
+    read(&mut broker, Start::First);
+    assert_eq!(rewind(&mut broker, 4), Some(4));
+    assert_eq!(rewind(&mut broker, 6), Some(4));
+
+    let channel = channel_id(&broker);
+    broker.apply(Operation::ResetCursor { channel, subscriber: client(), to: Some(Start::New) });
+    assert_eq!(rewind(&mut broker, 4), Some(9));
+}

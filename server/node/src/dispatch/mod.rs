@@ -56,7 +56,9 @@ use self::subscriptions::SubscriptionTable;
 use self::wakeups::Wakeups;
 
 pub(crate) use polls::{Poll, PollRequest};
-pub(crate) use subscriptions::{FetchLimit, Leave, Member, ReceivedEvents, Span, StoredEvent, SubscriptionKey};
+pub(crate) use subscriptions::{
+    FetchLimit, Leave, Member, ReceivedEvents, Span, StoredEvent, SubscriptionKey, UnreadEvents,
+};
 pub use view::View;
 
 /// The replicated state and the bookkeeping of deliveries, behind one lock. Clones share them.

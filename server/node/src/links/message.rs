@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kubemq_broker::{Arrival, ChannelId, Name, SubscriberKey};
 use prost::{Message, Oneof};
 
-use crate::dispatch::{CopyMetadata, ReceivedEvents, Reserved, Span};
+use crate::dispatch::{CopyMetadata, ReceivedEvents, Reserved, Span, UnreadEvents};
 
 /// Encodes and decodes the messages of one direction.
 pub(crate) trait LinkCodec: Clone + Send + Sync + 'static {
@@ -32,7 +32,7 @@ pub(crate) enum LinkMessage {
 /// A [`LinkMessage`] on the wire. The two fields share one range of tags, and exactly one of them is set.
 #[derive(Clone, PartialEq, Message)]
 struct WireMessage {
-    #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26, 28")]
+    #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26, 28, 95")]
     notification: Option<Notification>,
     #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 60, 71, 81")]
     request: Option<WireRequest>,
@@ -177,6 +177,9 @@ pub(crate) enum Notification {
     /// No responder at the sender had buffer space for a command or query from a client of the receiver.
     #[prost(message, tag = "28")]
     RequestDropped(ResponseToken),
+    /// A group member at the sender is lost, and may not have read these events.
+    #[prost(message, tag = "95")]
+    Unread(GroupClaim),
 }
 
 /// What the node that serves a link sends on it.
@@ -333,6 +336,13 @@ impl From<ReceivedEvents> for GroupClaim {
     }
 }
 
+impl From<UnreadEvents> for GroupClaim {
+    fn from(unread: UnreadEvents) -> Self {
+        let UnreadEvents { channel, subscriber: group, events, generation } = unread;
+        ReceivedEvents { channel, group, events, generation }.into()
+    }
+}
+
 /// Encodes spans as pairs of first sequence and event count.
 pub(crate) fn encode_spans(spans: &[Span]) -> Vec<u64> {
     spans.iter().flat_map(|(first, end)| [*first, end - first]).collect()
@@ -344,6 +354,12 @@ pub(crate) fn decode_spans(ranges: &[u64]) -> Vec<Span> {
 }
 
 impl GroupClaim {
+    /// Decodes a [`Notification::Unread`]. Returns `None` if the group name is invalid.
+    pub(crate) fn into_unread(self) -> Option<UnreadEvents> {
+        let ReceivedEvents { channel, group: subscriber, events, generation } = self.into_received()?;
+        Some(UnreadEvents { channel, subscriber, events, generation })
+    }
+
     /// Decodes the message. Returns `None` if the group name is invalid.
     pub(crate) fn into_received(self) -> Option<ReceivedEvents> {
         let group = SubscriberKey::group(&Name::new(&self.group).ok()?);

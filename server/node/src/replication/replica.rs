@@ -23,6 +23,7 @@ use super::reads::index::IndexLookup;
 use super::reads::packs::PackReader;
 use super::reads::packs::cache::PackCache;
 use crate::dispatch::SharedState;
+use crate::dispatch::UnreadEvents;
 use crate::links::Links;
 use crate::links::request::RequestError;
 use crate::policy::quotas::ClientQuotas;
@@ -465,6 +466,14 @@ impl Replica {
     /// another leader.
     pub fn propose(&self, operations: Vec<Bytes>) -> Submitted {
         self.0.outbox.submit(operations, COMMON, LeaderScope::Current)
+    }
+
+    /// Moves a subscriber's offset back before events that a lost client may not have read, and gives them to the other
+    /// members of its group.
+    pub(crate) fn redeliver(&self, unread: &UnreadEvents) {
+        if let Some(rewind) = self.shared_state().subscribers().release_unread(unread) {
+            self.submit(vec![rewind.to_bytes()]).forget();
+        }
     }
 
     /// Withholds messages from consumers until an operation removes them or [`Self::release`] is called. Returns those

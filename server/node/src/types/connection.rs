@@ -38,6 +38,7 @@ pub struct Connection(Arc<ConnectionState>);
 #[derive(Debug, Default)]
 struct ConnectionState {
     is_lost: AtomicBool,
+    unread_bytes: AtomicU64,
     /// `None` for an in-process caller.
     pings: Option<Pings>,
     /// Whether an in-process caller explicitly confirms the events that it has processed.
@@ -183,6 +184,16 @@ impl Connection {
     /// Marks the connection as lost.
     pub fn mark_lost(&self) {
         self.0.is_lost.store(true, Ordering::Release);
+    }
+
+    /// Records, before [`Self::mark_lost`], the most bytes on any stream that the application may not have read.
+    pub fn record_unread_bytes(&self, bytes: u64) {
+        self.0.unread_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Returns those bytes, or 0 if the transport cannot tell.
+    pub(crate) fn unread_bytes(&self) -> u64 {
+        self.0.unread_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns whether the connection is lost, as opposed to a stream that its client ended.

@@ -11,7 +11,8 @@
 //! | At its end, and the client cancels the stream after the response has arrived | Read it. A rejection would have reset the stream first, with another code |
 //!
 //! The HTTP/2 library shows neither stream ids nor window updates. So the frames are scanned here, and the evidence
-//! counts for the whole connection, whose streams have the same size limit.
+//! counts for the whole connection, whose streams have the same size limit. For the same reason, each subscription of a
+//! broken connection assumes that it is the stream with the most unread bytes.
 
 use std::collections::BTreeMap;
 
@@ -155,6 +156,11 @@ impl AcceptanceTracker {
     /// Returns whether the next byte that the library writes starts a frame.
     pub(super) fn is_between_sent_frames(&self) -> bool {
         self.sent.filled == 0
+    }
+
+    /// Returns the most bytes on any open stream that the application is not known to have read.
+    pub(super) fn unread_bytes(&self) -> u64 {
+        self.streams.open.values().map(|stream| stream.sent.saturating_sub(stream.granted)).max().unwrap_or(0)
     }
 
     /// Scans the next bytes from the client.

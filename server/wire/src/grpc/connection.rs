@@ -163,6 +163,7 @@ impl<T> MonitoredConnection<T> {
 
     fn mark_lost(&self) {
         if !self.received_goaway {
+            self.connection.record_unread_bytes(self.acceptance.unread_bytes());
             self.connection.mark_lost();
         }
     }

@@ -434,6 +434,7 @@ impl Model {
             }
             Operation::Put { .. }
             | Operation::Chain { .. }
+            | Operation::RewindCursor { .. }
             | Operation::ResetCursor { .. }
             | Operation::Kafka(_)
             | Operation::Pack(_)

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::task::Waker;
 
-use kubemq_broker::SubscriberKey;
+use kubemq_broker::{Operation, SubscriberKey};
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 
 use crate::dispatch::subscriptions::{Assignment, OffsetCommit, OpenedCursor};
-use crate::dispatch::{Core, FetchLimit, Leave, Member, Span, SubscriptionKey};
+use crate::dispatch::{Core, FetchLimit, Leave, Member, Span, SubscriptionKey, UnreadEvents};
 use crate::types::connection::Connection;
 
 /// A handle for the operations on subscriptions to stored events.
@@ -75,6 +75,11 @@ impl Subscribers<'_> {
     /// Removes a member. Returns the offset to commit, if there is one.
     pub(crate) fn leave(&self, key: &SubscriptionKey, member: &Member, leave: Leave) -> Option<OffsetCommit> {
         self.0.lock().remove_member(key, member, leave)
+    }
+
+    /// Releases the unread events of a lost client to its group. Returns the operation that rewinds the offset.
+    pub(crate) fn release_unread(&self, unread: &UnreadEvents) -> Option<Operation> {
+        self.0.lock().release_unread(unread)
     }
 
     /// Returns whether there is no subscription.

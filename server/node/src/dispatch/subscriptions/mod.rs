@@ -30,7 +30,7 @@ use kubemq_runtime::sync::Notify;
 use self::member::Consumed;
 pub(crate) use self::member::{FetchLimit, Leave, Member, StoredEvent};
 use self::position::Position;
-pub(crate) use self::resets::OpenedCursor;
+pub(crate) use self::resets::{OpenedCursor, UnreadEvents};
 pub use self::silence::MAX_SILENT_CHECKS;
 pub(crate) use self::spans::Span;
 use self::spans::Spans;

@@ -5,9 +5,9 @@
 
 use std::sync::Arc;
 
-use kubemq_broker::{ChannelId, Kind, State, SubscriberKey};
+use kubemq_broker::{ChannelId, Kind, Operation, State, SubscriberKey};
 
-use super::{Member, ReceivedEvents, SubscriptionKey, SubscriptionTable};
+use super::{Member, ReceivedEvents, Span, SubscriptionKey, SubscriptionTable};
 use crate::dispatch::Core;
 use crate::types::connection::Connection;
 
@@ -21,7 +21,48 @@ pub(crate) struct OpenedCursor {
     pub(crate) generation: u64,
 }
 
+/// Events that have reached a client whose connection then broke, and that its application may not have read.
+#[derive(Debug)]
+pub(crate) struct UnreadEvents {
+    pub(crate) channel: ChannelId,
+    pub(crate) subscriber: SubscriberKey,
+    pub(crate) events: Vec<Span>,
+    /// The generation of the cursor under which they were received.
+    pub(crate) generation: u64,
+}
+
 impl Core {
+    /// Releases unread events to the members of their group. Returns the operation that moves the cursor before them,
+    /// unless it was reset since.
+    pub(in crate::dispatch) fn release_unread(&mut self, unread: &UnreadEvents) -> Option<Operation> {
+        let UnreadEvents { subscriber, events, generation, .. } = unread;
+        let channel = self.state.channel_by_id(unread.channel)?;
+        let after = events.iter().map(|(first, _)| first.saturating_sub(1)).min()?;
+        if channel.cursor_generation(subscriber) > *generation {
+            return None;
+        }
+
+        let key = SubscriptionKey::new(channel.name(), subscriber.clone());
+        if subscriber.is_group()
+            && let Some(active) = self.dispatch.subscriptions.get_mut(&key)
+            && let Some(position) = active.position.as_mut().filter(|position| position.channel == unread.channel)
+        {
+            position.proposed = position.proposed.min(after);
+            for (first, end) in events {
+                position.released.add((*first, position.next.min(*end)));
+            }
+
+            // The most recent ones were released when the member left, and may be assigned again by now.
+            for member in active.members.values() {
+                member.window.lock().unconsumed().for_each(|span| position.released.remove(span));
+            }
+            active.wake(usize::MAX);
+        }
+
+        let subscriber = subscriber.clone();
+        Some(Operation::RewindCursor { channel: unread.channel, subscriber, after, generation: *generation })
+    }
+
     /// Turns an announcement into a member, or withdraws it if the cursor was removed since it was opened.
     pub(in crate::dispatch) fn join(
         &mut self,

@@ -241,6 +241,11 @@ impl ServedLink {
                     member.send(grant).ok();
                 }
             }
+            Notification::Unread(events) => {
+                if let Some(unread) = events.into_unread() {
+                    self.server.gateway.replica().redeliver(&unread);
+                }
+            }
             Notification::Quit(member) => drop(self.members.remove(&member)),
             Notification::Interest(interest) => {
                 if let Some(peer) = &mut self.peer {

@@ -7,21 +7,24 @@
 //! leader. A group's filter is applied there, as the events are read.
 
 pub(in crate::session) mod open;
+pub(crate) mod sent_events;
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use futures_util::future::BoxFuture;
-use kubemq_broker::Kind;
+use kubemq_broker::{Channel, Feature, Kind};
 use kubemq_proto::frame::Frame;
 use kubemq_runtime::task::AbortOnDrop;
 
 use self::open::PendingSubscription;
 pub use self::open::StoredEvents;
+use self::sent_events::SentEvents;
 use super::remote_events::RemoteEvents;
 use crate::dispatch::subscriptions::Assignment;
-use crate::dispatch::{FetchLimit, Leave, Member, Span, StoredEvent, SubscriptionKey};
+use crate::dispatch::{FetchLimit, Leave, Member, Span, StoredEvent, SubscriptionKey, UnreadEvents};
+use crate::links::message::Notification;
 use crate::policy::filter::{Fields, Filter};
 use crate::replication::reads::events::ReadPlan;
 use crate::session::permit::Permit;
@@ -74,6 +77,7 @@ pub struct StoredSubscription {
     /// The client's traffic counters, and the events and bytes not yet added to them.
     row: Arc<TrafficRow>,
     uncounted: (u64, u64),
+    sent: SentEvents,
     /// The events from the leader, for a group member while another node leads.
     remote: Option<RemoteEvents>,
     tracer: Option<Box<SubscriptionTracer>>,
@@ -118,6 +122,9 @@ impl StoredSubscription {
             self.member.arrivals.record_large_event(self.member.taken().0 - 1, large);
         }
 
+        if self.connection.is_over_network() {
+            self.sent.record(sequence, frame.len() as u64, self.gateway.runtime().clock.now());
+        }
         self.uncounted = (self.uncounted.0 + 1, self.uncounted.1 + frame.len() as u64);
         if let Some(tracer) = &self.tracer {
             tracer.delivered(&frame);
@@ -275,6 +282,37 @@ impl StoredSubscription {
         }));
     }
 
+    /// Returns the events that have reached a lost client, but that its application may not have read.
+    fn unread_events(&self) -> Option<UnreadEvents> {
+        let replica = self.gateway.replica();
+        if self.gateway.is_strict() || !replica.supports(Feature::GroupRewinds) {
+            return None;
+        }
+
+        let undelivered = self.member.taken().0.saturating_sub(self.member.arrivals.delivered()?);
+        let events = self.sent.unread(undelivered, self.connection.unread_bytes(), replica.runtime().clock.now());
+        if events.is_empty() {
+            return None;
+        }
+
+        let channel = replica
+            .shared_state()
+            .read(|state| state.channel(Kind::EventsStore, &self.key.channel).map(Channel::id))?;
+        let subscriber = self.key.subscriber.clone();
+        Some(UnreadEvents { channel, subscriber, events, generation: self.member.cursor_generation })
+    }
+
+    /// Has those events delivered again. For a group the leader does that, so that the rewind follows its own commits.
+    fn return_unread_events(&self) {
+        let Some(unread) = self.unread_events() else { return };
+        let replica = self.gateway.replica();
+
+        match replica.leadership().link_to_leader().filter(|_| unread.subscriber.is_group()) {
+            Some(link) => link.notify(Notification::Unread(unread.into())),
+            None => replica.redeliver(&unread),
+        }
+    }
+
     /// Returns the filter that the subscription's group has now.
     fn filter(&self) -> Option<Arc<Filter>> {
         let SubscriptionKey { channel, subscriber, .. } = &self.key;
@@ -350,6 +388,10 @@ impl Drop for StoredSubscription {
             let operation = commit.encode(&self.gateway.replica().documents().borrow());
             // This is ordered before the client's next request.
             self.gateway.replica().submit(vec![operation]).forget();
+        }
+
+        if leave == Leave::Lost {
+            self.return_unread_events();
         }
     }
 }

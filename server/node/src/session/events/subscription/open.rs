@@ -9,6 +9,7 @@ use kubemq_broker::{
 };
 use kubemq_proto::subscribe::{self, CompatibilityMode, ONE_OFF_CLIENT_PREFIX, Position};
 
+use super::sent_events::SentEvents;
 use super::{FETCH_EVENTS, StoredSubscription};
 use crate::dispatch::subscriptions::OpenedCursor;
 use crate::dispatch::{Member, SubscriptionKey};
@@ -303,6 +304,7 @@ impl<'a> StoredEvents<'a> {
             remaining: None,
             row,
             uncounted: (0, 0),
+            sent: SentEvents::default(),
             remote: None,
             tracer: gateway.traces().trace_subscription(Kind::EventsStore, subscriber),
             permit,
