@@ -93,6 +93,7 @@ pub(super) fn caller(shared: &Shared, parts: &Parts) -> Result<Caller, Denied> {
         role,
         address: peer(parts).address,
         credentials_expire_at: authenticated.expires_at,
+        token_key: authenticated.token_key,
         stop: shared.admission.stop.clone(),
         ..Caller::default()
     })

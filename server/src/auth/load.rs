@@ -47,17 +47,20 @@ pub(crate) async fn start(
         }
         None => None,
     };
+    let key_removed = Arc::default();
+    let verifier_for =
+        |what, tokens| start_verifier(what, tokens, SharedKeys::new(Arc::clone(&key_removed)), &status, runtime);
     let verifier = match &options.tokens {
-        Some(tokens) => Some(start_verifier("the token key", tokens.clone(), &status, runtime).await?),
+        Some(tokens) => Some(verifier_for("the token key", tokens.clone()).await?),
         None => None,
     };
     let local_verifier = match &options.local_tokens {
-        Some(tokens) => Some(start_verifier("the secret of local tokens", tokens.clone(), &status, runtime).await?),
+        Some(tokens) => Some(verifier_for("the secret of local tokens", tokens.clone()).await?),
         None => None,
     };
     let login = match &options.login {
         Some(login) => {
-            let verifier = start_verifier("the sign-in key", id_tokens(login, options), &status, runtime).await?;
+            let verifier = verifier_for("the sign-in key", id_tokens(login, options)).await?;
             Some((login.clone(), verifier))
         }
         None => None,
@@ -80,6 +83,7 @@ pub(crate) async fn start(
         certificate_name: options.certificate_name,
         verifier,
         local_verifier,
+        key_removed,
         users,
         login,
         access,
@@ -200,11 +204,11 @@ fn id_tokens(login: &LoginOptions, options: &Options) -> TokenOptions {
 async fn start_verifier(
     what: &'static str,
     tokens: TokenOptions,
+    keys: SharedKeys,
     status: &ProtectionStatus,
     runtime: &Runtime,
 ) -> Result<Verifier, SecurityError> {
     let TokenOptions { key: source, algorithm, rules } = tokens;
-    let keys = SharedKeys::default();
     let loaded = match (source.read(runtime).await, &source) {
         (Ok(text), _) => {
             keys.load(&text, algorithm).map_err(SecurityError::Key)?;

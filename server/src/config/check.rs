@@ -75,6 +75,9 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
     }
     let mut checked = Checked { settings };
     checked.apply_strict_defaults();
+    if security::needs_named_tokens(&checked) {
+        checked.replace_default(&keys::REQUIRE_CLIENT_ID, Value::Text(true.to_string()));
+    }
     checked.fit_defaults(available_memory.unwrap_or(u64::MAX));
     problems.extend(super::backup::problem(&checked));
     let security = security::options(&checked, &mut problems);
@@ -103,11 +106,24 @@ impl Checked {
         if self.compatibility_mode(&keys::COMPATIBILITY) != CompatibilityMode::Strict {
             return;
         }
-        let differing = [keys::QUEUE_EXPIRATION.name, keys::QUEUE_DELAY.name];
-        for setting in self.settings.iter_mut().filter(|it| it.origin == Origin::Default) {
-            if differing.contains(&setting.key.name) {
-                setting.value = Value::Number(STRICT_MAX_SECONDS);
-            }
+
+        let differing = [
+            (&keys::QUEUE_EXPIRATION, Value::Number(STRICT_MAX_SECONDS)),
+            (&keys::QUEUE_DELAY, Value::Number(STRICT_MAX_SECONDS)),
+            (&keys::POLICY_RELOAD, Value::Number(0)),
+            (&keys::GRPC_COMPLETE_GO_POLLS, Value::Text(false.to_string())),
+        ];
+        for (key, value) in differing {
+            self.replace_default(key, value);
+        }
+    }
+
+    /// Gives a key this value, unless it was set.
+    fn replace_default(&mut self, key: &Key, value: Value) {
+        if let Some(setting) = self.settings.iter_mut().find(|it| it.key.name == key.name)
+            && setting.origin == Origin::Default
+        {
+            setting.value = value;
         }
     }
 
@@ -168,7 +184,6 @@ impl Checked {
             security: auth::Options::default(),
             routing: super::routing::options(&self),
             cluster: None,
-            disconnects_revoked: self.is_on(&keys::DISCONNECT_REVOKED),
             starts_on_hold: self.is_on(&keys::HOLD),
             backups: super::backup::schedule(&self),
             memory: Memory {

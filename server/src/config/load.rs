@@ -184,6 +184,9 @@ impl RawConfig {
         for FileValue { path, line, tree } in found.into_values() {
             if let Some(meant) = near_miss::unprotected(&path, &tree.text()) {
                 self.problem(name, &path, format!("there is no such key, did you mean `{meant}`? (line {line})"));
+            } else if path.eq_ignore_ascii_case("authorization.disconnectRevoked") {
+                self.warnings
+                    .push(format!("`{path}` in {name} has no effect: a revoked client always loses its messages"));
             } else if legacy::is_known(&path) {
                 self.warn_of_unused_key(&path, &tree, name);
             } else {

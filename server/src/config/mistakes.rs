@@ -23,12 +23,11 @@ static ALTERNATIVES: [&[&Key]; 10] = [
 ];
 
 /// A key or the start of keys, and the keys of which they need one.
-static PREREQUISITES: [(&str, &[&Key]); 11] = [
+static PREREQUISITES: [(&str, &[&Key]); 10] = [
     ("store.offloadAfter", &[&keys::BUCKET_URL]),
     ("backup.keep", &[&keys::BACKUP_INTERVAL]),
     ("kafka.", &[&keys::KAFKA_ENABLE]),
     ("store.flushIntervalMilliseconds", &[&keys::DURABILITY]),
-    ("authorization.autoReload", &[&keys::POLICY_URL]),
     ("routing.autoReload", &[&keys::ROUTING_URL]),
     ("api.oidc.", &[&keys::OIDC_ISSUER]),
     ("security.certificate", &[&keys::CLIENT_CA_FILE, &keys::CLIENT_CA]),

@@ -121,8 +121,6 @@ pub struct Config {
     pub cluster: Option<Cluster>,
     /// Whether the node puts the broker on hold when it starts.
     pub starts_on_hold: bool,
-    /// Whether a client is disconnected when the policy takes away a right that it has used.
-    pub disconnects_revoked: bool,
     /// When backups are saved into the bucket.
     pub backups: BackupSchedule,
     /// Memory and disk limits.

@@ -61,7 +61,7 @@ pub(super) async fn start(
         certificates,
         protections,
         access,
-        disconnects_revoked: config.disconnects_revoked,
+        key_removed: security.key_removed(),
         ..options(config, election_timeout, environment.data.clone())
     };
     let management = kubemq_management::Options {

@@ -134,7 +134,8 @@ mod tests {
     async fn what_would_prevent_a_start_is_found() {
         let tokens = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_FILE_PATH=src/auth/fixtures/rsa.pub.pem \
              AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE";
-        let provider = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a AUTHENTICATION_PROVIDER";
+        let provider = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a \
+             AUTHENTICATION_JWT_CONFIG_AUDIENCE=b AUTHENTICATION_PROVIDER";
         let rows = [
             (String::new(), None),
             (format!("{tokens}=RS256"), None),

@@ -16,8 +16,8 @@ pub(super) fn of_ports(security: &auth::Options, grpc: SocketAddr, http: SocketA
 
     if security.policy_trusts_client_ids() {
         let text = if security.tokens.is_some() {
-            "a token without the claim ClientID can act as any client in the policy: set \
-             authentication.identityClaim to the claim that names the client, or authentication.requireClientId"
+            "a token without the claim ClientID can act as any client in the policy: remove \
+             `authentication.requireClientId: false`"
         } else {
             "the policy trusts the ClientID that each client claims: set authentication.enable or require client \
              certificates to verify it"

@@ -164,15 +164,17 @@ func queryCache(w *world) {
 	defer client.Close()
 	i := w.respondToQueries(client, w.queue, "")
 	w.queriesReady(client, i)
-	// This SDK sends the TTL in milliseconds but the server reads seconds, so only the other SDKs test cache
-	// expiration.
-	for _, hit := range []bool{false, true, true} {
+	// This SDK sends the TTL in milliseconds.
+	for round, hit := range []bool{false, true, true, false} {
+		if round == 3 {
+			time.Sleep(2 * time.Second)
+		}
 		response, err := client.NewQuery().SetChannel(w.queue).SetBody([]byte("body")).SetTimeout(10 * time.Second).
 			SetCacheKey("key").SetCacheTTL(2 * time.Second).Send(w.ctx)
 		must(err)
 		check(w.executed(response.Executed) && string(response.Body) == "answer to body" && response.CacheHit == hit, "%+v", response)
 	}
-	i.has("body")
+	i.has("body", "body")
 }
 
 func queryLarge(w *world) {

@@ -105,6 +105,7 @@ async fn config_check_gives_the_warnings_of_a_start() {
     std::fs::write(files.path("bindings.yaml"), bindings.to_string()).unwrap();
 
     let mut options = with_policy_file(&files, "policy.json");
+    options.arguments.push("--set=authentication.requireClientId=false".to_owned());
     options.arguments.push(format!("--bindings={}", files.path("bindings.yaml").display()));
 
     let mut arguments = vec!["config", "check"];

@@ -2,15 +2,13 @@
 
 use kubemq_proto::downstream::UNCOUNTED_CLOSE;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
-use kubemq_proto::kubemq::{Event, QueueMessage, QueuesDownstreamRequestType};
+use kubemq_proto::kubemq::{Event, QueueMessage, QueuesDownstreamRequest};
 use kubemq_tests::api::Api;
-use kubemq_tests::client::{
-    CLIENT_ID, Downstream, Duplex, message, receive_counts, receive_request, sequences, settle,
-};
+use kubemq_tests::client::{CLIENT_ID, Downstream, Duplex, message, receive_counts, receive_request, sequences};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::subscribe;
 use kubemq_tests::rest::{Rest, RestWebSocket};
-use kubemq_tests::secured::with_token;
+use kubemq_tests::secured::{SecurityFiles, with_token};
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
 use kubemq_tests::{Client, Options, Server, get};
 use serde_json::{Value, json};
@@ -30,15 +28,19 @@ fn with_environment(variables: &[(&str, &str)]) -> Options {
 
 /// Opens a connection that holds the next message of a queue, and returns its stream and transaction.
 async fn hold(server: &Server, queue: &str, is_uncounted: bool) -> (Downstream, String) {
-    let (requests, receiver) = mpsc::channel(8);
-    let mut client = Client::connect(&server.grpc()).await;
-    let responses = client.api.queues_downstream(with_token(USER, ReceiverStream::new(receiver))).await.unwrap();
-    let mut stream: Downstream = Duplex::new(requests, responses.into_inner());
-
     let mut request = get(queue, 1, 50_000);
     if is_uncounted {
         request.metadata.insert(UNCOUNTED_CLOSE.to_owned(), "true".to_owned());
     }
+
+    hold_with(&mut Client::connect(&server.grpc()).await, USER, request).await
+}
+
+async fn hold_with(client: &mut Client, token: &str, request: QueuesDownstreamRequest) -> (Downstream, String) {
+    let (requests, receiver) = mpsc::channel(8);
+    let responses = client.api.queues_downstream(with_token(token, ReceiverStream::new(receiver))).await.unwrap();
+    let mut stream: Downstream = Duplex::new(requests, responses.into_inner());
+
     let response = stream.get(request).await;
     assert_eq!(response.messages.len(), 1, "{response:?}");
 
@@ -171,43 +173,83 @@ async fn grants_count_for_the_subscribers_and_jobs_of_other_nodes() {
 }
 
 #[tokio::test]
-async fn a_new_policy_disconnects_only_on_request_but_always_ends_an_exemption() {
-    for disconnects in [false, true] {
-        let directory = tempfile::tempdir().unwrap();
-        let policy = directory.path().join("policy.json");
-        let allow = |channels: &str| {
-            let records = json!([
-                {"ClientID": "admin", "Channel": ".*", "Queues": true, "Read": true, "Send": true},
-                {"ClientID": CLIENT_ID, "Channel": channels, "Queues": true, "Read": true},
-            ]);
-            std::fs::write(&policy, records.to_string()).unwrap();
-        };
-
-        allow(".*");
-        let options = with_environment(&[
-            ("AUTHORIZATION_ENABLE", "true"),
-            ("AUTHORIZATION_FILE_PATH", policy.to_str().unwrap()),
-            ("AUTHORIZATION_DISCONNECT_REVOKED", &disconnects.to_string()),
+async fn a_new_policy_takes_back_the_messages_that_a_client_may_no_longer_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let policy = directory.path().join("policy.json");
+    let allow = |channels: &str| {
+        let records = json!([
+            {"ClientID": "admin", "Channel": ".*", "Queues": true, "Read": true, "Send": true},
+            {"ClientID": CLIENT_ID, "Channel": channels, "Queues": true, "Read": true},
         ]);
-        let server = Server::start_with(options).await;
-        Api::of(&server).ok("PUT", "/rules/queues/timed.%2A", &json!({"spec": {"processingTimeout": "1s"}})).await;
-        for queue in ["timed.kept", "timed.lost", "lost"] {
-            fill_as_admin(&server, queue, 1).await;
-        }
+        std::fs::write(&policy, records.to_string()).unwrap();
+    };
 
-        let (mut kept, kept_transaction) = hold(&server, "timed.kept", true).await;
-        let _exempt = hold(&server, "timed.lost", true).await;
-        let (mut lost, lost_transaction) = hold(&server, "lost", false).await;
-        allow("timed.kept");
-
-        assert_eq!(take_as_admin(&server, "timed.lost", 1).await.len(), 1);
-        assert_eq!(kept.active_offsets(&kept_transaction).await, [1]);
-        if disconnects {
-            assert_breaks(&mut lost).await;
-        } else {
-            assert_eq!(lost.active_offsets(&lost_transaction).await, [1]);
-            lost.send(settle(QueuesDownstreamRequestType::NAckAll, &lost_transaction)).await;
-        }
-        assert_eq!(receive_counts(&take_as_admin(&server, "lost", 1).await), [if disconnects { 1 } else { 2 }]);
+    allow(".*");
+    let options =
+        with_environment(&[("AUTHORIZATION_ENABLE", "true"), ("AUTHORIZATION_FILE_PATH", policy.to_str().unwrap())]);
+    let server = Server::start_with(options).await;
+    Api::of(&server).ok("PUT", "/rules/queues/timed.%2A", &json!({"spec": {"processingTimeout": "1s"}})).await;
+    for queue in ["timed.kept", "timed.lost", "lost"] {
+        fill_as_admin(&server, queue, 1).await;
     }
+
+    let (mut kept, kept_transaction) = hold(&server, "timed.kept", true).await;
+    let _exempt = hold(&server, "timed.lost", true).await;
+    let (mut lost, _) = hold(&server, "lost", false).await;
+    allow("timed.kept");
+
+    assert_eq!(take_as_admin(&server, "timed.lost", 1).await.len(), 1);
+    assert_eq!(kept.active_offsets(&kept_transaction).await, [1]);
+    assert_breaks(&mut lost).await;
+    assert_eq!(receive_counts(&take_as_admin(&server, "lost", 1).await), [1]);
+}
+
+#[tokio::test]
+async fn removing_a_token_key_ends_only_the_streams_that_it_opened() {
+    let files = SecurityFiles::create(&[]);
+    let key_file = files.path("token.key");
+    let set_keys = |keys: &[&str]| std::fs::write(&key_file, json!(keys).to_string()).unwrap();
+    let [old_key, new_key] = ["old", "new"].map(|name| name.repeat(12));
+
+    set_keys(&[&old_key]);
+    let old = files.token(CLIENT_ID);
+    set_keys(&[&new_key, &old_key]);
+    let new = files.token(CLIENT_ID);
+    let server = Server::start_with(with_environment(&[
+        ("AUTHENTICATION_ENABLE", "true"),
+        ("AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE", "HS256"),
+        ("AUTHENTICATION_JWT_CONFIG_FILE_PATH", key_file.to_str().unwrap()),
+    ]))
+    .await;
+
+    // This connection has used the old key, but only for calls that have ended.
+    let mut renewed = Client::connect(&server.grpc()).await;
+    for queue in ["kept", "lost"] {
+        renewed.api.send_queue_message(with_token(&old, message(queue, "job"))).await.unwrap();
+    }
+    let (mut kept, kept_transaction) = hold_with(&mut renewed, &new, get("kept", 1, 50_000)).await;
+    let (mut lost, _) = hold_with(&mut Client::connect(&server.grpc()).await, &old, get("lost", 1, 50_000)).await;
+
+    // A later call with the new key does not save a subscription.
+    let mut reader = Client::connect(&server.grpc()).await;
+    let events = with_token(&old, subscribe(SubscribeType::Events, "news", ""));
+    let mut events = reader.api.subscribe_to_events(events).await.unwrap().into_inner();
+    reader.api.send_queue_message(with_token(&new, message("other", "job"))).await.unwrap();
+
+    set_keys(&[&new_key]);
+    assert_breaks(&mut lost).await;
+    timeout(WAIT_TIMEOUT, events.message()).await.unwrap().unwrap_err();
+    assert_eq!(kept.active_offsets(&kept_transaction).await, [1]);
+    assert_eq!(receive_counts(&kept.hold("lost", 1).await.1), [1]);
+}
+
+#[tokio::test]
+async fn the_former_setting_for_disconnects_does_not_stop_a_start() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("config.yaml");
+    std::fs::write(&file, "authorization: {disconnectRevoked: true}").unwrap();
+
+    let mut options = with_environment(&[("AUTHORIZATION_DISCONNECT_REVOKED", "true")]);
+    options.arguments.push(format!("--config={}", file.display()));
+    Server::start_with(options).await.wait_for_log("a revoked client always loses its messages").await;
 }

@@ -13,7 +13,7 @@ use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
 use super::web_server::WebServer;
-use super::{connected, start};
+use super::{connected, options, start};
 
 fn signing_key() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap()
@@ -87,6 +87,28 @@ async fn a_token_needs_the_configured_claims() {
 }
 
 #[tokio::test]
+async fn under_a_policy_a_token_cannot_choose_its_client() {
+    let keys = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&keys, json!({"keys": public_keys()}).to_string()).unwrap();
+    let rules = json!([{"ClientID": "billing", "Channel": "invoices", "Queues": true, "Write": true}]);
+    let server = start(&[
+        "authentication.enable=true",
+        &format!("authentication.jwtConfig.filePath={}", keys.path().display()),
+        "authorization.enable=true",
+        &format!("AUTHORIZATION_POLICY_DATA={rules}"),
+    ])
+    .await;
+
+    let as_billing = json!({"ClientID": "billing", "Channel": "invoices", "Body": "eA=="}).to_string();
+    for (claims, status) in [(json!({"ClientID": "billing"}), 200), (json!({"sub": "shop"}), 401)] {
+        let token = token(claims);
+        let headers = [("Authorization", token.as_str()), ("Content-Type", "application/json")];
+        let response = Rest::new(server.rest()).call("POST", "/queue/send", &headers, &as_billing).await;
+        assert_eq!(response.status, status, "{}", response.text);
+    }
+}
+
+#[tokio::test]
 async fn a_token_needs_the_configured_secret_and_algorithm() {
     const SECRET: &str = "a-secret-of-more-than-thirty-two-characters";
     let key = format!("AUTHENTICATION_JWT_CONFIG_KEY={SECRET}");
@@ -112,8 +134,12 @@ async fn token_keys_come_from_a_url_or_from_a_provider() {
     let claims = |audience| json!({"ClientID": "shop", "aud": audience, "iss": provider.url});
 
     let url = format!("authentication.jwtConfig.jwksUrl={}", provider.url);
-    let server = start(&["authentication.enable=true", &url]).await;
-    assert_eq!(signed_in(&server, claims("any")).await["name"], "shop");
+    let output = Server::expect_startup_failure(options(&["authentication.enable=true", &url])).await.output;
+    assert!(output.contains("`authentication.jwtConfig.audience`: is required"), "{output}");
+
+    let server = start(&["authentication.enable=true", &url, "authentication.jwtConfig.audience=broker"]).await;
+    assert_eq!(signed_in(&server, claims("broker")).await["name"], "shop");
+    assert_eq!(session(&server, claims("wiki")).await["authenticated"], false);
 
     let config = format!("AUTHENTICATION_CONFIG={}", json!({"issuer": provider.url, "clientID": "broker"}));
     let server = start(&["authentication.enable=true", "authentication.type=oidc", &config]).await;

@@ -11,7 +11,6 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("authentication.adminPassword", "users_are_managed_with_the_command_line"),
     ("authentication.users", "users_are_managed_with_the_command_line"),
     ("authentication.identityClaim", "the_client_id_comes_from_the_brokers_identity_claim"),
-    ("authorization.disconnectRevoked", "a_new_policy_disconnects_only_on_request_but_always_ends_an_exemption"),
     ("authorization.filePath", "open_streams_and_bindings_lose_access_with_a_new_policy"),
     ("authorization.policyData", "purging_or_deleting_a_queue_that_the_policy_hides_fails"),
     ("backup.interval", "a_cluster_that_lost_all_disks_returns_from_its_scheduled_backups"),

@@ -5,11 +5,13 @@ use std::time::Duration;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{QueueMessagePolicy, Request};
+use kubemq_tests::Client;
 use kubemq_tests::client::{bodies, legacy_receive, message, message_with};
 use kubemq_tests::pubsub::{executed, request};
 use kubemq_tests::wait::{WAIT_TIMEOUT, now};
 use kubemq_tests::wait_until;
 use serde_json::json;
+use tonic::transport::Endpoint;
 
 use super::connected;
 use super::web_server::WebServer;
@@ -69,11 +71,37 @@ async fn a_cached_response_expires_at_the_configured_age() {
     let (_server, client) = connected(&["queries.cacheMaxSeconds=2"]).await;
     let _responder = client.respond(SubscribeType::Queries, "q", "", |query| executed(&query)).await;
     let query =
-        || Request { cache_key: "k".to_owned(), cache_ttl: 3600, ..request(RequestType::Query, "q", "x", 30_000) };
+        || Request { cache_key: "k".to_owned(), cache_ttl: 900, ..request(RequestType::Query, "q", "x", 30_000) };
 
     for (description, is_cached) in [("a hit", true), ("a miss", false)] {
         let is_reached = async || (client.send_request(query()).await.unwrap().cache_hit == is_cached).then_some(());
         wait_until(description, WAIT_TIMEOUT, is_reached).await;
+    }
+}
+
+#[tokio::test]
+async fn a_long_ttl_counts_as_milliseconds_only_from_go_and_java() {
+    let (server, client) = connected(&[]).await;
+    let _responder = client.respond(SubscribeType::Queries, "q", "", |query| executed(&query)).await;
+    let is_hit = async |agent: &'static str, cache_ttl| {
+        let endpoint = Endpoint::from_shared(format!("http://{}", server.grpc())).unwrap().user_agent(agent).unwrap();
+        let cache_key = format!("{agent} {cache_ttl}");
+        let query = Request { cache_key, cache_ttl, ..request(RequestType::Query, "q", "x", 30_000) };
+        Client::from_channel(endpoint.connect().await.unwrap()).send_request(query).await.unwrap().cache_hit
+    };
+
+    let in_seconds = [("grpc-python/1.68.0", 1000), ("grpc-go/1.63.2", 999)];
+    for (agent, ttl) in in_seconds {
+        assert!(!is_hit(agent, ttl).await);
+    }
+
+    for agent in ["grpc-go/1.63.2", "grpc-java-netty/1.34.1"] {
+        assert!(!is_hit(agent, 1000).await);
+        wait_until("a miss", WAIT_TIMEOUT, async || (!is_hit(agent, 1000).await).then_some(())).await;
+    }
+
+    for (agent, ttl) in in_seconds {
+        assert!(is_hit(agent, ttl).await, "{agent}");
     }
 }
 

@@ -146,7 +146,7 @@ async fn local_tokens_are_accepted_beside_those_of_the_provider() {
     let config = json!({"authentication": {
         "enable": true,
         "groupsClaim": "roles",
-        "jwtConfig": {"jwksUrl": provider.url},
+        "jwtConfig": {"jwksUrl": provider.url, "audience": "broker"},
         "localTokens": {"filePath": files.path("token.key")},
     }});
     std::fs::write(files.path("sso.yaml"), config.to_string()).unwrap();

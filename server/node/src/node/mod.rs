@@ -19,6 +19,7 @@ use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, PeerFrame, Peers, Replies, StreamKind};
 use kubemq_raft::{Member, Node as Raft, PeerError};
 use kubemq_runtime::Runtime;
+use kubemq_runtime::sync::Notify;
 use kubemq_runtime::task::{AbortOnDrop, abort_all};
 use kubemq_storage::fs::Disk;
 use kubemq_storage::index::IndexWriter;
@@ -69,8 +70,8 @@ pub struct Options {
     pub pubsub: pubsub::Limits,
     /// The access policy and the users, for revocations and the subscribers of other nodes. A local caller brings its own.
     pub access: Access,
-    /// Whether a client is disconnected when the policy takes away a right that it has used.
-    pub disconnects_revoked: bool,
+    /// Notified after a [token key](crate::types::token_key) was removed.
+    pub key_removed: Arc<Notify>,
     /// How long stored events are kept.
     pub retention: Retention,
     /// The age from which stored events are packed. Without one, only those of compacted channels are.
@@ -125,7 +126,7 @@ impl Options {
             queue: QueueLimits::default(),
             pubsub: pubsub::Limits::default(),
             access: Access::default(),
-            disconnects_revoked: false,
+            key_removed: Arc::default(),
             retention: Retention::default(),
             pack_after: Some(DEFAULT_PACK_AFTER),
             offloading: OffloadOptions::default(),

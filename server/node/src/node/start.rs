@@ -396,11 +396,10 @@ impl OpenedNode {
         tasks.push(critical("timeouts", Box::pin(enforce_processing_timeouts(node.gateway().clone()))));
         tasks.push(critical("kafka-groups", Box::pin(node.gateway().coordinator().clone().run())));
 
-        if options.access.limits_anyone() {
-            let revocations =
-                enforce_revocations(node.gateway().clone(), options.access.clone(), options.disconnects_revoked);
-            tasks.push(critical("revocations", Box::pin(revocations)));
-        }
+        let revocations =
+            enforce_revocations(node.gateway().clone(), options.access.clone(), Arc::clone(&options.key_removed));
+        tasks.push(critical("revocations", Box::pin(revocations)));
+
         if let Some(bucket) = node.replica().bucket() {
             tasks.push(critical("bucket-owner", Box::pin(keep_ownership(replica(), bucket.clone()))));
         }

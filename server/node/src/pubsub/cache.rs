@@ -1,7 +1,7 @@
 //! An LRU cache, bounded in bytes, of the responses to queries that have a cache key.
 //!
-//! A response is keyed by channel and cache key. Its TTL comes from the query, in seconds, and is capped by the
-//! configuration because some clients send milliseconds. Responses are copied out of the connection's buffers, so that
+//! A response is keyed by channel and cache key. Its TTL comes from the query, and is capped by the
+//! configuration. Responses are copied out of the connection's buffers, so that
 //! they use only the memory that they are charged for. Expired responses are removed on lookup or by eviction.
 
 use std::collections::BTreeMap;
@@ -62,14 +62,14 @@ impl Cache {
         found
     }
 
-    /// Caches `response` for `key` on `channel`, with a TTL in seconds from now.
-    pub(super) fn put(&self, channel: &str, key: &str, response: &Response, seconds: i32, now: Instant) {
+    /// Caches `response` for `key` on `channel`, with a TTL from now.
+    pub(super) fn put(&self, channel: &str, key: &str, response: &Response, ttl: Duration, now: Instant) {
         let name = name(channel, key);
         let bytes = name.len() + response.encoded_len() + ENTRY_OVERHEAD_BYTES;
         if bytes > self.max_bytes {
             return;
         }
-        let ttl = Duration::from_secs(u64::try_from(seconds).unwrap_or(0)).min(self.max_ttl);
+        let ttl = ttl.min(self.max_ttl);
         let response = Response {
             body: Bytes::copy_from_slice(&response.body),
             span: Bytes::copy_from_slice(&response.span),
@@ -159,22 +159,22 @@ mod tests {
     #[test]
     fn a_response_is_cached_by_channel_and_key_until_it_expires() {
         let cache = Cache::new(1 << 20, HOUR);
-        cache.put("a", "k", &response("1"), 2, at(0));
-        cache.put("b", "k", &response("2"), 10, at(0));
+        cache.put("a", "k", &response("1"), Duration::from_secs(2), at(0));
+        cache.put("b", "k", &response("2"), Duration::from_secs(10), at(0));
         assert_eq!(cache.get("a", "k", at(1)), Some(response("1")));
         assert_eq!(cache.get("b", "k", at(1)), Some(response("2")));
         assert_eq!(cache.get("a", "other", at(1)), None);
         assert_eq!(cache.get("a", "k", at(2)), None);
         assert_eq!(cache.size().0, 1, "an expired response is removed on lookup");
         assert_eq!(cache.lookups(), (2, 2));
-        cache.put("b", "k", &response("3"), 10, at(5));
+        cache.put("b", "k", &response("3"), Duration::from_secs(10), at(5));
         assert_eq!(cache.get("b", "k", at(14)), Some(response("3")), "the TTL starts when the response is stored");
     }
 
     #[test]
     fn the_ttl_is_capped() {
         let cache = Cache::new(1 << 20, HOUR);
-        cache.put("a", "k", &response("1"), 900_000, at(0));
+        cache.put("a", "k", &response("1"), Duration::from_secs(900_000), at(0));
         assert!(cache.get("a", "k", at(3599)).is_some());
         assert!(cache.get("a", "k", at(3600)).is_none());
     }
@@ -184,14 +184,14 @@ mod tests {
         let text = "x".repeat(1000);
         let cache = Cache::new(5000, HOUR);
         for key in ["1", "2", "3"] {
-            cache.put("a", key, &response(&text), 100, at(0));
+            cache.put("a", key, &response(&text), Duration::from_secs(100), at(0));
         }
         assert!(cache.get("a", "1", at(1)).is_some());
-        cache.put("a", "4", &response(&text), 100, at(1));
+        cache.put("a", "4", &response(&text), Duration::from_secs(100), at(1));
         let present = ["1", "2", "3", "4"].map(|key| cache.get("a", key, at(1)).is_some());
         assert_eq!(present, [true, false, true, true]);
         assert!(cache.size().1 <= 5000);
-        cache.put("a", "5", &response(&"x".repeat(5000)), 100, at(1));
+        cache.put("a", "5", &response(&"x".repeat(5000)), Duration::from_secs(100), at(1));
         assert_eq!(cache.get("a", "5", at(1)), None, "a response larger than the cache is not stored");
         assert_eq!(cache.size().0, 3);
     }
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn a_size_of_zero_disables_the_cache() {
         let cache = Cache::new(0, HOUR);
-        cache.put("a", "k", &response("1"), 100, at(0));
+        cache.put("a", "k", &response("1"), Duration::from_secs(100), at(0));
         assert_eq!((cache.get("a", "k", at(0)), cache.size()), (None, (0, 0)));
     }
 
@@ -207,7 +207,13 @@ mod tests {
     fn a_cached_response_does_not_pin_a_connection_buffer() {
         let buffer = Bytes::from(vec![7; 100_000]);
         let cache = Cache::new(1 << 20, HOUR);
-        cache.put("a", "k", &Response { body: buffer.slice(..10), ..Response::default() }, 100, at(0));
+        cache.put(
+            "a",
+            "k",
+            &Response { body: buffer.slice(..10), ..Response::default() },
+            Duration::from_secs(100),
+            at(0),
+        );
         let cached = cache.get("a", "k", at(0)).unwrap();
         assert!(!buffer.as_ptr_range().contains(&cached.body.as_ptr()));
     }

@@ -357,8 +357,8 @@ impl PubSub {
     }
 
     /// Caches a response for `key` on `channel`, with a TTL in seconds.
-    pub fn cache_response(&self, channel: &str, key: &str, response: &Response, seconds: i32) {
-        self.0.cache.put(channel, key, response, seconds, self.now());
+    pub fn cache_response(&self, channel: &str, key: &str, response: &Response, ttl: Duration) {
+        self.0.cache.put(channel, key, response, ttl, self.now());
     }
 
     fn now(&self) -> Instant {

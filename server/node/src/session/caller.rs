@@ -49,6 +49,7 @@ use crate::policy::access::{Access, Action};
 use crate::status::clients::{Activity, ChannelUse, Subject};
 use crate::status::traffic::Side;
 use crate::types::connection::Connection;
+use crate::types::token_key::TokenKey;
 
 /// The max length of a client id or channel name in the log.
 const MAX_LOGGED_BYTES: usize = 256;
@@ -105,6 +106,8 @@ pub struct Caller {
     pub socket: Option<Socket>,
     /// When the caller's credentials expire. Its open calls and streams end then, except those that hold messages.
     pub credentials_expire_at: Option<Instant>,
+    /// The key that signed the caller's token. When it is removed, the caller's connection is closed.
+    pub token_key: Option<TokenKey>,
     /// The deadline of the call or stream.
     pub deadline: Deadline,
     /// How long after the wait of a poll the caller still accepts its response, if the transport knows that.
@@ -113,8 +116,10 @@ pub struct Caller {
     pub response_limit: ResponseLimit,
     /// Whether the transport reports when a response is written. If so, a receive acknowledges its messages only then.
     pub reports_writes: bool,
-    /// Whether the caller must be told when a transaction is complete.
+    /// Whether the caller may be kubemq-go, which must be told when a transaction is complete.
     pub needs_completions: bool,
+    /// Whether the caller may be an SDK that sends the TTL of a cached response in milliseconds.
+    pub may_send_ttl_in_millis: bool,
     /// The de-duplication key of the call, for messages without one.
     pub idempotency_key: Option<IdempotencyKey>,
     /// The name of the caller's offsets in stored events, if that is not its client id. Only bindings set this.
@@ -139,13 +144,16 @@ pub struct Session {
     pub(super) gateway: Gateway,
     /// The caller.
     pub caller: Caller,
+    /// Shows the caller's socket that its token key is still in use there.
+    _key_in_use: Option<Arc<TokenKey>>,
 }
 
 impl Gateway {
     /// Returns the session of an admitted caller.
     #[must_use]
     pub fn session(&self, caller: Caller) -> Session {
-        let session = Session { gateway: self.clone(), caller };
+        let key_in_use = self.register_token_key(&caller);
+        let session = Session { gateway: self.clone(), caller, _key_in_use: key_in_use };
         if let Some(client) = session.caller.identity.client() {
             session.register_client(client);
         }
@@ -251,6 +259,10 @@ impl Session {
     }
 
     pub(crate) fn check_credentials(&self) -> Result<(), Error> {
+        if self.caller.token_key.as_ref().is_some_and(TokenKey::is_removed) {
+            return Err(Error::CredentialsExpired);
+        }
+
         match self.caller.credentials_expire_at {
             Some(expires_at) if self.runtime().clock.now() >= expires_at => Err(Error::CredentialsExpired),
             _ => Ok(()),

@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use futures_util::future::BoxFuture;
 use kubemq_broker::Kind;
 
-use super::{Error, Session};
+use super::{Caller, Error, Session};
 use crate::policy::access::Action;
 use crate::status::clients::ChannelUse;
 
@@ -43,7 +43,8 @@ impl Session {
         self.check(client, kind, channel, action)?;
         self.check_connection(client)?;
 
-        let can_end = self.caller.access.limits_anyone() || self.caller.credentials_expire_at.is_some();
+        let Caller { access, credentials_expire_at, token_key, .. } = &self.caller;
+        let can_end = access.limits_anyone() || credentials_expire_at.is_some() || token_key.is_some();
         let consumer = match action {
             Action::Read => self.record_receive(client, kind, channel),
             Action::Send | Action::Write => {

@@ -15,6 +15,8 @@ use crate::types::codec::{RequestRecord, ResponseRecord};
 
 /// The time that a response needs to reach the requester. The wait for it ends this long before the caller's deadline.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(25);
+/// A lower TTL always counts as seconds, so that the cache works for the Go and Java clients that send those.
+const MIN_TTL_MILLIS: u64 = 1000;
 
 /// The caller's operations on commands and queries.
 #[derive(Clone, Copy)]
@@ -92,12 +94,24 @@ impl Requests<'_> {
         }
         let channel = request.channel.clone();
         let key = request.cache_key.clone();
-        let seconds = request.cache_ttl;
+        let ttl = self.cache_ttl(&request);
         let response = self.send_and_wait(pattern, request).await?;
         if response.executed && response.error.is_empty() {
-            self.session.gateway.pubsub().cache_response(&channel, &key, &response, seconds);
+            self.session.gateway.pubsub().cache_response(&channel, &key, &response, ttl);
         }
         Ok(response)
+    }
+
+    /// Returns how long the response to a query may be cached. The API counts in seconds, but the SDKs for Java and Go 1
+    /// send milliseconds, and look like clients that do not. A response that expires early is never wrong.
+    fn cache_ttl(self, query: &RequestRecord) -> Duration {
+        let number = u64::try_from(query.cache_ttl).unwrap_or(0);
+
+        if self.session.caller.may_send_ttl_in_millis && number >= MIN_TTL_MILLIS {
+            Duration::from_millis(number)
+        } else {
+            Duration::from_secs(number)
+        }
     }
 
     async fn send_and_wait(self, pattern: Pattern, request: RequestRecord) -> Result<ResponseRecord, Error> {

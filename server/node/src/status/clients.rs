@@ -98,7 +98,6 @@ pub(crate) struct ChannelUse {
 pub(crate) struct UseView<'a> {
     pub(crate) subject: Subject<'a>,
     pub(crate) sends: bool,
-    pub(crate) has_received: bool,
     pub(crate) is_consuming: bool,
     pub(crate) in_flight: u64,
 }
@@ -195,7 +194,6 @@ impl Activity {
             visit(UseView {
                 subject: Subject { client: &used.client, kind: used.kind, channel: &used.channel },
                 sends: used.sends.load(Ordering::Relaxed),
-                has_received: used.consumes_until.load(Ordering::Relaxed) > 0,
                 is_consuming,
                 in_flight: used.in_flight.load(Ordering::Relaxed),
             });

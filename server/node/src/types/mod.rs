@@ -14,4 +14,5 @@ pub mod message;
 pub mod names;
 mod resets;
 pub(crate) mod response_budget;
+pub mod token_key;
 pub mod wall_clock;

@@ -247,8 +247,7 @@ keys! {
         env: &["QUERIES_CACHE_MAX_SECONDS"],
         kind: Kind::Number { min: 1, max: I32_MAX, unit: "seconds" },
         default: "86400",
-        doc: "The maximum time that a response is cached, regardless of the TTL in the query. Some clients send \
-             milliseconds where seconds are expected.",
+        doc: "The maximum time that a response is cached, regardless of the TTL in the query.",
         since: "0.1",
     }
 }

@@ -60,10 +60,10 @@ keys! {
         aliases: &[],
         env: &["GRPC_COMPLETE_GO_POLLS"],
         kind: Kind::Switch,
-        default: "false",
-        doc: "Whether Go clients get an extra response for each poll that they have settled. kubemq-go 1.9 then frees the \
-             poll's messages and calls its `OnComplete`; otherwise its memory grows without bound. The broker cannot tell \
-             Go clients apart, so turn this on only if all that poll use that SDK. Other languages are not affected.",
+        default: "true",
+        doc: "Whether Go clients get an extra response for each poll that they have settled, if the poll's request id is \
+             a UUID. kubemq-go 1.9 then frees the poll's messages and calls its `OnComplete`; otherwise its memory grows \
+             without bound. Go 2 logs a warning for each. With `compatibility: strict` the default is false.",
         since: "0.7",
     }
 

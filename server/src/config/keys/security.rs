@@ -216,7 +216,8 @@ keys! {
         env: &["AUTHENTICATION_JWT_CONFIG_AUDIENCE"],
         kind: Kind::List,
         default: "",
-        doc: "The accepted audiences (aud); a token must name one of them. If empty, the audience is not checked.",
+        doc: "The accepted audiences (aud); a token must name one of them. It is required with `jwksUrl`. \
+             If empty, the audience is not checked.",
         since: "0.3",
     }
 
@@ -258,9 +259,9 @@ keys! {
         kind: Kind::Switch,
         default: "false",
         doc: "Whether a token must have the claim ClientID, which is then the only ClientID that the caller may use. \
-             If false, a token without the claim is valid for any ClientID, and so for anything that the policy \
-             allows any client to do. With OpenID Connect and a policy, either this or `authentication.identityClaim` \
-             must be set, unless certificates name the clients.",
+             With a policy the default is true, unless certificates or `authentication.identityClaim` name the \
+             clients. If false, a token without the claim is valid for any ClientID, and so for anything that the \
+             policy allows any client to do.",
         since: "0.3",
     }
 
@@ -335,20 +336,10 @@ keys! {
         aliases: &[],
         env: &["AUTHORIZATION_AUTO_RELOAD"],
         kind: Kind::Number { min: 0, max: 86_400, unit: "seconds" },
-        default: "0",
-        doc: "How often the policy is refetched from its URL; 0 means only at startup.",
+        default: "60",
+        doc: "How often the policy is refetched from its URL; 0 means only at startup. With `compatibility: strict` the \
+             default is 0.",
         since: "0.3",
-    }
-
-    DISCONNECT_REVOKED {
-        name: "authorization.disconnectRevoked",
-        aliases: &[],
-        env: &["AUTHORIZATION_DISCONNECT_REVOKED"],
-        kind: Kind::Switch,
-        default: "false",
-        doc: "Whether a connection is closed, and its messages are released, when the policy takes away a right that \
-             it has used. If false, the client can still settle the messages that it holds.",
-        since: "0.7",
     }
 
     POLICY_MATCHING {

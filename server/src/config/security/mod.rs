@@ -95,13 +95,25 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
 
     let uses_provider = options.tokens.is_some() && tokens::is_oidc(checked);
     let is_deliberate = checked.origin(&keys::REQUIRE_CLIENT_ID) != Some(&Origin::Default);
-    if uses_provider && options.policy_trusts_client_ids() && !is_deliberate {
-        let text = "is required with OpenID Connect and a policy, because any token could otherwise act as any client: \
-             set it to the claim that names the client, such as sub. To accept that risk instead, set \
+    if uses_provider && needs_named_tokens(checked) && !is_deliberate {
+        let text = "is required with OpenID Connect and a policy, because a token must name its client: set it to the \
+             claim with that name, such as sub. To let any token act as any client instead, set \
              `authentication.requireClientId: false`";
         reject(&keys::IDENTITY_CLAIM, text.to_owned());
     }
     options
+}
+
+/// Returns whether there is a policy, and only the claim `ClientID` can bind a token to a client in it.
+pub(super) fn needs_named_tokens(checked: &Checked) -> bool {
+    let has_tokens = matches!(tokens::options(checked), Ok(Some(_)));
+    let has_client_ca = source(checked, &keys::CLIENT_CA, &keys::CLIENT_CA_FILE, None).is_some();
+    let is_named_by_certificate = has_client_ca && checked.is_on(&keys::CERTIFICATES_NAME_CLIENTS);
+
+    checked.is_on(&keys::POLICY)
+        && has_tokens
+        && checked.text(&keys::IDENTITY_CLAIM).is_empty()
+        && !is_named_by_certificate
 }
 
 /// Returns warnings about protections that are configured but not enabled, a weak token secret, and values that are
@@ -270,6 +282,10 @@ mod tests {
                  AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=HS256",
                 "signs with a secret",
             ),
+            (
+                "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a",
+                "`authentication.jwtConfig.audience`: is required",
+            ),
             ("AUTHENTICATION_USERS=1", "requires `authentication.enable: true`"),
             ("AUTHENTICATION_ADMIN_PASSWORD=hush-hush-hush", "requires `authentication.users: true`"),
             ("AUTHENTICATION_ENABLE=1 AUTHENTICATION_USERS=1 AUTHENTICATION_ADMIN_PASSWORD=hush", "12 to 256"),
@@ -325,6 +341,32 @@ mod tests {
     }
 
     #[test]
+    fn under_a_policy_a_token_must_name_its_client_unless_a_certificate_does() {
+        let policy = "AUTHORIZATION_ENABLE=1 AUTHORIZATION_FILE_PATH=p";
+        let certificates = "SECURITY_CERT_FILENAME=c SECURITY_KEY_FILENAME=k SECURITY_CA_FILENAME=a";
+        let rows = [
+            (String::new(), false),
+            (policy.to_owned(), true),
+            (format!("{policy} AUTHENTICATION_REQUIRE_CLIENT_ID=false"), false),
+            (format!("{policy} {certificates}"), false),
+            (format!("{policy} {certificates} SECURITY_CERTIFICATES_NAME_CLIENTS=false"), true),
+        ];
+
+        for (given, is_required) in rows {
+            let options = with(&format!("{HS256} AUTHENTICATION_JWT_CONFIG_KEY=hush {given}")).unwrap();
+            assert_eq!(options.tokens.unwrap().rules.require_client_id, is_required, "{given}");
+        }
+    }
+
+    #[test]
+    fn a_policy_is_refetched_unless_that_is_turned_off() {
+        for (given, seconds) in [("", Some(60)), ("AUTHORIZATION_AUTO_RELOAD=0", None)] {
+            let options = with(&format!("AUTHORIZATION_ENABLE=1 AUTHORIZATION_URL=http://p {given}")).unwrap();
+            assert_eq!(options.policy.unwrap().reload_interval.map(|interval| interval.as_secs()), seconds);
+        }
+    }
+
+    #[test]
     fn provider_needs_an_issuer_and_an_audience() {
         let provider =
             |text| with(&format!("AUTHENTICATION_ENABLE=1 AUTHENTICATION_TYPE=oidc AUTHENTICATION_CONFIG={text}"));
@@ -363,8 +405,7 @@ mod tests {
     fn ignored_token_settings_are_warned_about() {
         let secret = format!("AUTHENTICATION_TYPE=oidc {HS256} AUTHENTICATION_JWT_CONFIG_FILE_PATH=k");
         let rows = [
-            ("AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a", "`authentication.config` is ignored"),
-            ("AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a", "tokens for any other application"),
+            ("AUTHENTICATION_JWT_CONFIG_FILE_PATH=k", "`authentication.config` is ignored"),
             ("AUTHENTICATION_TYPE=oidc AUTHENTICATION_JWT_CONFIG_AUDIENCE=c", "audience` is ignored"),
             ("AUTHENTICATION_TYPE=oidc AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=ES256", "signatureType` is ignored"),
             ("AUTHENTICATION_TYPE=oidc AUTHENTICATION_LOCAL_TOKENS_KEY=hush", "localTokens.key` is shorter"),

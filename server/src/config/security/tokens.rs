@@ -70,6 +70,12 @@ pub(super) fn options(checked: &Checked) -> CheckResult<TokenOptions> {
         if let Some(conflict) = overridden_lists(checked, &rules).pop() {
             return Err(conflict);
         }
+        // A provider's configuration has an audience, or waives it explicitly.
+        if key.url().is_some() && provider.is_none() && rules.audience.is_empty() {
+            let text = "is required with `authentication.jwtConfig.jwksUrl`, because the provider's tokens for any \
+                 other application would be accepted: set it to the audience (aud) of the broker's tokens";
+            return Err((&keys::AUDIENCE, text.to_owned()));
+        }
         TokenOptions { key, algorithm, rules }
     } else if let Some(provider) = provider {
         TokenOptions { key: Source::of_issuer(&provider.issuer, provider_files(checked)), algorithm: None, rules }
@@ -195,7 +201,7 @@ pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
     if tokens.algorithm.is_none() && !checked.text(&keys::SIGNATURE).is_empty() {
         warn("`authentication.jwtConfig.signatureType` is ignored: the provider's keys name their own algorithms");
     }
-    if tokens.rules.audience.is_empty() && (is_oidc(checked) || tokens.key.url().is_some()) {
+    if tokens.rules.audience.is_empty() && is_oidc(checked) {
         warn("the provider's tokens for any other application are accepted: set `authentication.jwtConfig.audience`");
     }
     warnings

@@ -96,7 +96,7 @@ impl Admission {
     ) -> Caller {
         let is_admin = self.security.identifies_callers() && self.security.is_listed_admin(&authenticated);
         let access = self.security.access_of(&authenticated);
-        let Authenticated { client, expires_at: until, .. } = authenticated;
+        let Authenticated { client, expires_at: until, token_key, .. } = authenticated;
 
         // Commands and queries stop last, so that those in progress can still get their responses.
         let is_request_response = method.is_some_and(|method| REQUEST_RESPONSE_METHODS.contains(&method));
@@ -110,6 +110,7 @@ impl Admission {
             lists_all_channels: is_admin,
             address: peer.address,
             credentials_expire_at: until,
+            token_key,
             connection: peer.connection.clone(),
             socket: peer.socket.clone(),
             deadline,
@@ -117,6 +118,7 @@ impl Admission {
             response_limit: ResponseLimit::default(),
             reports_writes: false,
             needs_completions: false,
+            may_send_ttl_in_millis: false,
             idempotency_key: None,
             stop: stop.clone(),
             offset_name: None,

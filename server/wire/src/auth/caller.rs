@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kubemq_node::session::{ObservedSizes, Socket};
 use kubemq_node::types::connection::Connection;
+use kubemq_node::types::token_key::TokenKey;
 use kubemq_runtime::Instant;
 
 /// Information about a call's connection. The listener adds it to the extensions of each request.
@@ -31,6 +32,8 @@ pub struct Authenticated {
     pub client: Option<Arc<str>>,
     /// When the credentials expire. The caller's open streams end at that time.
     pub expires_at: Option<Instant>,
+    /// The key that signed the caller's token.
+    pub token_key: Option<TokenKey>,
     /// The groups of the user, or those that the caller's token lists.
     pub groups: Arc<[String]>,
     /// Whether the token is from the identity provider of the dashboard.

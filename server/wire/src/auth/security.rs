@@ -12,6 +12,7 @@ use kubemq_listener::tls::{NameField, certificate_name};
 use kubemq_node::policy::access::{Access, Policy};
 use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_proto::strings::Rejection;
+use kubemq_runtime::sync::Notify;
 use kubemq_runtime::{Clock, Runtime};
 
 use super::tokens::{CLOCK_SKEW_SECONDS, Claims, TokenError};
@@ -61,6 +62,8 @@ pub struct SecuritySettings {
     pub verifier: Option<Verifier>,
     /// Verifies the operator's own tokens, which are accepted beside those of `verifier`.
     pub local_verifier: Option<Verifier>,
+    /// Notified after a key of a verifier was removed.
+    pub key_removed: Arc<Notify>,
     /// Lets users log in, and requires a password or a token on every call.
     pub users: Option<Users>,
     /// The identity provider of the dashboard, and the verifier of its tokens.
@@ -93,6 +96,7 @@ impl SecuritySettings {
             certificate_name: NameField::default(),
             verifier: None,
             local_verifier: None,
+            key_removed: Arc::default(),
             users: None,
             login: None,
             access: Access::default(),
@@ -173,6 +177,11 @@ impl Security {
     /// Returns the authorization policy.
     pub fn access(&self) -> &Access {
         &self.0.access
+    }
+
+    /// Returns the signal that a token key was removed.
+    pub fn key_removed(&self) -> Arc<Notify> {
+        Arc::clone(&self.0.key_removed)
     }
 
     /// Returns what decides about the permissions of a caller.
@@ -394,6 +403,7 @@ impl Security {
         Authenticated {
             client: claims.client,
             expires_at,
+            token_key: Some(claims.key),
             groups: claims.groups,
             is_signed_in: false,
             password_id: None,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use kubemq_runtime::UnixNanos;
+use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
 use super::tokens::{Claims, Keys, TokenError};
@@ -14,17 +15,31 @@ pub type Refresh = Box<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// The keys of a [`Verifier`]. There are none at first. Clones share them.
 #[derive(Clone, Default)]
-pub struct SharedKeys(Arc<RwLock<Arc<Keys>>>);
+pub struct SharedKeys {
+    current: Arc<RwLock<Arc<Keys>>>,
+    key_removed: Arc<Notify>,
+}
 
 impl SharedKeys {
+    /// Returns keys that notify `key_removed` whenever one of them was removed.
+    #[must_use]
+    pub fn new(key_removed: Arc<Notify>) -> Self {
+        Self { current: Arc::default(), key_removed }
+    }
+
     /// Replaces the keys with a key for the given algorithm, or with a key set (JWKS).
     ///
     /// # Errors
     ///
     /// If the text is invalid, in which case the keys stay. The message never quotes the key.
     pub fn load(&self, text: &str, algorithm: Option<SignatureAlgorithm>) -> Result<(), &'static str> {
-        let keys = Arc::new(read_keys(text, algorithm)?);
-        *self.0.write() = keys;
+        let mut keys = read_keys(text, algorithm)?;
+
+        let mut current = self.current.write();
+        if keys.take_over_from(&current) {
+            self.key_removed.notify_one();
+        }
+        *current = Arc::new(keys);
         Ok(())
     }
 }
@@ -61,11 +76,11 @@ impl Verifier {
     }
 
     pub(super) fn has_keys(&self) -> bool {
-        !self.keys.0.read().is_empty()
+        !self.keys.current.read().is_empty()
     }
 
     pub(super) fn verify(&self, token: &str, now: u64) -> Result<Claims, TokenError> {
-        Arc::clone(&self.keys.0.read()).verify(token, &self.rules, now)
+        Arc::clone(&self.keys.current.read()).verify(token, &self.rules, now)
     }
 }
 

@@ -4,12 +4,16 @@ use kubemq_node::session::Session;
 use kubemq_proto::kubemq::{Empty, Subscribe};
 use kubemq_proto::strings::Rejection;
 
+use super::call::header;
 use super::subscription::Frames;
 use super::{Call, Reply, framed};
 
 pub(super) async fn send(mut call: Box<Call>) -> Reply {
     // The response may be a list of channels, which must fit the client's size limit.
     call.limit_responses();
+    let agent = header(&call.headers, "user-agent");
+    call.session.caller.may_send_ttl_in_millis = agent.contains("grpc-go/") || agent.contains("grpc-java");
+
     let request = call.request().await?;
     let response = call.session.kubemq().request(request).await?;
     Ok(call.respond(&response))

@@ -75,7 +75,7 @@ impl Default for GrpcOptions {
             management_port: 0,
             keepalive_interval: http::KEEP_ALIVE_INTERVAL,
             keepalive_timeout: http::KEEP_ALIVE_TIMEOUT,
-            completes_go_polls: false,
+            completes_go_polls: true,
             responder_drain_timeout: DRAIN_TIMEOUT,
         }
     }

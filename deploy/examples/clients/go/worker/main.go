@@ -33,8 +33,6 @@ func workOnce(ctx context.Context, client *queues.QueuesStreamClient) error {
 	if err != nil || !response.HasMessages() {
 		return err
 	}
-	// The SDK would keep the messages in memory.
-	defer clear(response.Messages)
 
 	if err := handle(string(response.Messages[0].Body)); err != nil {
 		log.Println("handler failed:", err)

@@ -1,7 +1,8 @@
 //! Tells a client which of its transactions are complete. kubemq-go 1.9 keeps a poll's messages in memory until then.
 //!
-//! KubeMQ sends no such notice, and other clients take it for the response to a poll, so it is off by default. A notice
-//! waits for the client's next poll, because that SDK fails calls such as `Close` on a complete transaction.
+//! KubeMQ sends no such notice, and a client that ignores request ids would take it for the response to a poll. So only
+//! Go clients get it, and only for polls whose request id is a UUID, as in that SDK. A notice waits for the client's next
+//! poll, because the SDK fails calls such as `Close` on a complete transaction.
 
 use std::collections::VecDeque;
 
@@ -15,8 +16,12 @@ const CHECKS_PER_POLL: usize = 4;
 pub(super) struct Completions(VecDeque<String>);
 
 impl Completions {
-    pub(super) fn track(&mut self, transaction_id: String) {
-        self.0.push_back(transaction_id);
+    /// Remembers the transaction that the response to a poll opens.
+    pub(super) fn track(&mut self, response: &Response) {
+        let is_uuid = response.ref_request_id.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
+        if is_uuid {
+            self.0.push_back(response.transaction_id.clone());
+        }
     }
 
     /// Returns the notices to send after the response to a poll.

@@ -691,7 +691,7 @@ impl Downstream {
         }
 
         if self.session.caller.needs_completions && get.held.is_some() {
-            self.completions.track(get.response.transaction_id.clone());
+            self.completions.track(&get.response);
         }
         if !get.response.is_error {
             self.transactions.open(&get.response.transaction_id, get.consumer.into_client(), get.held, now);

@@ -9,17 +9,18 @@ pub(crate) mod revocation;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-use super::Session;
+use super::{Caller, Gateway, Session};
 use crate::policy::access::Access;
 use crate::status::clients::MAX_CLIENT_ID_BYTES;
 use crate::types::connection::Connection;
+use crate::types::token_key::TokenKey;
 
 /// How many clients one connection remembers. Beyond this it forgets those that are not users, until their next call.
 pub const MAX_CLIENTS_PER_CONNECTION: usize = 256;
@@ -42,6 +43,14 @@ struct Usage {
     /// The registry that lists the socket from its first call on, and its number there.
     listing: Option<(Sockets, u64)>,
     clients: BTreeMap<Box<str>, SocketClient>,
+    /// The keys that signed the tokens of the open calls. The sessions of those calls keep them alive.
+    token_keys: Vec<Weak<TokenKey>>,
+}
+
+impl Usage {
+    fn token_keys(&self) -> impl Iterator<Item = Arc<TokenKey>> {
+        self.token_keys.iter().filter_map(Weak::upgrade)
+    }
 }
 
 /// One client on one socket.
@@ -156,6 +165,32 @@ impl Drop for Counted {
 /// Returns the part of a client id that is recorded.
 fn recorded_name(client: &str) -> &str {
     &client[..client.floor_char_boundary(MAX_CLIENT_ID_BYTES)]
+}
+
+impl Gateway {
+    /// Records that a call on the caller's socket depends on its token key, for as long as the result exists.
+    pub(super) fn register_token_key(&self, caller: &Caller) -> Option<Arc<TokenKey>> {
+        let socket = caller.socket.as_ref()?;
+        let key = caller.token_key.as_ref()?;
+
+        let mut usage = socket.0.usage.lock();
+        let known = usage.token_keys().find(|known| **known == *key);
+        if known.is_some() || usage.is_closed {
+            return known;
+        }
+
+        let in_use = Arc::new(key.clone());
+        usage.listing.get_or_insert_with(|| (self.0.sockets.clone(), self.0.sockets.add(socket)));
+        usage.token_keys.retain(|key| key.strong_count() > 0);
+        usage.token_keys.push(Arc::downgrade(&in_use));
+        drop(usage);
+
+        // A removal between the token's check and now may not have found the socket.
+        if key.is_removed() {
+            socket.disconnect();
+        }
+        Some(in_use)
+    }
 }
 
 impl Session {

@@ -1,11 +1,13 @@
-//! Closes the connections of a client, because an admin asks for that or because the client has lost a right.
+//! Closes the connections of a client, because an admin asks for that or because the client has lost a right or
+//! the key of its token.
 //!
 //! The port drops the connection without waiting for the client. That ends its streams, which release their messages.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::Kind;
+use kubemq_runtime::sync::Notify;
 
 use super::{SocketClient, recorded_name};
 use crate::links::requests::DisconnectClient;
@@ -69,37 +71,52 @@ impl Gateway {
         counts.values().sum()
     }
 
-    /// Returns whether a client has sent to or read from a channel for which it no longer has that right.
-    fn has_lost_used_right(&self, name: &str, client: &SocketClient) -> bool {
-        let Some(activity) = client.connection.registration().activity() else { return false };
-        let is_denied = |Subject { kind, channel, .. }: Subject<'_>, action: Action| {
-            let channel = if kind == Kind::EventsStore { self.replica().topic_of(channel) } else { channel };
-            !client.access.allows(name, kind, channel, action)
-        };
-
-        let mut has_lost = false;
-        activity.visit(self.runtime().clock.now(), |used| {
-            if used.subject.client == name {
-                has_lost |= used.has_received && is_denied(used.subject, Action::Read);
-                has_lost |= used.sends && is_denied(used.subject, Action::Send);
+    /// Closes the connections on which a call with a token of a removed key is open.
+    fn disconnect_removed_keys(&self) {
+        let mut connections = 0_usize;
+        for socket in self.0.sockets.open() {
+            if socket.0.usage.lock().token_keys().any(|key| key.is_removed()) && socket.disconnect() {
+                connections += 1;
             }
+        }
+
+        if connections > 0 {
+            tracing::info!(connections, "disconnected the clients whose token key was removed");
+        }
+    }
+
+    /// Returns whether a client holds messages of a queue that it may no longer read. Its subscriptions and waiting
+    /// calls end by themselves, with an error that says why.
+    fn holds_denied_messages(&self, name: &str, client: &SocketClient) -> bool {
+        let Some(activity) = client.connection.registration().activity() else { return false };
+
+        let mut holds_denied = false;
+        activity.visit(self.runtime().clock.now(), |used| {
+            let Subject { client: holder, kind, channel } = used.subject;
+            holds_denied |=
+                holder == name && used.in_flight > 0 && !client.access.allows(name, kind, channel, Action::Read);
         });
-        has_lost
+        holds_denied
     }
 }
 
-/// Applies each change of the users or the policy to the open connections and their messages, until the node stops.
-/// A change of the policy closes connections only with `disconnects_revoked`.
-pub(crate) async fn enforce_revocations(gateway: Gateway, access: Access, disconnects_revoked: bool) {
+/// Applies each change of the users, the policy or the token keys to the open connections and their messages, until the
+/// node stops.
+pub(crate) async fn enforce_revocations(gateway: Gateway, access: Access, key_removed: Arc<Notify>) {
     loop {
         let version = access.version();
 
         gateway.disconnect_where("its user was changed or deleted", |_, client| client.access.is_revoked());
-        if disconnects_revoked {
-            gateway.disconnect_where("it has lost a right", |name, client| gateway.has_lost_used_right(name, client));
-        }
+        gateway.disconnect_where("it holds messages that it may no longer read", |name, client| {
+            gateway.holds_denied_messages(name, client)
+        });
+        gateway.disconnect_removed_keys();
         gateway.0.transactions.review_exemptions(gateway.replica().rules());
 
-        access.changed(version).await;
+        tokio::select! {
+            biased;
+            () = access.changed(version) => {}
+            () = key_removed.notified() => {}
+        }
     }
 }

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
-use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation, decode};
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, Validation, decode};
+use kubemq_node::types::token_key::TokenKey;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
@@ -56,6 +57,8 @@ pub(super) struct Claims {
     pub(super) expires: Option<u64>,
     /// The start of validity, in Unix seconds.
     not_before: Option<u64>,
+    /// The key that signed the token.
+    pub(super) key: TokenKey,
 }
 
 /// Why a token is rejected. The message is sent to the client.
@@ -132,6 +135,8 @@ struct VerifyingKey {
     id: Option<String>,
     algorithms: Vec<Algorithm>,
     key: DecodingKey,
+    /// Shared with the callers whose tokens it signed.
+    status: TokenKey,
 }
 
 /// The token's header, which says how it is signed.
@@ -193,7 +198,12 @@ impl Keys {
         if !keys.iter().all(fits_algorithm) {
             return Err("it is a key for another signature type");
         }
-        let keys = keys.into_iter().map(|key| VerifyingKey { id: None, algorithms: vec![algorithm], key });
+        let keys = keys.into_iter().map(|key| VerifyingKey {
+            id: None,
+            algorithms: vec![algorithm],
+            key,
+            status: TokenKey::default(),
+        });
         Ok(Self { keys: keys.collect(), ..Self::default() })
     }
 
@@ -234,7 +244,8 @@ impl Keys {
             claims.check_valid_at(now)?;
             return Ok(claims);
         }
-        let claims = Claims::read(&self.verify_signature(token)?, rules)?;
+        let (claims, key) = self.verify_signature(token)?;
+        let claims = Claims::read(&claims, key, rules)?;
         claims.check_valid_at(now)?;
         self.cache.lock().insert(token_digest, claims.clone());
         Ok(claims)
@@ -244,7 +255,21 @@ impl Keys {
         self.keys.is_empty()
     }
 
-    fn verify_signature(&self, token: &str) -> Result<Map<String, Value>, TokenError> {
+    /// Takes over from the `previous` keys, and marks those that are not among these as removed. Returns whether there
+    /// were any.
+    pub(super) fn take_over_from(&mut self, previous: &Self) -> bool {
+        let mut statuses: BTreeMap<_, _> = previous.keys.iter().map(|key| (key.bytes(), key.status.clone())).collect();
+        for key in &mut self.keys {
+            key.status = statuses.entry(key.bytes()).or_default().clone();
+        }
+
+        statuses.retain(|_, status| !self.keys.iter().any(|key| key.status == *status));
+        statuses.values().for_each(TokenKey::mark_removed);
+        !statuses.is_empty()
+    }
+
+    /// Returns the token's claims, and the key that signed them.
+    fn verify_signature(&self, token: &str) -> Result<(Map<String, Value>, TokenKey), TokenError> {
         let header = token.split('.').next().unwrap_or_default();
         let header = URL_SAFE_NO_PAD.decode(header).map_err(|_| TokenError::Malformed)?;
         let header: TokenHeader = serde_json::from_slice(&header).map_err(|_| TokenError::Malformed)?;
@@ -267,12 +292,21 @@ impl Keys {
         let mut validation = Validation::new(algorithm);
         validation.required_spec_claims.clear();
         (validation.validate_exp, validation.validate_nbf, validation.validate_aud) = (false, false, false);
-        let mut verified = keys.filter_map(|key| decode::<Map<String, Value>>(token, &key.key, &validation).ok());
-        verified.next().map(|verified| verified.claims).ok_or(TokenError::Signature)
+        let verified =
+            keys.find_map(|key| Some((decode(token, &key.key, &validation).ok()?.claims, key.status.clone())));
+        verified.ok_or(TokenError::Signature)
     }
 }
 
 impl VerifyingKey {
+    /// Returns what identifies the key, whatever its id and its position among the others.
+    fn bytes(&self) -> Vec<u8> {
+        match self.key.kind() {
+            DecodingKeyKind::SecretOrDer(bytes) => bytes.clone(),
+            DecodingKeyKind::RsaModulusExponent { n, .. } => n.clone(),
+        }
+    }
+
     fn read(jwk: Jwk, wanted: Option<Algorithm>) -> Option<Self> {
         if matches!(jwk.common.public_key_use, Some(PublicKeyUse::Encryption)) {
             return None;
@@ -292,7 +326,7 @@ impl VerifyingKey {
             |algorithm: &Algorithm| [named, wanted].into_iter().flatten().all(|wanted| wanted == *algorithm);
         let algorithms: Vec<_> =
             family.algorithms().iter().filter(|one| fits_key(one) && is_wanted(one)).copied().collect();
-        (!algorithms.is_empty()).then_some(Self { id: jwk.common.key_id, algorithms, key })
+        (!algorithms.is_empty()).then_some(Self { id: jwk.common.key_id, algorithms, key, status: TokenKey::default() })
     }
 }
 
@@ -308,7 +342,7 @@ fn has_expected_size(key: &[u8], algorithm: Algorithm) -> bool {
 
 impl Claims {
     /// Parses and checks the claims. A malformed claim is an error and is never treated as absent.
-    fn read(claims: &Map<String, Value>, rules: &TokenRules) -> Result<Self, TokenError> {
+    fn read(claims: &Map<String, Value>, key: TokenKey, rules: &TokenRules) -> Result<Self, TokenError> {
         let time = |name: &'static str| match claims.get(name) {
             None => Ok(None),
             Some(Value::Number(number)) => seconds(number).map(Some).ok_or(TokenError::Claim(name)),
@@ -333,7 +367,7 @@ impl Claims {
         let groups =
             groups.map_or(&[][..], |groups| groups.as_array().map_or(std::slice::from_ref(groups), Vec::as_slice));
         let groups = groups.iter().filter_map(|group| group.as_str().map(str::to_owned)).collect();
-        Ok(Self { client: client_id(claims, rules)?, groups, expires, not_before })
+        Ok(Self { client: client_id(claims, rules)?, groups, expires, not_before, key })
     }
 
     fn check_valid_at(&self, now: u64) -> Result<(), TokenError> {

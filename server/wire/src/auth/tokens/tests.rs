@@ -56,7 +56,8 @@ fn every_algorithm_verifies_and_forged_signatures_fail() {
 #[test]
 fn s64_token_without_claims_is_accepted() {
     let claims = verified(&json!({}), &TokenRules::default()).unwrap();
-    assert_eq!(claims, Claims { client: None, groups: Arc::default(), expires: None, not_before: None });
+    let key = claims.key.clone();
+    assert_eq!(claims, Claims { client: None, groups: Arc::default(), expires: None, not_before: None, key });
 }
 
 #[test]
@@ -186,7 +187,8 @@ fn key_sets_are_parsed_and_symmetric_keys_are_ignored() {
 #[test]
 fn token_cache_is_bounded() {
     let keys = Keys::from_text("secret", Algorithm::HS256).unwrap();
-    let claims = Claims { client: None, groups: Arc::default(), expires: None, not_before: None };
+    let claims =
+        Claims { client: None, groups: Arc::default(), expires: None, not_before: None, key: TokenKey::default() };
     for n in 0..MAX_CACHED_TOKENS {
         let mut name = [0; 32];
         name[..8].copy_from_slice(&(n as u64).to_be_bytes());
@@ -200,7 +202,7 @@ fn token_cache_is_bounded() {
 #[test]
 fn large_groups_fill_the_token_cache_sooner() {
     let groups = Arc::from(["g".repeat(MAX_CACHED_GROUP_BYTES / 100)]);
-    let claims = Claims { client: None, groups, expires: None, not_before: None };
+    let claims = Claims { client: None, groups, expires: None, not_before: None, key: TokenKey::default() };
     let mut cache = Cache::default();
 
     for number in 0..=100 {

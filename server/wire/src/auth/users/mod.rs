@@ -202,6 +202,7 @@ fn authenticated(account: &Account) -> Authenticated {
     Authenticated {
         client: Some(Arc::clone(&account.name)),
         expires_at: None,
+        token_key: None,
         groups: Arc::clone(&account.rights.groups),
         is_signed_in: false,
         password_id: Some(account.rights.password_id),
