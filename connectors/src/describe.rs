@@ -47,6 +47,8 @@ pub struct KindInfo {
     pub is_broker: bool,
     /// Whether it reads or writes the server's own files, which only a bindings file may make it do.
     pub uses_server_files: bool,
+    /// Returns why only a bindings file may use these settings.
+    pub api_restriction: fn(&Values) -> Option<String>,
     /// The default placement of a source whose input belongs to one machine.
     pub local_placement: Option<Placement>,
     /// The default of a source's `max_inflight` if the target takes batches, where that differs.
@@ -74,6 +76,7 @@ impl KindInfo {
         example: "",
         is_broker: false,
         uses_server_files: false,
+        api_restriction: |_| None,
         local_placement: None,
         batch_window: None,
         log: None,

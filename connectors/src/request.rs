@@ -34,6 +34,9 @@ pub struct Message {
     pub has_stale_partition: bool,
     /// Whether its transform writes [typed values](crate::transform::typed). In any other message, they are plain JSON.
     pub has_typed_values: bool,
+    /// Whether its sender waits for the response, as that of a command or query does. Only then may a target report an
+    /// error in an ordinary response.
+    pub is_awaited: bool,
     /// Its sequence in the channel; 0 if the channel has no sequences.
     pub sequence: u64,
     /// When it was sent, in nanoseconds since the Unix epoch; 0 if unknown.

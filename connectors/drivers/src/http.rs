@@ -4,7 +4,7 @@ use std::io::Read as _;
 use std::time::{Duration, SystemTime};
 
 use bytes::{Bytes, BytesMut};
-use kubemq_connectors::{Failure, FailureClass, Request};
+use kubemq_connectors::{Failure, FailureClass};
 use kubemq_listener::tls::crypto_provider;
 use kubemq_runtime::chain;
 use kubemq_schema::file::bytes_without_bom;
@@ -122,14 +122,6 @@ impl Reply {
         }
         Ok(Self { status, headers, body })
     }
-
-    /// Checks the status of a call that has an effect. Status 303 says that it was executed, and where its result is.
-    pub(crate) fn check(&self, sender_reads_response: bool) -> Result<(), Failure> {
-        if self.status == StatusCode::SEE_OTHER {
-            return Ok(());
-        }
-        check(self.status, &self.headers, self.body.as_deref().unwrap_or_default(), sender_reads_response)
-    }
 }
 
 /// Adds the delay in `Retry-After`, which is a number of seconds or a date, to an outage.
@@ -156,11 +148,6 @@ pub(crate) async fn read(mut response: reqwest::Response, max_bytes: usize) -> R
         body.extend_from_slice(&chunk);
     }
     Ok(Some(body.freeze()))
-}
-
-/// Returns whether the sender of a request is waiting for the response. It is not if the message was stored first.
-pub(crate) fn sender_is_waiting(request: &Request) -> bool {
-    request.message.sequence == 0
 }
 
 /// Accepts a success status. If the sender reads the response, also accepts error statuses that are not transient.
@@ -198,6 +185,9 @@ pub(crate) fn status_failure(status: StatusCode, body: &[u8]) -> Failure {
         400 | 406 | 411 | 413..=417 | 422 | 431 => Failure::permanent(text),
         // The request conflicts with the current state of its resource.
         409 | 412 | 423 | 424 => Failure::retryable(text),
+        // A login gateway responds like this, and so does a service that has executed the request.
+        300..=399 => Failure::ambiguous(text)
+            .with_advice("a redirect is not a delivery: check the URL, and whether the service requires a login"),
         // A wrong permission, path or method may affect this request or all of them.
         _ => Failure::ambiguous(text),
     };
@@ -286,7 +276,7 @@ mod tests {
     #[test]
     fn status_that_every_message_may_get_is_ambiguous() {
         let is_ambiguous = |status| status_failure(StatusCode::from_u16(status).unwrap(), b"").is_ambiguous();
-        assert_eq!([301, 302, 403, 404, 405, 410, 500, 501].map(is_ambiguous), [true; 8]);
+        assert_eq!([301, 302, 303, 307, 403, 404, 405, 410, 500, 501].map(is_ambiguous), [true; 10]);
         assert_eq!([400, 409, 429, 502, 503, 504].map(is_ambiguous), [false; 6]);
     }
 

@@ -101,6 +101,9 @@ impl ConfigReader<'_> {
         let mut masked = binding::masked(info.fields, &texts);
         if self.is_from_api() {
             self.restrict(info, properties, &mut masked);
+            if let Some(restriction) = values.as_ref().and_then(info.api_restriction) {
+                self.problem(section_line, restriction);
+            }
         }
 
         texts.insert("kind".to_owned(), info.name.to_owned());

@@ -120,7 +120,11 @@ pub(super) fn fit_window(kind: &SourceKind, values: &mut Values, batching: Batch
 /// # Errors
 ///
 /// [`Failure`] if the source cannot continue.
-pub(super) async fn forward(mut source: Box<dyn Source>, intake: Intake) -> Result<(), Failure> {
+pub(super) async fn forward(mut source: Box<dyn Source>, mut intake: Intake) -> Result<(), Failure> {
+    if !source.keeps_unconfirmed_items() && intake.binding.on_error != OnError::Skip {
+        Arc::make_mut(&mut intake.binding).on_error = OnError::DeadLetter;
+    }
+
     let stop = intake.stop.clone();
     let state = Arc::clone(&intake.state);
     let index = intake.index;

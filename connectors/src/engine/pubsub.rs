@@ -61,7 +61,7 @@ pub(super) async fn unsubscribe(mut subscriber: Box<dyn PubSubSubscriber>, max: 
 }
 
 async fn handle(context: Arc<SourceContext>, IncomingMessage { message, reply_to }: IncomingMessage) {
-    let message = Arc::new(message);
+    let message = Arc::new(crate::Message { is_awaited: reply_to.is_some(), ..message });
     let result = async {
         let result = match &context.binding.transform {
             None => match context.request(Arc::clone(&message)) {

@@ -135,7 +135,7 @@ impl Engine {
             let (phase, _) = worker.state.current();
             return error_response(&format!("binding {name} is {}: see its status for the reason", phase.name()));
         };
-        let message = Message { body: payload.to_vec().into(), ..Message::default() };
+        let message = Message { body: payload.to_vec().into(), is_awaited: true, ..Message::default() };
         let request = match Request::parse(message) {
             Ok(request) => request,
             Err(failure) => return error_response(&format!("error during parsing request: {failure}")),

@@ -148,7 +148,8 @@ fn grpc_client(transport: Transport) -> GrpcClient {
 fn endpoint(values: &Values) -> Result<Endpoint, Failure> {
     let address = values.text("address");
     let (scheme, plain) = address.split_once("://").unwrap_or(("", address));
-    let is_encrypted = values.flag("tls") || values.has("ca_cert") || matches!(scheme, "https" | "grpcs");
+    let has_certificate = values.has("ca_cert") || values.has("client_certificate");
+    let is_encrypted = values.flag("tls") || has_certificate || matches!(scheme, "https" | "grpcs");
     let scheme = if is_encrypted { "https" } else { "http" };
     let invalid = || Failure::permanent(format_args!("`address: {address}` is not of the form host:port"));
     let endpoint = Endpoint::from_shared(format!("{scheme}://{plain}")).map_err(|_| invalid())?;

@@ -202,6 +202,12 @@ pub trait Source: Send + 'static {
         true
     }
 
+    /// Returns whether the external system keeps an item until it is confirmed. If not, a rejected item can neither
+    /// wait nor return there, so it becomes a dead letter with `on_error: block` or `requeue` too.
+    fn keeps_unconfirmed_items(&self) -> bool {
+        true
+    }
+
     /// Receives and delivers items until `stop` is cancelled. Then it finishes those in flight, acknowledges the
     /// delivered ones, and returns.
     ///

@@ -86,6 +86,7 @@ fn message(source: &Message, source_body: &Value, output: &Value) -> Outcome<Mes
     let mut message = Message {
         id: copy(&source.id),
         channel: copy(&source.channel),
+        is_awaited: source.is_awaited,
         sequence: source.sequence,
         sent_at: source.sent_at,
         client: copy(&source.client),

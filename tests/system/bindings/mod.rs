@@ -5,6 +5,7 @@ mod dead_letters;
 mod delivery;
 mod examples;
 mod gateway;
+mod http_target;
 mod kafka;
 mod moves;
 mod outbox;

@@ -17,7 +17,6 @@ use kubemq_schema::file::bytes_without_bom;
 use serde::de::DeserializeOwned;
 
 use super::cause::Scope;
-use crate::http::sender_is_waiting;
 
 pub(crate) const METHOD: Field = Field::text(
     "method",
@@ -248,7 +247,7 @@ impl Target for OperationTarget {
             Some(mapping) => mapping.call(&request)?,
             None => {
                 let (method, values) = request.operation(self.operations, &[])?;
-                let sender_is_waiting = sender_is_waiting(&request);
+                let sender_is_waiting = request.message.is_awaited;
                 let Request { data, message: carrier, .. } = request;
                 Call { method, values, data, message: None, carrier, scope: Scope::Message, sender_is_waiting }
             }

@@ -17,9 +17,11 @@ pub(crate) const CLIENT_CERTIFICATE: Field =
     Field::text("client_certificate", "the client certificate, in PEM").aliases(&["cert_file"]);
 pub(crate) const CLIENT_KEY: Field =
     Field::text("client_key", "private key of `client_certificate`, in PEM").secret().aliases(&["cert_key"]);
-pub(crate) const INSECURE: Field =
-    Field::flag("insecure", "whether to skip verification of the server's certificate; for testing only")
-        .aliases(&["skip_insecure"]);
+pub(crate) const INSECURE: Field = Field::flag(
+    "insecure",
+    "whether to skip verification of the server's certificate; for testing only, and not with `ca_cert`",
+)
+.aliases(&["skip_insecure"]);
 
 /// The TLS settings.
 pub(crate) const FIELDS: &[Field] = &[CA_CERT, CLIENT_CERTIFICATE, CLIENT_KEY, INSECURE];
@@ -29,12 +31,35 @@ pub(crate) fn is_configured(values: &Values) -> bool {
     FIELDS.iter().any(|field| values.has(field.name))
 }
 
+/// Checks the settings of a connection without TLS. `remedy` says how to turn TLS on.
+///
+/// # Errors
+///
+/// A permanent failure if a certificate is set, because it would be ignored.
+pub(crate) fn reject_certificates(values: &Values, remedy: &str) -> Result<(), Failure> {
+    let Some(field) = [CA_CERT, CLIENT_CERTIFICATE].into_iter().find(|field| values.has(field.name)) else {
+        return Ok(());
+    };
+
+    let name = field.name;
+    Err(Failure::permanent(format_args!(
+        "`{name}` is set, but the connection would have no TLS: {remedy}, or remove `{name}`"
+    )))
+}
+
 /// Builds the TLS client configuration.
 ///
 /// # Errors
 ///
-/// A permanent failure if a certificate or key cannot be parsed, or one is set without the other.
+/// A permanent failure if a certificate or key cannot be parsed, if one is set without the other, or if the CA would be
+/// ignored.
 pub(crate) fn config(values: &Values) -> Result<ClientConfig, Failure> {
+    if values.has(CA_CERT.name) && values.flag(INSECURE.name) {
+        return Err(Failure::permanent(
+            "`ca_cert` is set, but `insecure: true` would accept any certificate: remove one of them",
+        ));
+    }
+
     let provider = Arc::new(crypto_provider());
     let roots = Arc::new(roots(values.optional("ca_cert"))?);
     let verifier: Arc<dyn ServerCertVerifier> = if values.flag("insecure") {

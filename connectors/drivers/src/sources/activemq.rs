@@ -27,7 +27,8 @@ pub const KIND: SourceKind = SourceKind {
              lost; to avoid that, have ActiveMQ copy them to a queue. The tag `activemq.body_type` marks a `TextMessage` \
              (`text`). A `MapMessage` (`map`) or `ObjectMessage` (`object`) arrives as JSON, for which ActiveMQ needs \
              the XStream and Jettison libraries; without them it stays in its queue and blocks it. Over STOMP, a \
-             `StreamMessage` loses its content and looks like an empty `TextMessage`; see `empty_messages`.",
+             `StreamMessage` looks like an empty `TextMessage`, so both go to ActiveMQ's dead-letter queue; see \
+             `empty_messages`.",
         example: "host: localhost:61613\nusername: user\npassword: password\ndestination: /queue/orders\n",
         ..KindInfo::DEFAULTS
     },
@@ -51,11 +52,11 @@ const FIELDS: &[Field] = &field_list![
     Field::choice(
         "empty_messages",
         &["accept", "reject"],
-        "what to do with a message that is a `StreamMessage` or an empty `TextMessage`: store it with an empty body, or \
-         have ActiveMQ move it with its content to its own dead-letter queue, which by default keeps persistent \
-         messages only",
+        "what to do with a message that is a `StreamMessage` or an empty `TextMessage`; `reject` has ActiveMQ move it \
+         with its content to its own dead-letter queue, and `accept` delivers it with an empty body. One that ActiveMQ \
+         would discard instead is always accepted: it is not persistent, or comes from a topic or a dead-letter queue",
     )
-    .default("accept"),
+    .default("reject"),
     MAX_INFLIGHT,
     stomp::USERNAME,
     stomp::PASSWORD,
@@ -158,16 +159,11 @@ impl ActiveMqSource {
         }
         let binding = &*self.settings.binding;
         let id = message.header("message-id");
-        let rejects = self.settings.values.text("empty_messages") == "reject";
+        let rejects = self.settings.values.text("empty_messages") == "reject" && survives_a_nack(message);
         if rejects {
             tracing::warn!(binding, id, "empty message or StreamMessage; sending it to ActiveMQ's dead-letter queue");
         } else if !std::mem::replace(&mut self.has_warned_of_empty, true) {
-            tracing::warn!(
-                binding,
-                id,
-                "empty message from ActiveMQ; if it was a StreamMessage, its content is lost: set `empty_messages` to \
-                 `reject` to keep such messages in ActiveMQ's dead-letter queue"
-            );
+            tracing::warn!(binding, id, "empty message from ActiveMQ; if it was a StreamMessage, its content is lost");
         }
         rejects
     }
@@ -213,6 +209,13 @@ fn may_lack_content(message: &Frame) -> bool {
     message.body.is_empty() && message.header("content-length").is_none()
 }
 
+/// Returns whether ActiveMQ, with its default policy, keeps a nacked message as a dead letter. It never moves a message
+/// from a dead-letter queue to the same queue.
+fn survives_a_nack(message: &Frame) -> bool {
+    let queue = message.header("destination").and_then(|name| name.strip_prefix("/queue/"));
+    message.header("persistent") == Some("true") && queue.is_some_and(|name| !name.split('.').any(|part| part == "DLQ"))
+}
+
 impl Feed for ActiveMqSource {
     type Receipt = String;
 
@@ -254,7 +257,7 @@ impl Source for ActiveMqSource {
         let explain = |failure: Failure| {
             failure.with_context(
                 "the next message is empty or a MapMessage, and ActiveMQ did not convert it; add XStream and Jettison \
-                 to ActiveMQ, or set `convert_to_json: never` to accept it as empty",
+                 to ActiveMQ, or set `convert_to_json: never` to apply `empty_messages` to it",
             )
         };
         loop {

@@ -27,12 +27,12 @@ pub const KIND: SourceKind = SourceKind {
         ],
         tested_with: amqp::ARTEMIS,
         notes: "A message is accepted once the target has confirmed it. Messages that were in flight when a \
-             connection broke are redelivered. A topic keeps nothing while the binding is disconnected, so use a \
-             queue. Properties become tags such as `amqp.subject`, application properties `amqp.h.NAME`, and \
+             connection broke are redelivered. With `address_type: topic`, nothing is kept while the binding is \
+             disconnected. Properties become tags such as `amqp.subject`, application properties `amqp.h.NAME`, and \
              annotations `amqp.a.NAME`. A property that is a list or a map becomes JSON. A body \
              that is neither bytes nor a string arrives as JSON, with the tag `amqp.body_type: json`. A message that \
              cannot be decoded is logged and rejected, so that the server dead-letters it.",
-        example: "url: amqp://localhost:5672\nusername: user\npassword: password\naddress: orders\naddress_type: queue",
+        example: "url: amqp://localhost:5672\nusername: user\npassword: password\naddress: orders",
         ..KindInfo::DEFAULTS
     },
     on_error: &[OnError::Block, OnError::Requeue, OnError::Skip, OnError::DeadLetter],

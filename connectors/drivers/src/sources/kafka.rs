@@ -50,6 +50,7 @@ pub const KIND: SourceKind = SourceKind {
             conflicts: conflicts_with_mirror,
             address_field: kafka::config::BROKERS.name,
         }),
+        api_restriction: crate::cloud::aws::api_restriction,
         ..KindInfo::DEFAULTS
     },
     on_error: &[OnError::Block, OnError::Skip, OnError::DeadLetter],

@@ -49,7 +49,7 @@ const FIELDS: &[Field] = &field_list![
     mqtt::USERNAME,
     mqtt::PASSWORD,
     mqtt::CLIENT_ID,
-    mqtt::VERSION,
+    mqtt::VERSION.default("3.1.1"),
     ..tls::FIELDS,
 ];
 

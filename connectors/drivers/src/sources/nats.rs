@@ -32,8 +32,8 @@ pub const KIND: SourceKind = SourceKind {
              store. After a crash, messages that were in flight are redelivered 30 seconds later, after newer ones; \
              `max_inflight: 1` keeps the order even then. Without a stream, or without permission to use JetStream, \
              the binding subscribes with core NATS, which has no acknowledgements: a message is lost if it is \
-             published while the binding is not subscribed, if 64 MiB are already waiting, or if the channel rejects \
-             it and `on_error` is not `dead_letter`.",
+             published while the binding is not subscribed, or if 64 MiB are already waiting. One that the target \
+             rejects becomes a dead letter, unless `on_error` is `skip`.",
         example: "url: nats://localhost:4222\nsubject: orders.>\n",
         ..KindInfo::DEFAULTS
     },
@@ -253,7 +253,7 @@ impl Feed for NatsSource {
                     tracing::warn!(
                         binding,
                         error = %error.one_line(),
-                        "core NATS message was rejected and is lost; set `on_error: dead_letter` to keep such messages"
+                        "core NATS message is lost, because neither the target nor the dead-letter queue accepted it"
                     );
                     Ok(())
                 }
@@ -273,6 +273,10 @@ impl Feed for NatsSource {
 
 #[async_trait]
 impl Source for NatsSource {
+    fn keeps_unconfirmed_items(&self) -> bool {
+        !self.is_core
+    }
+
     async fn run(&mut self, sink: Sink, stop: CancellationToken) -> Result<(), Failure> {
         let max_in_flight = self.settings.values.count(MAX_INFLIGHT.name);
         let result = feed::run(self, max_in_flight, &sink, &stop).await;

@@ -78,6 +78,7 @@ pub const AWS: SourceKind = SourceKind {
         tested_with: "SeaweedFS 4.18",
         notes: NOTES,
         example: "aws_key: AKIAEXAMPLE\naws_secret_key: secret\nregion: eu-west-1\nbucket_name: incoming",
+        api_restriction: crate::cloud::aws::api_restriction,
         ..KindInfo::DEFAULTS
     },
     on_error: &[OnError::Requeue, OnError::Skip, OnError::DeadLetter],

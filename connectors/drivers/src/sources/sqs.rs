@@ -48,6 +48,7 @@ pub const KIND: SourceKind = SourceKind {
              credentials need `sqs:ReceiveMessage`, `sqs:DeleteMessage` and `sqs:ChangeMessageVisibility`.",
         example: "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
              queue: https://sqs.eu-west-1.amazonaws.com/123456789012/orders\nbody_format: raw",
+        api_restriction: aws::api_restriction,
         ..KindInfo::DEFAULTS
     },
     on_error: lease::ON_ERROR,

@@ -30,18 +30,16 @@ pub const KIND: TargetKind = TargetKind {
             ),
             amqp::ADDRESS_TYPE,
             amqp::VIRTUAL_HOST,
-            Field::flag("durable", "with `address`: whether messages survive a restart of the server").default("true"),
+            Field::flag("durable", "whether messages survive a restart of the server").default("true"),
             body::MODE,
             ..tls::FIELDS,
             CONFIRM_TIMEOUT_FIELD,
         ],
         tested_with: amqp::ARTEMIS,
         notes: "A message is confirmed once the server has accepted it. An address is a queue's name in ActiveMQ, and \
-             `/queues/NAME` in RabbitMQ 4. ActiveMQ Artemis creates a missing address as a topic, which discards \
-             messages, unless `address_type` is `queue`. Tags become application properties. A message that came from \
+             `/queues/NAME` in RabbitMQ 4. Tags become application properties. A message that came from \
              the source of this kind gets its properties and their types back. A repeated request sends a duplicate.",
-        example: "url: amqp://localhost:5672\nusername: user\npassword: password\naddress: orders\n\
-             address_type: queue",
+        example: "url: amqp://localhost:5672\nusername: user\npassword: password\naddress: orders",
         is_broker: true,
         ..KindInfo::DEFAULTS
     },
@@ -51,7 +49,7 @@ pub const KIND: TargetKind = TargetKind {
 
 const REQUEST: &[Field] = &[
     Field::text("address", "the address").required(),
-    Field::flag("durable", "whether the message survives a restart of the server"),
+    Field::flag("durable", "whether the message survives a restart of the server; defaults to the binding's `durable`"),
     Field::number("priority", 0, 255, "its priority; the protocol's default is 4"),
     Field::text("message_id", "its id"),
     Field::text("correlation_id", "the id that correlates a reply with it"),
@@ -87,7 +85,6 @@ impl Amqp {
             request = body::read(request, self.values.text(body::MODE.name))?.1;
             request.metadata.retain(|name, _| !name.eq_ignore_ascii_case("address"));
             request.metadata.insert("address".to_owned(), template.try_render(&request.message, &check_name)?);
-            request.metadata.entry("durable".to_owned()).or_insert_with(|| self.values.text("durable").to_owned());
         } else {
             request = body::read_addressed(request, self.values.text(body::MODE.name), "address")?.1;
         }
@@ -100,7 +97,8 @@ impl Amqp {
         }
         let given = |name: &str| values.has(name).then(|| values.text(name));
         let mut message = message::from_tags(&request.data, &tags, TAG_PREFIX, given)?;
-        message.header.get_or_insert_default().durable = values.flag("durable");
+        message.header.get_or_insert_default().durable =
+            if values.has("durable") { &values } else { &self.values }.flag("durable");
         let expiry = Some(values.number("expiry_time") * 1000).filter(|time| *time > 0);
         message.properties.get_or_insert_default().absolute_expiry_time = expiry.map(Timestamp::from_milliseconds);
         Ok((values.text("address").to_owned(), message))

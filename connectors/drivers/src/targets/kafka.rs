@@ -38,6 +38,7 @@ pub const KIND: TargetKind = TargetKind {
              repeated after `timeout_seconds` can.",
         example: "brokers: localhost:9092\ntopic: orders\nkey: \"{body.customer}\"\n",
         is_broker: true,
+        api_restriction: crate::cloud::aws::api_restriction,
         ..KindInfo::DEFAULTS
     },
     operations: &[Operation {

@@ -12,6 +12,7 @@ use rumqttc::v5::mqttbytes::v5::PublishProperties;
 use tokio::sync::Mutex;
 
 use crate::chosen_by::ChosenBy;
+use crate::clients::mqtt::connection::Options;
 use crate::clients::mqtt::publisher::{Outcome, Publication, Publisher};
 use crate::clients::mqtt::{self, properties};
 use crate::messaging::destination::reject_injected_dollar;
@@ -25,8 +26,9 @@ pub const KIND: TargetKind = TargetKind {
         fields: FIELDS,
         tested_with: "Mosquitto 2.0",
         notes: "With QoS 1 or 2, a message is confirmed once the MQTT broker has it. With QoS 0, it is only known to \
-             have been written to the connection. With `version: 5`, tags are sent as user properties; MQTT 3.1.1 \
-             cannot carry them. A repeated request publishes a duplicate.",
+             have been written to the connection. Tags are sent as user properties. MQTT 3.1.1 cannot carry them, \
+             and lets a broker confirm a message that it denies and discards. A repeated request publishes a \
+             duplicate.",
         example: "host: localhost:1883\ntopic: devices/{tags.device}/orders\n",
         is_broker: true,
         ..KindInfo::DEFAULTS
@@ -58,7 +60,10 @@ const FIELDS: &[Field] = &field_list![
     mqtt::USERNAME,
     mqtt::PASSWORD,
     mqtt::CLIENT_ID,
-    mqtt::VERSION,
+    Field {
+        about: "the protocol version; by default 5, or 3.1.1 if the MQTT broker does not support that",
+        ..mqtt::VERSION
+    },
     ..tls::FIELDS,
     CONFIRM_TIMEOUT_FIELD,
 ];
@@ -76,14 +81,15 @@ struct Mqtt {
 impl Mqtt {
     async fn connect(settings: Settings) -> Result<Self, Failure> {
         let topic = settings.values.optional("topic").map(Template::parse).transpose()?;
-        let publisher = open(&settings).await?;
+        let publisher = open(mqtt::options(&settings, None)?, &settings).await?;
         Ok(Self { settings, topic, publisher: Mutex::new(Arc::new(publisher)) })
     }
 
     async fn publisher(&self) -> Result<Arc<Publisher>, Failure> {
         let mut publisher = self.publisher.lock().await;
         if !publisher.is_open() {
-            *publisher = Arc::new(open(&self.settings).await?);
+            let options = publisher.successor_options(mqtt::options(&self.settings, None)?);
+            *publisher = Arc::new(open(options, &self.settings).await?);
         }
         Ok(publisher.clone())
     }
@@ -109,8 +115,8 @@ impl Mqtt {
     }
 }
 
-async fn open(settings: &Settings) -> Result<Publisher, Failure> {
-    Box::pin(Publisher::connect(mqtt::options(settings, None)?, settings.values.count("max_inflight"))).await
+async fn open(options: Options, settings: &Settings) -> Result<Publisher, Failure> {
+    Box::pin(Publisher::connect(options, settings.values.count("max_inflight"))).await
 }
 
 /// Rejects an invalid publish topic, which would make the broker close the connection.
@@ -138,8 +144,8 @@ impl Target for Mqtt {
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let values = &self.settings.values;
         let properties = match values.text("version") {
-            "5" => properties::from_tags(&request.message.tags, &request.data)?,
-            _ => PublishProperties::default(),
+            "3.1.1" => PublishProperties::default(),
+            _ => properties::from_tags(&request.message.tags, &request.data)?,
         };
         let (topic, qos, data) = match &self.topic {
             Some(topic) => {

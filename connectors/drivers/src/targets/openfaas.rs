@@ -88,7 +88,7 @@ impl Target for OpenFaas {
             Some(topic) => self.function(topic)?,
             None => self.function(request.values(&[&[TOPIC.required()]])?.text("topic"))?,
         };
-        let sender_reads_response = http::sender_is_waiting(&request);
+        let sender_reads_response = request.message.is_awaited;
         let mut headers = HeaderMap::new();
         http::add(&mut headers, Content::of(&request.message, &request.data).headers())?;
         http::set_content_type(&mut headers, &request.data);

@@ -27,11 +27,10 @@ pub const KIND: TargetKind = TargetKind {
         about: "Publishes to RabbitMQ exchanges and queues.",
         fields: FIELDS,
         tested_with: "RabbitMQ 3.10",
-        notes: "A message is confirmed once RabbitMQ has it, on disk if the queue is durable. Without an exchange, \
-             the queue must exist. An exchange discards messages that it cannot route to a queue, unless `mandatory` \
-             is set. If a message chose a queue or exchange that is missing, that message fails; if the binding's only \
-             destination is missing or full, the binding waits. Tags become headers. A repeated request publishes a duplicate, because \
-             RabbitMQ does not deduplicate.",
+        notes: "A message is confirmed once a queue has it, on disk if that queue is durable. If a message chose a \
+             destination that is missing or leads to no queue, that message fails; if the binding's only destination \
+             is missing, full or without a queue, the binding waits. Tags become headers. A repeated request publishes \
+             a duplicate, because RabbitMQ does not deduplicate.",
         example: "url: amqp://guest:guest@localhost:5672/\nrouting_key: orders\n",
         is_broker: true,
         ..KindInfo::DEFAULTS
@@ -53,24 +52,25 @@ const FIELDS: &[Field] = &field_list![
     Field::flag("persistent", "whether messages survive a restart of RabbitMQ")
         .aliases(&["default_persistence"])
         .default("true"),
-    MANDATORY,
+    Field::flag("mandatory", "whether a message must reach a queue; with `false`, RabbitMQ discards one that does not")
+        .default("true"),
     body::MODE,
     ..tls::FIELDS,
     CONFIRM_TIMEOUT_FIELD,
 ];
 
-const MANDATORY: Field = Field::flag(
-    "mandatory",
-    "whether a message that reaches no queue fails; defaults to true without an exchange, and to false with one",
-);
-
 /// The metadata fields of a request.
 const REQUEST: &[Field] = &[
     Field::text("queue", "the routing key, or the queue if there is no exchange").required(),
     Field::text("exchange", "the exchange"),
-    MANDATORY,
+    Field::flag("mandatory", "whether the message must reach a queue; defaults to the binding's `mandatory`"),
     Field::flag("immediate", "not supported by RabbitMQ since version 3"),
-    Field::number("delivery_mode", 0, 2, "2 makes the message survive a restart of RabbitMQ").default("1"),
+    Field::number(
+        "delivery_mode",
+        0,
+        2,
+        "2 makes the message survive a restart of RabbitMQ; by default the binding's `persistent` decides",
+    ),
     Field::number("priority", 0, 9, "the message priority").default("0"),
     Field::text("correlation_id", "the id that correlates a reply with this message"),
     Field::text("reply_to", "where to send the reply"),
@@ -125,22 +125,26 @@ impl RabbitMq {
         let write = |template: &Template| template.render(&request.message, str::to_owned);
         let exchange = write(&route.0)?;
         let routing_key = write(&route.1)?;
-        let mut properties = properties::from_tags(&request.message.tags, &request.data)?;
-        if properties.delivery_mode().is_none() {
-            properties = properties.with_delivery_mode(if values.flag("persistent") { 2 } else { 1 });
-        }
-        publication(values, &exchange, &routing_key, properties, request.data)
+        let properties = message_properties(&request, values)?;
+        publication(values.flag("mandatory"), &exchange, &routing_key, properties, request.data)
     }
 }
 
+/// Returns the properties in a message's tags. Unless they have a delivery mode, the binding's settings decide it.
+fn message_properties(request: &Request, settings: &Values) -> Result<BasicProperties, Failure> {
+    let properties = properties::from_tags(&request.message.tags, &request.data)?;
+    let delivery_mode = properties.delivery_mode().unwrap_or(if settings.flag("persistent") { 2 } else { 1 });
+
+    Ok(properties.with_delivery_mode(delivery_mode))
+}
+
 fn publication(
-    values: &Values,
+    mandatory: bool,
     exchange: &str,
     routing_key: &str,
     properties: BasicProperties,
     data: Bytes,
 ) -> Result<Publication, Failure> {
-    let mandatory = if values.has(MANDATORY.name) { values.flag(MANDATORY.name) } else { exchange.is_empty() };
     Ok(Publication {
         exchange: rabbitmq::short_string("the exchange name", exchange)?,
         routing_key: rabbitmq::short_string("the routing key", routing_key)?,
@@ -151,14 +155,16 @@ fn publication(
 }
 
 /// Routes a message by its request's metadata.
-fn route_by_request(request: Request) -> Result<Publication, Failure> {
+fn route_by_request(request: Request, settings: &Values) -> Result<Publication, Failure> {
     let values = request.values(&[REQUEST])?;
     if values.flag("immediate") {
         return Err(Failure::permanent("`immediate` is not supported by RabbitMQ since version 3: remove it"));
     }
-    let mut properties = properties::from_tags(&request.message.tags, &request.data)?
-        .with_delivery_mode(u8::try_from(values.number("delivery_mode")).unwrap_or(1))
-        .with_priority(u8::try_from(values.number("priority")).unwrap_or(0));
+    let mut properties =
+        message_properties(&request, settings)?.with_priority(u8::try_from(values.number("priority")).unwrap_or(0));
+    if let Ok(delivery_mode) = values.text("delivery_mode").parse() {
+        properties = properties.with_delivery_mode(delivery_mode);
+    }
     if properties.content_type().is_none() {
         properties = properties.with_content_type("text/plain".into());
     }
@@ -171,7 +177,9 @@ fn route_by_request(request: Request) -> Result<Publication, Failure> {
     if values.has("expiry_seconds") {
         properties = properties.with_expiration((values.number("expiry_seconds") * 1000).to_string().into());
     }
-    publication(&values, values.text("exchange"), values.text("queue"), properties, request.data)
+
+    let mandatory = if values.has("mandatory") { &values } else { settings }.flag("mandatory");
+    publication(mandatory, values.text("exchange"), values.text("queue"), properties, request.data)
 }
 
 #[async_trait]
@@ -189,7 +197,7 @@ impl Target for RabbitMq {
             Some(route) => self.route_by_settings(request, route)?,
             None => {
                 let mode = self.settings.values.text(body::MODE.name);
-                route_by_request(body::read_addressed(request, mode, "queue")?.1)?
+                route_by_request(body::read_addressed(request, mode, "queue")?.1, &self.settings.values)?
             }
         };
         let chosen_by = ChosenBy::of(&self.settings.values, &["exchange", "routing_key"]);
@@ -210,27 +218,37 @@ impl Target for RabbitMq {
 mod tests {
     use super::*;
 
-    fn request(pairs: &[(&str, &str)]) -> Request {
-        let metadata = pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Request { metadata, ..Request::default() }
+    fn route(settings: &[(&str, &str)], metadata: &[(&str, &str)]) -> Result<Publication, Failure> {
+        let settings = Values::check(&[FIELDS], settings.iter().copied().chain([("url", "amqp://localhost")]))?;
+        let metadata = metadata.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        route_by_request(Request { metadata, ..Request::default() }, &settings)
     }
 
     #[test]
     fn request_metadata_routes_the_message() {
-        let sent =
-            route_by_request(request(&[("queue", "q"), ("expiry_seconds", "2"), ("delivery_mode", "2")])).unwrap();
+        let sent = route(&[], &[("queue", "q"), ("expiry_seconds", "2")]).unwrap();
         assert_eq!((sent.exchange.as_str(), sent.routing_key.as_str()), ("", "q"));
-        assert!(sent.options.mandatory, "a missing queue is a failure");
         assert_eq!(sent.properties.expiration().as_ref().unwrap().as_str(), "2000");
-        assert_eq!(*sent.properties.delivery_mode(), Some(2));
-        let sent = route_by_request(request(&[("queue", "k"), ("exchange", "news")])).unwrap();
-        assert!(!sent.options.mandatory, "an exchange need not have a bound queue");
-        assert!(sent.properties.expiration().is_none());
+        assert!(route(&[], &[("queue", "k")]).unwrap().properties.expiration().is_none());
+    }
+
+    #[test]
+    fn request_is_persistent_and_mandatory_unless_it_or_the_binding_opts_out() {
+        let guarantees = |settings: &[(&str, &str)], metadata: &[(&str, &str)]| {
+            let sent = route(settings, &[&[("queue", "k"), ("exchange", "news")], metadata].concat()).unwrap();
+            (sent.properties.delivery_mode().unwrap(), sent.options.mandatory)
+        };
+        let relaxed = [("persistent", "false"), ("mandatory", "false")];
+
+        assert_eq!(guarantees(&[], &[]), (2, true));
+        assert_eq!(guarantees(&relaxed, &[]), (1, false));
+        assert_eq!(guarantees(&[], &[("delivery_mode", "1"), ("mandatory", "false")]), (1, false));
+        assert_eq!(guarantees(&relaxed, &[("delivery_mode", "2"), ("mandatory", "true")]), (2, true));
     }
 
     #[test]
     fn errors_name_the_invalid_request_field() {
-        let error_for = |pairs: &[(&str, &str)]| route_by_request(request(pairs)).err().unwrap().to_string();
+        let error_for = |pairs: &[(&str, &str)]| route(&[], pairs).err().unwrap().to_string();
         assert_eq!(error_for(&[]), "`queue` is missing: the routing key, or the queue if there is no exchange");
         assert_eq!(error_for(&[("queue", "q"), ("priority", "10")]), "`priority: 10` is not between 0 and 9");
         assert!(error_for(&[("queue", "q"), ("immediate", "true")]).contains("immediate"));

@@ -92,6 +92,7 @@ pub const AWS: TargetKind = TargetKind {
              region: eu-west-1\n\
              bucket: orders\n\
              key: '{channel}/{message_id}.json'",
+        api_restriction: crate::cloud::aws::api_restriction,
         ..KindInfo::DEFAULTS
     },
     operations: AWS_OPERATIONS,

@@ -82,7 +82,9 @@ async fn headers_survive_a_channel() {
     std::sync::Arc::make_mut(&mut first.message).channel = "out".into();
     target.execute(first).await.unwrap();
     let read = async |queue: &str| {
-        let from = properties(port, &[("destination", &format!("/queue/{queue}")), ("dynamic_mapping", "true")]);
+        let queue = format!("/queue/{queue}");
+        let from =
+            properties(port, &[("destination", &queue), ("dynamic_mapping", "true"), ("empty_messages", "accept")]);
         let mut source = RunningSource::open(&sources::activemq::KIND, &from).await;
         let item = source.next().await;
         source.stop().await;
@@ -119,11 +121,21 @@ async fn headers_survive_a_channel() {
         std::sync::Arc::make_mut(&mut request.message).channel = "strict".into();
         target.execute(request).await.unwrap();
     }
-    let from = properties(port, &[("destination", "/queue/strict"), ("empty_messages", "reject")]);
+    let from = properties(port, &[("destination", "/queue/strict")]);
     let mut source = RunningSource::open(&sources::activemq::KIND, &from).await;
     assert_eq!(source.next().await.data, "full");
+
+    // ActiveMQ would discard a message that is not persistent, and one that is a dead letter already.
+    let to = properties(port, &[("destination", "/queue/strict"), ("persistent", "false")]);
+    let transient = tagged(b"", &[("activemq.body_type", "text"), ("which", "transient")]);
+    connected(&targets::activemq::KIND, &to).await.execute(transient).await.unwrap();
+    assert_eq!(source.next().await.tag("activemq.h.which").unwrap(), "transient");
     source.stop().await;
-    assert!(read("ActiveMQ.DLQ").await.tags.contains(&("activemq.h.which".into(), "empty".into())));
+
+    let from = properties(port, &[("destination", "/queue/ActiveMQ.DLQ")]);
+    let mut dead_letters = RunningSource::open(&sources::activemq::KIND, &from).await;
+    assert_eq!(dead_letters.next().await.tag("activemq.h.which").unwrap(), "empty");
+    dead_letters.stop().await;
 }
 
 #[tokio::test]

@@ -64,6 +64,33 @@ async fn passes_the_compliance_and_binding_suites() {
     target.execute(request(&[("address", "a")], b"x")).await.unwrap();
 }
 
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn messages_are_kept_unless_the_binding_asks_for_a_topic() {
+    let mut server = Artemis::start().await;
+    let port = server.process.port;
+    let topic = extended(queue(port, "auto.news"), &[("address_type", "topic")]);
+
+    let mut subscriber = RunningSource::open(&sources::amqp::KIND, &topic).await;
+    connected(&targets::amqp::KIND, &topic).await.execute(tagged(b"news", &[])).await.unwrap();
+    assert_eq!(subscriber.next().await.data, "news");
+    subscriber.stop().await;
+
+    // One address is missing, and the other is a topic without a subscription.
+    let target = connected(&targets::amqp::KIND, &login(port)).await;
+    for address in ["auto.orders", "auto.news"] {
+        target.execute(request(&[("address", address)], b"kept")).await.unwrap();
+    }
+    server.process.kill();
+    server.process.run().await;
+
+    for address in ["auto.orders", "auto.news"] {
+        let mut source = RunningSource::open(&sources::amqp::KIND, &queue(port, address)).await;
+        assert_eq!(source.next().await.data, "kept");
+        source.stop().await;
+    }
+}
+
 async fn properties_survive_a_channel(port: u16) {
     let given = [
         ("address", "b"),

@@ -20,9 +20,14 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use crate::compliance::binding::{self, Store};
 use crate::kinds::{message, request, target};
 
-/// Starts a server that echoes requests to `/echo`, responds to `/status/N` with status N, and redirects `/moved` and
-/// `/away`.
+/// Starts a server that echoes requests to `/echo`, responds to `/status/N` with status N, and redirects some other
+/// paths.
 async fn service() -> String {
+    services().await.0
+}
+
+/// Like [`service`], but also returns the server to which `/away` redirects.
+async fn services() -> (String, String) {
     let echo = |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| async move {
         let header =
             |name: &str| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default().to_owned();
@@ -38,6 +43,7 @@ async fn service() -> String {
     };
     let other = Router::new().fallback(echo);
     let other = serve(other).await;
+    let elsewhere = format!("{other}/away");
     let router = Router::new()
         .route("/echo/{*rest}", any(echo))
         .route(
@@ -46,10 +52,13 @@ async fn service() -> String {
         )
         .route("/moved", any(|| async { Redirect::permanent("/echo/there") }))
         .route("/found", any(|| async { (StatusCode::FOUND, [("location", "/echo/there")]).into_response() }))
-        .route("/away", any(move || async move { Redirect::temporary(&format!("{other}/elsewhere")) }))
+        .route("/away", any(move || async move { Redirect::temporary(&elsewhere) }))
+        .route("/slash", any(|| async { Redirect::temporary("/slash/") }))
+        .route("/slash/", any(echo))
+        .route("/guarded", any(|| async { Redirect::temporary("/echo/login?rd=/guarded") }))
         .route("/circle", any(|| async { Redirect::temporary("/circle") }))
         .route("/large", any(|| async { vec![b'x'; 2000] }));
-    serve(router).await
+    (serve(router).await, other)
 }
 
 async fn serve(router: Router) -> String {
@@ -77,9 +86,16 @@ async fn request_specifies_the_call_and_gets_its_status() {
     let base_url = service().await;
     let target = target(
         "http",
-        &[("auth_type", "basic"), ("username", "u"), ("password", "p"), ("default_headers", r#"{"X-Key":"k"}"#)],
-    );
-    let target = target.await.unwrap();
+        &[
+            ("auth_type", "basic"),
+            ("username", "u"),
+            ("password", "p"),
+            ("default_headers", r#"{"X-Key":"k"}"#),
+            ("allowed_hosts", &base_url),
+        ],
+    )
+    .await
+    .unwrap();
     assert_eq!(target.input_format(), InputFormat::Requests);
     let url = format!("{base_url}/echo/a?b=c");
     let response = target
@@ -149,7 +165,7 @@ async fn message_is_confirmed_only_by_a_success_status() {
     for (path, class) in [
         ("status/200", None),
         ("status/204", None),
-        ("status/303", None),
+        ("status/303", Some(FailureClass::Unavailable)),
         ("status/302", Some(FailureClass::Unavailable)),
         ("status/400", Some(FailureClass::Permanent)),
         ("status/401", Some(FailureClass::Unavailable)),
@@ -159,6 +175,8 @@ async fn message_is_confirmed_only_by_a_success_status() {
         // Following this redirect would drop the body.
         ("found", Some(FailureClass::Unavailable)),
         ("moved", None),
+        ("slash", None),
+        ("guarded", Some(FailureClass::Unavailable)),
         ("circle", Some(FailureClass::Unavailable)),
     ] {
         let target = target("http", &[("url", &format!("{base_url}/{path}"))]).await.unwrap();
@@ -169,11 +187,10 @@ async fn message_is_confirmed_only_by_a_success_status() {
 
 #[tokio::test]
 async fn secrets_are_not_sent_on_cross_origin_redirects() {
-    let base_url = service().await;
-    let target =
-        target("http", &[("auth_type", "auth_token"), ("token", "t"), ("default_headers", r#"{"X-Key":"k"}"#)])
-            .await
-            .unwrap();
+    let (base_url, other) = services().await;
+    let both = format!("{base_url},{other}");
+    let secrets = [("auth_type", "auth_token"), ("token", "t"), ("default_headers", r#"{"X-Key":"k"}"#)];
+    let target = target("http", &[&secrets[..], &[("allowed_hosts", &both)]].concat()).await.unwrap();
     let call = async |path: &str| {
         json(
             target
@@ -193,6 +210,89 @@ async fn secrets_are_not_sent_on_cross_origin_redirects() {
         (other_origin["login"].as_str(), other_origin["key"].as_str(), other_origin["body"].as_str()),
         (Some(""), Some(""), Some("b"))
     );
+}
+
+#[tokio::test]
+async fn login_page_confirms_no_message() {
+    let base_url = service().await;
+    let url = format!("{base_url}/found");
+
+    let notifying = target("http", &[("url", &url), ("method", "get")]).await.unwrap();
+    let failure = notifying.execute(Request::raw(message("m1", "x"))).await.unwrap_err();
+    assert!(failure.is_ambiguous() && failure.to_string().contains("a redirect is not a delivery"), "{failure}");
+
+    let fetching = target("http", &[]).await.unwrap();
+    let page = fetching.execute(request(&[("method", "get"), ("url", &url)], b"")).await.unwrap();
+    assert_eq!(json(page.data)["uri"], "/echo/there");
+
+    let url = format!("{base_url}/status/303");
+    let trusting = target("http", &[("url", &url), ("success_statuses", "303")]).await.unwrap();
+    trusting.execute(Request::raw(message("m1", "x"))).await.unwrap();
+}
+
+#[tokio::test]
+async fn error_status_is_a_response_only_for_a_sender_that_waits() {
+    let base_url = service().await;
+
+    for topic in ["status/303", "status/404"] {
+        let settings = [("gateway", base_url.as_str()), ("username", "u"), ("password", "p"), ("topic", topic)];
+        let function = target("serverless.openfaas", &settings).await.unwrap();
+        function.execute(request(&[], b"x")).await.unwrap();
+
+        // An event, or an item from another broker, has no sequence either.
+        function.execute(Request::raw(Message::default())).await.unwrap_err();
+    }
+}
+
+#[tokio::test]
+async fn credentials_need_a_list_of_hosts() {
+    let token = [("auth_type", "auth_token"), ("token", "t")];
+    for settings in [&token[..], &[("headers", r#"{"X-Key":"k"}"#)], &[("url", "http://{tags.to}.localhost/?key=k")]] {
+        let failure = target("http", settings).await.err().expect("the settings are invalid");
+        assert!(failure.class() == FailureClass::Permanent && failure.to_string().contains("allowed_hosts"));
+    }
+
+    target("http", &[("headers", r#"{"Content-Type":"a/b"}"#)]).await.unwrap();
+}
+
+#[tokio::test]
+async fn only_named_hosts_are_called() {
+    let (base_url, other) = services().await;
+    let with_token = async |more: &[(&str, &str)]| {
+        target("http", &[&[("auth_type", "auth_token"), ("token", "t")], more].concat()).await.unwrap()
+    };
+    let post = |url: &str| request(&[("method", "post"), ("url", url)], b"");
+    let away = format!("{base_url}/away");
+
+    let listed = with_token(&[("allowed_hosts", &base_url)]).await;
+    let failure = listed.execute(post(&other)).await.unwrap_err();
+    assert_eq!(failure.class(), FailureClass::Permanent);
+    assert_eq!(failure.to_string(), format!("{other} is not in the binding's `allowed_hosts`"));
+
+    for redirected in [listed, with_token(&[("url", &away)]).await] {
+        let failure = redirected.execute(post(&away)).await.unwrap_err();
+        assert!(failure.is_ambiguous() && failure.to_string().contains("allowed_hosts"), "{failure}");
+    }
+
+    let templated = with_token(&[("url", "http://127.0.0.1:{body}/echo/a"), ("allowed_hosts", &base_url)]).await;
+    let to_port_of = |url: &str| Request::raw(message("m1", url.rsplit(':').next().unwrap()));
+    templated.execute(to_port_of(&base_url)).await.unwrap();
+    templated.execute(to_port_of(&other)).await.unwrap_err();
+}
+
+#[tokio::test]
+async fn ca_certificate_rules_out_plain_http() {
+    let base_url = service().await;
+    let ca = crate::servers::certificates::Certificates::new(crate::servers::folder().path()).ca;
+    let post = || request(&[("method", "post"), ("url", &format!("{base_url}/echo/a"))], b"");
+
+    assert!(target("http", &[("root_certificate", &ca), ("url", &base_url)]).await.is_err());
+
+    let open = target("http", &[("root_certificate", &ca)]).await.unwrap();
+    assert!(open.execute(post()).await.unwrap_err().to_string().contains("has no TLS"));
+
+    let listed = target("http", &[("root_certificate", &ca), ("allowed_hosts", &base_url)]).await.unwrap();
+    listed.execute(post()).await.unwrap();
 }
 
 #[tokio::test]

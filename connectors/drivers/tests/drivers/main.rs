@@ -48,6 +48,8 @@ mod debezium;
 mod elasticsearch;
 #[cfg(feature = "full")]
 mod examples;
+#[cfg(feature = "full")]
+mod exposure;
 #[cfg(feature = "filesystem")]
 mod filesystem;
 #[cfg(feature = "gcp")]

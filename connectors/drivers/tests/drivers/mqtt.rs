@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use kubemq_connectors::{FailureClass, Request};
 use kubemq_drivers::{sources, targets};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::brokers;
 use crate::brokers::binding::{self, Rejected, Route, Templated};
@@ -211,6 +212,27 @@ async fn passes_the_binding_suite() {
 #[ignore = "needs a real server: tests/services"]
 async fn messages_wait_for_the_right_to_publish() {
     let server = Mosquitto::start().await;
-    let to = properties(server.process.port, &[("topic", "a"), ("version", "5")]);
+    let to = properties(server.process.port, &[("topic", "a")]);
     faults::waits(&targets::mqtt::KIND, &to, Case::Denied, async |is_on| server.set_read_only(is_on).await).await;
+}
+
+#[tokio::test]
+async fn target_falls_back_for_a_broker_without_mqtt_5() {
+    const VERSION_OFFSET: usize = 6;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let to = properties(listener.local_addr().unwrap().port(), &[]);
+
+    let handshake = async |return_code: u8| {
+        let (mut connection, _) = listener.accept().await.unwrap();
+        assert_eq!(connection.read_u8().await.unwrap(), 0x10);
+        let mut connect = vec![0; connection.read_u8().await.unwrap().into()];
+        connection.read_exact(&mut connect).await.unwrap();
+        connection.write_all(&[0x20, 2, 0, return_code]).await.unwrap();
+        connect[VERSION_OFFSET]
+    };
+    // Code 1 rejects the version.
+    let broker = async { [handshake(1).await, handshake(0).await] };
+
+    let (versions, target) = tokio::join!(broker, compliance::connect(&targets::mqtt::KIND, &to));
+    assert_eq!((versions, target.err()), ([5, 4], None));
 }

@@ -1,11 +1,15 @@
 //! `messaging.nats` against NATS.
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt as _;
-use kubemq_connectors::{FailureClass, Request};
-use kubemq_drivers::{sources, targets};
+use kubemq_connectors::engine::Phase;
+use kubemq_connectors::{Engine, FailureClass, Request, config};
+use kubemq_drivers::{REGISTRY, sources, targets};
+use kubemq_schema::{Resolver, file};
 
 use crate::brokers;
 use crate::brokers::binding::{self, Rejected, Route, Templated};
@@ -15,6 +19,7 @@ use crate::compliance::faults::{self, Case};
 use crate::compliance::{Properties, Subject, TlsProperties, connected, request};
 use crate::servers::line::FaultProxy;
 use crate::servers::nats::Nats;
+use crate::testing::MemoryBroker;
 
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
     let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
@@ -167,6 +172,37 @@ async fn user_without_jetstream_permissions_uses_core_nats() {
     assert_eq!(to_stream.execute(tagged(b"x", &[])).await.unwrap_err().class(), FailureClass::Unavailable);
     create_stream(server.process.port, "orders.>").await;
     assert_eq!(to_stream.execute(tagged(b"x", &[])).await.unwrap().metadata["stream"], "ORDERS");
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn rejected_message_without_a_stream_becomes_a_dead_letter() {
+    let server = Nats::start().await;
+    let url = Nats::url(server.process.port);
+    let text = serde_json::json!({"bindings": [{
+        "name": "b",
+        "source": {"kind": "messaging.nats", "properties": {"url": url, "subject": "in"}},
+        "target": {"kind": "messaging.nats", "properties": {"url": url, "subject": "out.{tags.missing}"}},
+    }]});
+    let tree = file::parse(&text.to_string(), Path::new("bindings.yaml")).unwrap();
+    let bindings = config::read_file(&tree, &REGISTRY, &Resolver::default(), |_| false).unwrap().bindings;
+    let memory = MemoryBroker::default();
+    let engine = Engine::new(Arc::new(memory.clone()));
+    engine.apply(bindings).await;
+
+    let dead_lettered = async {
+        while engine.status()[0].phase != Phase::Running {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        let publisher = client(server.process.port).await;
+        publisher.publish("in", "order".into()).await.unwrap();
+        while memory.stored("b.dead-letters").is_empty() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(60), dead_lettered).await.unwrap();
+
+    assert_eq!(memory.stored("b.dead-letters")[0].body, "order");
 }
 
 #[tokio::test]

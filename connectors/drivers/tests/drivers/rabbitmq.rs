@@ -194,18 +194,15 @@ async fn unroutable_message_fails() {
         "{failure}"
     );
     let fanout = connected(&targets::rabbitmq::KIND, &properties(port, &[("exchange", "amq.fanout")])).await;
-    fanout.execute(tagged(b"x", &[])).await.expect("an exchange need not have a bound queue");
+    assert!(fanout.execute(tagged(b"x", &[])).await.unwrap_err().is_setup());
+    let optional = properties(port, &[("exchange", "amq.fanout"), ("mandatory", "false")]);
+    connected(&targets::rabbitmq::KIND, &optional).await.execute(tagged(b"x", &[])).await.unwrap();
     let missing = connected(&targets::rabbitmq::KIND, &properties(port, &[("exchange", "not-there")])).await;
     assert_eq!(missing.execute(tagged(b"x", &[])).await.unwrap_err().class(), FailureClass::Unavailable);
 
     // Among concurrent messages, exactly the bad ones fail.
     let (_connection, channel) = declare(port, &["there"]).await;
-    let to = [
-        ("exchange", "{tags.exchange}"),
-        ("routing_key", "{tags.queue}"),
-        ("mandatory", "true"),
-        ("timeout_seconds", "60"),
-    ];
+    let to = [("exchange", "{tags.exchange}"), ("routing_key", "{tags.queue}"), ("timeout_seconds", "60")];
     let target = connected(&targets::rabbitmq::KIND, &properties(port, &to)).await;
     let too_long = "x".repeat(200_000);
     let table = [
@@ -253,8 +250,19 @@ async fn messages_wait_for_a_right_a_queue_and_room(port: u16, channel: &Channel
         channel.exchange_delete(name(), Default::default()).await.unwrap();
         let options = ExchangeDeclareOptions { internal, ..ExchangeDeclareOptions::default() };
         channel.exchange_declare(name(), lapin::ExchangeKind::Fanout, options, FieldTable::default()).await.unwrap();
+        channel.queue_bind(name(), name(), "".into(), Default::default(), FieldTable::default()).await.unwrap();
     };
-    faults::waits(kind, &properties(port, &[("exchange", "faulty")]), Case::Denied, deny).await;
+    let to_exchange = properties(port, &[("exchange", "faulty")]);
+    faults::waits(kind, &to_exchange, Case::Denied, deny).await;
+
+    let unbind = async |is_on: bool| {
+        if is_on {
+            channel.queue_unbind(name(), name(), "".into(), FieldTable::default()).await.unwrap();
+        } else {
+            channel.queue_bind(name(), name(), "".into(), Default::default(), FieldTable::default()).await.unwrap();
+        }
+    };
+    faults::waits(kind, &to_exchange, Case::Missing, unbind).await;
 }
 
 #[tokio::test]

@@ -11,7 +11,8 @@ bindings:
     source: *requests
     target:
       kind: aws.elasticsearch
-      properties: {aws_key: id, aws_secret_key: secret}
+      # KubeMQ has no `urls`. Here, signed requests go only to these domains.
+      properties: {aws_key: id, aws_secret_key: secret, urls: "https://search-shop.us-east-1.es.amazonaws.com"}
   - name: rds
     source: *requests
     target:

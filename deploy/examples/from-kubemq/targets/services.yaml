@@ -44,6 +44,8 @@ bindings:
       properties:
         auth_type: auth_token
         token: a-long-secret
+        # KubeMQ has no such list. Here, the token goes only to these hosts.
+        allowed_hosts: http://localhost:8000
     properties:
       log_level: "info"
       retry_attempts: 5

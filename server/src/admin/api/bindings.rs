@@ -326,8 +326,8 @@ async fn check(call: &Call, name: String, spec: Spec, warnings: Vec<String>) -> 
     })?;
     // A node of an older version could be assigned the binding, and would find it invalid.
     let calls_debezium = read.binding.transform.as_ref().is_some_and(|transform| transform.calls_debezium());
-    let ignores_fields = read.binding.targets.iter().any(|end| end.values.has("ignore_fields"));
-    if ignores_fields {
+    let has_list = |name: &str| read.binding.targets.iter().any(|end| end.values.has(name));
+    if has_list("ignore_fields") || has_list("allowed_hosts") {
         require_feature(&call.session, Feature::BindingLists).await?;
     }
     if sets_on_unclear_error || calls_debezium {

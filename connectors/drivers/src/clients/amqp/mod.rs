@@ -43,8 +43,10 @@ pub(crate) const VIRTUAL_HOST: Field =
 pub(crate) const ADDRESS_TYPE: Field = Field::choice(
     "address_type",
     &["queue", "topic"],
-    "what the address is, for a server that creates it on demand, such as ActiveMQ Artemis",
-);
+    "what the address is, for a server that has both kinds, such as ActiveMQ Artemis; a topic discards messages while \
+     it has no subscription",
+)
+.default("queue");
 
 /// A server, and how to authenticate to it.
 pub(crate) struct Endpoint {
@@ -64,10 +66,10 @@ impl Endpoint {
         let url = Url::parse(values.text(URL.name)).map_err(|_| invalid())?;
         let tls = match url.scheme() {
             "amqps" => Some(Arc::new(tls::config(values)?)),
-            "amqp" if values.has("ca_cert") || values.has("client_certificate") => {
-                return Err(Failure::permanent("certificates need a `url` that starts with amqps://"));
+            "amqp" => {
+                tls::reject_certificates(values, "start `url` with amqps://")?;
+                None
             }
-            "amqp" => None,
             _ => return Err(invalid()),
         };
         let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();

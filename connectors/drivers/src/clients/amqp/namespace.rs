@@ -77,7 +77,12 @@ impl Service {
         let url = url.ok().filter(|url| matches!(url.scheme(), "sb" | "amqp" | "amqps")).ok_or_else(invalid)?;
         let is_emulator = part("UseDevelopmentEmulator").is_some_and(|value| value.eq_ignore_ascii_case("true"));
         let tls_values = Values::check(&[tls::FIELDS], [("ca_cert", values.text("ca_cert"))])?;
-        let tls = if is_emulator || url.scheme() == "amqp" { None } else { Some(Arc::new(tls::config(&tls_values)?)) };
+        let tls = if is_emulator || url.scheme() == "amqp" {
+            tls::reject_certificates(&tls_values, "use an sb:// endpoint without `UseDevelopmentEmulator`")?;
+            None
+        } else {
+            Some(Arc::new(tls::config(&tls_values)?))
+        };
         let mut endpoint = Endpoint::at(&url, tls, SaslProfile::Anonymous).ok_or_else(invalid)?;
         let is_azure = endpoint.tls.is_some() && DOMAINS.iter().any(|domain| endpoint.host.ends_with(domain));
         let name = either("shared_access_key_name", "SharedAccessKeyName")?.map(str::to_owned);

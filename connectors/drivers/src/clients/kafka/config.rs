@@ -94,6 +94,8 @@ pub(super) async fn client(settings: &Settings) -> Result<(ClientConfig, Gate), 
     let tls = is_encrypted.then(|| tls::config(values)).transpose()?.map(Arc::new);
     if is_encrypted {
         encrypt(&mut config, values);
+    } else {
+        tls::reject_certificates(values, "set `security_protocol` to `ssl` or `sasl_ssl`")?;
     }
     Ok((config, Gate::new(&brokers(values)?, tls).await?))
 }

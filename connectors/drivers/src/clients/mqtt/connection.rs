@@ -3,16 +3,24 @@
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kubemq_connectors::Failure;
-use rumqttc::v5::mqttbytes::v5::{self as new, PubAckReason, PubRecReason, PublishProperties};
+use rumqttc::v5::mqttbytes::v5::{self as new, ConnectReturnCode, PubAckReason, PubRecReason, PublishProperties};
 use rumqttc::v5::{self, mqttbytes::QoS as NewQoS};
 use rumqttc::{self as old, NetworkOptions, Outgoing, QoS, Transport};
 
 use super::{KEEP_ALIVE, MAX_PACKET_BYTES, MAX_PENDING_PUBLISHES, PACKET_IDS};
 
+/// A version of the protocol.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Version {
+    V3,
+    V5,
+    /// Version 5, or 3.1.1 if the broker does not support it.
+    Newest,
+}
+
 /// The broker's address and the connection settings.
 pub(crate) struct Options {
-    /// Whether to use MQTT 5 instead of 3.1.1.
-    pub(super) is_v5: bool,
+    pub(super) version: Version,
     pub(super) id: String,
     pub(super) address: (String, u16),
     pub(super) transport: Transport,
@@ -83,49 +91,88 @@ impl Options {
     /// Connects, and returns once the broker has accepted the connection.
     pub(crate) async fn connect(self) -> Result<(Client, Events, Session), Failure> {
         kubemq_connectors::check::before_connecting()?;
-        let mut network = NetworkOptions::new();
-        // Each message awaits a response, so it must not be delayed until the next one is written.
-        network.set_tcp_nodelay(true);
-        let (host, port) = self.address;
-        let (client, mut events) = if self.is_v5 {
-            let mut options = v5::MqttOptions::new(self.id, host, port);
-            options
-                .set_keep_alive(KEEP_ALIVE)
-                .set_transport(self.transport)
-                .set_clean_start(self.persistent_window.is_none());
-            options
-                .set_max_packet_size(u32::try_from(MAX_PACKET_BYTES).ok())
-                .set_outgoing_inflight_upper_limit(PACKET_IDS);
-            options
-                .set_receive_maximum(self.persistent_window)
-                .set_manual_acks(self.persistent_window.is_some())
-                .set_network_options(network);
-            // Keep the session for as long as the broker allows.
-            options.set_session_expiry_interval(self.persistent_window.map(|_| u32::MAX));
-            if let Some((user, password)) = self.login {
-                options.set_credentials(user, password);
+
+        if self.version != Version::V3 {
+            let (client, mut events) = self.v5_client();
+            match events.poll().await {
+                Err(error) if self.version == Version::Newest && may_lack_v5(&error) => {
+                    tracing::info!(%error, "MQTT broker did not accept version 5; trying 3.1.1");
+                }
+                first => return established(Client::V5(client), Events::V5(events), first.map(from_v5_event)),
             }
-            let (client, events) = v5::AsyncClient::new(options, 2 * MAX_PENDING_PUBLISHES);
-            (Client::V5(client), Events::V5(Box::new(events)))
-        } else {
-            let mut options = old::MqttOptions::new(self.id, host, port);
-            options
-                .set_keep_alive(KEEP_ALIVE)
-                .set_transport(self.transport)
-                .set_clean_session(self.persistent_window.is_none());
-            options.set_max_packet_size(MAX_PACKET_BYTES, MAX_PACKET_BYTES).set_inflight(PACKET_IDS);
-            options.set_manual_acks(self.persistent_window.is_some());
-            if let Some((user, password)) = self.login {
-                options.set_credentials(user, password);
-            }
-            let (client, mut events) = old::AsyncClient::new(options, 2 * MAX_PENDING_PUBLISHES);
-            events.set_network_options(network);
-            (Client::V3(client), Events::V3(Box::new(events)))
-        };
-        match events.next().await.map_err(|failure| failure.with_context("cannot connect to MQTT"))? {
-            ConnectionEvent::Connected(session) => Ok((client, events, session)),
-            _ => Err(Failure::unavailable("cannot connect to MQTT: the broker did not acknowledge the connection")),
         }
+
+        let (client, mut events) = self.v3_client();
+        let first = events.poll().await;
+        established(Client::V3(client), Events::V3(events), first.map(from_v3_event))
+    }
+
+    fn v5_client(&self) -> (v5::AsyncClient, Box<v5::EventLoop>) {
+        let mut options = v5::MqttOptions::new(&self.id, &self.address.0, self.address.1);
+        options
+            .set_keep_alive(KEEP_ALIVE)
+            .set_transport(self.transport.clone())
+            .set_clean_start(self.persistent_window.is_none());
+        options.set_max_packet_size(u32::try_from(MAX_PACKET_BYTES).ok()).set_outgoing_inflight_upper_limit(PACKET_IDS);
+        options
+            .set_receive_maximum(self.persistent_window)
+            .set_manual_acks(self.persistent_window.is_some())
+            .set_network_options(network_options());
+        // Keep the session for as long as the broker allows.
+        options.set_session_expiry_interval(self.persistent_window.map(|_| u32::MAX));
+        if let Some((user, password)) = &self.login {
+            options.set_credentials(user, password);
+        }
+
+        let (client, events) = v5::AsyncClient::new(options, 2 * MAX_PENDING_PUBLISHES);
+        (client, Box::new(events))
+    }
+
+    fn v3_client(&self) -> (old::AsyncClient, Box<old::EventLoop>) {
+        let mut options = old::MqttOptions::new(&self.id, &self.address.0, self.address.1);
+        options
+            .set_keep_alive(KEEP_ALIVE)
+            .set_transport(self.transport.clone())
+            .set_clean_session(self.persistent_window.is_none());
+        options.set_max_packet_size(MAX_PACKET_BYTES, MAX_PACKET_BYTES).set_inflight(PACKET_IDS);
+        options.set_manual_acks(self.persistent_window.is_some());
+        if let Some((user, password)) = &self.login {
+            options.set_credentials(user, password);
+        }
+
+        let (client, mut events) = old::AsyncClient::new(options, 2 * MAX_PENDING_PUBLISHES);
+        events.set_network_options(network_options());
+        (client, Box::new(events))
+    }
+}
+
+fn network_options() -> NetworkOptions {
+    let mut network = NetworkOptions::new();
+    // Each message awaits a response, so it must not be delayed until the next one is written.
+    network.set_tcp_nodelay(true);
+    network
+}
+
+/// Returns whether a handshake failed as it does with a broker that knows only 3.1.1. Such a broker closes the
+/// connection, possibly after a rejection in the older format, which does not decode.
+fn may_lack_v5(error: &v5::ConnectionError) -> bool {
+    matches!(
+        error,
+        v5::ConnectionError::MqttState(_)
+            | v5::ConnectionError::ConnectionRefused(ConnectReturnCode::UnsupportedProtocolVersion)
+    )
+}
+
+/// Returns a connection if its first event shows that the broker has accepted it.
+fn established(
+    client: Client,
+    events: Events,
+    first: Result<ConnectionEvent, impl std::fmt::Display>,
+) -> Result<(Client, Events, Session), Failure> {
+    match first {
+        Ok(ConnectionEvent::Connected(session)) => Ok((client, events, session)),
+        Ok(_) => Err(Failure::unavailable("cannot connect to MQTT: the broker did not acknowledge the connection")),
+        Err(error) => Err(Failure::unavailable(error).with_context("cannot connect to MQTT")),
     }
 }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kubemq_connectors::{Failure, Field, Settings, Values};
 use rumqttc::{TlsConfiguration, Transport};
 
-use self::connection::Options;
+use self::connection::{Options, Version};
 use crate::messaging::{fingerprint, stream, tls};
 
 pub(crate) const HOST: Field =
@@ -25,8 +25,7 @@ pub(crate) const CLIENT_ID: Field = Field::text(
          connection of the binding has the same id and `host`",
 );
 pub(crate) const VERSION: Field =
-    Field::choice("version", &["3.1.1", "5"], "the protocol version; only version 5 has properties, which carry tags, and tells a publisher that its message was denied")
-        .default("3.1.1");
+    Field::choice("version", &["3.1.1", "5"], "the protocol version; only version 5 has properties, which become tags");
 
 /// Detects a broker that disappeared without closing the connection.
 const KEEP_ALIVE: Duration = Duration::from_secs(30);
@@ -63,7 +62,11 @@ pub(crate) fn options(settings: &Settings, persistent_window: Option<u16>) -> Re
         Transport::tcp()
     };
     Ok(Options {
-        is_v5: values.text("version") == "5",
+        version: match values.text("version") {
+            "3.1.1" => Version::V3,
+            "5" => Version::V5,
+            _ => Version::Newest,
+        },
         id: client_id(settings),
         address,
         transport,

@@ -11,7 +11,7 @@ use rumqttc::v5::mqttbytes::v5::{PubAckReason, Publish, PublishProperties};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
-use super::connection::{Client, ConnectionEvent, Events, Options};
+use super::connection::{Client, ConnectionEvent, Events, Options, Version};
 use super::{MAX_PENDING_PUBLISHES, has_disallowed_characters};
 use crate::chosen_by::ChosenBy;
 
@@ -88,6 +88,15 @@ impl Publisher {
             qos2_permits: Arc::new(Semaphore::new(max_qos2_in_flight)),
             max_packet_bytes: session.max_packet_bytes,
         })
+    }
+
+    /// Returns the options for the connection that replaces this one. If the broker has shown that it supports version
+    /// 5, a handshake that fails is an outage and no reason to fall back.
+    pub(crate) fn successor_options(&self, options: Options) -> Options {
+        match self.client {
+            Client::V5(_) => Options { version: Version::V5, ..options },
+            Client::V3(_) => options,
+        }
     }
 
     /// Returns whether the connection is still usable.

@@ -52,7 +52,10 @@ pub(crate) fn url(settings: &Settings) -> Result<AMQPUri, Failure> {
 pub(crate) async fn connect(settings: &Settings) -> Result<Connection, Failure> {
     let url = url(settings)?;
     let tls = match url.scheme {
-        AMQPScheme::AMQP => None,
+        AMQPScheme::AMQP => {
+            tls::reject_certificates(&settings.values, "start `url` with amqps://")?;
+            None
+        }
         AMQPScheme::AMQPS => Some(Arc::new(tls::config(&settings.values)?)),
     };
     let host = url.authority.host.trim_matches(['[', ']']);

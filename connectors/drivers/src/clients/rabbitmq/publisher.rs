@@ -87,7 +87,8 @@ impl Publisher {
         match confirmation {
             Confirmation::Ack(None) => Ok(()),
             Confirmation::Ack(Some(returned)) | Confirmation::Nack(Some(returned)) => {
-                Err(chosen_by.failure(format_args!("{rejected}: {} {}", returned.reply_code, returned.reply_text)))
+                let reply = format!("{} {}", returned.reply_code, returned.reply_text);
+                Err(chosen_by.failure(format_args!("{rejected}, because no queue takes its routing key: {reply}")))
             }
             Confirmation::Nack(None) => {
                 Err(Failure::unavailable(format_args!("{rejected}: its queue is full or has no leader")))

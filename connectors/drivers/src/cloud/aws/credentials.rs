@@ -91,7 +91,11 @@ impl Credentials {
         let [key, secret, token, profile] = [KEY, SECRET, TOKEN, PROFILE].map(|field| values.optional(field.name));
         match (key, secret, token, profile) {
             (Some(key), Some(secret), token, None) => Ok(Self::fixed(key, secret, token)),
-            (None, None, None, profile) => Ok(Self::provided(context::system()?, profile, region)),
+            (None, None, None, profile) => {
+                // The region selects the host that gets a pod's token.
+                partition::check_region(region)?;
+                Ok(Self::provided(context::system()?, profile, region))
+            }
             (.., Some(_)) => Err(Failure::permanent("set either `profile` or `aws_key`, not both")),
             _ => Err(Failure::permanent("`aws_key` and `aws_secret_key` must be set together, and `token` needs both")),
         }

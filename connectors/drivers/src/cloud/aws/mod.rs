@@ -3,6 +3,7 @@
 pub(crate) mod attributes;
 pub(crate) mod credentials;
 pub(crate) mod errors;
+mod identity;
 pub(crate) mod partition;
 mod role;
 mod signer;
@@ -15,6 +16,7 @@ use reqwest::{Method, StatusCode, Url};
 use serde_json::{Value, json};
 
 pub(crate) use self::credentials::Credentials;
+pub(crate) use self::identity::api_restriction;
 pub(crate) use self::signer::Signer;
 use super::batch::Results;
 use super::{Reply, xml};
@@ -22,8 +24,11 @@ use crate::cloud::cause::Scope;
 use crate::http;
 
 pub(crate) const REGION: Field = Field::text("region", "the region").required().example("eu-west-1");
-pub(crate) const ENDPOINT: Field =
-    Field::text("endpoint", "the service's URL; defaults to `AWS_ENDPOINT_URL`, and then to Amazon's in the region");
+pub(crate) const ENDPOINT: Field = Field::text(
+    "endpoint",
+    "the service's URL; defaults to `AWS_ENDPOINT_URL`, and then to Amazon's in the region. In a binding from the API \
+     it needs `aws_key`",
+);
 
 /// What the catalog says about the emulator.
 pub(crate) const MOTO: &str = "an emulator: moto 5.2";

@@ -1,5 +1,7 @@
 //! The partitions of AWS, each of which has its own domain.
 
+use kubemq_connectors::Failure;
+
 const COMMERCIAL_DOMAIN: &str = "amazonaws.com";
 
 /// How the names of the other partitions' regions start, and their domains.
@@ -19,6 +21,15 @@ fn other_domain(region: &str) -> Option<&'static str> {
 
 pub(super) fn is_commercial(region: &str) -> bool {
     other_domain(region).is_none()
+}
+
+/// Rejects a region that would change the domain of a host name that it is part of.
+pub(crate) fn check_region(region: &str) -> Result<(), Failure> {
+    if region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+        return Ok(());
+    }
+
+    Err(Failure::permanent(format_args!("`region: {region}` is not the name of an AWS region")))
 }
 
 /// Returns the host name of a service in a region.

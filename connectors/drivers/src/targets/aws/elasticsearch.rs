@@ -8,7 +8,7 @@ use kubemq_connectors::{
 };
 use reqwest::{Client, Method, Url};
 
-use crate::cloud::aws::{Credentials, Signer, credentials, partition};
+use crate::cloud::aws::{Credentials, Signer, credentials};
 use crate::cloud::operations::operation;
 use crate::targets::{elasticsearch, keys, tombstone};
 use crate::{cloud, http};
@@ -22,8 +22,8 @@ pub const KIND: TargetKind = TargetKind {
             REGION,
             ..credentials::FIELDS,
             SERVICE.default("es"),
-            Field::list("urls", "the URLs of the domains; by default, a request may name any domain in AWS"),
-            Field::text("index", "the index for every message; it needs `urls`, `region` and `key`"),
+            Field::list("urls", "the URLs of the domains; a request may name no other").required(),
+            Field::text("index", "the index for every message; it needs `region` and `key`"),
             keys::KEY,
             keys::METHOD,
             tombstone::DELETE,
@@ -36,6 +36,7 @@ pub const KIND: TargetKind = TargetKind {
              not transient. A repeated `POST` without an id stores a duplicate.",
         example: "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
              urls: https://search-shop.eu-west-1.es.amazonaws.com\nindex: orders\nkey: \"{message_id}\"",
+        api_restriction: crate::cloud::aws::api_restriction,
         ..KindInfo::DEFAULTS
     },
     operations: OPERATIONS,
@@ -77,21 +78,12 @@ struct Domains {
     values: Values,
 }
 
-/// A sender must not get signed requests for a server of its own.
-fn is_allowed(url: &Url, configured: &[Url]) -> bool {
-    if configured.is_empty() {
-        let name = url.domain().and_then(partition::strip_domain).unwrap_or_default();
-        return url.scheme() == "https" && (name.ends_with(".es") || name.ends_with(".aoss"));
-    }
-    configured.iter().any(|allowed| allowed.origin() == url.origin())
-}
-
 #[async_trait]
 impl Target for Domains {
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let (method, values) = request.operation(OPERATIONS, &[])?;
         let url = cloud::parse_url("endpoint", values.text("endpoint"))?;
-        if !is_allowed(&url, &self.urls) {
+        if !self.urls.iter().any(|allowed| allowed.origin() == url.origin()) {
             return Err(Failure::permanent("`endpoint` is not an allowed domain; add it to the binding's `urls`"));
         }
         let either = |name: &str| values.optional(name).unwrap_or_else(|| self.values.text(name)).to_owned();
@@ -101,7 +93,7 @@ impl Target for Domains {
         let mut call = cloud::request(method, url, &[("content-type", "application/json")], body)?;
         signer.sign(&mut call).await?;
         let reply = cloud::send(&self.client, call).await?;
-        let is_waiting = http::sender_is_waiting(&request);
+        let is_waiting = request.message.is_awaited;
         match http::check(reply.status, &reply.headers, &reply.body, is_waiting) {
             // This is how the service rejects credentials.
             Err(failure) if reply.status == reqwest::StatusCode::FORBIDDEN => {
@@ -126,23 +118,5 @@ impl Target for Domains {
             }
         }
         result
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn requests_reach_only_domains() {
-        let allowed = |url: &str, configured: &[Url]| is_allowed(&url.parse().unwrap(), configured);
-        let domain = "https://a.eu-west-1.es.amazonaws.com/i";
-        assert!(allowed(domain, &[]) && allowed("https://a.eusc-de-east-1.es.amazonaws.eu", &[]));
-        for other in ["http://a.es.amazonaws.com", "https://a.es.amazonaws.com.example", "https://127.0.0.1"] {
-            assert!(!allowed(other, &[]), "{other}");
-        }
-        let configured = ["http://127.0.0.1:1".parse().unwrap()];
-        assert!(allowed("http://127.0.0.1:1/i", &configured));
-        assert!(!allowed("http://127.0.0.1:2/i", &configured) && !allowed(domain, &configured));
     }
 }

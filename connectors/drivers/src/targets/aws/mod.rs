@@ -20,7 +20,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, ready};
 use kubemq_connectors::target::valid_prefix;
 use kubemq_connectors::{
-    BatchOutcome, Batching, Failure, Field, KindInfo, Operation, Response, Settings, Target, field_list,
+    BatchOutcome, Batching, Failure, Field, KindInfo, Operation, Response, Settings, Target, Values, field_list,
 };
 use reqsign::time::Timestamp;
 use serde_json::{Value, json};
@@ -42,7 +42,16 @@ const FIELDS: &[Field] = &field_list![
 
 /// Describes a kind that has the common settings.
 const fn about(name: &'static str, about: &'static str, notes: &'static str, example: &'static str) -> KindInfo {
-    KindInfo { name, about, fields: FIELDS, tested_with: aws::MOTO, notes, example, ..KindInfo::DEFAULTS }
+    KindInfo {
+        name,
+        about,
+        fields: FIELDS,
+        tested_with: aws::MOTO,
+        notes,
+        example,
+        api_restriction: aws::api_restriction,
+        ..KindInfo::DEFAULTS
+    }
 }
 
 /// An action of a service and its input.
@@ -70,7 +79,7 @@ struct Batch {
     max_bytes: usize,
     /// The fields that all entries of a call share.
     destination: &'static [&'static str],
-    /// A field whose value may occur only once in a call, because the service does not keep the order within it.
+    /// A field whose value may occur only once in a call, because later entries can overtake it there.
     ordered_by: Option<&'static str>,
     entry: fn(&Call) -> Result<Value, Failure>,
     /// Builds the action from the first call and all entries.
@@ -79,8 +88,7 @@ struct Batch {
 }
 
 fn connect(table: &'static Table, settings: &Settings) -> BoxFuture<'static, Result<Box<dyn Target>, Failure>> {
-    let client = Client::new(table.service, &settings.values, Duration::ZERO);
-    let service = client.map(|client| TableService { client, table, batches: Batches::default() });
+    let service = TableService::new(table, &settings.values);
     ready(service.and_then(|service| operations::target(service, table.operations, &settings.values))).boxed()
 }
 
@@ -88,6 +96,13 @@ struct TableService {
     client: Client,
     table: &'static Table,
     batches: Batches,
+}
+
+impl TableService {
+    fn new(table: &'static Table, values: &Values) -> Result<Self, Failure> {
+        let client = Client::new(table.service, values, Duration::ZERO)?;
+        Ok(Self { client, table, batches: Batches::default() })
+    }
 }
 
 #[async_trait]
@@ -114,7 +129,7 @@ impl Service for TableService {
         let mut keys = BTreeSet::new();
         let together = calls.iter().take(rules.max_entries).take_while(|call| {
             rules.destination.iter().all(|name| call.text(name) == first.text(name))
-                && rules.ordered_by.is_none_or(|name| keys.insert(call.text(name).to_owned()))
+                && rules.ordered_by.and_then(|name| call.given(name)).is_none_or(|key| keys.insert(key.to_owned()))
         });
         let entries = match valid_prefix(&calls[..together.count()], rules.entry) {
             Ok(entries) => entries,

@@ -14,7 +14,8 @@ pub const KIND: TargetKind = TargetKind {
         "aws.sns",
         "Publishes to Amazon SNS, and manages its topics.",
         "With `method: send_message` in the binding, messages that are waiting are published to `topic` ten at a time \
-         with `PublishBatch`. A repeated request publishes a duplicate, which a FIFO topic drops.",
+         with `PublishBatch`. To keep their order, a batch ends before a message group occurs again. \
+         A repeated request publishes a duplicate, which a FIFO topic drops.",
         "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\nmethod: send_message\n\
          metadata: {topic: \"arn:aws:sns:eu-west-1:123456789012:orders\"}",
     ),
@@ -73,7 +74,7 @@ static TABLE: Table = Table {
         max_entries: 10,
         max_bytes: 256 << 10,
         destination: &["topic"],
-        ordered_by: None,
+        ordered_by: Some(GROUP_ID.name),
         entry,
         action: |call, entries| {
             let entries = aws::numbered(entries);

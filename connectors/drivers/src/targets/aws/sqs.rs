@@ -1,5 +1,6 @@
 //! Sends messages to Amazon SQS queues.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -44,11 +45,13 @@ pub const KIND: TargetKind = TargetKind {
         ],
         ignored: &["retries", "max_receive", "dead_letter"],
         tested_with: aws::MOTO,
-        notes: "Messages that are waiting are sent ten at a time with `SendMessageBatch`. A body must be text and not \
+        notes: "Messages that are waiting are sent ten at a time with `SendMessageBatch`. For a FIFO queue, a batch \
+             ends before a message group occurs again, so use many groups for a high rate. A body must be text and not \
              empty. `queue` and the two FIFO ids may have placeholders. A repeated request sends a duplicate, which a \
              FIFO queue drops if it has the same deduplication id and arrives within five minutes.",
         example: "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
              queue: https://sqs.eu-west-1.amazonaws.com/123456789012/orders",
+        api_restriction: aws::api_restriction,
         ..KindInfo::DEFAULTS
     },
     operations: &[Operation {
@@ -162,7 +165,15 @@ impl Target for Sqs {
             Err(failure) => return BatchOutcome::first_failed(failure),
         };
         let Some((queue, _)) = entries.first() else { return BatchOutcome::default() };
-        let together = entries.iter().take(MAX_BATCH_ENTRIES).take_while(|(other, _)| other == queue).count();
+
+        // Entries fail one by one, so a later one of the same FIFO group could overtake a failed one.
+        let mut groups = BTreeSet::new();
+        let may_join = |(other, entry): &&(String, Value)| {
+            other == queue
+                && (!queue.ends_with(".fifo") || groups.insert(aws::text(&entry["MessageGroupId"]).to_owned()))
+        };
+        let together = entries.iter().take(MAX_BATCH_ENTRIES).take_while(may_join).count();
+
         let size = |(_, entry): &(String, Value)| {
             aws::text(&entry["MessageBody"]).len() + entry["MessageAttributes"].to_string().len()
         };

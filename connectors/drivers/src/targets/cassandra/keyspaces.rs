@@ -59,6 +59,7 @@ pub const KEYSPACES: TargetKind = TargetKind {
              or being created, the binding waits.",
         example: "hosts: cassandra.eu-west-1.amazonaws.com\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
                   statement: INSERT INTO shop.orders (id, body) VALUES (:message_id, :body)",
+        api_restriction: crate::cloud::aws::api_restriction,
         ..KindInfo::DEFAULTS
     },
     operations: OPERATIONS,

@@ -70,7 +70,8 @@ impl Client {
             ));
         }
 
-        let mut client = http::client(values.seconds(cloud::TIMEOUT.name));
+        // A NameNode redirects to DataNodes, which get the content and the login.
+        let mut client = http::client(values.seconds(cloud::TIMEOUT.name)).https_only(has_certificate);
         if name_nodes.iter().any(|url| url.scheme() == "https") {
             client = client.tls_backend_preconfigured(tls::config(values)?);
         }

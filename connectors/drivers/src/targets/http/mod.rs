@@ -1,7 +1,9 @@
 //! Calls HTTP services: the one configured in the binding, or one that the sender names.
 
 mod auth;
+mod hosts;
 mod redact;
+mod redirects;
 pub(super) mod statuses;
 
 use std::collections::BTreeMap;
@@ -14,16 +16,15 @@ use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     Failure, Field, InputFormat, KindInfo, Message, Operation, Request, Response, Settings, Target, TargetKind, Values,
 };
-use reqwest::header::{ACCEPT, AUTHORIZATION, CONTENT_ENCODING, CONTENT_TYPE, HeaderMap, LOCATION};
+use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Certificate, Client, Identity, Method, Proxy, StatusCode, Url};
 
 use self::auth::Auth;
+use self::hosts::{Destination, Hosts};
+use self::redirects::{MAX_REDIRECTS, Purpose};
 use self::statuses::Statuses;
 use crate::http;
 use crate::http::Reply;
-
-/// Maximum number of redirects that a call follows.
-const MAX_REDIRECTS: usize = 10;
 
 /// The `http` target.
 pub const KIND: TargetKind = TargetKind {
@@ -32,7 +33,7 @@ pub const KIND: TargetKind = TargetKind {
         about: "Calls HTTP services.",
         fields: FIELDS,
         tested_with: "the test suite's HTTP server",
-        notes: "With `url`, each message is sent to that URL unchanged, and is acknowledged after a 2xx or 303 \
+        notes: "With `url`, each message is sent to that URL unchanged, and is acknowledged after a 2xx \
              response. Without `url`, the sender names the service in a request and finds the status in the \
              response's `code`. The section \"HTTP statuses\" of the bindings manual has the outcome of each status. \
              A call that times out is canceled by closing its connection or resetting its HTTP/2 stream, but the \
@@ -56,6 +57,7 @@ const FIELDS: &[Field] = &[
     )
     .secret()
     .example("http://localhost:8000/orders"),
+    hosts::ALLOWED_HOSTS,
     Field::choice("method", METHODS, "the HTTP method for sending messages to `url`").default("post"),
     Field::map("default_headers", "headers for every call; with `url` they may contain placeholders")
         .aliases(&["headers"])
@@ -78,7 +80,11 @@ const FIELDS: &[Field] = &[
     Field::choice("client_auth", &["header", "body"], "how the client id and secret are sent to the token endpoint")
         .default("header"),
     Field::text("proxy", "the URL of a proxy for all calls").secret(),
-    Field::text("root_certificate", "a CA certificate to trust in addition to the system's, in PEM"),
+    Field::text(
+        "root_certificate",
+        "a CA certificate to trust in addition to the system's, in PEM; with it, a URL needs https:// unless \
+         `allowed_hosts` lists it",
+    ),
     Field::text("client_public_key", "the client certificate to present to services, in PEM"),
     Field::text("client_private_key", "private key of the client certificate, in PEM").secret(),
     Field::number("timeout_seconds", 1, 3600, "call timeout in seconds").default("30"),
@@ -108,6 +114,7 @@ struct Http {
     client: Client,
     headers: BTreeMap<String, String>,
     auth: Auth,
+    hosts: Hosts,
     max_response_bytes: usize,
     statuses: Statuses,
     /// The call to make for each message; `None` if each request specifies its call.
@@ -126,9 +133,15 @@ impl Http {
         let values = &settings.values;
         let call = values.optional("url").map(|url| CallTemplate::read(url, values)).transpose()?;
         let headers = if call.is_some() { BTreeMap::new() } else { values.map("default_headers") };
+        let destination = match &call {
+            Some(call) => call.destination()?,
+            None => Destination::Request,
+        };
+
         Ok(Self {
             client: client(values)?,
             headers,
+            hosts: Hosts::read(values, destination)?,
             auth: Auth::read(values)?,
             max_response_bytes: values.count("max_answer_bytes"),
             statuses: Statuses::read(values)?,
@@ -144,6 +157,7 @@ impl Http {
         request: &Request,
     ) -> Result<Reply, Failure> {
         let url = parse_url(url)?;
+        self.hosts.check(&url)?;
 
         let mut sent = HeaderMap::new();
         if has_body(&method) {
@@ -180,8 +194,7 @@ impl Http {
         }
     }
 
-    /// Makes a call and follows redirects. A call with a body follows only 307 and 308, which preserve it. The other
-    /// redirects would turn it into a GET, whose response would look like a confirmation.
+    /// Makes a call, and follows the redirects that are safe.
     async fn send_following_redirects(
         &self,
         method: Method,
@@ -189,24 +202,29 @@ impl Http {
         mut headers: HeaderMap,
         body: &Bytes,
     ) -> Result<reqwest::Response, Failure> {
+        let purpose = match &self.call {
+            _ if has_body(&method) => Purpose::Send,
+            Some(_) => Purpose::Notify,
+            None => Purpose::Fetch,
+        };
+
         for _ in 0..=MAX_REDIRECTS {
             let call = http::request(&self.client, method.clone(), url.clone(), headers.clone(), body.clone());
             let response = call.send().await.map_err(http::transport_failure)?;
-            let is_redirect = match response.status() {
-                StatusCode::TEMPORARY_REDIRECT | StatusCode::PERMANENT_REDIRECT => true,
-                StatusCode::MOVED_PERMANENTLY | StatusCode::FOUND | StatusCode::SEE_OTHER => !has_body(&method),
-                _ => false,
-            };
-            let location = response.headers().get(LOCATION).and_then(|location| location.to_str().ok());
-            let Some(next) = location.filter(|_| is_redirect).and_then(|location| url.join(location).ok()) else {
+            let Some(next) = redirects::next_url(purpose, &url, response.status(), response.headers()) else {
                 return Ok(response);
             };
+
+            // The service chose this host, so the message may not be at fault.
+            self.hosts
+                .check(&next)
+                .map_err(|failure| Failure::ambiguous(failure).with_context("cannot follow a redirect"))?;
             if next.origin() != url.origin() {
                 // Any other header may be a secret meant only for the first service.
                 headers = headers
                     .into_iter()
                     .filter_map(|(name, value)| Some((name?, value)))
-                    .filter(|(name, _)| [CONTENT_TYPE, CONTENT_ENCODING, ACCEPT].contains(name))
+                    .filter(|(name, _)| hosts::is_public_header(name.as_str()))
                     .collect();
             }
             url = next;
@@ -222,7 +240,7 @@ impl Target for Http {
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        let sender_reads_response = self.call.is_none() && http::sender_is_waiting(&request);
+        let sender_reads_response = self.call.is_none() && request.message.is_awaited;
         let response = match &self.call {
             Some(call) => {
                 let (url, headers) = call.render(&request.message)?;
@@ -244,7 +262,7 @@ impl Target for Http {
     }
 
     async fn probe(&self) -> Result<(), Failure> {
-        let Some(service) = self.call.as_ref().and_then(CallTemplate::service) else {
+        let Some(Destination::Fixed(service)) = self.call.as_ref().map(CallTemplate::destination).transpose()? else {
             return Ok(());
         };
         // Any response shows that the service is up.
@@ -285,14 +303,18 @@ impl CallTemplate {
         Ok((url, headers.collect::<Result<_, Failure>>()?))
     }
 
-    /// Returns the service's root URL, if it is the same for all messages.
-    fn service(&self) -> Option<Url> {
+    /// Returns the service's root URL, unless a placeholder selects the host.
+    fn destination(&self) -> Result<Destination, Failure> {
         let prefix = self.url.prefix();
-        let has_whole_host = self.url.parts().next().is_none() || prefix.split_once("://")?.1.contains(['/', '?']);
-        let mut url = Url::parse(prefix).ok().filter(|_| has_whole_host)?;
+        let has_whole_host = prefix.split_once("://").is_some_and(|(_, rest)| rest.contains(['/', '?']));
+        if self.url.parts().next().is_some() && !has_whole_host {
+            return Ok(Destination::Placeholder);
+        }
+
+        let mut url = parse_url(prefix)?;
         url.set_path("/");
         url.set_query(None);
-        Some(url)
+        Ok(Destination::Fixed(url))
     }
 }
 

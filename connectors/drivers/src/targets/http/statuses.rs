@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kubemq_connectors::{Failure, FailureClass, Field, Values};
 
-use crate::http::{Reply, status_failure};
+use crate::http::{self, Reply, status_failure};
 
 pub(crate) const SUCCESS: Field =
     Field::list("success_statuses", "further statuses that confirm a message, such as `404,409`");
@@ -39,11 +39,11 @@ impl Statuses {
         Ok(Self(classes))
     }
 
-    /// Like [`Reply::check`], but the listed statuses take precedence.
+    /// Like [`http::check`], but the listed statuses take precedence.
     pub(crate) fn check(&self, reply: &Reply, sender_reads_response: bool) -> Result<(), Failure> {
         let body = reply.body.as_deref().unwrap_or_default();
         match self.0.get(&reply.status.as_u16()) {
-            None => reply.check(sender_reads_response),
+            None => http::check(reply.status, &reply.headers, body, sender_reads_response),
             Some(None) => Ok(()),
             Some(Some(class)) => Err(status_failure(reply.status, body).with_class(*class)),
         }

@@ -19,6 +19,7 @@ pub const RDS_POSTGRES: TargetKind = TargetKind {
         notes: NOTES,
         example: "region: eu-west-1\naws_key: AKIAEXAMPLE\naws_secret_key: secret\n\
                   end_point: shop.abc.eu-west-1.rds.amazonaws.com\ndb_user: app\ndb_name: shop\ntable: orders",
+        api_restriction: aws::api_restriction,
         ..POSTGRES.about
     },
     operations: OPERATIONS,
@@ -39,6 +40,7 @@ pub const RDS_MYSQL: TargetKind = TargetKind {
         fields: &fields("3306"),
         tested_with: "a stand-in: MariaDB 10.11, with the expected token as its password",
         example: RDS_POSTGRES.about.example,
+        api_restriction: aws::api_restriction,
         ..MYSQL.about
     },
     operations: OPERATIONS,

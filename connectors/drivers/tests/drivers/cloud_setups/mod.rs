@@ -2,6 +2,7 @@
 //! errors in the providers' SDKs and API references.
 
 mod aliases;
+mod delivery;
 mod faults;
 mod logins;
 mod objects;

@@ -63,12 +63,12 @@ pub struct TlsProperties {
     pub untrusting: Properties,
 }
 
-/// Builds a request in KubeMQ's format.
+/// Builds a request in KubeMQ's format, whose sender waits for the response.
 pub fn request(metadata: &[(&str, &str)], data: &[u8]) -> Request {
     Request {
         metadata: metadata.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect(),
         data: data.to_vec().into(),
-        ..Request::default()
+        message: Message { is_awaited: true, ..Message::default() }.into(),
     }
 }
 

@@ -9,7 +9,7 @@ import org.apache.activemq.artemis.spi.core.security.ActiveMQSecurityManager;
 
 /**
  * Runs one ActiveMQ Artemis broker in the current directory. It has the queues a, b, canary and full, which rejects
- * messages once it holds one, and creates no others. While a file `denied` exists, nobody may send.
+ * messages once it holds one, and creates others only below `auto.`. While a file `denied` exists, nobody may send.
  *
  * <p>Usage: Artemis USER PASSWORD ACCEPTOR...
  */
@@ -26,6 +26,8 @@ public class Artemis {
         }
         config.addAddressSetting(
                 "#", new AddressSettings().setAutoCreateAddresses(false).setAutoCreateQueues(false).setMaxDeliveryAttempts(-1));
+        config.addAddressSetting(
+                "auto.#", new AddressSettings().setAutoCreateAddresses(true).setAutoCreateQueues(true));
         config.addAddressSetting(
                 "full", new AddressSettings().setMaxSizeBytes(1).setAddressFullMessagePolicy(AddressFullMessagePolicy.FAIL));
         ActiveMQSecurityManager logins = new ActiveMQSecurityManager() {

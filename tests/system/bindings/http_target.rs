@@ -1,0 +1,23 @@
+//! Guarantee: an `http` target sends its credentials only to hosts that the operator named.
+
+use kubemq_tests::Options;
+use kubemq_tests::api::Api;
+use kubemq_tests::cluster::Cluster;
+use serde_json::{Value, json};
+
+use super::endpoint;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn login_needs_a_list_of_hosts_that_an_older_node_does_not_get() {
+    let environment = [("CLUSTER_PROTOCOL".to_owned(), "8".to_owned())].into();
+    let cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
+    cluster.id().await;
+    let api = Api::of(&cluster.nodes[0]);
+    let status_for = async |properties: Value| {
+        let spec = json!({"source": endpoint("queue", "in"), "target": {"kind": "http", "properties": properties}});
+        api.problem("PUT", "/bindings/b", &json!({"spec": spec})).await.0
+    };
+
+    assert_eq!(status_for(json!({"auth_type": "basic", "username": "ann"})).await, 422);
+    assert_eq!(status_for(json!({"auth_type": "basic", "username": "ann", "allowed_hosts": "localhost"})).await, 503);
+}
