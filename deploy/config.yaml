@@ -3,8 +3,8 @@
 store:
   storePath: /var/lib/kubemq
 
-# TLS and authentication are not configured yet, so the broker listens only on localhost. Remove these lines to listen
-# on all interfaces, but without authentication do so only on a private network.
+# The broker listens only on localhost. To serve other machines, turn on authentication and remove these lines. If you
+# trust everyone on the network, you can instead set both addresses to "::", which means all interfaces.
 grpc:
   bindAddress: 127.0.0.1
 api:

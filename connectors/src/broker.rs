@@ -4,6 +4,7 @@
 //! bodies. For the address of another broker, a gRPC client implements the same methods.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -224,6 +225,8 @@ pub struct PortSettings {
     pub hosts: Vec<String>,
     /// Whether the broker's clients must authenticate.
     pub authenticates: bool,
+    /// The address on which the broker serves its clients; `None` if it serves only its own machine.
+    pub interface: Option<IpAddr>,
 }
 
 /// The requirements for a valid token.

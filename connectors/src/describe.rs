@@ -16,6 +16,7 @@
 //! # assert_eq!(FIELDS[1].name, "timeout"); assert_eq!(GET.name, "get");
 //! ```
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -57,8 +58,12 @@ pub struct KindInfo {
     pub log: Option<LogKind>,
     /// Returns warnings about settings of a source that protect less than they seem to.
     pub warnings: fn(&Values) -> Vec<String>,
-    /// Returns whether a source accepts messages from other machines without authentication.
-    pub is_open: fn(&Values) -> bool,
+    /// Returns whether a source accepts messages from other machines without authentication, given the broker's
+    /// [`interface`](crate::broker::PortSettings::interface).
+    pub is_open: fn(&Values, Option<IpAddr>) -> bool,
+    /// Returns why a source must not run, if it would admit callers by mistake, given whether the broker's clients
+    /// must authenticate.
+    pub missing_protection: fn(&Values, bool) -> Option<String>,
     /// Returns why a source cannot run beside another of its kind, given the other's binding and settings.
     pub conflict: fn(&Values, &str, &Values) -> Option<String>,
 }
@@ -81,7 +86,8 @@ impl KindInfo {
         batch_window: None,
         log: None,
         warnings: |_| Vec::new(),
-        is_open: |_| false,
+        is_open: |_, _| false,
+        missing_protection: |_, _| None,
         conflict: |_, _, _| None,
     };
 }

@@ -1,5 +1,6 @@
 //! File permissions. Only the server's user can read its files, plus its group if the data directory allows that.
 
+use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
@@ -15,6 +16,12 @@ pub(crate) fn restrict_umask(data: &Path) {
     if !is_group_writable(mode) {
         umask(before | Mode::RWXO);
     }
+}
+
+/// Closes a data directory that this process has just created to its group too, which on macOS includes every user.
+pub(crate) fn make_private(data: &Path) {
+    // A file system that rejects this has no modes.
+    std::fs::set_permissions(data, Permissions::from_mode(0o700)).ok();
 }
 
 /// Returns whether a mode is group-writable but not world-writable.

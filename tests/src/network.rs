@@ -106,7 +106,11 @@ impl Network {
                     .chain(arguments)
                     .map(ToString::to_string)
                     .collect(),
-                environment: [("CLUSTER_SECRET".to_owned(), "7".repeat(64))].into(),
+                environment: [
+                    ("CLUSTER_SECRET".to_owned(), "7".repeat(64)),
+                    ("KUBEMQ_DEFAULT_BIND_ADDRESS".to_owned(), "::".to_owned()),
+                ]
+                .into(),
                 shell: Some(format!("exec nsenter --net={namespace} \"$@\"")),
                 ..Options::default()
             }));

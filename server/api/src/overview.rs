@@ -174,8 +174,6 @@ pub enum FindingCode {
     DivergedData,
     /// A rule for a dead-letter queue has settings that dead letters are exempt from. The subject is the queue.
     RuleCannotAct,
-    /// A node ignores security settings, because they are misplaced or not enabled. The subject is the node.
-    ProtectionIgnored,
     /// A node's worker threads have been fully busy for ten seconds or more. The subject is the node.
     WorkersSaturated,
     /// Events are older than the default retention, and stay because an offset has not read them. The subject is the

@@ -1,8 +1,9 @@
 //! `kubemq queues export` and `kubemq events_store export`: write the matches of a search as JSON lines.
 #![expect(clippy::disallowed_types, reason = "writes the user's file; never runs in a node")]
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Write as _};
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use kubemq_api::{BrowseState, Channel, ChannelKind, ExportPage};
@@ -104,6 +105,9 @@ impl Export {
     }
 }
 
+/// The mode of an export: only its owner can read and write it.
+const PRIVATE_MODE: u32 = 0o600;
+
 /// A file that is being written. Dropping it removes what is incomplete.
 struct ExportFile {
     file: File,
@@ -118,7 +122,7 @@ impl ExportFile {
         let mut partial = path.as_os_str().to_owned();
         partial.push(".partial");
         let partial = (!is_special).then(|| PathBuf::from(partial));
-        let file = File::create(partial.as_deref().unwrap_or(path)).map_err(|error| failed(path, &error))?;
+        let file = create_private(partial.as_deref().unwrap_or(path)).map_err(|error| failed(path, &error))?;
         Ok(Self { file, path: path.to_owned(), partial })
     }
 
@@ -143,6 +147,19 @@ impl Drop for ExportFile {
             fs::remove_file(partial).ok();
         }
     }
+}
+
+/// Creates or empties a file that only its owner can read.
+fn create_private(path: &Path) -> io::Result<File> {
+    let file = File::options().write(true).create(true).truncate(true).mode(PRIVATE_MODE).open(path)?;
+
+    // A file that existed has kept its mode. That of a pipe or a device is not ours to change.
+    let metadata = file.metadata()?;
+    if metadata.is_file() && metadata.mode() & 0o777 != PRIVATE_MODE {
+        // This fails on a file system without modes, and for the file of another user, who has chosen its readers.
+        file.set_permissions(Permissions::from_mode(PRIVATE_MODE)).ok();
+    }
+    Ok(file)
 }
 
 fn failed(path: &Path, error: &io::Error) -> Failure {

@@ -91,6 +91,8 @@ pub struct Peer {
     pub certificate: Option<CertificateDer<'static>>,
     /// Whether it connected to a port that only this machine can reach.
     pub is_loopback_port: bool,
+    /// Whether it is on this machine.
+    pub is_local: bool,
 }
 
 /// Accepts connections for as long as this future is polled. `serve` must close a connection that stays silent.
@@ -121,6 +123,7 @@ pub async fn accept<F>(
         }
         // Disable Nagle's algorithm, or every small response would wait for the client to acknowledge the previous one.
         socket.set_nodelay(true).ok();
+        let is_local = is_from_this_machine(&socket, address);
         let (serve, tls, timeout) = (serve.clone(), options.tls.clone(), options.handshake_timeout);
         let clock = runtime.clock.clone();
         let connection = async move {
@@ -141,7 +144,7 @@ pub async fn accept<F>(
                 Stream::Right(tls) => tls.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned(),
                 Stream::Left(_) => None,
             };
-            serve(stream, Peer { address, certificate, is_loopback_port }).await;
+            serve(stream, Peer { address, certificate, is_loopback_port, is_local }).await;
         };
 
         if options.is_movable {
@@ -150,6 +153,11 @@ pub async fn accept<F>(
             runtime.tasks.spawn(options.name, OnFailure::Log, connection);
         }
     }
+}
+
+/// A program that connects to one of its own machine's addresses gets that address as its source.
+fn is_from_this_machine(socket: &TcpStream, peer: IpAddr) -> bool {
+    peer.to_canonical().is_loopback() || socket.local_addr().is_ok_and(|local| local.ip() == peer)
 }
 
 /// Like [`accept`], but the port refuses connections while the node is out of service. A client that has several

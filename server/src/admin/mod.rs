@@ -33,7 +33,7 @@ use kubemq_node::maintenance::retention::Retention;
 use kubemq_node::session::Gateway;
 use kubemq_node::types::log_limiter::LogLimiter;
 use kubemq_wire::admission::{Admission, Phase};
-use kubemq_wire::auth::{BrowserError, Port};
+use kubemq_wire::auth::{BrowserError, ConnectionInfo, Port};
 use serde::Serialize as _;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
@@ -95,7 +95,7 @@ pub(crate) async fn serve(
     });
     let open: Open = Arc::new(move |io, peer, _| {
         let router = router.clone();
-        let info = security.connection_info(&peer);
+        let info = security.connection_info(Port::Management, &peer);
         let handler: Handler = Box::new(move |mut request: http::Request| {
             request.extensions_mut().insert(info.clone());
             http::route(&router, request)
@@ -163,14 +163,20 @@ async fn admit(State(shared): State<Shared>, request: Request, next: Next) -> Re
         StatusCode::UNAUTHORIZED => (status, [(header::WWW_AUTHENTICATE, "Bearer")], text + "\n").into_response(),
         _ => (status, text + "\n").into_response(),
     };
+
+    // This includes health probes: a load balancer must not send clients to a node that rejects them.
+    if let Some(peer) = parts.extensions.get::<ConnectionInfo>().filter(|peer| peer.is_rejected_as_remote) {
+        return reject(StatusCode::FORBIDDEN, admission.security.reject_remote(peer).await.to_string());
+    }
+
     // Localhost is trusted, but a foreign web page must not gain that trust through the user's browser. The API serves
     // only the page of its own origin.
     match admission.security.check_browser(&parts, &Vec::from_iter((!is_api).then(|| LOCAL.to_owned()))) {
         Ok(()) => {}
         // Load balancers send their probes with any host name.
         Err(BrowserError::Host(_)) if PUBLIC_PATHS.contains(&path) && !parts.headers.contains_key(header::ORIGIN) => {}
-        // The dashboard's files hold no data, and a browser sends `Origin` when it loads the page's script.
-        Err(BrowserError::Origin) if dashboard::has_file(path) && parts.method.is_safe() => {}
+        // The dashboard's files hold no data. Once it has loaded, the page shows the API's advice.
+        Err(_) if dashboard::has_file(path) && parts.method.is_safe() => {}
         Err(error @ BrowserError::Host(_)) => return reject(StatusCode::FORBIDDEN, error.to_string()),
         Err(error @ BrowserError::Origin) => {
             let text = format!(

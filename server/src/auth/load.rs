@@ -93,6 +93,7 @@ pub(crate) async fn start(
         metrics_are_public: options.metrics_are_public,
         admins: options.admins.clone(),
         hosts: options.hosts.clone(),
+        local_only: options.local_only,
     }))
 }
 

@@ -18,7 +18,7 @@ use kubemq_listener::tls::NameField;
 pub(crate) use kubemq_listener::tls::crypto_provider;
 use kubemq_node::policy::access::{Matching, PolicyError};
 use kubemq_wire::auth::users::{NoRandomness, Password};
-pub use kubemq_wire::auth::{LoginOptions, SignatureAlgorithm, TokenRules};
+pub use kubemq_wire::auth::{LocalOnlyPorts, LoginOptions, SignatureAlgorithm, TokenRules};
 
 pub use self::ca::{CaError, CertificateAndKey, CertificateAuthority};
 pub use self::certificates::{CertificateError, Certificates};
@@ -58,6 +58,8 @@ pub struct Options {
     pub admins: Vec<String>,
     /// The accepted host names, in addition to addresses and `localhost`.
     pub hosts: Vec<String>,
+    /// The ports that serve only this machine.
+    pub local_only: LocalOnlyPorts,
 }
 
 impl Options {

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use kubemq_connectors::broker::{
-    Broker, LocalBroker, Pattern, Policy, PubSubSubscriber, ReplyTo, RpcResponse, StoredConsumer, Subscription,
-    TokenRequirements, Verifier,
+    Broker, LocalBroker, Pattern, Policy, PortSettings, PubSubSubscriber, ReplyTo, RpcResponse, StoredConsumer,
+    Subscription, TokenRequirements, Verifier,
 };
 use kubemq_connectors::saved_value::{Content, SavedValue, ValueKey};
 use kubemq_connectors::{Binding, Failure, Message};
@@ -16,16 +16,17 @@ use kubemq_runtime::Clock;
 /// Returns what would prevent these bindings from running, as far as it shows without connecting to anything.
 #[must_use]
 pub fn check(bindings: &[Binding]) -> Vec<String> {
-    kubemq_connectors::check::problems(bindings, &offline_broker())
+    kubemq_connectors::check::problems(bindings, &offline_broker(PortSettings::default()))
 }
 
-pub(super) fn offline_broker() -> Arc<dyn LocalBroker> {
-    Arc::new(OfflineBroker { client: String::new() })
+pub(super) fn offline_broker(ports: PortSettings) -> Arc<dyn LocalBroker> {
+    Arc::new(OfflineBroker { client: String::new(), ports })
 }
 
 /// A broker that validates names and keys like a node, and is otherwise unavailable.
 struct OfflineBroker {
     client: String,
+    ports: PortSettings,
 }
 
 impl OfflineBroker {
@@ -41,7 +42,11 @@ fn unavailable<T>(validated: Result<(), Error>) -> Result<T, Failure> {
 
 impl LocalBroker for OfflineBroker {
     fn client(&self, client: &str) -> Arc<dyn Broker> {
-        Arc::new(Self { client: client.to_owned() })
+        Arc::new(Self { client: client.to_owned(), ports: self.ports.clone() })
+    }
+
+    fn port_settings(&self) -> PortSettings {
+        self.ports.clone()
     }
 
     fn saved_value(&self, _: ValueKey<'_>) -> Box<dyn SavedValue> {
@@ -260,8 +265,9 @@ mod tests {
             let target = format!("{ECHO}\n- name: c\n  source: {{kind: http, properties: {second}}}\n  target: {ECHO}");
             problems(&format!("{{kind: http, properties: {first}}}"), &target)
         };
-        let taken = "binding `c`: source http: the binding b already handles POST for this path on 0.0.0.0:8083";
+        let taken = "binding `c`: source http: the binding b already handles POST for this path on port 8083";
         assert!(second(&http(""), &http("listen: ':8083'")).starts_with(taken));
+        assert!(second(&http(""), &http("listen: '127.0.0.1:8083'")).starts_with(taken));
         assert!(second(&http("hosts: 'x,y'"), &http("hosts: Y")).starts_with(taken));
         assert_eq!(second(&http(""), &http("hosts: y")) + &second(&http(""), &http("listen: ':8084'")), "");
         let twice = format!("{{kind: http, connections: [{0}, {0}]}}", http(""));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_api::BindingRows;
+use kubemq_connectors::broker::PortSettings;
 use kubemq_connectors::config::api::{self, ApiBinding, InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_connectors::{Binding, Engine, circles};
@@ -45,6 +46,7 @@ struct Inner {
     definitions: Definitions,
     loaded: watch::Receiver<Arc<Loaded>>,
     secrets_directory: Option<PathBuf>,
+    ports: PortSettings,
     idle: Mutex<Vec<Idle>>,
     claims: Mutex<BTreeSet<String>>,
     moves: Moves,
@@ -108,6 +110,7 @@ impl LocalBindings {
         file: watch::Receiver<Arc<[Binding]>>,
         loaded: watch::Receiver<Arc<Loaded>>,
         secrets_directory: Option<PathBuf>,
+        ports: PortSettings,
     ) -> Self {
         let current = file.clone();
         let names = move || current.borrow().iter().map(|binding| &*binding.name).collect();
@@ -120,6 +123,7 @@ impl LocalBindings {
             file,
             loaded,
             secrets_directory,
+            ports,
             idle: Mutex::default(),
             claims: Mutex::default(),
             conflicts: Mutex::default(),
@@ -190,7 +194,7 @@ impl LocalBindings {
         let definitions = self.loaded();
         let others: Vec<&Binding> = definitions.all().filter(|other| &*other.name != name).collect();
 
-        let mut problems = read.check(spec, &others, &super::check::offline_broker());
+        let mut problems = read.check(spec, &others, &super::check::offline_broker(self.0.ports.clone()));
         let conflict = self.find_conflicts(others.iter().copied().chain([&read.binding])).remove(name);
         problems.extend(conflict.map(|text| InvalidField { pointer: String::new(), text }));
 

@@ -24,6 +24,7 @@ pub(crate) mod text;
 mod transport;
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use kubemq_connectors::broker::LocalBroker as _;
@@ -60,15 +61,13 @@ pub fn start(
     let (reloading, file) = watch::channel(Arc::<[Binding]>::from(bindings.all.clone()));
     let secrets = bindings.secrets_directory.clone();
     let (loading, loaded) = watch::channel(Arc::new(Loaded::new(&bindings.all, None, &[])));
-    if broker.port_settings().authenticates {
-        drop(tasks.spawn(
-            "open-bindings",
-            OnFailure::Log,
-            report_open(loaded.clone(), gateway.status().protections().clone()),
-        ));
+    let ports = broker.port_settings();
+    if ports.authenticates {
+        let reporting = report_open(loaded.clone(), ports.interface, gateway.status().protections().clone());
+        drop(tasks.spawn("open-bindings", OnFailure::Log, reporting));
     }
     let engine = Arc::new(Engine::new(Arc::new(broker)));
-    let local = LocalBindings::new(engine, gateway.clone(), file.clone(), loaded.clone(), secrets.clone());
+    let local = LocalBindings::new(engine, gateway.clone(), file.clone(), loaded.clone(), secrets.clone(), ports);
     if let Some(members) = &members {
         members.set_bindings(Arc::new(local.clone()));
         drop(tasks.spawn("binding-names", OnFailure::Log, local.definitions().clone().publish_file(file.clone())));
@@ -96,15 +95,19 @@ pub fn start(
 }
 
 /// Returns the names of the bindings that accept messages from other machines without authentication.
-pub(crate) fn open_to_anyone<'a>(bindings: impl Iterator<Item = &'a Binding>) -> BTreeSet<String> {
-    let is_open = |binding: &&Binding| binding.sources.iter().any(|end| (end.kind.about().is_open)(&end.values));
+pub(crate) fn open_to_anyone<'a>(
+    bindings: impl Iterator<Item = &'a Binding>,
+    interface: Option<IpAddr>,
+) -> BTreeSet<String> {
+    let is_open =
+        |binding: &&Binding| binding.sources.iter().any(|end| (end.kind.about().is_open)(&end.values, interface));
     bindings.filter(is_open).map(|binding| binding.name.to_string()).collect()
 }
 
 /// Keeps those names in the node's report, until the node stops.
-async fn report_open(mut defined: watch::Receiver<Arc<Loaded>>, status: ProtectionStatus) {
+async fn report_open(mut defined: watch::Receiver<Arc<Loaded>>, interface: Option<IpAddr>, status: ProtectionStatus) {
     loop {
-        status.set_open_bindings(open_to_anyone(defined.borrow_and_update().all()));
+        status.set_open_bindings(open_to_anyone(defined.borrow_and_update().all(), interface));
         if defined.changed().await.is_err() {
             return;
         }

@@ -46,9 +46,6 @@ pub enum PeerAuth {
     },
     /// Certificates from a CA dedicated to the cluster.
     Certificates(Certificates),
-    /// Only the cluster's name, which is not secret. Traffic is encrypted, but anyone who knows the name is accepted as
-    /// a node.
-    Name,
     /// No authentication or encryption.
     None,
 }
@@ -102,7 +99,6 @@ pub async fn load(
             }
             read(primary).await?
         }
-        PeerAuth::Name => format!("the cluster with the name {cluster}"),
         PeerAuth::Certificates(certificates) => {
             return from_certificates(certificates, expiries, status, runtime).await;
         }

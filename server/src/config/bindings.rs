@@ -33,8 +33,12 @@ pub struct Bindings {
     pub warnings: Vec<String>,
     /// The directory with the secrets of the bindings from the API.
     pub secrets_directory: Option<PathBuf>,
-    /// Those of the warnings that are about the server's security settings.
-    ignored_protections: Vec<String>,
+    /// Whether one of the problems is a security setting of the server in a bindings file.
+    has_misplaced_protection: bool,
+    /// Whether a server uses the files. A file that is checked by itself may be a server's configuration.
+    is_for_server: bool,
+    /// Whether that server's clients must authenticate.
+    server_authenticates: bool,
     /// The canonical path of the server's configuration file, whose other sections are read elsewhere.
     main_file: Option<PathBuf>,
     /// The files that define them.
@@ -71,9 +75,19 @@ impl Bindings {
         let main_file = main.as_ref().and_then(|path| path.canonicalize().ok());
         let files = main.filter(|_| is_in_file).into_iter().chain(extra_files).collect();
 
-        let sources =
-            Self { main_file, files, inline, secrets_directory, environment: environment.clone(), ..Self::default() };
-        if config.skips_invalid_bindings { Ok(sources.load_valid()) } else { sources.load() }
+        let sources = Self {
+            main_file,
+            files,
+            inline,
+            secrets_directory,
+            environment: environment.clone(),
+            is_for_server: true,
+            server_authenticates: config.security.authenticates(),
+            ..Self::default()
+        };
+
+        let loaded = sources.load_valid();
+        if config.skips_invalid_bindings && !loaded.has_misplaced_protection { Ok(loaded) } else { loaded.all_valid() }
     }
 
     /// Loads the bindings in one file.
@@ -92,7 +106,7 @@ impl Bindings {
         let is_main_file = DEFAULT_FILES.iter().any(|name| path.ends_with(name));
         let main_file = if is_main_file { path.canonicalize().ok() } else { None };
 
-        Self { main_file, files: vec![path.to_owned()], environment, ..Self::default() }.load()
+        Self { main_file, files: vec![path.to_owned()], environment, ..Self::default() }.load_valid().all_valid()
     }
 
     /// Starts a task that calls `apply` with the bindings after each valid change. It does not pass the current ones.
@@ -105,9 +119,6 @@ impl Bindings {
         }
         let error = published_error(&self.problems);
 
-        let status = gateway.status().protections().clone();
-        status.set_ignored(keys::BINDINGS.name, &self.ignored_protections);
-
         let load = move |files: &mut WatchedFiles| {
             let new = self.load_valid();
             // Also after an error, which may be about a secret's file that does not exist yet.
@@ -117,16 +128,14 @@ impl Bindings {
             }
 
             new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-            status.set_ignored(keys::BINDINGS.name, &new.ignored_protections);
             Ok(new.all)
         };
         Reloader { name: keys::BINDINGS.name, items, files, error, load }.start(gateway, apply);
     }
 
-    /// Reads the files and the inline bindings. An error lists all problems.
-    fn load(&self) -> Result<Self, InvalidConfig> {
-        let new = self.load_valid();
-        if new.problems.is_empty() { Ok(new) } else { Err(InvalidConfig { problems: new.problems }) }
+    /// Returns the bindings if none has a problem, or else all problems.
+    fn all_valid(self) -> Result<Self, InvalidConfig> {
+        if self.problems.is_empty() { Ok(self) } else { Err(InvalidConfig { problems: self.problems }) }
     }
 
     /// Reads the bindings that are valid, and notes the problems of the others.
@@ -134,7 +143,7 @@ impl Bindings {
         let mut new = Self {
             all: Vec::new(),
             warnings: Vec::new(),
-            ignored_protections: Vec::new(),
+            has_misplaced_protection: false,
             watched: WatchedFiles::default(),
             ..self.clone()
         };
@@ -164,7 +173,7 @@ impl Bindings {
                 }
             };
 
-            new.warn_of_server_settings(&location, &tree);
+            problems.extend(new.report_server_settings(&location, &tree));
             let read = config::read_file(&tree, &REGISTRY, &resolver, is_top_level_name).unwrap_or_else(|errors| {
                 problems.extend(errors.into_iter().map(problem));
                 config::File { bindings: valid_bindings(&tree, &resolver), warnings: Vec::new() }
@@ -175,6 +184,8 @@ impl Bindings {
             for binding in read.bindings {
                 if new.all.iter().any(|other| other.name == binding.name) {
                     problems.push(problem(format!("duplicated binding names found: {}", binding.name)));
+                } else if let Some(text) = missing_protection(&binding, self.server_authenticates) {
+                    problems.push(problem(text));
                 } else {
                     new.all.push(binding);
                 }
@@ -184,10 +195,12 @@ impl Bindings {
         Self { problems, ..new }
     }
 
-    /// Warns of the sections of a bindings file that belong in the server's configuration file.
-    fn warn_of_server_settings(&mut self, file: &str, contents: &Tree) {
+    /// Warns of the sections of a bindings file that belong in the server's configuration file. Returns an error for
+    /// those with security settings.
+    fn report_server_settings(&mut self, file: &str, contents: &Tree) -> Vec<Problem> {
+        let mut problems = Vec::new();
         if self.main_file.is_some() && Path::new(file).canonicalize().ok() == self.main_file {
-            return;
+            return problems;
         }
 
         for Entry { name, line, tree } in contents.entries() {
@@ -197,13 +210,25 @@ impl Bindings {
 
             let advice =
                 if legacy::is_known(name) { "" } else { "; it counts only in the server's configuration file" };
-            let warning = format!("{file}: `{name}` (line {line}) has no effect in a bindings file{advice}");
-            if sets_protection(name, tree) {
-                self.ignored_protections.push(warning.clone());
+            let text = format!("`{name}` (line {line}) has no effect in a bindings file{advice}");
+            if self.is_for_server && sets_protection(name, tree) {
+                self.has_misplaced_protection = true;
+                problems.push(Problem::of_ignored_protection(file.to_owned(), &text));
+            } else {
+                self.warnings.push(format!("{file}: {text}"));
             }
-            self.warnings.push(warning);
         }
+        problems
     }
+}
+
+/// Returns why one of the binding's sources would admit callers that the operator did not mean to admit.
+fn missing_protection(binding: &Binding, server_authenticates: bool) -> Option<String> {
+    binding.sources.iter().find_map(|source| {
+        let about = source.kind.about();
+        let text = (about.missing_protection)(&source.values, server_authenticates)?;
+        Some(format!("binding `{}`: source {}: {text}", binding.name, about.name))
+    })
 }
 
 /// Returns a warning for each section beside `bindings` in a file that is applied through the API.

@@ -32,7 +32,7 @@ const STRICT_MAX_SECONDS: u64 = 12 * 3600;
 
 /// Validates the raw values and builds the configuration. The machine's host name is the default node name.
 pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u64>) -> Result<Config, InvalidConfig> {
-    let RawConfig { values, mut warnings, mut problems, mut ignored_protections, file, resolver } = raw;
+    let RawConfig { values, mut warnings, mut problems, file, resolver } = raw;
     let mut settings = Vec::new();
     for key in keys::all() {
         let is_unset = |tree: &Tree| key::is_unset_when_empty(key) && tree.text().trim().is_empty();
@@ -81,18 +81,19 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
     checked.fit_defaults(available_memory.unwrap_or(u64::MAX));
     problems.extend(super::backup::problem(&checked));
     let security = security::options(&checked, &mut problems);
+    problems.extend(security::never_enabled(&checked));
     warnings.extend(security::warnings(&checked, &security));
     warnings.extend(super::routing::warning(&checked));
     problems.extend(BucketSettings::read(&checked).problem());
     let cluster = cluster::cluster(&checked, &mut problems);
+    warnings.extend(cluster::warnings(&checked));
     let kafka = super::kafka::listener(&checked, cluster.as_ref(), &mut problems);
     if !problems.is_empty() {
         return Err(InvalidConfig { problems });
     }
 
     warnings.extend(mistakes::unused_keys(&checked));
-    ignored_protections.extend(security::never_enabled(&checked));
-    Ok(Config { security, cluster, kafka, ignored_protections, ..checked.config(warnings, file) })
+    Ok(Config { security, cluster, kafka, ..checked.config(warnings, file) })
 }
 
 /// Values that have been validated against their keys.
@@ -204,7 +205,6 @@ impl Checked {
             shutdown_delay: Duration::from_secs(self.number(&keys::SHUTDOWN_DELAY)),
             grace: Duration::from_secs(self.number(&keys::GRACE)),
             warnings,
-            ignored_protections: Vec::new(),
             file,
             settings: self.settings,
         }

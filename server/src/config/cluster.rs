@@ -15,6 +15,8 @@ use crate::cluster::{Cluster, PeerAuth, Topology};
 
 /// The default cluster size.
 const DEFAULT_CLUSTER_SIZE: u64 = 3;
+/// Up to version 0.7.0, pods without a secret used this text, followed by the cluster's name.
+const NAME_SECRET_PREFIX: &str = "the cluster with the name ";
 
 /// Returns the cluster configuration, or `None` for a standalone node. Errors are appended to the list of problems.
 pub(super) fn cluster(checked: &Checked, problems: &mut Vec<Problem>) -> Option<Cluster> {
@@ -27,12 +29,12 @@ pub(super) fn cluster(checked: &Checked, problems: &mut Vec<Problem>) -> Option<
     })
 }
 
-/// Returns whether a node with `cluster.size: 1` listens for peers. It does if it is a pod of a StatefulSet and has
-/// credentials, or must have them.
+/// Returns whether a node with `cluster.size: 1` listens for peers. It does if it is a pod of a StatefulSet, unless it
+/// would do so without credentials.
 fn is_cluster_of_one(checked: &Checked) -> bool {
     checked.list(&keys::PEERS).is_empty()
         && matches!(service(checked, &checked.text(&keys::HOST)), Ok(Some(_)))
-        && !matches!(protection(checked, false), Ok(PeerAuth::Name | PeerAuth::None))
+        && !matches!(protection(checked, false), Ok(PeerAuth::None))
 }
 
 fn read(checked: &Checked) -> Result<Option<Cluster>, (&'static Key, String)> {
@@ -60,7 +62,7 @@ fn read(checked: &Checked) -> Result<Option<Cluster>, (&'static Key, String)> {
         [&keys::PEERS, &keys::SIZE].into_iter().any(|key| checked.origin(key).is_some_and(|it| *it != Origin::Default));
     Ok(Some(Cluster {
         name: checked.text(&keys::CLUSTER),
-        protection: protection(checked, is_local)?,
+        protection: protection(checked, is_local && interface.to_canonical().is_loopback())?,
         unresolved_secret: checked.reference(&keys::SECRET).map(Source::Text),
         plan,
         version: u32::try_from(checked.number(&keys::PROTOCOL)).unwrap_or(versions::FIRST),
@@ -160,18 +162,38 @@ fn protection(checked: &Checked, is_local: bool) -> Result<PeerAuth, (&'static K
     match secret {
         Some(primary) => Ok(PeerAuth::Secret { primary, secondary }),
         None if is_local || checked.is_on(&keys::INSECURE) => Ok(PeerAuth::None),
-        None if checked.is_on(&keys::REQUIRE_SECRET) => {
-            let text = "is missing, and `cluster.requireSecret` is set: on Kubernetes, check that the cluster's Secret \
-                 has a non-empty entry named exactly CLUSTER_SECRET";
-            Err((&keys::SECRET, text.to_owned()))
-        }
-        None if checked.list(&keys::PEERS).is_empty() => Ok(PeerAuth::Name),
-        None => {
-            let text = "is missing: nodes on different machines authenticate each other with a shared secret \
-                 (generate one with `openssl rand -hex 32`); set `cluster.insecure: true` to run without one";
-            Err((&keys::SECRET, text.to_owned()))
-        }
+        None => Err((&keys::SECRET, missing_secret(checked))),
     }
+}
+
+fn missing_secret(checked: &Checked) -> String {
+    let advice = if !checked.list(&keys::PEERS).is_empty() {
+        "set `cluster.insecure: true` to run without one".to_owned()
+    } else if checked.number(&keys::SIZE) == 1 {
+        "to run standalone instead, remove `cluster.routes`".to_owned()
+    } else {
+        format!(
+            "if the cluster has run without a secret, also set CLUSTER_SECONDARY_SECRET to \"{NAME_SECRET_PREFIX}{}\" \
+             until every node has the new one",
+            checked.text(&keys::CLUSTER)
+        )
+    };
+
+    format!(
+        "is missing: nodes that other machines can reach authenticate each other with a shared secret, so give all the \
+         same CLUSTER_SECRET (generate one with `openssl rand -hex 32`); {advice}"
+    )
+}
+
+/// Returns a warning for each secret that anyone can derive from the cluster's name.
+pub(super) fn warnings(checked: &Checked) -> Vec<String> {
+    let secrets = [&keys::SECRET, &keys::SECONDARY_SECRET].into_iter();
+    let public = secrets.filter(|key| checked.text(key).starts_with(NAME_SECRET_PREFIX));
+
+    let describe = |key: &Key| {
+        format!("`{}` is public knowledge, so anyone can join: remove it once every node has a real secret", key.name)
+    };
+    public.map(describe).collect()
 }
 
 /// Returns the certificate files for authentication between nodes, if configured.
@@ -215,13 +237,12 @@ mod tests {
         assert_eq!((cluster.address.to_string().as_str(), cluster.is_explicit), ("127.0.0.1:2", true));
         assert_eq!(cluster.protection, PeerAuth::None);
 
-        let cluster =
-            read("KUBEMQ_HOST=mq-1 CLUSTER_ENABLE=true CLUSTER_NAME=mq CLUSTER_ROUTES=mq:5228").unwrap().unwrap();
+        let cluster = read("KUBEMQ_HOST=mq-1 CLUSTER_ROUTES=mq:5228 CLUSTER_SECRET=hush").unwrap().unwrap();
         let nodes: Vec<_> = cluster.plan.nodes.into_values().collect();
         assert_eq!(nodes, ["mq-0.mq:5228", "mq-1.mq:5228", "mq-2.mq:5228"]);
-        assert_eq!((cluster.address.port(), cluster.is_explicit, cluster.protection), (5228, false, PeerAuth::Name));
+        assert_eq!((cluster.address.port(), cluster.is_explicit), (5228, false));
         assert!(read("").unwrap().is_none() && read("CLUSTER_NAME=mq").unwrap().is_none());
-        assert!(read("KUBEMQ_HOST=mq-0 CLUSTER_ROUTES=mq:5228 CLUSTER_SIZE=1").unwrap().is_none());
+        assert!(read("KUBEMQ_HOST=mq-0 CLUSTER_ROUTES=mq:5228 CLUSTER_SIZE=1 CLUSTER_INSECURE=1").unwrap().is_none());
     }
 
     #[test]
@@ -244,7 +265,9 @@ mod tests {
     #[test]
     fn errors_say_what_to_do() {
         let rows = [
-            ("KUBEMQ_HOST=mq-0 CLUSTER_ROUTES=mq CLUSTER_REQUIRE_SECRET=true", "named exactly CLUSTER_SECRET"),
+            ("KUBEMQ_HOST=mq-0 CLUSTER_ROUTES=mq CLUSTER_NAME=mq", "SECRET to \"the cluster with the name mq\""),
+            ("KUBEMQ_HOST=mq-0 CLUSTER_ROUTES=mq CLUSTER_SIZE=1", "remove `cluster.routes`"),
+            ("KUBEMQ_HOST=a KUBEMQ_PEERS=a=localhost:1,b=localhost:2 CLUSTER_BIND_ADDRESS=::", "a shared secret"),
             ("KUBEMQ_HOST=mq-0 CLUSTER_ROUTES=mq CLUSTER_SECONDARY_SECRET=hush", "only together with `cluster.secret`"),
             ("KUBEMQ_HOST=x KUBEMQ_PEERS=a=h:1,b=h:2", "use --name to say which one it is"),
             ("KUBEMQ_HOST=a KUBEMQ_PEERS=a=h:1,b=h:2", "authenticate each other with a shared secret"),

@@ -6,10 +6,15 @@ use kubemq_schema::spelling::{self, MIN_SUGGESTION_SIMILARITY};
 
 use super::keys;
 use super::legacy;
-use super::load::CONFIG_VARIABLE;
+use super::load::{CONFIG_VARIABLE, DEFAULT_BIND_VARIABLE};
 
 /// The prefix of variables that can only be meant for this program.
 pub(super) const PREFIX: &str = "KUBEMQ_";
+
+/// The prefixes of the variables for security settings. Other programs use them too.
+const SECURITY_PREFIXES: [&str; 3] = ["AUTHENTICATION_", "AUTHORIZATION_", "SECURITY_"];
+/// The min similarity of the rest of such a name to the rest of one of ours, for it to count as a misspelling.
+const MIN_SECURITY_SIMILARITY: f64 = 0.6;
 
 type Environment = BTreeMap<String, String>;
 
@@ -43,28 +48,38 @@ fn is_service_link(name: &str, environment: &Environment) -> bool {
     name.ends_with("_PORT") && is_address(name) || services.any(is_service)
 }
 
-/// Returns a warning for each unknown variable with our prefix, suggesting the closest known one. So it does for
-/// a switch that ends in `_ENABLED` instead of `_ENABLE`, which is not an error because it may be another program's.
-pub(super) fn misspelled(environment: &Environment) -> Vec<String> {
-    let is_near_switch = |name: &str| {
-        name.strip_suffix('D').is_some_and(|name| name.ends_with("_ENABLE") && names().any(|it| it == name))
-    };
-    let ours = environment.keys().filter(|name| name.starts_with(PREFIX) || is_near_switch(name));
-    let unknown = ours.filter(|name| !names().any(|known| known == *name));
-    let warnings = unknown.map(|name| {
-        let bare = |name: &str| name.strip_prefix(PREFIX).unwrap_or(name).to_owned();
-        let similarity = |known: &str| spelling::similarity(&bare(name), &bare(known));
-        let near = names()
-            .map(|known| (similarity(known), known))
-            .filter(|(similarity, _)| *similarity >= MIN_SUGGESTION_SIMILARITY);
-        match near.max_by(|a, b| a.0.total_cmp(&b.0)) {
-            Some((_, near)) => format!("`{name}` in the environment has no effect, did you mean `{near}`?"),
-            None => format!(
-                "`{name}` in the environment has no effect, `kubemq config reference` lists the supported variables"
-            ),
-        }
-    });
-    warnings.collect()
+/// Returns each unknown variable that was probably meant for this program, with advice. Such a variable has our prefix,
+/// or is close to one of our switches or security settings.
+pub(super) fn misspelled(environment: &Environment) -> Vec<(&str, String)> {
+    let is_ours = |name: &&String| name.starts_with(PREFIX) || is_near_switch(name) || is_near_security_setting(name);
+    let unknown = environment.keys().filter(is_ours).filter(|name| !names().any(|known| known == *name));
+
+    unknown.map(|name| (name.as_str(), advice(name))).collect()
+}
+
+/// Returns whether the name ends in `_ENABLED` where ours has `_ENABLE`.
+fn is_near_switch(name: &str) -> bool {
+    name.strip_suffix('D').is_some_and(|name| name.ends_with("_ENABLE") && names().any(|known| known == name))
+}
+
+fn is_near_security_setting(name: &str) -> bool {
+    SECURITY_PREFIXES.iter().any(|prefix| {
+        let Some(rest) = name.strip_prefix(prefix) else { return false };
+        let mut known = names().filter_map(|known| known.strip_prefix(prefix));
+        known.any(|known| spelling::similarity(rest, known) >= MIN_SECURITY_SIMILARITY)
+    })
+}
+
+/// Suggests the closest known variable.
+fn advice(name: &str) -> String {
+    let bare = |name: &str| name.strip_prefix(PREFIX).unwrap_or(name).to_owned();
+    let scored = names().map(|known| (spelling::similarity(&bare(name), &bare(known)), known));
+    let near = scored.filter(|(similarity, _)| *similarity >= MIN_SUGGESTION_SIMILARITY);
+
+    match near.max_by(|a, b| a.0.total_cmp(&b.0)) {
+        Some((_, near)) => format!("did you mean `{near}`?"),
+        None => "`kubemq config reference` lists the supported variables".to_owned(),
+    }
 }
 
 /// Returns the variables that are set and that a server reads, but whose names other programs may use too.
@@ -76,7 +91,8 @@ pub(super) fn shared_names(environment: &Environment) -> Vec<&'static str> {
 /// Returns the names of all known variables.
 fn names() -> impl Iterator<Item = &'static str> {
     let keys = keys::all().flat_map(|key| key.env.iter().copied());
-    keys.chain(legacy::ENVIRONMENT.iter().copied()).chain([CONFIG_VARIABLE]).chain(kubemq_cli::client::VARIABLES)
+    let others = [CONFIG_VARIABLE, DEFAULT_BIND_VARIABLE].into_iter().chain(kubemq_cli::client::VARIABLES);
+    keys.chain(legacy::ENVIRONMENT.iter().copied()).chain(others)
 }
 
 #[cfg(test)]
@@ -113,25 +129,19 @@ mod tests {
     }
 
     #[test]
-    fn unknown_variables_with_our_prefix_cause_a_warning() {
+    fn misspelled_variables_get_a_suggestion() {
         let rows = [
-            (
-                "KUBEMQ_DURABILTY=interval",
-                "`KUBEMQ_DURABILTY` in the environment has no effect, did you mean `KUBEMQ_DURABILITY`?",
-            ),
+            ("KUBEMQ_DURABILTY=interval", "did you mean `KUBEMQ_DURABILITY`?"),
             ("REST_ENABLED=false", "did you mean `REST_ENABLE`?"),
             ("KUBEMQ_STORE_MAX_RETENTION=5", "did you mean `STORE_MAX_RETENTION`?"),
             ("KUBEMQ_AUTHENTICATION_ENABLE=1", "did you mean `AUTHENTICATION_ENABLE`?"),
-            (
-                "KUBEMQ_ZEBRA=1",
-                "`KUBEMQ_ZEBRA` in the environment has no effect, `kubemq config reference` lists the supported \
-                 variables",
-            ),
+            ("SECURITY_CA_FILE=ca.pem", "did you mean `SECURITY_CA_FILENAME`?"),
+            ("KUBEMQ_ZEBRA=1", "`kubemq config reference` lists the supported variables"),
         ];
         for (given, expected) in rows {
-            let warnings = misspelled(&environment(given)).join("\n");
-            assert!(warnings.ends_with(expected), "{given}: {warnings}");
+            assert_eq!(misspelled(&environment(given))[0].1, expected, "{given}");
         }
+        assert_eq!(misspelled(&environment("SECURITY_PROTOCOL=a AUTHORIZATION_HEADER=b AUTHENTICATION_TOKEN=c")), []);
         assert!(misspelled(&environment("KUBEMQ_DATA=/d KUBEMQ_PORTS=1 DURABILTY=x")).len() == 1);
     }
 }

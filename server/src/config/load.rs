@@ -3,7 +3,7 @@
 //! An unknown key in a file is an error that suggests the closest key. All errors are collected, so that one start
 //! reports them all. Input that may belong to another program, because it was not explicitly passed to this one, is
 //! ignored with a warning: a `config.yaml` or a `CONFIG` variable without any of our keys, and Kubernetes service
-//! addresses.
+//! addresses. A security setting is never ignored: wherever it would be, that is an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -21,6 +21,9 @@ use super::{environment, keys, legacy, near_miss, temporary, unquoted};
 pub(super) const DEFAULT_FILES: [&str; 3] = ["config.yaml", "config.yml", "config.toml"];
 /// The variable that holds a file path or a base64-encoded configuration. Many other programs use it too.
 pub(super) const CONFIG_VARIABLE: &str = "CONFIG";
+/// The variable with the address of the ports that have no other. The image sets it, because a variable for their own
+/// keys would override a stricter address in the user's file.
+pub(super) const DEFAULT_BIND_VARIABLE: &str = "KUBEMQ_DEFAULT_BIND_ADDRESS";
 /// The min similarity between a key in an auto-discovered file and one of our keys for the file to count as ours.
 const MIN_OWN_KEY_SIMILARITY: f64 = 0.8;
 
@@ -55,6 +58,13 @@ pub struct Problem {
     pub location: String,
     /// The error message.
     pub text: String,
+}
+
+impl Problem {
+    /// Returns the error for a security setting that would have no effect, for the reason in `text`.
+    pub(super) fn of_ignored_protection(location: String, text: &str) -> Self {
+        Self { location, text: format!("{text} (a security setting must be corrected or removed)") }
+    }
 }
 
 impl fmt::Display for Problem {
@@ -95,8 +105,6 @@ pub(super) struct RawConfig {
     /// Indexed by key name.
     pub(super) values: BTreeMap<&'static str, RawValue>,
     pub(super) warnings: Vec<String>,
-    /// Those of the warnings that are about security settings.
-    pub(super) ignored_protections: Vec<String>,
     pub(super) problems: Vec<Problem>,
     /// The file that was read.
     pub(super) file: Option<String>,
@@ -111,13 +119,12 @@ pub(super) fn load(sources: &Sources) -> RawConfig {
     if sources.temporary_dir.is_some() {
         environment = temporary::own_variables(environment, &mut raw.warnings);
     }
-    raw.warnings.extend(environment::misspelled(&environment));
-    raw.ignored_protections.extend(misspelled_protections(&environment));
+    raw.report_misspelled_variables(&environment);
 
     match find_file(sources, &environment, &mut raw) {
         Ok(Some((name, tree))) => {
             raw.add_file(&name, &tree);
-            raw.warn_of_shadowed_files(sources, &name);
+            raw.report_shadowed_files(sources, &name);
             raw.file = Some(name);
         }
         Ok(None) => {}
@@ -133,8 +140,9 @@ pub(super) fn load(sources: &Sources) -> RawConfig {
         );
     }
     if let Some(data) = &sources.temporary_dir {
-        temporary::apply(&mut raw, data);
+        temporary::apply(&mut raw, data, &sources.environment);
     }
+    raw.add_default_address(&environment);
     raw
 }
 
@@ -143,7 +151,7 @@ impl RawConfig {
         let mut keys = FileKeys::default();
         let is_anchor = |entry: &Entry| !is_top_level_name(&entry.name) && tree.holds_anchors(entry);
         keys.gather("", &Tree::Section(tree.entries().iter().filter(|entry| !is_anchor(entry)).cloned().collect()));
-        self.warn_of_missing_values(name, &keys);
+        self.report_missing_values(name, &keys);
 
         for (path, [first, second]) in keys.repeated {
             self.problem(name, &path, format!("is given twice, in lines {first} and {second}"));
@@ -188,7 +196,7 @@ impl RawConfig {
                 self.warnings
                     .push(format!("`{path}` in {name} has no effect: a revoked client always loses its messages"));
             } else if legacy::is_known(&path) {
-                self.warn_of_unused_key(&path, &tree, name);
+                self.report_unused_key(&path, &tree, name);
             } else {
                 self.problem(name, &path, format!("{} (line {line})", unknown_key_message(&path)));
             }
@@ -208,8 +216,31 @@ impl RawConfig {
         }
     }
 
-    /// Warns of an unknown key in one of KubeMQ's sections. It may be one of ours, misspelled or indented too far.
-    fn warn_of_unused_key(&mut self, path: &str, tree: &Tree, file: &str) {
+    fn add_default_address(&mut self, environment: &BTreeMap<String, String>) {
+        let Some(address) = environment.get(DEFAULT_BIND_VARIABLE).filter(|text| !text.trim().is_empty()) else {
+            return;
+        };
+
+        let origin = Origin::Environment(DEFAULT_BIND_VARIABLE.to_owned());
+        let value = RawValue { tree: Tree::Value(address.clone()), origin, line: None };
+        for key in [&keys::GRPC_BIND, &keys::API_BIND] {
+            self.values.entry(key.name).or_insert_with(|| value.clone());
+        }
+    }
+
+    fn report_misspelled_variables(&mut self, environment: &BTreeMap<String, String>) {
+        for (name, advice) in environment::misspelled(environment) {
+            let is_protection = variable_sets_protection(name, &environment[name]);
+            self.report_ignored(
+                format!("`{name}` in the environment"),
+                format!("has no effect, {advice}"),
+                is_protection,
+            );
+        }
+    }
+
+    /// Reports an unknown key in one of KubeMQ's sections. It may be one of ours, misspelled or indented too far.
+    fn report_unused_key(&mut self, path: &str, tree: &Tree, file: &str) {
         let is_near = |name: &&str| {
             head(name) == head(path) && spelling::mistyped(spelling::leaf(path), [spelling::leaf(name)]).is_some()
         };
@@ -217,15 +248,17 @@ impl RawConfig {
 
         let hint =
             meant.map(|name| format!("; if you mean `{name}`, correct its name or indentation")).unwrap_or_default();
-        let warning = format!("`{path}` in {file} has no effect in this version{hint}");
-        if sets_protection(path, tree) {
-            self.ignored_protections.push(warning.clone());
-        }
-        self.warnings.push(warning);
+        let is_address = meant.is_some_and(|name| name.to_ascii_lowercase().ends_with(".bindaddress"));
+        let is_protection = is_address || sets_protection(path, tree);
+        self.report_ignored(
+            format!("`{path}` in {file}"),
+            format!("has no effect in this version{hint}"),
+            is_protection,
+        );
     }
 
-    /// Warns of a file without any of our keys. It may still be meant for us, with the wrong indentation.
-    fn warn_of_foreign_file(&mut self, file: &str, contents: &Tree) {
+    /// Reports a file without any of our keys. It may still be meant for us, with the wrong indentation.
+    fn report_foreign_file(&mut self, file: &str, contents: &Tree) {
         let mut keys = FileKeys::default();
         keys.gather("", contents);
 
@@ -236,33 +269,31 @@ impl RawConfig {
         let is_flat = keys.found.contains_key("enable")
             && ["authentication", "authorization"].iter().any(|name| keys.lines.contains_key(*name));
 
-        let ignored = format!("{file} is ignored because it contains no kubemq keys");
-        if is_nested || is_flat {
-            let warning = format!("{ignored}; check the indentation of its security settings");
-            self.ignored_protections.push(warning.clone());
-            self.warnings.push(warning);
+        let is_protection = is_nested || is_flat;
+        let advice = if is_protection {
+            "check the indentation of its security settings"
         } else {
-            self.warnings.push(format!("{ignored}; use `--config` to specify the configuration file"));
-        }
+            "use `--config` to specify the configuration file"
+        };
+        let text = format!("is ignored because it contains no kubemq keys; {advice}");
+        self.report_ignored(file.to_owned(), text, is_protection);
     }
 
-    /// Warns of a key that is written without a value, if its default may be less safe than what was meant.
-    fn warn_of_missing_values(&mut self, file: &str, written: &FileKeys) {
-        for key in [&keys::DATA, &keys::TOKENS, &keys::POLICY] {
+    /// Reports a key that is written without a value, if its default may be less safe than what was meant.
+    fn report_missing_values(&mut self, file: &str, written: &FileKeys) {
+        for (key, is_protection) in [(&keys::DATA, false), (&keys::TOKENS, true), (&keys::POLICY, true)] {
             let path = key.name.to_ascii_lowercase();
             if let Some(line) = written.lines.get(&path)
                 && !written.found.contains_key(&path)
             {
-                self.warnings.push(format!(
-                    "`{}` in {file} (line {line}) has no effect, because it has no value; in YAML, a lone ~ means none",
-                    key.name
-                ));
+                let text = "has no effect, because it has no value; in YAML, a lone ~ means none";
+                self.report_ignored(format!("`{}` in {file} (line {line})", key.name), text.to_owned(), is_protection);
             }
         }
     }
 
-    /// Warns of the files in the default locations that are not read, because the search has found `used` first.
-    fn warn_of_shadowed_files(&mut self, sources: &Sources, used: &str) {
+    /// Reports the files in the default locations that are not read, because the search has found `used` first.
+    fn report_shadowed_files(&mut self, sources: &Sources, used: &str) {
         let mut candidates = default_files(sources).skip_while(|path| path != Path::new(used));
         let Some(first) = candidates.next() else { return };
         if sources.file.is_some() {
@@ -273,15 +304,20 @@ impl RawConfig {
         for path in candidates.filter(|path| seen.insert(path.canonicalize().ok())) {
             let Ok(Some(tree)) = file::read(&path).and_then(|text| parse_ours(&text, &path)) else { continue };
 
-            let warning = format!(
-                "{} is not used as the configuration, because {used} is found first: merge them, or choose \
-                 one with --config",
-                path.display()
+            let text = format!(
+                "is not used as the configuration, because {used} is found first: merge them, or choose one with \
+                 --config"
             );
-            if sets_protection("", &tree) {
-                self.ignored_protections.push(warning.clone());
-            }
-            self.warnings.push(warning);
+            self.report_ignored(path.display().to_string(), text, sets_protection("", &tree));
+        }
+    }
+
+    /// Warns of input that has no effect. If it asks for a protection, that is an error.
+    fn report_ignored(&mut self, location: String, text: String, is_protection: bool) {
+        if is_protection {
+            self.problems.push(Problem::of_ignored_protection(location, &text));
+        } else {
+            self.warnings.push(format!("{location} {text}"));
         }
     }
 
@@ -359,12 +395,9 @@ fn unindented(path: &str) -> Option<&str> {
     path.match_indices('.').map(|(dot, _)| &path[dot + 1..]).find(|rest| is_key(rest))
 }
 
-/// Returns the warnings about those misspelled variables that ask for authentication, a policy or TLS.
-fn misspelled_protections(environment: &BTreeMap<String, String>) -> Vec<String> {
-    let mut protections = environment.clone();
-    protections.retain(|name, text| sets_protection(&name.replace('_', "."), &Tree::Value(text.clone())));
-
-    environment::misspelled(&protections)
+/// Returns whether a variable asks for authentication, a policy or TLS.
+pub(super) fn variable_sets_protection(name: &str, text: &str) -> bool {
+    sets_protection(&name.replace('_', "."), &Tree::Value(text.to_owned()))
 }
 
 /// Returns the files that exist in the default locations, in the order in which they are tried.
@@ -432,7 +465,7 @@ fn find_file(
                 raw.warnings.extend(unquoted::warnings(&location, &text));
                 return Ok(Some((location, tree)));
             }
-            Ok(None) => raw.warn_of_foreign_file(&location, &file::parse(&text, &path).unwrap_or(Tree::Null)),
+            Ok(None) => raw.report_foreign_file(&location, &file::parse(&text, &path).unwrap_or(Tree::Null)),
             Err(text) => return Err(Problem { location, text }),
         }
     }
@@ -615,6 +648,18 @@ mod tests {
             RawValue { tree: Tree::Value("6".into()), origin: Origin::Flag("--grpc-port".into()), line: None }
         );
         assert_eq!(text(&raw, "api.port"), Some("5".into()));
+    }
+
+    #[test]
+    fn the_default_address_yields_to_the_file() {
+        let variables = [(CONFIG_VARIABLE, "api: {bindAddress: 127.0.0.1}"), (DEFAULT_BIND_VARIABLE, "::")];
+        let environment = variables.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
+
+        let raw = load(&Sources { environment, ..Sources::default() });
+
+        assert_eq!(text(&raw, "api.bindAddress").unwrap(), "127.0.0.1");
+        assert_eq!(text(&raw, "grpc.bindAddress").unwrap(), "::");
+        assert_eq!(raw.warnings, [""; 0]);
     }
 
     #[test]

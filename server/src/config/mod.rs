@@ -143,8 +143,6 @@ pub struct Config {
     pub grace: Duration,
     /// Warnings about settings that have no effect, or that protect less than they seem to.
     pub warnings: Vec<String>,
-    /// Those of the warnings that are about ignored security settings, except in bindings files.
-    pub ignored_protections: Vec<String>,
     /// The file that was read.
     pub file: Option<String>,
     settings: Vec<Setting>,

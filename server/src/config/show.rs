@@ -120,10 +120,14 @@ pub fn example() -> String {
     text
 }
 
-/// Returns whether a copy of the example must not state this key's default. Stating `requireClientId` turns a check off,
-/// stating `protocol` would hold a cluster back after its next upgrade, and stating `maxRetention` deletes unread events.
+/// Returns whether a copy of the example must not state this key's default. Stating an address opens its port to other
+/// machines, stating one of the switches turns a check off, stating `protocol` would hold a cluster back after its
+/// next upgrade, and stating `maxRetention` deletes unread events.
 fn is_commented_out(key: &Key) -> bool {
-    [keys::REQUIRE_CLIENT_ID.name, keys::PROTOCOL.name, keys::RETENTION.name].contains(&key.name)
+    let addresses = [&keys::GRPC_BIND, &keys::API_BIND, &keys::CLUSTER_BIND];
+    let switches = [&keys::TOKENS, &keys::POLICY, &keys::REQUIRE_CLIENT_ID];
+
+    addresses.into_iter().chain(switches).chain([&keys::PROTOCOL, &keys::RETENTION]).any(|other| other.name == key.name)
 }
 
 fn wrap(text: &str, width: usize) -> Vec<String> {
@@ -163,6 +167,7 @@ mod tests {
 
         let protocol = listing(&read).into_iter().find(|line| line.key == "cluster.protocol").unwrap();
         assert!(!protocol.origin.starts_with("file "), "a copy of the example would pin the protocol");
+        assert!(read.security.local_only.clients && read.security.local_only.management);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::path::Path;
 use kubemq_schema::Tree;
 
 use super::key::Key;
-use super::load::{Origin, Problem, RawConfig, RawValue};
+use super::load::{Origin, Problem, RawConfig, RawValue, variable_sets_protection};
 use super::{environment, keys};
 
 const LOOPBACK: &str = "127.0.0.1";
@@ -36,7 +36,7 @@ pub(super) fn own_variables(
 }
 
 /// Sets the values of a temporary broker whose data directory is `data`.
-pub(super) fn apply(raw: &mut RawConfig, data: &Path) {
+pub(super) fn apply(raw: &mut RawConfig, data: &Path, variables: &BTreeMap<String, String>) {
     for key in [&keys::DATA, &keys::PEERS, &keys::ROUTES, &keys::SIZE] {
         if let Some(given) = raw.values.remove(key.name) {
             discard(raw, key, &given.origin);
@@ -49,6 +49,8 @@ pub(super) fn apply(raw: &mut RawConfig, data: &Path) {
         discard(raw, &keys::BUCKET_URL, &origin);
         raw.values.retain(|name, _| !BUCKET_KEYS.iter().any(|prefix| name.starts_with(*prefix)));
     }
+
+    reject_ignored_protections(raw, variables);
 
     // A container needs another address, which only a flag may give.
     for key in [&keys::GRPC_BIND, &keys::API_BIND] {
@@ -66,6 +68,24 @@ pub(super) fn apply(raw: &mut RawConfig, data: &Path) {
     for (key, default) in [(&keys::SEGMENT, "2MiB"), (&keys::DURABILITY, "interval")] {
         if !raw.values.contains_key(key.name) {
             set(raw, key, default);
+        }
+    }
+}
+
+/// A broker that a flag puts on the network must not ignore the variables that were to protect it.
+fn reject_ignored_protections(raw: &mut RawConfig, variables: &BTreeMap<String, String>) {
+    let is_published = |key: &Key| {
+        let given = raw.values.get(key.name);
+        given.is_some_and(|given| matches!(given.origin, Origin::Flag(_)) && given.tree.text() != LOOPBACK)
+    };
+    if !is_published(&keys::GRPC_BIND) && !is_published(&keys::API_BIND) {
+        return;
+    }
+
+    for name in environment::shared_names(variables) {
+        if variable_sets_protection(name, &variables[name]) {
+            let text = "is not read by a temporary broker: use --set or --config";
+            raw.problems.push(Problem::of_ignored_protection(format!("`{name}` in the environment"), text));
         }
     }
 }

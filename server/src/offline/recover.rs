@@ -133,7 +133,7 @@ async fn check_peers(config: &Config, directory: &Directory, survivor: &Survivor
     }
 }
 
-/// Returns the settings for probing the members of a cluster that has no secret.
+/// Returns the settings for probing the members if the command was not given the cluster's settings.
 fn unconfigured(name: String) -> Cluster {
     Cluster {
         election_timeout: kubemq_raft::ELECTION_TIMEOUT,
@@ -142,7 +142,7 @@ fn unconfigured(name: String) -> Cluster {
         plan: Topology { name: String::new(), nodes: [].into(), is_replica: false, founds_alone: false },
         address: ([0, 0, 0, 0], 0).into(),
         version: versions::NEWEST,
-        protection: PeerAuth::Name,
+        protection: PeerAuth::None,
         is_explicit: false,
     }
 }

@@ -55,7 +55,10 @@ pub(crate) async fn run(source: BackupSource, directory: Directory, format: Form
 
 async fn restore(source: BackupSource, mut directory: Directory) -> Result<(Summary, ClusterId), Failure> {
     let mut input = source.open("restoring", &directory.runtime).await?;
-    directory.disk.create_dir_all(&directory.data).await.map_err(failure)?;
+    if !directory.data.exists() {
+        directory.disk.create_dir_all(&directory.data).await.map_err(failure)?;
+        crate::permissions::make_private(&directory.data);
+    }
 
     let free = directory.disk.free_space(&directory.data).await.map_err(failure)?;
     directory.log.segment_bytes = directory.log.segment_bytes.min((free / SEGMENTS_PER_DISK).max(MIN_SEGMENT_BYTES));

@@ -104,7 +104,11 @@ pub(super) async fn open(
         data_dir::repair_markers(&*disk, &data, name).await?;
     }
 
+    let is_new = !data.exists();
     let data_dir = DataDir::open(Arc::clone(&disk), data.clone()).await?;
+    if is_new {
+        crate::permissions::make_private(&data);
+    }
     let loss = power::detect_loss(&disk, &data, &boot_id).await.map_err(ServerError::Log)?;
     let is_in_cluster = match &cluster {
         Some((name, is_explicit)) => data_dir::enter_cluster(&*disk, &data, name, *is_explicit).await?,

@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use super::ServerError;
 use super::environment::NodeEnvironment;
 use crate::cluster::members::Members;
-use crate::cluster::{Cluster, PeerAuth, secret};
+use crate::cluster::{Cluster, secret};
 use crate::data_dir::power::RunningMarker;
 use crate::data_dir::quarantine::{self, Keep};
 
@@ -57,9 +57,6 @@ pub(super) async fn start(
     may_lack_entries: bool,
 ) -> Result<(Node, Management, Member, RunningMarker), ServerError> {
     let runtime = &environment.runtime;
-    if cluster.protection == PeerAuth::Name {
-        tracing::warn!("{}", super::warnings::UNPROTECTED_PEERS);
-    }
     let identity = Identity::load(Arc::clone(&environment.disk), environment.data.clone(), runtime).await;
     let identity = identity.map_err(ServerError::Log)?;
     let topology = cluster.plan.clone();

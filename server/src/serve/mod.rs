@@ -73,7 +73,6 @@ pub async fn run(
     install_crypto_provider();
     let environment = NodeEnvironment::new(&config, runtime.clone());
     let security = auth::start(&config.security, &environment.certificates, &runtime).await?;
-    security.status().set_ignored("configuration", &config.ignored_protections);
     let routing = routing::start(config.routing.as_ref(), security.status(), &runtime).await?;
     let listeners = Listeners::bind(&config)?;
     let cluster = config.cluster.take();
@@ -194,6 +193,9 @@ fn log_configuration(config: &Config) {
         Some(file) => tracing::info!("loaded configuration from {file}"),
         None if config.is_temporary => {}
         None => tracing::info!("no configuration file found, using defaults"),
+    }
+    if config.security.local_only.clients {
+        tracing::info!("serving only this machine: for others, turn on authentication or set grpc.bindAddress");
     }
     for warning in &config.warnings {
         tracing::warn!("{warning}");

@@ -8,7 +8,7 @@ use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_runtime::{Runtime, chain};
 
 use super::{routing, warnings};
-use crate::cluster::{PeerAuth, secret};
+use crate::cluster::secret;
 use crate::config::Config;
 use crate::{auth, bindings};
 
@@ -41,9 +41,6 @@ pub async fn preflight(config: &Config, runtime: &Runtime) -> Preflight {
         let loaded =
             secret::load(&cluster.protection, &cluster.name, &expiries, &ProtectionStatus::default(), runtime).await;
         found.problems.extend(loaded.err().map(|error| chain(&error).to_string()));
-        if cluster.protection == PeerAuth::Name {
-            found.warnings.push(warnings::UNPROTECTED_PEERS.to_owned());
-        }
     }
 
     let now = runtime.clock.wall();
@@ -86,7 +83,7 @@ impl Preflight {
         self.problems.extend(bindings::check(&config.bindings.all));
 
         if config.security.authenticates() {
-            for name in bindings::open_to_anyone(config.bindings.all.iter()) {
+            for name in bindings::open_to_anyone(config.bindings.all.iter(), Some(config.grpc.address.ip())) {
                 self.warnings.push(format!(
                     "the binding {name} accepts messages from the network without authentication, although the broker \
                      requires it: set `auth`, or listen on 127.0.0.1"

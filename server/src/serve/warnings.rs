@@ -6,10 +6,6 @@ use kubemq_listener::bind;
 
 use crate::auth;
 
-/// The warning for a cluster without a secret or certificates.
-pub(super) const UNPROTECTED_PEERS: &str = "the nodes authenticate each other only by the cluster's name, which is not \
-    secret: set the same CLUSTER_SECRET on every node to keep others out";
-
 /// Returns the warnings for a node whose gRPC port is at `grpc`, and whose management port is at `http`.
 pub(super) fn of_ports(security: &auth::Options, grpc: SocketAddr, http: SocketAddr) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -26,20 +22,22 @@ pub(super) fn of_ports(security: &auth::Options, grpc: SocketAddr, http: SocketA
     }
 
     let has_tls = security.certificates.is_some();
-    if bind::is_reachable_remotely(grpc) && !security.authenticates() {
+    let serves_remote_clients = bind::is_reachable_remotely(grpc) && !security.local_only.clients;
+    let serves_remote_operators = bind::is_reachable_remotely(http) && !security.local_only.management;
+    if serves_remote_clients && !security.authenticates() {
         let missing = if has_tls { "no authentication" } else { "neither TLS nor authentication" };
         warnings.push(format!(
             "{grpc} has {missing}: anyone who can reach it can read and write every message; keep the network \
-             private, or set grpc.bindAddress to 127.0.0.1"
+             private, or turn on authentication"
         ));
-    } else if bind::is_reachable_remotely(grpc) && !has_tls {
+    } else if serves_remote_clients && !has_tls {
         let secrets = if security.users.is_some() { "passwords" } else { "tokens" };
         warnings.push(format!("{grpc} has no TLS: {secrets} can be intercepted and reused"));
-    } else if bind::is_reachable_remotely(http) && !has_tls && security.users.is_some() {
+    } else if serves_remote_operators && !has_tls && security.users.is_some() {
         warnings.push(format!("{http} has no TLS: passwords can be intercepted and reused"));
     }
 
-    if security.is_api_open && !security.authenticates() && bind::is_reachable_remotely(http) {
+    if security.is_api_open && !security.authenticates() && serves_remote_operators {
         warnings.push(format!("api.open is set: anyone who can reach {http} can read and delete messages"));
     } else if security.is_api_open && security.login.is_some() && security.policy.is_none() {
         warnings.push("api.open is set: anyone who can sign in can read and delete messages".to_owned());

@@ -101,7 +101,11 @@ async fn bad_requests_name_their_field() {
 
 #[tokio::test]
 async fn kubemqctl_statistics_and_the_configuration_are_served() {
-    let settings = ["--set", "authorization.url=https://user:hush@policies.example/", "--set", "store.maxMessages=7"];
+    let settings = [
+        "--set=authorization.enable=false",
+        "--set=authorization.url=https://user:hush@policies.example/",
+        "--set=store.maxMessages=7",
+    ];
     let server =
         Server::start_with(Options { arguments: settings.map(str::to_owned).into(), ..Options::default() }).await;
     let (api, port, client) = (Api::of(&server), Rest::new(server.http()), Client::connect(&server.grpc()).await);

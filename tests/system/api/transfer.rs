@@ -1,5 +1,7 @@
 //! Guarantee: an export holds whole messages byte for byte, and an import stores them or says which it did not.
 
+use std::os::unix::fs::PermissionsExt;
+
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::message_with;
@@ -26,7 +28,12 @@ async fn exported_messages_are_imported_byte_for_byte() {
         described,
     ];
     client.fill_with(messages).await;
+    // An interrupted export of version 0.7.0 leaves such a file behind.
+    let partial = std::fs::File::create(format!("{file}.partial")).unwrap();
+    partial.set_permissions(PermissionsExt::from_mode(0o644)).unwrap();
     printed(&shell::run(&server, &["queues", "export", "orders", "--file", file], "").await, 0);
+    assert_eq!(std::fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600, "only the owner may read it");
+
     let imported = shell::run(&server, &["queues", "import", "copy", file], "").await;
     assert_eq!(shell::lines(&imported).pop().map(|it| it["stored"].clone()), Some(json!(4)), "{imported:?}");
     let content = |message| QueueMessage { channel: String::new(), attributes: None, ..message };

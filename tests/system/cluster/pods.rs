@@ -12,7 +12,6 @@ fn only_pod(port: u16) -> Options {
         ("CLUSTER_ROUTES", &format!("localhost:{port}")),
         ("CLUSTER_BIND_ADDRESS", "127.0.0.1"),
         ("CLUSTER_SIZE", "1"),
-        ("CLUSTER_REQUIRE_SECRET", "true"),
     ];
     Options { environment: variables.map(|(name, text)| (name.into(), text.into())).into(), ..Options::default() }
 }
@@ -33,4 +32,16 @@ async fn a_single_pod_founds_a_cluster_and_listens_for_peers() {
     let (_, status) = http_get(&server.http(), "/cluster").unwrap();
     assert!(status.contains(&format!("mq-0.localhost:{port}")), "{status}");
     std::net::TcpListener::bind(("127.0.0.1", port)).expect_err("the node listens on its peer port");
+}
+
+#[tokio::test]
+async fn pods_without_a_secret_do_not_start_and_name_the_upgrade_step() {
+    let (_reserved_port, port) = free_port();
+    let mut options = only_pod(port);
+    options.environment.insert("CLUSTER_SIZE".to_owned(), "3".to_owned());
+
+    let failure = Server::expect_startup_failure(options).await;
+
+    let step = r#"set CLUSTER_SECONDARY_SECRET to "the cluster with the name kubemq""#;
+    assert!(failure.output.contains(step), "{failure:?}");
 }

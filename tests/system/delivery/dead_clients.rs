@@ -20,7 +20,8 @@ ip link set near up
 there ip addr add 10.99.0.2/24 dev far
 there ip link set far up
 
-"$0" server --data "$1/data" --grpc-port 50000 --http-port 8080 --set compatibility=strict > "$1/server" 2>&1 &
+"$0" server --data "$1/data" --grpc-port 50000 --http-port 8080 --set compatibility=strict \
+    --set grpc.bindAddress=:: > "$1/server" 2>&1 &
 until "$0" ping --address 127.0.0.1:50000 > "$1/ping" 2>&1; do sleep 0.1; done
 es() { "$0" events_store "$@" --output json; }
 

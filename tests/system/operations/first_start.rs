@@ -1,5 +1,6 @@
 //! The first start on a developer's machine, among the files and variables of an application.
 
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
@@ -28,6 +29,16 @@ async fn hidden_files_do_not_block_an_empty_directory() {
     for name in names {
         assert_eq!(read(&data.path().join(name)), "mine");
     }
+}
+
+#[tokio::test]
+async fn only_its_owner_can_enter_a_new_data_directory() {
+    let parent = tempfile::tempdir().unwrap();
+    let data = parent.path().join("data");
+
+    let _server = Server::start_with(on(&data)).await;
+
+    assert_eq!(data.metadata().unwrap().permissions().mode() & 0o777, 0o700);
 }
 
 #[tokio::test]

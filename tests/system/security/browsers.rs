@@ -3,8 +3,7 @@
 
 use kubemq_tests::http_source::WithHttpSource;
 use kubemq_tests::secured::SecurityFiles;
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Options, Server, wait_until};
+use kubemq_tests::{Options, Server};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
@@ -85,19 +84,6 @@ async fn browser_passes_its_token_as_a_subprotocol_or_in_the_query() {
     assert!(by_protocol.1.contains("sec-websocket-protocol: bearer\r\n"), "{}", by_protocol.1);
     let ordinary = format!("https://{}/ping?access_token={token}", server.rest());
     assert_eq!(files.curl(&[&ordinary]).await.0, 401, "only a WebSocket takes a token from the query");
-}
-
-#[tokio::test]
-async fn open_http_source_on_an_authenticating_broker_causes_a_warning() {
-    let files = SecurityFiles::create(&[]);
-    let bindings = "bindings:\n  - name: hook\n    source: {kind: http, properties: {methods: post, path: /, listen: \
-         '0.0.0.0:0'}}\n    target: {kind: kubemq.queue, properties: {channel: q}}\n";
-    std::fs::write(files.path("bindings.yaml"), bindings).unwrap();
-    let mut options = files.options(&[]);
-    options.arguments.extend(["--bindings".to_owned(), files.path("bindings.yaml").display().to_string()]);
-    let server = Server::start_with(options).await;
-    let expected = "accepts messages from the network without authentication";
-    wait_until("the warning", WAIT_TIMEOUT, async || server.log().contains(expected).then_some(())).await;
 }
 
 #[tokio::test]

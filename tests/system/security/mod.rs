@@ -5,6 +5,9 @@ mod browsers;
 mod certificate_expiry;
 mod certificates;
 mod identities;
+mod ignored_settings;
+#[cfg(target_os = "linux")]
+mod local_only;
 mod long_jobs;
 mod malformed_input;
 mod manual;
@@ -14,3 +17,4 @@ mod reporting;
 mod revocation;
 mod secret_rotation;
 pub(crate) mod users;
+mod webhooks;

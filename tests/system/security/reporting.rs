@@ -141,41 +141,6 @@ async fn a_mistyped_key_list_is_reported_and_the_old_key_stays() {
     assert!(summary.contains("not a JSON list") && !summary.contains(old.trim()), "{summary}");
 }
 
-#[tokio::test]
-async fn ignored_security_settings_show_until_they_are_removed() {
-    let directory = tempfile::tempdir().unwrap();
-    let config = directory.path().join("config.yaml");
-    let bindings = directory.path().join("hooks.yaml");
-    let text = "connectors: {files: hooks.yaml, authentication: {enable: true}}\nauthorization: {filePath: p.json}";
-    std::fs::write(&config, text).unwrap();
-    std::fs::write(&bindings, "bindings:\nauthentication: {enable: true}").unwrap();
-    let arguments = vec![format!("--config={}", config.display())];
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
-    let api = Api::of(&server);
-
-    let count = |overview: &Value| summaries(overview, "protection_ignored").matches("ignores settings").count();
-    api.get_when("/overview", |overview| count(overview) == 3).await;
-    server.wait_for_log("`authentication` (line 2) has no effect in a bindings file").await;
-
-    std::fs::write(&bindings, "bindings:").unwrap();
-    api.get_when("/overview", |overview| count(overview) == 2).await;
-}
-
-#[tokio::test]
-async fn authentication_in_an_ignored_file_or_variable_shows_in_the_overview() {
-    let variables = [
-        ("CONFIG", "kubemq: {authentication: {enable: true}}"),
-        ("AUTHENTICATION_ENABLED", "true"),
-        ("AUTHORIZATION_ENABLED", "false"),
-    ];
-    let environment = variables.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
-
-    let summary = listed(&Api::of(&server), "protection_ignored").await;
-    assert!(summary.contains("check the indentation") && summary.contains("AUTHENTICATION_ENABLED"), "{summary}");
-    assert!(!summary.contains("AUTHORIZATION_ENABLED"), "{summary}");
-}
-
 /// Nodes up to 0.6.0 verify only with the mark, and may still be in the cluster.
 #[tokio::test]
 async fn a_token_is_signed_with_the_byte_order_mark_of_its_key() {

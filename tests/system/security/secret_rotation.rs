@@ -5,7 +5,8 @@ use kubemq_tests::process::Options;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
-const OLD: &str = "the secret that has leaked";
+/// What pods without a secret used up to version 0.7.0. Their upgrade is a rotation away from it.
+const OLD: &str = "the cluster with the name kubemq";
 const NEW: &str = "the secret that replaces it";
 
 fn set_secrets(options: &mut Options, secrets: &[&str]) {

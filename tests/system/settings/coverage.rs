@@ -21,7 +21,6 @@ const TESTED_ELSEWHERE: &[(&str, &str)] = &[
     ("cluster.electionTimeoutMilliseconds", "a_silent_leader_stays_for_the_configured_election_timeout"),
     ("cluster.protocol", "what_an_older_member_would_ignore_waits_for_the_upgrade"),
     ("cluster.replica", "replica_serves_clients_and_is_not_part_of_the_quorum"),
-    ("cluster.requireSecret", "a_single_pod_founds_a_cluster_and_listens_for_peers"),
     ("cluster.routes", "a_single_pod_founds_a_cluster_and_listens_for_peers"),
     ("cluster.secondarySecret", "secret_is_rotated_under_load"),
     ("cluster.size", "a_single_pod_founds_a_cluster_and_listens_for_peers"),

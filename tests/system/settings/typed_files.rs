@@ -143,10 +143,11 @@ fn a_value_that_is_not_read_as_it_looks_causes_a_warning() {
     let directory = tempfile::tempdir().unwrap();
 
     for (text, expected) in [
-        ("authentication: {jwtConfig: {key: [hush1, hush2]}}", "joined into one secret: put the whole list in quotes"),
+        (
+            "authentication: {enable: false, jwtConfig: {key: [hush1, hush2]}}",
+            "joined into one secret: put the whole list in quotes",
+        ),
         ("cluster: {secret: [hush1, hush2]}", "joined into one secret: `cluster.secret`"),
-        ("authentication:\n  enable:", "(line 2) has no effect, because it has no value"),
-        ("authentication:\nenable: true", "check the indentation"),
         ("security: {realm: shop}", "use `--config`"),
         ("store: {storePath: ~}", "a lone ~"),
         ("store: {storePath: $HOME/data}", "a path cannot have variables"),

@@ -72,10 +72,17 @@ impl<'a> Login<'a> {
         peer: ConnectionInfo,
         own_address: Address,
     ) -> Result<Self, End> {
-        let caller = match port.admission.security.requires_login() {
-            true => None,
-            false => Some(port.admission.authenticate_connection(None, &peer).await.map_err(|_| End::Closed)?),
+        let security = &port.admission.security;
+        let caller = if peer.is_rejected_as_remote {
+            // The connection stays open, without a caller, so that the responses can say why.
+            security.reject_remote(&peer).await;
+            None
+        } else if security.requires_login() {
+            None
+        } else {
+            Some(port.admission.authenticate_connection(None, &peer).await.map_err(|_| End::Closed)?)
         };
+
         Ok(Self {
             port,
             connection: KafkaConnection::default(),
@@ -99,6 +106,14 @@ impl<'a> Login<'a> {
         self.caller.is_some()
     }
 
+    pub(super) fn is_rejected_as_remote(&self) -> bool {
+        self.peer.is_rejected_as_remote
+    }
+
+    pub(super) fn own_address(&self) -> &Address {
+        &self.own_address
+    }
+
     pub(super) fn expects_bare_message(&self) -> bool {
         self.exchange.as_ref().is_some_and(|exchange| exchange.is_bare)
     }
@@ -111,7 +126,7 @@ impl<'a> Login<'a> {
     /// Returns what a request that needs a login is served with.
     pub(super) fn context(&mut self, header: &Header) -> Result<&Context<'a>, End> {
         let (Some(caller), None) = (&self.caller, &self.exchange) else {
-            return Err(End::NotLoggedIn(header.api.name()));
+            return Err(if self.is_rejected_as_remote() { End::Closed } else { End::NotLoggedIn(header.api.name()) });
         };
 
         let is_new = self.context.is_none();

@@ -21,7 +21,7 @@ use kubemq_node::session::{Gateway, OpenSocket};
 use kubemq_node::types::kafka::Address;
 use kubemq_runtime::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use kubemq_runtime::{Clock, Instant};
-use kubemq_wire::auth::ConnectionInfo;
+use kubemq_wire::auth::{self, ConnectionInfo};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::ReadHalf;
 
@@ -47,7 +47,8 @@ const TCP_KEEPALIVE_TIME: Duration = Duration::from_secs(60);
 /// Serves a connection until it ends.
 pub(crate) async fn serve(port: &Port, gateway: Gateway, stream: Stream, peer: Peer) {
     let socket = OpenSocket::default();
-    let info = ConnectionInfo { socket: Some(socket.socket()), ..port.admission.security.connection_info(&peer) };
+    let info = port.admission.security.connection_info(auth::Port::Kafka, &peer);
+    let info = ConnectionInfo { socket: Some(socket.socket()), ..info };
     let result = tokio::select! {
         biased;
         () = std::future::poll_fn(|cx| socket.poll_disconnected(cx)) => return,
@@ -217,6 +218,9 @@ impl<'a> Requests<'a> {
                 let response = Box::pin(self.login.authenticate(&request.auth_bytes)).await?;
                 login_error = response.error_code;
                 Response::new(header, &response)
+            }
+            request if self.login.is_rejected_as_remote() => {
+                handlers::remote::reject(header, request, self.login.own_address()).ok_or(End::Closed)?
             }
             request => {
                 // Other requests take effect even if their client leaves at once.

@@ -11,7 +11,7 @@ use crate::protocol::messages::{
 
 /// The kinds of coordinator.
 const GROUP_KEY: i8 = 0;
-const TRANSACTION_KEY: i8 = 1;
+pub(super) const TRANSACTION_KEY: i8 = 1;
 /// Kafka's log of commits. It is never created automatically, because a lag monitor would read an empty topic and report
 /// that no group is behind.
 const OFFSETS_TOPIC: &str = "__consumer_offsets";

@@ -13,6 +13,7 @@ mod metadata;
 mod offsets;
 pub(crate) mod produce;
 mod producers;
+pub(crate) mod remote;
 mod topics;
 mod transactions;
 mod unsupported;

@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 
 /// The max length of a reported cause. The log has all of it.
 const MAX_CAUSE_CHARS: usize = 1000;
-/// The max number of ignored settings that are reported for one part of the configuration.
-const MAX_IGNORED: usize = 5;
 
 /// The state of one node's protections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,8 +19,6 @@ pub struct ProtectionReport {
     pub policy_checksum: Option<u32>,
     /// The bindings that accept messages from anyone on the network, although the broker authenticates its clients.
     pub open_bindings: BTreeSet<String>,
-    /// Warnings about security settings that have no effect, by the part of the configuration that has them.
-    pub ignored: BTreeMap<String, Vec<String>>,
     /// Whether the node cannot admit any client, because it has no token keys or no policy yet.
     pub is_incomplete: bool,
 }
@@ -60,12 +56,6 @@ impl ProtectionStatus {
     /// Sets [`ProtectionReport::open_bindings`].
     pub fn set_open_bindings(&self, names: BTreeSet<String>) {
         self.0.lock().open_bindings = names;
-    }
-
-    /// Replaces one part of [`ProtectionReport::ignored`].
-    pub fn set_ignored(&self, part: &str, warnings: &[String]) {
-        let reported = warnings.iter().take(MAX_IGNORED).map(|text| text.chars().take(MAX_CAUSE_CHARS).collect());
-        self.0.lock().ignored.insert(part.to_owned(), reported.collect());
     }
 
     /// Sets [`ProtectionReport::is_incomplete`].

@@ -17,9 +17,6 @@ pub(super) fn findings(call: &Call, reports: &Reports, names: &NodeNames) -> Vec
         for (what, failure) in &report.protections.load_failures {
             findings.push(of_load_failure(call, names.of(*node), what, failure));
         }
-        for warning in report.protections.ignored.values().flatten() {
-            findings.push(of_ignored_setting(call, names.of(*node), warning));
-        }
     }
 
     findings.extend(of_differing_policies(reports, names));
@@ -40,14 +37,6 @@ fn of_load_failure(call: &Call, node: String, what: &str, failure: &LoadFailure)
         finding(FindingCode::ReloadFailed, Severity::Error, summary, "Fix the cause; the node retries by itself.")
     };
     Finding { subject: Some(node), ..found }
-}
-
-fn of_ignored_setting(call: &Call, node: String, warning: &str) -> Finding {
-    let cause = if call.is_admin() { warning } else { "see its log" };
-    let summary = format!("Node {node} ignores settings for authentication, authorization or TLS: {cause}.");
-    let advice = "They protect nothing. Correct or remove them, and restart the node.";
-
-    Finding { subject: Some(node), ..finding(FindingCode::ProtectionIgnored, Severity::Warning, summary, advice) }
 }
 
 /// Compares only the nodes that respond, because a stopped node reads the policy again when it starts.

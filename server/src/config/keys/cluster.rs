@@ -56,8 +56,8 @@ keys! {
         env: &["CLUSTER_SIZE"],
         kind: Kind::Number { min: 0, max: 9, unit: "nodes" },
         default: "0",
-        doc: "The number of nodes when `cluster.routes` is used; 0 means three. With 1, the node runs standalone, \
-             unless it has routes and a secret or certificates: then it is a cluster of one that other nodes can join.",
+        doc: "The number of nodes when `cluster.routes` is used; 0 means three. With 1, a node that has routes \
+             is a cluster of one that other nodes can join, and any other node runs standalone.",
         since: "0.3",
     }
 
@@ -110,7 +110,8 @@ keys! {
         kind: Kind::Secret,
         default: "",
         doc: "The shared secret with which nodes authenticate each other and encrypt their traffic. It must be the \
-             same on every node and at least 16 characters long; `openssl rand -hex 32` generates one.",
+             same on every node and at least 16 characters long; `openssl rand -hex 32` generates one. A \
+             cluster needs it or certificates, unless its nodes listen only on localhost.",
         since: "0.3",
     }
 
@@ -142,17 +143,6 @@ keys! {
         kind: Kind::File,
         default: "",
         doc: "A file that contains the second secret, as an alternative to `cluster.secondarySecret`.",
-        since: "0.3",
-    }
-
-    REQUIRE_SECRET {
-        name: "cluster.requireSecret",
-        aliases: &[],
-        env: &["CLUSTER_REQUIRE_SECRET"],
-        kind: Kind::Switch,
-        default: "false",
-        doc: "Whether a node with `cluster.routes` fails to start if it has neither a secret nor certificates. \
-             Otherwise it uses the cluster's name as the secret. The Helm chart sets this.",
         since: "0.3",
     }
 

@@ -16,7 +16,7 @@ use super::check::Checked;
 use super::key::Key;
 use super::keys;
 use super::load::{Origin, Problem};
-use crate::auth::{Certificates, LoginOptions, Options, PolicyOptions, Source};
+use crate::auth::{Certificates, LocalOnlyPorts, LoginOptions, Options, PolicyOptions, Source};
 
 const ENCODING_ADVICE: &str = "in a user name or password, write `/` as %2F, `?` as %3F and `#` as %23";
 
@@ -72,7 +72,7 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         }
     }
 
-    let options = Options {
+    let mut options = Options {
         certificates,
         client_id_from_certificate: checked.is_on(&keys::CERTIFICATES_NAME_CLIENTS),
         tokens,
@@ -85,6 +85,7 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         is_api_open: checked.is_on(&keys::API_OPEN),
         admins: checked.list(&keys::API_ADMINS),
         hosts: checked.list(&keys::API_HOSTS),
+        local_only: LocalOnlyPorts::default(),
         certificate_name: match checked.text(&keys::CERTIFICATE_NAME).as_str() {
             "uri" => NameField::Uri,
             "dns" => NameField::Dns,
@@ -92,6 +93,11 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
             _ => NameField::CommonName,
         },
     };
+    if !options.authenticates() {
+        let is_unset = |key: &Key| checked.origin(key) == Some(&Origin::Default);
+        options.local_only =
+            LocalOnlyPorts { clients: is_unset(&keys::GRPC_BIND), management: is_unset(&keys::API_BIND) };
+    }
 
     let uses_provider = options.tokens.is_some() && tokens::is_oidc(checked);
     let is_deliberate = checked.origin(&keys::REQUIRE_CLIENT_ID) != Some(&Origin::Default);
@@ -116,11 +122,11 @@ pub(super) fn needs_named_tokens(checked: &Checked) -> bool {
         && !is_named_by_certificate
 }
 
-/// Returns warnings about protections that are configured but not enabled, a weak token secret, and values that are
+/// Returns warnings about protections that are configured but turned off, a weak token secret, and values that are
 /// probably not read as they were meant.
 pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
     let mut warnings: Vec<String> =
-        SWITCHES.iter().flat_map(|(switch, effect)| disabled(checked, switch, effect)).collect();
+        SWITCHES.iter().flat_map(|(switch, effect)| turned_off(checked, switch, effect)).collect();
     warnings.extend(tokens::warnings(checked, options));
     warnings.extend(users::warnings(options));
     for key in [&keys::TOKEN_KEY_URL, &keys::POLICY_URL] {
@@ -139,25 +145,42 @@ pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
     warnings
 }
 
-/// Returns a warning for each protection that is configured, but was neither turned on nor explicitly off.
-pub(super) fn never_enabled(checked: &Checked) -> Vec<String> {
-    let unset = SWITCHES.iter().filter(|(switch, _)| checked.origin(switch) == Some(&Origin::Default));
-    unset.filter_map(|(switch, effect)| disabled(checked, switch, effect).into_iter().next()).collect()
+/// Returns an error for each protection that is configured, but was neither turned on nor explicitly off.
+pub(super) fn never_enabled(checked: &Checked) -> Vec<Problem> {
+    let problem = |key: &Key, text: String| Problem { location: format!("`{}`", key.name), text };
+    let mut problems = Vec::new();
+
+    for (switch, effect) in SWITCHES.iter().filter(|(switch, _)| checked.origin(switch) == Some(&Origin::Default)) {
+        if let Some(key) = keys::all().find(|key| is_set_beside(checked, key, switch)) {
+            let text = format!("is set, but {effect}: set `{}` to true, or to false if that is intended", switch.name);
+            problems.push(problem(key, text));
+        }
+    }
+
+    let has_client_ca = [&keys::CLIENT_CA, &keys::CLIENT_CA_FILE].iter().any(|key| checked.is_changed(key));
+    if checked.is_changed(&keys::CERTIFICATE_NAME) && !has_client_ca {
+        let text = "is set, but no client certificate is required: set `security.ca.filename`, or remove this key";
+        problems.push(problem(&keys::CERTIFICATE_NAME, text.to_owned()));
+    }
+    problems
 }
 
-/// Returns a warning for each key that is set in the section of a switch that is off. If it was turned off explicitly,
-/// only a token key or a policy causes one.
-fn disabled(checked: &Checked, switch: &Key, effect: &str) -> Vec<String> {
+/// Returns a warning for each token key or policy whose switch is off.
+fn turned_off(checked: &Checked, switch: &Key, effect: &str) -> Vec<String> {
     if checked.is_on(switch) {
         return Vec::new();
     }
 
-    let is_explicit = checked.origin(switch) != Some(&Origin::Default);
-    let suspects = if is_explicit { SOURCES.to_vec() } else { keys::all().collect() };
-
-    let section = switch.name.trim_end_matches("enable");
-    let given = suspects.into_iter().filter(|key| key.name.starts_with(section) && checked.is_changed(key));
+    let given = SOURCES.iter().filter(|key| is_set_beside(checked, key, switch));
     given.map(|key| format!("`{}` is set, but {effect}: set `{}: true`", key.name, switch.name)).collect()
+}
+
+/// Returns whether a key is set, and is in the section of the switch.
+fn is_set_beside(checked: &Checked, key: &Key, switch: &Key) -> bool {
+    // Some defaults follow other settings, so a changed value may not be the operator's.
+    let is_set = checked.is_changed(key) && checked.origin(key) != Some(&Origin::Default);
+
+    is_set && key.name.starts_with(switch.name.trim_end_matches("enable"))
 }
 
 /// Returns whether one of the keys has an invalid value. That is already an error, so it is not also called missing.
@@ -245,7 +268,7 @@ fn policy(checked: &Checked) -> CheckResult<PolicyOptions> {
 
 #[cfg(test)]
 mod tests {
-    use crate::auth::{Options, Source};
+    use crate::auth::{LocalOnlyPorts, Options, Source};
     use crate::config::{Config, Sources};
 
     pub(super) fn with(given: &str) -> Result<Options, String> {
@@ -286,7 +309,10 @@ mod tests {
                 "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a",
                 "`authentication.jwtConfig.audience`: is required",
             ),
-            ("AUTHENTICATION_USERS=1", "requires `authentication.enable: true`"),
+            ("AUTHENTICATION_USERS=1", "set `authentication.enable` to true"),
+            ("AUTHENTICATION_JWT_CONFIG_KEY=hush", "`authentication.jwtConfig.key`: is set, but no token is required"),
+            ("AUTHORIZATION_FILE_PATH=p.json", "`authorization.filePath`: is set, but the policy is not applied"),
+            ("SECURITY_CERTIFICATE_NAME=uri", "no client certificate is required"),
             ("AUTHENTICATION_ADMIN_PASSWORD=hush-hush-hush", "requires `authentication.users: true`"),
             ("AUTHENTICATION_ENABLE=1 AUTHENTICATION_USERS=1 AUTHENTICATION_ADMIN_PASSWORD=hush", "12 to 256"),
             (
@@ -324,8 +350,7 @@ mod tests {
     fn half_a_protection_and_a_short_secret_are_warned_about_by_name() {
         let short = format!("{HS256} AUTHENTICATION_JWT_CONFIG_KEY=hush");
         let rows = [
-            ("AUTHENTICATION_JWT_CONFIG_KEY=hush", "`authentication.jwtConfig.key` is set, but no token is required"),
-            ("AUTHORIZATION_FILE_PATH=p.json", "`authorization.filePath` is set, but the policy is not applied"),
+            ("AUTHORIZATION_ENABLE=0 AUTHORIZATION_FILE_PATH=p", "`authorization.filePath` is set, but the policy"),
             ("AUTHENTICATION_ENABLE=0 AUTHENTICATION_USERS=1", "`authentication.users` is set, but no token"),
             ("AUTHENTICATION_ENABLE=1 AUTHENTICATION_USERS=1", "no admin can log in"),
             ("API_HOSTS=*.example", "the entry `*.example` in `api.hosts` never matches"),
@@ -436,6 +461,22 @@ mod tests {
         assert_eq!(certificates.key, Source::File("k.pem".into()));
         assert_eq!(options.policy.unwrap().source, Source::File("p.json".into()));
         assert!(options.tokens.is_none() && options.client_id_from_certificate && !options.metrics_are_public);
-        assert_eq!(with("AUTHENTICATION_JWT_CONFIG_KEY=hush").unwrap().tokens, None, "authentication is not enabled");
+        assert_eq!(with("AUTHENTICATION_ENABLE=0 AUTHENTICATION_JWT_CONFIG_KEY=hush").unwrap().tokens, None);
+    }
+
+    #[test]
+    fn a_port_serves_other_machines_only_with_authentication_or_an_address() {
+        let rows = [
+            ("", true, true),
+            ("AUTHENTICATION_ENABLE=0 SECURITY_CERT_DATA=c SECURITY_KEY_DATA=k API_OPEN=1", true, true),
+            ("GRPC_BIND_ADDRESS=::", false, true),
+            ("API_BIND_ADDRESS=::", true, false),
+            ("KUBEMQ_DEFAULT_BIND_ADDRESS=::", false, false),
+            ("AUTHENTICATION_ENABLE=1 AUTHENTICATION_USERS=1", false, false),
+            ("SECURITY_CERT_DATA=c SECURITY_KEY_DATA=k SECURITY_CA_DATA=a", false, false),
+        ];
+        for (given, clients, management) in rows {
+            assert_eq!(with(given).unwrap().local_only, LocalOnlyPorts { clients, management }, "{given}");
+        }
     }
 }

@@ -16,9 +16,6 @@ pub(super) fn options(checked: &Checked) -> CheckResult<UserOptions> {
     if !password.is_empty() && checked.origin(&keys::USERS) == Some(&Origin::Default) {
         return Err((&keys::ADMIN_PASSWORD, "requires `authentication.users: true`".to_owned()));
     }
-    if has_users && checked.origin(&keys::TOKENS) == Some(&Origin::Default) {
-        return Err((&keys::USERS, "requires `authentication.enable: true`".to_owned()));
-    }
     if !has_users || !checked.is_on(&keys::TOKENS) {
         return Ok(None);
     }

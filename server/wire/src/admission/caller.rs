@@ -34,8 +34,13 @@ impl Admission {
     /// authorizes its operations by the resulting [`Caller::identity`].
     pub(crate) async fn authenticate(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
         let peer = call.extensions.get::<ConnectionInfo>().map_or_else(Cow::default, Cow::Borrowed);
-        let authenticate = || self.security.authenticate(call.headers, &peer);
+        if peer.is_rejected_as_remote {
+            return Err(Rejection::AuthenticationFailed(
+                Box::pin(self.security.reject_remote(&peer)).await.to_string(),
+            ));
+        }
 
+        let authenticate = || self.security.authenticate(call.headers, &peer);
         let authenticated = if call.is_public {
             Authenticated::default()
         } else if let Ok(authenticated) = authenticate() {

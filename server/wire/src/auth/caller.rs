@@ -21,8 +21,10 @@ pub struct ConnectionInfo {
     pub address: Option<IpAddr>,
     /// The name in the client's verified certificate.
     pub certificate: Option<Arc<str>>,
-    /// Whether the client connected to a port that only this machine can reach.
+    /// Whether the client is on this machine, and connected to a port that serves no other.
     pub is_loopback_port: bool,
+    /// Whether the client is on another machine, and connected to a port that serves only this one.
+    pub is_rejected_as_remote: bool,
 }
 
 /// The result of authenticating a caller.

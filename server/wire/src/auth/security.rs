@@ -17,7 +17,7 @@ use kubemq_runtime::{Clock, Runtime};
 
 use super::tokens::{CLOCK_SKEW_SECONDS, Claims, TokenError};
 use super::users::{ADMIN, Credentials, ScramExchange, Users};
-use super::{AuthFailures, Authenticated, ConnectionInfo, LoginOptions, NANOS_PER_SECOND, Verifier};
+use super::{AuthFailures, Authenticated, ConnectionInfo, LocalOnlyPorts, LoginOptions, NANOS_PER_SECOND, Verifier};
 
 /// The port that a connection arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,6 +82,8 @@ pub struct SecuritySettings {
     pub admins: Vec<String>,
     /// The accepted host names, in addition to addresses and `localhost`.
     pub hosts: Vec<String>,
+    /// The ports that serve only this machine.
+    pub local_only: LocalOnlyPorts,
 }
 
 impl SecuritySettings {
@@ -106,6 +108,7 @@ impl SecuritySettings {
             metrics_are_public: true,
             admins: Vec::new(),
             hosts: Vec::new(),
+            local_only: LocalOnlyPorts::default(),
         }
     }
 }
@@ -140,12 +143,23 @@ impl Security {
     }
 
     /// Returns what the calls of a new connection know about their client.
-    pub fn connection_info(&self, peer: &Peer) -> ConnectionInfo {
+    pub fn connection_info(&self, port: Port, peer: &Peer) -> ConnectionInfo {
+        let is_local_only = self.is_local_only(port);
+
         ConnectionInfo {
             address: Some(peer.address),
             certificate: peer.certificate.as_ref().and_then(|leaf| certificate_name(leaf, self.0.certificate_name)),
-            is_loopback_port: peer.is_loopback_port,
+            is_loopback_port: peer.is_loopback_port || (is_local_only && peer.is_local),
+            is_rejected_as_remote: is_local_only && !peer.is_local,
             ..ConnectionInfo::default()
+        }
+    }
+
+    /// Returns whether a port rejects callers on other machines.
+    pub fn is_local_only(&self, port: Port) -> bool {
+        match port {
+            Port::Grpc | Port::Rest | Port::Kafka => self.0.local_only.clients,
+            Port::Management => self.0.local_only.management,
         }
     }
 

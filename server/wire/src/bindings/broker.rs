@@ -60,7 +60,12 @@ impl NodeBroker {
     /// Makes the ports of bindings share the node's ingest budget and security settings.
     #[must_use]
     pub fn with_ports(self, security: &Security, ingest: IngestBudget) -> Self {
-        let ports = PortSettings { ingest, hosts: security.hosts().to_vec(), authenticates: security.authenticates() };
+        let ports = PortSettings {
+            ingest,
+            hosts: security.hosts().to_vec(),
+            authenticates: security.authenticates(),
+            interface: (!security.is_local_only(auth::Port::Grpc)).then(|| self.address.ip()),
+        };
         Self { ports, ..self }
     }
 }

@@ -153,7 +153,7 @@ fn open_connection(admission: Arc<Admission>, routes: Routes, options: GrpcOptio
         let clock = admission.runtime.clock.clone();
         let stream = MonitoredConnection::new(JoinedIo::new(stream, group), clock.clone(), options.connections.clone())
             .with_dead_client_detection(&dead_client_detector, endpoints);
-        let mut info = stream.info(admission.security.connection_info(&peer));
+        let mut info = stream.info(admission.security.connection_info(Port::Grpc, &peer));
         let connection = info.connection.clone();
         let stream = Keepalive::new(stream, connection, clock, options.keepalive_interval, options.keepalive_timeout);
         let stream = Disconnectable::new(stream, &mut info);

@@ -121,7 +121,7 @@ fn open_connection(admission: Arc<Admission>, options: RestOptions) -> Open {
     let shared = LazyLock::new(move || Endpoints::new(admission, options));
     Arc::new(move |io, peer, _| {
         let endpoints = shared.clone();
-        let mut info = security.connection_info(&peer);
+        let mut info = security.connection_info(Port::Rest, &peer);
         let io = Disconnectable::new(io, &mut info);
         let flushes = FlushCounter::default();
         let io = FlushCountingIo { io, flushes: flushes.clone() };

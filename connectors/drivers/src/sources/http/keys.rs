@@ -40,12 +40,7 @@ fn parse_digest(text: &str) -> Option<Digest> {
 /// Returns the warnings about a source's settings.
 pub(super) fn warnings(values: &Values) -> Vec<String> {
     let auth = values.text("auth");
-    let used_by =
-        [("auth_keys", &["api-key", "basic", "hmac"][..]), ("jwt_key", &["jwt"]), ("client_authority", &["mtls"])];
-    let unused = used_by.into_iter().filter(|(name, methods)| values.has(name) && !methods.contains(&auth));
-    let mut warnings: Vec<String> = unused
-        .map(|(name, methods)| format!("`{name}` is set, but is not enforced: set `auth` to {}", methods.join(" or ")))
-        .collect();
+    let mut warnings: Vec<String> = super::access::unenforced_credentials(values).collect();
     let origins = values.list("allowed_origins");
     warnings.extend(origins.into_iter().filter_map(|origin| origin_warning("allowed_origins", origin)));
     let keys = configured(values);

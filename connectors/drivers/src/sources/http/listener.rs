@@ -74,7 +74,7 @@ impl Registration {
         if let Some((other, method)) =
             handlers.values().find_map(|(other, handler)| Some((handler, other.conflict(&route)?)))
         {
-            return Err(Failure::permanent(super::route_taken(&other.config.binding, method, address)));
+            return Err(Failure::permanent(super::route_taken(&other.config.binding, method, address.port())));
         }
         let id = handlers.last_key_value().map_or(0, |(last, _)| last + 1);
         handlers.insert(id, (route, handler));

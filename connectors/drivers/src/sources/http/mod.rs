@@ -12,9 +12,9 @@ use futures_util::FutureExt as _;
 use kubemq_connectors::describe::Placement;
 use kubemq_connectors::{Failure, Field, KindInfo, Settings, Sink, Source, SourceKind, Values};
 use kubemq_listener::bind::is_reachable_remotely;
-use kubemq_listener::loopback;
 use tokio_util::sync::CancellationToken;
 
+use self::access::Listen;
 use self::caller::Auth;
 use self::handler::{HandlerConfig, RouteHandler};
 use self::listener::Registration;
@@ -23,6 +23,7 @@ use self::record::Recorder;
 use self::route::Route;
 use self::tls::Tls;
 
+mod access;
 mod caller;
 mod handler;
 mod keys;
@@ -48,7 +49,8 @@ pub const KIND: SourceKind = SourceKind {
         example: "methods: post\npath: /orders\nlisten: 127.0.0.1:8083",
         local_placement: Some(Placement::EveryNode),
         warnings: keys::warnings,
-        is_open,
+        is_open: access::is_open,
+        missing_protection: access::missing_protection,
         conflict: route_conflict,
         ..KindInfo::DEFAULTS
     },
@@ -71,8 +73,9 @@ const FIELDS: &[Field] = &[
         "dynamic_mapping",
         "whether to append the path to the channel name: path `/a/b` and channel `q` give `q.a.b`",
     ),
-    Field::text("listen", "the address and port to listen on; bindings with the same value share one listener")
-        .default("0.0.0.0:8083")
+    Field::text("listen", "the address and port to listen on; bindings with the same value share one listener. Without an \
+         address, the source follows `grpc.bindAddress`, and listens on 127.0.0.1 if the broker serves only its own machine")
+        .default(":8083")
         .example("127.0.0.1:8083"),
     Field::text("tls_certificate", "the server certificate, in PEM; if unset, TLS is off"),
     Field::text("tls_key", "private key of the server certificate, in PEM").secret(),
@@ -86,7 +89,8 @@ const FIELDS: &[Field] = &[
          and `*` all. Other origins are rejected with 403",
     )
     .default("local"),
-    Field::choice("auth", &["none", "api-key", "basic", "jwt", "hmac", "mtls"], "how callers authenticate")
+    Field::choice("auth", &["none", "api-key", "basic", "jwt", "hmac", "mtls"], "how callers authenticate. If the broker has authentication, it must be given, unless `listen` names a \
+         loopback address")
         .default("none"),
     Field::text(
         "auth_header",
@@ -189,7 +193,12 @@ struct HttpSource {
 impl HttpSource {
     fn new(settings: &Settings) -> Result<Self, Failure> {
         let values = &settings.values;
-        let address = loopback::confine(listen_address(values)?);
+        let port = settings.local_broker.as_ref().map(|broker| broker.port_settings()).unwrap_or_default();
+        let address = Listen::read(values)?.address(port.interface);
+        if let Some(reason) = access::missing_protection(values, port.authenticates) {
+            return Err(Failure::permanent(reason));
+        }
+
         let tls = Tls::read(values)?;
         let auth = Auth::read(settings)?;
         if matches!(auth, Auth::Certificate) && !tls.as_ref().is_some_and(Tls::requests_client_certificates) {
@@ -205,7 +214,7 @@ impl HttpSource {
             origins: values.list("allowed_origins").into_iter().map(str::to_owned).collect(),
             is_loopback: !is_reachable_remotely(address),
             names_hosts: !values.list("hosts").is_empty(),
-            port: settings.local_broker.as_ref().map(|broker| broker.port_settings()).unwrap_or_default(),
+            port,
             body_limit: values.count("body_limit"),
             timeout: values.milliseconds("request_timeout_ms"),
             gives_receipts: values.text("response_mode") == "receipt",
@@ -218,34 +227,21 @@ impl HttpSource {
     }
 }
 
-fn listen_address(values: &Values) -> Result<SocketAddr, Failure> {
-    let listen = values.text("listen");
-    let address =
-        if listen.starts_with(':') { format!("0.0.0.0{listen}") } else { listen.replace("localhost", "127.0.0.1") };
-    address.parse().map_err(|_| {
-        Failure::permanent(format_args!("`listen: {listen}` is not an address and port such as 0.0.0.0:8083"))
-    })
-}
-
-fn is_open(values: &Values) -> bool {
-    values.text("auth") == "none" && listen_address(values).map(loopback::confine).is_ok_and(is_reachable_remotely)
-}
-
 fn route(values: &Values) -> Result<Route, Failure> {
     Route::read(&values.list("hosts"), &values.list("methods"), values.text("path"))
 }
 
 /// Returns a message if one of the other sources, each given with the name of its binding, has the route of this one.
 fn route_conflict(values: &Values, other_binding: &str, other: &Values) -> Option<String> {
-    let address = listen_address(values).ok()?;
-    listen_address(other).ok().filter(|other| *other == address)?;
-    route(values).ok()?.conflict(&route(other).ok()?).map(|method| route_taken(other_binding, method, address))
+    let listen = Listen::read(values).ok()?;
+    Listen::read(other).ok().filter(|other| listen.may_equal(*other))?;
+    route(values).ok()?.conflict(&route(other).ok()?).map(|method| route_taken(other_binding, method, listen.port))
 }
 
-fn route_taken(binding: &str, method: &Method, address: SocketAddr) -> String {
+fn route_taken(binding: &str, method: &Method, port: u16) -> String {
     format!(
-        "the binding {binding} already handles {method} for this path on {address}: change `path`, `hosts`, `methods` \
-         or `listen`"
+        "the binding {binding} already handles {method} for this path on port {port}: change `path`, `hosts`, \
+         `methods` or `listen`"
     )
 }
 
