@@ -1,5 +1,6 @@
 # Scales consumers with KEDA's built-in metrics-api scaler, which reads the backlog from the management port.
 # KEDA runs in its own namespace, so the address names the broker's: replace `default` with it.
+# Add KEDA's namespace to the chart's value networkPolicy.namespaces.
 
 # One pod of the Deployment order-worker for every 20 unsettled messages in the queue `orders`, and none while it is
 # empty. Messages in flight count, so the last pod is not stopped while it works.

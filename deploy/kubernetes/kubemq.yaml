@@ -6,7 +6,7 @@ metadata:
   name: kubemq
   labels: {app: kubemq}
   annotations:
-    checksum/pod: "a4e82ca7210a49703acab388e2206294f545baed7414308c63bfeed16d7b4eba"
+    checksum/pod: "287bd250c693eccd65a7ae4c9797919ba223914336b81affc8168b6b561361f7"
 spec:
   serviceName: kubemq
   replicas: 3
@@ -56,7 +56,8 @@ spec:
             - {name: CLUSTER_NAME, value: kubemq}
             - {name: CLUSTER_ROUTES, value: "kubemq:5228"}
             - {name: CLUSTER_SIZE, value: "3"}
-            - {name: CLUSTER_REQUIRE_SECRET, value: "true"}
+            # Other pods and the kubelet's probes connect from outside the pod. The NetworkPolicy says which may.
+            - {name: KUBEMQ_DEFAULT_BIND_ADDRESS, value: "::"}
             # A stopping pod keeps serving until the Services have dropped it.
             - {name: SHUTDOWN_DELAY_SECONDS, value: "5"}
             # Shorter than the pod's grace period, which also has to cover the leader transfer and that delay.
@@ -169,23 +170,27 @@ spec:
   selector:
     matchLabels: {app: kubemq}
 ---
-# Only the nodes themselves, and the check before a change, may connect to the peer port.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   name: kubemq
   labels: {app: kubemq}
+  annotations: {kubemq/namespaces: ""}
 spec:
   podSelector:
     matchLabels: {app: kubemq}
   ingress:
+    # Only the nodes themselves, and the check before a change, may connect to the peer port.
     - from:
         - podSelector:
             matchLabels: {app: kubemq}
         - podSelector:
             matchLabels: {app: kubemq-check}
       ports: [{port: 5228}]
-    - ports:
+    # Clients in this namespace. For another, add: namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: NAME}}
+    - from:
+        - podSelector: {}
+      ports:
         - {port: 50000}
         - {port: 9090}
         - {port: 8080}

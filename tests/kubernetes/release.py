@@ -17,6 +17,8 @@ KUBECONFIG = os.environ["TEST_KUBECONFIG"]
 CONTEXT = os.environ["TEST_CONTEXT"]
 # These variables could point Helm to another cluster, or give the client another broker's credentials.
 ENVIRONMENT = {name: value for name, value in os.environ.items() if not name.startswith(("HELM_KUBE", "KUBEMQ_"))}
+# The tests connect through node ports. An upgrade from the previous chart must also name the namespaces.
+ACCESS_VALUES = "--set=exposeUnauthenticated={grpc,rest,api},networkPolicy.namespaces={default}"
 TIMEOUT_SECONDS = 600
 
 
@@ -91,10 +93,11 @@ class ReleaseTest(unittest.TestCase):
         return self.assertRaisesRegex(CommandFailed, pattern)
 
     def install(self, *values, chart=CHART, image=IMAGE):
+        access = [ACCESS_VALUES] if chart == CHART else []
         self.helm(
             "install", "kubemq", chart, image_values(image),
             "--set=resources.requests.cpu=50m,resources.requests.memory=64Mi,volume.size=1Gi",
-            "--set=expose.grpc=NodePort,expose.rest=NodePort,expose.api=NodePort", *values,
+            "--set=expose.grpc=NodePort,expose.rest=NodePort,expose.api=NodePort", *access, *values,
         )
 
     def install_previous(self, *values):
@@ -103,7 +106,7 @@ class ReleaseTest(unittest.TestCase):
         self.install(*values, chart="./deploy/helm/kubemq", image=os.environ["TEST_PREVIOUS_IMAGE"])
 
     def upgrade(self, *values):
-        return self.helm("upgrade", "kubemq", CHART, "--reset-then-reuse-values", *values)
+        return self.helm("upgrade", "kubemq", CHART, "--reset-then-reuse-values", ACCESS_VALUES, *values)
 
     def set_secret(self, name, entries):
         secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "stringData": entries}

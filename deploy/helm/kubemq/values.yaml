@@ -142,8 +142,13 @@ recovery:
   backup: ""
   node: 0
 
-# The Service type of each interface: ClusterIP, NodePort or LoadBalancer.
+# The Service type of each interface: ClusterIP, NodePort or LoadBalancer. The last two need authentication: `users`,
+# `tokens`, `tls.clientCertificates` or `config.authentication`.
 expose: {grpc: ClusterIP, rest: ClusterIP, api: ClusterIP, kafka: ClusterIP, kafkaExternal: ClusterIP, bindings: ClusterIP}
+
+# The interfaces that may be exposed without it, such as [grpc] on a private network, or [bindings] for `http` sources
+# that have their own `auth`. List them too if authentication is set up in `envFromSecrets`, which the chart cannot read.
+exposeUnauthenticated: []
 
 # The annotations of each of those Services, and of the `headless` one: {grpc: {example.com/internal: "true"}}.
 serviceAnnotations: {}
@@ -188,11 +193,14 @@ affinity: {}
 # Other pod fields: nodeSelector, tolerations, priorityClassName, imagePullSecrets, topologySpreadConstraints.
 pod: {}
 
-# If the network plugin enforces policies, only the nodes can reach the peer port, and any client can reach these ports,
-# the Kafka ports and the bindingPorts.
+# If the network plugin enforces policies, only the nodes can reach the peer port. Pods in the release's namespace can
+# reach these ports, the Kafka ports and the bindingPorts. The port of an exposed interface is open to every address.
 networkPolicy:
   enabled: true
   ports: [50000, 9090, 8080]
+  # Further namespaces whose pods may connect, such as those of clients, Prometheus, KEDA and an ingress controller:
+  # [shop, monitoring]. "*" admits all.
+  namespaces: null
 
 # For the Prometheus operator; other scrapers can use the pod annotations. If clients need a token or a certificate,
 # set `metrics: {open: true}` in `config` so that scrapers do not.

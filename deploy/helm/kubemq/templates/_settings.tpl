@@ -23,12 +23,13 @@ env:
   - {name: CLUSTER_NAME, value: {{ $name }}}
   - {name: CLUSTER_ROUTES, value: "{{ $name }}:5228"}
   - {name: CLUSTER_SIZE, value: "{{ int .Values.replicas }}"}
-  - {name: CLUSTER_REQUIRE_SECRET, value: "true"}
   {{- if $peers }}
   - {name: CLUSTER_TLS_CERT, value: /etc/kubemq-cluster/tls.crt}
   - {name: CLUSTER_TLS_KEY, value: /etc/kubemq-cluster/tls.key}
   - {name: CLUSTER_TLS_CA, value: /etc/kubemq-cluster/ca.crt}
   {{- end }}
+  # Other pods and the kubelet's probes connect from outside the pod. The NetworkPolicy says which may.
+  - {name: KUBEMQ_DEFAULT_BIND_ADDRESS, value: "::"}
   # A stopping pod keeps serving until the Services have dropped it.
   - {name: SHUTDOWN_DELAY_SECONDS, value: "{{ $delay }}"}
   # Shorter than the pod's grace period, which also has to cover the leader transfer and that delay.
