@@ -51,7 +51,7 @@ async fn assert_contents(server: &Server, is_restart: bool) {
         assert_eq!(known.sequences(1).await, [4]);
     }
     let format = std::fs::read_to_string(server.data().join("FORMAT")).unwrap();
-    assert_eq!(format, "kubemq data directory, format 8\n");
+    assert_eq!(format, "kubemq data directory, format 9\n");
 }
 
 #[tokio::test]

@@ -10,6 +10,7 @@ mod dashboard;
 mod epochs;
 mod error_codes;
 mod features;
+mod format_8;
 mod full_disk;
 mod keep_offsets;
 mod limits;
