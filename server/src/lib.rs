@@ -10,7 +10,7 @@
 //! |---|---|
 //! | [`commands`] | The command line and the operator commands |
 //! | [`serve`], [`offline`], [`reference`](mod@reference) | What a process needs around a node; the commands for a stopped node's files; the reference pages of the manual |
-//! | `temporary_dir` | The directory of a temporary broker |
+//! | `temporary_dir`, `upgrade` | The directory of a temporary broker; the steps of an upgrade from the previous release |
 //! | [`admin`] | The management port: probes, metrics, the API and the dashboard |
 //! | [`bindings`], [`bucket`] | Decides which bindings run on this node; opens a bucket by its URL |
 //! | [`config`], `viewer` | The settings; what a caller of the management port may see |
@@ -36,4 +36,5 @@ pub mod quantity;
 pub mod reference;
 pub mod serve;
 mod temporary_dir;
+mod upgrade;
 mod viewer;

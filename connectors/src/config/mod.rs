@@ -156,6 +156,11 @@ impl<'a> ConfigReader<'a> {
         let sources = self.endpoints(entries, &endpoints::SOURCES, &mut raw_settings);
         let targets = self.endpoints(entries, &endpoints::TARGETS, &mut raw_settings);
         let (own, properties) = own.zip(properties)?;
+        if let Some(entry) = find_entry(entries, binding::ON_UNCLEAR_ERROR.name)
+            && own.text(binding::ON_UNCLEAR_ERROR.name) == "look_ahead"
+        {
+            self.warn(entry, "`look_ahead` is read as `wait`, which every binding does: remove the setting");
+        }
         let concurrency = own.has("concurrency").then(|| own.count("concurrency"));
         let order = self.or_report(order(own.text("order")), line_of(entries, "order")).flatten();
         let on_error = sources.first().map(|end| on_error(own.text("on_error"), &end.kind));

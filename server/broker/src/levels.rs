@@ -71,8 +71,6 @@ pub enum Feature {
     AnyScheduleName,
     /// A bucket, for offloaded events and scheduled backups.
     Buckets,
-    /// Each node records its default receive limit.
-    DefaultLimits,
     /// A trim can end among aborted records, and a channel remembers the time of its last abort.
     GapTrims,
     /// A link announces each member of a pub/sub group, and reports the requests that were dropped.
@@ -91,7 +89,7 @@ pub enum Feature {
     WaitingBindings,
     /// A Kafka batch is stored as one part, as its producer sent it.
     WholeBatches,
-    /// A receive limit without a named dead-letter queue moves the message to the default one.
+    /// The rule `onReceiveLimit`.
     DefaultDeadLetters,
     /// A channel that is deleted for being idle keeps its next sequence.
     KeptSequences,
@@ -139,7 +137,6 @@ impl Feature {
             Self::Admission
             | Self::AnyScheduleName
             | Self::Buckets
-            | Self::DefaultLimits
             | Self::GapTrims
             | Self::GroupMembers
             | Self::LeaderChanges

@@ -131,6 +131,18 @@ impl LocalBindings {
         }))
     }
 
+    /// Waits until this node has read the bindings from the API, and returns the valid ones. There are none if the node
+    /// stops first.
+    pub(crate) async fn wait_for_stored(&self) -> Vec<Binding> {
+        let mut loaded = self.0.loaded.clone();
+        if loaded.wait_for(|loaded| loaded.api.is_some()).await.is_err() {
+            return Vec::new();
+        }
+
+        let loaded = Arc::clone(&loaded.borrow());
+        loaded.documents().filter_map(|(_, definition)| definition.binding.clone()).collect()
+    }
+
     /// Returns the engine that runs the bindings.
     #[must_use]
     pub fn engine(&self) -> &Arc<Engine> {

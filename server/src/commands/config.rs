@@ -6,11 +6,12 @@ use std::process::ExitCode;
 use kubemq_cli::client;
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
 use kubemq_runtime::Runtime;
+use kubemq_storage::fs::RealDisk;
 
 use crate::cluster::pods;
 use crate::config::flags::{self, Settings};
 use crate::config::{Config, example, listing};
-use crate::{reference, serve};
+use crate::{data_dir, reference, serve, upgrade};
 
 /// Show, validate and document the configuration
 #[derive(Debug, clap::Args)]
@@ -39,7 +40,8 @@ enum ConfigCommand {
         #[arg(long, value_enum, default_value_t)]
         output: Format,
     },
-    /// Validate a configuration with its certificates, keys, policy, rules and bindings, and list all errors
+    /// Validate a configuration with its certificates, keys, policy, rules and bindings, and list all errors and
+    /// upgrade steps
     #[command(visible_alias = "c")]
     Check {
         /// Configuration file; defaults to the one that the server would read
@@ -109,6 +111,12 @@ async fn check(
             Ok(members) => problems.extend(pods::missing(&cluster.plan, &members)),
             // The cluster may be new, or this configuration may be what repairs it.
             Err(why) => config.warnings.push(format!("the members were not checked: {why}")),
+        }
+    }
+
+    if !data_dir::has_newest_format(&RealDisk, &config.data).await {
+        for step in upgrade::steps(&config) {
+            output::note(format_args!("{step}"));
         }
     }
 

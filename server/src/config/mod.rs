@@ -278,6 +278,11 @@ impl Config {
         }
     }
 
+    /// Returns whether a key was left unset.
+    pub(crate) fn is_default(&self, key: &Key) -> bool {
+        self.settings.iter().any(|setting| setting.key.name == key.name && setting.origin == Origin::Default)
+    }
+
     /// Returns a short description of the durability mode.
     #[must_use]
     pub fn durability(&self) -> String {

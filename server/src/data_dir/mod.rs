@@ -110,6 +110,8 @@ pub struct DataDir {
     _lock: Box<dyn DirLock>,
     /// The lock file, if a node runs on the directory and the disk is a real one.
     anchor: Option<Anchor>,
+    /// Whether it had an older format when it was opened.
+    pub(crate) was_upgraded: bool,
 }
 
 impl DataDir {
@@ -136,10 +138,11 @@ impl DataDir {
         if found != Some(FORMAT_VERSION) {
             write_format(&*disk, &dir).await.map_err(failed)?;
         }
-        if let Some(older) = found.filter(|found| *found < FORMAT_VERSION) {
+        let older = found.filter(|found| *found < FORMAT_VERSION);
+        if let Some(older) = older {
             tracing::info!(from = older, to = FORMAT_VERSION, "upgraded the data directory format");
         }
-        Ok(Self { _lock: lock, anchor: Anchor::new(&dir.join(LOCK_FILE_NAME)).ok() })
+        Ok(Self { _lock: lock, anchor: Anchor::new(&dir.join(LOCK_FILE_NAME)).ok(), was_upgraded: older.is_some() })
     }
 
     /// Waits until the directory has been deleted, emptied, moved or replaced.
@@ -164,7 +167,7 @@ impl DataDir {
         if read_format(&*disk, &dir).await?.is_none() {
             return Err(DataDirError::Foreign { dir, reason: "it has no FORMAT file".to_owned() });
         }
-        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None })
+        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None, was_upgraded: false })
     }
 
     /// Locks a directory whose `FORMAT` file is unreadable, so that its data can be exported. Nothing in it is changed.
@@ -173,8 +176,13 @@ impl DataDir {
     ///
     /// [`DataDirError::InUse`], or an I/O error.
     pub async fn open_without_format(disk: Arc<dyn Disk>, dir: PathBuf) -> Result<Self, DataDirError> {
-        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None })
+        Ok(Self { _lock: lock(&*disk, &dir).await?, anchor: None, was_upgraded: false })
     }
+}
+
+/// Returns whether a directory already has the format that this program writes.
+pub(crate) async fn has_newest_format(disk: &dyn Disk, dir: &Path) -> bool {
+    matches!(read_format(disk, dir).await, Ok(Some(FORMAT_VERSION)))
 }
 
 /// Returns the name of the cluster that the directory belongs to, if any.

@@ -28,7 +28,7 @@ use kubemq_management::Management;
 use kubemq_node::membership::Verdict;
 use kubemq_node::node::Node;
 use kubemq_node::types::kafka::Listener;
-use kubemq_runtime::Runtime;
+use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_wire::admission::Phase;
 use kubemq_wire::bindings::NodeBroker;
 use kubemq_wire::telemetry::lines::LogBuffer;
@@ -45,7 +45,7 @@ pub use self::routing::RoutingError;
 use self::signals::Signals;
 use crate::admin::metrics::Metrics;
 use crate::config::Config;
-use crate::{auth, bindings};
+use crate::{auth, bindings, upgrade};
 
 /// How a run of the server ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,7 +90,11 @@ pub async fn run(
         }
         started = started => started?,
     };
+    let upgraded = data_dir.was_upgraded.then(|| config.clone());
     let traces = attach(&process, &node, management, member.as_ref(), &mut config, lines);
+    if let Some((config, bindings)) = upgraded.zip(process.handles.bindings.get()) {
+        drop(runtime.tasks.spawn("upgrade-steps", OnFailure::Log, upgrade::log_steps(config, bindings.clone())));
+    }
 
     let served = tokio::select! {
         biased;

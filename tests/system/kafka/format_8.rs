@@ -76,6 +76,8 @@ async fn a_directory_of_format_8_is_served() {
     let directory = unpack("format-8");
     let mut server = Server::start_with(options(&directory.path().join("data"))).await;
     assert_messages(&server).await;
+    server.wait_for_log("upgrade from 0.7.0: clients on other machines are rejected").await;
+    server.wait_for_log("upgrade from 0.7.0: binding copy: a message that always gets an unclear error").await;
 
     server.kill();
     server.restart().await;

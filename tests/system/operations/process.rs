@@ -201,7 +201,9 @@ fn configuration_is_checked_without_starting() {
         (output.status.code(), printed.concat())
     };
     let good = "store: {storePath: mine}\ngrpc: {bindAddress: 127.0.0.1}\n";
-    assert_eq!(run(&["config", "check", "mine.yaml"], good), (Some(0), "mine.yaml is valid\n".to_owned()));
+    let (code, printed) = run(&["config", "check", "mine.yaml"], good);
+    let findings: Vec<&str> = printed.lines().filter(|line| !line.starts_with("upgrade from ")).collect();
+    assert_eq!((code, findings), (Some(0), vec!["mine.yaml is valid"]));
     let (code, printed) = run(&["config", "check", "mine.yaml"], "grpc: {prot: 1}\napi: {port: 70000}\nAPI: {}\n");
     assert_eq!((code, printed.lines().count()), (Some(1), 3), "{printed}");
     for part in

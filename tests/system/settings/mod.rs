@@ -15,6 +15,7 @@ mod provider;
 mod store;
 mod telemetry;
 mod typed_files;
+mod upgrade_steps;
 mod web_server;
 mod workers;
 

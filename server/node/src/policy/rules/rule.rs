@@ -147,7 +147,7 @@ impl Rule {
     }
 
     /// Returns the settings that its channels do not take from less specific rules.
-    pub(super) fn without(&self) -> impl Iterator<Item = &str> {
+    pub fn without(&self) -> impl Iterator<Item = &str> {
         self.spec.get(WITHOUT).and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_str)
     }
 
