@@ -279,6 +279,9 @@ pub enum Rejection {
     /// A named consumer's previous stream may still hold earlier messages.
     #[error("timed out waiting for this consumer's previous stream to release its messages; open a new stream")]
     ReplacementTimedOut,
+    /// A receive has no messages, although its queue may have some. Nothing was taken.
+    #[error("the queue is not empty, but no message could be delivered in time; receive again")]
+    Undelivered,
     /// The request was forwarded, and it is unknown whether it was executed.
     #[error("the outcome of the request did not become known")]
     OutcomeUnknown,
@@ -297,7 +300,7 @@ pub enum Rejection {
     /// The channel is a topic that keeps the offsets of another cluster.
     #[error(
         "the topic is a mirror and accepts only copies from its source; write to the source, or end the mirror by \
-         removing the topic setting kubemq.mirror"
+         setting kubemq.mirror=false"
     )]
     IsMirror,
     /// A consumer group has either native or Kafka members on one channel.
@@ -383,6 +386,7 @@ impl Rejection {
             | Self::DiskStalled
             | Self::CatchingUp
             | Self::ReplacementTimedOut
+            | Self::Undelivered
             | Self::Shutdown
             | Self::NotPassedOn
             | Self::Offloaded(_)

@@ -171,7 +171,8 @@ async fn receive(workload: &Workload, client: Client, receiver: u64, channel: &'
             other => return workload.log_early_exit("receiving", &other),
         };
         assert_eq!(response.ref_request_id, id, "{response:?}");
-        if workload.has_slow_failovers && response.error == Rejection::CatchingUp.to_string() {
+        let is_catching_up = workload.has_slow_failovers && response.error == Rejection::CatchingUp.to_string();
+        if is_catching_up || response.error == Rejection::Undelivered.to_string() {
             continue;
         }
 

@@ -13,6 +13,7 @@ use kubemq_proto::downstream::{CONSUMER_NAME, UNCOUNTED_CLOSE};
 use kubemq_proto::kubemq::{
     QueueMessage, QueuesDownstreamRequest, QueuesDownstreamRequestType as Kind, QueuesDownstreamResponse,
 };
+use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
 use tokio::sync::{OnceCell, mpsc};
@@ -95,7 +96,10 @@ impl Downstream {
             let response = next(responses).await?;
             if response.request_type_data == i32::from(Kind::Get) {
                 self.requested = None;
-                return if response.is_error { Err(classify_error(&response.error)) } else { Ok(response) };
+
+                // Another poll cures that error, whereas a failure would release the messages in progress.
+                let has_failed = response.is_error && response.error != Rejection::Undelivered.to_string();
+                return if has_failed { Err(classify_error(&response.error)) } else { Ok(response) };
             }
 
             // The message was already settled, or was released to other consumers.

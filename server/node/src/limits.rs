@@ -167,6 +167,7 @@ pub mod subscriptions {
 }
 
 pub mod take {
+    pub use crate::session::receive::batching::DEFAULT_MAX_LATENESS;
     pub use crate::session::receive::take::FAILOVER_GRACE_PERIOD;
 }
 

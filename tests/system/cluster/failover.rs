@@ -8,22 +8,25 @@ use futures_util::future::BoxFuture;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{
     Event, EventReceive, QueueMessage, QueueMessagePolicy, QueuesDownstreamRequest,
-    QueuesDownstreamRequestType as Kind, Request, Response, Subscribe,
+    QueuesDownstreamRequestType as Kind, ReceiveQueueMessagesRequest, Request, Response, Subscribe,
 };
 use kubemq_runtime::{OnFailure, Random};
+use kubemq_tests::client::receive_request;
 use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_all, take_sent};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary, free_port};
+use kubemq_tests::rest::Rest;
 use kubemq_tests::settings::{kill_rounds_and_seed, setting};
 use kubemq_tests::shim::slow_disk;
-use kubemq_tests::wait::{WAIT_TIMEOUT, now, runtime, timeout, wait_until};
+use kubemq_tests::wait::{WAIT_TIMEOUT, runtime, timeout, wait_until};
 use kubemq_tests::workload::{
     LEGACY, SHARED, SINGLE, Workload, assert_no_violations, consume, consume_legacy, drain, publish_by_stream,
     publish_unary,
 };
 use kubemq_tests::{Client, Server, get, message, settle, sleep};
+use serde_json::json;
 use tokio::net::TcpSocket;
-use tonic::Streaming;
+use tonic::{Code, Streaming};
 
 const DEFAULT_ROUNDS: u64 = 6;
 
@@ -350,38 +353,63 @@ async fn while_the_leader_dies<T>(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn poll_that_ends_during_failover_returns_available_messages() {
-    /// The minimum time beyond its own timeout that a poll waits for the next leader.
-    const GRACE: Duration = Duration::from_millis(400);
-    const WAIT: Duration = Duration::from_secs(1);
-    const ROUNDS: u64 = 6;
-    let mut cluster = Cluster::start().await;
-    let mut any_poll_returned_messages = false;
-    for round in 0..4 * ROUNDS {
-        // A busy machine may need further rounds until one election is fast enough.
-        if round >= ROUNDS && any_poll_returned_messages {
-            break;
-        }
+async fn no_receive_finds_a_full_queue_empty_when_the_leader_freezes() {
+    let cluster = Cluster::start().await;
+    let leader = cluster.leader().await;
+    let follower = &cluster.nodes[(leader + 1) % 3];
+    let client = Client::connect(&follower.grpc()).await;
+    for queue in ["received", "polled", "peeked", "rest"] {
+        client.fill(queue, ["one", "two"]).await;
+    }
 
+    // Each call asks for more than there is, so that it holds its messages until its wait ends.
+    let unary = async |queue: &str, is_peak: bool| {
+        let request = ReceiveQueueMessagesRequest { is_peak, ..receive_request(queue, 3, 1) };
+        match client.api.clone().receive_queue_messages(request).await {
+            Ok(response) => assert_eq!(response.into_inner().messages.len(), 2, "{queue}"),
+            Err(status) => assert_eq!(status.code(), Code::Unavailable, "{queue}: {status}"),
+        }
+    };
+    let poll = async {
+        let mut stream = client.downstream().await;
+        stream.send(get("polled", 3, 1000)).await;
+        let response = stream.next_within(WAIT_TIMEOUT).await.unwrap().unwrap();
+        assert!(response.is_error || response.messages.len() == 2, "{response:?}");
+    };
+    let rest = async {
+        let request = json!({"ClientID": "c", "Channel": "rest", "MaxNumberOfMessages": 3, "WaitTimeSeconds": 1});
+        let response = Rest::new(follower.rest()).post("/queue/receive", &request).await;
+        assert!(response.status == 503 || response.data()["MessagesReceived"] == 2, "{}", response.json());
+    };
+
+    let is_done = tokio::sync::Notify::new();
+    let calls = async {
+        tokio::join!(unary("received", false), unary("peeked", true), poll, rest);
+        is_done.notify_one();
+    };
+    let freeze = async {
+        // The test passes whenever this happens. The end of the wait is the time at which it is hardest.
+        sleep(Duration::from_millis(850)).await;
+        cluster.nodes[leader].freeze_during(is_done.notified()).await;
+    };
+    tokio::join!(calls, freeze);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn poll_that_ends_during_failover_returns_available_messages() {
+    let mut cluster = Cluster::start().await;
+
+    for round in 0..3 {
         let work = async |client: Client| {
             let queue = format!("queue-{round}");
             client.fill(&queue, ["one", "two"]).await;
-            let started = now();
+
             // Request one message more than the queue has, so that the response comes when the wait ends.
             let received = client.receive(&queue, 3, 1).await;
-            let took = now().since(started);
-            if received.messages.is_empty() && took >= WAIT + GRACE {
-                // On a slow machine the election took longer than that, so the messages arrive in a later poll.
-                take_all(&client, &queue, &["one", "two"]).await;
-                return false;
-            }
-            assert_eq!(received.messages.len(), 2, "round {round}, after {took:?}: {received:?}");
-            true
+            assert_eq!(received.messages.len(), 2, "round {round}: {received:?}");
         };
-        any_poll_returned_messages |=
-            while_the_leader_dies(&mut cluster, Duration::from_millis(800 + 40 * (round % ROUNDS)), work).await;
+        while_the_leader_dies(&mut cluster, Duration::from_millis(800 + 80 * round), work).await;
     }
-    assert!(any_poll_returned_messages, "no poll waited for the next leader");
 }
 
 #[tokio::test(flavor = "multi_thread")]

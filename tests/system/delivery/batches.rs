@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kubemq_proto::kubemq::QueuesDownstreamRequest;
+use kubemq_proto::strings::Rejection;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, receive_counts};
 use kubemq_tests::cluster::Cluster;
@@ -59,7 +60,7 @@ async fn a_stall_at_the_end_of_a_wait_strands_no_message() {
 
     server.freeze(Duration::from_secs(7)).await;
     for _ in queues {
-        assert!(worker.next().await.messages.is_empty());
+        assert_eq!(worker.next().await.error, Rejection::Undelivered.to_string());
     }
 
     // The next poll does not wait for a full batch, and the first one did not count as a delivery.
@@ -86,8 +87,8 @@ async fn a_poll_that_is_sent_during_a_stall_strands_no_message() {
         server.freeze_during(poll).await;
 
         let response = worker.next().await;
-        assert!(!response.is_error, "{response:?}");
         if response.messages.is_empty() {
+            assert_eq!(response.error, Rejection::Undelivered.to_string());
             assert_eq!(receive_counts(&worker.get(get("work", 1, HOUR * 1000)).await.messages), [1]);
             return;
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kubemq_proto::kubemq::QueuesDownstreamRequestType::AckAll;
+use kubemq_proto::strings::Rejection;
 use kubemq_tests::client::{Downstream, message, sequences};
 use kubemq_tests::http::http_get;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -61,8 +62,10 @@ async fn stalled_consumers_stay_within_the_limit_and_starve_no_others() {
     );
     let grown = server.memory().saturating_sub(before);
     assert!(grown < 96 * MIB, "memory grew by {} MiB", grown / MIB);
-    let waiting = client.receive("large", 1, 1).await;
-    assert!(!waiting.is_error && waiting.messages.is_empty(), "a large message must wait for memory");
+    let mut waiting = client.downstream().await;
+    waiting.send(get("large", 1, 1000)).await;
+    let response = waiting.next_within(WAIT_TIMEOUT).await.unwrap().unwrap();
+    assert_eq!(response.error, Rejection::Undelivered.to_string(), "a large message must wait for memory");
 
     // The consumers resume reading, and all messages arrive, including at those that waited for memory. A consumer that
     // leaves may lose its last settlement, in which case another one receives that message again.
@@ -70,7 +73,8 @@ async fn stalled_consumers_stay_within_the_limit_and_starve_no_others() {
     let resumed = stalled.into_iter().map(async |mut stream| {
         while received.borrow().len() < MESSAGES {
             let response = stream.next_within(4 * WAIT_TIMEOUT).await.unwrap().unwrap();
-            assert!(!response.is_error && response.messages.iter().all(|message| message.body == body));
+            assert!(!response.is_error || response.error == Rejection::Undelivered.to_string());
+            assert!(response.messages.iter().all(|message| message.body == body));
             received.borrow_mut().extend(sequences(&response.messages));
             if !response.messages.is_empty() {
                 stream.send(settle(AckAll, &response.transaction_id)).await;

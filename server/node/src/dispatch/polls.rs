@@ -114,6 +114,11 @@ impl Poll {
     pub(crate) fn has_more(&self) -> bool {
         self.core.lock().has_more(&self.request.channel)
     }
+
+    /// Returns whether this node delivers no messages at the moment.
+    pub(crate) fn is_withheld(&self) -> bool {
+        self.core.lock().dispatch.in_flight.is_full()
+    }
 }
 
 impl Drop for Poll {

@@ -79,6 +79,7 @@ impl From<Unavailable> for Rejection {
             Unavailable::ShuttingDown => Self::Shutdown,
             Unavailable::TooLarge => Self::PayloadTooLarge,
             Unavailable::ReplacementTimedOut => Self::ReplacementTimedOut,
+            Unavailable::Undelivered => Self::Undelivered,
             Unavailable::Unknown => Self::OutcomeUnknown,
             Unavailable::OffsetReset => Self::OffsetReset,
             Unavailable::Unreadable(_) => Self::Unreadable,

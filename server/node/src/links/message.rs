@@ -692,6 +692,9 @@ pub(crate) struct PollResponse {
     /// A message that is larger than the consumer accepts. Its sequence is 0 if there is none.
     #[prost(message, optional, tag = "5")]
     pub(crate) oversized: Option<Oversized>,
+    /// The leader delivers no messages at the moment, so a response without any does not mean that the queue is empty.
+    #[prost(bool, tag = "6")]
+    pub(crate) is_withheld: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]

@@ -168,7 +168,14 @@ fn messages_of_the_serving_node() {
     check(ServerMessage::Hello(Hello { node: 1, incarnation: 2 }), "0a060a0408011002");
     check(ServerMessage::Rejected(1), "0a021001");
     check(
-        ServerMessage::Polled(PollResponse { poll_id: 1, messages, has_more: true, applied: 2, oversized }),
+        ServerMessage::Polled(PollResponse {
+            poll_id: 1,
+            messages,
+            has_more: true,
+            applied: 2,
+            oversized,
+            is_withheld: false,
+        }),
         "0a291a27080112170803100418052006280730083a09080110021a01712001180120022a06080110021803",
     );
     check(ServerMessage::PubSub(pubsub), "0a0e2a0c080112017318012201672802");

@@ -64,6 +64,9 @@ pub enum Unavailable {
     /// Nothing was delivered: the consumer's previous stream may still hold earlier messages.
     #[error("timed out waiting for this consumer's previous stream to release its messages")]
     ReplacementTimedOut,
+    /// Nothing was delivered, although the queue may have ready messages: a failover, a stall or a limit held them back.
+    #[error("the queue is not empty, but no message could be delivered in time")]
+    Undelivered,
     /// The call may or may not have been executed: the leader changed before this node learned the outcome.
     #[error("the outcome is not known: the leader changed while the call was in progress")]
     Unknown,

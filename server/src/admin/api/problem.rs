@@ -110,9 +110,10 @@ impl From<Unavailable> for Problem {
             }
             Unavailable::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
             Unavailable::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
-            Unavailable::OffsetReset | Unavailable::Offloaded(_) | Unavailable::ReplacementTimedOut => {
-                Self::unavailable(error.to_string())
-            }
+            Unavailable::OffsetReset
+            | Unavailable::Offloaded(_)
+            | Unavailable::ReplacementTimedOut
+            | Unavailable::Undelivered => Self::unavailable(error.to_string()),
             Unavailable::Unreadable(_) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
         }
     }

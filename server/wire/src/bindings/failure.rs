@@ -26,6 +26,7 @@ pub(super) fn classify(error: Error) -> Failure {
             | Unavailable::ShuttingDown
             | Unavailable::TooLarge
             | Unavailable::ReplacementTimedOut
+            | Unavailable::Undelivered
             | Unavailable::Unknown
             | Unavailable::Offloaded(_)
             | Unavailable::OffsetReset,

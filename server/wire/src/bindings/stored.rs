@@ -90,7 +90,12 @@ impl QueueConsumer {
     async fn take_until(&self, max: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
         let fetch =
             Fetch { max, max_bytes: MAX_FETCH_BYTES, max_message_bytes: u64::MAX, deadline: self.clock.now() + wait };
-        self.keep(self.consumer.take(fetch).await.map_err(Failure::unavailable)?)
+
+        match self.consumer.take(fetch).await {
+            // A binding polls again anyway. A failure would release the messages that it is processing.
+            Err(session::Error::Unavailable(session::Unavailable::Undelivered)) => Ok(Vec::new()),
+            taken => self.keep(taken.map_err(Failure::unavailable)?),
+        }
     }
 
     async fn take_successors(&self, max: usize) -> Result<Vec<Delivery>, Failure> {

@@ -363,10 +363,16 @@ impl ClientContext {
 /// error.
 pub(super) fn outcome_of(error: &str) -> Option<Outcome> {
     let matches_error = |rejection: Rejection| error.ends_with(&rejection.to_string());
-    if [Rejection::NoLeader, Rejection::DiskStalled, Rejection::CatchingUp, Rejection::NoSpace, Rejection::IndexFull]
-        .into_iter()
-        .any(matches_error)
-    {
+    let not_done = [
+        Rejection::NoLeader,
+        Rejection::DiskStalled,
+        Rejection::CatchingUp,
+        Rejection::NoSpace,
+        Rejection::IndexFull,
+        Rejection::Undelivered,
+    ];
+
+    if not_done.into_iter().any(matches_error) {
         Some(Outcome::NotDone)
     } else {
         (matches_error(Rejection::OutcomeUnknown) || matches_error(Rejection::PublishTimeout))

@@ -122,6 +122,18 @@ impl Queues<'_> {
         }
     }
 
+    /// Returns whether a queue may have a message that is ready at `now`. A follower does not know which ones are in flight
+    /// at other nodes.
+    pub(crate) fn may_have_ready(&self, channel: &str, now: u64) -> bool {
+        let mut core = self.0.lock();
+        if core.state.channel(Kind::Queue, channel).is_some_and(|queue| core.dispatch.pauses.contains(queue.id())) {
+            return false;
+        }
+
+        let (visible, is_evicted) = core.visible(channel, 0, 1, now);
+        is_evicted || !visible.is_empty()
+    }
+
     /// Returns a signal for the next message that becomes ready in a queue, which need not exist.
     pub(crate) fn watch(&self, channel: &str) -> Arc<Notify> {
         self.0.lock().watch(channel)

@@ -468,7 +468,7 @@ impl Downstream {
         };
 
         if is_late {
-            self.done.push_back(get);
+            self.end_late(get);
         } else if self.settled < self.last_requeue {
             // Wait for earlier requeues, so that this Get can receive the messages that they return.
             self.blocked.push_back((self.last_requeue, get));
@@ -489,7 +489,7 @@ impl Downstream {
         }));
     }
 
-    /// Releases the messages of a Get, which the client has not seen, and restarts it. A late one ends empty instead.
+    /// Releases the messages of a Get, which the client has not seen, and restarts it. A late one ends instead.
     fn restart(&mut self, mut get: Get) {
         let late = get.held.take().filter(Held::is_late);
         get.encoded = None;
@@ -498,10 +498,20 @@ impl Downstream {
 
         if let Some(held) = late {
             held.release_late();
+            get.response = self.error_response(get.response, &Rejection::Undelivered);
             self.done.push_back(get);
         } else {
             self.begin(get);
         }
+    }
+
+    /// Ends a Get that was read so late that its client may have given up.
+    fn end_late(&mut self, mut get: Get) {
+        if let Err(error) = get.consumer.check_nothing_ready() {
+            get.response = self.error_response(get.response, &error.into());
+        }
+
+        self.done.push_back(get);
     }
 
     /// Handles a Get that has its messages or has timed out.

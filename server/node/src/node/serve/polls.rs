@@ -41,6 +41,13 @@ impl Credit {
     }
 }
 
+/// Why a response has no messages, unless the queue is empty.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Obstacles {
+    has_more: bool,
+    is_withheld: bool,
+}
+
 /// A poll from a consumer at another node, served by this leader.
 pub(super) struct ServedPoll {
     pub(super) server: Server,
@@ -70,10 +77,13 @@ impl ServedPoll {
                 leader_deadline = None;
                 let reserved = poll.next(remaining);
                 remaining -= reserved.len().min(remaining);
-                let has_more = reserved.is_empty() && poll.has_more();
-                if !reserved.is_empty() || reported != Some(has_more) {
-                    reported = Some(has_more);
-                    self.sender.send(ServerMessage::Polled(self.response(&reserved, has_more)));
+                let obstacles = match reserved.is_empty() {
+                    true => Obstacles { has_more: poll.has_more(), is_withheld: poll.is_withheld() },
+                    false => Obstacles::default(),
+                };
+                if !reserved.is_empty() || reported != Some(obstacles) {
+                    reported = Some(obstacles);
+                    self.sender.send(ServerMessage::Polled(self.response(&reserved, obstacles)));
                 }
                 if !reserved.is_empty() && remaining > 0 {
                     continue;
@@ -81,8 +91,10 @@ impl ServedPoll {
             } else if remaining > 0 {
                 let now = clock.now();
                 let timeout = self.server.replica().links().stretch(LEADERSHIP_TIMEOUT);
-                if *leader_deadline.get_or_insert(now + timeout) <= now && reported.replace(false).is_none() {
-                    self.sender.send(ServerMessage::Polled(self.response(&[], false)));
+                if *leader_deadline.get_or_insert(now + timeout) <= now && reported.is_none() {
+                    let obstacles = Obstacles { has_more: false, is_withheld: true };
+                    reported = Some(obstacles);
+                    self.sender.send(ServerMessage::Polled(self.response(&[], obstacles)));
                 }
                 // Either this node is confirmed as the leader again, or the peer learns of the next leader.
                 clock.timeout(LEADER_CHECK_INTERVAL, self.credit.changed.notified()).await.ok();
@@ -96,7 +108,7 @@ impl ServedPoll {
         }
     }
 
-    fn response(&self, reserved: &[Reserved], has_more: bool) -> PollResponse {
+    fn response(&self, reserved: &[Reserved], Obstacles { has_more, is_withheld }: Obstacles) -> PollResponse {
         let PollRequest { channel: queue, max_bytes, .. } = &self.request;
         self.server.replica().shared_state().view(|view| {
             let oversized = if reserved.is_empty() { view.first_oversized(queue, *max_bytes) } else { None };
@@ -105,6 +117,7 @@ impl ServedPoll {
                 poll_id: self.number,
                 messages: reserved.iter().map(WireReserved::from).collect(),
                 has_more,
+                is_withheld,
                 applied: view.state().entry(),
                 oversized: oversized.map(|(sequence, bytes)| Oversized { channel, sequence, bytes }),
             }

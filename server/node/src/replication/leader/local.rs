@@ -93,6 +93,10 @@ impl LeaderPoll for Poll {
         Self::has_more(self)
     }
 
+    fn is_withheld(&self) -> bool {
+        Self::is_withheld(self)
+    }
+
     fn close(&mut self) -> BoxFuture<'_, ()> {
         // Nothing is in transit within one process.
         Box::pin(std::future::ready(()))

@@ -111,6 +111,9 @@ pub(crate) trait LeaderPoll: Send + Sync {
     /// Returns whether more messages exist that still have to be located.
     fn has_more(&self) -> bool;
 
+    /// Returns whether the leader delivers no messages at the moment, because it is not confirmed or too many are in flight.
+    fn is_withheld(&self) -> bool;
+
     /// Stops reserving, and completes when all earlier reservations have arrived. A consumer that reopened a poll
     /// without waiting for this could receive later messages first. Cancel safe.
     fn close(&mut self) -> BoxFuture<'_, ()>;

@@ -107,6 +107,7 @@ impl Leader for Remote {
             applied: 0,
             has_response: true,
             has_more: false,
+            is_withheld: false,
         })
     }
 
@@ -187,6 +188,7 @@ struct RemotePoll {
     /// Whether the leader has responded since the last grant of credit.
     has_response: bool,
     has_more: bool,
+    is_withheld: bool,
 }
 
 impl RemotePoll {
@@ -195,6 +197,7 @@ impl RemotePoll {
         for response in std::mem::take(&mut *self.inbox.served.lock()) {
             self.has_response = true;
             self.has_more = response.has_more;
+            self.is_withheld = response.is_withheld;
             self.credit = self.credit.saturating_sub(response.messages.len());
             self.applied = self.applied.max(response.applied);
             self.reserved.extend(response.messages.into_iter().map(Reserved::from));
@@ -246,6 +249,10 @@ impl LeaderPoll for RemotePoll {
     fn has_more(&self) -> bool {
         let is_disconnected = self.is_deposed.load(Ordering::Acquire) || self.link.has_ended();
         !is_disconnected && (!self.reserved.is_empty() || !self.has_response || self.has_more)
+    }
+
+    fn is_withheld(&self) -> bool {
+        self.is_withheld
     }
 
     fn close(&mut self) -> BoxFuture<'_, ()> {

@@ -17,7 +17,7 @@ use crate::types::log_limiter::LogLimiter;
 
 /// How long after its wait a caller still gets messages, unless its transport knows better. SDKs that time out a unary
 /// call without a gRPC deadline allow five seconds.
-const DEFAULT_MAX_LATENESS: Duration = Duration::from_secs(4);
+pub const DEFAULT_MAX_LATENESS: Duration = Duration::from_secs(4);
 /// The max number of queues whose polls are eager.
 pub const MAX_LATE_QUEUES: usize = 10_000;
 
@@ -49,7 +49,8 @@ pub(in crate::session) struct BatchTimer {
     is_eager: bool,
     /// Whether the current wait began before `end`.
     is_waiting: bool,
-    /// Whether the poll has held messages back, or has woken after `send_by`. One that only reads slowly is not late.
+    /// Whether the poll has held messages back, has waited for a leader, or has woken after `send_by`. One that only reads
+    /// slowly is not late.
     may_be_late: bool,
 }
 
@@ -67,6 +68,11 @@ impl BatchTimer {
             is_waiting: false,
             may_be_late: false,
         }
+    }
+
+    /// Notes that the poll has waited for a leader, perhaps until its client gave up.
+    pub(super) fn follow_failover(&mut self) {
+        self.may_be_late = true;
     }
 
     /// Returns until when the poll waits for more messages.
@@ -129,7 +135,7 @@ mod tests {
 
     use super::*;
     use crate::node::tests::start;
-    use crate::session::{Caller, Dequeued, Message};
+    use crate::session::{Caller, Dequeued, Error, Message, Unavailable};
 
     fn at(seconds: u64) -> Instant {
         Instant::default() + Duration::from_secs(seconds)
@@ -185,10 +191,9 @@ mod tests {
         session.sender().send(message.into()).await.result.unwrap();
         let consumer = session.receiver().consumer("c".to_owned(), "q".to_owned()).unwrap();
 
-        for expected in [0, 1] {
-            let fetch = consumer.fetch(10, session.after(Duration::from_secs(3)));
-            assert_eq!(consumer.receive::<Dequeued>(fetch).await.unwrap().messages.len(), expected);
-        }
+        let receive = || consumer.receive::<Dequeued>(consumer.fetch(10, session.after(Duration::from_secs(3))));
+        assert!(matches!(receive().await, Err(Error::Unavailable(Unavailable::Undelivered))));
+        assert_eq!(receive().await.unwrap().messages.len(), 1);
 
         assert!(node.gateway().0.late_queues.names.lock().is_empty(), "later polls fill their batches again");
         node.stop().await;

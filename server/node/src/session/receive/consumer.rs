@@ -132,6 +132,15 @@ impl Consumer {
             .map_or(Ok(()), Err)
     }
 
+    /// Checks that an empty result would be true, for a request that the leader has not served.
+    ///
+    /// # Errors
+    ///
+    /// If the queue may have ready messages, or this node is not serving.
+    pub fn check_nothing_ready(&self) -> Result<(), Error> {
+        Ok(self.session.gateway.queue_reader().check_nothing_ready(&self.channel)?)
+    }
+
     /// Returns the traffic counters of this client and queue.
     #[must_use]
     pub fn traffic(&self) -> Arc<TrafficRow> {

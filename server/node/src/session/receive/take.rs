@@ -13,7 +13,7 @@ use kubemq_runtime::Instant;
 use kubemq_storage::Error as StorageError;
 
 use super::Receiver;
-use super::batching::BatchTimer;
+use super::batching::{BatchTimer, DEFAULT_MAX_LATENESS};
 use super::consumer::Fetch;
 use super::delivery::{Delivery, ENVELOPE_BYTES};
 use super::direct::DELIVERY_MARGIN;
@@ -31,8 +31,8 @@ use crate::types::response_budget::BudgetExhausted;
 /// The maximum number of messages examined in one step of a peek.
 const PEEK_BATCH_SIZE: usize = 1024;
 
-/// How much longer a call waits for a leader than for messages. A failover takes less than this, and some clients time
-/// out half a second after the wait that they requested.
+/// How much longer than for messages every call waits for a leader. Some clients time out half a second after the wait that
+/// they requested.
 pub const FAILOVER_GRACE_PERIOD: Duration = Duration::from_millis(400);
 
 /// A request for messages from a queue.
@@ -70,18 +70,19 @@ impl Receiver<'_> {
     /// that it has. It returns at once with a message that has a key, because the key waits for that message. Expired
     /// messages are removed and counted.
     ///
-    /// The queue's `batchWait` ends the wait that long after the first message. If the wait ends so late that the
-    /// caller may have given up, the result is empty.
+    /// The queue's `batchWait` ends the wait that long after the first message.
     ///
     /// Only the leader delivers messages, and only within its lease. If the leader changes meanwhile, the messages are
-    /// released and the call retries with the new one. If the deadline falls into a failover, the result is empty, so
-    /// that clients keep polling. If the node has had no leader for longer, the call fails.
+    /// released and the call retries with the new one, for as long as the caller accepts a response.
+    ///
+    /// An empty result means that the queue had no ready message: according to the leader, or else according to this
+    /// node's replica, so that a short failover causes idle consumers no error.
     ///
     /// Cancel safe: dropping the future releases the messages.
     ///
     /// # Errors
     ///
-    /// If the caller may not read the queue, or this node cannot deliver messages. Nothing is taken then.
+    /// If the caller may not read the queue, or this node cannot deliver messages, at all or in time. Nothing is taken then.
     pub async fn take(self, take: Take) -> Result<Held, Error> {
         self.take_as("", take, Buffers::Separate).await
     }
@@ -135,12 +136,16 @@ impl Receiver<'_> {
         let clock = &gateway.runtime().clock;
         let leader_deadline = self.leader_deadline(take.fetch.deadline);
         let mut expired = 0;
+        let mut has_waited = !gateway.replica().leadership().is_serving();
 
         while gateway.queue_reader().wait_for_leader(leader_deadline).await {
             let mut held = Held::new(self.session, &take.channel);
             held.expired = expired;
             held.buffers = buffers;
             let mut timer = BatchTimer::new(self.session, &take);
+            if std::mem::replace(&mut has_waited, true) {
+                timer.follow_failover();
+            }
 
             // A poll that waits for a full batch may have collected messages before their queue was paused.
             if self.take_from_leader(&take, &mut timer, &mut held).await? && !held.is_paused() {
@@ -150,9 +155,8 @@ impl Receiver<'_> {
 
                 timer.finish(&mut held);
                 if held.is_late() {
-                    expired = held.expired;
                     held.release_late();
-                    break;
+                    return Err(Unavailable::Undelivered);
                 }
 
                 // Messages that were released while this poll waited were appended out of order.
@@ -169,6 +173,8 @@ impl Receiver<'_> {
             // Let the task that tracks leadership run before the retry.
             clock.sleep(LEADER_RETRY_BACKOFF).await;
         }
+
+        gateway.queue_reader().check_nothing_ready(&take.channel)?;
 
         let mut held = Held::new(self.session, &take.channel);
         held.expired = expired;
@@ -229,8 +235,13 @@ impl Receiver<'_> {
                 } else {
                     reserved
                 };
+                let is_withheld = waiter.is_withheld();
                 drop(waiter);
                 gateway.queue_reader().read_into(reserved, take, &mut bytes, held).await?;
+
+                if is_withheld && held.deliveries.is_empty() && held.is_exclusive() {
+                    gateway.queue_reader().check_nothing_ready(&take.channel)?;
+                }
                 return Ok(held.is_exclusive());
             }
         }
@@ -260,19 +271,50 @@ impl Receiver<'_> {
 
     async fn peek_authorized(self, take: Take) -> Result<Peeked, Unavailable> {
         let gateway = &self.session.gateway;
+        let clock = &gateway.runtime().clock;
+        let leadership = gateway.replica().leadership();
         let leader_deadline = self.leader_deadline(take.fetch.deadline);
         let mut expired = 0;
-        loop {
-            if !gateway.queue_reader().wait_for_leader(leader_deadline).await {
-                return Ok(Peeked { expired, ..Peeked::default() });
+
+        while gateway.queue_reader().wait_for_leader(leader_deadline).await {
+            // Requests to a leader that hangs would not fail.
+            let peeked = tokio::select! {
+                biased;
+                () = leadership.lost_since(leadership.losses()) => None,
+                peeked = self.peek_at_leader(&take, &mut expired) => peeked?,
+            };
+            if let Some(peeked) = peeked {
+                return Ok(Peeked { expired, ..peeked });
             }
 
-            let arrival = gateway.replica().leadership().leader().arrival(&take.channel);
-            let (mut peeked, fill) = gateway.queue_reader().peek_once(&take).await?;
-            expired += peeked.expired;
-            peeked.expired = expired;
-            if fill == Fill::Full || gateway.runtime().clock.timeout_at(take.fetch.deadline, arrival).await.is_err() {
-                return Ok(peeked);
+            if clock.now() >= leader_deadline {
+                break;
+            }
+            clock.sleep(LEADER_RETRY_BACKOFF).await;
+        }
+
+        gateway.queue_reader().check_nothing_ready(&take.channel)?;
+        Ok(Peeked { expired, ..Peeked::default() })
+    }
+
+    /// Peeks until the result is full or the deadline has passed. Returns `None` if the leader may have changed.
+    async fn peek_at_leader(self, take: &Take, expired: &mut u32) -> Result<Option<Peeked>, Unavailable> {
+        let gateway = &self.session.gateway;
+        let leader = gateway.replica().leadership().leader();
+
+        loop {
+            let arrival = leader.arrival(&take.channel);
+            let (peeked, fill) = gateway.queue_reader().peek_once(take).await?;
+            *expired += peeked.expired;
+            if fill == Fill::Full {
+                return Ok(Some(peeked));
+            }
+            if !leader.may_deliver() {
+                return Ok(None);
+            }
+
+            if gateway.runtime().clock.timeout_at(take.fetch.deadline, arrival).await.is_err() {
+                return Ok(Some(peeked));
             }
         }
     }
@@ -315,7 +357,15 @@ impl Receiver<'_> {
 
     /// Returns until when a poll with this deadline waits for a leader.
     fn leader_deadline(self, deadline: Instant) -> Instant {
-        self.session.caller.deadline.limit_wait(deadline + FAILOVER_GRACE_PERIOD, DELIVERY_MARGIN).max(deadline)
+        let caller = &self.session.caller;
+        let max_lateness = caller.max_lateness.unwrap_or(DEFAULT_MAX_LATENESS).min(DEFAULT_MAX_LATENESS);
+
+        // An outage that outlasts a failover is reported early, so that the client can try another node.
+        let grace_period = match self.session.gateway.check_serving() {
+            Ok(()) => max_lateness.saturating_sub(DELIVERY_MARGIN).max(FAILOVER_GRACE_PERIOD),
+            Err(_) => FAILOVER_GRACE_PERIOD,
+        };
+        caller.deadline.limit_wait(deadline + grace_period, DELIVERY_MARGIN).max(deadline)
     }
 }
 
@@ -333,6 +383,17 @@ impl Gateway {
 }
 
 impl QueueReader<'_> {
+    /// Checks, without the leader, that an empty result would be true.
+    pub(super) fn check_nothing_ready(self, channel: &str) -> Result<(), Unavailable> {
+        self.gateway.check_serving()?;
+
+        let replica = self.gateway.replica();
+        if replica.shared_state().queues().may_have_ready(channel, replica.time().0) {
+            return Err(Unavailable::Undelivered);
+        }
+        Ok(())
+    }
+
     /// Waits for a leader connection. Returns whether there is one before `deadline`. Cancel safe.
     async fn wait_for_leader(self, deadline: Instant) -> bool {
         self.gateway.replica().leadership().is_serving()
@@ -369,6 +430,7 @@ impl QueueReader<'_> {
                 Ok(full) => full,
                 Err(exhausted) => match self.reserve_one(&mut peeked.memory, exhausted, take).await {
                     Some(full) => full,
+                    None if peeked.deliveries.is_empty() => return Err(Unavailable::Undelivered),
                     None => return Ok((peeked, Fill::Full)),
                 },
             };
@@ -430,6 +492,7 @@ impl QueueReader<'_> {
                 reserved.release_all_but_first();
                 match self.reserve_one(&mut held.memory, exhausted, take).await {
                     Some(full) => full,
+                    None if held.deliveries.is_empty() => return Err(Unavailable::Undelivered),
                     None => return Ok(Fill::Full),
                 }
             }
@@ -650,7 +713,7 @@ mod tests {
 
     use super::*;
     use crate::node::tests::{options, start, start_with};
-    use crate::session::{Dequeued, Message};
+    use crate::session::{Caller, Dequeued, Message};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn a_waiting_take_returns_early_when_others_need_its_memory() {
@@ -732,13 +795,20 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_take_without_a_leader_returns_empty_after_its_wait() {
+    async fn a_take_without_a_leader_is_empty_only_if_the_queue_is() {
         let node = start(&MemoryDisk::default()).await;
         node.ready().await;
-        let session = node.session();
+        let session = node.gateway().session(Caller { max_lateness: Some(FAILOVER_GRACE_PERIOD), ..Caller::default() });
+        let message = Message { client: "c".into(), channel: "full".into(), body: "x".into(), ..Message::default() };
+        session.sender().send(message.into()).await.result.unwrap();
         let clock = &node.gateway().runtime().clock;
         let take = |wait: u64| Take::new("q", 1, session.after(Duration::from_millis(wait)));
         node.replica().leadership().depose();
+
+        let full = || Take::new("full", 1, session.after(Duration::ZERO));
+        assert!(matches!(session.receiver().take(full()).await, Err(Error::Unavailable(_))));
+        assert!(matches!(session.receiver().peek(full()).await, Err(Error::Unavailable(_))));
+
         for wait in [0, 600] {
             let begin = clock.now();
             assert_eq!(session.receiver().take(take(wait)).await.unwrap().unsettled().count(), 0);
