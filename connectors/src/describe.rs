@@ -120,6 +120,9 @@ pub struct LogKind {
     pub conflicts: fn(&Values) -> Vec<&'static str>,
     /// The setting that has the source's address.
     pub address_field: &'static str,
+    /// If the source reads only records that are newer than its binding, returns a name for what it reads. It then gets
+    /// a [`Baseline`](crate::mirror::Baseline), which is saved under that name.
+    pub baseline_name: fn(&Values) -> Option<String>,
 }
 
 /// A kind of target.

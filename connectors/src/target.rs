@@ -30,6 +30,8 @@ pub struct Settings {
     /// Identifies the binding among those of all clusters, if only one node at a time runs it. Whatever an external
     /// system still holds under this id is left from an earlier run.
     pub exclusive_id: Option<String>,
+    /// Which records are older than the binding, for a source that skips those.
+    pub baseline: Option<crate::mirror::Baseline>,
 }
 
 /// Events-store channels of the broker that a binding runs in. Kafka clients reach them as topics, so the Kafka driver

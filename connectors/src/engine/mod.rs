@@ -114,7 +114,7 @@ impl Engine {
         *self.lease.lock().unwrap_or_else(PoisonError::into_inner) = Some(lease);
     }
 
-    /// Saves where a binding's sources with `start_from: new` start, unless that is known already: now, or at `since`, in
+    /// Saves where a binding's sources that read only new data start, unless that is known already: now, or at `since`, in
     /// nanoseconds since the Unix epoch. For the other starts, it saves which channel they refer to. The binding need not
     /// run here.
     pub fn save_start(&self, binding: &Binding, since: Option<u64>) -> BoxFuture<'static, Result<(), crate::Failure>> {

@@ -16,7 +16,7 @@ use super::link::Link;
 use super::log;
 use super::sink::linked_sink;
 use super::wire::{Body, Endpoint, Reply, unexpected_call};
-use crate::mirror::LogReader;
+use crate::mirror::{Baseline, LogReader};
 use crate::{Failure, KindInfo, LocalChannels, OnError, Registry, Settings, Siblings, Source, Target, Values};
 
 /// How long a source may take to save its progress and disconnect after the broker has gone.
@@ -166,6 +166,7 @@ fn settings(kind: &KindInfo, endpoint: Endpoint) -> Settings {
         siblings: Siblings::default(),
         local_channels: LocalChannels { cluster_id: endpoint.cluster_id, names: endpoint.local_channels },
         exclusive_id: None,
+        baseline: endpoint.defined_at_ms.map(|defined_at_ms| Baseline { defined_at_ms, topics: endpoint.old_topics }),
     }
 }
 

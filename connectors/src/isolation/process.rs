@@ -57,6 +57,8 @@ impl Process {
             values: settings.values.export(),
             cluster_id: settings.local_channels.cluster_id.clone(),
             local_channels: settings.local_channels.names.clone(),
+            defined_at_ms: settings.baseline.as_ref().map(|baseline| baseline.defined_at_ms),
+            old_topics: settings.baseline.as_ref().map(|baseline| baseline.topics.clone()).unwrap_or_default(),
         };
         process.link.call(create(endpoint)).await?.into_single()?;
         Ok(process)

@@ -88,6 +88,11 @@ pub(super) struct Endpoint {
     pub(super) cluster_id: String,
     #[prost(string, repeated, tag = 5)]
     pub(super) local_channels: Vec<String>,
+    /// The fields of the baseline, if there is one.
+    #[prost(uint64, optional, tag = 6)]
+    pub(super) defined_at_ms: Option<u64>,
+    #[prost(string, tag = 7)]
+    pub(super) old_topics: String,
 }
 
 #[derive(prost::Message)]

@@ -1,5 +1,6 @@
 //! The two ends of a binding with `keep_offsets`: a partitioned log, and the local topics that mirror it.
 
+mod baseline;
 mod encoded;
 
 use std::ops::Range;
@@ -7,6 +8,7 @@ use std::ops::Range;
 use async_trait::async_trait;
 pub use kubemq_proto::kafka::Record;
 
+pub use self::baseline::Baseline;
 pub use self::encoded::EncodedRecords;
 use crate::Failure;
 

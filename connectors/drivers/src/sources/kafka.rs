@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime};
 
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_connectors::describe::LogKind;
-use kubemq_connectors::mirror::LogReader;
+use kubemq_connectors::mirror::{Baseline, LogReader};
 use kubemq_connectors::{
     Failure, Field, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, Values, field_list, isolation,
 };
@@ -19,7 +19,7 @@ use crate::clients::kafka;
 use crate::clients::kafka::assignment::Assignment;
 use crate::clients::kafka::consumer::{Consumer, Event, Events, Interruption, TopicPartition};
 use crate::clients::kafka::log::KafkaLog;
-use crate::clients::kafka::offsets::Start;
+use crate::clients::kafka::offsets::{Initial, Start};
 use crate::clients::kafka::partition::DeliveryOptions;
 use crate::clients::kafka::selection::Topics;
 use crate::clients::kafka::{own_cluster, record};
@@ -39,8 +39,8 @@ pub const KIND: SourceKind = SourceKind {
              same key reach the target in order. A record that the target keeps rejecting holds up its key, and the \
              rest of its partition after `max_inflight` records; with `order: strict` it holds up all partitions. A \
              tombstone that a target outside this broker rejects becomes a dead letter even with `on_error: block`. \
-             The source creates no topic. A partition that is added later, and a topic that appears while the binding \
-             runs, are read from their start; a recreated topic is read from `initial_offset`. \
+             The source creates no topic. `initial_offset: newest` skips only records that are older than the binding: \
+             a partition or topic that appears later, or is recreated, is read from its start. \
              If the target takes batches, `max_inflight` defaults to 2048.",
         example: "brokers: localhost:9092\nconsumer_group: kubemq\ntopics: orders\ninitial_offset: oldest\n",
         // With 256, a flush of the broker or an insert into a database holds fewer than 200 records.
@@ -49,6 +49,7 @@ pub const KIND: SourceKind = SourceKind {
             open: |settings| open_log(settings).boxed(),
             conflicts: conflicts_with_mirror,
             address_field: kafka::config::BROKERS.name,
+            baseline_name,
         }),
         api_restriction: crate::cloud::aws::api_restriction,
         ..KindInfo::DEFAULTS
@@ -80,6 +81,12 @@ fn conflicts_with_mirror(values: &Values) -> Vec<&'static str> {
     settings.into_iter().filter(|(_, conflicts)| *conflicts).map(|(name, _)| name).collect()
 }
 
+fn baseline_name(values: &Values) -> Option<String> {
+    let selection = values.optional("topics_regex").unwrap_or_else(|| values.text("topics"));
+
+    (values.text("initial_offset") == "newest").then(|| format!("{} {selection}", values.text("consumer_group")))
+}
+
 const FIELDS: &[Field] = &field_list![
     kafka::config::BROKERS,
     Field::text("consumer_group", "the consumer group").required().example("kubemq"),
@@ -92,7 +99,8 @@ const FIELDS: &[Field] = &field_list![
     DYNAMIC_MAPPING,
     Field::text(
         "initial_offset",
-        "where to start if the group has no committed offset: newest, oldest or timestamp:MILLISECONDS",
+        "where to start if the group has no committed offset: newest (the records since the binding was defined), \
+         oldest or timestamp:MILLISECONDS",
     )
     .default("newest"),
     Field::choice(
@@ -143,10 +151,7 @@ struct KafkaSource {
     topics: Topics,
     /// The channels that the records are sent to, if Kafka is this broker.
     own_channels: Vec<String>,
-    initial: Start,
-    /// The topics that existed when the source started, or that it has read since. All records of any other topic are
-    /// newer than the source.
-    known_topics: BTreeSet<String>,
+    initial: Arc<Initial>,
     /// Set once an offset was invalid. Until then, assigning a partition does not need its leader.
     checks_range: bool,
     /// The connection that `open` made, until `run` takes it.
@@ -157,19 +162,17 @@ impl KafkaSource {
     async fn open(settings: Settings) -> Result<Self, Failure> {
         let values = &settings.values;
         let topics = Topics::parse(values)?;
-        let initial = Start::parse(values.text("initial_offset"))?;
+        let start = Start::parse(values.text("initial_offset"))?;
         let (consumer, events) = Consumer::connect(&settings).await?;
         let own_channels =
             own_cluster::shared_channels(&settings.local_channels, consumer.cluster_id().await?.as_deref());
-        let mut source = Self {
-            settings,
-            topics,
-            own_channels,
-            initial,
-            known_topics: BTreeSet::new(),
-            checks_range: false,
-            connection: None,
-        };
+        let initial = Arc::new(match (start, &settings.baseline) {
+            (Some(start), _) => Initial::At(start),
+            (None, Some(baseline)) => Initial::After(baseline.clone()),
+            (None, None) => Initial::After(current_baseline(&consumer, &topics).await?),
+        });
+
+        let mut source = Self { settings, topics, own_channels, initial, checks_range: false, connection: None };
         let existing = source.existing_topics(&consumer).await?;
         if let Topics::Named(names) = &source.topics {
             for topic in names.iter().filter(|name| !existing.contains(*name)) {
@@ -177,7 +180,6 @@ impl KafkaSource {
                 tracing::warn!(binding, topic, "Kafka topic does not exist; it will be consumed once it is created");
             }
         }
-        source.known_topics = existing;
         source.connection = Some((consumer, events));
         Ok(source)
     }
@@ -196,12 +198,9 @@ impl KafkaSource {
     }
 
     /// Commits start offsets where the group has none, so that the library finds them.
-    async fn prepare(&mut self, consumer: &Consumer, partitions: &[TopicPartition]) -> Result<(), Failure> {
+    async fn prepare(&self, consumer: &Consumer, partitions: &[TopicPartition]) -> Result<(), Failure> {
         for topic in partitions.iter().map(|(topic, _)| topic).collect::<BTreeSet<_>>() {
-            let is_new = !self.known_topics.contains(topic);
-            let initial = if is_new && self.initial == Start::Newest { Start::Oldest } else { self.initial };
-            consumer.prepare_offsets(topic.clone(), initial, self.checks_range).await?;
-            self.known_topics.insert(topic.clone());
+            consumer.prepare_offsets(topic.clone(), Arc::clone(&self.initial), self.checks_range).await?;
         }
         Ok(())
     }
@@ -278,6 +277,13 @@ impl KafkaSource {
         }
         Ok(())
     }
+}
+
+/// Returns the baseline of a source that runs without a broker, and so remembers nothing from before its start.
+async fn current_baseline(consumer: &Consumer, topics: &Topics) -> Result<Baseline, Failure> {
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+
+    Ok(Baseline::new(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), &consumer.identify(topics.clone()).await?))
 }
 
 #[async_trait]

@@ -352,6 +352,7 @@ async fn source_that_may_not_subscribe_fails() {
         siblings: Default::default(),
         local_channels: Default::default(),
         exclusive_id: None,
+        baseline: None,
     };
     let mut source = (sources::nats::KIND.open)(settings).await.unwrap();
     let sink = kubemq_connectors::Sink::new(|_| Box::pin(std::future::pending()));

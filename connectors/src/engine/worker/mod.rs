@@ -25,6 +25,7 @@ use crate::runtime::{self, Instant};
 use crate::target::Target;
 use crate::{Failure, FailureClass, LocalChannels, Settings, Values, check, keep_offsets, path};
 
+mod baseline;
 mod dry_run;
 mod early;
 mod mirroring;
@@ -333,7 +334,16 @@ impl Worker {
             .unwrap_or_default();
         let is_exclusive = !self.binding.runs_on_every_node() && !self.binding.may_share_requests();
         let exclusive_id = self.local_broker.cluster_id().filter(|_| is_exclusive).map(|id| format!("{id}/{binding}"));
-        Settings { binding, values: values.clone(), on_error, local_broker, siblings, local_channels, exclusive_id }
+        Settings {
+            binding,
+            values: values.clone(),
+            on_error,
+            local_broker,
+            siblings,
+            local_channels,
+            exclusive_id,
+            baseline: None,
+        }
     }
 
     /// Returns whether an endpoint's channel is in the local broker.
@@ -390,7 +400,9 @@ impl Worker {
             SourceType::External(kind) => {
                 let mut settings = self.settings(&endpoint.values, self.stored_event_targets());
                 let window = external::fit_window(kind, &mut settings.values, chain.batching(&Order::Unordered));
-                let Some(source) = stop.run_until_cancelled((kind.open)(settings)).await else { return Ok(()) };
+                let Some(source) = stop.run_until_cancelled(self.open_source(kind, settings)).await else {
+                    return Ok(());
+                };
                 let source = source?;
                 self.state.source_opened();
                 let intake = external::Intake {

@@ -185,6 +185,9 @@ impl Worker {
     pub(in crate::engine) async fn save_start(&self, since: Option<u64>) -> Result<(), Failure> {
         for (index, source) in self.binding.sources.iter().enumerate() {
             let values = &source.values;
+            if let SourceType::External(kind) = source.kind {
+                self.define_baseline(kind, values, since).await?;
+            }
             if !matches!(source.kind, SourceType::Channel(Pattern::EventsStore)) {
                 continue;
             }

@@ -369,6 +369,7 @@ fn settings(fields: &[Field], properties: &[(&str, &str)]) -> anyhow::Result<Set
         siblings: Default::default(),
         local_channels: Default::default(),
         exclusive_id: None,
+        baseline: None,
     })
 }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_connectors::mirror::SourceTopic;
 use kubemq_connectors::{Failure, Settings};
 use rdkafka::consumer::base_consumer::PartitionQueue;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext, Rebalance};
@@ -15,7 +16,8 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::context::Context;
 use super::record::{self, Record};
-use super::{REQUEST_TIMEOUT, blocking, config, errors, gate, spawn_thread};
+use super::selection::Topics;
+use super::{REQUEST_TIMEOUT, blocking, config, errors, gate, log, spawn_thread};
 use crate::messaging::DISCONNECT_TIMEOUT;
 
 /// How long the thread waits for an event before it checks whether the consumer is still in use.
@@ -139,7 +141,7 @@ impl Consumer {
     /// Runs blocking calls of the library.
     pub(super) async fn call<T: Send + 'static>(
         &self,
-        call: impl FnOnce(&Client) -> Result<T, Failure> + Send + 'static,
+        call: impl FnOnce(&Arc<Client>) -> Result<T, Failure> + Send + 'static,
     ) -> Result<T, Failure> {
         let client = Arc::clone(&self.0);
         blocking(move || call(&client)).await.map_err(|failure| self.0.context().explain(failure))
@@ -148,6 +150,11 @@ impl Consumer {
     /// Returns those of the named topics that exist, or all topics.
     pub(crate) async fn topics(&self, named: Option<Vec<String>>) -> Result<BTreeSet<String>, Failure> {
         self.call(|client| existing_topics(client, named)).await
+    }
+
+    /// Returns the selected topics with their ids.
+    pub(crate) async fn identify(&self, selection: Topics) -> Result<Vec<SourceTopic>, Failure> {
+        self.call(move |client| log::identify(client, &selection)).await
     }
 
     /// Returns the id of Kafka's cluster, if its brokers report one.

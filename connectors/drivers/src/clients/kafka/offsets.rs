@@ -7,17 +7,23 @@
 //! | no offset, but offsets in other partitions of the topic | the oldest record: the partition was added later |
 //! | no offset in the topic, or one beyond the end (the topic was recreated) | `initial_offset` |
 //!
+//! `newest` stands for the records that are newer than the binding: all of a topic that appeared later, and otherwise
+//! those with a later timestamp.
+//!
 //! Start offsets are committed at once for the whole topic. So no later record is missed, and other members do not take
 //! their partitions for added ones.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kubemq_connectors::Failure;
+use kubemq_connectors::mirror::Baseline;
 use rdkafka::consumer::{CommitMode, Consumer as _};
 use rdkafka::{Offset, TopicPartitionList};
 
-use super::REQUEST_TIMEOUT;
 use super::consumer::{Client, Consumer, Interruption, TopicPartition};
+use super::selection::Topics;
+use super::{REQUEST_TIMEOUT, log};
 
 /// The offset of the next record to consume, by partition.
 pub(crate) type Offsets = BTreeMap<TopicPartition, i64>;
@@ -26,22 +32,44 @@ pub(crate) type Offsets = BTreeMap<TopicPartition, i64>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Start {
     Oldest,
-    Newest,
     /// At the first record with at least this timestamp, in milliseconds.
     Time(i64),
 }
 
 impl Start {
-    /// Parses the `initial_offset` setting.
-    pub(crate) fn parse(text: &str) -> Result<Self, Failure> {
+    /// Parses the `initial_offset` setting. Returns `None` for `newest`.
+    pub(crate) fn parse(text: &str) -> Result<Option<Self>, Failure> {
         match (text, text.strip_prefix("timestamp:").and_then(|time| time.parse().ok())) {
-            ("newest", _) => Ok(Self::Newest),
-            ("oldest", _) => Ok(Self::Oldest),
-            (_, Some(time @ 0..)) => Ok(Self::Time(time)),
+            ("newest", _) => Ok(None),
+            ("oldest", _) => Ok(Some(Self::Oldest)),
+            (_, Some(time @ 0..)) => Ok(Some(Self::Time(time))),
             _ => Err(Failure::permanent(format_args!(
                 "`initial_offset: {text}` is not newest, oldest or timestamp:MILLISECONDS"
             ))),
         }
+    }
+}
+
+/// Where a group starts in a topic in which it has no offset.
+pub(crate) enum Initial {
+    At(Start),
+    /// At the first record that is newer than the binding.
+    After(Baseline),
+}
+
+impl Initial {
+    /// Returns the start in a topic. It blocks.
+    fn start_in(&self, client: &Arc<Client>, topic: &str) -> Result<Start, Failure> {
+        let baseline = match self {
+            Self::At(start) => return Ok(*start),
+            Self::After(baseline) => baseline,
+        };
+
+        let found = log::identify(client, &Topics::Named(vec![topic.to_owned()]))?.pop();
+        let found = found.filter(|it| it.problem.is_none());
+        let found = found.ok_or_else(|| Failure::unavailable("Kafka does not describe the topic"))?;
+
+        Ok(if baseline.precedes(&found) { Start::Oldest } else { Start::Time(baseline.defined_at_ms.cast_signed()) })
     }
 }
 
@@ -72,11 +100,11 @@ impl Consumer {
     pub(crate) async fn prepare_offsets(
         &self,
         topic: String,
-        initial: Start,
+        initial: Arc<Initial>,
         checks_range: bool,
     ) -> Result<(), Failure> {
         let context = format!("cannot find the start offsets in `{topic}`");
-        let preparing = self.call(move |client| prepare(client, &topic, initial, checks_range));
+        let preparing = self.call(move |client| prepare(client, &topic, &initial, checks_range));
         preparing.await.map_err(|failure| failure.with_context(context))
     }
 
@@ -94,7 +122,7 @@ impl Consumer {
     }
 }
 
-fn prepare(client: &Client, topic: &str, initial: Start, checks_range: bool) -> Result<(), Failure> {
+fn prepare(client: &Arc<Client>, topic: &str, initial: &Initial, checks_range: bool) -> Result<(), Failure> {
     let metadata = client.fetch_metadata(Some(topic), REQUEST_TIMEOUT).map_err(Failure::unavailable)?;
     let described = || metadata.topics().iter().flat_map(|topic| topic.partitions());
     let all: Vec<TopicPartition> = described().map(|partition| (topic.to_owned(), partition.id())).collect();
@@ -104,11 +132,13 @@ fn prepare(client: &Client, topic: &str, initial: Start, checks_range: bool) -> 
     if !checks_range && committed.len() == all.len() {
         return Ok(());
     }
+
+    let initial = initial.start_in(client, topic)?;
     let oldest = look_up(client, &online, Offset::Beginning)?;
     let ends = look_up(client, &online, Offset::End)?;
     let at_time = match initial {
         Start::Time(time) => look_up(client, &online, Offset::Offset(time))?,
-        _ => Offsets::new(),
+        Start::Oldest => Offsets::new(),
     };
     let known = |partition| Known {
         committed: committed.get(partition).copied(),
@@ -120,7 +150,6 @@ fn prepare(client: &Client, topic: &str, initial: Start, checks_range: bool) -> 
             None => continue,
             // Do not wait for a partition without a leader. If 0 turns out to be deleted, it is corrected then.
             Some(Start::Oldest) => oldest.get(partition).or(Some(&0)),
-            Some(Start::Newest) => ends.get(partition),
             Some(Start::Time(_)) => at_time.get(partition).or(ends.get(partition)),
         };
         let offset =
@@ -187,21 +216,23 @@ fn commit(client: &Client, offsets: &Offsets) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::Start::{Newest, Oldest};
+    use super::Start::Oldest;
     use super::*;
+
+    const INITIAL: Start = Start::Time(7);
 
     #[test]
     fn each_partition_starts_where_the_table_says() {
         let table = [
-            ("new group", [None, None], [Some(Newest), Some(Newest)]),
+            ("new group", [None, None], [Some(INITIAL), Some(INITIAL)]),
             ("valid offsets", [Some(10), Some(20)], [None, None]),
             ("added partition", [Some(15), None], [None, Some(Oldest)]),
             ("deleted records", [Some(9), Some(15)], [Some(Oldest), None]),
-            ("recreated topic", [Some(21), None], [Some(Newest), Some(Newest)]),
+            ("recreated topic", [Some(21), None], [Some(INITIAL), Some(INITIAL)]),
         ];
         for (case, committed, starts) in table {
             let known = committed.map(|committed| Known { committed, range: Some((10, 20)) });
-            assert_eq!(plan(&known, Newest), starts, "{case}");
+            assert_eq!(plan(&known, INITIAL), starts, "{case}");
         }
     }
 }

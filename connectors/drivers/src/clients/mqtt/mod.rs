@@ -117,6 +117,7 @@ mod tests {
                 siblings,
                 local_channels: Default::default(),
                 exclusive_id: None,
+                baseline: None,
             })
         };
         let [first, second, third, elsewhere] = all.each_ref().map(id);

@@ -65,6 +65,7 @@ impl RunningSource {
             siblings: Default::default(),
             local_channels: Default::default(),
             exclusive_id: None,
+            baseline: None,
         };
         adjust(&mut settings);
         let mut source = retry_while_unavailable(async || (kind.open)(settings.clone()).await).await;

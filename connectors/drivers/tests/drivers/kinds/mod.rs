@@ -31,6 +31,7 @@ pub(crate) fn standalone(about: &KindInfo, settings: &[(&str, &str)]) -> Result<
         siblings: Default::default(),
         local_channels: Default::default(),
         exclusive_id: None,
+        baseline: None,
     })
 }
 

@@ -43,6 +43,7 @@ impl KafkaInspector {
             siblings: Siblings::default(),
             local_channels: LocalChannels::default(),
             exclusive_id: None,
+            baseline: None,
         };
         let client = Mutex::new(connect(&settings).await?);
         Ok(Self { settings, client })

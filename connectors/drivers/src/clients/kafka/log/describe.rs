@@ -8,10 +8,9 @@ use std::sync::Arc;
 use kubemq_connectors::Failure;
 use kubemq_connectors::mirror::SourceTopic;
 use rdkafka::bindings;
-use rdkafka::consumer::Consumer as _;
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 
-use super::Client;
 use super::queue::Queue;
 use crate::clients::kafka::REQUEST_TIMEOUT;
 use crate::clients::kafka::selection::Topics;
@@ -23,8 +22,19 @@ pub(super) struct Described {
     pub(super) leaders: BTreeMap<i32, i32>,
 }
 
+/// Returns the selected topics with their ids, but without offsets. It blocks.
+pub(in crate::clients::kafka) fn identify<C: ConsumerContext>(
+    client: &Arc<BaseConsumer<C>>,
+    selection: &Topics,
+) -> Result<Vec<SourceTopic>, Failure> {
+    Ok(describe(client, selection)?.into_iter().map(|described| described.topic).collect())
+}
+
 /// Describes the selected topics. It blocks.
-pub(super) fn describe(client: &Arc<Client>, selection: &Topics) -> Result<Vec<Described>, Failure> {
+pub(super) fn describe<C: ConsumerContext>(
+    client: &Arc<BaseConsumer<C>>,
+    selection: &Topics,
+) -> Result<Vec<Described>, Failure> {
     let names = names(client, selection)?.into_iter().map(CString::new);
     let names = names.collect::<Result<Vec<_>, _>>().map_err(Failure::unavailable)?;
     if names.is_empty() {
@@ -53,7 +63,7 @@ pub(super) fn describe(client: &Arc<Client>, selection: &Topics) -> Result<Vec<D
     }
 }
 
-fn names(client: &Client, selection: &Topics) -> Result<BTreeSet<String>, Failure> {
+fn names<C: ConsumerContext>(client: &BaseConsumer<C>, selection: &Topics) -> Result<BTreeSet<String>, Failure> {
     if let Topics::Named(names) = selection {
         return Ok(names.iter().cloned().collect());
     }

@@ -18,6 +18,7 @@ use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer as _, ConsumerContext
 use rdkafka::error::{KafkaError, KafkaResult};
 use rdkafka::{Offset, TopicPartitionList};
 
+pub(super) use self::describe::identify;
 use self::describe::{Described, describe};
 use self::queue::Queue;
 use super::context::Context;
@@ -40,7 +41,7 @@ type Client = BaseConsumer<Context<Health>>;
 /// A reader of Kafka's partitions.
 pub(crate) struct KafkaLog {
     client: Arc<Client>,
-    records: Arc<Queue>,
+    records: Arc<Queue<Context<Health>>>,
     selection: Topics,
     /// The channels that the records are sent to, if Kafka is this broker.
     own_channels: Vec<String>,

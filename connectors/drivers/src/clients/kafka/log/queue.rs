@@ -9,10 +9,8 @@ use std::sync::Arc;
 use kubemq_connectors::Failure;
 use kubemq_connectors::mirror::{Batch, EncodedRecords, Partition};
 use rdkafka::bindings;
-use rdkafka::consumer::Consumer as _;
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
-
-use super::Client;
 
 /// How long a read waits for its first record.
 const READ_TIMEOUT_MS: c_int = 250;
@@ -21,19 +19,19 @@ const MAX_READ_BYTES: usize = 4 << 20;
 /// What a message weighs in addition to its bytes.
 const OVERHEAD_BYTES: usize = 64;
 
-pub(super) struct Queue {
+pub(super) struct Queue<C: ConsumerContext> {
     pub(super) raw: *mut bindings::rd_kafka_queue_t,
     /// The queue must not outlive it.
-    client: Arc<Client>,
+    client: Arc<BaseConsumer<C>>,
 }
 
 // SAFETY: the library locks a queue in every call.
-unsafe impl Send for Queue {}
+unsafe impl<C: ConsumerContext> Send for Queue<C> {}
 // SAFETY: the same.
-unsafe impl Sync for Queue {}
+unsafe impl<C: ConsumerContext> Sync for Queue<C> {}
 
-impl Queue {
-    pub(super) fn new(client: &Arc<Client>) -> Self {
+impl<C: ConsumerContext> Queue<C> {
+    pub(super) fn new(client: &Arc<BaseConsumer<C>>) -> Self {
         // SAFETY: the client is alive. The call cannot fail.
         let raw = unsafe { bindings::rd_kafka_queue_new(client.client().native_ptr()) };
         Self { raw, client: Arc::clone(client) }
@@ -87,7 +85,7 @@ impl Queue {
     }
 }
 
-impl Drop for Queue {
+impl<C: ConsumerContext> Drop for Queue<C> {
     fn drop(&mut self) {
         // SAFETY: this is the only handle, and the client is still alive.
         unsafe { bindings::rd_kafka_queue_destroy(self.raw) };
