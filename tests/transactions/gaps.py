@@ -2,14 +2,13 @@
 
 import contextlib
 import os
-import socket
 import subprocess
-import threading
 import time
 
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from processes import HERE, WAIT_TIMEOUT, Failure, expect, note
+from proxy import Proxy
 
 # The clients of tests/sdk/kafka, and their folders.
 CLIENTS = {
@@ -30,35 +29,14 @@ IDLE_SECONDS = 2
 MAX_IDLE_FETCHES_PER_SECOND = 15
 
 
-class Proxy:
-    """Forwards connections to a port, and counts the Fetch requests."""
+class CountingProxy(Proxy):
+    """Counts the Fetch requests."""
 
-    def __init__(self, scope):
-        self.listener = scope.enter_context(socket.create_server(("127.0.0.1", 0)))
-        self.port = self.listener.getsockname()[1]
-        self.fetches = 0
+    fetches = 0
 
-    def forward_to(self, port):
-        threading.Thread(target=self.accept, args=[port], daemon=True).start()
-
-    def accept(self, port):
-        with contextlib.suppress(OSError):
-            while True:
-                client, _ = self.listener.accept()
-                broker = socket.create_connection(("127.0.0.1", port))
-                threading.Thread(target=self.pump, args=[client, broker, True], daemon=True).start()
-                threading.Thread(target=self.pump, args=[broker, client, False], daemon=True).start()
-
-    def pump(self, source, destination, carries_requests):
-        with contextlib.suppress(OSError), source, source.makefile("rb") as frames:
-            while size := frames.read(4):
-                frame = frames.read(int.from_bytes(size, "big"))
-                if carries_requests and int.from_bytes(frame[:2], "big") == FETCH:
-                    self.fetches += 1
-                destination.sendall(size + frame)
-
-        with contextlib.suppress(OSError):
-            destination.shutdown(socket.SHUT_RDWR)
+    def passes(self, key, _request):
+        self.fetches += key == FETCH
+        return True
 
 
 def transact(producer, topic, size, commits):
@@ -108,7 +86,7 @@ def measure_fetch_rate(scope, proxy, process):
 
 
 def test_gaps(scope, start_broker, _rounds):
-    proxy = Proxy(scope)
+    proxy = CountingProxy(scope)
     broker = start_broker(scope, size=1, advertised_port=proxy.port)
     proxy.forward_to(broker.ports[0])
     # Some clients keep using the address that they were given.

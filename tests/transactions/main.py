@@ -9,12 +9,19 @@ import sys
 from confluent_kafka import KafkaException
 
 from brokers import Apache, Cluster
+from delayed import test_delayed
 from exactly_once import test_frameworks, test_loops
 from gaps import test_gaps
 from processes import Failure, Scope, note
 from tools import test_tools
 
-TESTS = {"gaps": test_gaps, "tools": test_tools, "loops": test_loops, "frameworks": test_frameworks}
+TESTS = {
+    "gaps": test_gaps,
+    "tools": test_tools,
+    "delayed": test_delayed,
+    "loops": test_loops,
+    "frameworks": test_frameworks,
+}
 
 
 def passes(name, start_broker, rounds):

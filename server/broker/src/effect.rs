@@ -54,11 +54,11 @@ pub enum OperationError {
     /// The message would take the offset of a copy.
     #[error(
         "the topic is a mirror and accepts only copies from its source; write to the source, or end the mirror by \
-         removing the topic setting kubemq.mirror"
+         setting kubemq.mirror=false"
     )]
     IsMirror,
     /// A copy is for a topic that is not a mirror, or no longer.
-    #[error("the topic is not a mirror: it was not created with kubemq.mirror=true, or that was removed")]
+    #[error("the topic is not a mirror: it was not created with kubemq.mirror=true, or its mirror was ended")]
     NotMirror,
     /// The topic cannot become a mirror, because it has assigned offsets.
     #[error("kubemq.mirror can be set only on a topic that never had records; delete the topic and create it again")]

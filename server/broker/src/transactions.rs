@@ -159,7 +159,7 @@ pub struct TransactionalId {
     pub name: Arc<str>,
     /// The only producer whose requests are accepted.
     pub producer: ProducerEpoch,
-    /// The producer that may initialize to get the current epoch: it has asked for that one, or it has timed out.
+    /// The producer that may ask for the current epoch: it has initialized or ended its epoch, or it has timed out.
     pub(crate) previous: Option<ProducerEpoch>,
     /// How long a transaction may stay open, in milliseconds.
     pub timeout_ms: u32,

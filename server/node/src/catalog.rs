@@ -46,6 +46,8 @@ pub const HOLD: &str = "cluster/hold";
 pub const USER_PREFIX: &str = "users/";
 /// The prefix of the documents with the ids of the Kafka brokers.
 pub(crate) const KAFKA_BROKERS: &str = "cluster/brokers/";
+/// The document that lists the Kafka topics whose configuration was rejected.
+pub(crate) const REJECTED_TOPICS: &str = "cluster/rejected-topics";
 /// The prefix of the documents in which version 0.7.0 recorded the default receive limits. Nothing reads them.
 pub(crate) const DEFAULT_RECEIVE_LIMITS: &str = "cluster/receive-limits/";
 /// The prefix of the members' own documents.

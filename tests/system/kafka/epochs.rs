@@ -1,4 +1,5 @@
-//! Guarantee: leader epochs show a consumer where a restore has cut each partition, and when to follow a new leader.
+//! Guarantee: leader epochs show a consumer where a restore or a deletion has cut each partition, and when
+//! to follow a new leader.
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
@@ -9,6 +10,7 @@ use kubemq_tests::{Options, Server, wait_until};
 
 use super::connection::{Connection, text};
 use super::error_codes::{FENCED_LEADER_EPOCH, UNKNOWN_TOPIC_ID};
+use super::keep_offsets::delete;
 use super::raw::{
     LATEST, Member, batch_of, fetch_request, fetched, list_offsets_request, metadata_request, offset_fetch_request,
 };
@@ -159,4 +161,34 @@ async fn a_failover_raises_the_epoch_in_metadata_and_keeps_every_position_valid(
     assert_eq!(fetch_in(&mut kafka, epoch, 2).await, Err(FENCED_LEADER_EPOCH));
     assert_eq!(fetch_in(&mut kafka, restored_epoch, 2).await, Ok(restored_epoch), "the count starts again");
     assert_eq!(end_of(&mut kafka, 0, epoch).await, (0, 2));
+}
+
+#[tokio::test]
+async fn the_epochs_of_a_deleted_topic_end_at_the_start_of_its_successor() {
+    let mut server = start(&[]).await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    for topic in [TOPIC, "other"] {
+        kafka.create(topic, 1).await;
+    }
+    kafka.produce(TOPIC, 0, batch_of(&["old"; 2])).await.unwrap();
+
+    for _ in 0..2 {
+        let announced = current_epoch(&mut kafka).await;
+        let of_records = fetch_in(&mut kafka, announced, 1).await.unwrap();
+        delete(&mut kafka, TOPIC).await;
+        kafka.create(TOPIC, 2).await;
+        kafka.produce(TOPIC, 0, batch_of(&["new"; 3])).await.unwrap();
+
+        assert_eq!(fetch_in(&mut kafka, announced, 2).await, Err(FENCED_LEADER_EPOCH));
+        assert_eq!(end_of(&mut kafka, 0, of_records).await, (of_records, 0));
+    }
+
+    server.kill();
+    server.restart().await;
+    let mut kafka = Connection::open(&address(&server)).await;
+    let epoch = current_epoch(&mut kafka).await;
+    assert_eq!(fetch_in(&mut kafka, epoch, 0).await, Ok(epoch));
+    assert_eq!(end_of(&mut kafka, 0, epoch).await, (epoch, 3));
+    check_epochs_of_commits(&mut kafka, epoch, 3).await;
+    assert_eq!(kafka.call(12, &metadata_request("other")).await.topics[0].partitions[0].leader_epoch, 0);
 }

@@ -30,7 +30,7 @@ fn spec(brokers: &str, topics: &str) -> Value {
     })
 }
 
-async fn create_mirror(kafka: &mut Connection, topic: &str, partitions: i32) {
+pub(super) async fn create_mirror(kafka: &mut Connection, topic: &str, partitions: i32) {
     let setting = CreatableTopicConfig::default().with_name(text("kubemq.mirror")).with_value(Some(text("true")));
     let topic = new_topic(topic, partitions).with_configs(vec![setting]);
 

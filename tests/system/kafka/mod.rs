@@ -16,6 +16,7 @@ mod keep_offsets;
 mod limits;
 mod migrate;
 mod native;
+mod newest;
 #[cfg(target_os = "linux")]
 mod old_records;
 mod older_formats;
@@ -30,6 +31,7 @@ mod stalled;
 #[cfg(target_os = "linux")]
 mod timestamps;
 mod token_groups;
+mod topic_mistakes;
 mod transactions;
 mod transactions_operators;
 mod users;

@@ -78,6 +78,10 @@ impl Producer {
 
     /// Sends records without beginning a transaction.
     async fn produce(&mut self, topic: &str, partition: i32, values: &[&str]) -> Result<i64, i16> {
+        self.produce_in(9, topic, partition, values).await
+    }
+
+    async fn produce_in(&mut self, version: i16, topic: &str, partition: i32, values: &[&str]) -> Result<i64, i16> {
         let next = self.sequences.entry((topic.to_owned(), partition)).or_default();
         let records = values.iter().map(|value| Record {
             transactional: true,
@@ -88,7 +92,8 @@ impl Producer {
         });
         let request = produce_request(topic, partition, compressed_batch(records.collect(), self.compression));
 
-        let offset = produced(&self.kafka.call(9, &request.with_transactional_id(Some(self.name.clone()))).await)?;
+        let offset =
+            produced(&self.kafka.call(version, &request.with_transactional_id(Some(self.name.clone()))).await)?;
         *next += values.len() as i32;
         Ok(offset)
     }
@@ -108,6 +113,10 @@ impl Producer {
         let add = add.with_producer_id(self.id).with_producer_epoch(self.epoch);
         assert_eq!(self.kafka.call(3, &add).await.error_code, 0);
 
+        assert_eq!(self.commit_offset(3, group, topic, offset).await, 0);
+    }
+
+    async fn commit_offset(&mut self, version: i16, group: &str, topic: &str, offset: i64) -> i16 {
         let partition = TxnOffsetCommitRequestPartition::default().with_committed_offset(offset);
         let topic = TxnOffsetCommitRequestTopic::default().with_name(text(topic)).with_partitions(vec![partition]);
         let commit = TxnOffsetCommitRequest::default()
@@ -116,12 +125,22 @@ impl Producer {
             .with_producer_id(self.id)
             .with_producer_epoch(self.epoch)
             .with_topics(vec![topic]);
-        assert_eq!(self.kafka.call(3, &commit).await.topics[0].partitions[0].error_code, 0);
+        self.kafka.call(version, &commit).await.topics[0].partitions[0].error_code
     }
 
     fn end_request(&self, commits: bool) -> EndTxnRequest {
         let request = EndTxnRequest::default().with_transactional_id(self.name.clone()).with_committed(commits);
         request.with_producer_id(self.id).with_producer_epoch(self.epoch)
+    }
+
+    /// Ends the transaction as in transaction version 2, and continues in the next epoch.
+    async fn end_epoch(&mut self, commits: bool) {
+        let response = self.kafka.call(5, &self.end_request(commits)).await;
+        assert_eq!(response.error_code, 0);
+
+        self.id = response.producer_id;
+        self.epoch = response.producer_epoch;
+        self.sequences.clear();
     }
 
     /// Returns the error code, after the retries that a client makes.
@@ -383,4 +402,41 @@ async fn an_sdk_and_a_binding_get_only_committed_records_also_after_a_restart() 
     let client = Client::connect(&server.grpc()).await;
     assert_eq!(client.read(from_first("orders", "sdk")).await.sequences(2).await, [2, 3]);
     assert_eq!(values(&producer.kafka.fetch_until("copies", 0, 2).await), ["behind", "committed"]);
+}
+
+#[tokio::test]
+async fn in_transaction_version_2_no_delayed_request_reaches_the_next_transaction() {
+    let KafkaCluster { cluster, addresses, _reserved_ports } = KafkaCluster::start(&[]).await;
+    let leader = cluster.leader().await;
+    let mut kafka = Connection::open(&addresses[leader]).await;
+    kafka.create("t", 1).await;
+
+    let features = kafka.call(3, &ApiVersionsRequest::default()).await.finalized_features;
+    assert_eq!((features[0].name.as_str(), features[0].max_version_level), ("transaction.version", 2));
+
+    let mut producer = Producer::init(&addresses[(leader + 1) % 3], "a", LONG_TIMEOUT_MS).await;
+    let mut delayed = Producer {
+        kafka: Connection::open(&addresses[(leader + 2) % 3]).await,
+        name: producer.name.clone(),
+        sequences: [(("t".to_owned(), 0), 1)].into(),
+        ..producer
+    };
+    let commit = producer.end_request(true);
+
+    assert_eq!(producer.produce_in(12, "t", 0, &["first"]).await, Ok(0));
+    producer.end_epoch(true).await;
+    assert_eq!(delayed.kafka.call(5, &commit).await.producer_epoch, producer.epoch, "a retry succeeds");
+    assert_eq!(delayed.produce_in(12, "t", 0, &["late"]).await, Err(INVALID_PRODUCER_EPOCH));
+
+    assert_eq!(producer.produce_in(12, "t", 0, &["aborted"]).await, Ok(1));
+    assert_eq!(delayed.kafka.call(5, &commit).await.error_code, PRODUCER_FENCED);
+    producer.end_epoch(false).await;
+
+    assert_eq!(producer.commit_offset(5, "g", "t", 1).await, 0);
+    assert_eq!(delayed.commit_offset(5, "g", "t", 0).await, INVALID_PRODUCER_EPOCH);
+    assert_eq!(producer.produce_in(12, "t", 0, &["last"]).await, Ok(2));
+    producer.end_epoch(true).await;
+
+    assert_eq!(kafka.read_committed("t", 0).await, ["first", "last"]);
+    assert_eq!(kafka.committed("g", "t", 0).await, 1);
 }

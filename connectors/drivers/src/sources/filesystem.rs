@@ -367,6 +367,7 @@ mod tests {
             siblings: Siblings::default(),
             local_channels: LocalChannels::default(),
             exclusive_id: None,
+            baseline: None,
         };
 
         let mut source = FilesystemSource::open(&settings).await.unwrap();

@@ -23,6 +23,8 @@ pub(super) const TRANSACTIONAL_APPEND_VERSION: u8 = 3;
 pub(super) const WHOLE_APPEND_VERSION: u8 = 4;
 /// The format version of a commit that is part of a transaction, which needs level 6.
 pub(super) const TRANSACTIONAL_CURSOR_VERSION: u8 = 2;
+/// The format version of the end of a transaction that starts a new producer epoch, which needs level 9.
+pub(super) const END_EPOCH_VERSION: u8 = 2;
 /// The format version of a change of a topic that starts or ends a mirror, which needs level 8.
 pub(super) const MIRROR_TOPIC_VERSION: u8 = 2;
 
@@ -96,6 +98,7 @@ pub(super) fn latest_version(code: u8) -> u8 {
         APPEND => WHOLE_APPEND_VERSION,
         SET_TOPIC => MIRROR_TOPIC_VERSION,
         SET_CURSOR => TRANSACTIONAL_CURSOR_VERSION,
+        END_TRANSACTION => END_EPOCH_VERSION,
         _ => VERSION,
     }
 }

@@ -188,7 +188,7 @@ impl Operation {
                 KafkaOperation::decode(code, version, &mut rest)?.into()
             }
             ADD_PACK..=SPLIT_SPAN | BEGIN_UPLOAD..=FORGET_OBJECTS => PackOperation::decode(code, &mut rest)?.into(),
-            INIT_TRANSACTIONS..=FORGET_TRANSACTIONS => TransactionOperation::decode(code, &mut rest)?.into(),
+            INIT_TRANSACTIONS..=FORGET_TRANSACTIONS => TransactionOperation::decode(code, version, &mut rest)?.into(),
             _ => Self::Tick,
         };
         if rest.is_empty() { Ok(operation) } else { Err(DecodeError::Trailing) }

@@ -252,6 +252,7 @@ fn examples() -> Vec<Operation> {
         .into(),
         TransactionOperation::Begin { producer, origin }.into(),
         TransactionOperation::End { producer, commits: true, origin }.into(),
+        TransactionOperation::EndEpoch { name: name("x"), producer, commits: true, min_id: 5 }.into(),
         TransactionOperation::Abort { producer: 8, first_entry: 3, is_timeout: true }.into(),
         TransactionOperation::ForgetIdle { before: 7 }.into(),
         TransactionOperation::ForgetAll.into(),

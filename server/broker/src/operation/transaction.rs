@@ -3,8 +3,8 @@
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::codes::{
-    ABORT_TRANSACTION, BEGIN_TRANSACTION, END_TRANSACTION, FORGET_IDLE_TRANSACTIONS, FORGET_TRANSACTIONS,
-    INIT_TRANSACTIONS, VERSION,
+    ABORT_TRANSACTION, BEGIN_TRANSACTION, END_EPOCH_VERSION, END_TRANSACTION, FORGET_IDLE_TRANSACTIONS,
+    FORGET_TRANSACTIONS, INIT_TRANSACTIONS, VERSION,
 };
 use crate::codec::{
     DecodeError, put_number, put_optional, put_text, take_bytes, take_number, take_number_u16, take_number_u32,
@@ -78,6 +78,18 @@ pub enum TransactionOperation {
         /// It must follow the beginning of the transaction.
         origin: RequestOrigin,
     },
+    /// Commits or aborts the open transaction, and gives its producer a new epoch. No delayed request of this transaction
+    /// can then affect the next one. It needs level 9.
+    EndEpoch {
+        /// The transactional id. A retry is recognized by it, because the last epoch is followed by a new producer id.
+        name: Name,
+        /// The producer.
+        producer: ProducerEpoch,
+        /// Whether the transaction is committed.
+        commits: bool,
+        /// The lowest producer id to issue.
+        min_id: u64,
+    },
     /// Aborts a transaction and fences its producer. It is rejected as a conflict unless that transaction is open.
     Abort {
         /// The producer id.
@@ -130,8 +142,9 @@ impl OffsetSender {
 
 impl TransactionOperation {
     pub(super) fn encode(&self, out: &mut BytesMut) {
+        let version = if matches!(self, Self::EndEpoch { .. }) { END_EPOCH_VERSION } else { VERSION };
         let mut put_head = |code: u8, numbers: &[u64]| {
-            out.put_slice(&[code, VERSION]);
+            out.put_slice(&[code, version]);
             numbers.iter().for_each(|number| put_number(out, *number));
         };
 
@@ -150,6 +163,11 @@ impl TransactionOperation {
                 put_head(END_TRANSACTION, &[(*commits).into(), origin.connection, origin.applied]);
                 ProducerEpoch::encode(out, *producer);
             }
+            Self::EndEpoch { name, producer, commits, min_id } => {
+                put_head(END_TRANSACTION, &[(*commits).into(), *min_id]);
+                put_text(out, name.as_str());
+                ProducerEpoch::encode(out, *producer);
+            }
             Self::Abort { producer, first_entry, is_timeout } => {
                 put_head(ABORT_TRANSACTION, &[*producer, *first_entry, (*is_timeout).into()]);
             }
@@ -159,7 +177,7 @@ impl TransactionOperation {
     }
 
     /// Decodes what follows the code and the version.
-    pub(super) fn decode(code: u8, from: &mut Bytes) -> Result<Self, DecodeError> {
+    pub(super) fn decode(code: u8, version: u8, from: &mut Bytes) -> Result<Self, DecodeError> {
         Ok(match code {
             INIT_TRANSACTIONS => Self::Init {
                 timeout_ms: take_number_u32(from)?,
@@ -172,6 +190,12 @@ impl TransactionOperation {
             BEGIN_TRANSACTION => {
                 Self::Begin { origin: RequestOrigin::decode(from)?, producer: ProducerEpoch::decode(from)? }
             }
+            END_TRANSACTION if version == END_EPOCH_VERSION => Self::EndEpoch {
+                commits: take_flag(from)?,
+                min_id: take_number(from)?,
+                name: Name::from_bytes(take_bytes(from)?)?,
+                producer: ProducerEpoch::decode(from)?,
+            },
             END_TRANSACTION => Self::End {
                 commits: take_flag(from)?,
                 origin: RequestOrigin::decode(from)?,

@@ -2,6 +2,7 @@
 //! else.
 
 use super::State;
+use super::kafka::generations;
 use super::kafka::transactions::records as transactions;
 use super::records::Records;
 use super::snapshot::{outcome_as_numbers, totals_as_list};
@@ -49,6 +50,7 @@ pub(crate) fn digest(state: &State) -> u64 {
     add_records(&mut sum, first_sequences::records(state));
     add_records(&mut sum, packs::records::of_unused(&state.unused_objects));
     add_records(&mut sum, quotas::records(state));
+    add_records(&mut sum, generations::records(state));
     state.keys.add_to(&mut sum);
     add_records(&mut sum, Records::of_producers(state));
     for (name, group) in state.groups().iter() {

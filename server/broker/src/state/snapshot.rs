@@ -15,6 +15,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::State;
 use super::expiries::ExpiryKey;
+use super::kafka::generations;
 use super::kafka::transactions::records as transactions;
 use super::records::Records;
 use super::referenced::ReferenceWalk;
@@ -295,6 +296,7 @@ impl SnapshotChunks {
             Stage::Origins => {
                 self.origins();
                 self.documents();
+                self.records(generations::records(&self.state));
                 self.records(quotas::records(&self.state));
                 self.records(clock::records(&self.state));
                 self.records(first_sequences::records(&self.state));

@@ -504,3 +504,24 @@ fn from_level_6_a_partition_remembers_its_last_compressed_batch() {
     assert_eq!(codec("t~0", 6), None);
     assert_eq!(codec("t~1", 1), Some(BatchCodec::Zstd));
 }
+
+#[test]
+fn a_recreated_topic_has_a_higher_generation_and_other_topics_keep_theirs() {
+    let mut broker = raised();
+    let generation = |broker: &Broker, topic: &str| broker.state.topic_generation(id_of(broker, topic).unwrap());
+    let recreate = |broker: &mut Broker, topic: &str| {
+        broker.apply_all(&[Operation::Delete { kind: Kind::EventsStore, channel: name(topic) }, event(topic, None)]);
+        restart(broker);
+        generation(broker, topic)
+    };
+
+    broker.apply_all(&[event("t", None), event("old", None), event("kept", None)]);
+    assert_eq!(recreate(&mut broker, "t"), 0, "an older release would not raise it");
+
+    broker.apply(Operation::Raise { level: Feature::TopicEpochs.level() });
+    assert_eq!(recreate(&mut broker, "t"), 1);
+    assert_eq!(recreate(&mut broker, "old"), 1);
+    assert_eq!([(); 3].map(|()| recreate(&mut broker, "t")), [2, 3, 4]);
+    assert_eq!(["kept", "old"].map(|topic| generation(&broker, topic)), [0, 1]);
+    assert_eq!(recreate(&mut broker, "old"), 4);
+}

@@ -585,3 +585,95 @@ fn a_corrupt_snapshot_with_transactions_is_rejected_or_gives_a_working_state() {
     }
     assert!(accepted > 100, "{accepted}");
 }
+
+fn end_epoch(broker: &mut Broker, producer: ProducerEpoch, commits: bool) -> Result<ProducerEpoch, OperationError> {
+    match broker.apply(TransactionOperation::EndEpoch { name: name("a"), producer, commits, min_id: 0 }.into()) {
+        Outcome::Initialized { producer } => Ok(producer),
+        Outcome::Rejected(error) => Err(error),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn with_transaction_epochs() -> Broker {
+    let mut broker = with_topic(1);
+    broker.apply(Operation::Raise { level: Feature::TransactionEpochs.level() });
+    broker
+}
+
+#[test]
+fn no_epoch_ends_below_its_level() {
+    let mut broker = with_topic(1);
+    let producer = open(&mut broker, "a");
+
+    assert_eq!(end_epoch(&mut broker, producer, true), Err(OperationError::Malformed));
+}
+
+#[test]
+fn no_request_of_an_ended_epoch_reaches_the_next_transaction() {
+    let mut broker = with_transaction_epochs();
+    let first = open(&mut broker, "a");
+    send(&mut broker, first, 0, 0, 2);
+
+    let second = end_epoch(&mut broker, first, true).unwrap();
+    restart(&mut broker);
+    assert_eq!(second, ProducerEpoch { epoch: 1, ..first });
+    assert_eq!(end_epoch(&mut broker, first, true), Ok(second), "a retry");
+    assert_eq!(end_epoch(&mut broker, first, false), Err(OperationError::StaleProducerEpoch));
+    assert_eq!(broker.apply(begin(first)), FENCED);
+
+    broker.apply(begin(second));
+    assert!(matches!(send(&mut broker, second, 0, 0, 1), Outcome::Stored { sequence: 3, .. }));
+    assert_eq!(end_epoch(&mut broker, first, true), Err(OperationError::StaleProducerEpoch));
+    assert_eq!(send(&mut broker, first, 0, 2, 1), FENCED);
+    assert_eq!(send_offset(&mut broker, first, "g", 1), FENCED);
+    assert_eq!(stable_offsets(&broker), [2]);
+
+    end_epoch(&mut broker, second, false).unwrap();
+    assert_eq!(sequences(topic(&broker)), [1, 2]);
+}
+
+#[test]
+fn an_abort_gives_a_new_epoch_without_a_transaction_and_after_a_timeout() {
+    let mut broker = with_transaction_epochs();
+    let first = init(&mut broker, "a", None).unwrap();
+    assert_eq!(end_epoch(&mut broker, first, true), Err(OperationError::NoTransaction));
+
+    let second = end_epoch(&mut broker, first, false).unwrap();
+    assert_eq!(broker.apply(begin(first)), FENCED);
+
+    broker.apply(begin(second));
+    time_out(&mut broker, "a");
+    assert_eq!(end_epoch(&mut broker, second, true), Err(OperationError::StaleProducerEpoch));
+    let third = end_epoch(&mut broker, second, false).unwrap();
+    assert_eq!(broker.apply(begin(third)), Outcome::Recorded);
+
+    let fourth = end_epoch(&mut broker, third, false).unwrap();
+    init(&mut broker, "a", None).unwrap();
+    for fenced in [third, fourth] {
+        assert_eq!(end_epoch(&mut broker, fenced, false), Err(OperationError::StaleProducerEpoch));
+    }
+}
+
+#[test]
+fn the_last_epoch_ends_with_a_new_producer_id() {
+    for times_out in [false, true] {
+        let mut broker = with_transaction_epochs();
+        let mut last = init(&mut broker, "a", None).unwrap();
+        while last.epoch < i16::MAX.unsigned_abs() - 1 {
+            last = end_epoch(&mut broker, last, false).unwrap();
+        }
+
+        broker.apply(begin(last));
+        send(&mut broker, last, 0, 0, 1);
+        if times_out {
+            time_out(&mut broker, "a");
+        }
+
+        let next = end_epoch(&mut broker, last, !times_out).unwrap();
+        restart(&mut broker);
+        assert_eq!(next, ProducerEpoch { id: last.id + 1, epoch: 0 });
+        assert_eq!(end_epoch(&mut broker, last, !times_out), Ok(next), "a retry");
+        assert_eq!(sequences(topic(&broker)).is_empty(), times_out);
+        assert_eq!(broker.apply(begin(next)), Outcome::Recorded);
+    }
+}

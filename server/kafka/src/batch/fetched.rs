@@ -26,12 +26,13 @@ enum Item {
 pub(crate) struct FetchedRecords {
     items: Vec<Item>,
     codec: Option<BatchCodec>,
+    leader_epoch: i32,
 }
 
 impl FetchedRecords {
     /// See [`batches::abort_marker`].
-    pub(crate) fn abort_marker(next_offset: i64) -> Self {
-        Self { items: vec![Item::Encoded(batches::abort_marker(next_offset))], codec: None }
+    pub(crate) fn abort_marker(next_offset: i64, leader_epoch: i32) -> Self {
+        Self { items: vec![Item::Encoded(batches::abort_marker(next_offset))], codec: None, leader_epoch }
     }
 
     /// Prepares what was read for a consumer that gets `codec`.
@@ -59,7 +60,7 @@ impl FetchedRecords {
         if !records.is_empty() || items.is_empty() {
             items.push(Item::Encoded(batches::encode(records, read.next_offset, read.is_log_append_time)));
         }
-        Ok(Self { items, codec })
+        Ok(Self { items, codec, leader_epoch: read.leader_epoch })
     }
 
     /// Returns how much [`Self::finish`] has to compress or decompress.
@@ -73,8 +74,9 @@ impl FetchedRecords {
         self.items.iter().map(bytes).sum()
     }
 
-    /// Returns the batches in their codec, with their offsets and this leader epoch.
-    pub(crate) fn finish(self, compressor: &mut Compressor, topic: &str, epoch: i32) -> Result<Pieces, MalformedBatch> {
+    /// Returns the batches in their codec, with their offsets and their leader epoch.
+    pub(crate) fn finish(self, compressor: &mut Compressor, topic: &str) -> Result<Pieces, MalformedBatch> {
+        let epoch = self.leader_epoch;
         let mut compress = |plain: Bytes| match self.codec {
             Some(codec) => compressor.compress(topic, codec, plain),
             None => plain,

@@ -102,6 +102,10 @@ impl<'a> Login<'a> {
         self.library = Library::named(name);
     }
 
+    pub(super) fn gateway(&self) -> &Gateway {
+        &self.gateway
+    }
+
     pub(super) fn is_authenticated(&self) -> bool {
         self.caller.is_some()
     }

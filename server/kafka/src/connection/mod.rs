@@ -182,7 +182,8 @@ impl<'a> Requests<'a> {
             }
             Err(RequestError::Unsupported { key, correlation_id, .. }) if key == Api::ApiVersions as i16 => {
                 let header = Header { api: Api::ApiVersions, version: 0, correlation_id, client_id: String::new() };
-                let response = Response::new(&header, &handlers::api_versions(errors::UNSUPPORTED_VERSION));
+                let response =
+                    Response::new(&header, &handlers::api_versions(self.login.gateway(), errors::UNSUPPORTED_VERSION));
                 let permit = self.acquire(1).await?;
                 self.respond(Outcome::Ready(response), permit).await
             }
@@ -208,7 +209,9 @@ impl<'a> Requests<'a> {
 
         let mut login_error = errors::NONE;
         let response = match request {
-            Request::ApiVersions(_) => Response::new(header, &handlers::api_versions(errors::NONE)),
+            Request::ApiVersions(_) => {
+                Response::new(header, &handlers::api_versions(self.login.gateway(), errors::NONE))
+            }
             Request::SaslHandshake(request) => {
                 let response = self.login.handshake(header, &request.mechanism);
                 login_error = response.error_code;

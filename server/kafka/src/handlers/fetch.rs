@@ -117,7 +117,6 @@ async fn add_records(
     records: Vec<Result<FetchedRecords, MalformedBatch>>,
 ) -> Option<Vec<FetchedTopic>> {
     let bytes: u64 = records.iter().flatten().map(FetchedRecords::codec_bytes).sum();
-    let epoch = context.kafka.reader().leader_epoch();
 
     let compressor = Arc::clone(&context.compressor);
     let work = move || {
@@ -125,7 +124,7 @@ async fn add_records(
         let mut records = records.into_iter();
         for FetchedTopic { topic, partitions, .. } in &mut topics {
             for (partition, records) in partitions.iter_mut().zip(&mut records) {
-                match records.and_then(|records| records.finish(&mut compressor, topic, epoch)) {
+                match records.and_then(|records| records.finish(&mut compressor, topic)) {
                     Ok(pieces) => partition.records = pieces,
                     Err(MalformedBatch) => partition.error_code = errors::CORRUPT_MESSAGE,
                 }
@@ -191,7 +190,7 @@ fn prepare(
         response
             .aborted_transactions
             .push(AbortedTransaction { producer_id: MARKER_PRODUCER_ID, first_offset: offset });
-        return Ok(FetchedRecords::abort_marker(read.next_offset));
+        return Ok(FetchedRecords::abort_marker(read.next_offset, read.leader_epoch));
     }
     FetchedRecords::new(read, codec)
 }
@@ -217,8 +216,8 @@ pub(super) async fn list_offsets(session: &KafkaSession, mut request: ListOffset
     let queries: Vec<_> = queries.collect();
     let mut results = session.reader().list_offsets(&queries, isolation(request.isolation_level)).await.into_iter();
 
-    let epoch = session.reader().leader_epoch();
     let topics = request.topics.into_iter().map(|topic| {
+        let epoch = session.reader().leader_epoch(&topic.name);
         let partitions = topic.partitions.iter().map(|wanted| {
             let response = ListedOffset { partition_index: wanted.partition_index, ..ListedOffset::default() };
             match query(wanted.timestamp).and_then(|_| results.next()) {

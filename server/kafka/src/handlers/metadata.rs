@@ -35,11 +35,11 @@ pub(super) async fn metadata(
     };
 
     // The epoch is read first. A client that got a new one with the previous leader would stay with that leader.
-    let leader_epoch = context.kafka.reader().announced_epoch();
+    let cluster_epoch = context.kafka.reader().announced_epoch();
     let cluster = context.cluster();
     let extra = extra_brokers::list(context, &cluster, found.len(), are_named);
     let topics = found.into_iter().map(|(requested, found)| match found {
-        Ok(topic) => describe(topic, &cluster, leader_epoch),
+        Ok(topic) => describe(topic, &cluster, cluster_epoch),
         Err(error) => MetadataTopic {
             error_code: error.code.number(),
             // A name may be null only from version 12.
@@ -92,7 +92,8 @@ async fn look_up(
     found
 }
 
-fn describe(topic: Topic, cluster: &Cluster, leader_epoch: i32) -> MetadataTopic {
+fn describe(topic: Topic, cluster: &Cluster, cluster_epoch: Option<i32>) -> MetadataTopic {
+    let leader_epoch = cluster_epoch.map_or(-1, |epoch| epoch.saturating_add(topic.generation));
     let partitions = (0..topic.partitions).map(|partition_index| MetadataPartition {
         partition_index,
         leader_id: cluster.leader.id,

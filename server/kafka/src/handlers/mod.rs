@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kubemq_node::kafka::KafkaSession;
-use kubemq_node::session::{MemoryReservation, Session};
+use kubemq_node::session::{Gateway, MemoryReservation, Session};
 use kubemq_node::types::kafka::{Address, Cluster, TopicPartition};
 use parking_lot::Mutex;
 
@@ -86,15 +86,18 @@ impl Response {
     }
 }
 
-/// Returns the supported versions.
-pub(crate) fn api_versions(error_code: i16) -> ApiVersionsResponse {
+/// Returns the supported versions. They do not depend on the protocol level, because a client that learns of a feature from
+/// one node uses it on its older connections too.
+pub(crate) fn api_versions(gateway: &Gateway, error_code: i16) -> ApiVersionsResponse {
     let describe = |&api: &Api| ApiVersion {
         api_key: api as i16,
         // librdkafka compresses only if version 0 is advertised, although it never uses it. Kafka 4 does the same.
         min_version: if api == Api::Produce { 0 } else { *api.versions().start() },
         max_version: *api.versions().end(),
     };
-    ApiVersionsResponse { error_code, api_keys: Api::ALL.iter().map(describe).collect(), throttle_time_ms: 0 }
+    let features = gateway.supports_transaction_epochs().then(transactions::version_2);
+
+    ApiVersionsResponse { error_code, api_keys: Api::ALL.iter().map(describe).collect(), features }
 }
 
 /// Serves a request that runs alone. Returns `None` if its response cannot express the failure, so that the connection
@@ -114,7 +117,7 @@ pub(crate) async fn handle(context: &Context<'_>, header: &Header, request: Requ
         Request::InitProducerId(request) => respond!(transactions::init_producer_id(context, version, request)),
         Request::AddPartitionsToTxn(request) => respond!(transactions::add_partitions(context, version, request)),
         Request::AddOffsetsToTxn(request) => respond!(transactions::add_offsets(context, version, request)),
-        Request::TxnOffsetCommit(request) => respond!(transactions::commit_offsets(context, request)),
+        Request::TxnOffsetCommit(request) => respond!(transactions::commit_offsets(context, version, request)),
         Request::EndTxn(request) => respond!(transactions::end(context, version, request)),
         Request::ListTransactions(request) => respond!(transactions::list(kafka, request)),
         Request::DescribeTransactions(request) => respond!(transactions::describe(kafka, request)),

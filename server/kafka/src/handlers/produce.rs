@@ -24,6 +24,9 @@ const MIN_DECOMPRESSION_BYTES: usize = 16 * 1024;
 /// The most that clients put into a batch by default. Repetitive records of this size should not need a second attempt.
 const USUAL_BATCH_BYTES: usize = 1024 * 1024;
 
+/// The first version whose clients send no AddPartitionsToTxn (transaction version 2).
+const IMPLICIT_BEGIN_VERSION: i16 = 12;
+
 /// A produce request whose batches are in the outbox.
 pub(crate) struct Producing {
     header: Header,
@@ -45,6 +48,7 @@ pub(crate) async fn submit(
         -1..=1 => None,
         _ => Some((errors::INVALID_REQUIRED_ACKS, "acks must be 0, 1 or all")),
     };
+    let may_begin = header.version >= IMPLICIT_BEGIN_VERSION;
     let mut decoder = Decoder { context, memory, reserved: 0, used: 0 };
     let mut response = ProduceResponse::default();
     let mut submitted = Vec::new();
@@ -81,7 +85,7 @@ pub(crate) async fn submit(
             };
             let mut result = ProducedPartition { index: data.index, ..ProducedPartition::default() };
             match decoded {
-                Ok(batch) => batches.push(batch),
+                Ok(batch) => batches.push(ProduceBatch { may_begin, ..batch }),
                 Err((code, reason)) => {
                     context.session.count_rejected(Kind::EventsStore, Side::Send);
                     context.warn(&reason, Some(&topic.name));

@@ -14,14 +14,19 @@ use crate::errors;
 use crate::protocol::messages::{
     AddOffsetsToTxnRequest, AddOffsetsToTxnResponse, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
     AddedPartitionResult, AddedTopicResult, DescribeTransactionsRequest, DescribeTransactionsResponse,
-    DescribedTransaction, EndTxnRequest, EndTxnResponse, InitProducerIdRequest, InitProducerIdResponse,
-    ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, TransactionTopic, TxnOffsetCommitRequest,
-    TxnOffsetCommitResponse,
+    DescribedTransaction, EndTxnRequest, EndTxnResponse, Features, FinalizedFeature, InitProducerIdRequest,
+    InitProducerIdResponse, ListTransactionsRequest, ListTransactionsResponse, ListedTransaction, SupportedFeature,
+    TransactionTopic, TxnOffsetCommitRequest, TxnOffsetCommitResponse,
 };
 
 /// The first versions whose clients know `PRODUCER_FENCED`: of InitProducerId, and of the other requests.
 const INIT_FENCED_VERSION: i16 = 4;
 const FENCED_VERSION: i16 = 2;
+
+/// The first version of EndTxn and of TxnOffsetCommit whose clients follow transaction version 2.
+const EPOCH_PER_TRANSACTION_VERSION: i16 = 5;
+/// The feature by which clients choose the transaction version.
+const VERSION_FEATURE: &str = "transaction.version";
 
 /// The states that a filter may name.
 const KAFKA_STATES: [&str; 8] = [
@@ -34,6 +39,18 @@ const KAFKA_STATES: [&str; 8] = [
     "Dead",
     "PrepareEpochFence",
 ];
+
+/// Returns the features that make clients use transaction version 2 (KIP-890).
+pub(super) fn version_2() -> Features {
+    let name = || VERSION_FEATURE.to_owned();
+
+    Features {
+        // Java clients before 3.9 fail at a minimum of 0.
+        supported: vec![SupportedFeature { name: name(), min_version: 1, max_version: 2 }],
+        finalized_epoch: 1,
+        finalized: vec![FinalizedFeature { name: name(), max_version_level: 2, min_version_level: 2 }],
+    }
+}
 
 /// Returns the error code of a result. These responses have no message, so it logs the errors that need a change.
 fn code<T>(context: &Context<'_>, result: &KafkaResult<T>, knows_fenced: bool) -> i16 {
@@ -116,14 +133,26 @@ pub(super) async fn add_offsets(
 
 pub(super) async fn end(context: &Context<'_>, version: i16, request: EndTxnRequest) -> EndTxnResponse {
     let EndTxnRequest { transactional_id: name, producer_id: id, producer_epoch: epoch, committed } = request;
-    let result =
-        context.kafka.transactions().end_transaction(&TransactionalProducer { name, id, epoch }, committed).await;
+    let producer = TransactionalProducer { name, id, epoch };
+    let transactions = context.kafka.transactions();
 
-    EndTxnResponse { throttle_time_ms: 0, error_code: code(context, &result, version >= FENCED_VERSION) }
+    let result = if version >= EPOCH_PER_TRANSACTION_VERSION {
+        transactions.end_epoch(&producer, committed).await
+    } else {
+        transactions.end_transaction(&producer, committed).await.map(|()| None)
+    };
+
+    let response =
+        EndTxnResponse { error_code: code(context, &result, version >= FENCED_VERSION), ..Default::default() };
+    match result {
+        Ok(Some(next)) => EndTxnResponse { producer_id: next.id, producer_epoch: next.epoch, ..response },
+        _ => response,
+    }
 }
 
 pub(super) async fn commit_offsets(
     context: &Context<'_>,
+    version: i16,
     mut request: TxnOffsetCommitRequest,
 ) -> TxnOffsetCommitResponse {
     let offsets = request.topics.iter_mut().flat_map(|topic| {
@@ -133,7 +162,7 @@ pub(super) async fn commit_offsets(
             metadata: commit.committed_metadata.take().unwrap_or_default(),
         })
     });
-    let offsets = offsets.collect();
+    let offsets: Vec<_> = offsets.collect();
     let producer = TransactionalProducer {
         name: request.transactional_id,
         id: request.producer_id,
@@ -142,7 +171,16 @@ pub(super) async fn commit_offsets(
     let member = identity(request.member_id, request.group_instance_id);
     let membership = Membership { group: request.group_id, generation: request.generation_id, member };
 
-    let results = context.kafka.offsets().commit_in_transaction(&producer, membership, offsets).await;
+    // From this version on, clients send no AddOffsetsToTxn.
+    let added = if version >= EPOCH_PER_TRANSACTION_VERSION {
+        context.kafka.transactions().add_group(&producer, &membership.group).await
+    } else {
+        Ok(())
+    };
+    let results = match added {
+        Ok(()) => context.kafka.offsets().commit_in_transaction(&producer, membership, offsets).await,
+        Err(error) => vec![Err(error); offsets.len()],
+    };
     let mut results = results.into_iter().inspect(|result| {
         code(context, result, false);
     });

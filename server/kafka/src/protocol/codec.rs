@@ -143,6 +143,22 @@ impl Writer {
         }
     }
 
+    /// Starts the tagged fields with which a structure of a flexible version ends.
+    pub(crate) fn tagged_field_count(&mut self, count: u8) {
+        put_varint(&mut self.current, count.into());
+    }
+
+    /// Writes one of those. Their tags must ascend.
+    pub(crate) fn tagged_field(&mut self, tag: u8, value: &impl Field) {
+        let mut field = Self::new(self.format);
+        value.write(&mut field);
+        let bytes = field.finish().concat();
+
+        put_varint(&mut self.current, tag.into());
+        put_varint(&mut self.current, bytes.len() as u64);
+        self.current.put_slice(&bytes);
+    }
+
     /// Returns what was written, in pieces.
     pub(crate) fn finish(mut self) -> Vec<Bytes> {
         self.finished.push(self.current.freeze());

@@ -16,7 +16,7 @@ use self::messages::*;
 macro_rules! with_apis {
     ($macro:ident) => {
         $macro! {
-            Produce 0, 3..=11, 9, ProduceRequest ProduceResponse;
+            Produce 0, 3..=12, 9, ProduceRequest ProduceResponse;
             Fetch 1, 4..=17, 12, FetchRequest FetchResponse;
             ListOffsets 2, 1..=9, 6, ListOffsetsRequest ListOffsetsResponse;
             Metadata 3, 0..=12, 9, MetadataRequest MetadataResponse;
@@ -38,8 +38,8 @@ macro_rules! with_apis {
             OffsetForLeaderEpoch 23, 2..=4, 4, OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse;
             AddPartitionsToTxn 24, 0..=3, 3, AddPartitionsToTxnRequest AddPartitionsToTxnResponse;
             AddOffsetsToTxn 25, 0..=3, 3, AddOffsetsToTxnRequest AddOffsetsToTxnResponse;
-            EndTxn 26, 0..=3, 3, EndTxnRequest EndTxnResponse;
-            TxnOffsetCommit 28, 0..=3, 3, TxnOffsetCommitRequest TxnOffsetCommitResponse;
+            EndTxn 26, 0..=5, 3, EndTxnRequest EndTxnResponse;
+            TxnOffsetCommit 28, 0..=5, 3, TxnOffsetCommitRequest TxnOffsetCommitResponse;
             DescribeAcls 29, 0..=3, 2, DescribeAclsRequest DescribeAclsResponse;
             CreateAcls 30, 0..=3, 2, CreateAclsRequest CreateAclsResponse;
             DeleteAcls 31, 0..=3, 2, DeleteAclsRequest DeleteAclsResponse;

@@ -10,8 +10,10 @@ use super::cluster::{new_topic_name, topic_id};
 use super::{KafkaSession, accepted, locate, rejected, signed, unknown_partition};
 use crate::policy::access::Action;
 use crate::session::AuditEvent;
-use crate::types::kafka::config::{MAX_MESSAGE_BYTES, RETENTION_BYTES, RETENTION_MS, TopicConfig};
-use crate::types::kafka::{ConfigChange, ConfigEntry, ErrorCode, KafkaResult, NewTopic, Topic, TopicPartition};
+use crate::types::kafka::config::{MAX_MESSAGE_BYTES, MIRROR, RETENTION_BYTES, RETENTION_MS, TopicConfig};
+use crate::types::kafka::{
+    ConfigChange, ConfigEntry, ErrorCode, KafkaError, KafkaResult, NewTopic, Topic, TopicPartition,
+};
 
 /// The error of a change while there is no leader, or whose outcome is unknown.
 const UNAVAILABLE: ErrorCode = ErrorCode::RequestTimedOut;
@@ -41,6 +43,18 @@ impl KafkaAdmin<'_> {
     ///
     /// If it exists, is invalid or not allowed, or exceeds a limit.
     pub async fn create_topic(self, topic: &NewTopic, validate_only: bool) -> KafkaResult<(Topic, Vec<ConfigEntry>)> {
+        let created = self.try_create_topic(topic, validate_only).await;
+
+        match &created {
+            _ if validate_only => {}
+            Ok(_) => self.kafka.set_rejected(&topic.name, false).await,
+            Err(error) if error.code == ErrorCode::InvalidConfig => self.kafka.set_rejected(&topic.name, true).await,
+            Err(_) => {}
+        }
+        created
+    }
+
+    async fn try_create_topic(self, topic: &NewTopic, validate_only: bool) -> KafkaResult<(Topic, Vec<ConfigEntry>)> {
         self.kafka.check(&topic.name, Action::Write)?;
         let name = new_topic_name(&topic.name)?;
         let partitions = partition_count(topic.partitions)?;
@@ -67,9 +81,11 @@ impl KafkaAdmin<'_> {
             self.warn_of_ignored_keys(&topic.name, &config);
         }
 
+        let epochs = self.kafka.reader().epochs();
         let created = Topic {
             name: topic.name.clone(),
-            id: topic_id(id, &self.kafka.reader().epochs()),
+            id: topic_id(id, &epochs),
+            generation: self.kafka.read(|state| epochs.of_topic(state, id).generation),
             partitions: topic.partitions,
         };
         Ok((created, self.entries(&topic.name, &config)))
@@ -182,7 +198,13 @@ impl KafkaAdmin<'_> {
         config: &[(String, String)],
         validate_only: bool,
     ) -> KafkaResult<()> {
-        self.configure(topic, validate_only, &|_| TopicConfig::of(config)).await
+        let change = |before: TopicConfig| {
+            if before.is_mirror() && config.iter().all(|(name, _)| name != MIRROR) {
+                return Err(accidental_cutover());
+            }
+            TopicConfig::of(config)
+        };
+        self.configure(topic, validate_only, &change).await
     }
 
     /// Changes some keys of a topic's configuration.
@@ -197,6 +219,11 @@ impl KafkaAdmin<'_> {
         validate_only: bool,
     ) -> KafkaResult<()> {
         let change = |mut config: TopicConfig| {
+            if config.is_mirror()
+                && changes.iter().any(|(name, change)| name == MIRROR && *change == ConfigChange::Delete)
+            {
+                return Err(accidental_cutover());
+            }
             changes.iter().try_for_each(|(name, change)| config.change(name, change)).map(|()| config)
         };
         self.configure(topic, validate_only, &change).await
@@ -345,6 +372,12 @@ pub(super) fn event(action: &str, topic: &str) -> AuditEvent {
 /// Returns the content of a topic's document, which is empty if it needs none.
 fn document(config: &TopicConfig) -> Bytes {
     if config.is_empty() { Bytes::new() } else { serde_json::to_vec(config).unwrap_or_default().into() }
+}
+
+/// Tools that manage topics remove the keys that they do not know, and a cutover cannot be undone.
+fn accidental_cutover() -> KafkaError {
+    ErrorCode::InvalidConfig
+        .because("the topic is a mirror; keep kubemq.mirror=true, or set it to false to end the mirror for good")
 }
 
 fn partition_count(count: i32) -> KafkaResult<u16> {

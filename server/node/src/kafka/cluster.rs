@@ -140,8 +140,9 @@ impl KafkaMetadata<'_> {
         self.kafka.barrier(ErrorCode::LeaderNotAvailable).await?;
 
         let epochs = self.kafka.reader().epochs();
-        let mut topics: Vec<Topic> =
-            self.kafka.read(|state| state.channels(Kind::EventsStore).map(|topic| describe(topic, &epochs)).collect());
+        let mut topics: Vec<Topic> = self
+            .kafka
+            .read(|state| state.channels(Kind::EventsStore).map(|topic| describe(state, topic, &epochs)).collect());
 
         // One name that Kafka does not allow stops kafka-python's subscriptions by pattern, and some of Kafka's tools.
         topics.retain(|topic| is_valid_in_kafka(&topic.name) && self.kafka.may_see(&topic.name));
@@ -183,7 +184,7 @@ impl KafkaMetadata<'_> {
     fn existing_by_id(self, id: u128) -> KafkaResult<Topic> {
         let channel = ChannelId(id as u64);
         let epochs = self.kafka.reader().epochs();
-        let topic = self.kafka.read(|state| state.topic_by_id(channel).map(|topic| describe(topic, &epochs)));
+        let topic = self.kafka.read(|state| state.topic_by_id(channel).map(|topic| describe(state, topic, &epochs)));
         let topic = topic.filter(|topic| topic.id == id);
         let topic = topic.ok_or_else(|| ErrorCode::UnknownTopicId.because("no topic has this id"))?;
 
@@ -193,7 +194,7 @@ impl KafkaMetadata<'_> {
     fn existing(self, name: &str) -> KafkaResult<Topic> {
         let epochs = self.kafka.reader().epochs();
 
-        match self.kafka.read(|state: &State| state.topic(name).map(|topic| describe(topic, &epochs))) {
+        match self.kafka.read(|state: &State| state.topic(name).map(|topic| describe(state, topic, &epochs))) {
             Some(topic) => Ok(topic),
             None => Err(new_topic_name(name).err().unwrap_or_else(unknown_partition)),
         }
@@ -205,6 +206,9 @@ impl KafkaMetadata<'_> {
             return Err(unknown_partition());
         }
         self.kafka.check(name, Action::Send)?;
+        if self.kafka.is_rejected(name) {
+            return Err(unknown_partition());
+        }
 
         match self.create_with_defaults(new_topic_name(name)?).await? {
             // Another client has just created the topic.
@@ -238,11 +242,12 @@ pub(super) fn topic_id(channel: ChannelId, epochs: &LeaderEpochs) -> u128 {
     (TOPIC_ID_PREFIX ^ (epoch << 64)) | u128::from(channel.0)
 }
 
-fn describe(topic: &Channel, epochs: &LeaderEpochs) -> Topic {
+fn describe(state: &State, topic: &Channel, epochs: &LeaderEpochs) -> Topic {
     Topic {
         name: topic.name().to_string(),
         id: topic_id(topic.id(), epochs),
         partitions: topic.partition_count().into(),
+        generation: epochs.of_topic(state, topic.id()).generation,
     }
 }
 

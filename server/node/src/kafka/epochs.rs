@@ -9,24 +9,25 @@ use crate::types::kafka::epochs::{EpochEnd, LeaderChanges, LeaderEpochs};
 use crate::types::kafka::{CommittedOffset, ErrorCode, KafkaResult, TopicPartition};
 
 impl KafkaReader<'_> {
-    /// Returns the leader epoch of every partition, or -1 during an upgrade from a version without epochs.
-    ///
-    /// Fetched records carry it too, however old they are. A consumer uses their epoch only to check its position, and a
-    /// position that it reached in this epoch is valid up to this epoch's end.
+    /// Returns the leader epoch of a topic's records. It is -1 for an unknown topic, and during an upgrade from a version
+    /// without epochs.
     #[must_use]
-    pub fn leader_epoch(self) -> i32 {
-        self.epochs().current.unwrap_or(-1)
+    pub fn leader_epoch(self, topic: &str) -> i32 {
+        self.kafka.read(|state| {
+            state.topic(topic).map_or(-1, |it| LeaderEpochs::read(state.documents()).of_topic(state, it.id()).current)
+        })
     }
 
-    /// Returns the leader epoch for Metadata, which also rises when clients may have to move to another broker.
+    /// Returns the cluster's leader epoch for Metadata, which also rises when clients may have to move to another broker.
+    /// Each topic adds its generation.
     #[must_use]
-    pub fn announced_epoch(self) -> i32 {
+    pub fn announced_epoch(self) -> Option<i32> {
         let epochs = self.epochs();
 
-        epochs.current.map_or(-1, |_| self.leader_changes(&epochs).announced())
+        epochs.current.map(|_| self.leader_changes(&epochs).announced())
     }
 
-    /// Returns the epoch with which a consumer that starts at a committed offset notices a later restore.
+    /// Returns the epoch with which a consumer that starts at a committed offset notices that offsets are reused later.
     ///
     /// An offset beyond the partition's end gets -1, so that the consumer applies its reset policy and sees no truncation.
     #[must_use]
@@ -34,7 +35,7 @@ impl KafkaReader<'_> {
         let end =
             self.kafka.read(|state| locate(state, &commit.at).map(|located| signed(located.partition.offsets().end)));
 
-        if end.is_ok_and(|end| (0..=end).contains(&commit.offset)) { self.leader_epoch() } else { -1 }
+        if end.is_ok_and(|end| (0..=end).contains(&commit.offset)) { self.leader_epoch(&commit.at.topic) } else { -1 }
     }
 
     /// Looks up where epochs end. Each query has a partition, the epoch, and the one that the client takes for current.
@@ -51,8 +52,8 @@ impl KafkaReader<'_> {
         let epochs = self.epochs();
         let mut ends = Vec::with_capacity(queries.len());
         for ((at, wanted, known), allowed) in queries.iter().zip(allowed) {
-            ends.push(match allowed.and_then(|()| epochs.check(*known)) {
-                Ok(()) => self.epoch_end(&epochs, at, *wanted).await,
+            ends.push(match allowed {
+                Ok(()) => self.epoch_end(&epochs, at, *wanted, *known).await,
                 Err(error) => Err(error),
             });
         }
@@ -67,17 +68,32 @@ impl KafkaReader<'_> {
         self.kafka.read(|state| LeaderChanges::read(state.documents(), epochs))
     }
 
-    async fn epoch_end(self, epochs: &LeaderEpochs, at: &TopicPartition, wanted: i32) -> KafkaResult<EpochEnd> {
-        let (next, extents) = self.kafka.read(|state| {
+    async fn epoch_end(
+        self,
+        epochs: &LeaderEpochs,
+        at: &TopicPartition,
+        wanted: i32,
+        known: Option<i32>,
+    ) -> KafkaResult<EpochEnd> {
+        let (topic, offsets, extents) = self.kafka.read(|state| {
             locate(state, at).map(|located| {
                 let extents = located.partition.extents().map(|(channel, sequences)| (channel.id(), sequences.end));
-                (signed(located.partition.offsets().end), extents.collect::<Vec<_>>())
+                (epochs.of_topic(state, located.topic.id()), located.partition.offsets(), extents.collect::<Vec<_>>())
             })
         })?;
+        topic.check(known)?;
 
-        let Some((epoch, ended_at)) = epochs.find(wanted, self.leader_changes(epochs)) else {
+        // Such an epoch is that of an earlier topic of this name.
+        if (0..topic.generation).contains(&wanted) {
+            return Ok(EpochEnd { epoch: wanted, offset: signed(offsets.start) });
+        }
+
+        let in_cluster = wanted.saturating_sub(topic.generation);
+        let Some((epoch, ended_at)) = epochs.find(in_cluster, self.leader_changes(epochs)) else {
             return Ok(EpochEnd { epoch: -1, offset: -1 });
         };
+        let epoch = epoch.saturating_add(topic.generation);
+        let next = signed(offsets.end);
         let Some(entry) = ended_at else { return Ok(EpochEnd { epoch, offset: next }) };
 
         for (channel, end) in extents {

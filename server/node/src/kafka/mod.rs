@@ -13,13 +13,14 @@
 //! | Batches | An `Append` operation precedes the records of a batch. The state machine checks the producer's sequence, so a retry may use any node. A batch is never split, and a large one gets its own log entry | `server/broker/src/state/kafka` |
 //! | Partitions | With several partitions, an event is stored once and indexed twice: in the channel `T`, and in its partition's channel `T~p`. Lists leave those out, and rules and the policy use the name `T` | `server/broker/src/topic.rs` |
 //! | Growth | Records from before a topic grew are indexed only in `T`. While partition 0 holds them, `retention.bytes` trims `T` after them | `server/broker/src/state/kafka/split.rs` |
-//! | Leader epochs | A restore or a recovery writes a catalog document. Its log entry is where the epoch starts in every partition. Metadata adds the number of leader changes since then | `types/kafka/epochs.rs` |
+//! | Leader epochs | A restore or a recovery writes a catalog document. Its log entry is where the epoch starts in every partition. Metadata adds the number of leader changes since then. A topic adds its generation, which is higher than that of a deleted topic of its name | `types/kafka/epochs.rs` |
 //! | Search by time | A channel keeps the greatest timestamp of each span of about 1 MiB, and a search reads only the spans that can match | `server/broker/src/time_index.rs` |
 //! | Stored times | An entry has cluster time, and the offset to the time that clients see. The state remembers each change of that offset, so a message keeps its timestamp in the log and in packs | `types/wall_clock.rs` |
 //! | Offsets | A committed offset is the group's cursor in the partition's channel, with the commit's metadata beside it | `server/broker/src/state/kafka/commits.rs` |
 //! | Groups | The coordinator is a pure state machine on the leader. It stores a generation before members get their assignments, so a failover causes no rebalance | `coordinator/groups` |
 //! | Fencing | An outbox resends its batches to the next leader. Each coordinator therefore starts a new epoch in the log, and the writes of earlier ones are rejected | `coordinator/driver.rs` |
 //! | Transactions | Records are stored when they are produced, and offsets wait in their partitions. One operation ends both, so there is no transaction log and no stored marker. Staging records until the commit would block no reader, but Produce could not report offsets, which Streams and MirrorMaker need | `server/broker/src/state/kafka/transactions` |
+//! | Transaction version 2 | The first batch or offset begins a transaction, and its end starts a new producer epoch, which fences delayed requests. The version of a request tells which rules its client follows | `transactions.rs` |
 //! | Aborts | An abort settles its records, so no way of reading can find them. The channel then keeps its start apart from its first event. A fetch of nothing but a gap gets a synthetic marker | `server/broker/src/channel/transactions.rs` |
 //! | Mirrors | A `CopyRecords` operation states the offset of its records and the gap before them, which is settled like an abort. The state machine rejects all other writers, so the cutover is one point in the log | `server/broker/src/state/kafka/mirror.rs` |
 //! | Budget of offsets | Every node reaches the coordinator through its `GroupCoordinator`. The leader admits a commit only if its topic leaves space for the others | `coordinator` |
@@ -41,6 +42,7 @@ mod overview;
 mod parts;
 mod produce;
 mod readers;
+mod rejected_topics;
 mod search;
 #[cfg(test)]
 mod tests;

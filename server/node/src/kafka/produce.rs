@@ -9,14 +9,15 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kubemq_broker::limits::{MAX_APPEND_RECORDS, MAX_BATCH_RECORDS};
 use kubemq_broker::{
-    Append, BatchId, Feature, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, put_publish_header,
+    Append, BatchId, Feature, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, ProducerEpoch,
+    RequestOrigin, TransactionOperation, put_publish_header,
 };
 use kubemq_proto::kafka::encode_event;
 use kubemq_runtime::UnixNanos;
 
 use super::connection::KafkaConnection;
 use super::unconfirmed::BatchKey;
-use super::{KafkaSession, locate, parts, signed, timestamp_of, unknown_partition};
+use super::{KafkaSession, accepted, locate, parts, signed, timestamp_of, unknown_partition};
 use crate::batches::NewBatch;
 use crate::policy::access::Action;
 use crate::replication::outbox::LeaderScope;
@@ -47,6 +48,8 @@ pub struct PendingProduce {
 
 struct SubmittedBatch {
     submitted: Submitted,
+    /// Whether the first operation begins a transaction.
+    has_begin: bool,
     records: usize,
     /// The size of the records as events.
     bytes: usize,
@@ -238,15 +241,22 @@ impl KafkaProducer<'_> {
             is_transactional,
             applied,
         };
-        let Encoded { operations, event_bytes, stored_bytes } = self.encode(batch, head, !is_log_append_time)?;
+        let Encoded { mut operations, event_bytes, stored_bytes } = self.encode(batch, head, !is_log_append_time)?;
         if !self.kafka.replica().may_submit(stored_bytes) {
             return Err(no_space(self.kafka.gateway(), &batch.to.topic, &self.kafka.client, &Error::NoSpace));
+        }
+
+        let begin = self.begin_operation(batch, id);
+        let has_begin = begin.is_some();
+        if let Some(begin) = begin {
+            operations.insert(0, begin);
         }
 
         self.kafka.session.count_sends(&self.kafka.client, Sent { messages: batch.count(), bytes: batch.wire_bytes });
         self.warn_of_dedup(name);
         Ok(SubmittedBatch {
             submitted: self.kafka.replica().outbox().submit(operations, self.kafka.lane, LeaderScope::Any),
+            has_begin,
             records: batch.count(),
             bytes: event_bytes,
             row: self.kafka.gateway().traffic().row(Kind::EventsStore, Side::Send, name, &self.kafka.client),
@@ -254,6 +264,17 @@ impl KafkaProducer<'_> {
             is_log_append_time,
             origin: key.map(|key| (self.kafka.connection.clone(), key)),
         })
+    }
+
+    /// Returns the operation that begins the transaction of a batch, if it needs one.
+    fn begin_operation(self, batch: &ProduceBatch, id: Option<BatchId>) -> Option<Bytes> {
+        let id = id.filter(|_| batch.is_transactional && batch.may_begin)?;
+        let producer = ProducerEpoch { id: id.producer, epoch: id.epoch };
+        if self.kafka.transactions().is_open(producer) {
+            return None;
+        }
+
+        Some(Operation::from(TransactionOperation::Begin { producer, origin: RequestOrigin::UNCHECKED }).to_bytes())
     }
 
     fn check_batch(self, batch: &ProduceBatch, max_bytes: usize) -> KafkaResult<()> {
@@ -413,6 +434,14 @@ pub(super) fn count_rejected(gateway: &Gateway, records: usize) {
 }
 
 impl SubmittedBatch {
+    /// Returns the outcomes of the batch itself. Fails if its transaction could not begin.
+    fn after_begin<'a>(&self, outcomes: &'a [Outcome]) -> KafkaResult<&'a [Outcome]> {
+        match outcomes.split_first() {
+            Some((begin, rest)) if self.has_begin => accepted(*begin).map(|_| rest),
+            _ => Ok(outcomes),
+        }
+    }
+
     /// Fails with [`RETRY`] if the batch was rejected for a reason that its retry removes.
     fn check_retry(&self, gateway: &Gateway, outcomes: &[Outcome]) -> KafkaResult<()> {
         let Some((connection, key)) = &self.origin else { return Ok(()) };
@@ -450,11 +479,12 @@ impl SubmittedBatch {
         let parts::Stored { base_offset, time, is_new } = match outcomes {
             Ok(outcomes) => {
                 self.check_space(gateway, &outcomes)?;
-                self.check_retry(gateway, &outcomes)?;
-                parts::combine(&outcomes)?
+                let outcomes = self.after_begin(&outcomes)?;
+                self.check_retry(gateway, outcomes)?;
+                parts::combine(outcomes)?
             }
             // If the first of several parts found no leader, a later one may still have been stored.
-            Err(Unavailable::NotLeader) if self.records <= MAX_APPEND_RECORDS => {
+            Err(Unavailable::NotLeader) if self.records <= MAX_APPEND_RECORDS && !self.has_begin => {
                 return Err(ErrorCode::NotLeaderOrFollower.because("the cluster has no leader"));
             }
             Err(_) => return Err(ErrorCode::RequestTimedOut.because(Unavailable::Unknown.to_string())),

@@ -49,8 +49,7 @@ impl KafkaTransactions<'_> {
         timeout_ms: i32,
         max_timeout: Duration,
     ) -> KafkaResult<TransactionalProducer> {
-        let name = Name::new(&stated.name)
-            .map_err(|_| DENIED.because(format!("a transactional id has 1 to {MAX_NAME_BYTES} bytes")))?;
+        let name = name_of(stated)?;
         let timeout_ms =
             u32::try_from(timeout_ms).ok().filter(|it| (1..=max_timeout.as_millis()).contains(&(*it).into()));
         let timeout_ms = timeout_ms.ok_or_else(|| {
@@ -77,10 +76,7 @@ impl KafkaTransactions<'_> {
             stated: epoch_of(stated),
             origin: RequestOrigin::UNCHECKED,
         };
-        match self.run(init).await? {
-            Outcome::Initialized { producer } => Ok(producer_of(&stated.name, producer)),
-            _ => Err(UNAVAILABLE.because("no producer id was issued")),
-        }
+        self.start_epoch(&stated.name, init).await
     }
 
     /// Begins a transaction, unless one is open. If one partition cannot be written, the others fail too.
@@ -129,16 +125,54 @@ impl KafkaTransactions<'_> {
         self.run(TransactionOperation::End { producer, commits, origin: RequestOrigin::UNCHECKED }).await.map(drop)
     }
 
+    /// Like [`Self::end_transaction`], and returns the producer of the next transaction, as in transaction version 2. An
+    /// abort needs no open transaction. Until all nodes are upgraded, the producer keeps its epoch and the result is `None`.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::end_transaction`].
+    pub async fn end_epoch(
+        self,
+        stated: &TransactionalProducer,
+        commits: bool,
+    ) -> KafkaResult<Option<TransactionalProducer>> {
+        // The client may have learned of the level from a node that is ahead of this one.
+        if !self.kafka.gateway().supports_transaction_epochs() {
+            self.kafka.barrier(UNAVAILABLE).await?;
+        }
+        if !self.kafka.gateway().supports_transaction_epochs() {
+            return self.end_transaction(stated, commits).await.map(|()| None);
+        }
+
+        let producer = self.admit_producer(stated).await?;
+        let min_id = self.kafka.producer().min_producer_id();
+        let end = TransactionOperation::EndEpoch { name: name_of(stated)?, producer, commits, min_id };
+
+        self.start_epoch(&stated.name, end).await.map(Some)
+    }
+
+    /// Runs an operation that gives a transactional id its next producer.
+    async fn start_epoch(self, name: &str, operation: TransactionOperation) -> KafkaResult<TransactionalProducer> {
+        match self.run(operation).await? {
+            Outcome::Initialized { producer } => Ok(producer_of(name, producer)),
+            _ => Err(UNAVAILABLE.because("no producer id was issued")),
+        }
+    }
+
+    /// Returns whether this node knows of an open transaction of the producer.
+    pub(super) fn is_open(self, producer: ProducerEpoch) -> bool {
+        self.kafka.read(|state| {
+            state.transactions().of_producer(producer.id).is_some_and(|id| id.producer == producer && id.open.is_some())
+        })
+    }
+
     async fn begin_transaction(self, producer: &TransactionalProducer) -> KafkaResult<()> {
         let producer = self.admit_producer(producer).await?;
 
         // Clients call this for each further partition, and a read is much cheaper than a write.
-        let is_open = |state: &State| {
-            state.transactions().of_producer(producer.id).is_some_and(|id| id.producer == producer && id.open.is_some())
-        };
-        if self.kafka.read(is_open) {
+        if self.is_open(producer) {
             self.kafka.barrier(UNAVAILABLE).await?;
-            if self.kafka.read(is_open) {
+            if self.is_open(producer) {
                 return Ok(());
             }
         }
@@ -218,6 +252,10 @@ pub(super) fn needed_rights(state: &State, id: &TransactionalId, client: KeyHash
 
 pub(super) fn producer_of(name: &str, producer: ProducerEpoch) -> TransactionalProducer {
     TransactionalProducer { name: name.to_owned(), id: signed(producer.id), epoch: producer.epoch.cast_signed() }
+}
+
+fn name_of(producer: &TransactionalProducer) -> KafkaResult<Name> {
+    Name::new(&producer.name).map_err(|_| DENIED.because(format!("a transactional id has 1 to {MAX_NAME_BYTES} bytes")))
 }
 
 fn epoch_of(producer: &TransactionalProducer) -> Option<ProducerEpoch> {

@@ -3,17 +3,18 @@
 use kubemq_broker::{Channel, Kind, State};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{CLUSTER_ID, DEFAULT_RECEIVE_LIMITS, KAFKA_BROKERS, MEMBERS};
+use crate::catalog::{CLUSTER_ID, DEFAULT_RECEIVE_LIMITS, KAFKA_BROKERS, MEMBERS, REJECTED_TOPICS};
 use crate::types::kafka::epochs::{EPOCH_PREFIX, LEADER_CHANGES};
 
 /// The documents that a broker writes by itself. All others count as data, so that a new kind is safe by default.
-const BOOKKEEPING: [&str; 8] = [
+const BOOKKEEPING: [&str; 9] = [
     CLUSTER_ID,
     DEFAULT_RECEIVE_LIMITS,
     EPOCH_PREFIX,
     LEADER_CHANGES,
     KAFKA_BROKERS,
     MEMBERS,
+    REJECTED_TOPICS,
     "schedule-progress/",
     "jobs/ended/",
 ];

@@ -107,7 +107,7 @@ pub enum Error {
     /// The channel is a topic that keeps the offsets of another cluster.
     #[error(
         "the topic is a mirror and accepts only copies from its source; write to the source, or end the mirror by \
-         removing the topic setting kubemq.mirror"
+         setting kubemq.mirror=false"
     )]
     IsMirror,
     /// A consumer group has either native or Kafka members on one channel.

@@ -46,6 +46,12 @@ impl Gateway {
         self.replica().supports(Feature::Kafka)
     }
 
+    /// Returns whether every member can serve Kafka's transaction version 2.
+    #[must_use]
+    pub fn supports_transaction_epochs(&self) -> bool {
+        self.replica().supports(Feature::TransactionEpochs)
+    }
+
     /// Returns the partition and the timestamp that the tags of a native event give it, unless they are the defaults or
     /// not all members could apply them.
     #[inline]

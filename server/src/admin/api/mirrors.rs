@@ -165,7 +165,7 @@ async fn end_mirror(call: Call, Path(MirrorPath { topic }): Path<MirrorPath>) ->
     let kafka = authorize(&call, &topic, &[Action::Write])?;
     let mirror = find(&call, &topic).await?.ok_or_else(no_mirror)?;
 
-    let changes = [(MIRROR.to_owned(), ConfigChange::Delete)];
+    let changes = [(MIRROR.to_owned(), ConfigChange::Set("false".to_owned()))];
     Box::pin(kafka.admin().alter_topic_config(&topic, &changes, false)).await.map_err(problem)?;
     Ok(Json(mirror))
 }

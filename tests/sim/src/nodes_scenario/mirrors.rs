@@ -181,10 +181,11 @@ async fn cut_over(client: Client, sources: Vec<Arc<Source>>, after: Duration) ->
         client.sleep_up_to(100).await;
     }
 
-    let remove = |kafka: KafkaSession| async move {
-        kafka.admin().alter_topic_config(TOPIC, &[(MIRROR.to_owned(), ConfigChange::Delete)], false).await
+    let end = |kafka: KafkaSession| async move {
+        let changes = [(MIRROR.to_owned(), ConfigChange::Set("false".to_owned()))];
+        kafka.admin().alter_topic_config(TOPIC, &changes, false).await
     };
-    client.until_done(remove).await?;
+    client.until_done(end).await?;
 
     let mut ends = Vec::new();
     for source in &sources {

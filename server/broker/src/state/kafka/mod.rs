@@ -3,6 +3,7 @@
 pub(crate) mod active_producers;
 mod append;
 mod commits;
+pub(crate) mod generations;
 mod mirror;
 pub(crate) mod partition;
 pub(crate) mod records;
@@ -12,6 +13,7 @@ pub(crate) mod transactions;
 
 use bytes::Bytes;
 
+use self::generations::Generations;
 use super::{ApplyContext, State};
 use crate::effect::{OperationError, Outcome};
 use crate::groups::Groups;
@@ -27,6 +29,7 @@ pub(crate) struct KafkaState {
     pub(crate) producers: Producers,
     pub(crate) groups: Groups,
     pub(crate) transactions: Transactions,
+    pub(crate) generations: Generations,
     /// False if no channel has a [`TopicState`](crate::topic::TopicState), which saves each native event a lookup.
     pub(crate) may_have_topics: bool,
     /// False if no topic is a mirror, which saves another.

@@ -156,6 +156,8 @@ impl State {
         }
         self.documents.set_partition_count(topic.name(), None);
         self.kafka.producers.forget_topic(topic.id());
+        self.end_generation(topic);
+
         let document = document_name(topic.name());
         if self.documents.get(&document).is_some() {
             // A removal cannot fail.

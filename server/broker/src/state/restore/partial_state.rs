@@ -22,6 +22,7 @@ use crate::settled::{Bits, Settled};
 use crate::state::State;
 use crate::state::clock::{self, CLOCK_CHANGES};
 use crate::state::first_sequences::{self, KEPT_SEQUENCES, SEQUENCE_FLOOR};
+use crate::state::kafka::generations::{self, GENERATION_STARTS};
 use crate::state::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC};
 use crate::state::kafka::transactions::records::{self as transactions, ENDINGS, OFFSETS, OWN_START, PENDING_OFFSETS};
 use crate::state::memory::ChannelMemory;
@@ -159,6 +160,7 @@ impl PartialState {
             OWN_START..=PENDING_OFFSETS => {
                 transactions::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag))
             }
+            GENERATION_STARTS => generations::read(record, &mut self.state).ok_or(RestoreError::Record(tag)),
             ENDINGS..=OFFSETS => self.transactions.read(tag, record, &mut self.state).ok_or(RestoreError::Record(tag)),
             other => Err(RestoreError::Record(other)),
         }

@@ -7,8 +7,9 @@ use crate::protocol::codec::{DecodeError, Field, Reader, Writer, structures};
 
 structures! {
     ApiVersionsRequest { client_software_name: String [3..], client_software_version: String [3..] }
-    ApiVersionsResponse { error_code: i16, api_keys: Vec<ApiVersion>, throttle_time_ms: i32 [1..] }
     ApiVersion { api_key: i16, min_version: i16, max_version: i16 }
+    SupportedFeature { name: String, min_version: i16, max_version: i16 }
+    FinalizedFeature { name: String, max_version_level: i16, min_version_level: i16 }
 
     SaslHandshakeRequest { mechanism: String }
     SaslHandshakeResponse { error_code: i16, mechanisms: Vec<String> }
@@ -53,5 +54,71 @@ structures! {
         replica_nodes: Vec<i32>,
         isr_nodes: Vec<i32>,
         offline_replicas: Vec<i32> [5..],
+    }
+}
+
+/// The only message with tagged fields, which [`structures`] cannot declare.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ApiVersionsResponse {
+    pub(crate) error_code: i16,
+    pub(crate) api_keys: Vec<ApiVersion>,
+    pub(crate) features: Option<Features>,
+}
+
+/// The versions of Kafka's features that a broker can use, and those that its cluster does use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Features {
+    pub(crate) supported: Vec<SupportedFeature>,
+    /// Clients keep the finalized features with the highest epoch.
+    pub(crate) finalized_epoch: i64,
+    pub(crate) finalized: Vec<FinalizedFeature>,
+}
+
+impl Field for ApiVersionsResponse {
+    fn read(reader: &mut Reader) -> Result<Self, DecodeError> {
+        let response = Self { error_code: Field::read(reader)?, api_keys: Field::read(reader)?, features: None };
+        if reader.format.version >= 1 {
+            i32::read(reader)?;
+        }
+
+        reader.skip_tagged_fields()?;
+        Ok(response)
+    }
+
+    fn write(&self, writer: &mut Writer) {
+        self.error_code.write(writer);
+        self.api_keys.write(writer);
+        if writer.format.version >= 1 {
+            let throttle_time_ms = 0_i32;
+            throttle_time_ms.write(writer);
+        }
+
+        match &self.features {
+            Some(features) if writer.format.is_flexible => {
+                writer.tagged_field_count(3);
+                writer.tagged_field(0, &features.supported);
+                writer.tagged_field(1, &features.finalized_epoch);
+                writer.tagged_field(2, &features.finalized);
+            }
+            _ => writer.no_tagged_fields(),
+        }
+    }
+
+    #[cfg(any(test, feature = "fuzzing"))]
+    fn sample(random: &mut impl FnMut() -> u64, version: i16) -> Self {
+        let mut response = Self {
+            error_code: Field::sample(random, version),
+            api_keys: Field::sample(random, version),
+            features: None,
+        };
+
+        if version >= 3 {
+            response.features = Some(Features {
+                supported: vec![Field::sample(random, version)],
+                finalized_epoch: 0,
+                finalized: vec![Field::sample(random, version)],
+            });
+        }
+        response
     }
 }

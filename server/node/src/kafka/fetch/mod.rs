@@ -48,6 +48,7 @@ struct Available {
     offsets: Range<u64>,
     /// The partition's last stable offset.
     stable: u64,
+    leader_epoch: i32,
     /// The channel that has the record at the requested offset, and its readable sequences from there on.
     channel: ChannelId,
     sequences: Range<u64>,
@@ -68,8 +69,11 @@ struct Available {
 }
 
 impl Available {
-    fn of(state: &State, wanted: &FetchPartition, isolation: Isolation) -> KafkaResult<Self> {
-        let Located { partition, .. } = locate(state, &wanted.from)?;
+    fn of(state: &State, epochs: &LeaderEpochs, wanted: &FetchPartition, isolation: Isolation) -> KafkaResult<Self> {
+        let Located { topic, partition, .. } = locate(state, &wanted.from)?;
+        let epoch = epochs.of_topic(state, topic.id());
+        epoch.check(wanted.known_epoch)?;
+
         let offsets = partition.offsets();
         let offset = u64::try_from(wanted.offset).ok().filter(|offset| (offsets.start..=offsets.end).contains(offset));
         let offset = offset.ok_or_else(|| {
@@ -89,6 +93,7 @@ impl Available {
         Ok(Self {
             offsets,
             stable: partition.stable_offset(),
+            leader_epoch: epoch.current,
             channel: channel.id(),
             sequences: first..end,
             bytes: partition.bytes_of(&readable),
@@ -219,7 +224,7 @@ impl<'a> KafkaReader<'a> {
             let epochs = LeaderEpochs::read(state.documents());
             let look = |wanted: &FetchPartition| match permits.get(wanted.from.topic.as_str()) {
                 Some(Err(denied)) => Err(denied.clone()),
-                _ => epochs.check(wanted.known_epoch).and_then(|()| Available::of(state, wanted, request.isolation)),
+                _ => Available::of(state, &epochs, wanted, request.isolation),
             };
             let available: Vec<_> = request.partitions.iter().map(look).collect();
             let bytes = available.iter().flatten().fold(0, |sum: u64, available| sum.saturating_add(available.bytes));
@@ -281,7 +286,9 @@ impl<'a> KafkaReader<'a> {
         let later = FetchPartition { offset: signed(sequences.end) - 1, ..wanted.clone() };
         // The records may be missing because they have just been trimmed.
         Some(self.kafka.read(|state| {
-            Available::of(state, wanted, isolation).and_then(|_| Available::of(state, &later, isolation))
+            let epochs = LeaderEpochs::read(state.documents());
+            Available::of(state, &epochs, wanted, isolation)
+                .and_then(|_| Available::of(state, &epochs, &later, isolation))
         }))
     }
 
@@ -329,6 +336,7 @@ impl<'a> KafkaReader<'a> {
             high_watermark: signed(available.offsets.end),
             log_start_offset: signed(available.offsets.start),
             last_stable_offset: signed(available.stable),
+            leader_epoch: available.leader_epoch,
             next_offset: wanted.offset,
             has_aborts: available.has_aborts,
             ..FetchedPartition::default()

@@ -14,6 +14,7 @@ use super::{Available, KafkaReader};
 use crate::kafka::storage_error;
 use crate::replication::reads::chunks::MAX_DOWNLOADS;
 use crate::session::Unavailable;
+use crate::types::kafka::epochs::LeaderEpochs;
 use crate::types::kafka::{FetchRequest, KafkaResult};
 
 /// How long a fetch waits for the bucket even if the client asks for less, like Kafka's `remote.fetch.max.wait.ms`.
@@ -72,10 +73,11 @@ impl KafkaReader<'_> {
     /// Returns the signal for new records in the partitions that do not await the bucket, unless they have some.
     fn watch_unless_readable(self, request: &FetchRequest, all: &[KafkaResult<Available>]) -> Option<Arc<Notify>> {
         self.kafka.replica().shared_state().read_for_fetch(|state, waiting| {
+            let epochs = LeaderEpochs::read(state.documents());
             let mut idle = Vec::new();
             for (wanted, partition) in request.partitions.iter().zip(all) {
                 if partition.as_ref().is_ok_and(|available| !available.awaits_bucket) {
-                    let current = Available::of(state, wanted, request.isolation).ok()?;
+                    let current = Available::of(state, &epochs, wanted, request.isolation).ok()?;
                     if !current.sequences.is_empty() {
                         return None;
                     }

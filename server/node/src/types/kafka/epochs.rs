@@ -4,9 +4,13 @@
 //! writes a document, whose revision is the log entry at which the epoch starts. Before the first, the epoch is 0.
 //!
 //! Some clients follow a new leader only if the epoch rises. So Metadata announces the epoch plus the number of
-//! `LeaderChanges` in it. All of those numbers stand for the same epoch: none fences a client, or ends at an offset.
+//! `LeaderChanges` in it. All of those numbers stand for the same epoch: none ends at an offset.
+//!
+//! A topic that is deleted and created again reuses its offsets too. So each topic adds its
+//! [generation](State::topic_generation) to all of these numbers. To a consumer of the earlier topic, its epoch then seems
+//! to have ended at the first record of the new one.
 
-use kubemq_broker::{Document, Documents, Feature};
+use kubemq_broker::{ChannelId, Document, Documents, Feature, State};
 use serde::{Deserialize, Serialize};
 
 use super::{ErrorCode, KafkaResult};
@@ -54,6 +58,28 @@ impl LeaderChanges {
     }
 }
 
+/// The epoch of one topic.
+#[derive(Clone, Copy)]
+pub(crate) struct TopicEpoch {
+    /// What the topic adds to the cluster's numbers.
+    pub(crate) generation: i32,
+    /// The epoch of its records, or -1 during an upgrade from a version without epochs.
+    pub(crate) current: i32,
+    /// The lowest number that a client may take for the current epoch.
+    min_known: i32,
+}
+
+impl TopicEpoch {
+    /// Rejects a client that takes an earlier epoch for the current one, which makes it check its position. A later
+    /// epoch is from another cluster at this address. It is accepted, because its client would retry forever.
+    pub(crate) fn check(self, known: Option<i32>) -> KafkaResult<()> {
+        if known.is_some_and(|known| known < self.min_known) {
+            return Err(ErrorCode::FencedLeaderEpoch.because("the leader epoch has changed; refresh the metadata"));
+        }
+        Ok(())
+    }
+}
+
 /// The epochs of a cluster.
 pub(crate) struct LeaderEpochs {
     /// The first entry and the number of each epoch after 0, in ascending order.
@@ -83,13 +109,19 @@ impl LeaderEpochs {
         Self { starts, current: (last > 0 || level >= Feature::LeaderEpochs.level()).then_some(last) }
     }
 
-    /// Rejects a client that takes an earlier epoch for the current one, which makes it check its position. A later
-    /// epoch is from another cluster at this address. It is accepted, because its client would retry forever.
-    pub(crate) fn check(&self, known: Option<i32>) -> KafkaResult<()> {
-        if known.zip(self.current).is_some_and(|(known, current)| known < current) {
-            return Err(ErrorCode::FencedLeaderEpoch.because("the cluster was restored; refresh the metadata"));
-        }
-        Ok(())
+    /// Returns the epoch of a topic.
+    pub(crate) fn of_topic(&self, state: &State, topic: ChannelId) -> TopicEpoch {
+        let generation = i32::try_from(state.topic_generation(topic)).unwrap_or(i32::MAX);
+
+        self.of_generation(generation, || LeaderChanges::read(state.documents(), self))
+    }
+
+    fn of_generation(&self, generation: i32, changes: impl FnOnce() -> LeaderChanges) -> TopicEpoch {
+        let current = self.current.map_or(-1, |epoch| epoch.saturating_add(generation));
+        // Any lower number may have been announced for an earlier topic of the same name.
+        let min_known = if generation == 0 { current } else { changes().announced().saturating_add(generation) };
+
+        TopicEpoch { generation, current, min_known }
     }
 
     /// Returns the epoch in which a log entry was written.
@@ -124,8 +156,20 @@ mod tests {
             let epochs = LeaderEpochs::new(Vec::new(), level);
 
             assert_eq!((epochs.current, epochs.find(0, LeaderChanges::default())), (current, Some((0, None))));
-            assert!([None, Some(0), Some(7)].into_iter().all(|known| epochs.check(known).is_ok()));
+            let topic = epochs.of_generation(0, LeaderChanges::default);
+            assert!([None, Some(0), Some(7)].into_iter().all(|known| topic.check(known).is_ok()));
         }
+    }
+
+    #[test]
+    fn a_recreated_topic_fences_every_number_that_its_predecessor_had() {
+        let epochs = LeaderEpochs::new(Vec::new(), Feature::TopicEpochs.level());
+        let changes = || LeaderChanges { epoch: 0, count: 5 };
+        assert!(epochs.of_generation(0, changes).check(Some(0)).is_ok());
+
+        let recreated = epochs.of_generation(1, changes);
+        assert_eq!(recreated.current, 1);
+        assert_eq!([0, 5, 6].map(|known| recreated.check(Some(known)).is_ok()), [false, false, true]);
     }
 
     #[test]
@@ -134,7 +178,7 @@ mod tests {
 
         assert_eq!(epochs.current, Some(101));
         assert_eq!([9, 10, 19, 20].map(|entry| epochs.of_entry(entry)), [0, 100, 100, 101]);
-        assert!(epochs.check(Some(100)).is_err());
+        assert!(epochs.of_generation(0, LeaderChanges::default).check(Some(100)).is_err());
         assert_eq!(
             [-1, 99, 100, 101, 103, 104].map(|wanted| epochs.find(wanted, LeaderChanges { epoch: 101, count: 2 })),
             [None, Some((0, Some(10))), Some((100, Some(20))), Some((101, None)), Some((101, None)), None]

@@ -17,6 +17,8 @@ pub struct ProduceBatch {
     pub producer: Option<ProducerSequence>,
     /// Whether it joins the open transaction of its producer.
     pub is_transactional: bool,
+    /// Whether such a batch begins a transaction if none is open, as it does in transaction version 2.
+    pub may_begin: bool,
     /// The size of the batch as the client sent it, which `max.message.bytes` limits.
     pub wire_bytes: usize,
     /// How the client had compressed it.
@@ -103,6 +105,9 @@ pub struct FetchedPartition {
     pub last_stable_offset: i64,
     /// The partition's first offset.
     pub log_start_offset: i64,
+    /// The leader epoch that the records carry, however old they are. A consumer uses it only to check its position, and
+    /// a position that it reached in this epoch is valid up to this epoch's end.
+    pub leader_epoch: i32,
     /// The records, by ascending offset. There is a gap where records were aborted or compacted, or where no node can
     /// read one.
     pub records: Vec<Record>,

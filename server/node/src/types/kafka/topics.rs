@@ -57,6 +57,8 @@ pub struct Topic {
     pub id: u128,
     /// The number of partitions.
     pub partitions: i32,
+    /// What its leader epoch adds to that of the cluster.
+    pub generation: i32,
 }
 
 /// A topic to create.

@@ -1,8 +1,10 @@
 //! A transactional producer, as Kafka's clients implement it.
 //!
-//! As in Kafka, a delayed EndTxn or TxnOffsetCommit can affect a later transaction of the same epoch, and so can a delayed
-//! batch of which no copy was stored. So unlike those clients, the producer takes a new epoch after a transaction that may
-//! have left such a request in the network. It keeps the epoch after all other delayed requests.
+//! Half of the producers follow transaction version 2, and take no precautions against delayed requests.
+//!
+//! For the others, as in Kafka, a delayed EndTxn or TxnOffsetCommit can affect a later transaction of the same epoch, and so
+//! can a delayed batch of which no copy was stored. So unlike those clients, such a producer takes a new epoch after a
+//! transaction that may have left such a request in the network. It keeps the epoch after all other delayed requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -36,6 +38,8 @@ pub(super) struct Producer {
     link: Link,
     identity: TransactionalProducer,
     timeout_ms: i32,
+    /// Whether it follows transaction version 2, in which each transaction has its own epoch.
+    ends_epochs: bool,
     /// The next sequence in each partition, in this epoch.
     sequences: BTreeMap<Partition, i32>,
     transaction: TransactionId,
@@ -60,6 +64,10 @@ impl Producer {
             link: Link::new(actor),
             identity: TransactionalProducer { name, id: -1, epoch: -1 },
             timeout_ms,
+            // These planted bugs are those of a client that keeps its epoch.
+            ends_epochs: actor.one_in(2)
+                && !actor.plants(PlantedBug::UnguardedEnd)
+                && !actor.plants(PlantedBug::SplitTransaction),
             sequences: BTreeMap::new(),
             transaction: 0,
             added: BTreeSet::new(),
@@ -77,11 +85,15 @@ impl Producer {
         let result = self.link.send(&init).await.result;
         let Ok(identity) = result.map_err(|error| self.on_error("InitProducerId", &error)) else { return false };
 
+        self.start_epoch(identity);
+        true
+    }
+
+    fn start_epoch(&mut self, identity: TransactionalProducer) {
         self.actor.client.scenario.check(self.actor.model.lock().initialized(&identity));
         self.identity = identity;
         self.sequences.clear();
         self.has_stray_request = false;
-        true
     }
 
     /// Prepares for the next transaction, after one with this result. Returns false if the process ends.
@@ -110,7 +122,7 @@ impl Producer {
             self.link.send(&self.end_request(false)).await;
             self.added.clear();
         }
-        if self.added.insert(to) {
+        if self.added.insert(to) && !self.ends_epochs {
             let add = Request::new(self.identity.clone(), move |kafka, producer| async move {
                 kafka.transactions().add_partitions(&producer, &[to.at()]).await.remove(0)
             });
@@ -123,11 +135,18 @@ impl Producer {
         let producer = Some(ProducerSequence { id: self.identity.id, epoch: self.identity.epoch, sequence });
         *next += sources.len() as i32;
 
-        let batch = ProduceBatch { to: to.at(), producer, is_transactional: true, records, ..ProduceBatch::default() };
+        let batch = ProduceBatch {
+            to: to.at(),
+            producer,
+            is_transactional: true,
+            may_begin: self.ends_epochs,
+            records,
+            ..ProduceBatch::default()
+        };
         let produce = produce_request(batch);
         if self.actor.one_in(60) {
             self.link.send_and_abandon(&produce).await;
-            return Err(Interruption::NeedsEpoch);
+            return Err(if self.ends_epochs { Interruption::MustAbort } else { Interruption::NeedsEpoch });
         }
 
         let offset = self.link.send(&produce).await.result.map_err(|error| self.on_error("Produce", &error))?;
@@ -201,18 +220,28 @@ impl Producer {
         self.has_stray_request |= reply.is_retry;
 
         match &reply.result {
-            Ok(()) if commits => self.actor.client.scenario.check(self.actor.model.lock().committed(self.transaction)),
+            Ok(_) if commits => self.actor.client.scenario.check(self.actor.model.lock().committed(self.transaction)),
             Err(_) if !reply.is_retry => {
                 self.actor.client.scenario.check(self.actor.model.lock().rejected(self.transaction))
             }
             _ => {}
         }
-        reply.result.map_err(|error| self.on_error("EndTxn", &error))
+
+        if let Some(next) = reply.result.map_err(|error| self.on_error("EndTxn", &error))? {
+            self.start_epoch(next);
+        }
+        Ok(())
     }
 
-    fn end_request(&self, commits: bool) -> Request<()> {
+    /// The response has the producer of the next transaction, if that is another one.
+    fn end_request(&self, commits: bool) -> Request<Option<TransactionalProducer>> {
+        let ends_epoch = self.ends_epochs;
+
         Request::new(self.identity.clone(), move |kafka, producer| async move {
-            kafka.transactions().end_transaction(&producer, commits).await
+            match ends_epoch {
+                true => kafka.transactions().end_epoch(&producer, commits).await,
+                false => kafka.transactions().end_transaction(&producer, commits).await.map(|()| None),
+            }
         })
     }
 

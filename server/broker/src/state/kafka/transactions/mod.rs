@@ -28,6 +28,14 @@ struct Init {
     origin: RequestOrigin,
 }
 
+/// The fields of a [`TransactionOperation::EndEpoch`] apart from the name.
+#[derive(Clone, Copy)]
+struct EpochEnd {
+    producer: ProducerEpoch,
+    ending: Ending,
+    min_id: u64,
+}
+
 impl State {
     /// Returns Kafka's transactional ids.
     #[must_use]
@@ -59,6 +67,11 @@ impl State {
                     self.end_transaction(at, producer.id, ending, context);
                     self.kafka.transactions.update(producer.id, |id| id.last_end = AppliedRequest::new(origin, at));
                 }
+            }
+            TransactionOperation::EndEpoch { ref name, producer, commits, min_id } => {
+                let ending = if commits { Ending::Committed } else { Ending::Aborted };
+                let producer = self.end_epoch(at, name, EpochEnd { producer, ending, min_id }, context)?;
+                return Ok(Outcome::Initialized { producer });
             }
             TransactionOperation::Abort { producer, first_entry, is_timeout } => {
                 let open = self.transactions().of_producer(producer).and_then(|id| id.open.as_ref());
@@ -105,10 +118,7 @@ impl State {
 
         existing.map_or(Ok(()), |id| id.last_init.check_next(origin))?;
 
-        let producer = match current.filter(|current| current.epoch < LAST_EPOCH) {
-            Some(current) => ProducerEpoch { epoch: current.epoch + 1, ..current },
-            None => ProducerEpoch { id: self.unused_producer_id(min_id)?, epoch: 0 },
-        };
+        let producer = self.next_epoch(current, min_id)?;
 
         let earlier = current.and_then(|current| {
             self.end_transaction(at, current.id, Ending::Fenced, context);
@@ -134,13 +144,59 @@ impl State {
         Ok(producer)
     }
 
-    fn unused_producer_id(&mut self, min: u64) -> Result<u64, OperationError> {
+    /// Ends a transaction together with its epoch, and returns the producer of the next one.
+    fn end_epoch(
+        &mut self,
+        at: Reference,
+        name: &Name,
+        EpochEnd { producer, ending, min_id }: EpochEnd,
+        context: &mut ApplyContext,
+    ) -> Result<ProducerEpoch, OperationError> {
+        self.documents.require(Feature::TransactionEpochs)?;
+        let id = self.transactions().get(name.as_str()).ok_or(OperationError::UnknownProducer)?;
+        let current = id.producer;
+
+        if producer != current {
+            if !has_ended_already(id, producer, ending) {
+                return Err(OperationError::StaleProducerEpoch);
+            }
+            // A timeout may have left an epoch that no producer can use.
+            if current.epoch <= LAST_EPOCH {
+                return Ok(current);
+            }
+        } else if id.open.is_none() && ending == Ending::Committed {
+            // An abort succeeds, because the producer cannot know whether its first request has arrived.
+            return Err(OperationError::NoTransaction);
+        }
+
+        let next = self.next_epoch(Some(current), min_id)?;
+        self.end_transaction(at, current.id, ending, context);
+
+        if let Some(id) = self.kafka.transactions.remove(current.id) {
+            self.kafka.transactions.insert(TransactionalId {
+                producer: next,
+                previous: Some(producer),
+                last_used: context.time,
+                last_ending: Some(ending),
+                // The epoch tells the batches of an aborted transaction from later ones.
+                last_abort: 0,
+                ..id
+            });
+        }
+        Ok(next)
+    }
+
+    /// Returns the successor of a producer. After the last epoch, that has a new producer id.
+    fn next_epoch(&mut self, current: Option<ProducerEpoch>, min_id: u64) -> Result<ProducerEpoch, OperationError> {
+        if let Some(current) = current.filter(|current| current.epoch < LAST_EPOCH) {
+            return Ok(ProducerEpoch { epoch: current.epoch + 1, ..current });
+        }
+
         // At the maximum, the same id would be issued again.
         if self.kafka.producers.last_id == u64::MAX {
             return Err(OperationError::Exhausted);
         }
-
-        Ok(self.kafka.producers.new_id(min))
+        Ok(ProducerEpoch { id: self.kafka.producers.new_id(min_id), epoch: 0 })
     }
 
     fn begin_transaction(
@@ -257,4 +313,11 @@ impl State {
             self.kafka.transactions.remove(producer);
         }
     }
+}
+
+/// Returns whether the last transaction of an id was that of `producer`, and has ended as it requests.
+fn has_ended_already(id: &TransactionalId, producer: ProducerEpoch, requested: Ending) -> bool {
+    let outcome = id.last_ending.map(|ending| if ending == Ending::TimedOut { Ending::Aborted } else { ending });
+
+    id.previous == Some(producer) && id.open.is_none() && outcome == Some(requested)
 }
