@@ -100,10 +100,12 @@ impl Moves {
         self.incoming.lock().values_mut().for_each(|incoming| incoming.step = MoveStep::Subscribe);
     }
 
-    /// Forgets the moves that are complete or have expired, and ends their standbys. Returns whether any remain.
+    /// Forgets the moves that are complete or have expired, and ends their standbys. Returns whether there were any,
+    /// because the assignment must also be computed again after the last inherited binding is forgotten.
     pub(super) fn prune(&self, owned: &BTreeSet<String>, live: &BTreeSet<u64>) -> bool {
         let now = self.gateway.runtime().clock.now();
         let mut incoming = self.incoming.lock();
+        let had_moves = !incoming.is_empty();
 
         incoming.retain(|name, incoming| {
             let is_needed = incoming.step == MoveStep::Start && live.contains(&incoming.from);
@@ -111,7 +113,7 @@ impl Moves {
         });
         self.engine.retain_standbys(&incoming.keys().cloned().collect());
 
-        !incoming.is_empty()
+        had_moves
     }
 
     /// Has `node` take a step for a binding of this node. Returns whether it has.

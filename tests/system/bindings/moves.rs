@@ -53,10 +53,9 @@ async fn restart_owner(source: &str, send: impl AsyncFn(&Client, &str)) {
     let spec = json!({"source": endpoint(source, "in"), "target": endpoint("queue", "saved"), "order": "strict"});
     bind(&api, "save", spec).await;
 
-    // The first owner may only be the first node that has loaded the binding.
-    let is_settled =
+    let is_running =
         |rows: &Value| rows["list"].as_array().is_some_and(|list| list.len() == 1 && list[0]["state"] == "running");
-    let rows = api.get_when("/binding-rows", is_settled).await;
+    let rows = api.get_when("/binding-rows", is_running).await;
     let owner = NAMES.iter().position(|name| rows["list"][0]["node"] == *name).unwrap();
 
     let api = Api::of(&cluster.nodes[(owner + 1) % 3]);
