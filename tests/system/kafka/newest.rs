@@ -27,7 +27,7 @@ async fn define(api: &Api, brokers: &str) {
         "target": {"kind": "kubemq.queue", "properties": {"channel": "copies"}},
     });
 
-    api.ok("PUT", "/bindings/copy", &binding).await;
+    api.ok("PUT", "/bindings/copy", &json!({"spec": binding})).await;
 }
 
 async fn write(kafka: &mut Connection, topic: &str, value: &str, timestamp: i64) {

@@ -411,8 +411,11 @@ async fn in_transaction_version_2_no_delayed_request_reaches_the_next_transactio
     let mut kafka = Connection::open(&addresses[leader]).await;
     kafka.create("t", 1).await;
 
-    let features = kafka.call(3, &ApiVersionsRequest::default()).await.finalized_features;
-    assert_eq!((features[0].name.as_str(), features[0].max_version_level), ("transaction.version", 2));
+    let feature = wait_until("the newest protocol level", WAIT_TIMEOUT, async || {
+        kafka.call(3, &ApiVersionsRequest::default()).await.finalized_features.pop()
+    })
+    .await;
+    assert_eq!((feature.name.as_str(), feature.max_version_level), ("transaction.version", 2));
 
     let mut producer = Producer::init(&addresses[(leader + 1) % 3], "a", LONG_TIMEOUT_MS).await;
     let mut delayed = Producer {
