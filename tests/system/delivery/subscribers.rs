@@ -156,7 +156,7 @@ async fn store_many(client: &Client, channel: &str, count: u64) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_unread_events_of_a_crashed_subscriber_are_delivered_again() {
-    // The client's library reports reads in steps of 256 events.
+    // The client's library reports reads in steps of up to 256 events, and the last step does not count.
     const READ: u64 = 600;
     const STORED: u64 = 700;
     let cluster = Cluster::start().await;
@@ -188,7 +188,7 @@ async fn the_unread_events_of_a_crashed_subscriber_are_delivered_again() {
         let mut missing: BTreeSet<u64> = (READ + 1..=STORED).collect();
         while !missing.is_empty() {
             let sequence = successor.next().await.sequence;
-            assert!(sequence > 200, "{channel}: event {sequence} is known to be read");
+            assert!(sequence > READ - 2 * 256 - 2, "{channel}: event {sequence} is known to be read");
             missing.remove(&sequence);
         }
     };

@@ -58,6 +58,9 @@ struct StreamPosition {
     sent: u64,
     /// The sum of the window updates.
     granted: u64,
+    /// The same without the last one. Python's library grants a whole burst that arrives while the application waits,
+    /// and grants more only once the application has read that.
+    proven_read: u64,
     /// Where the next response starts, or the one whose prefix is partly sent.
     next_response: u64,
     /// What was sent of that response's length.
@@ -160,7 +163,7 @@ impl AcceptanceTracker {
 
     /// Returns the most bytes on any open stream that the application is not known to have read.
     pub(super) fn unread_bytes(&self) -> u64 {
-        self.streams.open.values().map(|stream| stream.sent.saturating_sub(stream.granted)).max().unwrap_or(0)
+        self.streams.open.values().map(|stream| stream.sent.saturating_sub(stream.proven_read)).max().unwrap_or(0)
     }
 
     /// Scans the next bytes from the client.
@@ -250,6 +253,7 @@ impl Streams {
 
     fn record_grant(&mut self, stream: u32, bytes: u64) {
         let Some(position) = self.open.get_mut(&stream) else { return };
+        position.proven_read = position.granted;
         position.granted = position.granted.saturating_add(bytes);
 
         let accepted = self.connection.accepted_sizes();
@@ -342,6 +346,18 @@ mod tests {
             let sizes = [SizeCheck::AtPrefix, SizeCheck::AtEnd].map(|check| accepted.max(check));
             assert_eq!(sizes, expected.map(|is_accepted| u64::from(is_accepted) * u64::from(LARGE)), "{frames:?}");
         }
+    }
+
+    #[test]
+    fn a_window_update_proves_a_read_only_once_another_follows() {
+        let mut tracker = after_responses(100);
+        let sent = u64::from(END) + 5;
+
+        tracker.scan_received(&grant(1000));
+        assert_eq!(tracker.unread_bytes(), sent);
+
+        tracker.scan_received(&grant(500));
+        assert_eq!(tracker.unread_bytes(), sent - 1000);
     }
 
     #[test]
