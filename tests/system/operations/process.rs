@@ -125,7 +125,7 @@ async fn unknown_format_error_names_the_version() {
     server.wait_exit(SHUTDOWN_TIMEOUT).await;
     let version = format_file(&server.data());
     let known = std::fs::read_to_string(&version).unwrap();
-    let unknown: String = known.chars().map(|char| if char.is_ascii_digit() { '9' } else { char }).collect();
+    let unknown = known.replace("format ", "format 9");
     assert_ne!(known, unknown);
     std::fs::write(&version, &unknown).unwrap();
     let failure = Server::expect_startup_failure(Options { data: Some(server.data()), ..Options::default() }).await;

@@ -416,6 +416,9 @@ mod tests {
             ("AUTHORIZATION_ENABLE=1 AUTHORIZATION_FILE_PATH=p", "`authentication.identityClaim`: is required"),
             ("AUTHENTICATION_JWT_CONFIG_FILE_PATH=k AUTHENTICATION_JWT_CONFIG_AUDIENCE=c", "skipClientIDCheck"),
             ("AUTHENTICATION_JWT_CONFIG_FILE_PATH=k AUTHENTICATION_JWT_CONFIG_ISSUER=c", "skipIssuerCheck"),
+            ("AUTHENTICATION_JWT_CONFIG_AUDIENCE=c", "skipClientIDCheck"),
+            ("AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=ES256", "name their own algorithms"),
+            ("AUTHENTICATION_JWT_CONFIG_FILE_PATH=k AUTHENTICATION_TYPE=jwt", "set `authentication.type: oidc`"),
             ("AUTHENTICATION_JWT_CONFIG_JWKS_URL=http://a AUTHENTICATION_PROVIDER_TOKEN_FILE=t", "https://"),
             ("AUTHENTICATION_JWT_CONFIG_JWKS_URL=http://a AUTHENTICATION_PROVIDER_CA_FILE=c", "https://"),
         ];
@@ -427,12 +430,9 @@ mod tests {
     }
 
     #[test]
-    fn ignored_token_settings_are_warned_about() {
+    fn weak_token_settings_are_warned_about() {
         let secret = format!("AUTHENTICATION_TYPE=oidc {HS256} AUTHENTICATION_JWT_CONFIG_FILE_PATH=k");
         let rows = [
-            ("AUTHENTICATION_JWT_CONFIG_FILE_PATH=k", "`authentication.config` is ignored"),
-            ("AUTHENTICATION_TYPE=oidc AUTHENTICATION_JWT_CONFIG_AUDIENCE=c", "audience` is ignored"),
-            ("AUTHENTICATION_TYPE=oidc AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=ES256", "signatureType` is ignored"),
             ("AUTHENTICATION_TYPE=oidc AUTHENTICATION_LOCAL_TOKENS_KEY=hush", "localTokens.key` is shorter"),
             (&secret, "replaces the provider's keys"),
         ];

@@ -64,12 +64,11 @@ pub(super) fn options(checked: &Checked) -> CheckResult<TokenOptions> {
     let key = explicit_key(checked, algorithm)?;
     let provider = provider(checked, key.is_some())?;
     let rules = rules(checked, provider.as_ref());
+    if let Some(conflict) = overridden_list(checked, &rules) {
+        return Err(conflict);
+    }
 
     let tokens = if let Some(key) = key {
-        // Up to version 0.5.0 such a list was in force, so a warning that it no longer is would not be enough.
-        if let Some(conflict) = overridden_lists(checked, &rules).pop() {
-            return Err(conflict);
-        }
         // A provider's configuration has an audience, or waives it explicitly.
         if key.url().is_some() && provider.is_none() && rules.audience.is_empty() {
             let text = "is required with `authentication.jwtConfig.jwksUrl`, because the provider's tokens for any \
@@ -78,8 +77,12 @@ pub(super) fn options(checked: &Checked) -> CheckResult<TokenOptions> {
         }
         TokenOptions { key, algorithm, rules }
     } else if let Some(provider) = provider {
+        if algorithm.is_some() {
+            let text = "would be ignored, because the provider's keys name their own algorithms: remove it";
+            return Err((&keys::SIGNATURE, text.to_owned()));
+        }
         TokenOptions { key: Source::of_issuer(&provider.issuer, provider_files(checked)), algorithm: None, rules }
-    } else if checked.is_on(&keys::USERS) && algorithm.is_none() && checked.text(&keys::PROVIDER).is_empty() {
+    } else if checked.is_on(&keys::USERS) && algorithm.is_none() {
         return Ok(None);
     } else {
         let text = "bad jwt configuration: no verification key provided";
@@ -130,6 +133,10 @@ fn explicit_key(checked: &Checked, algorithm: Option<SignatureAlgorithm>) -> Che
 
 fn provider(checked: &Checked, has_explicit_key: bool) -> CheckResult<ProviderConfig> {
     let text = checked.text(&keys::PROVIDER);
+    if !is_oidc(checked) && !text.is_empty() {
+        let text = "would be ignored, with its issuer and audience: set `authentication.type: oidc`, or remove it";
+        return Err((&keys::PROVIDER, text.to_owned()));
+    }
     if !is_oidc(checked) || (has_explicit_key && text.is_empty()) {
         return Ok(None);
     }
@@ -160,46 +167,36 @@ fn rules(checked: &Checked, provider: Option<&ProviderConfig>) -> TokenRules {
     }
 }
 
-/// Returns the configured lists of audiences and issuers that the provider overrides, each with advice.
-fn overridden_lists(checked: &Checked, rules: &TokenRules) -> Vec<(&'static Key, String)> {
+/// Returns a configured list of audiences or issuers that the provider would override, with advice.
+fn overridden_list(checked: &Checked, rules: &TokenRules) -> Option<(&'static Key, String)> {
     let lists =
         [(&keys::AUDIENCE, &rules.audience, "skipClientIDCheck"), (&keys::ISSUER, &rules.issuer, "skipIssuerCheck")];
 
-    let mut overridden = Vec::new();
     for (key, in_force, switch) in lists {
         let configured = checked.list(key);
         if !configured.is_empty() && configured != *in_force {
             let text = format!("differs from `authentication.config`: remove it, or set {switch} there to use it");
-            overridden.push((key, text));
+            return Some((key, text));
         }
     }
-    overridden
+    None
 }
 
-/// Returns warnings about weak secrets, and about checks that seem to be configured but are not made.
+/// Returns warnings about weak secrets, and about checks that were turned off.
 pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
     let local = options.local_tokens.as_ref();
     let mut warnings = Vec::from_iter(local.and_then(|it| key_warning(it, &keys::LOCAL_KEY, &keys::LOCAL_KEY_FILE)));
     let Some(tokens) = &options.tokens else { return warnings };
 
     warnings.extend(key_warning(tokens, &keys::TOKEN_KEY, &keys::TOKEN_KEY_FILE));
-    for (key, text) in overridden_lists(checked, &tokens.rules) {
-        warnings.push(format!("`{}` is ignored, because it {text}", key.name));
-    }
 
     let mut warn = |text: &str| warnings.push(text.to_owned());
     let has_provider = !checked.text(&keys::PROVIDER).is_empty();
-    if has_provider && !is_oidc(checked) {
-        warn("`authentication.config` is ignored, with its issuer and audience: set `authentication.type: oidc`");
-    }
     if has_provider && tokens.algorithm.is_some_and(SignatureAlgorithm::uses_shared_secret) {
         warn(
             "the secret in `authentication.jwtConfig` replaces the provider's keys: to accept both, move it to \
              `authentication.localTokens`",
         );
-    }
-    if tokens.algorithm.is_none() && !checked.text(&keys::SIGNATURE).is_empty() {
-        warn("`authentication.jwtConfig.signatureType` is ignored: the provider's keys name their own algorithms");
     }
     if tokens.rules.audience.is_empty() && is_oidc(checked) {
         warn("the provider's tokens for any other application are accepted: set `authentication.jwtConfig.audience`");
