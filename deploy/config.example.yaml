@@ -14,18 +14,19 @@ durability: group
 
 # By default (lenient), this broker departs from KubeMQ 2.4 where that protects messages or helps users. strict,
 # meant for comparison, restores the behavior of KubeMQ 2.4: delays and TTLs are at most 12 hours by default, a
-# dead-lettered message keeps its remaining TTL, a consumer's broken connection does not count as a delivery of
-# its unacknowledged messages, a queue that has ever been read reports one subscriber, and a client that reads
-# an events store channel without a group is rejected if it subscribes to that channel again. Values: lenient,
-# strict. Environment: KUBEMQ_COMPATIBILITY. Since 0.2.
+# dead-lettered message keeps its remaining TTL, a message that names no dead-letter queue is dropped at its
+# receive limit, a consumer's broken connection does not count as a delivery of its unacknowledged messages, a
+# queue that has ever been read reports one subscriber, and a client that reads an events store channel without
+# a group is rejected if it subscribes to that channel again. Values: lenient, strict. Environment:
+# KUBEMQ_COMPATIBILITY. Since 0.2.
 compatibility: lenient
 
 # Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. Each
 # has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, deadLetterQueue,
-# maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, batchWait, processingTimeout, dedupBy,
-# dedupWindow, orderBy, priorityBy, deliverAt, delayKey, compactBy, offloadAfter, startPosition, filters or
-# without. They are reloaded when the file changes. Give all nodes the same rules, or set them once with `kubemq
-# rules set`. Values: a list of sections. Environment: KUBEMQ_CHANNELS. Since 0.3.
+# onReceiveLimit, maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, batchWait,
+# processingTimeout, dedupBy, dedupWindow, orderBy, priorityBy, deliverAt, delayKey, compactBy, offloadAfter,
+# startPosition, filters or without. They are reloaded when the file changes. Give all nodes the same rules, or
+# set them once with `kubemq rules set`. Values: a list of sections. Environment: KUBEMQ_CHANNELS. Since 0.3.
 # channels:
 
 # Messages to send at fixed times, such as `[{name: nightly, cron: '30 2 * * *', zone: Europe/Berlin, channel:
@@ -78,9 +79,11 @@ store:
   # durability group. Values: 10 to 60000 milliseconds. Environment: STORE_FLUSH_INTERVAL_MILLISECONDS. Since 0.1.
   flushIntervalMilliseconds: 1000
 
-  # How long stored events are kept; 0 means forever. It does not apply to queues, which keep their messages until
-  # they are consumed. Values: 0 to 52704000 minutes. Environment: STORE_MAX_RETENTION. Since 0.1.
-  maxRetention: 10080m
+  # How long stored events are kept; 0 means forever. Unless you set it, older events stay for as long as a
+  # binding or a saved offset has not read them. A value that you set is a hard limit. It does not apply to
+  # queues, which keep their messages until they are consumed. Values: 0 to 52704000 minutes. Environment:
+  # STORE_MAX_RETENTION. Since 0.1.
+  # maxRetention: 7d
 
   # The maximum number of stored events per channel; 0 means no limit. Above it, the oldest events are deleted
   # within ten seconds. It does not apply to queues. Values: 0 to 9223372036854775807 events. Environment:
@@ -99,10 +102,11 @@ store:
   # retention:
 
   # How long the offset of a client or consumer group in an events store channel is kept after its last use; 0
-  # means forever. An offset from which the subscriber can still resume without a gap is kept regardless of its
-  # age. A channel keeps at most 100000 offsets; above that, new clients and groups are rejected. Values: 0 to
-  # 52704000 minutes. Environment: STORE_READER_RETENTION. Since 0.1.
-  readerRetention: 43200m
+  # means forever. After that, the default retention deletes the events that it has not read. An offset from which
+  # the subscriber can still resume without a gap is kept regardless of its age. A channel keeps at most 100000
+  # offsets; above that, new clients and groups are rejected. Values: 0 to 52704000 minutes. Environment:
+  # STORE_READER_RETENTION. Since 0.1.
+  readerRetention: 30d
 
   # The maximum number of queues and events store channels. 0 means one for every 2 KiB of `limits.index`, which
   # follows the memory limit, and at least 100000. In a cluster the leader's value applies, once all nodes are
@@ -112,9 +116,10 @@ store:
 
   # How long an empty, unused queue or events store channel is kept; 0 means forever. A channel is never removed
   # if it was created explicitly, holds messages or has a subscriber's offset. The next message recreates a
-  # removed channel. Once 90% of `store.maxQueues` is in use, idle channels are removed after one minute. Values:
-  # 0 to 52704000 minutes. Environment: STORE_MAX_PURGE_INACTIVE. Since 0.1.
-  maxPurgeInactive: 1440m
+  # removed channel, and stored events continue its sequences. Once 90% of `store.maxQueues` is in use, idle
+  # channels are removed after one minute. Values: 0 to 52704000 minutes. Environment: STORE_MAX_PURGE_INACTIVE.
+  # Since 0.1.
+  maxPurgeInactive: 1d
 
   # The compatibility mode for events store subscriptions. lenient: a start time may be in seconds, milliseconds,
   # microseconds or nanoseconds, and a client may subscribe to several channels. strict, for comparison with
@@ -173,10 +178,11 @@ grpc:
   # Environment: CONNECTORS_GRPC_PORT, GRPC_PORT, KUBEMQ_GRPC_PORT. Since 0.1.
   port: 50000
 
-  # The address that gRPC and REST listen on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces, 127.0.0.1
-  # for localhost only. Values: an IP address. Environment: CONNECTORS_GRPC_BIND_ADDRESS, GRPC_BIND_ADDRESS. Since
-  # 0.1.
-  bindAddress: "::"
+  # The address that gRPC, REST and Kafka listen on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces,
+  # 127.0.0.1 for localhost only. Until it is set, a broker without authentication rejects callers on other
+  # machines. The variable KUBEMQ_DEFAULT_BIND_ADDRESS, which the image sets to ::, counts as its value if it has
+  # no other. Values: an IP address. Environment: CONNECTORS_GRPC_BIND_ADDRESS, GRPC_BIND_ADDRESS. Since 0.1.
+  # bindAddress: ::
 
   # The maximum size of a gRPC message in either direction. Values: 1KiB to 1GiB. Environment:
   # CONNECTORS_GRPC_BODY_LIMIT, GRPC_BODY_LIMIT. Since 0.1.
@@ -191,11 +197,11 @@ grpc:
   # Environment: GRPC_KEEPALIVE_TIMEOUT_SECONDS. Since 0.5.
   keepaliveTimeoutSeconds: 20
 
-  # Whether Go clients get an extra response for each poll that they have settled. kubemq-go 1.9 then frees the
-  # poll's messages and calls its `OnComplete`; otherwise its memory grows without bound. The broker cannot tell
-  # Go clients apart, so turn this on only if all that poll use that SDK. Other languages are not affected.
-  # Values: true or false. Environment: GRPC_COMPLETE_GO_POLLS. Since 0.7.
-  completeGoPolls: false
+  # Whether Go clients get an extra response for each poll that they have settled, if the poll's request id is a
+  # UUID. kubemq-go 1.9 then frees the poll's messages and calls its `OnComplete`; otherwise its memory grows
+  # without bound. Go 2 logs a warning for each. With `compatibility: strict` the default is false. Values: true
+  # or false. Environment: GRPC_COMPLETE_GO_POLLS. Since 0.7.
+  completeGoPolls: true
 
   # The version that a ping reports, as three numbers. Some clients log a warning for a version that they do not
   # know. `kubemq --version` shows the program's real version. Values: text. Environment: GRPC_REPORTED_VERSION.
@@ -302,8 +308,10 @@ api:
   # oidc.tokenOrigin:
 
   # The address that the management interface listens on: :: for all interfaces, 0.0.0.0 for all IPv4 interfaces,
-  # 127.0.0.1 for localhost only. Values: an IP address. Environment: API_BIND_ADDRESS. Since 0.1.
-  bindAddress: "::"
+  # 127.0.0.1 for localhost only. Until it is set, a broker without authentication rejects callers on other
+  # machines, also health probes. KUBEMQ_DEFAULT_BIND_ADDRESS applies here too. Values: an IP address.
+  # Environment: API_BIND_ADDRESS. Since 0.1.
+  # bindAddress: ::
 
 kafka:
 
@@ -401,7 +409,7 @@ authentication:
   # Whether every call requires a token (JWT) or a user's password. Only /health, /ready, the gRPC method Ping and
   # the gRPC health service work without one, as does the dashboard's sign-in page. Values: true or false.
   # Environment: AUTHENTICATION_ENABLE. Since 0.3.
-  enable: false
+  # enable: false
 
   # Whether the users of `kubemq users` can log in with their passwords. A token key is then optional. It requires
   # `authentication.enable`. Values: true or false. Environment: AUTHENTICATION_USERS. Since 0.7.
@@ -449,8 +457,9 @@ authentication:
   # Since 0.3.
   # jwtConfig.signatureType:
 
-  # The accepted audiences (aud); a token must name one of them. If empty, the audience is not checked. Values: a
-  # comma-separated list. Environment: AUTHENTICATION_JWT_CONFIG_AUDIENCE. Since 0.3.
+  # The accepted audiences (aud); a token must name one of them. It is required with `jwksUrl`. If empty, the
+  # audience is not checked. Values: a comma-separated list. Environment: AUTHENTICATION_JWT_CONFIG_AUDIENCE.
+  # Since 0.3.
   # jwtConfig.audience:
 
   # The accepted issuers (iss); a token must name one of them. If empty, the issuer is not checked. Values: a
@@ -466,11 +475,10 @@ authentication:
   # displayed. Environment: AUTHENTICATION_LOCAL_TOKENS_KEY. Since 0.6.
   # localTokens.key:
 
-  # Whether a token must have the claim ClientID, which is then the only ClientID that the caller may use. If
-  # false, a token without the claim is valid for any ClientID, and so for anything that the policy allows any
-  # client to do. With OpenID Connect and a policy, either this or `authentication.identityClaim` must be set,
-  # unless certificates name the clients. Values: true or false. Environment: AUTHENTICATION_REQUIRE_CLIENT_ID.
-  # Since 0.3.
+  # Whether a token must have the claim ClientID, which is then the only ClientID that the caller may use. With a
+  # policy the default is true, unless certificates or `authentication.identityClaim` name the clients. If false,
+  # a token without the claim is valid for any ClientID, and so for anything that the policy allows any client to
+  # do. Values: true or false. Environment: AUTHENTICATION_REQUIRE_CLIENT_ID. Since 0.3.
   # requireClientId: false
 
   # The claim that names the client, such as sub, azp or preferred_username; dots select a nested claim. Every
@@ -486,7 +494,7 @@ authorization:
 
   # Whether a policy controls which clients may read and write which channels. Anything that it does not allow is
   # denied. Values: true or false. Environment: AUTHORIZATION_ENABLE. Since 0.3.
-  enable: false
+  # enable: false
 
   # The policy: a JSON list of rules, optionally base64-encoded. It takes precedence over the file, which takes
   # precedence over the URL. Values: secret text, never displayed. Environment: AUTHORIZATION_POLICY_DATA. Since
@@ -501,14 +509,9 @@ authorization:
   # 0.3.
   # url:
 
-  # How often the policy is refetched from its URL; 0 means only at startup. Values: 0 to 86400 seconds.
-  # Environment: AUTHORIZATION_AUTO_RELOAD. Since 0.3.
-  autoReload: 0
-
-  # Whether a connection is closed, and its messages are released, when the policy takes away a right that it has
-  # used. If false, the client can still settle the messages that it holds. Values: true or false. Environment:
-  # AUTHORIZATION_DISCONNECT_REVOKED. Since 0.7.
-  disconnectRevoked: false
+  # How often the policy is refetched from its URL; 0 means only at startup. With `compatibility: strict` the
+  # default is 0. Values: 0 to 86400 seconds. Environment: AUTHORIZATION_AUTO_RELOAD. Since 0.3.
+  autoReload: 60s
 
   # Whether the policy's regular expressions may match any part of a name, as in KubeMQ 2.4, where foo.bar also
   # allows xfoo.bar9. If false, they must match the whole name. Values: true or false. Environment:
@@ -561,9 +564,9 @@ cluster:
   # CLUSTER_ROUTES. Since 0.3.
   # routes:
 
-  # The number of nodes when `cluster.routes` is used; 0 means three. With 1, the node runs standalone, unless it
-  # has routes and a secret or certificates: then it is a cluster of one that other nodes can join. Values: 0 to 9
-  # nodes. Environment: CLUSTER_SIZE. Since 0.3.
+  # The number of nodes when `cluster.routes` is used; 0 means three. With 1, a node that has routes is a cluster
+  # of one that other nodes can join, and any other node runs standalone. Values: 0 to 9 nodes. Environment:
+  # CLUSTER_SIZE. Since 0.3.
   size: 0
 
   # Whether the node joins the cluster that the other keys describe, if they describe one. Values: true or false.
@@ -580,11 +583,12 @@ cluster:
 
   # The address on which this node listens for other nodes. If this key is not set and all nodes are on this
   # machine, it listens on localhost only. Values: an IP address. Environment: CLUSTER_BIND_ADDRESS. Since 0.3.
-  bindAddress: "::"
+  # bindAddress: ::
 
   # The shared secret with which nodes authenticate each other and encrypt their traffic. It must be the same on
-  # every node and at least 16 characters long; `openssl rand -hex 32` generates one. Values: secret text, never
-  # displayed. Environment: CLUSTER_SECRET. Since 0.3.
+  # every node and at least 16 characters long; `openssl rand -hex 32` generates one. A cluster needs it or
+  # certificates, unless its nodes listen only on localhost. Values: secret text, never displayed. Environment:
+  # CLUSTER_SECRET. Since 0.3.
   # secret:
 
   # A file that contains the secret, as an alternative to `cluster.secret`. Values: a file. Environment:
@@ -599,11 +603,6 @@ cluster:
   # A file that contains the second secret, as an alternative to `cluster.secondarySecret`. Values: a file.
   # Environment: CLUSTER_SECONDARY_SECRET_FILE. Since 0.3.
   # secondarySecretFile:
-
-  # Whether a node with `cluster.routes` fails to start if it has neither a secret nor certificates. Otherwise it
-  # uses the cluster's name as the secret. The Helm chart sets this. Values: true or false. Environment:
-  # CLUSTER_REQUIRE_SECRET. Since 0.3.
-  requireSecret: false
 
   # An alternative to the secret: a PEM file with the certificate that identifies this node to the others. It must
   # be a server certificate, and may have any name. The certificate, key and CA files are reloaded when they
@@ -630,9 +629,9 @@ cluster:
   electionTimeoutMilliseconds: 500
 
   # The highest version of the peer protocol that this node uses. A version's features are enabled only once all
-  # members support it, so a lower value on one node holds back the whole cluster. Values: 1 to 8 (a version).
+  # members support it, so a lower value on one node holds back the whole cluster. Values: 1 to 9 (a version).
   # Environment: CLUSTER_PROTOCOL. Since 0.3.
-  # protocol: 8
+  # protocol: 9
 
 metrics:
 
@@ -702,9 +701,9 @@ queue:
   # seconds. Environment: QUEUE_MAX_DELAY_SECONDS. Since 0.1.
   maxDelaySeconds: 366d
 
-  # The maximum receive count that a message may specify, and the default for messages that specify none. At this
-  # limit, a message without a dead-letter queue is moved to `QUEUE.dead`, or dropped with `compatibility:
-  # strict`. Values: 0 to 2147483647 deliveries. Environment: QUEUE_MAX_RECEIVE_COUNT. Since 0.1.
+  # The maximum receive count that a message may specify, and the default for messages that specify none. At its
+  # limit, a message that names no dead-letter queue is moved to `QUEUE.dead`. Values: 0 to 2147483647 deliveries.
+  # Environment: QUEUE_MAX_RECEIVE_COUNT. Since 0.1.
   maxReceiveCount: 1024
 
   # The maximum visibility timeout that a stream may request. Values: 0 to 2147483647 seconds. Environment:
@@ -790,9 +789,8 @@ queries:
   # Values: 0 to 64GiB. Environment: QUERIES_CACHE_SIZE. Since 0.1.
   cacheSize: 64MiB
 
-  # The maximum time that a response is cached, regardless of the TTL in the query. Some clients send milliseconds
-  # where seconds are expected. Values: 1 to 2147483647 seconds. Environment: QUERIES_CACHE_MAX_SECONDS. Since
-  # 0.1.
+  # The maximum time that a response is cached, regardless of the TTL in the query. Values: 1 to 2147483647
+  # seconds. Environment: QUERIES_CACHE_MAX_SECONDS. Since 0.1.
   cacheMaxSeconds: 86400
 
 connectors:
