@@ -323,7 +323,7 @@ async fn target_outage_does_not_count_against_retry_limits() {
     tokio::time::sleep(3600 * SECOND).await;
     assert_eq!(harness.memory.stored("in").len(), 3);
     assert_eq!(*harness.target.received.lock().unwrap(), ["a"], "the target gets probes, not messages");
-    assert_eq!(harness.worker.state.current().1, "gone");
+    assert_eq!(harness.worker.state.current().1, "retrying a message (id ): All attempts fail:\n#1: gone");
     harness.target.is_available.store(true, Ordering::Relaxed);
     harness.memory.wait_for_count("in", 0).await;
     assert_eq!(harness.done(), ["a", "b", "c"]);
