@@ -44,7 +44,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         condition: Whole(|binding, _| {
-            binding.on_error == OnError::DeadLetter
+            binding.on_error != OnError::Skip
                 && has_source(binding, &["kubemq.events", "messaging.nats"], is_plain)
         }),
         text: "failed events end in the dead-letter queue, which a policy must allow: set `on_error: skip` to drop them",
