@@ -409,8 +409,8 @@ mod tests {
         let rows = [
             (
                 "FORMAT",
-                "kubemq data directory, format 9\n",
-                "has format version 9, but this program supports up to version 8",
+                "kubemq data directory, format 10\n",
+                "has format version 10, but this program supports up to version 9",
             ),
             ("FORMAT", "something\n", "its FORMAT file has unexpected contents"),
             ("FORMAT", "", "its FORMAT file has unexpected contents"),

@@ -150,10 +150,12 @@ fn the_introduction_quotes_the_real_values() {
 #[test]
 fn every_metric_is_in_the_list_of_metrics() {
     let monitoring = include_str!("../../../deploy/manual/monitoring.md");
+    let bindings = include_str!("../../../deploy/manual/bindings-manage.md");
     let metrics = LIMITS.split('`').filter(|word| word.starts_with("kubemq_") || word.starts_with("process_"));
 
     for metric in metrics {
         let name = metric.split('{').next().unwrap();
-        assert!(monitoring.contains(&format!("`{name}`")), "{name} is not in monitoring.md");
+        let page = if name.starts_with("kubemq_targets_") { bindings } else { monitoring };
+        assert!(page.contains(&format!("`{name}`")), "{name} is not in the list of metrics");
     }
 }

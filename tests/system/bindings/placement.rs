@@ -144,7 +144,7 @@ async fn any_node_pauses_a_binding_once_all_are_upgraded() {
         wait_until("all bindings", WAIT_TIMEOUT, async || spread(&cluster).filter(|now| *now == all)).await;
     }
     cluster.id().await;
-    assert_eq!(cluster.status(0).expect("a status")["protocol"], 8);
+    assert_eq!(cluster.status(0).expect("a status")["protocol"], 9);
     wait_until("the pause command to succeed", WAIT_TIMEOUT, async || {
         run_on_first("pause").status.success().then_some(())
     })

@@ -19,7 +19,7 @@ async fn the_previous_release_is_upgraded_node_by_node() {
     cluster.nodes[0].fill("kept", &["from before"]).await;
 
     for (node, name) in NAMES.into_iter().enumerate() {
-        assert_eq!(cluster.status(0).unwrap()["protocol"], 7);
+        assert_eq!(cluster.status(0).unwrap()["protocol"], 8);
         // Both versions get to lead nodes of the other.
         let client = Client::connect(&cluster.nodes[(node + 1) % 3].grpc()).await;
         let upgrade = async {
@@ -34,14 +34,14 @@ async fn the_previous_release_is_upgraded_node_by_node() {
     }
 
     wait_until("the new protocol version", WAIT_TIMEOUT, async || {
-        (cluster.status(0).unwrap()["protocol"] == 8).then_some(())
+        (cluster.status(0).unwrap()["protocol"] == 9).then_some(())
     })
     .await;
 
     let id = cluster.id().await;
     cluster.stop_all().await;
     cluster.start_all().await;
-    assert_eq!((cluster.id().await, &cluster.status(0).unwrap()["protocol"]), (id, &8.into()));
+    assert_eq!((cluster.id().await, &cluster.status(0).unwrap()["protocol"]), (id, &9.into()));
     for node in &cluster.nodes {
         node.wait_for_queue("kept", &["from before"]).await;
         assert!(!node.log().contains("quarantine"), "no node may have resynced: {}", node.log());

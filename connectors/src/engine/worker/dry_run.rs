@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 use super::Worker;
 use crate::binding::{Binding, BindingEndpoint, SourceType, TargetType};
 use crate::broker::LocalBroker;
-use crate::{Failure, FailureClass, Values, echo};
+use crate::{Failure, FailureClass, OnError, Values, echo};
 
 /// Which end of a binding an endpoint is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,9 +34,12 @@ pub(crate) fn dry_run(binding: &Binding, local_broker: &Arc<dyn LocalBroker>) ->
             SourceType::External(kind) => {
                 first_step((kind.open)(worker.settings(&source.values, worker.stored_event_targets())))
             }
-            // A channel is opened only after the targets have connected, so give it one that needs no connection.
+            // A channel is opened only after the targets have connected, so give it one that needs no connection. A
+            // binding that keeps its events would subscribe even before that.
             SourceType::Channel(_) => {
-                let alone = Binding { sources: vec![source.clone()], targets: echo_target(), ..binding.clone() };
+                let sources = vec![source.clone()];
+                let on_error = if binding.keeps_events() { OnError::Skip } else { binding.on_error };
+                let alone = Binding { sources, targets: echo_target(), on_error, ..binding.clone() };
                 first_step(Worker::new(alone, Arc::clone(local_broker)).run_session(&CancellationToken::new()))
             }
         };

@@ -23,7 +23,7 @@ use crate::middleware::metrics::Metrics;
 use crate::remote::Remote;
 use crate::runtime::{self, Instant};
 use crate::target::Target;
-use crate::{Failure, FailureClass, LocalChannels, Settings, Values, check, keep_offsets, path};
+use crate::{Failure, FailureClass, LocalChannels, Settings, Values, keep_offsets, path};
 
 mod baseline;
 mod dry_run;
@@ -224,7 +224,7 @@ impl Worker {
         }
 
         let connecting = async {
-            if self.binding.keeps_events() && !check::is_checking() {
+            if self.binding.keeps_events() {
                 self.subscribe_early(false).await?;
             }
             self.connect_targets().await

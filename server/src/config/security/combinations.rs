@@ -229,5 +229,5 @@ async fn adding_a_setting_admits_only_the_callers_that_it_is_for() {
     }
 
     // The others have conflicting audiences, a policy without verified names, or an admin without users.
-    assert_eq!(results.len(), 364);
+    assert_eq!(results.len(), 312);
 }

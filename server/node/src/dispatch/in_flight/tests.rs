@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::*;
 use crate::dispatch::{Core, Poll, PollRequest, Reserved};
 use crate::node::tests::start;
-use crate::session::Take;
+use crate::session::{Error, Take, Unavailable};
 
 fn poll(core: &Arc<Mutex<Core>>, queue: &str, max_bytes: u64) -> Poll {
     Poll::new(Arc::clone(core), PollRequest { gateway: 1, channel: queue.into(), max_bytes })
@@ -203,11 +203,11 @@ async fn a_node_respects_the_in_flight_limit() {
         assert!(!session.kubemq().send(message).await.unwrap().is_error);
     }
     let take = async |wait: u64| {
-        session.receiver().take(Take::new("q", 10, session.after(Duration::from_millis(wait)))).await.unwrap()
+        session.receiver().take(Take::new("q", 10, session.after(Duration::from_millis(wait)))).await
     };
-    let mut first = take(50).await;
+    let mut first = take(50).await.unwrap();
     assert_eq!(first.deliveries.len(), 3);
-    assert!(take(50).await.deliveries.is_empty(), "as if the queue were empty");
+    assert!(matches!(take(50).await, Err(Error::Unavailable(Unavailable::Undelivered))), "the queue is not empty");
     let settle = async {
         // Wait until the second poll is waiting.
         while replica.shared_state().view(|view| view.polls()) == 0 {
@@ -216,6 +216,7 @@ async fn a_node_respects_the_in_flight_limit() {
         first.ack(&[1, 2, 3]).await.unwrap();
     };
     let (second, ()) = tokio::join!(take(2_000), settle);
+    let second = second.unwrap();
     assert_eq!(second.deliveries.iter().map(|delivery| delivery.sequence).collect::<Vec<_>>(), [4, 5]);
     drop((first, second));
     node.stop().await;
