@@ -182,7 +182,7 @@ grpc:
   # 127.0.0.1 for localhost only. Until it is set, a broker without authentication rejects callers on other
   # machines. The variable KUBEMQ_DEFAULT_BIND_ADDRESS, which the image sets to ::, counts as its value if it has
   # no other. Values: an IP address. Environment: CONNECTORS_GRPC_BIND_ADDRESS, GRPC_BIND_ADDRESS. Since 0.1.
-  # bindAddress: ::
+  # bindAddress: "::"
 
   # The maximum size of a gRPC message in either direction. Values: 1KiB to 1GiB. Environment:
   # CONNECTORS_GRPC_BODY_LIMIT, GRPC_BODY_LIMIT. Since 0.1.
@@ -311,7 +311,7 @@ api:
   # 127.0.0.1 for localhost only. Until it is set, a broker without authentication rejects callers on other
   # machines, also health probes. KUBEMQ_DEFAULT_BIND_ADDRESS applies here too. Values: an IP address.
   # Environment: API_BIND_ADDRESS. Since 0.1.
-  # bindAddress: ::
+  # bindAddress: "::"
 
 kafka:
 
@@ -583,7 +583,7 @@ cluster:
 
   # The address on which this node listens for other nodes. If this key is not set and all nodes are on this
   # machine, it listens on localhost only. Values: an IP address. Environment: CLUSTER_BIND_ADDRESS. Since 0.3.
-  # bindAddress: ::
+  # bindAddress: "::"
 
   # The shared secret with which nodes authenticate each other and encrypt their traffic. It must be the same on
   # every node and at least 16 characters long; `openssl rand -hex 32` generates one. A cluster needs it or

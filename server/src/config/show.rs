@@ -108,12 +108,14 @@ pub fn example() -> String {
             for line in wrap(&about, 110) {
                 text.push_str(&format!("{indent}# {line}\n"));
             }
+            let comment = if is_commented_out(key) { "# " } else { "" };
             match with_unit(key.default, key.implicit_unit()).as_str() {
                 "" => text.push_str(&format!("{indent}# {leaf}:\n")),
-                default if is_commented_out(key) => text.push_str(&format!("{indent}# {leaf}: {default}\n")),
                 // Quote it, because YAML reads a value that ends in a colon as a key.
-                default if default.ends_with(':') => text.push_str(&format!("{indent}{leaf}: \"{default}\"\n")),
-                default => text.push_str(&format!("{indent}{leaf}: {default}\n")),
+                default if default.ends_with(':') => {
+                    text.push_str(&format!("{indent}{comment}{leaf}: \"{default}\"\n"))
+                }
+                default => text.push_str(&format!("{indent}{comment}{leaf}: {default}\n")),
             }
         }
     }

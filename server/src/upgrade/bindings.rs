@@ -34,6 +34,10 @@ const SQL_SERVER: &[&str] = &["stores.mssql", "aws.rds.mssql", "azure.stores.azu
 
 pub(super) const STEPS: &[Step] = &[
     Step {
+        condition: Whole(|binding, config| config.cluster.is_some() && binding.has_pubsub_source()),
+        text: "until the upgrade is finalized, it misses what is sent while its node restarts: stop the senders then",
+    },
+    Step {
         condition: Whole(|binding, _| used_to_look_ahead(binding)),
         text: "a message that always gets an unclear error, such as 404 or 500, waits and is not dead-lettered: use \
                `kubemq bindings skip`, or list the status in `permanent_statuses`",
@@ -44,8 +48,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         condition: Whole(|binding, _| {
-            binding.on_error != OnError::Skip
-                && has_source(binding, &["kubemq.events", "messaging.nats"], is_plain)
+            binding.on_error != OnError::Skip && has_source(binding, &["kubemq.events", "messaging.nats"], is_plain)
         }),
         text: "failed events end in the dead-letter queue, which a policy must allow: set `on_error: skip` to drop them",
     },

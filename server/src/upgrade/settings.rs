@@ -17,6 +17,15 @@ pub(super) const STEPS: &[Step] = &[
         text: "clients on other machines are rejected: turn on authentication, or set `grpc.bindAddress: \"::\"`",
     },
     Step {
+        applies: |config| {
+            let has_address = !config.is_default(&keys::GRPC_BIND) && config.grpc.address.ip().is_unspecified();
+
+            has_address && config.file.is_some() && !config.security.authenticates()
+        },
+        text: "a file from the old `config example` admits the whole network and deletes unread events: remove each \
+               `bindAddress` and `maxRetention` that you did not choose",
+    },
+    Step {
         applies: |config| config.security.local_only.management,
         text: "the dashboard, the API and the metrics serve only this machine: turn on authentication, or set \
                `api.bindAddress: \"::\"`. Add the host name of a proxy on this machine to `api.hosts`",
@@ -24,9 +33,10 @@ pub(super) const STEPS: &[Step] = &[
     Step {
         applies: |config| {
             let has_policy_for_tokens = config.security.tokens.is_some() && config.security.policy.is_some();
+            let has_names = config.security.requires_client_certificate() && config.security.client_id_from_certificate;
 
             has_policy_for_tokens
-                && !config.security.client_id_from_certificate
+                && !has_names
                 && config.is_default(&keys::IDENTITY_CLAIM)
                 && config.is_default(&keys::REQUIRE_CLIENT_ID)
         },
@@ -58,7 +68,7 @@ pub(super) const STEPS: &[Step] = &[
     },
     Step {
         applies: |config| is_changed_default(config, &keys::GRPC_COMPLETE_GO_POLLS),
-        text: "Go clients get a response for each settled poll, at which kubemq-go 2 logs a warning: set \
+        text: "Go clients get a response for each settled poll, which kubemq-go 2 logs: set \
                `grpc.completeGoPolls: false` if no client uses kubemq-go 1",
     },
     Step {

@@ -70,7 +70,13 @@ async fn restart_owner(source: &str, send: impl AsyncFn(&Client, &str)) {
         api.get_when("/bindings/save", runs_on_owner).await;
     };
 
-    let sent = send_during(restart, async |body| send(&client, body).await).await;
+    // One durable write for each message keeps the sender from outrunning the binding on a busy machine.
+    let send_paced = async |body: &str| {
+        send(&client, body).await;
+        client.fill("pace", ["step"]).await;
+    };
+
+    let sent = send_during(restart, send_paced).await;
     assert_saved(&client, &sent).await;
 }
 

@@ -41,7 +41,7 @@ async fn assert_messages(server: &Server) {
     assert_eq!(bodies(&client.peek("orders", 18, 30).await.messages), sent(10)[2..]);
     assert_eq!(bodies(&client.peek("limited", 1, 30).await.messages), ["waiting"]);
 
-    let channels = server.manage(&["channels", "list"]).await;
+    let channels = printed(&kubemq(&["channels", "list", "--address", &server.grpc()]).await, 0);
     assert!(!channels.contains("limited.dead"), "replaying the log must not bring a dropped message back: {channels}");
 
     let mut prices = client.read(from_first("prices", &unique("new"))).await;

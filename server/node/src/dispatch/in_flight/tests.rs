@@ -202,9 +202,8 @@ async fn a_node_respects_the_in_flight_limit() {
             QueueMessage { client_id: "c".into(), channel: "q".into(), body: "x".into(), ..Default::default() };
         assert!(!session.kubemq().send(message).await.unwrap().is_error);
     }
-    let take = async |wait: u64| {
-        session.receiver().take(Take::new("q", 10, session.after(Duration::from_millis(wait)))).await
-    };
+    let take =
+        async |wait: u64| session.receiver().take(Take::new("q", 10, session.after(Duration::from_millis(wait)))).await;
     let mut first = take(50).await.unwrap();
     assert_eq!(first.deliveries.len(), 3);
     assert!(matches!(take(50).await, Err(Error::Unavailable(Unavailable::Undelivered))), "the queue is not empty");
