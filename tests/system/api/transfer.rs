@@ -29,8 +29,9 @@ async fn exported_messages_are_imported_byte_for_byte() {
     ];
     client.fill_with(messages).await;
     // An interrupted export of version 0.7.0 leaves such a file behind.
-    let partial = std::fs::File::create(format!("{file}.partial")).unwrap();
-    partial.set_permissions(PermissionsExt::from_mode(0o644)).unwrap();
+    let partial = format!("{file}.partial");
+    std::fs::write(&partial, "").unwrap();
+    std::fs::set_permissions(&partial, PermissionsExt::from_mode(0o644)).unwrap();
     printed(&shell::run(&server, &["queues", "export", "orders", "--file", file], "").await, 0);
     assert_eq!(std::fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600, "only the owner may read it");
 

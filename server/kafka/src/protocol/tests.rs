@@ -17,7 +17,8 @@ fn scalar_fields(message: &impl Debug) -> Vec<(String, String)> {
     let text = format!("{message:?}");
     let pairs = text.split([',', '{', '}']).filter_map(|part| part.trim().split_once(": "));
     // The other crate has other types for these, so only their bytes are compared.
-    let pairs = pairs.filter(|(name, value)| !["topic_id", "value_bits", "features"].contains(name) && *value != "Null");
+    let pairs =
+        pairs.filter(|(name, value)| !["topic_id", "value_bits", "features"].contains(name) && *value != "Null");
     let pairs = pairs.filter(|(_, value)| !value.contains('[') && !value.is_empty());
     let unwrapped = |value: &str| value.rsplit('(').next().unwrap().trim_end_matches(')').to_owned();
     pairs.map(|(name, value)| (name.to_owned(), unwrapped(value))).collect()
