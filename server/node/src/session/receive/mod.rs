@@ -13,6 +13,7 @@ pub(super) mod direct;
 pub(super) mod entry_reader;
 pub(crate) mod named_streams;
 pub(super) mod prefetch;
+pub(crate) mod reader;
 pub(crate) mod response_limit;
 pub(super) mod stalls;
 pub(crate) mod take;
