@@ -117,6 +117,8 @@ pub fn new_node_id(runtime: &Runtime) -> u64 {
 pub(crate) struct Standing {
     /// Until this is [`Stage::Cleared`], the node responds only to probes.
     stage: Stage,
+    /// Whether it has asked a leader to add it.
+    is_joining: bool,
     /// Whether it was removed from its cluster, and so serves no clients.
     is_removed: bool,
     /// Whether it still waits for the cluster's first protocol level, and so is not ready.

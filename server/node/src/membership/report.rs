@@ -39,6 +39,9 @@ pub struct Report {
     pub node: u64,
     /// Whether it has a log.
     pub is_member: bool,
+    /// Whether it has found a cluster, and has asked to join it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_joining: bool,
     /// Whether it is configured as a non-voting replica.
     pub is_replica: bool,
     /// Whether it is the leader.
@@ -130,6 +133,7 @@ impl Membership {
         Report {
             node: status.node,
             is_member: last.is_some() || !status.voters.is_empty(),
+            is_joining: standing.is_joining,
             is_replica: self.0.topology.is_replica,
             leads,
             is_confirmed: leads && status.quorum_contact && status.committed.is_some_and(|id| id.term == status.term),

@@ -291,6 +291,8 @@ impl<'a> Supervisor<'a> {
         let raft = membership.0.replica.raft();
         let topology = &membership.0.topology;
         let resyncing_since = self.resyncing_since.take().unwrap_or(now);
+        membership.update(|standing| standing.is_joining = matches!(decision, Decision::Join(_)));
+
         let reason = match decision {
             Decision::Stop(verdict @ Verdict::Refuse(_)) => {
                 self.clock.sleep(REFUSAL_DELAY).await;

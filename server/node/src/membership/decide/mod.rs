@@ -198,7 +198,9 @@ impl Situation<'_> {
         let others = self.topology.others().filter_map(|(name, address)| Some((name, address, survey.at(address)?)));
         let voters: Vec<_> = others.filter(|(.., report)| !report.is_replica).collect();
         let is_first = voters.iter().all(|(other, ..)| *other > name);
-        if self.topology.is_replica || !is_first || survey.reports().any(|(_, report)| report.is_member) {
+        // A peer may have been called by a node with data that is not listed here, such as a recovered replica.
+        let has_cluster = survey.reports().any(|(_, report)| report.is_member || report.is_joining);
+        if self.topology.is_replica || !is_first || has_cluster {
             return Decision::Wait(ANOTHER_FOUNDER.to_owned());
         }
         let all = voters.iter().map(|(_, address, report)| (report.node, *address)).chain([(self.own.node, address)]);

@@ -59,6 +59,10 @@ fn an_empty_node_forms_a_cluster_only_if_all_are_empty() {
     with_data.0.insert("C".to_owned(), Ok(standalone(3, "c", Contents::Nothing)));
     assert!(waits(&situation(&first, empty(1, "a")).when_empty(&with_data)));
 
+    let mut with_joining = with_data;
+    with_joining.0.insert("C".to_owned(), Ok(Report { is_joining: true, ..empty(3, "c") }));
+    assert!(waits(&situation(&first, empty(1, "a")).when_empty(&with_joining)), "c has found a cluster elsewhere");
+
     let c = situation(&last, empty(9, "c"));
     assert!(waits(&c.when_empty(&survey(Some(empty(1, "a")), Some(empty(2, "b"))))));
     assert!(waits(&c.when_empty(&survey(Some(member(1, "a")), Some(empty(2, "b"))))), "a survivor has no leader");
