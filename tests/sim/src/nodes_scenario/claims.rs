@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use futures_util::join;
-use kubemq_node::session::{Message, Position, Subscriber, Take};
+use kubemq_node::session::{Error, Message, Position, Subscriber, Take, Unavailable};
 
 use super::clients::CLIENT;
 use super::scripted::{get_after_ack, next_leader, scripted, send, take};
@@ -50,8 +50,13 @@ impl Scenario {
 /// Polls for two messages for 200 ms and holds what it receives for `time`. Returns how many it received.
 async fn hold(running: Running, time: Duration) -> usize {
     let session = running.node.session();
-    let held =
-        session.receiver().take(Take::new(CHANNELS[0], 2, session.after(Duration::from_millis(200)))).await.unwrap();
+    let taken = session.receiver().take(Take::new(CHANNELS[0], 2, session.after(Duration::from_millis(200)))).await;
+    let held = match taken {
+        // A node that has missed the latest settlements cannot tell that the queue is empty.
+        Err(Error::Unavailable(Unavailable::Undelivered)) => return 0,
+        taken => taken.unwrap(),
+    };
+
     running.runtime.clock.sleep(time).await;
     held.deliveries.len()
 }
@@ -75,7 +80,8 @@ fn deposed_leader_does_not_claim_undelivered_messages() {
                 max_in_flight
             };
             let (received, claimed) = join!(scenario.run_client(old, MINUTE, get_after_ack), watching);
-            assert_eq!((received, claimed), (Some(0), 1), "only the first message, whose ack is pending, is claimed");
+            assert_eq!(claimed, 1, "only the first message, whose ack is pending, is claimed");
+            assert_eq!(received, Some(1), "the waiting Get is served by the new leader");
             Ok(())
         })
     });
