@@ -45,6 +45,30 @@ pub struct Status {
     targets: Vec<BTreeMap<String, String>>,
 }
 
+impl Status {
+    /// Returns the status of a binding that the engine was never given, because its definition is invalid.
+    #[must_use]
+    pub fn invalid(name: String) -> Self {
+        Self {
+            name,
+            phase: Phase::Invalid,
+            error: String::new(),
+            rejected_in_a_row: 0,
+            source: "",
+            target: "",
+            family: "targets",
+            stats: BindingStats::default(),
+            queue: None,
+            lag: None,
+            stuck_topics: Vec::new(),
+            missed_offsets: 0,
+            is_port_in_use: false,
+            sources: Vec::new(),
+            targets: Vec::new(),
+        }
+    }
+}
+
 impl Engine {
     /// Returns the status of all bindings, sorted by name.
     #[must_use]

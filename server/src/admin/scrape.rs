@@ -18,9 +18,8 @@ pub(super) async fn metrics(State(shared): State<Shared>, parts: Parts) -> Respo
         (Phase::Serving(gateway), Some(metrics)) => {
             let kind = [(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")];
             let mut text = metrics.render(&viewer).await;
-            if let Some(engine) = shared.handles.engine.get() {
-                let blocked = shared.handles.bindings.get().map(|local| blocked_bindings(&gateway, local));
-                text.push_str(&bindings::render(engine, &gateway, &viewer, &blocked.unwrap_or_default()));
+            if let Some(local) = shared.handles.bindings.get() {
+                text.push_str(&bindings::render(local, &gateway, &viewer, &blocked_bindings(&gateway, local)));
             }
             let found = shared.conditions.visible(|kind, name| viewer.access.may_see(&viewer.client, kind, name));
             text.push_str(&conditions::render(&found));

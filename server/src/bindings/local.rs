@@ -304,6 +304,17 @@ impl LocalBindings {
         NodeBindings { list: rows(self.0.engine.list()), stats: rows(self.0.engine.stats()), ..NodeBindings::default() }
     }
 
+    /// Returns the names of the bindings that this node does not even start, because they are invalid.
+    pub(crate) fn rejected(&self) -> BTreeSet<String> {
+        let loaded = self.loaded();
+        let invalid = loaded.documents().filter(|(_, it)| matches!(it.obstacle, Some((Phase::Invalid, _))));
+
+        let mut names: BTreeSet<String> = self.0.conflicts.lock().keys().cloned().collect();
+        names.extend(invalid.map(|(name, _)| name.clone()));
+        names.retain(|name| !self.is_paused(name));
+        names
+    }
+
     /// Reports on the running and the idle bindings, and on those from the API that this node cannot run.
     #[must_use]
     pub fn report(&self) -> NodeBindings {

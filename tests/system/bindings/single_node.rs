@@ -82,6 +82,11 @@ async fn binding_that_closes_a_circle_runs_only_while_another_is_paused() {
 
     api.get_when("/bindings/out", |binding| binding["status"]["state"] == "running").await;
     api.get_when("/bindings/back", |binding| binding["status"]["state"] == "invalid").await;
+    let (_, metrics) = kubemq_tests::http::http_get(&server.http(), "/metrics").unwrap();
+    let is_not_ready = |line: &str| line.starts_with("kubemq_targets_ready{binding=\"back\"") && line.ends_with(" 0");
+    assert!(metrics.lines().any(is_not_ready), "its alert could not fire: {metrics}");
+    api.get_when("/overview", |overview| overview.to_string().contains("Binding back is invalid")).await;
+
     let third = serde_json::json!({"spec": link("third", "b", "a")});
     assert_eq!(api.problem("PUT", "/bindings/third", &third).await.0, 422);
 

@@ -355,6 +355,11 @@ fn of_binding(name: &str, status: &BindingStatus) -> Option<Finding> {
             format!("Binding {name} is waiting: {error}."),
             "Fix the cause, and the binding resumes by itself. If the message is at fault, skip it.",
         ),
+        "invalid" => (
+            FindingCode::BindingWaiting,
+            format!("Binding {name} is invalid: {error}."),
+            "Correct its definition. Until then it does not run, and stored messages wait.",
+        ),
         "failing" => (
             FindingCode::BindingWaiting,
             format!("Binding {name} is failing: {error}."),

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::Kind;
-use kubemq_connectors::Engine;
 use kubemq_connectors::engine::{Phase, Status};
 use kubemq_node::session::Gateway;
 use prometheus::TextEncoder;
 use prometheus::proto::{MetricFamily, MetricType};
 
 use super::families::{family, histogram, metric};
+use crate::bindings::LocalBindings;
 use crate::viewer::Viewer;
 
 /// A metric's name suffix, help text, type and accessor.
@@ -46,11 +46,17 @@ const BINDING_METRICS: [BindingMetric; 13] = [
 
 /// Renders the metrics of the bindings that the viewer may see in the Prometheus text format. Those in `blocked` wait
 /// behind a transaction.
-pub(crate) fn render(engine: &Engine, gateway: &Gateway, viewer: &Viewer, blocked: &BTreeSet<String>) -> String {
+pub(crate) fn render(local: &LocalBindings, gateway: &Gateway, viewer: &Viewer, blocked: &BTreeSet<String>) -> String {
+    let engine = local.engine();
     let mut by_name: BTreeMap<&str, Vec<Status>> = BTreeMap::new();
     let may_see =
         |name: &str| viewer.may_see_binding(name, engine.running(name).as_ref().map(|(binding, _)| &**binding));
-    for mut status in engine.status().into_iter().filter(|status| may_see(&status.name)) {
+
+    let mut all = engine.status();
+    let rejected = local.rejected().into_iter().filter(|name| engine.running(name).is_none());
+    all.extend(rejected.map(Status::invalid));
+
+    for mut status in all.into_iter().filter(|status| may_see(&status.name)) {
         if blocked.contains(&status.name) {
             status.phase = Phase::Waiting;
         }
