@@ -87,7 +87,7 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
     problems.extend(BucketSettings::read(&checked).problem());
     let cluster = cluster::cluster(&checked, &mut problems);
     warnings.extend(cluster::warnings(&checked));
-    let kafka = super::kafka::listener(&checked, cluster.as_ref(), &mut problems);
+    let kafka = super::kafka::listener(&checked, cluster.as_ref(), &security, &mut problems);
     if !problems.is_empty() {
         return Err(InvalidConfig { problems });
     }

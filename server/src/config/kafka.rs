@@ -6,9 +6,11 @@ use std::time::Duration;
 use kubemq_node::types::kafka::TopicDefaults;
 
 use super::check::Checked;
+use super::cluster::is_loopback;
 use super::key::Key;
 use super::keys;
 use super::load::Problem;
+use crate::auth;
 use crate::cluster::Cluster;
 
 /// The max length of a host name.
@@ -44,6 +46,7 @@ pub struct KafkaEndpoint {
 pub(super) fn listener(
     checked: &Checked,
     cluster: Option<&Cluster>,
+    security: &auth::Options,
     problems: &mut Vec<Problem>,
 ) -> Option<KafkaListener> {
     if !checked.is_on(&keys::KAFKA_ENABLE) {
@@ -51,6 +54,13 @@ pub(super) fn listener(
     }
     if !cfg!(feature = "kafka-listener") {
         problems.push(problem(&keys::KAFKA_ENABLE, "this program was built without the feature kafka-listener"));
+    }
+
+    let has_remote_nodes = cluster.is_some_and(|cluster| !cluster.plan.nodes.values().all(|it| is_loopback(it)));
+    if has_remote_nodes && security.local_only.clients {
+        let text = "Kafka clients connect to every node, but each serves only its own machine: turn on authentication, or \
+             set `grpc.bindAddress`";
+        problems.push(problem(&keys::KAFKA_ENABLE, text));
     }
 
     let peer_host =
@@ -155,6 +165,15 @@ mod tests {
             let error = advertised_host(variable).unwrap_err().to_string();
             assert!(error.contains(missing), "{error}");
         }
+    }
+
+    #[test]
+    fn nodes_on_several_machines_must_serve_each_others_clients() {
+        let cluster = "KUBEMQ_HOST=a KUBEMQ_PEERS=a=one:1,b=two:1 CLUSTER_SECRET=0123456789abcdef0123456789abcdef";
+
+        let error = advertised_host(cluster).unwrap_err().to_string();
+        assert!(error.contains("each serves only its own machine"), "{error}");
+        assert_eq!(advertised_host(&format!("{cluster} GRPC_BIND_ADDRESS=::")), Ok(Some("one".to_owned())));
     }
 
     #[test]

@@ -17,6 +17,11 @@ use kubemq_schema::{Entry, Resolver, Tree, file, home};
 use super::key::{Key, Kind};
 use super::{environment, keys, legacy, near_miss, temporary, unquoted};
 
+/// Every example file up to version 0.7.0 states `requireSecret: false`, and with it all other defaults of its time.
+const OLD_EXAMPLE: &str = "a cluster always needs its secret, so remove this key. A file from an older `config example` \
+    also admits the whole network and deletes unread events: remove each `bindAddress`, `maxRetention`, \
+    `requireClientId`, `completeGoPolls` and `autoReload` that you did not choose";
+
 /// The files that are searched for when none is specified.
 pub(super) const DEFAULT_FILES: [&str; 3] = ["config.yaml", "config.yml", "config.toml"];
 /// The variable that holds a file path or a base64-encoded configuration. Many other programs use it too.
@@ -192,6 +197,8 @@ impl RawConfig {
         for FileValue { path, line, tree } in found.into_values() {
             if let Some(meant) = near_miss::unprotected(&path, &tree.text()) {
                 self.problem(name, &path, format!("there is no such key, did you mean `{meant}`? (line {line})"));
+            } else if path.eq_ignore_ascii_case("cluster.requireSecret") && tree.text() == "false" {
+                self.problem(name, &path, format!("{OLD_EXAMPLE} (line {line})"));
             } else if path.eq_ignore_ascii_case("authorization.disconnectRevoked") {
                 self.warnings
                     .push(format!("`{path}` in {name} has no effect: a revoked client always loses its messages"));

@@ -17,15 +17,6 @@ pub(super) const STEPS: &[Step] = &[
         text: "clients on other machines are rejected: turn on authentication, or set `grpc.bindAddress: \"::\"`",
     },
     Step {
-        applies: |config| {
-            let has_address = !config.is_default(&keys::GRPC_BIND) && config.grpc.address.ip().is_unspecified();
-
-            has_address && config.file.is_some() && !config.security.authenticates()
-        },
-        text: "a file from the old `config example` admits the whole network and deletes unread events: remove each \
-               `bindAddress` and `maxRetention` that you did not choose",
-    },
-    Step {
         applies: |config| config.security.local_only.management,
         text: "the dashboard, the API and the metrics serve only this machine: turn on authentication, or set \
                `api.bindAddress: \"::\"`. Add the host name of a proxy on this machine to `api.hosts`",

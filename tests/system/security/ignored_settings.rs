@@ -43,6 +43,7 @@ fn a_misplaced_or_incomplete_protection_is_an_error() {
         ("authentication:\n  enable:", "", "because it has no value"),
         ("authentication: {jwtConfig: {key: hush}}", "", "set `authentication.enable` to true"),
         ("authorization: {filePath: policy.json}", "", "set `authorization.enable` to true"),
+        ("grpc: {bindAddress: '::'}\ncluster: {requireSecret: false}", "", "remove each `bindAddress`"),
         ("", "AUTHENTICATION_ENABLED=true", "did you mean `AUTHENTICATION_ENABLE`?"),
         ("", "SECURITY_CA_FILE=ca.pem", "did you mean `SECURITY_CA_FILENAME`?"),
         (WITH_BINDINGS, "", "`authentication` (line 2) has no effect in a bindings file"),

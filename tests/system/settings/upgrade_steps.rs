@@ -10,7 +10,6 @@ use kubemq_tests::process::binary;
 /// Each row has a part of a step's text, a configuration that needs it, and what takes the place of `STEP` to follow it.
 const SETTINGS: &[(&str, &str, &str)] = &[
     ("clients on other machines", "{STEP}", "grpc: {bindAddress: '::'}"),
-    ("admits the whole network", "{grpc: {bindAddress: '::'}, authentication: {STEP}}", "enable: true, users: true"),
     ("the dashboard, the API", "{STEP}", "api: {bindAddress: '::'}"),
     ("outlast seven days", "{STEP}", "store: {maxRetention: 7d}"),
     ("at the receive limit", "{STEP}", "compatibility: strict"),
