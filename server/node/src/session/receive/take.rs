@@ -360,6 +360,7 @@ impl Receiver<'_> {
 
 #[cfg(test)]
 mod tests {
+    use kubemq_broker::DeliveryOrder;
     use kubemq_storage::fs::MemoryDisk;
 
     use super::*;
