@@ -19,6 +19,14 @@ const MINUTE: Duration = Duration::from_secs(60);
 const MAX_PAUSE: Duration = Duration::from_millis(45);
 
 impl Scenario {
+    /// The first sends of a new cluster wait for its start, which must not count as the pause of a failover.
+    async fn wait_until_all_store(&self) -> Result<(), String> {
+        for node in self.cluster.nodes() {
+            self.expect_progress(&[node]).await?;
+        }
+        Ok(())
+    }
+
     /// Returns the longest time that a send through one of `nodes` takes around `fault`.
     async fn pause_during(&self, nodes: &[usize], fault: impl Future<Output = ()>) -> Duration {
         let world = self.cluster.world();
@@ -58,6 +66,8 @@ fn no_timeout_delays_the_successor_of_a_dead_leader() {
     let failure = scripted(|scenario, _| {
         Box::pin(async move {
             let cluster = &scenario.cluster;
+            scenario.wait_until_all_store().await?;
+
             let mut pauses = Vec::new();
             for _ in 0..10 {
                 let leader = scenario.leader().await?;
@@ -78,6 +88,8 @@ fn no_timeout_delays_the_successor_of_a_dead_leader() {
 fn no_timeout_delays_a_chosen_successor() {
     let failure = scripted(|scenario, _| {
         Box::pin(async move {
+            scenario.wait_until_all_store().await?;
+
             let mut pauses = Vec::new();
             for round in 0..10 {
                 let leader = scenario.leader().await?;
