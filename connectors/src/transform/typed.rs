@@ -6,5 +6,6 @@
 pub const BYTES: &str = "$kubemq.bytes";
 /// The digits of a bit string, padded with leading zeros to the size of its column.
 pub const BITS: &str = "$kubemq.bits";
-/// The text of a JSON document. This tells the document `null` from a missing value.
+/// The text of a JSON document. This tells the document `null` from a missing value, and the document `"1"` from the text
+/// of the document `1`.
 pub const JSON: &str = "$kubemq.json";

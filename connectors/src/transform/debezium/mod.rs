@@ -187,7 +187,9 @@ fn document(text: &Value) -> Outcome {
     let parsed = json::parse(text.as_bytes()?).ok_or_else(|| Error::typ(text.clone(), "JSON"))?;
     reject_placeholder(&parsed)?;
 
-    Ok(if parsed.is_null() || looks_typed(&parsed) { Value::object([(typed::JSON, text.clone())]) } else { parsed })
+    // A target reads a plain string as the text of a document, because MariaDB's JSON can arrive as that.
+    let is_ambiguous = matches!(parsed, Value::Null | Value::String(_)) || looks_typed(&parsed);
+    Ok(if is_ambiguous { Value::object([(typed::JSON, text.clone())]) } else { parsed })
 }
 
 fn looks_typed(value: &Value) -> bool {

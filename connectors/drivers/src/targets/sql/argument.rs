@@ -68,6 +68,9 @@ impl Argument {
             Self::from_json(json)
         } else if json.starts_with('[') {
             Self::TypedArray(json.to_owned())
+        } else if json.starts_with('"') {
+            // It is the text of its source column, even if that holds JSON.
+            unquote(json).map_or_else(|_| Self::from_json(json), |text| Self::Text(text.into_owned()))
         } else {
             Self::from_typed(json).unwrap_or_else(|| Self::from_json(json))
         }
@@ -262,7 +265,8 @@ mod tests {
             (r#""a\"b""#, ParameterForm::Scalar, "a\"b"),
             (r#""é {a}""#, ParameterForm::Scalar, "é {a}"),
             (r#""""#, ParameterForm::Scalar, ""),
-            (r#""5""#, ParameterForm::Json, r#""5""#),
+            (r#""{\"a\": 5}""#, ParameterForm::Json, r#"{"a": 5}"#),
+            (r#"{"$kubemq.json":"\"5\""}"#, ParameterForm::Json, r#""5""#),
             (
                 r#"[[1.10, null], ["a\"", "NULL"]]"#,
                 array_of(ParameterForm::Scalar),
@@ -274,6 +278,7 @@ mod tests {
         ] {
             assert_eq!(text(json, form).unwrap().as_deref(), Some(expected));
         }
+        assert_eq!(Argument::from_field(r#""5""#, false).text(&ParameterForm::Json).unwrap().unwrap(), r#""5""#);
         assert_eq!(text("null", ParameterForm::Json).unwrap(), None);
         assert!(
             text(&format!("{}{}", "[".repeat(100_000), "]".repeat(100_000)), array_of(ParameterForm::Scalar)).is_err()

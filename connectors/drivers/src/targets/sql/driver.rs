@@ -102,6 +102,11 @@ pub(super) trait Connection: Send + 'static {
         Ok(())
     }
 
+    /// Makes the session store a value that would otherwise ask the database to generate one.
+    async fn store_exact_values(&mut self) -> Result<(), sqlx::Error> {
+        Ok(())
+    }
+
     /// Drops the prepared statements, whose types may be out of date.
     async fn clear_statements(&mut self) -> Result<(), sqlx::Error>;
 
@@ -201,6 +206,8 @@ pub(super) struct Insert<'a> {
     pub(super) key: Vec<&'a Column>,
     /// The columns that a conflict overwrites; empty to keep the existing row.
     pub(super) updated: Vec<&'a Column>,
+    /// The identity columns of a copied row. No update can set them, so a conflict with other values should fail.
+    pub(super) fixed: Vec<&'a Column>,
     /// Whether a row can conflict only with one that has the same key.
     pub(super) conflicts_only_on_key: bool,
     pub(super) rows: Vec<Vec<Argument>>,

@@ -33,6 +33,8 @@ pub(super) struct Statement<'a> {
     pub(super) placeholders: Option<Arc<Placeholders>>,
     pub(super) arguments: Vec<Argument>,
     pub(super) returns_rows: bool,
+    /// Whether its values copy a row of another table.
+    pub(super) is_copy: bool,
 }
 
 /// What statements have produced.
@@ -82,6 +84,8 @@ pub(super) struct Session {
     pub(super) opened_at: Instant,
     /// Whether a later run of the binding can find it.
     pub(super) is_marked: bool,
+    /// Whether it is set up for the rows of another table.
+    takes_copies: bool,
     timeout: Duration,
     descriptions: BTreeMap<Arc<Placeholders>, Prepared>,
     schema: Option<Arc<TableSchema>>,
@@ -95,11 +99,23 @@ impl Session {
             connection,
             opened_at: Instant::now(),
             is_marked: false,
+            takes_copies: false,
             timeout,
             descriptions: BTreeMap::new(),
             schema: None,
             described_at: None,
         }
+    }
+
+    /// Sets the session up for the rows of another table.
+    pub(super) async fn expect_copies(&mut self) -> Result<(), StatementError> {
+        if !self.takes_copies {
+            within(self.timeout, self.connection.store_exact_values())
+                .await
+                .map_err(StatementError::from_description)?;
+            self.takes_copies = true;
+        }
+        Ok(())
     }
 
     /// Drops the descriptions if they are too old. Returns whether any remain.
@@ -149,6 +165,10 @@ impl Session {
     }
 
     pub(super) async fn run(&mut self, statement: &Statement<'_>, output: &mut Output) -> Result<(), StatementError> {
+        if statement.is_copy {
+            self.expect_copies().await?;
+        }
+
         let prepared = match &statement.placeholders {
             Some(text) => self.describe(text).await?,
             None => Prepared::plain(statement.sql),

@@ -40,8 +40,13 @@ pub(super) const ON_CONFLICT: Field = Field::choice(
 )
 .default("update");
 
-/// A message's values by field or column name.
-pub(super) type Row = BTreeMap<String, Argument>;
+/// What a message writes.
+pub(super) struct Row {
+    /// Its values by field or column name.
+    values: BTreeMap<String, Argument>,
+    /// Whether it copies a row of another table, so that the database must choose none of its values.
+    pub(super) is_copy: bool,
+}
 
 /// A row's values by column index.
 type Cells<'r> = BTreeMap<usize, &'r Argument>;
@@ -128,7 +133,7 @@ impl Table {
         self.check_key(schema, &key)?;
         let columns: Vec<&Column> = key.iter().map(|index| &schema.columns[*index]).collect();
         let value = |(name, column): (&String, &&Column)| {
-            let value = row.get(name).filter(|value| **value != Argument::Null).ok_or_else(|| {
+            let value = row.values.get(name).filter(|value| **value != Argument::Null).ok_or_else(|| {
                 Failure::permanent(format_args!("the tombstone has no value for the key `{}`", column.name))
             })?;
             value.check_unicode(name)?;
@@ -157,8 +162,12 @@ impl Table {
         })
     }
 
-    /// Extracts a message's values, which for a deletion are those of the key.
     pub(super) fn row(&self, message: &Message) -> Result<Row, Failure> {
+        Ok(Row { values: self.values(message)?, is_copy: message.has_typed_values })
+    }
+
+    /// Extracts a message's values, which for a deletion are those of the key.
+    fn values(&self, message: &Message) -> Result<BTreeMap<String, Argument>, Failure> {
         if self.is_deletion(message) {
             let value = |name: &String| deletion::key_value(message, name, self.part_of(name), self.key.len() == 1);
             return self.key.iter().map(|name| Ok((name.clone(), value(name)?))).collect();
@@ -244,16 +253,17 @@ impl Table {
             values.push(cells.into_values().cloned().collect::<Vec<_>>());
         }
         let columns = |indexes: &[usize]| indexes.iter().map(|index| &all[*index]).collect::<Vec<_>>();
-        let updated: Vec<usize> = present
-            .iter()
-            .copied()
-            .filter(|index| self.overwrites && !key.contains(index) && !all[*index].is_identity)
-            .collect();
+        let overwritten = present.iter().copied().filter(|index| self.overwrites && !key.contains(index));
+        let (mut fixed, updated): (Vec<usize>, Vec<usize>) = overwritten.partition(|index| all[*index].is_identity);
+        if !rows.iter().any(|row| row.is_copy) {
+            fixed.clear();
+        }
         Ok(Insert {
             table: &self.name,
             columns: columns(&present),
             key: columns(&key),
             updated: columns(&updated),
+            fixed: columns(&fixed),
             conflicts_only_on_key,
             rows: values,
         })
@@ -263,14 +273,14 @@ impl Table {
     fn check_row<'r>(&self, all: &[Column], key: &[usize], row: &'r Row) -> Result<(Cells<'r>, Vec<Vec<u8>>), Failure> {
         let mut cells = Cells::new();
         let mut unwritable = None;
-        for (name, value) in row {
+        for (name, value) in &row.values {
             let index = column_index(all, name);
             let column = index.map(|index| &all[index]);
             if column.is_some_and(|column| column.is_identity) && *value == Argument::Null {
                 continue;
             }
 
-            let Some(index) = index.filter(|index| self.may_write(&all[*index])) else {
+            let Some(index) = index.filter(|index| self.may_write(&all[*index], row)) else {
                 unwritable.get_or_insert((name, column));
                 continue;
             };
@@ -290,8 +300,8 @@ impl Table {
         }
     }
 
-    fn may_write(&self, column: &Column) -> bool {
-        !column.is_generated && (!column.is_identity || self.names(column))
+    fn may_write(&self, column: &Column, row: &Row) -> bool {
+        !column.is_generated && (!column.is_identity || row.is_copy || self.names(column))
     }
 
     /// Returns the failure for a field whose value would be lost.
@@ -330,7 +340,7 @@ impl Table {
     /// Records the columns of a row that was written.
     pub(super) fn record_written(&self, schema: &TableSchema, row: &Row) {
         let mut filled = self.filled.lock();
-        for index in row.keys().filter_map(|name| column_index(&schema.columns, name)) {
+        for index in row.values.keys().filter_map(|name| column_index(&schema.columns, name)) {
             if !filled.contains(&schema.columns[index].name) {
                 filled.insert(schema.columns[index].name.clone());
             }

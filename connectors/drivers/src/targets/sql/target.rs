@@ -192,7 +192,13 @@ impl Sql {
         let mut statements = Vec::with_capacity(configured.len());
         for ConfiguredStatement { sql, text, parts } in configured {
             let arguments = parts.iter().map(|part| Argument::of(part, message)).collect::<Result<_, _>>()?;
-            statements.push(Statement { sql, placeholders: Some(Arc::clone(text)), arguments, returns_rows: true });
+            statements.push(Statement {
+                sql,
+                placeholders: Some(Arc::clone(text)),
+                arguments,
+                returns_rows: true,
+                is_copy: message.has_typed_values,
+            });
         }
         let begin = (statements.len() > 1).then(|| self.pool.database.begin(None));
         self.run_atomically(&statements, begin.as_deref()).await
@@ -245,7 +251,7 @@ impl Sql {
                 Failure::permanent(format_args!("`parameters` is not a JSON object such as {{\"id\": 5}}: {error}"))
             })?;
         let statement = |sql: &'a str| {
-            let plain = Statement { sql, placeholders: None, arguments: Vec::new(), returns_rows };
+            let plain = Statement { sql, placeholders: None, arguments: Vec::new(), returns_rows, is_copy: false };
             let Some(parameters) = &parameters else { return Ok(plain) };
             let text = Placeholders::parse(sql, quotes);
             let named = |name: &String| match parameters.get(name) {
@@ -329,6 +335,10 @@ impl Sql {
             Ok(insert) => insert,
             Err(failure) => return Ok(Err(failure)),
         };
+        if rows[0].is_copy {
+            session.expect_copies().await?;
+        }
+
         let count = insert.rows.len();
         let (prepared, arguments) = self.pool.database.insert(insert);
         session.execute(&prepared, &arguments).await?;

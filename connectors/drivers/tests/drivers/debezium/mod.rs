@@ -136,6 +136,74 @@ async fn postgres_stores_json_that_only_looks_typed_as_it_is() {
     assert_eq!(sql(&*admin, "query", &exact).await, json!([{"count": 4}]));
 }
 
+/// Returns an event for a row whose columns are plain strings and integers.
+fn plain_event(row: &Value) -> Message {
+    let column = |(name, value): (&String, &Value)| json!({"field": name, "type": if value.is_string() { "string" } else { "int32" }});
+    let columns: Vec<Value> = row.as_object().unwrap().iter().map(column).collect();
+    let schema = json!({"fields": [{"field": "after", "type": "struct", "fields": columns}]});
+
+    let event = json!({"schema": schema, "payload": {"op": "c", "after": row}});
+    Message { body: event.to_string().into(), ..Message::default() }
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn mariadb_keeps_a_key_of_zero_and_json_that_arrives_as_text() {
+    let server = Mysql::start().await;
+    let connection = vec![("connection", Mysql::address(server.process.port))];
+    let admin = connected(&MYSQL, &connection).await;
+    sql(&*admin, "exec", "create table docs (id int auto_increment primary key, doc json)").await;
+
+    for setting in [("table", "docs"), ("statement", "insert into docs values (:body.id, :body.doc)")] {
+        let target = connected(&MYSQL, &extended(connection.clone(), &[setting])).await;
+        write(&*target, "debezium", &plain_event(&json!({"id": 0, "doc": r#"{"price": 12}"#}))).await.unwrap();
+
+        let stored =
+            sql(&*admin, "query", "select id, cast(json_value(doc, '$.price') as signed) as n from docs").await;
+        assert_eq!(stored, json!([{"id": 0, "n": 12}]), "{setting:?}");
+        sql(&*admin, "exec", "delete from docs").await;
+    }
+
+    let target = connected(&MYSQL, &extended(connection, &[("table", "docs")])).await;
+    target.execute(Request::raw(Message { body: r#"{"id":0}"#.into(), ..Message::default() })).await.unwrap();
+    assert_eq!(sql(&*admin, "query", "select id from docs").await, json!([{"id": 1}]), "only a copy keeps the 0");
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
+async fn postgres_identity_gets_the_number_of_the_source_or_the_row_fails() {
+    let server = Postgres::start(false).await;
+    let connection = vec![("connection", Postgres::url(server.process.port))];
+    let admin = connected(&POSTGRES, &connection).await;
+    sql(&*admin, "exec", "create table t (id int primary key, serial int generated always as identity, n int)").await;
+    let target = connected(&POSTGRES, &extended(connection, &[("table", "t"), ("key", "id")])).await;
+
+    let same = [json!({"id": 1, "serial": 70}), json!({"id": 1, "serial": 70, "n": 2}), json!({"id": 1, "serial": 70})];
+    for row in same {
+        write(&*target, "debezium", &plain_event(&row)).await.unwrap();
+    }
+    for row in [json!({"id": 1, "serial": 71}), json!({"id": 1, "serial": 71, "n": 3})] {
+        let failure = write(&*target, "debezium", &plain_event(&row)).await.unwrap_err();
+        assert_eq!(failure.class(), FailureClass::Permanent, "{failure}");
+        assert!(failure.to_string().contains("`serial` cannot be changed to 71"), "{failure}");
+    }
+    assert_eq!(sql(&*admin, "query", "select serial, n from t").await, json!([{"serial": 70, "n": 2}]));
+}
+
+#[test]
+fn manual_has_the_settings_without_which_events_lack_values() {
+    let manual = include_str!("../../../../../deploy/manual/bindings-sql.md");
+
+    for setting in [
+        "enable.time.adjuster=false",
+        "event.converting.failure.handling.mode=fail",
+        "include.unknown.datatypes=true",
+        "skipped.operations=none",
+    ] {
+        assert!(manual.contains(setting), "{setting}");
+    }
+}
+
 /// Returns the bodies of an event's outputs, or its error.
 fn outcome(event: &Value) -> String {
     let message = Message { body: event.to_string().into(), ..Message::default() };

@@ -67,6 +67,30 @@ async fn identity_is_written_only_as_the_key_and_no_value_is_dropped() {
 
 #[tokio::test]
 #[ignore = "needs a real server: tests/services"]
+async fn multiranges_are_written_by_a_table_and_by_a_statement() {
+    let tables = "create domain slots as int4multirange; create type plan as (free slots); create table t (
+        id int, code char(2), doc jsonb, own slots, many int4multirange[], plan plan, local tsmultirange)";
+    let (server, admin) = prepared(tables).await;
+    let row = json!({"id": 1, "code": "AT", "doc": "a", "own": "{[1,3)}", "many": ["{[4,5),[7,8)}"], "plan": "({})"});
+    let statement =
+        "insert into t values (:body.id, :body.code, :body.doc, :body.own, :body.many, :body.plan, :body.local)";
+
+    for setting in [("table", "t"), ("statement", statement)] {
+        let target = connected(&POSTGRES, &extended(properties(server.process.port), &[setting])).await;
+        target.execute(message("m", row.to_string().as_bytes())).await.unwrap();
+
+        for changed in [r#"{"code":"AUT"}"#, r#"{"local":"{[2025-01-27 10:00+02,)}"}"#] {
+            assert_eq!(target.execute(message("m", changed.as_bytes())).await.unwrap_err().fault(), Fault::Message);
+        }
+    }
+
+    let stored = json!({"code": "AT", "doc": "a", "own": "{[1,3)}", "first": "{[4,5),[7,8)}", "plan": "({})"});
+    let found = query(&*admin, "select code, doc, own::text, many[1]::text as first, plan::text from t").await;
+    assert_eq!(found, json!([stored, stored]));
+}
+
+#[tokio::test]
+#[ignore = "needs a real server: tests/services"]
 async fn no_cast_cuts_or_pads_a_value() {
     let types = "create domain country as char(2); create domain member as country; create domain mask as bit(3);
         create domain codes as varchar(2)[]; create type pair as (a country, b int);

@@ -42,8 +42,8 @@ pub const MSSQL: TargetKind = TargetKind {
         ignored: IGNORED,
         tested_with: "a stand-in: a scripted server that speaks the TDS protocol but runs no SQL",
         notes: "To store a redelivered message only once, put its id in a column with a unique index and name that \
-             column in `key`, which makes `table` use `MERGE`. An identity column is written only if `key` or \
-             `columns` names it, which needs the privilege ALTER. Statements run with `XACT_ABORT ON`. From the first `DECLARE`, `IF`, `WHILE`, `BEGIN` block or \
+             column in `key`, which makes `table` use `MERGE`. An identity column is written only after `debezium`, or if \
+             `key` or `columns` names it, which needs the privilege ALTER. Statements run with `XACT_ABORT ON`. From the first `DECLARE`, `IF`, `WHILE`, `BEGIN` block or \
              definition of a routine on, the rest of the text is sent as one batch, which a retry repeats as a whole. \
              A time with an offset is converted to UTC for `datetime` and `datetime2`. A query returns `decimal` and \
              `money` as strings; cast `money` above 100 billion to `decimal` to keep all digits. A named instance \

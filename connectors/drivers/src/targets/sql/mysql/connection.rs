@@ -174,6 +174,20 @@ impl Connection for MysqlConnection {
         }
     }
 
+    /// Without this mode, a 0 for an `AUTO_INCREMENT` column stands for the next number.
+    async fn store_exact_values(&mut self) -> Result<(), sqlx::Error> {
+        let sql = "SET sql_mode = CONCAT_WS(',', NULLIF(@@sql_mode, ''), 'NO_AUTO_VALUE_ON_ZERO')";
+
+        match self.connection.execute(sqlx::raw_sql(sql)).await {
+            // Another database with this protocol may lack the mode.
+            Err(sqlx::Error::Database(error)) => {
+                tracing::warn!(%error, "cannot enable NO_AUTO_VALUE_ON_ZERO; the server may replace a key of 0");
+                Ok(())
+            }
+            result => result.map(drop),
+        }
+    }
+
     async fn clear_statements(&mut self) -> Result<(), sqlx::Error> {
         self.connection.clear_cached_statements().await
     }

@@ -121,7 +121,7 @@ impl Database for Mysql {
     }
 
     fn insert(&self, insert: Insert<'_>) -> (Prepared, Vec<Argument>) {
-        let Insert { table, columns, key, updated, conflicts_only_on_key, rows } = insert;
+        let Insert { table, columns, key, updated, conflicts_only_on_key, rows, .. } = insert;
         let name = |_: usize, column: &Column| format!("`{}`", column.name.replace('`', "``"));
         let row = format!("({})", list(&columns, |_, _| "?".to_owned()));
         let values = vec![row.as_str(); rows.len()].join(",");

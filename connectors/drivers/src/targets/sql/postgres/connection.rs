@@ -16,8 +16,9 @@ use sqlx::postgres::{PgArguments, PgConnectOptions, PgConnection, PgStatement};
 use sqlx::{Arguments as _, AssertSqlSafe, Column as _, Connection as _, Either, Executor as _, Row as _};
 use sqlx::{SqlSafeStr as _, Statement as _};
 
+use super::multiranges::{self, Listed};
 use super::options::Options;
-use super::types::{cast, form};
+use super::types::Conversion;
 use super::values;
 use crate::targets::sql::argument::Argument;
 use crate::targets::sql::cause::lock_timeout;
@@ -114,7 +115,13 @@ impl Connector {
 
         let session =
             if self.is_postgres && local_timeout.is_none() { own_session(&mut connection).await? } else { None };
-        Ok(Box::new(PostgresConnection { connection, session, local_timeout, is_in_transaction: false }))
+        Ok(Box::new(PostgresConnection {
+            connection,
+            session,
+            local_timeout,
+            is_in_transaction: false,
+            has_multiranges: false,
+        }))
     }
 
     async fn login(&self, server: &PgConnectOptions) -> Result<PgConnectOptions, sqlx::Error> {
@@ -185,7 +192,7 @@ fn lock_key(mark: u64) -> u64 {
     mark >> 1
 }
 
-fn literal(text: &str) -> String {
+pub(super) fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
@@ -196,6 +203,8 @@ struct PostgresConnection {
     local_timeout: Option<String>,
     /// Behind a pooler: whether the caller has begun a transaction.
     is_in_transaction: bool,
+    /// Whether the driver has failed to describe a statement. Each such failure leaves a prepared statement in the server.
+    has_multiranges: bool,
 }
 
 impl PostgresConnection {
@@ -222,6 +231,59 @@ impl PostgresConnection {
         let is_pinned = self.pin().await?;
         let result = self.connection.prepare(AssertSqlSafe(sql).into_sql_str()).await;
         self.unpin(is_pinned, result).await
+    }
+
+    /// Returns `None` if the types have to be read from the catalog.
+    async fn try_prepare(&mut self, sql: &str) -> Result<Option<PgStatement>, sqlx::Error> {
+        if self.has_multiranges {
+            return Ok(None);
+        }
+
+        let is_pinned = self.pin().await?;
+        let result = match self.connection.prepare(AssertSqlSafe(sql.to_owned()).into_sql_str()).await {
+            Err(error) if multiranges::is_unknown_type(&error) => Ok(None),
+            result => result.map(Some),
+        };
+        self.has_multiranges = matches!(result, Ok(None));
+        self.unpin(is_pinned, result).await
+    }
+
+    /// Runs a query of [`multiranges`], and returns each name with its conversion.
+    async fn read_catalog(&mut self, query: String) -> Result<Vec<(String, Conversion)>, sqlx::Error> {
+        let rows = self.connection.fetch_all(sqlx::raw_sql(AssertSqlSafe(query))).await?;
+        let listed = rows.iter().map(Listed::read).collect::<Result<Vec<_>, _>>()?;
+
+        let null = |item: &Listed| match item.conversion() {
+            Some(_) => "NULL::text".to_owned(),
+            None => format!("NULL::{}", item.type_name),
+        };
+        let nulls = listed.iter().map(null).collect::<Vec<_>>().join(", ");
+        let described = self.prepare(format!("SELECT {nulls}")).await?;
+
+        let mut conversions = Vec::new();
+        for (item, column) in listed.into_iter().zip(described.columns()) {
+            let conversion = item.conversion().unwrap_or_else(|| Conversion::to(column.type_info()));
+            conversions.push((item.name, conversion));
+        }
+        Ok(conversions)
+    }
+
+    async fn parameter_conversions(&mut self, sql: &str) -> Result<Vec<Conversion>, sqlx::Error> {
+        let Some(described) = self.try_prepare(sql).await? else {
+            let listed = self.read_catalog(multiranges::of_statement(sql)).await?;
+            return Ok(listed.into_iter().map(|(_, conversion)| conversion).collect());
+        };
+
+        let types = described.parameters().and_then(Either::left).unwrap_or_default();
+        Ok(types.iter().map(Conversion::to).collect())
+    }
+
+    async fn column_conversions(&mut self, table: &str) -> Result<Vec<(String, Conversion)>, sqlx::Error> {
+        let Some(described) = self.try_prepare(&format!("SELECT * FROM {table}")).await? else {
+            return self.read_catalog(multiranges::of_table(table)).await;
+        };
+
+        Ok(described.columns().iter().map(|it| (it.name().to_owned(), Conversion::to(it.type_info()))).collect())
     }
 
     /// Returns the names of the columns whose row in `pg_attribute` meets a condition.
@@ -318,29 +380,30 @@ impl Connection for PostgresConnection {
     /// Values are sent as text and parsed by the server, which knows the formats of times and ranges best. This needs a
     /// cast for each placeholder, so the server is asked for their types.
     async fn describe(&mut self, statement: &Placeholders) -> Result<Prepared, sqlx::Error> {
-        let described = self.prepare(statement.render(|index| format!("${}", index + 1))).await?;
-        let types = match described.parameters() {
-            Some(Either::Left(types)) if types.len() == statement.names.len() => types,
-            _ => return Err(sqlx::Error::InvalidArgument("write placeholders as `:NAME`, not as `$1`".into())),
-        };
+        let sql = statement.render(|index| format!("${}", index + 1));
+        let conversions = self.parameter_conversions(&sql).await?;
+        if conversions.len() != statement.names.len() {
+            return Err(sqlx::Error::InvalidArgument("write placeholders as `:NAME`, not as `$1`".into()));
+        }
+
         Ok(Prepared {
-            sql: statement.render(|index| format!("${}::{}", index + 1, cast(&types[index]))).into(),
-            parameter_forms: types.iter().map(form).collect(),
+            sql: statement.render(|index| format!("${}::{}", index + 1, conversions[index].cast)).into(),
+            parameter_forms: conversions.into_iter().map(|conversion| conversion.form).collect(),
             parameter_labels: placeholder_labels(statement),
             is_persistent: true,
         })
     }
 
     async fn describe_table(&mut self, table: &str) -> Result<TableSchema, sqlx::Error> {
-        let described = self.prepare(format!("SELECT * FROM {table}")).await?;
+        let conversions = self.column_conversions(table).await?;
         let generated = self.columns_where(table, "attgenerated <> ''").await?;
         let identities = self.columns_where(table, "attidentity = 'a'").await?;
-        let columns = described.columns().iter().map(|column| Column {
-            name: column.name().to_owned(),
-            form: form(column.type_info()),
-            cast: cast(column.type_info()),
-            is_generated: generated.iter().any(|name| name == column.name()),
-            is_identity: identities.iter().any(|name| name == column.name()),
+        let columns = conversions.into_iter().map(|(name, Conversion { form, cast })| Column {
+            is_generated: generated.contains(&name),
+            is_identity: identities.contains(&name),
+            name,
+            form,
+            cast,
         });
         Ok(TableSchema { columns: columns.collect(), unique_indexes: None, is_transactional: true })
     }

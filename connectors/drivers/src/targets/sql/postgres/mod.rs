@@ -2,6 +2,7 @@
 
 mod connection;
 mod errors;
+mod multiranges;
 mod options;
 mod types;
 mod values;
@@ -156,25 +157,27 @@ impl Database for Postgres {
     /// Each column is sent as one array or a few, so that there are few different statements to prepare.
     fn delete(&self, table: &str, key: &[&Column]) -> Prepared {
         super::driver::delete(table, key, |index, column| {
-            format!("\"{}\" = ${}::{}", column.name.replace('"', "\"\""), index + 1, column.cast)
+            format!("{} = ${}::{}", identifier(&column.name), index + 1, column.cast)
         })
     }
 
-    fn insert(&self, Insert { table, columns, key, updated, rows, .. }: Insert<'_>) -> (Prepared, Vec<Argument>) {
-        let name = |_: usize, column: &Column| format!("\"{}\"", column.name.replace('"', "\"\""));
+    fn insert(
+        &self,
+        Insert { table, columns, key, updated, fixed, rows, .. }: Insert<'_>,
+    ) -> (Prepared, Vec<Argument>) {
+        let name = |_: usize, column: &Column| identifier(&column.name);
         let slices = if self.0.is_postgres { slices(&rows, columns.len()) } else { 1 };
         let overriding = if columns.iter().any(|column| column.is_identity) { " OVERRIDING SYSTEM VALUE" } else { "" };
+        let alias = if fixed.is_empty() { "" } else { " AS existing" };
         let mut sql = format!(
-            "INSERT INTO {table} ({}){overriding} SELECT {} FROM {} AS batch ({})",
+            "INSERT INTO {table}{alias} ({}){overriding} SELECT {} FROM {} AS batch ({})",
             list(&columns, name),
             list(&columns, |index, column| format!("c{index}::{}", column.cast)),
             unnest(&columns, slices),
             list(&columns, |index, _| format!("c{index}")),
         );
         if !key.is_empty() {
-            let assignments = list(&updated, |index, column| format!("{0} = excluded.{0}", name(index, column)));
-            let action = if updated.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {assignments}") };
-            sql.push_str(&format!(" ON CONFLICT ({}) DO {action}", list(&key, name)));
+            sql.push_str(&format!(" ON CONFLICT ({}) DO {}", list(&key, name), conflict_action(&updated, &fixed)));
         }
         let slice_rows = rows.len().div_ceil(slices);
         let mut arrays: Vec<Vec<Argument>> =
@@ -200,6 +203,31 @@ impl Database for Postgres {
     fn classify(&self, error: &dyn DatabaseError) -> Cause {
         errors::classify(error)
     }
+}
+
+fn identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// Returns what an insert does to an existing row.
+fn conflict_action(updated: &[&Column], fixed: &[&Column]) -> String {
+    let assignments = list(updated, |_, column| format!("{0} = excluded.{0}", identifier(&column.name)));
+    let Some(first) = fixed.first() else {
+        return if updated.is_empty() { "NOTHING".to_owned() } else { format!("UPDATE SET {assignments}") };
+    };
+
+    // SQL cannot raise an error, but a cast that fails quotes its text.
+    let mut changes = String::new();
+    for Column { name, .. } in fixed {
+        let error = connection::literal(&format!("the identity column `{name}` cannot be changed to "));
+        let name = identifier(name);
+        changes += &format!("WHEN existing.{name} <> excluded.{name} THEN ({error} || excluded.{name})::boolean ");
+    }
+
+    if updated.is_empty() {
+        return format!("UPDATE SET {} = DEFAULT WHERE CASE {changes}ELSE false END", identifier(&first.name));
+    }
+    format!("UPDATE SET {assignments} WHERE CASE {changes}ELSE true END")
 }
 
 /// Returns into how many slices to divide rows. It is a power of two, to limit the number of different statements.

@@ -8,7 +8,19 @@ use crate::targets::sql::form::ParameterForm;
 /// The size of the type `name`.
 const MAX_NAME_BYTES: usize = 63;
 
-pub(super) fn form(kind: &PgTypeInfo) -> ParameterForm {
+/// How a value gets to a parameter or a column.
+pub(super) struct Conversion {
+    pub(super) form: ParameterForm,
+    pub(super) cast: String,
+}
+
+impl Conversion {
+    pub(super) fn to(kind: &PgTypeInfo) -> Self {
+        Self { form: form(kind), cast: cast(kind) }
+    }
+}
+
+fn form(kind: &PgTypeInfo) -> ParameterForm {
     match (kind.name(), kind.kind()) {
         (_, PgTypeKind::Domain(base)) => form(base),
         ("BYTEA", _) => ParameterForm::Bytes,
@@ -19,7 +31,6 @@ pub(super) fn form(kind: &PgTypeInfo) -> ParameterForm {
         ("DATE", _) => ParameterForm::Date,
         ("TIME", _) => ParameterForm::Time,
         (_, PgTypeKind::Range(bound)) if zoned_type(bound).is_some() => ParameterForm::LocalRange,
-        ("tsmultirange", _) => ParameterForm::LocalRange,
         ("NAME", _) => ParameterForm::ShortText(MAX_NAME_BYTES),
         ("\"CHAR\"", _) => ParameterForm::ShortText(1),
         ("INT2" | "INT4" | "INT8", _) => ParameterForm::Integer,
@@ -33,7 +44,7 @@ pub(super) fn form(kind: &PgTypeInfo) -> ParameterForm {
 ///
 /// An explicit cast cuts a value to the length of its type, whereas the assignment to a column rejects it. So the type
 /// must have no length. A domain may have one, and `char` and `bit` alone mean a length of 1.
-pub(super) fn cast(kind: &PgTypeInfo) -> String {
+fn cast(kind: &PgTypeInfo) -> String {
     if let PgTypeKind::Domain(base) = kind.kind() {
         return cast(base);
     }
