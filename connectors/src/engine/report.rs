@@ -39,6 +39,7 @@ pub struct Status {
     /// With `keep_offsets`: how many offsets remain to be copied, if that is known.
     pub lag: Option<u64>,
     stuck_topics: Vec<String>,
+    pending_topics: Vec<String>,
     missed_offsets: u64,
     is_port_in_use: bool,
     sources: Vec<BTreeMap<String, String>>,
@@ -61,6 +62,7 @@ impl Status {
             queue: None,
             lag: None,
             stuck_topics: Vec::new(),
+            pending_topics: Vec::new(),
             missed_offsets: 0,
             is_port_in_use: false,
             sources: Vec::new(),
@@ -116,30 +118,32 @@ impl Engine {
     /// Returns the response to `GET /bindings/stats`.
     #[must_use]
     pub fn stats(&self) -> Value {
-        let row = |Status { name, source, target, stats, lag, stuck_topics, missed_offsets, .. }: Status| {
-            let mut row = json!({
-                "binding": name,
-                "source_kind": source,
-                "target_kind": target,
-                "request_count": stats.requests.0,
-                "request_volume": stats.requests.1,
-                "response_count": stats.responses.0,
-                "response_volume": stats.responses.1,
-                "errors_count": stats.errors,
-                "retries_count": stats.retries,
-                "dead_letters_count": stats.dead_letters,
-                "dropped_count": stats.dropped,
-                "in_flight": stats.in_flight,
-            });
-            if let Some(lag) = lag {
-                row["lag"] = lag.into();
-                row["stuck_topics"] = stuck_topics.into();
-            }
-            if missed_offsets > 0 {
-                row["missed_offsets"] = missed_offsets.into();
-            }
-            row
-        };
+        let row =
+            |Status { name, source, target, stats, lag, stuck_topics, pending_topics, missed_offsets, .. }: Status| {
+                let mut row = json!({
+                    "binding": name,
+                    "source_kind": source,
+                    "target_kind": target,
+                    "request_count": stats.requests.0,
+                    "request_volume": stats.requests.1,
+                    "response_count": stats.responses.0,
+                    "response_volume": stats.responses.1,
+                    "errors_count": stats.errors,
+                    "retries_count": stats.retries,
+                    "dead_letters_count": stats.dead_letters,
+                    "dropped_count": stats.dropped,
+                    "in_flight": stats.in_flight,
+                });
+                if let Some(lag) = lag {
+                    row["lag"] = lag.into();
+                    row["stuck_topics"] = stuck_topics.into();
+                    row["pending_topics"] = pending_topics.into();
+                }
+                if missed_offsets > 0 {
+                    row["missed_offsets"] = missed_offsets.into();
+                }
+                row
+            };
         self.status().into_iter().map(row).collect()
     }
 
@@ -206,6 +210,7 @@ fn status(worker: &Worker) -> Status {
             }
         },
         lag: progress.as_ref().map(|progress| progress.lag),
+        pending_topics: progress.as_ref().map(|progress| progress.pending_topics.clone()).unwrap_or_default(),
         stuck_topics: progress.map(|progress| progress.stuck_topics).unwrap_or_default(),
         missed_offsets: worker.state.missed_offsets(),
         is_port_in_use: worker.state.is_port_in_use(),

@@ -96,6 +96,8 @@ pub(super) struct CopyProgress {
     /// How many offsets the mirrors are behind their source.
     pub(super) lag: u64,
     pub(super) stuck_topics: Vec<String>,
+    /// The topics that are retried after a temporary error, or whose keys have yet to be compared.
+    pub(super) pending_topics: Vec<String>,
 }
 
 impl State {

@@ -4,6 +4,7 @@ mod baseline;
 mod encoded;
 
 use std::ops::Range;
+use std::time::Duration;
 
 use async_trait::async_trait;
 pub use kubemq_proto::kafka::Record;
@@ -76,6 +77,15 @@ pub trait Mirrors: Send + Sync + 'static {
 
     /// Returns the last few records before the offset `end`, by ascending offset.
     async fn last_records(&self, partition: &Partition, end: i64) -> Result<Vec<Record>, Failure>;
+
+    /// Returns the first records among `offsets`, by ascending offset. It is empty only if the mirror has none there.
+    async fn first_records(&self, partition: &Partition, offsets: Range<i64>) -> Result<Vec<Record>, Failure>;
+
+    /// Returns for how long the topic keeps a tombstone, if it is compacted.
+    fn tombstone_ttl(&self, topic: &str) -> Option<Duration>;
+
+    /// Records the first offset of each of the source's partitions. The mirror keeps the records from there on.
+    async fn set_source_starts(&self, topic: &str, starts: Vec<i64>) -> Result<(), Failure>;
 
     /// Stores all records that the source has at `offsets`. It fails if the partition ends before those. After a
     /// failure, some of the first records may be stored.

@@ -71,6 +71,10 @@ pub struct BindingStatus {
     /// With `keep_offsets`: the first 1,000 topics that cannot be copied, by name. It is known only while `lag` is.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub stuck_topics: Vec<String>,
+    /// With `keep_offsets`: the first 1,000 topics that the binding retries after a temporary error, or whose keys it has yet
+    /// to compare with the source. They need no operator.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending_topics: Vec<String>,
     /// With `keep_offsets`: how many offsets the source deleted before they were copied, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missed_offsets: Option<u64>,

@@ -13,6 +13,19 @@ pub struct Mirror {
     pub topic: String,
     /// The next offset to copy in each partition, by number.
     pub end_offsets: Vec<i64>,
+    /// The first offset that each partition still has, by number.
+    #[serde(default)]
+    pub start_offsets: Vec<i64>,
+}
+
+/// Says how a mirror ends.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct EndMirrorQuery {
+    /// The source may have records that were not copied. Each partition then leaves a gap, so that no new record gets the
+    /// offset of one of those.
+    pub without_source: bool,
 }
 
 /// Describes the source of a mirror.

@@ -103,6 +103,8 @@ pub enum Feature {
     TransactionEpochs,
     /// A group member's unread events go to the other members when its connection breaks.
     GroupRewinds,
+    /// A mirror knows where its source starts, and keeps the records from there on.
+    SourceStarts,
 }
 
 impl Feature {
@@ -152,6 +154,7 @@ impl Feature {
             | Self::BindingLists
             | Self::TopicEpochs
             | Self::TransactionEpochs
+            | Self::SourceStarts
             | Self::GroupRewinds => 9,
         }
     }

@@ -88,6 +88,7 @@ pub use state::audit::AUDIT_ID;
 pub use state::expiries::ExpiryKey;
 pub use state::kafka::active_producers::ActiveProducer;
 pub use state::kafka::partition::Partition;
+pub use state::kafka::sources::{Cutover, MirrorSource};
 pub use state::memory::EvictionCursor;
 pub use state::referenced::{ReferenceWalk, ReferencedRange};
 pub use state::restore::{RestoreError, SnapshotLoader};

@@ -75,6 +75,9 @@ pub(crate) const BATCH_UNIT_BYTES: usize = 64;
 /// The highest offset that a mirror takes from its source. It leaves sequences for the records after the cutover.
 pub const MAX_COPIED_OFFSET: u64 = 1 << 53;
 
+/// The number of offsets that a mirror skips if it ends without its source, which may have assigned them.
+pub const FAILOVER_GAP: u64 = 1_000_000_000_000;
+
 /// The min number of sequences that a restore skips.
 pub const MIN_RESTORE_GAP: u64 = 1_000_000_000;
 

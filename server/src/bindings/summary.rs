@@ -81,8 +81,11 @@ impl Rows<'_> {
         };
         let sum = |key: &str| self.stats.iter().filter_map(|row| row[key].as_u64()).sum();
         let max = |key: &str| self.stats.iter().filter_map(|row| row[key].as_u64()).max();
-        let stuck = self.stats.iter().filter_map(|row| row["stuck_topics"].as_array()).flatten();
-        let stuck: BTreeSet<&str> = stuck.filter_map(Value::as_str).collect();
+        let topics = |key: &str| -> Vec<String> {
+            let listed = self.stats.iter().filter_map(|row| row[key].as_array()).flatten();
+            let distinct: BTreeSet<&str> = listed.filter_map(Value::as_str).collect();
+            distinct.into_iter().take(MAX_STUCK_TOPICS).map(str::to_owned).collect()
+        };
         let mut nodes: Vec<String> = self.stats.iter().map(|row| text(row, "node").to_owned()).collect();
         nodes.sort();
         BindingStatus {
@@ -97,7 +100,8 @@ impl Rows<'_> {
             dropped: sum("dropped_count"),
             in_flight: sum("in_flight"),
             lag: max("lag"),
-            stuck_topics: stuck.into_iter().take(MAX_STUCK_TOPICS).map(str::to_owned).collect(),
+            stuck_topics: topics("stuck_topics"),
+            pending_topics: topics("pending_topics"),
             missed_offsets: max("missed_offsets"),
         }
     }

@@ -184,6 +184,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("records in one Kafka batch", Count(broker::MAX_BATCH_RECORDS as u64)),
     ("size of one Kafka batch", Bytes(node::kafka::MAX_STORED_BATCH_BYTES as u64)),
     ("offset of a record that is copied", Count(broker::MAX_COPIED_OFFSET)),
+    ("offsets that a mirror skips", Count(broker::FAILOVER_GAP)),
     ("partitions of a Kafka topic", Count(broker::MAX_PARTITIONS as u64)),
     ("Kafka topics with a configuration of their own", Count(broker::MAX_TOPIC_DOCUMENTS as u64)),
     ("states of idempotent Kafka producers", Count(broker::MAX_PRODUCER_STATES as u64)),

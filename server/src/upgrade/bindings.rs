@@ -115,6 +115,15 @@ pub(super) const STEPS: &[Step] = &[
         text: "a message with a field that has no column waits: add the column, or set `columns` or `ignore_fields`",
     },
     Step {
+        condition: Whole(|binding, _| binding.transform.as_ref().is_some_and(|it| it.calls_debezium())),
+        text: "a JSON column parses a plain string, and Debezium's defaults lose values: add your own strings with \
+               `tojson`, and give Debezium the settings in the manual",
+    },
+    Step {
+        condition: Target(&["kubemq.events-store"], |values| values.has("keep_offsets") && values.flag("keep_offsets")),
+        text: "a mirror keeps all that its source has, whatever its retention: check that the disks have the space",
+    },
+    Step {
         condition: Target(&["stores.mongodb"], |values| values.has("key") && given(values, "key") != "{body._id}"),
         text: "a body whose `_id` differs from `key` waits: set `key: \"{body._id}\"`, or `transform: del(.body._id)`",
     },

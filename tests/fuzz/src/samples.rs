@@ -208,6 +208,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
             let group = Group { header: "h".into(), topics: vec![NAMES[0].to_owned()], members: vec!["m".into()] };
             KafkaOperation::SetGroup { epoch: 0, name, group: is_set().then_some(group) }
         }
+        6 if is_set() => KafkaOperation::SetSourceStarts { topic, starts: vec![random.below(30)] },
         6 => KafkaOperation::NewProducer { min: random.below(9) },
         7 => KafkaOperation::TrimAfterSplit { topic, upto: random.below(30) },
         9..12 => KafkaOperation::Transaction(transaction_operation(random, producer, name)),

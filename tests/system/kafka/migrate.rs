@@ -3,28 +3,31 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Output;
+use std::time::Duration;
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::messages::{CreatePartitionsRequest, LeaveGroupRequest};
-use kubemq_tests::Server;
+use kafka_protocol::records::Record;
 use kubemq_tests::api::Api;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::shell::{self, lines};
 use kubemq_tests::wait::runtime;
+use kubemq_tests::{Server, wait_until};
 use serde_json::{Value, json};
 
 use super::connection::{Connection, text};
 use super::error_codes::POLICY_VIOLATION;
 use super::keep_offsets::{delete, trim};
-use super::raw::{LATEST, Member, batch_of, new_topic, offset_fetch_request, values};
+use super::raw::{LATEST, Member, batch, batch_of, new_topic, offset_fetch_request, record, values};
 use super::security::{token, with_policy};
 use super::transactions::Producer;
 use super::{address, start, with_kafka};
 
 const CUTOVER: &str = "cutover --quiet-period 0s";
 const BINDING: &str = "/bindings/migrate-kafka-1";
+const FAILOVER_GAP: i64 = 1_000_000_000_000;
 
 async fn migrate(server: &Server, line: &str) -> Output {
     let arguments: Vec<&str> = ["migrate", "kafka"].into_iter().chain(line.split(' ')).collect();
@@ -206,7 +209,61 @@ async fn a_standby_takes_over_without_its_source_and_no_group_is_beyond_its_end(
     source.kill();
     succeeds(&target, "cutover --without-source").await;
     assert_eq!(here.committed("billing", "orders", 0).await, 3);
-    assert_eq!(here.produce("orders", 0, batch_of(&["x"])).await, Ok(3));
+    assert_eq!(here.produce("orders", 0, batch_of(&["x"])).await, Ok(3 + FAILOVER_GAP));
+    assert_eq!(here.produce("orders", 1, batch_of(&["y"])).await, Ok(FAILOVER_GAP));
+
+    // The second offset is that of a consumer that had read the lost record.
+    for offset in [3, 4] {
+        assert_eq!(values(&here.fetch("orders", 0, offset).await.unwrap()), ["x"]);
+    }
+}
+
+#[tokio::test]
+async fn a_cutover_stops_if_the_mirror_has_deleted_what_a_group_has_not_read() {
+    let Some(Sites { source, target, mut there, mut here }) = Sites::start().await else { return };
+    assert_eq!(there.commit(&Member::outside("billing"), "orders", 0, 1).await, 0);
+    succeeds(&target, &format!("start --from {}", address(&source))).await;
+    succeeds(&target, "status --wait").await;
+
+    trim(&mut here, "orders", 2).await;
+    fails(&target, "offsets", "have not read: billing in orders").await;
+    fails(&target, CUTOVER, "have not read: billing in orders").await;
+
+    trim(&mut there, "orders", 2).await;
+    succeeds(&target, CUTOVER).await;
+}
+
+#[tokio::test]
+async fn a_cutover_stops_at_a_key_whose_tombstone_the_source_has_removed() {
+    let target = start(&[]).await;
+    if !has_driver(&target).await {
+        return;
+    }
+
+    let source = start(&["store.packAfter=1s"]).await;
+    let mut there = Connection::open(&address(&source)).await;
+    let settings = [("cleanup.policy", "compact"), ("delete.retention.ms", "0"), ("min.cleanable.dirty.ratio", "0")];
+    let config = settings
+        .map(|(name, value)| CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value))));
+    let keyed = |key: &'static str| Record { key: Some(key.into()), ..record("value") };
+    for topic in ["deleted", "updated"] {
+        assert_eq!(there.try_create(new_topic(topic, 1).with_configs(config.to_vec())).await, 0);
+        there.produce(topic, 0, batch(vec![keyed("ada"), keyed("bob")])).await.unwrap();
+    }
+    succeeds(&target, &format!("start --from {}", address(&source))).await;
+    succeeds(&target, "status --wait").await;
+
+    pause(&target).await;
+    there.produce("updated", 0, batch(vec![keyed("ada"), keyed("ada")])).await.unwrap();
+    there.produce("deleted", 0, batch(vec![Record { value: None, ..keyed("bob") }, keyed("ada")])).await.unwrap();
+    for (topic, remaining) in [("deleted", 1), ("updated", 2)] {
+        let is_compacted = async || (there.read_committed(topic, 0).await.len() == remaining).then_some(());
+        wait_until("the source's compaction", Duration::from_secs(120), is_compacted).await;
+    }
+    Api::of(&target).ok("POST", &format!("{BINDING}/resume"), &json!({})).await;
+
+    fails(&target, CUTOVER, "has deleted the key of the record at offset 1").await;
+    succeeds(&target, &format!("{CUTOVER} --topic updated")).await;
 }
 
 #[tokio::test]
@@ -225,8 +282,8 @@ async fn a_recreated_topic_with_the_same_ends_is_stuck_and_holds_up_no_other() {
     }
     Api::of(&target).get_when(BINDING, |binding| binding["status"].to_string().contains("created again")).await;
 
-    fails(&target, "status --wait --timeout 0s", "again is stuck").await;
-    fails(&target, &format!("{CUTOVER} --timeout 0s"), "again is stuck").await;
+    fails(&target, "status --wait", "again is stuck").await;
+    fails(&target, "cutover --quiet-period 1h", "again is stuck").await;
     fails(&target, "offsets --include-active", "the offsets in again were not copied").await;
     assert_eq!(here.committed("billing", "again", 0).await, -1);
     assert_eq!(here.committed("billing", "orders", 0).await, 1);
@@ -354,4 +411,20 @@ async fn a_mirror_gets_the_defaults_of_its_source_and_only_offsets_that_it_has_r
 
     api.ok("DELETE", "/mirrors/t", &json!({})).await;
     assert_eq!(api.problem("PUT", "/mirrors/t", &source).await.0, 409);
+}
+
+#[tokio::test]
+async fn the_settings_of_redpanda_are_translated_or_left_out() {
+    let server = start(&[]).await;
+    let api = Api::of(&server);
+    let defaults = json!({"delete.retention.ms": "-1", "compression.type": "none", "segment.bytes": "4294967296"});
+    let source = json!({"partitions": 1, "config": {"segment.ms": "-1"}, "defaults": defaults});
+
+    let differs = "segment.bytes is 1073741824 here, but 4294967296 at the source";
+    for change in ["create", "keep"] {
+        assert_eq!(api.ok("PUT", "/mirrors/t", &source).await, json!({"change": change, "warnings": [differs]}));
+    }
+
+    let unknown_policy = json!({"partitions": 1, "defaults": {"cleanup.policy": "archive"}});
+    assert_eq!(api.problem("PUT", "/mirrors/u", &unknown_policy).await.0, 422);
 }

@@ -3,18 +3,21 @@
 //! Records bypass the scheduler and the middleware: none may be changed or skipped, so they move in whole batches. The
 //! mirror's end is the only position. After any failure a partition stops, and starts again from there.
 
+mod comparison;
 mod missed;
 mod partition;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod topic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{BoxFuture, join, join_all};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use self::partition::PartitionCopy;
@@ -28,6 +31,8 @@ use crate::{Binding, Failure};
 
 /// How often both sides are compared, and stopped partitions are retried.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the requests for a comparison are polled.
+const COMPARISON_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How many topics the status explains.
 const MAX_SHOWN_PROBLEMS: usize = 5;
 /// How many stuck topics the status lists.
@@ -36,10 +41,19 @@ pub const MAX_STUCK_TOPICS: usize = 1000;
 /// Returns the binding's saved value with this name.
 type SavedValues = dyn Fn(&str) -> Box<dyn SavedValue> + Send + Sync;
 
+/// Opens another reader of the source.
+type OpenReader = dyn Fn() -> BoxFuture<'static, Result<Arc<dyn LogReader>, Failure>> + Send + Sync;
+
+/// The requests to compare a topic with its source, oldest first.
+#[derive(Default)]
+pub(super) struct Comparisons(Mutex<VecDeque<tombstones::Request>>);
+
 /// One run of a binding with `keep_offsets`.
 pub(super) struct Copier {
     pub(super) binding: Arc<Binding>,
     pub(super) reader: Arc<dyn LogReader>,
+    pub(super) open_reader: Box<OpenReader>,
+    pub(super) comparisons: Comparisons,
     pub(super) mirrors: Arc<dyn Mirrors>,
     pub(super) saved_value: Box<SavedValues>,
     pub(super) state: Arc<State>,
@@ -68,6 +82,18 @@ impl Copier {
             biased;
             result = self.keep_listing(sender) => result,
             result = self.keep_copying(topics, listings) => result,
+            result = self.keep_comparing() => result,
+        }
+    }
+
+    /// Compares one topic at a time, which bounds the memory and the load on the source.
+    async fn keep_comparing(&self) -> Result<Infallible, Failure> {
+        loop {
+            let request = self.comparisons.0.lock().pop_front();
+            match request {
+                Some(request) => Box::pin(request.serve(self)).await,
+                None => runtime::sleep(COMPARISON_POLL_INTERVAL).await,
+            }
         }
     }
 
@@ -140,7 +166,7 @@ impl Copier {
 
         let mut checking = Vec::new();
         for (name, copy) in topics.iter_mut() {
-            checking.push(copy.check(self, listed.get(name)));
+            checking.push(copy.check(self, listed.get(name), listing.requested_at));
         }
         join_all(checking).await;
         self.unassign_stopped(topics).await?;
@@ -174,10 +200,12 @@ impl Copier {
 
     fn report(&self, topics: &Topics) {
         let stuck: BTreeMap<&String, String> =
-            topics.iter().filter_map(|(name, topic)| Some((name, topic.problem()?))).collect();
+            topics.iter().filter_map(|(name, topic)| Some((name, topic.problem()?.one_line()))).collect();
+        let pending = topics.iter().filter(|(_, topic)| topic.is_pending()).map(|(name, _)| name);
         self.state.set_progress(CopyProgress {
             lag: topics.values().flat_map(|topic| &topic.partitions).map(PartitionCopy::lag).sum(),
             stuck_topics: stuck.keys().copied().take(MAX_STUCK_TOPICS).cloned().collect(),
+            pending_topics: pending.take(MAX_STUCK_TOPICS).cloned().collect(),
         });
 
         let mut problems: Vec<String> =

@@ -17,7 +17,7 @@ use crate::runtime::Instant;
 pub(super) const START_OVER: &str = "delete the mirror and create it again to copy the topic from its start";
 
 /// The status reports a partition that is behind and has got nothing for this long.
-const STALL_THRESHOLD: Duration = Duration::from_secs(60);
+pub(super) const STALL_THRESHOLD: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -31,7 +31,7 @@ enum Phase {
 /// The copy of one partition.
 pub(super) struct PartitionCopy {
     pub(super) source: Partition,
-    mirror: Partition,
+    pub(super) mirror: Partition,
     phase: Phase,
     /// The mirror's next offset.
     end: i64,
@@ -44,7 +44,9 @@ pub(super) struct PartitionCopy {
     /// When it last got a batch, or had none to wait for.
     progressed_at: Instant,
     /// The last failure, until the copy has got past it.
-    failure: Option<String>,
+    failure: Option<Failure>,
+    /// Whether it has read past offsets without records, since that was last cleared.
+    pub(super) has_passed_gap: bool,
 }
 
 impl PartitionCopy {
@@ -59,6 +61,7 @@ impl PartitionCopy {
             expected: BTreeMap::new(),
             progressed_at: Instant::now(),
             failure: None,
+            has_passed_gap: false,
         }
     }
 
@@ -68,6 +71,20 @@ impl PartitionCopy {
 
     pub(super) fn is_empty(&self) -> bool {
         self.end == 0
+    }
+
+    pub(super) fn has_reached(&self, offset: i64) -> bool {
+        self.end >= offset
+    }
+
+    /// Returns the first offset that the source last reported.
+    pub(super) fn source_start(&self) -> i64 {
+        self.available.start
+    }
+
+    /// Returns the source's end, if the latest listing has it.
+    pub(super) fn source_end(&self) -> Option<i64> {
+        self.is_online.then_some(self.available.end)
     }
 
     /// Returns the offsets that its next start must skip. Until it has stopped, the reader may still deliver them.
@@ -80,16 +97,16 @@ impl PartitionCopy {
         (self.phase == Phase::Reading).then(|| (self.source.clone(), self.end))
     }
 
-    pub(super) fn problem(&self) -> Option<String> {
+    pub(super) fn problem(&self) -> Option<Failure> {
         let problem = match &self.failure {
-            _ if !self.is_online => "its leader in the source does not respond",
-            Some(failure) => failure,
+            _ if !self.is_online => Failure::unavailable("its leader in the source does not respond"),
+            Some(failure) => failure.clone(),
             None if self.lag() > 0 && self.progressed_at.elapsed() > STALL_THRESHOLD => {
-                "the source has more records, but has sent none for a minute"
+                Failure::unavailable("the source has more records, but has sent none for a minute")
             }
             None => return None,
         };
-        Some(format!("partition {}: {problem}", self.source.number))
+        Some(problem.with_context(format_args!("partition {}", self.source.number)))
     }
 
     /// Takes note of both sides' offsets. No copy may be in flight.
@@ -207,6 +224,7 @@ impl PartitionCopy {
 
         let is_new = next_offset > self.end;
         if is_new {
+            self.has_passed_gap |= self.end + (records.len() as i64) < next_offset;
             let bytes = records.iter().filter_map(|record| record.value.as_ref()).map(bytes::Bytes::len).sum();
             let in_flight = copier.metrics.begin_batch(records.len());
             copier.mirrors.copy(&self.mirror, self.end..next_offset, records).await?;
@@ -237,7 +255,7 @@ impl PartitionCopy {
 
     fn fail(&mut self, copier: &Copier, failure: &Failure) {
         let error = failure.one_line();
-        if self.failure.as_ref() != Some(&error) {
+        if self.failure.as_ref().is_none_or(|before| before.one_line() != error) {
             tracing::warn!(
                 binding = &*copier.binding.name,
                 topic = self.source.topic,
@@ -248,7 +266,7 @@ impl PartitionCopy {
         }
 
         copier.metrics.count_failed_request();
-        self.failure = Some(error);
+        self.failure = Some(failure.clone());
         self.stop();
     }
 }

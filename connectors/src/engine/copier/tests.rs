@@ -17,10 +17,12 @@ struct Sides {
     offsets: Range<i64>,
     source: Vec<Record>,
     is_offline: bool,
-    position: Option<i64>,
     mirror: Vec<Record>,
     end: i64,
     saved: BTreeMap<String, Content>,
+    source_start: i64,
+    tombstone_ttl: Option<Duration>,
+    comparisons: u32,
     rejects_saves: bool,
     rejects_skips: bool,
     calls: u32,
@@ -34,6 +36,23 @@ impl Sides {
         let offsets = (self.offsets.end..end).filter(|offset| offset % 3 != 2);
         self.source.extend(offsets.map(|offset| Record { offset, value: Some(value.into()), ..Record::default() }));
         self.offsets.end = end;
+    }
+
+    /// Adds a record for each key, and compacts the source. A key in upper case is deleted, and its tombstone removed.
+    fn write(&mut self, keys: &str) {
+        for letter in keys.chars() {
+            let key = Some(bytes::Bytes::from(letter.to_ascii_lowercase().to_string()));
+            self.source.retain(|record| record.key != key);
+            if letter.is_lowercase() {
+                self.source.push(Record {
+                    offset: self.offsets.end,
+                    key,
+                    value: Some("v".into()),
+                    ..Record::default()
+                });
+            }
+            self.offsets.end += 1;
+        }
     }
 
     fn keep(&mut self, offsets: Range<i64>) {
@@ -50,40 +69,45 @@ impl Sides {
 #[derive(Clone, Default)]
 struct Fake(Arc<Mutex<Sides>>);
 
+struct Reader {
+    sides: Arc<Mutex<Sides>>,
+    position: Mutex<Option<i64>>,
+}
+
 #[async_trait]
-impl LogReader for Fake {
+impl LogReader for Reader {
     async fn topics(&self) -> Result<Vec<SourceTopic>, Failure> {
-        let sides = self.0.lock();
+        let sides = self.sides.lock();
         let offsets = if sides.is_offline { None } else { Some(sides.offsets.clone()) };
         Ok(vec![SourceTopic { name: "t".to_owned(), id: sides.id.clone(), partitions: vec![offsets], problem: None }])
     }
 
     async fn assign(&self, offsets: Vec<(Partition, i64)>) -> Result<(), Failure> {
-        assert_eq!(self.0.lock().position.replace(offsets[0].1), None);
+        assert_eq!(self.position.lock().replace(offsets[0].1), None);
         Ok(())
     }
 
     async fn unassign(&self, _: Vec<Partition>) -> Result<(), Failure> {
-        assert!(self.0.lock().position.take().is_some());
+        assert!(self.position.lock().take().is_some());
         Ok(())
     }
 
     async fn read(&self) -> Result<Vec<Batch>, Failure> {
         runtime::sleep(Duration::from_millis(300)).await;
-        let mut sides = self.0.lock();
-        let Some(position) = sides.position else { return Ok(Vec::new()) };
+        let mut sides = self.sides.lock();
+        let Some(position) = *self.position.lock() else { return Ok(Vec::new()) };
         let partition = Partition { topic: "t".to_owned(), number: 0 };
 
         // Like librdkafka, it reads on after records that it could not decode.
         let next_offset = sides.offsets.end.min(position + 5);
-        sides.position = Some(next_offset);
+        *self.position.lock() = Some(next_offset);
         if position < sides.offsets.start || position > sides.offsets.end || sides.call().is_err() {
             return Ok(vec![Batch { partition, problem: Some("unreadable".to_owned()), ..Batch::default() }]);
         }
 
         let mut records = EncodedRecords::default();
         for record in sides.source.iter().filter(|record| (position..next_offset).contains(&record.offset)) {
-            records.push(record.offset, record.timestamp, None, record.value.as_deref());
+            records.push(record.offset, record.timestamp, record.key.as_deref(), record.value.as_deref());
         }
         Ok(vec![Batch { partition, records, next_offset, problem: None }])
     }
@@ -103,6 +127,19 @@ impl Mirrors for Fake {
 
     async fn last_records(&self, _: &Partition, _: i64) -> Result<Vec<Record>, Failure> {
         Ok(self.0.lock().mirror.last().cloned().into_iter().collect())
+    }
+
+    async fn first_records(&self, _: &Partition, offsets: Range<i64>) -> Result<Vec<Record>, Failure> {
+        Ok(self.0.lock().mirror.iter().filter(|record| offsets.contains(&record.offset)).take(2).cloned().collect())
+    }
+
+    fn tombstone_ttl(&self, _: &str) -> Option<Duration> {
+        self.0.lock().tombstone_ttl
+    }
+
+    async fn set_source_starts(&self, _: &str, starts: Vec<i64>) -> Result<(), Failure> {
+        self.0.lock().source_start = starts[0];
+        Ok(())
     }
 
     async fn copy(&self, _: &Partition, offsets: Range<i64>, records: Vec<Record>) -> Result<(), Failure> {
@@ -164,12 +201,32 @@ impl Fake {
         fake
     }
 
+    /// Returns a compacted source whose keys from `a` to `h` are already copied.
+    async fn compacted(tombstone_ttl: Duration) -> Self {
+        let fake = Self::default();
+        fake.0.lock().tombstone_ttl = Some(tombstone_ttl);
+        fake.0.lock().write("abcdefgh");
+        fake.expect(Phase::Running, "", 8).await;
+        assert_eq!(fake.0.lock().comparisons, 0);
+        fake
+    }
+
+    fn reader(&self) -> Arc<dyn LogReader> {
+        Arc::new(Reader { sides: Arc::clone(&self.0), position: Mutex::default() })
+    }
+
     /// Starts a copier, and cancels it after some minutes.
     async fn run(&self) -> Arc<State> {
         let sides = Arc::clone(&self.0);
+        let fake = self.clone();
         let copier = Copier {
             binding: Arc::new(binding()),
-            reader: Arc::new(self.clone()),
+            reader: self.reader(),
+            open_reader: Box::new(move || {
+                fake.0.lock().comparisons += 1;
+                Box::pin(std::future::ready(Ok(fake.reader())))
+            }),
+            comparisons: Comparisons::default(),
             mirrors: Arc::new(self.clone()),
             saved_value: Box::new(move |name: &str| {
                 Box::new(FakeValue { sides: Arc::clone(&sides), name: name.to_owned() }) as Box<dyn SavedValue>
@@ -178,7 +235,6 @@ impl Fake {
             metrics: Arc::default(),
         };
 
-        self.0.lock().position = None;
         assert!(runtime::timeout(Duration::from_secs(300), copier.run()).await.is_err());
         copier.state
     }
@@ -247,6 +303,7 @@ async fn offline_partition_and_deleted_offsets_are_reported() {
     fake.0.lock().keep(42..60);
     fake.0.lock().is_offline = false;
     fake.expect(Phase::Running, "deleted 12 offsets", 60).await;
+    assert_eq!(fake.0.lock().source_start, 42);
 }
 
 #[tokio::test(start_paused = true)]
@@ -270,4 +327,33 @@ async fn missed_offsets_are_saved_first_counted_once_and_kept_as_long_as_the_mir
     fake.0.lock().end = 0;
     fake.expect(Phase::Running, "", 60).await;
     assert_eq!(fake.run().await.missed_offsets(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn key_whose_tombstone_was_never_copied_is_found_among_many_that_were_overwritten() {
+    for (offset, key) in "ABCDEFGH".chars().enumerate() {
+        let fake = Fake::compacted(Duration::ZERO).await;
+        fake.0.lock().write(&format!("abcdefgh{key}"));
+
+        for _restart in 0..2 {
+            fake.expect(Phase::Waiting, &format!("deleted the key of the record at offset {offset},"), 17).await;
+        }
+        assert!(fake.run().await.progress().unwrap().pending_topics.is_empty());
+
+        fake.0.lock().mirror.clear();
+        fake.0.lock().end = 0;
+        fake.expect(Phase::Running, "", 17).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keys_are_compared_once_and_only_after_a_long_pause() {
+    for (tombstone_ttl, comparisons) in [(Duration::ZERO, 1), (Duration::from_secs(3600), 0)] {
+        let fake = Fake::compacted(tombstone_ttl).await;
+        fake.0.lock().write("abcabcdXe");
+
+        let progress = fake.run().await.progress().unwrap();
+        assert!(progress.stuck_topics.is_empty() && progress.pending_topics.is_empty(), "{progress:?}");
+        assert_eq!(fake.0.lock().comparisons, comparisons);
+    }
 }

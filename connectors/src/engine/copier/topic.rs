@@ -3,6 +3,7 @@
 use super::Copier;
 use super::missed::MissedOffsets;
 use super::partition::{PartitionCopy, START_OVER};
+use super::tombstones::Tombstones;
 use crate::Failure;
 use crate::mirror::{Partition, SourceTopic};
 use crate::runtime::Instant;
@@ -13,10 +14,12 @@ pub(super) struct TopicCopy {
     pub(super) mirror: String,
     pub(super) partitions: Vec<PartitionCopy>,
     pub(super) missed: MissedOffsets,
+    /// `None` unless the mirror is compacted.
+    tombstones: Option<Tombstones>,
     /// The id of the source topic, once it is known to be the saved one.
     source_id: String,
     /// Why no partition is copied.
-    problem: Option<String>,
+    problem: Option<Failure>,
 }
 
 impl TopicCopy {
@@ -25,25 +28,38 @@ impl TopicCopy {
             mirror,
             partitions: Vec::new(),
             missed: MissedOffsets::default(),
+            tombstones: None,
             source_id: String::new(),
             problem: None,
         }
     }
 
-    pub(super) fn problem(&self) -> Option<String> {
-        self.problem.clone().or_else(|| self.partitions.iter().find_map(PartitionCopy::problem))
+    /// Returns a problem that needs an operator, or else any other.
+    pub(super) fn problem(&self) -> Option<Failure> {
+        let of_partitions = self.partitions.iter().filter_map(PartitionCopy::problem);
+        let of_tombstones = self.tombstones.as_ref().and_then(|tombstones| tombstones.problem.clone());
+
+        self.problem.clone().or_else(|| of_partitions.chain(of_tombstones).min_by_key(|problem| !problem.is_setup()))
+    }
+
+    /// Returns whether the mirror may differ from its source for a reason that the binding itself works on.
+    pub(super) fn is_pending(&self) -> bool {
+        match self.problem() {
+            Some(problem) => !problem.is_setup(),
+            None => self.tombstones.as_ref().is_some_and(|tombstones| tombstones.is_pending(&self.partitions)),
+        }
     }
 
     /// Updates what is known about both sides, and stops all partitions if they do not match.
-    pub(super) async fn check(&mut self, copier: &Copier, source: Option<&SourceTopic>) {
+    pub(super) async fn check(&mut self, copier: &Copier, source: Option<&SourceTopic>, listed_at: Instant) {
         let problem = match source {
-            Some(source) => self.compare(copier, source).await.err().map(|failure| failure.one_line()),
-            None => Some("it was deleted from the source".to_owned()),
+            Some(source) => self.compare(copier, source, listed_at).await.err(),
+            None => Some(Failure::setup("it was deleted from the source")),
         };
 
-        if let Some(error) = &problem {
+        if let Some(error) = problem.as_ref().map(Failure::one_line) {
             self.partitions.iter_mut().for_each(PartitionCopy::stop);
-            if problem != self.problem {
+            if self.problem.as_ref().is_none_or(|before| before.one_line() != error) {
                 let binding = &*copier.binding.name;
                 tracing::warn!(binding, mirror = self.mirror, error, "cannot copy a topic; will retry");
             }
@@ -51,7 +67,7 @@ impl TopicCopy {
         self.problem = problem;
     }
 
-    async fn compare(&mut self, copier: &Copier, source: &SourceTopic) -> Result<(), Failure> {
+    async fn compare(&mut self, copier: &Copier, source: &SourceTopic, listed_at: Instant) -> Result<(), Failure> {
         if let Some(problem) = &source.problem {
             return Err(Failure::setup(problem));
         }
@@ -74,6 +90,23 @@ impl TopicCopy {
                 ends.len()
             )));
         }
+
+        let starts = self.partitions.iter().map(PartitionCopy::source_start).collect();
+        copier.mirrors.set_source_starts(&self.mirror, starts).await?;
+        self.check_tombstones(copier, listed_at).await
+    }
+
+    async fn check_tombstones(&mut self, copier: &Copier, listed_at: Instant) -> Result<(), Failure> {
+        let Some(ttl) = copier.mirrors.tombstone_ttl(&self.mirror) else {
+            self.tombstones = None;
+            return Ok(());
+        };
+
+        let tombstones = match &mut self.tombstones {
+            Some(tombstones) => tombstones,
+            unloaded => unloaded.insert(Tombstones::load(copier, &self.mirror, ttl).await?),
+        };
+        tombstones.update(copier, ttl, &mut self.partitions, listed_at).await;
         Ok(())
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::Worker;
 use crate::Failure;
-use crate::engine::copier::Copier;
+use crate::engine::copier::{Comparisons, Copier};
 use crate::saved_value::ValueKey;
 
 impl Worker {
@@ -15,7 +15,9 @@ impl Worker {
         let Some((log, mirrors)) = source.kind.about().log.zip(mirrors) else {
             return Err(Failure::permanent("`keep_offsets` needs a Kafka source and a target in this broker"));
         };
-        let reader = (log.open)(self.settings(&source.values, self.stored_event_targets())).await?;
+        let settings = self.settings(&source.values, self.stored_event_targets());
+        let open_reader = move || (log.open)(settings.clone());
+        let reader = open_reader().await?;
 
         let broker = self.run_broker();
         let binding = Arc::clone(&self.binding.name);
@@ -25,6 +27,8 @@ impl Worker {
         let copier = Copier {
             binding: Arc::clone(&self.binding),
             reader,
+            open_reader: Box::new(open_reader),
+            comparisons: Comparisons::default(),
             mirrors,
             saved_value: Box::new(saved_value),
             state: Arc::clone(&self.state),

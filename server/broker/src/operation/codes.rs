@@ -84,8 +84,9 @@ pub(super) const IN_ORDER: u8 = 53;
 pub(super) const COPY_RECORDS: u8 = 54;
 pub(super) const SKIP_SEQUENCES: u8 = 55;
 pub(super) const REWIND_CURSOR: u8 = 56;
+pub(super) const SET_SOURCE_STARTS: u8 = 57;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = REWIND_CURSOR;
+pub(super) const LAST_CODE: u8 = SET_SOURCE_STARTS;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {

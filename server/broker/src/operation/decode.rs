@@ -10,7 +10,8 @@ use super::codes::{
     IN_ORDER, INIT_TRANSACTIONS, LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR,
     MOVE_CURSOR_VERSION, MOVE_VERSION, OFFLOAD, OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
     RECORD_START, REJECT, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR,
-    REWIND_CURSOR, SET_GROUP, SET_QUOTA, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
+    REWIND_CURSOR, SET_GROUP, SET_QUOTA, SET_SOURCE_STARTS, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM,
+    TRIM_AFTER_SPLIT, latest_version,
 };
 use super::{
     Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, SetQuota, TransactionOperation,
@@ -184,7 +185,7 @@ impl Operation {
             },
             IN_ORDER => Self::InOrder { count: take_number_u16(&mut rest)? },
             REJECT => Self::Reject { count: take_number_u16(&mut rest)?.try_into().map_err(|_| DecodeError::Number)? },
-            APPEND..=SET_GROUP | TRIM_AFTER_SPLIT | COPY_RECORDS => {
+            APPEND..=SET_GROUP | TRIM_AFTER_SPLIT | COPY_RECORDS | SET_SOURCE_STARTS => {
                 KafkaOperation::decode(code, version, &mut rest)?.into()
             }
             ADD_PACK..=SPLIT_SPAN | BEGIN_UPLOAD..=FORGET_OBJECTS => PackOperation::decode(code, &mut rest)?.into(),

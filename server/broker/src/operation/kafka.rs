@@ -4,8 +4,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::codes::{
     APPEND, APPEND_VERSION, COPY_RECORDS, FORGET_PRODUCERS, MIRROR_TOPIC_VERSION, NEW_COORDINATOR, NEW_PRODUCER,
-    SET_CURSOR, SET_GROUP, SET_TOPIC, TRANSACTIONAL_APPEND_VERSION, TRANSACTIONAL_CURSOR_VERSION, TRIM_AFTER_SPLIT,
-    VERSION, WHOLE_APPEND_VERSION,
+    SET_CURSOR, SET_GROUP, SET_SOURCE_STARTS, SET_TOPIC, TRANSACTIONAL_APPEND_VERSION, TRANSACTIONAL_CURSOR_VERSION,
+    TRIM_AFTER_SPLIT, VERSION, WHOLE_APPEND_VERSION,
 };
 use super::{CopyRecords, OffsetSender, TransactionOperation};
 use crate::codec::{
@@ -26,6 +26,13 @@ pub enum KafkaOperation {
     Append(Append),
     /// Stores the records that follow it in a mirror. It needs level 8.
     CopyRecords(CopyRecords),
+    /// Records where the partitions of a mirror's source start. It needs level 9.
+    SetSourceStarts {
+        /// The topic's channel.
+        topic: ChannelId,
+        /// The first offset of each partition, by number.
+        starts: Vec<u64>,
+    },
     /// Issues a producer id.
     NewProducer {
         /// The lowest id to issue. The proposer's clock keeps ids unique when a restore sets the state back.
@@ -221,6 +228,10 @@ impl KafkaOperation {
                 }
             }
             Self::CopyRecords(copy) => copy.encode(out),
+            Self::SetSourceStarts { topic, starts } => {
+                put_head(SET_SOURCE_STARTS, &[topic.0, starts.len() as u64]);
+                starts.iter().for_each(|start| put_number(out, *start));
+            }
             Self::NewProducer { min } => put_head(NEW_PRODUCER, &[*min]),
             Self::ForgetProducers { before } => put_head(FORGET_PRODUCERS, &[*before]),
             Self::TrimAfterSplit { topic, upto } => put_head(TRIM_AFTER_SPLIT, &[topic.0, *upto]),
@@ -258,6 +269,9 @@ impl KafkaOperation {
         Ok(match code {
             APPEND => Self::Append(take_append(from, version)?),
             COPY_RECORDS => Self::CopyRecords(CopyRecords::decode(from)?),
+            SET_SOURCE_STARTS => {
+                Self::SetSourceStarts { topic: ChannelId(take_number(from)?), starts: take_starts(from)? }
+            }
             NEW_PRODUCER => Self::NewProducer { min: take_number(from)? },
             FORGET_PRODUCERS => Self::ForgetProducers { before: take_number(from)? },
             TRIM_AFTER_SPLIT => Self::TrimAfterSplit { topic: ChannelId(take_number(from)?), upto: take_number(from)? },
@@ -284,6 +298,14 @@ fn put_group(out: &mut BytesMut, group: &Group) {
 
 fn take_name(from: &mut Bytes) -> Result<Name, DecodeError> {
     Ok(Name::from_bytes(take_bytes(from)?)?)
+}
+
+fn take_starts(from: &mut Bytes) -> Result<Vec<u64>, DecodeError> {
+    let mut starts = Vec::new();
+    for _ in 0..take_count(from, MAX_PARTITIONS.into())? {
+        starts.push(take_number(from)?);
+    }
+    Ok(starts)
 }
 
 fn take_append(from: &mut Bytes, version: u8) -> Result<Append, DecodeError> {

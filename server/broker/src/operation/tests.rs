@@ -217,6 +217,7 @@ fn examples() -> Vec<Operation> {
         KafkaOperation::NewProducer { min: 1 << 50 }.into(),
         KafkaOperation::TrimAfterSplit { topic: ChannelId(5), upto: 9 }.into(),
         KafkaOperation::ForgetProducers { before: 7 }.into(),
+        KafkaOperation::SetSourceStarts { topic: ChannelId(5), starts: vec![0, 1 << 40] }.into(),
         KafkaOperation::Append(Append {
             topic: ChannelId(9),
             partition: 0,

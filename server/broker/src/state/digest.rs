@@ -2,8 +2,8 @@
 //! else.
 
 use super::State;
-use super::kafka::generations;
 use super::kafka::transactions::records as transactions;
+use super::kafka::{generations, sources};
 use super::records::Records;
 use super::snapshot::{outcome_as_numbers, totals_as_list};
 use super::{clock, first_sequences, packs, quotas};
@@ -51,6 +51,7 @@ pub(crate) fn digest(state: &State) -> u64 {
     add_records(&mut sum, packs::records::of_unused(&state.unused_objects));
     add_records(&mut sum, quotas::records(state));
     add_records(&mut sum, generations::records(state));
+    add_records(&mut sum, sources::records(state));
     state.keys.add_to(&mut sum);
     add_records(&mut sum, Records::of_producers(state));
     for (name, group) in state.groups().iter() {

@@ -15,8 +15,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::State;
 use super::expiries::ExpiryKey;
-use super::kafka::generations;
 use super::kafka::transactions::records as transactions;
+use super::kafka::{generations, sources};
 use super::records::Records;
 use super::referenced::ReferenceWalk;
 use super::restore::RestoreError;
@@ -297,6 +297,7 @@ impl SnapshotChunks {
                 self.origins();
                 self.documents();
                 self.records(generations::records(&self.state));
+                self.records(sources::records(&self.state));
                 self.records(quotas::records(&self.state));
                 self.records(clock::records(&self.state));
                 self.records(first_sequences::records(&self.state));

@@ -48,6 +48,33 @@ fn copy(broker: &mut Broker, head: CopyRecords) -> Outcome {
     broker.apply_all(&with_records(CopyRecords { topic, ..head })).0[0]
 }
 
+#[test]
+fn the_start_of_a_source_and_the_cutover_survive_a_restart_but_not_the_topic() {
+    let mut broker = with_mirror(2);
+    let id = id_of(&broker, "t").unwrap();
+    let report =
+        |broker: &mut Broker| broker.apply(KafkaOperation::SetSourceStarts { topic: id, starts: vec![3, 4, 5] }.into());
+    let source = |broker: &Broker, partition| broker.state.mirror_source(topic(broker), partition);
+    assert_eq!(report(&mut broker), MALFORMED);
+    assert_eq!(source(&broker, 0), None);
+
+    broker.apply(Operation::Raise { level: Feature::SourceStarts.level() });
+    assert_eq!(source(&broker, 0).unwrap().start, 0);
+    assert_eq!(report(&mut broker), Outcome::Recorded);
+    copy(&mut broker, head(0, 7, 2));
+    set_mirror(&mut broker, false);
+    restart(&mut broker);
+
+    assert_eq!(source(&broker, 0).unwrap().cutover.unwrap().end, 9);
+    assert_eq!(source(&broker, 1).unwrap().start, 4);
+    assert_eq!(source(&broker, 2), None);
+    assert_eq!(report(&mut broker), Outcome::Rejected(OperationError::NotMirror));
+
+    let deleted = topic(&broker).clone();
+    broker.apply(Operation::Delete { kind: Kind::EventsStore, channel: id });
+    assert_eq!(broker.state.mirror_source(&deleted, 0), None);
+}
+
 /// What a partition should hold.
 #[derive(Clone, Debug, Default, PartialEq)]
 struct Model {

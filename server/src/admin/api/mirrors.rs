@@ -3,15 +3,18 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use kubemq_api::{CopiedOffsets, DryRunQuery, Mirror, MirrorChange, MirrorOffsets, NewMirror, Page, PageQuery};
+use kubemq_api::{
+    CopiedOffsets, DryRunQuery, EndMirrorQuery, Mirror, MirrorChange, MirrorOffsets, NewMirror, Page, PageQuery,
+};
+use kubemq_broker::limits::FAILOVER_GAP;
 use kubemq_broker::{Channel, Kind, State};
 use kubemq_management::state::catch_up;
 use kubemq_node::kafka::KafkaSession;
 use kubemq_node::policy::access::Action;
 use kubemq_node::session::Unavailable;
-use kubemq_node::types::kafka::config::MIRROR;
+use kubemq_node::types::kafka::config::{self, MIRROR};
 use kubemq_node::types::kafka::{
-    CommittedOffset, ConfigChange, ConfigEntry, ErrorCode, KafkaError, Membership, NewTopic, TopicPartition,
+    CommittedOffset, ConfigChange, ConfigEntry, CopyBatch, ErrorCode, KafkaError, Membership, NewTopic, TopicPartition,
 };
 use serde::Deserialize;
 
@@ -24,6 +27,10 @@ use super::{Call, Problem};
 const CLIENT_ID: &str = "kubemq-migrate";
 /// The keys whose defaults depend on a node's settings, so that a mirror always sets them.
 const PINNED_KEYS: [&str; 3] = ["max.message.bytes", "retention.bytes", "retention.ms"];
+/// The keys for which a default in place of the source's value could delete records.
+const RETENTION_KEYS: [&str; 3] = ["cleanup.policy", "retention.bytes", "retention.ms"];
+/// The times for which Redpanda writes "never" as -1, where Kafka has the highest number.
+const OPTIONAL_TIMES: [&str; 3] = ["delete.retention.ms", "max.compaction.lag.ms", "segment.ms"];
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -85,6 +92,7 @@ async fn put_mirror(
     let kafka = authorize(&call, &topic, &[Action::Write])?;
     source.config.remove(MIRROR);
     source.defaults.remove(MIRROR);
+    translate(&mut source);
 
     let Some(mirror) = find(&call, &topic).await? else {
         let entries = Box::pin(create(&kafka, topic, &source, dry_run)).await.map_err(problem)?;
@@ -105,6 +113,17 @@ async fn put_mirror(
     Ok(Json(MirrorChange { change: change.to_owned(), warnings: differences(&source, &entries) }))
 }
 
+/// Replaces the values that other brokers spell differently than Apache Kafka.
+fn translate(source: &mut NewMirror) {
+    for (key, value) in source.config.iter_mut().chain(&mut source.defaults) {
+        match (key.as_str(), value.as_str()) {
+            (key, "-1") if OPTIONAL_TIMES.contains(&key) => *value = i64::MAX.to_string(),
+            ("compression.type", "none") => *value = "uncompressed".to_owned(),
+            _ => {}
+        }
+    }
+}
+
 /// Creates a mirror, and returns the configuration that is then in force.
 async fn create(
     kafka: &KafkaSession,
@@ -120,7 +139,10 @@ async fn create(
         let is_needed =
             |value: &&String| ours.has_effect && (**value != ours.value || PINNED_KEYS.contains(&ours.name));
         let inherited = source.defaults.get(ours.name).filter(is_needed);
-        if let Some(value) = source.config.get(ours.name).or(inherited) {
+        // A value that is left out becomes a warning.
+        if let Some(value) = source.config.get(ours.name).or(inherited)
+            && (config::is_valid(ours.name, value) || RETENTION_KEYS.contains(&ours.name))
+        {
             topic.config.push((ours.name.to_owned(), value.clone()));
         }
     }
@@ -157,17 +179,39 @@ fn differences(source: &NewMirror, entries: &[ConfigEntry]) -> Vec<String> {
     delete,
     path = "/mirrors/{topic}",
     tag = "mirrors",
-    params(MirrorPath),
+    params(MirrorPath, EndMirrorQuery),
     security(("token" = ["write"])),
     responses((status = OK, body = Mirror, description = "The mirror just before it ended.")),
 ))]
-async fn end_mirror(call: Call, Path(MirrorPath { topic }): Path<MirrorPath>) -> Result<Json<Mirror>, Problem> {
+async fn end_mirror(
+    call: Call,
+    Path(MirrorPath { topic }): Path<MirrorPath>,
+    Query(EndMirrorQuery { without_source }): Query<EndMirrorQuery>,
+) -> Result<Json<Mirror>, Problem> {
     let kafka = authorize(&call, &topic, &[Action::Write])?;
     let mirror = find(&call, &topic).await?.ok_or_else(no_mirror)?;
+    if without_source {
+        Box::pin(skip_lost_offsets(&kafka, &mirror)).await.map_err(problem)?;
+    }
 
     let changes = [(MIRROR.to_owned(), ConfigChange::Set("false".to_owned()))];
     Box::pin(kafka.admin().alter_topic_config(&topic, &changes, false)).await.map_err(problem)?;
     Ok(Json(mirror))
+}
+
+/// Leaves a gap at the end of each partition. A consumer that has read further at the source then misses no new record.
+async fn skip_lost_offsets(kafka: &KafkaSession, mirror: &Mirror) -> Result<(), KafkaError> {
+    let mut pending = Vec::new();
+    for (partition, end) in (0..).zip(&mirror.end_offsets) {
+        let to = TopicPartition { topic: mirror.topic.clone(), partition };
+        let next = end + FAILOVER_GAP.cast_signed();
+        pending.push(kafka.mirror().copy(CopyBatch { to, from: *end, records: Vec::new(), next, log_start: 0 }).await);
+    }
+
+    for gap in pending {
+        gap.await?;
+    }
+    Ok(())
 }
 
 /// Raises a group's offsets in a mirror. It lowers none, so a repeated request cannot rewind a group that has moved here.
@@ -247,7 +291,8 @@ fn describe(state: &State, topic: &Channel) -> Option<Mirror> {
     }
 
     let end_offsets = state.partitions(topic).map(|partition| partition.offsets().end.cast_signed()).collect();
-    Some(Mirror { topic: topic.name().to_string(), end_offsets })
+    let start_offsets = state.partitions(topic).map(|partition| partition.offsets().start.cast_signed()).collect();
+    Some(Mirror { topic: topic.name().to_string(), end_offsets, start_offsets })
 }
 
 fn no_mirror() -> Problem {

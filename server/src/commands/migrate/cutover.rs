@@ -57,7 +57,7 @@ pub(super) async fn run(migration: &Migration<'_>, scope: &Scope, options: Optio
     }
 
     let unfinished = |error: Failure| Failure::Failed(format!("the cutover is incomplete, so repeat it: {error}"));
-    let ended = Box::pin(end(migration, &mirrors)).await.map_err(unfinished)?;
+    let ended = Box::pin(end(migration, &mirrors, options.has_source)).await.map_err(unfinished)?;
     Box::pin(migration.bind(&remaining, &properties, false)).await.map_err(unfinished)?;
 
     let format = migration.broker.output();
@@ -65,8 +65,9 @@ pub(super) async fn run(migration: &Migration<'_>, scope: &Scope, options: Optio
         drained.check_still_idle(&mirrors).await?;
         offsets::print(&drained.groups, format)?;
     }
-    for mirror in &ended {
-        output::result(format, mirror, format_args!("topic {}: open to producers", mirror.topic))?;
+    for Mirror { topic, end_offsets, .. } in &ended {
+        let result = json!({"topic": topic, "endOffsets": end_offsets});
+        output::result(format, &result, format_args!("topic {topic}: open to producers"))?;
     }
     Ok(())
 }
@@ -113,6 +114,7 @@ async fn drain(
 
     let extents = source.extents(topics).await?;
     progress::check(topics, &extents, &migration.mirrors)?;
+    migration.reject_stuck(topics)?;
 
     let open = extents.iter().filter(|(_, partitions)| partitions.iter().any(|it| it.stable < it.end));
     let open: Names = open.map(|(topic, _)| topic.clone()).collect();
@@ -137,6 +139,7 @@ async fn drain(
     let after = source.groups(topics, &scope.groups).await?;
     let moving: Names = after.iter().filter(|it| !before.contains(it)).map(|it| it.group.name.clone()).collect();
     reject_any(&moving, "these groups still consume at the source:", group_advice)?;
+    offsets::check_unread(&after, &extents, &now.starts)?;
     let groups = Box::pin(offsets::copy(migration, &after, &copied)).await?;
 
     let written = changed(&extents, &source.extents(topics).await?);
@@ -160,10 +163,10 @@ async fn local_topics(migration: &Migration<'_>) -> Result<Names, Failure> {
     Ok(channels.into_iter().map(|channel| channel.name).collect())
 }
 
-async fn end(migration: &Migration<'_>, topics: &Names) -> Result<Vec<Mirror>, Failure> {
+async fn end(migration: &Migration<'_>, topics: &Names, has_source: bool) -> Result<Vec<Mirror>, Failure> {
     let mut ended = Vec::new();
     for topic in topics {
-        let path = format!("/api/v1/mirrors/{}", encode(topic));
+        let path = format!("/api/v1/mirrors/{}?withoutSource={}", encode(topic), !has_source);
         ended.push(migration.broker.send::<Mirror>(Method::DELETE, &path, &json!({})).await?);
     }
     Ok(ended)

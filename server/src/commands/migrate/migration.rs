@@ -27,8 +27,12 @@ pub(super) struct Migration<'a> {
     pub(super) name: &'a str,
     /// All mirrors of the cluster.
     pub(super) mirrors: Ends,
+    /// The first offsets of those mirrors.
+    pub(super) starts: Ends,
     /// The topics that their bindings cannot copy. Only a binding notices a source with other records.
     pub(super) stuck_topics: Names,
+    /// The topics that their bindings retry after a temporary error, or still compare with the source.
+    pub(super) pending_topics: Names,
     bindings: Vec<Binding>,
     other_bindings: Vec<Binding>,
 }
@@ -37,15 +41,17 @@ impl<'a> Migration<'a> {
     pub(super) async fn load(broker: &'a Management, name: &'a str) -> Result<Self, Failure> {
         // This request makes the node catch up, so the bindings are current too.
         let mirrors: Vec<Mirror> = broker.list("/api/v1/mirrors", usize::MAX).await?;
+        let starts = mirrors.iter().map(|mirror| (mirror.topic.clone(), mirror.start_offsets.clone())).collect();
         let mirrors = mirrors.into_iter().map(|mirror| (mirror.topic, mirror.end_offsets)).collect();
 
         let prefix = binding_prefix(name);
         let is_own = |binding: &Binding| binding.name.strip_prefix(&prefix).is_some_and(|it| it.parse::<u32>().is_ok());
         let all: Vec<Binding> = broker.list("/api/v1/bindings", usize::MAX).await?;
         let (bindings, other_bindings): (Vec<Binding>, _) = all.into_iter().partition(is_own);
-        let stuck_topics = bindings.iter().flat_map(stuck_topics_of).collect();
+        let stuck_topics = bindings.iter().flat_map(|it| listed_topics(it, &it.status.stuck_topics)).collect();
+        let pending_topics = bindings.iter().flat_map(|it| listed_topics(it, &it.status.pending_topics)).collect();
 
-        Ok(Self { broker, name, mirrors, stuck_topics, bindings, other_bindings })
+        Ok(Self { broker, name, mirrors, starts, stuck_topics, pending_topics, bindings, other_bindings })
     }
 
     pub(super) async fn reload(&self) -> Result<Self, Failure> {
@@ -99,6 +105,15 @@ impl<'a> Migration<'a> {
     /// Returns the topics whose bindings are not connected to the source, and so cannot tell whether they are stuck.
     pub(super) fn unchecked_topics(&self) -> Names {
         self.bindings.iter().filter(|binding| binding.status.lag.is_none()).flat_map(topics_of).collect()
+    }
+
+    /// Fails if one of the topics is stuck until an operator acts.
+    pub(super) fn reject_stuck(&self, topics: &Names) -> Result<(), Failure> {
+        let Some(topic) = self.stuck_topics.difference(&self.pending_topics).find(|it| topics.contains(*it)) else {
+            return Ok(());
+        };
+
+        Err(Failure::Failed([vec![format!("{topic} is stuck")], self.remarks()].concat().join("; ")))
     }
 
     pub(super) fn missed_offsets(&self) -> u64 {
@@ -181,9 +196,8 @@ fn topics_of(binding: &Binding) -> Names {
     }
 }
 
-/// A full list may leave out any of the binding's topics, so all of them then count as stuck.
-fn stuck_topics_of(binding: &Binding) -> Names {
-    let listed = &binding.status.stuck_topics;
+/// A full list may leave out any of the binding's topics, so it stands for all of them.
+fn listed_topics(binding: &Binding, listed: &[String]) -> Names {
     if listed.len() < MAX_STUCK_TOPICS { listed.iter().cloned().collect() } else { topics_of(binding) }
 }
 
@@ -219,10 +233,10 @@ mod tests {
         let mut binding = Binding { spec: spec(&Properties::new(), &topics), ..Binding::default() };
 
         binding.status.stuck_topics = topics.iter().take(MAX_STUCK_TOPICS).cloned().collect();
-        assert_eq!(stuck_topics_of(&binding), topics);
+        assert_eq!(listed_topics(&binding, &binding.status.stuck_topics), topics);
 
         binding.status.stuck_topics.pop();
-        assert_eq!(stuck_topics_of(&binding).len(), MAX_STUCK_TOPICS - 1);
+        assert_eq!(listed_topics(&binding, &binding.status.stuck_topics).len(), MAX_STUCK_TOPICS - 1);
     }
 
     #[test]

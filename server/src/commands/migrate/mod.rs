@@ -105,7 +105,8 @@ enum Step {
         /// For how long the source must get no records and no commits
         #[arg(long, value_name = "TIME", default_value = "10s", value_parser = flags::time(Duration::ZERO..=MAX_WAIT))]
         quiet_period: Duration,
-        /// Do not contact the source, because it is lost; records and offsets that were not copied stay missing
+        /// Do not contact the source, because it is lost; what was not copied stays missing, and new records
+        /// follow a gap in the offsets
         #[arg(long, conflicts_with = "quiet_period")]
         without_source: bool,
         /// Do not ask for confirmation, even on a terminal

@@ -3,6 +3,7 @@
 use kubemq_api::{CopiedOffsets, MirrorOffset, MirrorOffsets};
 use kubemq_cli::management::RequestError;
 use kubemq_cli::output::{self, Failure, Format};
+use kubemq_drivers::inspect::Commit;
 use serde::Serialize;
 
 use super::migration::{Ends, Migration};
@@ -40,6 +41,7 @@ pub(super) async fn run(migration: &Migration<'_>, scope: &Scope, includes_activ
         stuck = skip_stuck(migration, &consumed, &extents, &mut groups);
     } else {
         progress::check(&consumed, &extents, &migration.mirrors)?;
+        check_unread(&groups, &extents, &migration.starts)?;
     }
 
     // An offset beyond a mirror's end would reset its consumer. A standby takes what there is instead of waiting.
@@ -70,6 +72,34 @@ fn skip_stuck(migration: &Migration<'_>, topics: &Names, extents: &Extents, grou
         found.commits.retain(|topic, _| !stuck.contains(topic));
     }
     stuck
+}
+
+/// Fails if a mirror has deleted records that the source still has for a group.
+pub(super) fn check_unread(groups: &[SourceGroup], extents: &Extents, starts: &Ends) -> Result<(), Failure> {
+    let mut losses = Names::new();
+    for found in groups {
+        for (topic, commits) in &found.commits {
+            let Some((extents, starts)) = extents.get(topic).zip(starts.get(topic)) else { continue };
+            let is_deleted = |commit: &Commit| {
+                let index = commit.partition as usize;
+                let sides = extents.get(index).zip(starts.get(index));
+                sides.is_some_and(|(source, start)| *start > commit.offset.max(source.start))
+            };
+
+            if commits.iter().any(is_deleted) {
+                losses.insert(format!("{} in {topic}", found.group.name));
+            }
+        }
+    }
+
+    if losses.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!(
+        "the mirrors have deleted records that these groups have not read: {}; let them catch up at the source, delete \
+         the topics here and repeat `start`, or use --exclude-group",
+        listed(&losses)
+    )))
 }
 
 pub(super) fn active(groups: &[SourceGroup]) -> Names {

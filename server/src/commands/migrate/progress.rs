@@ -52,6 +52,9 @@ impl<'a> TopicStatus<'a> {
             self.state = "stuck";
             self.problem = Some("its binding cannot copy it".to_owned());
         }
+        if self.state == "caught up" && migration.pending_topics.contains(self.topic) {
+            self.state = "comparing keys";
+        }
         self
     }
 
@@ -156,6 +159,9 @@ pub(super) async fn wait_for_copy(
             if now.stuck_topics.contains(topic) {
                 return Some(format!("{topic} is stuck"));
             }
+            if now.pending_topics.contains(topic) {
+                return Some(format!("the keys of {topic} are being compared with the source"));
+            }
             if unchecked.contains(topic) {
                 return Some(format!("{topic} is not being copied"));
             }
@@ -172,22 +178,22 @@ pub(super) async fn wait_for_copy(
         (!behind.is_empty()).then(|| format!("the copy has a lag of {lag} in {}", listed(&behind)))
     };
 
-    wait(migration, timeout, &pending).await
+    let topics: Names = goals.keys().cloned().collect();
+    wait(migration, timeout, &|now| now.reject_stuck(&topics).map(|()| pending(now))).await
 }
 
+/// Names what there is to wait for, or fails if waiting would not help.
+type Pending<'a> = dyn Fn(&Migration<'_>) -> Result<Option<String>, Failure> + 'a;
+
 /// Polls the cluster, also through a failover, until `pending` names nothing to wait for. Returns the mirrors' ends.
-pub(super) async fn wait(
-    migration: &Migration<'_>,
-    timeout: Duration,
-    pending: &dyn Fn(&Migration<'_>) -> Option<String>,
-) -> Result<Ends, Failure> {
+pub(super) async fn wait(migration: &Migration<'_>, timeout: Duration, pending: &Pending<'_>) -> Result<Ends, Failure> {
     let clock = &migration.broker.runtime().clock;
     let deadline = clock.now() + timeout;
     let mut line = Progress::default();
 
     loop {
         let reason = match migration.reload().await {
-            Ok(now) => match pending(&now) {
+            Ok(now) => match pending(&now)? {
                 Some(reason) => [vec![reason], now.remarks()].concat().join("; "),
                 None => return Ok(now.mirrors),
             },

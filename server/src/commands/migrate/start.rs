@@ -73,7 +73,7 @@ pub(super) async fn start(migration: &Migration<'_>, scope: &Scope, is_confirmed
     Box::pin(migration.bind(&bound, &source.properties, false)).await?;
     let pending = |now: &Migration<'_>| {
         let is_running = now.unchecked_topics().is_empty() && now.stuck_topics.is_disjoint(&added);
-        (!is_running).then(|| "the copy is set up, but does not run".to_owned())
+        Ok::<_, Failure>((!is_running).then(|| "the copy is set up, but does not run".to_owned()))
     };
     progress::wait(migration, scope.timeout.min(START_TIMEOUT), &pending).await?;
 

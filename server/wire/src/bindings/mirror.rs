@@ -60,6 +60,11 @@ impl NodeMirrors {
         }
     }
 
+    /// Returns the mirror's first offset, or `end` if that is lower.
+    async fn start(&self, partition: &Partition, end: i64) -> Result<i64, Failure> {
+        Ok(self.fetch(partition, end).await?.map_or(end, |fetched| fetched.log_start_offset))
+    }
+
     async fn last_within(&self, partition: &Partition, mut offsets: Range<i64>) -> Result<Vec<Record>, Failure> {
         let mut last = Vec::new();
 
@@ -84,7 +89,7 @@ impl Mirrors for NodeMirrors {
     }
 
     async fn last_records(&self, partition: &Partition, end: i64) -> Result<Vec<Record>, Failure> {
-        let start = self.fetch(partition, end).await?.map_or(end, |fetched| fetched.log_start_offset);
+        let start = self.start(partition, end).await?;
 
         for distance in SEARCH_DISTANCES {
             let records = self.last_within(partition, start.max(end - distance)..end).await?;
@@ -93,6 +98,37 @@ impl Mirrors for NodeMirrors {
             }
         }
         Ok(Vec::new())
+    }
+
+    async fn first_records(&self, partition: &Partition, mut offsets: Range<i64>) -> Result<Vec<Record>, Failure> {
+        while !offsets.is_empty() {
+            let next = match self.fetch(partition, offsets.start).await? {
+                Some(mut fetched) => {
+                    fetched.records.retain(|record| offsets.contains(&record.offset));
+                    if !fetched.records.is_empty() {
+                        return Ok(fetched.records);
+                    }
+                    fetched.next_offset
+                }
+                None => self.start(partition, offsets.end).await?,
+            };
+
+            if next <= offsets.start {
+                return Err(Failure::unavailable("the mirror's records cannot be read yet"));
+            }
+            offsets.start = next;
+        }
+        Ok(Vec::new())
+    }
+
+    fn tombstone_ttl(&self, topic: &str) -> Option<Duration> {
+        self.writer.mirror().tombstone_ttl(topic)
+    }
+
+    async fn set_source_starts(&self, topic: &str, starts: Vec<i64>) -> Result<(), Failure> {
+        let starts = starts.into_iter().map(|start| start.max(0).unsigned_abs()).collect();
+
+        self.writer.mirror().set_source_starts(topic, starts).await.map_err(|error| failure(topic, &error))
     }
 
     async fn copy(&self, partition: &Partition, offsets: Range<i64>, records: Vec<Record>) -> Result<(), Failure> {
@@ -119,6 +155,9 @@ fn failure(topic: &str, error: &KafkaError) -> Failure {
             "`{topic}` is not a mirror here; after a cutover remove it from the binding, otherwise create it with \
              `kubemq.mirror=true`"
         )),
+        ErrorCode::MessageTooLarge | ErrorCode::TopicAuthorizationFailed => {
+            Failure::setup(format_args!("cannot copy to the mirror `{topic}`: {}", error.message))
+        }
         _ => Failure::unavailable(format_args!("cannot copy to the mirror `{topic}`: {}", error.message)),
     }
 }

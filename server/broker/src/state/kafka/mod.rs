@@ -7,6 +7,7 @@ pub(crate) mod generations;
 mod mirror;
 pub(crate) mod partition;
 pub(crate) mod records;
+pub(crate) mod sources;
 pub(crate) mod split;
 mod topics;
 pub(crate) mod transactions;
@@ -14,6 +15,7 @@ pub(crate) mod transactions;
 use bytes::Bytes;
 
 use self::generations::Generations;
+use self::sources::MirrorSources;
 use super::{ApplyContext, State};
 use crate::effect::{OperationError, Outcome};
 use crate::groups::Groups;
@@ -30,6 +32,7 @@ pub(crate) struct KafkaState {
     pub(crate) groups: Groups,
     pub(crate) transactions: Transactions,
     pub(crate) generations: Generations,
+    pub(crate) sources: MirrorSources,
     /// False if no channel has a [`TopicState`](crate::topic::TopicState), which saves each native event a lookup.
     pub(crate) may_have_topics: bool,
     /// False if no topic is a mirror, which saves another.
@@ -78,6 +81,7 @@ impl State {
         match operation {
             KafkaOperation::Append(append) => self.append(at, append, followers, context),
             KafkaOperation::CopyRecords(copy) => self.copy_records(at, copy, followers, context),
+            KafkaOperation::SetSourceStarts { topic, starts } => self.set_source_starts(topic, &starts),
             KafkaOperation::NewProducer { min } => Ok(Outcome::ProducerId { id: self.kafka.producers.new_id(min) }),
             KafkaOperation::ForgetProducers { before } => {
                 self.kafka.producers.forget_unused(before);

@@ -85,6 +85,7 @@ impl State {
         if let Some(is_mirror) = change.mirror {
             self.kafka.may_have_topics = true;
             self.kafka.may_have_mirrors |= is_mirror;
+            self.record_mirror_change(topic, is_mirror, context.time);
             self.update_channel(topic, |topic| {
                 // A mirror takes its offsets from its source, whatever an earlier channel of this name has assigned.
                 if is_mirror && change.id.is_none() {
@@ -156,6 +157,7 @@ impl State {
         }
         self.documents.set_partition_count(topic.name(), None);
         self.kafka.producers.forget_topic(topic.id());
+        self.kafka.sources.forget_topic(topic.id());
         self.end_generation(topic);
 
         let document = document_name(topic.name());

@@ -24,6 +24,7 @@ use crate::state::clock::{self, CLOCK_CHANGES};
 use crate::state::first_sequences::{self, KEPT_SEQUENCES, SEQUENCE_FLOOR};
 use crate::state::kafka::generations::{self, GENERATION_STARTS};
 use crate::state::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC};
+use crate::state::kafka::sources::{self, MIRROR_SOURCES};
 use crate::state::kafka::transactions::records::{self as transactions, ENDINGS, OFFSETS, OWN_START, PENDING_OFFSETS};
 use crate::state::memory::ChannelMemory;
 use crate::state::packs::records::{self as packs, OFFLOADED_PACKS, PACKED, PACKS, RETIRED_OBJECTS, UPLOADS};
@@ -161,6 +162,7 @@ impl PartialState {
                 transactions::read_of_channel(tag, record, self.channel()?).ok_or(RestoreError::Record(tag))
             }
             GENERATION_STARTS => generations::read(record, &mut self.state).ok_or(RestoreError::Record(tag)),
+            MIRROR_SOURCES => sources::read(record, &mut self.state).ok_or(RestoreError::Record(tag)),
             ENDINGS..=OFFSETS => self.transactions.read(tag, record, &mut self.state).ok_or(RestoreError::Record(tag)),
             other => Err(RestoreError::Record(other)),
         }

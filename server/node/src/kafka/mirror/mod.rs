@@ -8,14 +8,15 @@ mod encode;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::limits::{MAX_BATCH_RECORDS, MAX_COPIED_OFFSET};
-use kubemq_broker::{Channel, CopyRecords, Kind, Name, OperationError, Outcome, State};
+use kubemq_broker::{Channel, CopyRecords, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, State};
 
 use self::encode::{Encoded, Encoder};
 use super::produce::{MAX_STORED_BATCH_BYTES, count_rejected, no_space};
-use super::{KafkaSession, locate, rejected, signed, unknown_partition};
+use super::{KafkaSession, accepted, locate, rejected, signed, unknown_partition};
 use crate::policy::access::Action;
 use crate::replication::outbox::LeaderScope;
 use crate::session::client_limits::Sent;
@@ -63,6 +64,32 @@ impl KafkaMirror<'_> {
             let partitions = state.partitions(find_mirror(state, topic)?);
             Ok(partitions.map(|partition| signed(partition.offsets().end)).collect())
         })
+    }
+
+    /// Returns the `delete.retention.ms` of a topic, if it is compacted.
+    #[must_use]
+    pub fn tombstone_ttl(self, topic: &str) -> Option<Duration> {
+        self.kafka.config(topic).tombstone_ttl()
+    }
+
+    /// Records the first offset of each of the source's partitions. Retention removes only the records before those.
+    ///
+    /// # Errors
+    ///
+    /// As [`KafkaMirror::ends`].
+    pub async fn set_source_starts(self, topic: &str, starts: Vec<u64>) -> KafkaResult<()> {
+        self.kafka.check(topic, Action::Send)?;
+        let changed = self.kafka.read(|state| {
+            let mirror = find_mirror(state, topic)?;
+            let has_moved = |(number, start): (u16, &u64)| {
+                state.mirror_source(mirror, number).is_some_and(|source| source.start != *start)
+            };
+            KafkaResult::Ok((0..mirror.partition_count()).zip(&starts).any(has_moved).then_some(mirror.id()))
+        })?;
+        let Some(topic) = changed else { return Ok(()) };
+
+        let operation = Operation::from(KafkaOperation::SetSourceStarts { topic, starts });
+        accepted(self.kafka.commit(vec![operation.to_bytes()], ErrorCode::RequestTimedOut).await?).map(drop)
     }
 
     /// Queues a batch after those of earlier calls, once the outbox has capacity.

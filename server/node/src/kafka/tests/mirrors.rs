@@ -79,12 +79,59 @@ async fn readers_find_the_offsets_of_the_source_before_and_after_packing() {
         assert!(fixture.copied_from(2 * FAR + 7).await == records[107..]);
 
         let later = fixture.node.replica().time().0 + 2 * MAX_AGE_NANOS;
+        fixture.kafka.mirror().set_source_starts("t", vec![end.unsigned_abs()]).await.unwrap();
         assert_eq!(fixture.enforce_retention_at(later, &mut Known::default()).await, 0);
         assert_eq!(fixture.find(0, OffsetQuery::Earliest).await.offset, end);
         assert_eq!(fixture.copy(copies(0, &records, end)).await, Ok(end));
         assert_eq!(fixture.topic(Channel::waiting), 0, "expired records are not copied again");
         fixture.node.stop().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_limit_removes_what_the_source_has_or_what_a_group_had_not_read_at_the_cutover() {
+    for (partitions, limit) in
+        [(1, MAX_AGE), (2, MAX_AGE), (1, ("retention.bytes", "1")), (2, ("retention.bytes", "1"))]
+    {
+        let fixture = Fixture::with(options(), partitions, &[MIRRORED, limit]).await;
+        for offset in (0..40).step_by(10) {
+            let record = |offset| Record { offset, ..keyed("k", vec![0; 30_000]) };
+            let records: Vec<Record> = (offset..offset + 10).map(record).collect();
+            fixture.copy(copies(offset, &records, offset + 10)).await.unwrap();
+            fixture.pack().await;
+        }
+        let start_after = async |nanos: u64| {
+            fixture.enforce_retention_at(fixture.node.replica().time().0 + nanos, &mut Known::default()).await;
+            fixture.find(0, OffsetQuery::Earliest).await.offset
+        };
+        assert_eq!(start_after(2 * MAX_AGE_NANOS).await, 0, "{partitions} {limit:?}");
+
+        fixture.kafka.mirror().set_source_starts("t", vec![5]).await.unwrap();
+        assert_eq!(start_after(2 * MAX_AGE_NANOS).await, 5, "{partitions} {limit:?}");
+
+        fixture.commit(&outside("g"), 0, 8).await.unwrap();
+        fixture.set_mirror("false").await.unwrap();
+        assert_eq!(start_after(2 * MAX_AGE_NANOS).await, 8, "{partitions} {limit:?}");
+        assert_eq!(fixture.copied_from(8).await.len(), 32);
+
+        assert!(start_after(100 * MAX_AGE_NANOS).await > 8, "`segment.ms` has passed");
+        fixture.node.stop().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unread_copies_stay_only_until_the_partition_has_grown_by_a_segment() {
+    let fixture = Fixture::with(options(), 1, &[MIRRORED, MAX_AGE, ("segment.bytes", "1000")]).await;
+    fixture.copy(copies(0, &records_at(0..10), 10)).await.unwrap();
+    fixture.commit(&outside("g"), 0, 0).await.unwrap();
+    fixture.set_mirror("false").await.unwrap();
+
+    let later = fixture.node.replica().time().0 + 2 * MAX_AGE_NANOS;
+    assert_eq!(fixture.enforce_retention_at(later, &mut Known::default()).await, 10);
+
+    fixture.produce(batch(0, &[&"x".repeat(1000)])).await.unwrap();
+    assert_eq!(fixture.enforce_retention_at(later, &mut Known::default()).await, 0);
+    fixture.node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,7 +7,8 @@
 //! | Count and size, from rules and the store | the topic's channel, which the partitions follow | it does not fit beside the newer events |
 //! | `retention.bytes` | each partition; the topic's channel gets the sum | the packed events after its span reach the limit |
 //!
-//! The topic's channel also drops the events before the oldest one that a partition holds.
+//! The topic's channel also drops the events before the oldest one that a partition holds. No limit removes the
+//! [copies](super::copies) that a mirror's source still has.
 //!
 //! Its trims always end at an event, never in the gap after it that compaction or an abort has left. A consumer whose offset
 //! is in that gap has missed nothing, and would be reset if the start passed it. And a trim that touches the channel of
@@ -89,6 +90,7 @@ pub(super) fn decide(topic: &TopicView, answers: &Answers) -> Result<Decision, B
     decider.limit_partitions();
     decider.limit_age();
     decider.drop_unheld();
+    decider.keep_copies();
 
     let decision = if decider.open.is_empty() { decider.end_at_events() } else { Decision::default() };
     if decider.open.is_empty() { Ok(decision) } else { Err(decider.open) }
@@ -342,6 +344,12 @@ impl Decider<'_> {
         self.cut(own.id, first_kept.unwrap_or(0).saturating_sub(1));
     }
 
+    fn keep_copies(&mut self) {
+        for (channel, upto) in &mut self.cuts.trims {
+            *upto = (*upto).min(self.topic.copy_bounds.get(channel).copied().unwrap_or(u64::MAX));
+        }
+    }
+
     /// Moves each cut back to the last event that it removes, and leaves out those that remove none.
     fn end_at_events(&mut self) -> Decision {
         let TopicView { own, split, .. } = self.topic;
@@ -413,6 +421,7 @@ mod tests {
             expired_before: None,
             room: None,
             partition_limit: None,
+            copy_bounds: BTreeMap::new(),
         }
     }
 

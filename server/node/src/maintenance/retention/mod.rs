@@ -1,6 +1,6 @@
 //! Retention of stored events by age, count and size, with defaults and per-channel rules, and retention of subscriber
 //! offsets and producer states. See `idle` for the channels themselves, `holders` for the events that the default age
-//! spares, and `shared` for members whose settings differ.
+//! spares, `copies` for those that a mirror keeps, and `shared` for members whose settings differ.
 //!
 //! Every ten seconds, the leader takes a view of each topic. One pure function makes the decision what to trim. Where
 //! the view has no exact figure, it asks for a lookup in the index or the log.
@@ -8,6 +8,7 @@
 //! Of offloaded events, only the blocks at a cut are downloaded. If the bucket fails or is slow, the topic is cut between
 //! blocks instead, which its directories suffice for.
 
+mod copies;
 mod decision;
 mod holders;
 mod lookup;
@@ -246,11 +247,13 @@ fn gap_trims(state: &State, retention: &MemberSettings, now: u64) -> Vec<Bytes> 
         let (config, _) = TopicConfig::read(state.documents(), topic.name());
         let Some(age) = retention.topic_limits(topic.name(), &config).age else { continue };
         let holders = holders(state, topic, retention, &config, now);
+        let copy_bounds = copies::last_removable(state, topic, &config, now);
 
         for channel in channels().filter(|channel| channel.is_expired_gap(time_before(now, age))) {
             // A Kafka consumer whose offset is below the start is reset, and may then skip new records.
             let held = holders.and_then(|holders| holders.last_removable(channel));
             let upto = held.unwrap_or(channel.next_sequence() - 1);
+            let upto = copy_bounds.get(&channel.id()).map_or(upto, |bound| upto.min(*bound));
             if upto >= channel.start() {
                 trims.push(Operation::Trim { channel: channel.id(), upto }.to_bytes());
             }
@@ -296,7 +299,9 @@ fn view_topics(state: &State, retention: &MemberSettings, now: u64) -> Vec<Topic
         let (config, _) = TopicConfig::read(state.documents(), topic.name());
         let limits = retention.topic_limits(topic.name(), &config);
         let holders = holders(state, topic, retention, &config, now);
-        TopicView::new(state, topic, limits, holders, config.max_partition_bytes().flatten(), now)
+        let view = TopicView::new(state, topic, limits, holders, config.max_partition_bytes().flatten(), now)?;
+
+        Some(TopicView { copy_bounds: copies::last_removable(state, topic, &config, now), ..view })
     });
     let audit_trail = state.audit_trail().and_then(|trail| TopicView::new(state, trail, AUDIT_LIMITS, None, None, now));
 

@@ -1,5 +1,6 @@
 //! What retention needs to know about a topic, copied from the state. A native channel is a topic with one partition.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use kubemq_broker::{Channel, ChannelId, Feature, Piece, State};
@@ -82,6 +83,8 @@ pub(super) struct TopicView {
     pub(super) room: Option<Room>,
     /// `retention.bytes`, if a partition may have reached it.
     pub(super) partition_limit: Option<PartitionLimit>,
+    /// The last sequence that any limit may remove, for each channel with [copies](super::copies) that must stay.
+    pub(super) copy_bounds: BTreeMap<ChannelId, u64>,
 }
 
 impl TopicView {
@@ -132,6 +135,7 @@ impl TopicView {
             expired_before: limits.age.map(|age| time_before(now, age)),
             room,
             partition_limit,
+            copy_bounds: BTreeMap::new(),
         })
     }
 

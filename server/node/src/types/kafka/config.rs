@@ -158,6 +158,12 @@ fn has_effect(key: &str, is_offloading: bool) -> bool {
     EFFECTIVE_KEYS.contains(&key) || (is_offloading && key == LOCAL_RETENTION_MS)
 }
 
+/// Returns whether a topic can have this key with this value.
+#[must_use]
+pub fn is_valid(name: &str, value: &str) -> bool {
+    TopicConfig::default().change(name, &ConfigChange::Set(value.to_owned())).is_ok()
+}
+
 fn items(list: &str) -> impl Iterator<Item = &str> {
     list.split(',').map(str::trim).filter(|item| !item.is_empty())
 }
@@ -323,9 +329,22 @@ impl TopicConfig {
             max_lag: duration(MAX_COMPACTION_LAG_MS),
             min_dirty_ratio: self.number(MIN_DIRTY_RATIO),
             tombstone_ttl: duration(DELETE_RETENTION_MS),
-            active_age: duration(SEGMENT_MS),
-            active_bytes: self.number(SEGMENT_BYTES),
+            active_age: self.segment_age(),
+            active_bytes: self.segment_bytes(),
         }
+    }
+
+    pub(crate) fn segment_age(&self) -> Duration {
+        Duration::from_millis(self.number(SEGMENT_MS))
+    }
+
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.number(SEGMENT_BYTES)
+    }
+
+    /// Returns for how long a tombstone stays, if the topic is compacted.
+    pub(crate) fn tombstone_ttl(&self) -> Option<Duration> {
+        self.asks_for_compaction().then(|| Duration::from_millis(self.number(DELETE_RETENTION_MS)))
     }
 
     /// Returns the value of a numeric key, or its default.
