@@ -16,8 +16,8 @@ use parking_lot::Mutex;
 use crate::elections::contact::{FollowerContact, is_quorum};
 use crate::network::heartbeat::DiskReport;
 
-/// For how long after a member lacked space it is no successor for the sake of sends. Each node reclaims at its own times,
-/// so equal disks near their limit take turns at having space.
+/// For how long after a member lacked space it is no successor for the sake of sends, unless it has ample space now. Each
+/// node reclaims at its own times, so equal disks near their limit take turns at having space.
 const SHORTAGE_COOLDOWN: Duration = Duration::from_secs(30);
 
 /// What the batcher asks before it proposes an entry. Sizes are those of [`Log::append_bytes`].
@@ -102,7 +102,7 @@ impl Admission {
     }
 
     /// Returns the other voters that would take an entry of this size, if they are a quorum. For sends they must have
-    /// had space to spare for a while, or leadership would keep moving between equal disks.
+    /// ample space, or have had some to spare for a while. Otherwise leadership would keep moving between equal disks.
     pub(crate) fn successors(&self, bytes: u64, has_sends: bool) -> Vec<u64> {
         let needed = if has_sends { self.cost(bytes) + self.spare_capacity() } else { 0 };
         let state = self.state.lock();
@@ -111,7 +111,10 @@ impl Admission {
         let has_space = |member: &MemberSpace| !member.report.is_full && member.remaining >= needed;
         let was_short = |id: u64| state.last_shortages.get(&id).is_some_and(|at| now.since(*at) < SHORTAGE_COOLDOWN);
         let qualifies = |id: u64| {
-            id != self.node && !(has_sends && was_short(id)) && self.current(&state, id, now).is_some_and(has_space)
+            let Some(member) = self.current(&state, id, now) else { return false };
+            let is_cooling_down = has_sends && was_short(id) && member.remaining < self.ample_capacity();
+
+            id != self.node && has_space(member) && !is_cooling_down
         };
 
         self.contact.with_voters(|voters| {
@@ -139,6 +142,11 @@ impl Admission {
     /// Returns the capacity of a disk with an eighth of the reserve to spare. A capacity includes half of the reserve.
     fn spare_capacity(&self) -> u64 {
         self.log.reserve_bytes() / 8 * 5
+    }
+
+    /// Returns the capacity of a disk with twice the reserve to spare.
+    fn ample_capacity(&self) -> u64 {
+        self.log.reserve_bytes() / 2 * 5
     }
 
     fn current<'a>(&self, state: &'a AdmissionState, id: u64, now: Instant) -> Option<&'a MemberSpace> {
@@ -272,5 +280,12 @@ mod tests {
 
         assert!(admission.successors(1000, true).is_empty());
         assert_eq!(admission.successors(1000, false), [2, 3], "settlements must not wait");
+    }
+
+    #[tokio::test]
+    async fn disks_that_were_freed_far_beyond_their_reserve_take_over_at_once() {
+        let admission = leader(4 * MIB, &[(2, 0), (3, 0), (2, 40 * MIB), (3, 40 * MIB)]).await;
+
+        assert_eq!(admission.successors(1000, true), [2, 3]);
     }
 }
