@@ -99,6 +99,11 @@ bucket:
   # The address of a compatible store, and the region in S3.
   endpoint: ""
   region: ""
+  # Whether the store needs the bucket's name in the host name, and the KMS key that a bucket's policy requires.
+  virtualHosted: false
+  kmsKey: ""
+  # The path of a private CA's certificate, in `extraVolumeMounts`.
+  caFile: ""
   # A Secret whose entries `key` and `secret` are the settings bucket.key and bucket.secret.
   secretName: ""
   # Whether to use the identity of the machine, or of `pod.serviceAccountName`, instead of `secret`.
@@ -141,6 +146,9 @@ recovery:
   file: ""
   backup: ""
   node: 0
+  # The Job has the nodes' labels, annotations, variables and volumes. These annotations replace theirs, for example to
+  # keep out the sidecar of a service mesh, with which the Job would never end.
+  podAnnotations: {}
 
 # The Service type of each interface: ClusterIP, NodePort or LoadBalancer. The last two need authentication: `users`,
 # `tokens`, `tls.clientCertificates` or `config.authentication`.

@@ -1,4 +1,5 @@
-{{- /* The variables and files from which a node reads its settings. The check before a change gets the same ones. */}}
+{{- /* The variables and files from which a node reads its settings. The check before a change and the recovery Job get
+     the same ones. */}}
 
 {{- define "kubemq.environment" -}}
 {{- $name := include "kubemq.name" . }}
@@ -103,7 +104,6 @@ env:
 {{ .Values.users.adminSecretName | default (print (include "kubemq.name" .) "-admin") }}
 {{- end }}
 
-{{- /* The variables of the bucket, which the recovery Job needs too. */}}
 {{- define "kubemq.bucket" -}}
 {{- with .Values.bucket }}
 {{- if and (not .url) (or .backupInterval .offloadAfter) }}
@@ -111,6 +111,7 @@ env:
 {{- end }}
 {{- $variables := dict "KUBEMQ_BUCKET_URL" .url "KUBEMQ_BUCKET_ENDPOINT" .endpoint "KUBEMQ_BUCKET_REGION" .region
   "KUBEMQ_BUCKET_USE_ROLE" .useRole "KUBEMQ_BACKUP_INTERVAL" .backupInterval "KUBEMQ_BACKUP_KEEP" (int .backupKeep)
+  "KUBEMQ_BUCKET_VIRTUAL_HOSTED" .virtualHosted "KUBEMQ_BUCKET_CA_FILE" .caFile "KUBEMQ_BUCKET_KMS_KEY" .kmsKey
   "STORE_OFFLOAD_AFTER" .offloadAfter }}
 {{- range $name, $value := $variables }}
 {{- if $value }}

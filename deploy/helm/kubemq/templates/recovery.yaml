@@ -50,7 +50,10 @@ spec:
   template:
     metadata:
       # Not the nodes' label, which the Services select.
-      labels: {app: {{ $name }}-recovery}
+      labels: {{- merge (dict "app" (print $name "-recovery")) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
+      {{- with merge (dict) ($recovery.podAnnotations | default dict) (.Values.podAnnotations | default dict) }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
     spec:
       restartPolicy: Never
       {{- include "kubemq.pod" . | nindent 6 }}
@@ -64,7 +67,7 @@ spec:
           {{- else if $isFromBucket }}
           args: [backup, restore, {{ quote $url }}, {{ with $recovery.backup }}--id, {{ quote . }}, {{ end }}--data=/kubemq/store]
           {{- else if $isRestore }}
-          args: [backup, restore, {{ print "/backups/" $recovery.file | quote }}, --data=/kubemq/store]
+          args: [backup, restore, {{ print "/kubemq-backups/" $recovery.file | quote }}, --data=/kubemq/store]
           {{- else if eq $recovery.action "recover" }}
           args: [cluster, recover, --data=/kubemq/store, --yes]
           {{- else }}
@@ -73,26 +76,28 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           {{- include "kubemq.containerSecurity" . | nindent 10 }}
-          env:
-            - {name: TMPDIR, value: /tmp}
-            {{- with include "kubemq.bucket" . | trim }}{{ nindent 12 . }}{{ end }}
+          {{- /* The nodes' access to the bucket may be in any of their variables and files. */}}
+          {{- $environment := include "kubemq.environment" . | fromYaml }}
+          {{- range $environment.env }}
+            {{- if eq .name "TMPDIR" }}{{ $_ := set . "value" "/kubemq-scratch" }}{{ end }}
+          {{- end }}
+          {{- toYaml $environment | nindent 10 }}
           volumeMounts:
-            - {name: store, mountPath: /kubemq/store}
-            - {name: scratch, mountPath: /tmp}
-            {{- if and (hasPrefix "file:" $url) .Values.extraVolumeMounts }}
-            {{- toYaml .Values.extraVolumeMounts | nindent 12 }}
-            {{- end }}
+            - {name: {{ $name }}-vol, mountPath: /kubemq/store}
+            - {name: recovery-scratch, mountPath: /kubemq-scratch}
+            {{- with include "kubemq.mounts" . | trim }}{{ nindent 12 . }}{{ end }}
             {{- if $isFromClaim }}
-            - {name: backups, mountPath: /backups, readOnly: true}
+            - {name: recovery-backups, mountPath: /kubemq-backups, readOnly: true}
             {{- end }}
       volumes:
-        - {name: store, persistentVolumeClaim: {claimName: {{ $claim }}}}
-        - {name: scratch, emptyDir: {}}
-        {{- if and (hasPrefix "file:" $url) .Values.extraVolumes }}
-        {{- toYaml .Values.extraVolumes | nindent 8 }}
+        - {name: {{ $name }}-vol, persistentVolumeClaim: {claimName: {{ $claim }}}}
+        - {name: recovery-scratch, emptyDir: {}}
+        {{- with include "kubemq.volumes" (list . (print $name "-config")) | trim }}{{ nindent 8 . }}{{ end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
         {{- end }}
         {{- if $isFromClaim }}
-        - {name: backups, persistentVolumeClaim: {claimName: {{ .Values.backup.claimName }}, readOnly: true}}
+        - {name: recovery-backups, persistentVolumeClaim: {claimName: {{ .Values.backup.claimName }}, readOnly: true}}
         {{- end }}
 {{- end }}
 {{- if has $recovery.action (list "restore" "recover") }}
