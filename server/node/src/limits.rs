@@ -46,7 +46,7 @@ pub mod followers {
 pub mod packs {
     pub use crate::maintenance::packing::{
         MAX_COMPACTION_KEYS, MAX_OBJECT_BYTES, MAX_UNUSED_OBJECTS, MIN_OBJECT_BYTES, MIN_PACK_BYTES,
-        MIN_PACKED_RETENTION, SWEEP_WINDOW_BYTES, UPLOAD_TIMEOUT,
+        MIN_PACKED_RETENTION, SMALL_OBJECT_BYTES, SWEEP_WINDOW_BYTES, UPLOAD_TIMEOUT,
     };
     pub use crate::packs::{MAX_BLOCK_BYTES, MAX_COMPRESSED_BYTES, MAX_PACK_BYTES};
     pub use crate::replication::reads::chunks::{

@@ -3,7 +3,8 @@
 use kubemq_tests::http::http_get;
 use kubemq_tests::{Options, Server};
 
-const BUFFERS: [&str; 7] = ["tail_cache", "ingest", "answers", "subscribers", "query_cache", "index", "key"];
+const BUFFERS: [&str; 8] =
+    ["tail_cache", "ingest", "answers", "subscribers", "query_cache", "index", "key", "bucket_cache"];
 
 /// Returns the limits of [`BUFFERS`] in mebibytes, on a machine that reports this many.
 async fn limits_with(mebibytes: u64, arguments: &[&str]) -> [u64; BUFFERS.len()] {
@@ -23,7 +24,7 @@ async fn limits_with(mebibytes: u64, arguments: &[&str]) -> [u64; BUFFERS.len()]
 #[tokio::test]
 #[ignore = "needs a mount namespace: tests/run all"]
 async fn default_limits_follow_the_available_memory() {
-    assert_eq!(limits_with(2048, &[]).await, [64, 256, 256, 512, 64, 256, 256]);
-    assert_eq!(limits_with(256, &[]).await, [4, 17, 17, 34, 4, 32, 32]);
+    assert_eq!(limits_with(2048, &[]).await, [64, 256, 256, 512, 64, 256, 256, 64]);
+    assert_eq!(limits_with(256, &[]).await, [4, 17, 17, 34, 4, 32, 32, 16]);
     assert_eq!(limits_with(256, &["--set", "limits.tailCache=64MiB"]).await[0], 64);
 }

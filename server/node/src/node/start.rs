@@ -404,7 +404,8 @@ impl OpenedNode {
             tasks.push(critical("bucket-owner", Box::pin(keep_ownership(replica(), bucket.clone()))));
         }
 
-        tasks.extend(Packer::new(replica(), options.pack_after, retention).with_offloading(options.offloading).spawn());
+        let offloading = options.offloading.scaled_to(options.index_bytes);
+        tasks.extend(Packer::new(replica(), options.pack_after, retention).with_offloading(offloading).spawn());
         tasks.into_iter().map(|task| task.abort_on_drop()).collect()
     }
 

@@ -1,7 +1,8 @@
 //! Downloads the offloaded records of a fetch, for all its partitions at once and before it reserves memory.
 //!
 //! A fetch waits for the bucket only while it has nothing else to return. A partition whose download is still running
-//! gets no records, and a later fetch finds them in the cache.
+//! gets no records, and a later fetch finds them in the cache. If the cache has no space for all partitions, the first
+//! ones in the request are downloaded, and clients rotate that order.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,6 @@ use kubemq_runtime::sync::Notify;
 
 use super::{Available, KafkaReader};
 use crate::kafka::storage_error;
-use crate::replication::reads::chunks::MAX_DOWNLOADS;
 use crate::session::Unavailable;
 use crate::types::kafka::epochs::LeaderEpochs;
 use crate::types::kafka::{FetchRequest, KafkaResult};
@@ -24,32 +24,36 @@ impl KafkaReader<'_> {
     /// Clears [`Available::awaits_bucket`] for the partitions that can be read now, and fails those whose download has.
     pub(super) async fn wait_for_bucket(self, request: &FetchRequest, all: &mut [KafkaResult<Available>]) {
         let packs = self.kafka.replica().packs();
-        let mut running = FuturesUnordered::new();
-        let mut offloaded = 0;
+        let mut indexes = Vec::new();
+        let mut steps = Vec::new();
 
         for (index, partition) in all.iter_mut().enumerate() {
             let Ok(Available { channel, sequences, awaits_bucket: true, .. }) = &*partition else { continue };
 
-            // With more partitions, the downloads would evict each other before they are read.
-            if offloaded >= MAX_DOWNLOADS && packs.is_offloaded(*channel, sequences).await {
-                continue;
-            }
-
-            let outcome = match packs.request(*channel, sequences).await {
-                Ok(Some(downloads)) => {
-                    let mut wait = Box::pin(async move { (index, packs.wait_for(downloads).await) });
-                    let Some((_, outcome)) = wait.as_mut().now_or_never() else {
-                        running.push(wait);
-                        offloaded += 1;
-                        continue;
-                    };
-                    offloaded += u64::from(outcome.is_ok());
-                    outcome
+            match packs.offloaded_step(*channel, sequences).await {
+                Ok(Some(step)) => {
+                    indexes.push(index);
+                    steps.push(step);
                 }
-                Ok(None) => Ok(()),
-                Err(error) => Err(error),
-            };
-            record_outcome(partition, outcome);
+                outcome => record_outcome(partition, outcome.map(drop)),
+            }
+        }
+
+        let mut running = FuturesUnordered::new();
+        let requested = packs.request_steps(&steps).await;
+        for (index, downloads) in indexes.into_iter().zip(requested) {
+            let Some(downloads) = downloads else { continue };
+            let mut wait = Box::pin(async move {
+                match downloads {
+                    Ok(downloads) => (index, packs.wait_for(downloads).await),
+                    Err(error) => (index, Err(error)),
+                }
+            });
+
+            match wait.as_mut().now_or_never() {
+                Some((_, outcome)) => record_outcome(&mut all[index], outcome),
+                None => running.push(wait),
+            }
         }
 
         // This also delays a response that has only errors, which a client would request again at once.

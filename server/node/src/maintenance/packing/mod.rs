@@ -40,7 +40,9 @@ use self::error::PackingError;
 use self::offloading::Offloading;
 #[cfg(test)]
 pub(crate) use self::offloading::Round;
-pub use self::offloading::{MAX_OBJECT_BYTES, MAX_UNUSED_OBJECTS, MIN_OBJECT_BYTES, OffloadOptions, UPLOAD_TIMEOUT};
+pub use self::offloading::{
+    MAX_OBJECT_BYTES, MAX_UNUSED_OBJECTS, MIN_OBJECT_BYTES, OffloadOptions, SMALL_OBJECT_BYTES, UPLOAD_TIMEOUT,
+};
 use self::pacer::is_short_of_disk;
 pub use self::pack::SWEEP_WINDOW_BYTES;
 use self::writer::Writer;

@@ -230,6 +230,49 @@ async fn a_hundred_replays_stay_within_the_cache_and_reserve_nothing_while_they_
     fixture.node.stop().await;
 }
 
+/// Four partitions share a chunk, and the topic is more than twice the cache. Each fetch has space for a few records.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replay_of_many_partitions_downloads_the_topic_about_once() {
+    const PARTITIONS: i32 = 256;
+    const OBJECTS: i64 = 3;
+    let bucket = ReadBucket::new();
+    let fixture = Fixture::with(bucket.add_to(options()), PARTITIONS, &[]).await;
+    let random = Random::from_seed(1);
+
+    for _ in 0..OBJECTS {
+        let mut sends = Vec::new();
+        for partition in 0..PARTITIONS {
+            let records = vec![keyed("k", noise(&random, 4_000))];
+            sends.push(Box::pin(fixture.produce(ProduceBatch { records, ..batch(partition, &[]) })));
+        }
+        assert!(join_all(sends).await.iter().all(Result::is_ok));
+        fixture.pack().await;
+        bucket.offload(&fixture).await;
+    }
+    let topic_bytes = fixture.topic(Channel::offloaded_bytes);
+    assert!(topic_bytes > 2 * CACHE_BYTES);
+    bucket.reset(&fixture, Downloads::Work).await;
+
+    let mut positions: Vec<(i32, i64)> = (0..PARTITIONS).map(|partition| (partition, 0)).collect();
+    while !positions.is_empty() {
+        let request = FetchRequest { max_bytes: 100_000, ..fetch_request(&positions, LONG_WAIT) };
+        let fetched = fixture.kafka.reader().fetch(&request).await;
+        for (position, partition) in positions.iter_mut().zip(fetched.partitions) {
+            position.1 = partition.unwrap().next_offset;
+        }
+
+        // As in librdkafka, each fetch starts with the next partition.
+        positions.rotate_left(1);
+        positions.retain(|(_, offset)| *offset < OBJECTS);
+    }
+
+    let requests = bucket.requests.borrow().clone();
+    let downloaded: u64 = requests.iter().map(|(_, range)| range.end - range.start).sum();
+    assert!(downloaded <= topic_bytes / 10 * 11, "{downloaded} bytes for {topic_bytes}");
+    assert!(requests.len() < PARTITIONS as usize * 2, "neighbors share requests: {}", requests.len());
+    fixture.node.stop().await;
+}
+
 /// In apache/kafka#21049, an outage of the bucket stopped retention.
 #[tokio::test(flavor = "multi_thread")]
 async fn retention_downloads_only_the_block_at_its_cut_and_goes_on_without_the_bucket() {

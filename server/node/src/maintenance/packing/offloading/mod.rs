@@ -29,6 +29,10 @@ use crate::status::packing::PackJob;
 pub const MIN_OBJECT_BYTES: u64 = 1 << 20;
 /// The max size of the blocks of an object, unless it holds one larger event.
 pub const MAX_OBJECT_BYTES: u64 = 32 << 20;
+/// That size with a small index.
+pub const SMALL_OBJECT_BYTES: u64 = 8 << 20;
+/// An object may have this fraction of the index's limit. Each of the two uploads needs twice that while it is encoded.
+const INDEX_FRACTION: u64 = 8;
 /// Offloading pauses while this many objects wait for their deletion.
 pub const MAX_UNUSED_OBJECTS: usize = 1_000_000;
 /// An upload that has not finished after this time is abandoned.
@@ -60,6 +64,15 @@ impl Default for OffloadOptions {
             upload_timeout: UPLOAD_TIMEOUT,
             check_interval: CHECK_INTERVAL,
         }
+    }
+}
+
+impl OffloadOptions {
+    /// Returns these options for a node whose index may use `index_bytes`, which follows the node's memory.
+    pub(crate) fn scaled_to(self, index_bytes: u64) -> Self {
+        let affordable = (index_bytes / INDEX_FRACTION).max(SMALL_OBJECT_BYTES);
+
+        Self { max_object_bytes: self.max_object_bytes.min(affordable), ..self }
     }
 }
 

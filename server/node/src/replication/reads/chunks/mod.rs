@@ -1,11 +1,13 @@
 //! Downloads parts of objects from the bucket, and caches them in memory.
 //!
-//! A sequential reader requests whole *chunks*, which start at multiples of the chunk size. A lookup downloads only the
-//! bytes that it needs, unless their chunk is here. Each download is a task of its own, so all readers share it, and it
-//! continues when they give up.
+//! An object is divided into *chunks*, which start at multiples of the chunk size. A sequential reader downloads all
+//! that its partition has in a chunk, and a lookup only the bytes that it needs. Each download is a task of its own, so all
+//! readers share it, and it continues when they give up.
 
 mod entries;
+mod sequential;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +15,13 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kubemq_broker::ObjectId;
 use kubemq_runtime::sync::{Semaphore, watch};
+use kubemq_runtime::task::AbortOnDrop;
 use kubemq_runtime::{Instant, OnFailure, Runtime};
 use kubemq_storage::bucket::{Bucket as _, BucketError};
 use parking_lot::Mutex;
 
-pub(super) use self::entries::Extent;
-use self::entries::{Entries, Entry};
+use self::entries::{Entries, Entry, Extent};
+pub(super) use self::sequential::{BlockPart, Requested};
 use crate::packs::PackError;
 use crate::types::bucket::BucketHandle;
 use crate::types::log_limiter::LogLimiter;
@@ -26,7 +29,7 @@ use crate::types::log_limiter::LogLimiter;
 /// The cache gets this fraction of the index's limit, in addition to that limit.
 const INDEX_FRACTION: u64 = 4;
 /// The min capacity by default.
-pub const MIN_CHUNK_CACHE_BYTES: u64 = 64 << 20;
+pub const MIN_CHUNK_CACHE_BYTES: u64 = 16 << 20;
 /// The max capacity by default.
 pub const MAX_CHUNK_CACHE_BYTES: u64 = 256 << 20;
 /// How many downloads run at once.
@@ -84,22 +87,14 @@ impl From<PackError> for DownloadError {
 /// The outcome of a download, once it has one.
 pub(super) type Download<T> = watch::Receiver<Option<Result<T, DownloadError>>>;
 
-/// The result of requesting chunks.
-#[derive(Default)]
-pub(super) struct Requested {
-    /// The downloads that have not succeeded yet. They keep no chunk in memory.
-    pub(super) missing: Vec<Download<()>>,
-    /// Whether the reader is the first to reach one of the chunks.
-    pub(super) is_new: bool,
-}
-
 /// The downloads of one node. Dropping it cancels them.
 pub(crate) struct ChunkCache {
     bucket: Option<BucketHandle>,
     runtime: Runtime,
     chunk_bytes: u64,
     capacity: u64,
-    max_downloads: u64,
+    /// The memory of the running downloads. Each of the [`MAX_DOWNLOADS`] permits stands for an equal part of it.
+    running_bytes: u64,
     permits: Arc<Semaphore>,
     entries: Arc<Mutex<Entries>>,
     pub(super) failure_log: LogLimiter,
@@ -118,16 +113,16 @@ impl ChunkCache {
         let chunk_bytes = options.chunk_bytes.max(1);
         let default_capacity = (index_bytes / INDEX_FRACTION).clamp(MIN_CHUNK_CACHE_BYTES, MAX_CHUNK_CACHE_BYTES);
         let capacity = options.capacity_bytes.unwrap_or(default_capacity).max(4 * chunk_bytes);
-        let max_downloads = MAX_DOWNLOADS.min(capacity / chunk_bytes / 4);
+        let running_bytes = (MAX_DOWNLOADS * chunk_bytes).min(capacity / 4);
 
         Self {
             bucket,
             runtime,
             chunk_bytes,
             capacity,
-            max_downloads,
-            permits: Arc::new(Semaphore::new(max_downloads as usize)),
-            entries: Arc::new(Mutex::new(Entries::new(capacity - max_downloads * chunk_bytes))),
+            running_bytes,
+            permits: Arc::new(Semaphore::new(MAX_DOWNLOADS as usize)),
+            entries: Arc::new(Mutex::new(Entries::new(capacity - running_bytes, chunk_bytes))),
             failure_log: LogLimiter::default(),
             last_unreadable: Mutex::new(None),
         }
@@ -136,61 +131,23 @@ impl ChunkCache {
     /// Returns the memory in use, and its limit.
     pub(crate) fn usage(&self) -> (u64, u64) {
         let entries = self.entries.lock();
-        let running = entries.pending().min(self.max_downloads);
+        let running = (entries.pending() * self.chunk_bytes).min(self.running_bytes);
 
-        (entries.bytes() + running * self.chunk_bytes, self.capacity)
+        (entries.bytes() + running, self.capacity)
     }
 
     /// Returns the chunks that hold a range of an object.
-    pub(super) fn chunks_of(&self, object: ObjectId, range: &Range<u64>) -> impl Iterator<Item = Extent> + use<> {
+    fn chunks_of(&self, object: ObjectId, range: &Range<u64>) -> impl Iterator<Item = Extent> + use<> {
         let size = self.chunk_bytes;
         let numbers = range.start / size..range.end.div_ceil(size);
 
         numbers.map(move |number| Extent { object, start: number * size, end: (number + 1) * size })
     }
 
-    /// Starts the downloads of the chunks that a reader needs now, up to half of the cache.
-    pub(super) fn request(&self, chunks: impl IntoIterator<Item = Extent>) -> Result<Requested, DownloadError> {
-        let mut entries = self.entries.lock();
-        let mut requested = Requested::default();
-
-        for chunk in chunks.into_iter().take((self.capacity / self.chunk_bytes / 2) as usize) {
-            let entry = self.get_or_start(&mut entries, chunk)?;
-            requested.is_new |= !std::mem::replace(&mut entry.is_reached, true);
-            entry.prefetched_at = None;
-
-            if *entry.completion.borrow() != Some(Ok(())) {
-                requested.missing.push(entry.completion.subscribe());
-            }
-        }
-        Ok(requested)
-    }
-
-    /// Starts the downloads of chunks that a reader will need soon. They never queue, and get at most a quarter of the
-    /// cache, so that many replays do not evict each other's chunks before they are read.
-    pub(super) fn prefetch(&self, chunks: &[Extent]) {
-        let now = self.runtime.clock.now();
-        let mut entries = self.entries.lock();
-        let mut unread = entries.prefetched(now);
-
-        for chunk in chunks {
-            if entries.get(*chunk, now).is_some() {
-                continue;
-            }
-            if entries.pending() >= self.max_downloads || unread >= self.capacity / self.chunk_bytes / 4 {
-                return;
-            }
-
-            let Ok(entry) = self.get_or_start(&mut entries, *chunk) else { return };
-            entry.prefetched_at = Some(now);
-            unread += 1;
-        }
-    }
-
     /// Starts the download with which [`Self::read`] would begin. That call reports any failure.
     pub(super) fn start_reading(&self, object: ObjectId, range: &Range<u64>) {
         if let Some(chunk) = self.chunks_of(object, range).next() {
-            self.download_part(chunk, range).ok();
+            self.download_part(chunk.within(range)).ok();
         }
     }
 
@@ -198,14 +155,13 @@ impl ChunkCache {
     pub(super) async fn read(&self, object: ObjectId, range: &Range<u64>) -> Result<Bytes, DownloadError> {
         let mut copy = BytesMut::new();
 
-        for chunk in self.chunks_of(object, range) {
-            let (extent, download) = self.download_part(chunk, range)?;
+        for part in self.chunks_of(object, range).map(|chunk| chunk.within(range)) {
+            let (extent, download) = self.download_part(part)?;
             let content = self.wait(download).await?;
 
-            let wanted = chunk.within(range);
-            let index_of = |offset: u64| content.len().min((offset - extent.start) as usize);
-            copy.reserve((range.end - wanted.start) as usize);
-            copy.extend_from_slice(&content[index_of(wanted.start)..index_of(wanted.end)]);
+            copy.reserve((range.end - part.start) as usize);
+            copy.extend_from_slice(part.slice_of(&content, extent.start));
+            self.record_read(part);
         }
         Ok(copy.freeze())
     }
@@ -223,8 +179,8 @@ impl ChunkCache {
         let now = self.runtime.clock.now();
         let mut entries = self.entries.lock();
 
-        for extent in self.chunks_of(object, range).flat_map(|chunk| [chunk, chunk.within(range)]) {
-            if let Some(entry) = entries.get(extent, now) {
+        for chunk in self.chunks_of(object, range) {
+            if let Some((_, entry)) = entries.find(chunk.within(range), now) {
                 entry.is_faulty = true;
             }
         }
@@ -238,37 +194,74 @@ impl ChunkCache {
         }
     }
 
-    /// Returns the download of a chunk if there is one, or else that of only its bytes within `range`.
-    fn download_part(&self, chunk: Extent, range: &Range<u64>) -> Result<(Extent, Download<Bytes>), DownloadError> {
+    /// Returns a download that holds `part`. If there is none, it starts one of only that part.
+    fn download_part(&self, part: Extent) -> Result<(Extent, Download<Bytes>), DownloadError> {
+        let now = self.runtime.clock.now();
         let mut entries = self.entries.lock();
-        let has_chunk = entries.get(chunk, self.runtime.clock.now()).is_some();
-        let extent = if has_chunk { chunk } else { chunk.within(range) };
 
-        Ok((extent, self.get_or_start(&mut entries, extent)?.content.subscribe()))
+        loop {
+            if let Some((extent, entry)) = entries.find(part, now) {
+                return Ok((extent, entry.content.subscribe()));
+            }
+            self.start(&mut entries, &BTreeSet::from([part]), None)?;
+        }
     }
 
-    fn get_or_start<'a>(&self, entries: &'a mut Entries, extent: Extent) -> Result<&'a mut Entry, DownloadError> {
+    /// Lets a download be evicted first once its end has been read.
+    fn record_read(&self, part: Extent) {
+        let now = self.runtime.clock.now();
+
+        if let Some((extent, entry)) = self.entries.lock().find(part, now) {
+            entry.wanted_at = (entry.wanted_at.is_some() && part.end < extent.end).then_some(now);
+        }
+    }
+
+    /// Starts the downloads of extents that have none. Adjacent ones in the same chunk share a request.
+    fn start(
+        &self,
+        entries: &mut Entries,
+        extents: &BTreeSet<Extent>,
+        wanted_at: Option<Instant>,
+    ) -> Result<(), DownloadError> {
         let bucket = self.bucket.as_ref().ok_or(DownloadError::NoBucket)?;
-        if entries.get(extent, self.runtime.clock.now()).is_none() && entries.pending() >= MAX_PENDING_DOWNLOADS {
+        if entries.pending() + extents.len() as u64 > MAX_PENDING_DOWNLOADS {
             return Err(DownloadError::QueueFull);
         }
 
-        Ok(entries.get_or_insert_with(extent, || self.start(bucket.clone(), extent)))
+        let extents: Vec<Extent> = extents.iter().copied().collect();
+        let are_adjacent = |one: &Extent, next: &Extent| {
+            one.object == next.object && one.end == next.start && !next.start.is_multiple_of(self.chunk_bytes)
+        };
+        for adjacent in extents.chunk_by(are_adjacent) {
+            let task = Arc::new(self.spawn_download(bucket.clone(), adjacent.to_vec()));
+            for extent in adjacent {
+                entries.insert(*extent, Entry::new(Arc::clone(&task), wanted_at));
+            }
+        }
+        Ok(())
     }
 
-    fn start(&self, bucket: BucketHandle, extent: Extent) -> Entry {
+    fn spawn_download(&self, bucket: BucketHandle, adjacent: Vec<Extent>) -> AbortOnDrop<()> {
         let entries = Arc::downgrade(&self.entries);
         let permits = Arc::clone(&self.permits);
         let clock = self.runtime.clock.clone();
+        let whole = Extent { end: adjacent[adjacent.len() - 1].end, ..adjacent[0] };
+        let permit_count = (whole.bytes() * MAX_DOWNLOADS).div_ceil(self.running_bytes) as u32;
 
         let task = self.runtime.tasks.spawn("bucket-download", OnFailure::Log, async move {
-            let _permit = permits.acquire().await;
-            let outcome = bucket.get(&extent.object.name(), extent.start..extent.end).await;
+            let _permits = permits.acquire_many(permit_count).await;
+            let outcome = bucket.get(&whole.object.name(), whole.start..whole.end).await;
+            let Some(entries) = entries.upgrade() else { return };
 
-            if let Some(entries) = entries.upgrade() {
-                entries.lock().complete(extent, outcome.map_err(DownloadError::Bucket), clock.now());
+            // Each extent gets a copy, so that evicting it frees its memory.
+            for extent in adjacent {
+                let content = match &outcome {
+                    Ok(content) => Ok(Bytes::copy_from_slice(extent.slice_of(content, whole.start))),
+                    Err(error) => Err(DownloadError::Bucket(error.clone())),
+                };
+                entries.lock().complete(extent, content, clock.now());
             }
         });
-        Entry::new(task.abort_on_drop())
+        task.abort_on_drop()
     }
 }

@@ -38,8 +38,8 @@ impl EventReader<'_> {
             }
 
             if count < planned_count {
-                match self.0.packs().request(channel, &sequences).await {
-                    Ok(Some(downloads)) if !downloads.have_succeeded() => break,
+                match self.0.packs().offloaded_step(channel, &sequences).await {
+                    Ok(Some(step)) if !self.0.packs().is_downloaded(&step) => break,
                     Ok(_) => {}
                     Err(error) => return Events { error: Some(error), ..read },
                 }

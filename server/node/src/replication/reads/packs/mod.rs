@@ -225,7 +225,9 @@ impl PackReader<'_> {
     ) -> Result<Option<Step>, Unavailable> {
         let directory = holder.directory.as_deref();
         let infos = directory.map(|it| blocks_of_step(it, owner.partition, &mut wanted, max)).unwrap_or_default();
-        self.start_downloads(holder.at, &infos);
+        if let Some(directory) = directory {
+            self.start_downloads(holder.at, directory, &infos);
+        }
 
         let mut blocks = Vec::with_capacity(infos.len());
         for (index, info) in infos {

@@ -12,10 +12,10 @@ use kubemq_broker::{ChannelId, ObjectId, PackObject};
 use super::cache::Decoded;
 use super::{Holder, IndexedBlock, Loaded, Owner, PackReader, TopicPack, blocks_among, blocks_of_step};
 use crate::packs::{BlockInfo, Directory, MAX_TRAILER_BYTES, PackError, PackedEvent};
-use crate::replication::reads::chunks::{Download, DownloadError, Extent, MAX_DOWNLOADS};
+use crate::replication::reads::chunks::{BlockPart, Download, DownloadError, MAX_DOWNLOADS, Requested};
 use crate::replication::replica::Unavailable;
 
-/// How many chunks are downloaded ahead of a sequential reader.
+/// In how many chunks a partition is downloaded ahead of a sequential reader.
 const PREFETCH_CHUNKS: usize = 12;
 /// How long an unreadable object is reported after the last attempt to read it.
 const UNREADABLE_TTL: Duration = Duration::from_secs(60);
@@ -36,10 +36,14 @@ pub(crate) struct Downloads {
     missing: Vec<Download<()>>,
 }
 
-impl Downloads {
-    pub(crate) fn have_succeeded(&self) -> bool {
-        self.missing.is_empty()
-    }
+/// What a sequential reader needs from the bucket for its next step.
+pub(crate) struct OffloadedStep {
+    owner: Owner,
+    at: TopicPack,
+    object: ObjectId,
+    parts: Vec<BlockPart>,
+    /// The first sequence after the step.
+    end: u64,
 }
 
 impl PackReader<'_> {
@@ -84,28 +88,62 @@ impl PackReader<'_> {
         Ok(at.pack.object.map(|object| InObject { owner, directory, sequences, at, object: object.id }))
     }
 
-    /// Starts the downloads for a sequential reader's next step, and prefetches what follows. It does not wait for the
-    /// bucket. Returns `None` if the first of these events is not offloaded.
+    /// Returns a sequential reader's next step, or `None` if the first of these events is not offloaded.
+    pub(crate) async fn offloaded_step(
+        self,
+        channel: ChannelId,
+        sequences: &Range<u64>,
+    ) -> Result<Option<OffloadedStep>, Unavailable> {
+        let Some(found) = self.find_object(channel, sequences).await? else { return Ok(None) };
+        let InObject { owner, directory, mut sequences, at, object } = found;
+
+        let blocks = blocks_of_step(&directory, owner.partition, &mut sequences, usize::MAX);
+        let undecoded = self.undecoded(at, &blocks);
+        let parts = undecoded.iter().flat_map(|info| self.parts_of(object, &directory, info)).collect();
+        Ok(Some(OffloadedStep { owner, at, object, parts, end: sequences.end }))
+    }
+
+    /// Returns whether a step can be read without waiting for the bucket.
+    pub(crate) fn is_downloaded(self, step: &OffloadedStep) -> bool {
+        self.0.chunks().has_all(&step.parts)
+    }
+
+    /// Like [`Self::request_steps`], for a reader of one channel.
     pub(crate) async fn request(
         self,
         channel: ChannelId,
         sequences: &Range<u64>,
     ) -> Result<Option<Downloads>, Unavailable> {
-        let Some(found) = self.find_object(channel, sequences).await? else { return Ok(None) };
-        let InObject { owner, directory, mut sequences, at, object } = found;
+        let Some(step) = self.offloaded_step(channel, sequences).await? else { return Ok(None) };
 
-        let blocks = blocks_of_step(&directory, owner.partition, &mut sequences, usize::MAX);
-        let chunks = self.chunks_of(object, &self.undecoded_ranges(at, &blocks));
-        let requested = match self.0.chunks().request(chunks.iter().copied()) {
-            Ok(requested) => requested,
-            Err(error) => return self.fail_unless_replaced(at, object, &error),
-        };
+        Box::pin(self.request_steps(&[step])).await.pop().flatten().transpose()
+    }
 
-        if requested.is_new {
-            let ahead = Box::pin(self.chunks_ahead(owner, at, sequences.end, chunks)).await;
+    /// Starts the downloads for the next steps of one consumer's partitions, and prefetches what follows. It does not wait
+    /// for the bucket. A step gets `None` if the cache has no space for it until the consumer has read others.
+    pub(crate) async fn request_steps(self, steps: &[OffloadedStep]) -> Vec<Option<Result<Downloads, Unavailable>>> {
+        let parts: Vec<&[BlockPart]> = steps.iter().map(|step| step.parts.as_slice()).collect();
+        let requested = self.0.chunks().request(&parts);
+
+        if requested.iter().all(Option::is_some) {
+            let mut ahead = Vec::new();
+            for step in steps {
+                let max_bytes = self.0.chunks().max_prefetch_bytes() / steps.len() as u64;
+                ahead.extend(Box::pin(self.parts_ahead(step, max_bytes)).await);
+            }
             self.0.chunks().prefetch(&ahead);
         }
-        Ok(Some(Downloads { at, object, missing: requested.missing }))
+
+        steps.iter().zip(requested).map(|(step, requested)| Some(self.downloads_of(step, requested?))).collect()
+    }
+
+    fn downloads_of(self, step: &OffloadedStep, requested: Requested) -> Result<Downloads, Unavailable> {
+        let missing = match requested {
+            Ok(missing) => missing,
+            Err(error) => self.fail_unless_replaced(step.at, step.object, &error)?.unwrap_or_default(),
+        };
+
+        Ok(Downloads { at: step.at, object: step.object, missing })
     }
 
     /// Waits for requested downloads. They continue if this call is canceled.
@@ -119,26 +157,26 @@ impl PackReader<'_> {
         }
     }
 
-    /// Returns the chunks that a reader needs from the sequence `from` on, in that order, except those in `known`.
-    async fn chunks_ahead(
-        self,
-        owner: Owner,
-        mut at: TopicPack,
-        from: u64,
-        mut known: BTreeSet<Extent>,
-    ) -> Vec<Extent> {
+    /// Returns the first part in each section that a reader needs after a step, in that order. The sections have at most
+    /// `max_bytes` together.
+    async fn parts_ahead(self, step: &OffloadedStep, max_bytes: u64) -> Vec<BlockPart> {
+        let mut known: BTreeSet<_> = step.parts.iter().map(|part| part.section).collect();
+        let mut at = step.at;
         let mut ahead = Vec::new();
+        let mut bytes = 0;
 
         for _ in 0..=PREFETCH_CHUNKS {
             let Some(object) = at.pack.object else { break };
             let Ok(Loaded::Found(directory)) = self.directory(at).await else { break };
 
-            let blocks = blocks_among(&directory, owner.partition, &(from..u64::MAX));
-            for range in blocks.iter().filter_map(|(_, info)| info.object_range()) {
-                ahead.extend(self.0.chunks().chunks_of(object.id, &range).filter(|chunk| known.insert(*chunk)));
-                if ahead.len() >= PREFETCH_CHUNKS {
+            let blocks = blocks_among(&directory, step.owner.partition, &(step.end..u64::MAX));
+            let parts = blocks.iter().flat_map(|(_, info)| self.parts_of(object.id, &directory, info));
+            for part in parts.filter(|part| known.insert(part.section)) {
+                bytes += part.section.bytes();
+                if bytes > max_bytes || ahead.len() == PREFETCH_CHUNKS {
                     return ahead;
                 }
+                ahead.push(part);
             }
 
             let Some(next) = self.first_pack(at.topic, |pack| pack.last_body <= at.pack.summary.last_body) else {
@@ -150,18 +188,20 @@ impl PackReader<'_> {
     }
 
     /// Starts downloading blocks that are about to be loaded one after another. Loading them reports any failure.
-    pub(super) fn start_downloads(self, at: TopicPack, blocks: &[IndexedBlock<'_>]) {
+    pub(super) fn start_downloads(self, at: TopicPack, directory: &Directory, blocks: &[IndexedBlock<'_>]) {
         let Some(object) = at.pack.object else { return };
-        let ranges = self.undecoded_ranges(at, blocks);
+        let undecoded = self.undecoded(at, blocks);
 
-        // The small blocks of many partitions take fewer requests as chunks.
-        if ranges.len() as u64 > MAX_DOWNLOADS {
-            self.0.chunks().request(self.chunks_of(object.id, &ranges)).ok();
+        // The small blocks of many partitions take fewer requests as whole sections, which are adjacent.
+        if undecoded.len() as u64 > MAX_DOWNLOADS {
+            let parts: Vec<BlockPart> =
+                undecoded.iter().flat_map(|info| self.parts_of(object.id, directory, info)).collect();
+            self.0.chunks().request(&[parts.as_slice()]);
             return;
         }
 
-        for range in &ranges {
-            self.0.chunks().start_reading(object.id, range);
+        for range in undecoded.iter().filter_map(|info| info.object_range()) {
+            self.0.chunks().start_reading(object.id, &range);
         }
     }
 
@@ -172,14 +212,23 @@ impl PackReader<'_> {
         self.0.pack_cache().clear();
     }
 
-    fn undecoded_ranges(self, at: TopicPack, blocks: &[IndexedBlock<'_>]) -> Vec<Range<u64>> {
+    fn undecoded<'b>(self, at: TopicPack, blocks: &[IndexedBlock<'b>]) -> Vec<&'b BlockInfo> {
         let undecoded = blocks.iter().filter(|(index, _)| self.0.pack_cache().get(at.block_key(*index)).is_none());
 
-        undecoded.filter_map(|(_, info)| info.object_range()).collect()
+        undecoded.map(|(_, info)| *info).collect()
     }
 
-    fn chunks_of(self, object: ObjectId, ranges: &[Range<u64>]) -> BTreeSet<Extent> {
-        ranges.iter().flat_map(|range| self.0.chunks().chunks_of(object, range)).collect()
+    fn parts_of(self, object: ObjectId, directory: &Directory, info: &BlockInfo) -> Vec<BlockPart> {
+        let Some(block) = info.object_range() else { return Vec::new() };
+
+        // An object's blocks are ordered by partition.
+        let first = directory.blocks.partition_point(|other| other.partition < info.partition);
+        let end = directory.blocks.partition_point(|other| other.partition <= info.partition);
+        let range_of = |index: usize| directory.blocks.get(index).and_then(BlockInfo::object_range);
+        let start = range_of(first).map_or(block.start, |range| range.start.min(block.start));
+        let end = range_of(end.saturating_sub(1)).map_or(block.end, |range| range.end.max(block.end));
+
+        self.0.chunks().parts_of(object, &block, &(start..end))
     }
 
     /// Downloads, verifies and decodes a block. Returns `None` if its pack has been replaced.

@@ -80,7 +80,7 @@ impl PackReader<'_> {
             }
         }
         blocks.retain(|(_, info)| info.sequences_in(owner.partition).start < found);
-        self.start_downloads(at, &blocks);
+        self.start_downloads(at, &directory, &blocks);
 
         for (index, info) in blocks {
             let sequences = info.sequences_in(owner.partition);
