@@ -33,6 +33,9 @@ pub fn open(url: &str, settings: &BucketSettings, runtime: &Runtime) -> Result<A
                 prefix,
                 endpoint: settings.endpoint.clone(),
                 region: settings.region.clone(),
+                is_virtual_hosted: settings.is_virtual_hosted,
+                kms_key: settings.kms_key.clone(),
+                ca: settings.ca_file.as_deref().map(read_ca).transpose()?,
                 key: settings.key.clone(),
                 secret: settings.secret.clone(),
                 uses_role: settings.uses_role,
@@ -40,11 +43,16 @@ pub fn open(url: &str, settings: &BucketSettings, runtime: &Runtime) -> Result<A
             };
 
             crate::auth::crypto_provider().install_default().ok();
-            kubemq_bucket::open(&options, &runtime.clock)
+            kubemq_bucket::open(&options, runtime).map_err(|error| error.to_string())
         }
         #[cfg(not(feature = "cloud-buckets"))]
         Location::Cloud { scheme, .. } => Err(crate::config::bucket::missing_feature(&scheme)),
     }
+}
+
+#[cfg(feature = "cloud-buckets")]
+fn read_ca(file: &Path) -> Result<Vec<u8>, String> {
+    std::fs::read(file).map_err(|error| format!("could not read bucket.caFile, {}: {error}", file.display()))
 }
 
 /// Returns the bucket of the node whose data directory is `data`, if it has one.

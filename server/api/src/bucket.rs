@@ -42,6 +42,9 @@ pub struct BucketCheckRequest {
 pub struct BucketCheck {
     /// The state of the bucket, after reading its marker.
     pub status: BucketStatus,
+    /// The operations that the responding node tried, in order. There are none if the bucket may be another cluster's.
+    #[serde(default)]
+    pub operations: Vec<TriedOperation>,
     /// The number of needed objects that are missing or have the wrong size.
     pub faulty_count: u64,
     /// Those objects.
@@ -56,6 +59,27 @@ pub struct BucketCheck {
     pub kept_for_backups: u64,
     /// The number of unknown objects that this check has deleted.
     pub deleted: u64,
+}
+
+/// An operation that the broker needs of its bucket, and whether it works.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct TriedOperation {
+    /// `write`, `list`, `read`, `read missing`, `replace`, `large upload` or `delete`.
+    pub name: String,
+    /// Whether a retention policy forbids it for a while. The broker works with such a bucket.
+    pub retained: bool,
+    /// What happened and what to do, if it failed.
+    pub failure: Option<String>,
+}
+
+impl TriedOperation {
+    /// Describes the failure, if there is one.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        self.failure.as_ref().map(|failure| format!("the operation `{}` failed, because {failure}", self.name))
+    }
 }
 
 /// An object whose events cannot be read.

@@ -4,6 +4,7 @@
 //! credentials.
 
 mod errors;
+mod federation;
 mod services;
 #[cfg(test)]
 mod tests;
@@ -11,17 +12,20 @@ mod transport;
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kubemq_runtime::Clock;
+use kubemq_runtime::Runtime;
 use kubemq_storage::bucket::{Bucket, BucketError, ObjectInfo};
 use object_store::list::{PaginatedListOptions, PaginatedListStore};
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt as _};
 
-use self::errors::{is_beyond_end, translate};
+pub use self::errors::OpenError;
+use self::errors::{is_beyond_end, may_need_checksum, translate};
+use self::services::Clients;
 
 /// Ranges end here at the latest, because some servers cannot parse larger numbers.
 const RANGE_END: u64 = 1 << 40;
@@ -39,6 +43,12 @@ pub struct CloudOptions {
     pub endpoint: Option<String>,
     /// The region in S3.
     pub region: Option<String>,
+    /// Whether S3 gets the bucket's name in the host name instead of the path.
+    pub is_virtual_hosted: bool,
+    /// The KMS key with which S3 is told to encrypt uploads.
+    pub kms_key: Option<String>,
+    /// CAs in PEM format, which are trusted in addition to the system's.
+    pub ca: Option<Vec<u8>>,
     /// The access key id in S3, or the storage account in Azure.
     pub key: Option<String>,
     /// The secret access key in S3, the service account's JSON in Google, or the account key in Azure.
@@ -53,13 +63,13 @@ pub struct CloudOptions {
 ///
 /// # Errors
 ///
-/// A message that names the wrong setting, and contains no credentials.
-pub fn open(options: &CloudOptions, clock: &Clock) -> Result<Arc<dyn Bucket>, String> {
-    let store = services::connect(options, clock)?;
+/// [`OpenError`] if a setting, or a credential of the environment, is wrong.
+pub fn open(options: &CloudOptions, runtime: &Runtime) -> Result<Arc<dyn Bucket>, OpenError> {
+    let clients = services::connect(options, runtime)?;
     let prefix = if options.prefix.is_empty() { String::new() } else { format!("{}/", options.prefix) };
     let credentials = options.secret.iter().chain(&options.key).cloned().collect();
 
-    Ok(Arc::new(CloudBucket { store, prefix, credentials }))
+    Ok(Arc::new(CloudBucket { clients, needs_checksum: AtomicBool::new(false), prefix, credentials }))
 }
 
 trait Store: ObjectStore + PaginatedListStore {}
@@ -67,7 +77,9 @@ trait Store: ObjectStore + PaginatedListStore {}
 impl<T: ObjectStore + PaginatedListStore> Store for T {}
 
 struct CloudBucket {
-    store: Box<dyn Store>,
+    clients: Clients,
+    /// Whether the service has demanded a checksum for an upload. Not every compatible service accepts one.
+    needs_checksum: AtomicBool,
     /// Empty, or ends with `/`.
     prefix: String,
     /// What no error may contain.
@@ -81,7 +93,37 @@ impl CloudBucket {
     }
 
     fn objects(&self) -> &dyn ObjectStore {
-        &*self.store
+        &*self.clients.plain
+    }
+
+    /// Uploads with a checksum if the bucket demands one, as it does with Object Lock.
+    async fn upload(&self, path: &Path, content: &Bytes) -> object_store::Result<()> {
+        let Some(with_checksum) = self.clients.with_checksum.as_deref() else {
+            return upload_with(self.objects(), path, content).await;
+        };
+
+        if !self.needs_checksum.load(Ordering::Relaxed) {
+            match upload_with(self.objects(), path, content).await {
+                Err(error) if may_need_checksum(&error) => {}
+                result => return result,
+            }
+        }
+
+        upload_with(with_checksum, path, content).await?;
+        self.needs_checksum.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Returns whether a listing shows that an object does not exist. To a key that may list only its own prefix, some
+    /// stores deny the read of a missing object.
+    async fn is_unlisted(&self, path: &Path) -> bool {
+        let options = PaginatedListOptions { max_keys: Some(1), ..Default::default() };
+        let Ok(page) = self.clients.plain.list_paginated(Some(path.as_ref()), options).await else { return false };
+
+        match page.result.objects.first() {
+            Some(first) => first.location != *path,
+            None => page.page_token.is_none_or(|token| token.is_empty()),
+        }
     }
 
     /// Translates the error of a request that needs no existing object, for which "not found" means the bucket.
@@ -93,12 +135,16 @@ impl CloudBucket {
     }
 }
 
+async fn upload_with(store: &dyn ObjectStore, path: &Path, content: &Bytes) -> object_store::Result<()> {
+    store.put(path, transport::payload(content)).await.map(drop)
+}
+
 #[async_trait]
 impl Bucket for CloudBucket {
     async fn put(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
         let path = self.path(name)?;
 
-        self.objects().put(&path, transport::payload(&content)).await.map(drop).map_err(|error| self.failure(&error))
+        self.upload(&path, &content).await.map_err(|error| self.failure(&error))
     }
 
     async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
@@ -112,10 +158,15 @@ impl Bucket for CloudBucket {
             self.objects().get_range(&path, range).await
         };
 
-        match result {
-            Err(error) if is_beyond_end(&error) => Ok(Bytes::new()),
-            result => result.map_err(|error| translate(&error, &self.credentials)),
+        let error = match result {
+            Ok(content) => return Ok(content),
+            Err(error) if is_beyond_end(&error) => return Ok(Bytes::new()),
+            Err(error) => translate(&error, &self.credentials),
+        };
+        if matches!(error, BucketError::Denied(_)) && self.is_unlisted(&path).await {
+            return Err(BucketError::NotFound);
         }
+        Err(error)
     }
 
     async fn delete(&self, name: &str) -> Result<(), BucketError> {
@@ -137,7 +188,7 @@ impl Bucket for CloudBucket {
 
         let mut objects = Vec::new();
         while objects.len() < max {
-            let page = self.store.list_paginated(Some(&prefix), options.clone()).await;
+            let page = self.clients.plain.list_paginated(Some(&prefix), options.clone()).await;
             let page = page.map_err(|error| self.failure(&error))?;
 
             for object in page.result.objects {
@@ -149,7 +200,8 @@ impl Bucket for CloudBucket {
                 }
             }
 
-            match page.page_token {
+            // Some servers end the last page with an empty token.
+            match page.page_token.filter(|token| !token.is_empty()) {
                 None => break,
                 token if token == options.page_token => {
                     return Err(BucketError::Unavailable("the service repeats a page of its listing".to_owned()));

@@ -50,10 +50,11 @@ async fn respond(mut socket: TcpStream, status: u16, body: &str) {
 async fn an_error_has_the_code_of_the_response_and_nothing_that_it_quotes() {
     for scheme in ["s3", "gs", "az"] {
         let (listener, options) = start(scheme, NO_STALL);
-        let bucket = open(&options, &Clock::real()).unwrap();
+        let bucket = open(&options, &Runtime::real()).unwrap();
 
         for (status, code, expected) in [
             (403, "AccessDenied", Err(BucketError::Denied("status 403, AccessDenied".to_owned()))),
+            (403, "RetentionPolicyNotMet", Err(BucketError::Retained("status 403, RetentionPolicyNotMet".to_owned()))),
             (400, SECRET, Err(BucketError::Unavailable("status 400, ***".to_owned()))),
             (404, "NoSuchKey", Err(BucketError::NotFound)),
             (404, "NoSuchBucket", Err(errors::no_bucket())),
@@ -65,6 +66,11 @@ async fn an_error_has_the_code_of_the_response_and_nothing_that_it_quotes() {
 
                 let code = if scheme == "gs" { code.replace(SECRET, "keyid") } else { code.to_owned() };
                 respond(socket, status, &format!("<Error><Code>{code}</Code><Request>{head}</Request></Error>")).await;
+
+                // The listing that would tell whether the object exists is denied too.
+                if code == "AccessDenied" {
+                    respond(accept(&listener).await.0, 403, "").await;
+                }
             };
 
             assert_eq!(tokio::join!(bucket.get("a", 0..9), server).0, expected, "{scheme}");
@@ -76,7 +82,7 @@ async fn an_error_has_the_code_of_the_response_and_nothing_that_it_quotes() {
 async fn an_invalid_secret_is_rejected_without_being_shown() {
     for scheme in ["gs", "az"] {
         let options = CloudOptions { secret: Some("\"hush\"".to_owned()), ..start(scheme, NO_STALL).1 };
-        let error = open(&options, &Clock::real()).err().unwrap();
+        let error = open(&options, &Runtime::real()).err().unwrap().to_string();
 
         assert!(error.starts_with("bucket.secret must be") && !error.contains("hush"), "{error}");
     }
@@ -86,7 +92,7 @@ async fn an_invalid_secret_is_rejected_without_being_shown() {
 #[tokio::test]
 async fn requests_to_a_silent_server_time_out() {
     let (_listener, options) = start("s3", Duration::from_millis(100));
-    let bucket = open(&options, &Clock::real()).unwrap();
+    let bucket = open(&options, &Runtime::real()).unwrap();
 
     assert_eq!(bucket.put("a", vec![0; 16 << 20].into()).await, Err(BucketError::stalled()));
     assert_eq!(bucket.put("a", vec![0; 16].into()).await, Err(BucketError::stalled()));
@@ -97,17 +103,17 @@ async fn requests_to_a_silent_server_time_out() {
 #[tokio::test]
 async fn an_upload_that_makes_progress_outlasts_the_timeout() {
     const MEBIBYTES: usize = 48;
-    let clock = Clock::real();
+    let runtime = Runtime::real();
     let stall_timeout = Duration::from_secs(4);
     let (listener, options) = start("s3", stall_timeout);
-    let bucket = open(&options, &clock).unwrap();
+    let bucket = open(&options, &runtime).unwrap();
 
     let server = async {
         let mut socket = accept(&listener).await.0;
         let mut buffer = vec![0; 1 << 20];
         for _ in 0..MEBIBYTES {
             socket.read_exact(&mut buffer).await.unwrap();
-            clock.sleep(stall_timeout / 40).await;
+            runtime.clock.sleep(stall_timeout / 40).await;
         }
         respond(socket, 200, "").await;
     };
@@ -118,7 +124,7 @@ async fn an_upload_that_makes_progress_outlasts_the_timeout() {
 #[tokio::test]
 async fn a_listing_follows_pages_and_applies_an_offset_that_the_server_ignores() {
     let (listener, options) = start("s3", NO_STALL);
-    let bucket = open(&options, &Clock::real()).unwrap();
+    let bucket = open(&options, &Runtime::real()).unwrap();
 
     let server = async {
         for name in ["a", "b", "c"] {
@@ -133,4 +139,44 @@ async fn a_listing_follows_pages_and_applies_an_offset_that_the_server_ignores()
     let listed = tokio::join!(bucket.list("f", "f/a", 2), server).0.unwrap();
 
     assert_eq!(listed, ["f/b", "f/c"].map(|name| ObjectInfo { name: name.to_owned(), bytes: 7 }));
+}
+
+#[tokio::test]
+async fn a_denied_read_means_a_missing_object_only_if_a_whole_listing_lacks_it() {
+    let (listener, options) = start("s3", NO_STALL);
+    let bucket = open(&options, &Runtime::real()).unwrap();
+    let entry = |name: &str| {
+        format!("<Contents><Key>{name}</Key><Size>7</Size><LastModified>2026-01-01T00:00:00Z</LastModified></Contents>")
+    };
+
+    for (listed, is_missing) in [
+        (String::new(), true),
+        (entry("prefix/ab"), true),
+        (entry("prefix/a"), false),
+        ("<NextContinuationToken>more</NextContinuationToken>".to_owned(), false),
+    ] {
+        let server = async {
+            respond(accept(&listener).await.0, 403, "<Error><Code>AccessDenied</Code></Error>").await;
+            respond(accept(&listener).await.0, 200, &format!("<ListBucketResult>{listed}</ListBucketResult>")).await;
+        };
+        let error = tokio::join!(bucket.get("a", 0..9), server).0.unwrap_err();
+
+        assert_eq!(error == BucketError::NotFound, is_missing, "{listed}: {error}");
+    }
+}
+
+/// apache/arrow-rs-object-store#806
+#[tokio::test]
+async fn a_whole_object_is_accepted_only_for_a_range_that_covers_it() {
+    let (listener, options) = start("s3", NO_STALL);
+    let bucket = open(&options, &Runtime::real()).unwrap();
+
+    for (range, object, is_accepted) in
+        [(0..9, "abc", true), (0..9, "", true), (0..2, "abc", false), (1..9, "abc", false)]
+    {
+        let server = async { respond(accept(&listener).await.0, 200, object).await };
+        let read = tokio::join!(bucket.get("a", range), server).0;
+
+        assert_eq!(read.ok(), is_accepted.then(|| Bytes::from(object)));
+    }
 }

@@ -2,6 +2,8 @@
 //!
 //! The library's read timeout does that for downloads. But it runs from the start of a request until the response
 //! begins, so it would end every large upload on a slow link.
+//!
+//! This is also where a response that is valid, but that the library would reject, is rewritten.
 
 use std::io;
 use std::sync::Arc;
@@ -16,9 +18,13 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
 };
 use object_store::{ClientOptions, PutPayload};
-use reqwest::header::CONTENT_LENGTH;
+use reqwest::StatusCode;
+use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, HeaderValue, RANGE};
 use tokio::sync::Notify;
 
+use crate::{CloudOptions, OpenError};
+
+pub(crate) const USER_AGENT: &str = concat!("kubemq/", env!("CARGO_PKG_VERSION"));
 /// An upload makes progress whenever the connection accepts a frame of this size.
 const FRAME_BYTES: usize = 64 << 10;
 
@@ -37,11 +43,18 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    pub(crate) fn new(stall_timeout: Duration, clock: &Clock) -> Result<Self, String> {
-        let uploads = reqwest::Client::builder().http1_only().redirect(reqwest::redirect::Policy::none()).build();
-        let uploads = uploads.map_err(|error| format!("could not create an HTTP client: {}", chain(&error)))?;
+    pub(crate) fn new(options: &CloudOptions, clock: &Clock) -> Result<Self, OpenError> {
+        let pem = options.ca.as_deref().unwrap_or_default();
+        let certificates = reqwest::Certificate::from_pem_bundle(pem).map_err(|_| OpenError::InvalidCa)?;
 
-        Ok(Self { uploads, stall_timeout, clock: clock.clone() })
+        let uploads = reqwest::Client::builder()
+            .user_agent(USER_AGENT)
+            .tls_certs_merge(certificates)
+            .http1_only()
+            .redirect(reqwest::redirect::Policy::none())
+            .build()
+            .map_err(|error| OpenError::Client(chain(&error).to_string()))?;
+        Ok(Self { uploads, stall_timeout: options.stall_timeout, clock: clock.clone() })
     }
 
     async fn upload(&self, request: HttpRequest, progress: Arc<Notify>) -> reqwest::Result<HttpResponse> {
@@ -82,7 +95,12 @@ struct Transport {
 impl HttpService for Transport {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         if request.body().content_length() <= FRAME_BYTES {
-            return self.standard.execute(request).await;
+            let last_byte = last_byte_of_prefix(&request);
+            let mut response = self.standard.execute(request).await?;
+            if let Some(last_byte) = last_byte {
+                mark_as_partial(&mut response, last_byte);
+            }
+            return Ok(response);
         }
 
         let progress = Arc::new(Notify::new());
@@ -95,5 +113,25 @@ impl HttpService for Transport {
                 Err(HttpError::new(HttpErrorKind::Timeout, io::Error::from(io::ErrorKind::TimedOut)))
             }
         }
+    }
+}
+
+/// Returns the last byte of a request's range, if that starts at the first byte.
+fn last_byte_of_prefix(request: &HttpRequest) -> Option<u64> {
+    request.headers().get(RANGE)?.to_str().ok()?.strip_prefix("bytes=0-")?.parse().ok()
+}
+
+/// Some stores respond with 200 if the range covers the whole object, and the library accepts only 206.
+fn mark_as_partial(response: &mut HttpResponse, last_byte: u64) {
+    let length = response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
+    let Some(length) = length.filter(|_| response.status() == StatusCode::OK) else { return };
+
+    if length == 0 {
+        *response.status_mut() = StatusCode::RANGE_NOT_SATISFIABLE;
+    } else if length - 1 <= last_byte
+        && let Ok(range) = HeaderValue::from_str(&format!("bytes 0-{}/{length}", length - 1))
+    {
+        *response.status_mut() = StatusCode::PARTIAL_CONTENT;
+        response.headers_mut().insert(CONTENT_RANGE, range);
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::process::ExitCode;
 
-use kubemq_api::{BucketCheck, BucketCheckRequest, BucketStatus, FaultyObject};
+use kubemq_api::{BucketCheck, BucketCheckRequest, BucketStatus, FaultyObject, TriedOperation};
 use serde_json::json;
 
 use crate::client::Connection;
@@ -31,7 +31,7 @@ pub struct Bucket {
 
 #[derive(Debug, clap::Subcommand)]
 enum BucketCommand {
-    /// Check the ownership and each node's access, and find missing and unknown objects
+    /// Try each operation, check the ownership and each node's access, and find missing and unknown objects
     Check {
         /// Delete the objects that neither this cluster nor a kept backup knows
         #[arg(long)]
@@ -118,6 +118,7 @@ fn show(found: &BucketCheck) -> io::Result<()> {
 
     output::line(format_args!("bucket:     {}", status.url.as_deref().unwrap_or_default()))?;
     output::line(format_args!("owned:      {}", if status.owned { "yes" } else { "no" }))?;
+    show_operations(&found.operations)?;
     output::line(format_args!("local:      {}", units::size(status.local_bytes)))?;
     output::line(format_args!("offloaded:  {} in {}", units::size(status.offloaded_bytes), objects(status.objects)))?;
     output::line(format_args!("retired:    {}", objects(status.retired_objects)))?;
@@ -141,6 +142,23 @@ fn show(found: &BucketCheck) -> io::Result<()> {
     Ok(())
 }
 
+fn show_operations(operations: &[TriedOperation]) -> io::Result<()> {
+    let names_of = |retained: bool| {
+        let matching = operations.iter().filter(|it| it.failure.is_none() && it.retained == retained);
+        matching.map(|it| it.name.as_str()).collect::<Vec<_>>().join(", ")
+    };
+
+    let working = names_of(false);
+    if !working.is_empty() {
+        output::line(format_args!("works:      {working}"))?;
+    }
+    let retained = names_of(true);
+    if !retained.is_empty() {
+        output::line(format_args!("deferred:   {retained}, by the bucket's retention policy"))?;
+    }
+    Ok(())
+}
+
 fn row(object: &FaultyObject) -> Vec<String> {
     let problem = match object.actual_bytes {
         Some(bytes) => format!("has {bytes} bytes instead of {}", object.expected_bytes),
@@ -160,6 +178,7 @@ fn row(object: &FaultyObject) -> Vec<String> {
 fn problem(found: &BucketCheck) -> Option<String> {
     let status = &found.status;
     let mut problems = Vec::from_iter(status.reason.clone());
+    problems.extend(found.operations.iter().filter_map(TriedOperation::problem));
 
     if status.owned && !status.nodes_without_access.is_empty() {
         let nodes = status.nodes_without_access.join(", ");

@@ -11,6 +11,7 @@
 //! |---|---|
 //! | `start` | [`Management`]: starts a node together with this crate's background tasks |
 //! | [`bucket`] | Adopting the bucket, and comparing its objects with the state |
+//! | [`probe`] | Trying each operation on the bucket |
 //! | [`backup`], [`jobs`] | Backups and recovery; redriving, moving or deleting the matching messages of a queue |
 //! | [`rules`], [`quotas`], [`schedules`] | Channel rules; quotas; messages that are sent at set times |
 //! | [`users`] | The users who log in with a password |
@@ -40,6 +41,7 @@ pub mod inventory;
 pub mod jobs;
 pub mod offsets;
 pub mod pauses;
+pub mod probe;
 pub mod quotas;
 pub mod rules;
 pub mod scan;

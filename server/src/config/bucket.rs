@@ -28,6 +28,12 @@ pub struct BucketSettings {
     pub endpoint: Option<String>,
     /// The region in S3.
     pub region: Option<String>,
+    /// Whether S3 gets the bucket's name in the host name.
+    pub is_virtual_hosted: bool,
+    /// The file with further CAs.
+    pub ca_file: Option<PathBuf>,
+    /// The KMS key that uploads to S3 name.
+    pub kms_key: Option<String>,
     /// The access key id or the storage account.
     pub key: Option<String>,
     /// The secret.
@@ -100,6 +106,9 @@ impl BucketSettings {
             url: optional(&keys::BUCKET_URL),
             endpoint: optional(&keys::BUCKET_ENDPOINT),
             region: optional(&keys::BUCKET_REGION),
+            is_virtual_hosted: checked.is_on(&keys::BUCKET_VIRTUAL_HOSTED),
+            ca_file: optional(&keys::BUCKET_CA_FILE).map(PathBuf::from),
+            kms_key: optional(&keys::BUCKET_KMS_KEY),
             key: optional(&keys::BUCKET_KEY),
             secret: optional(&keys::BUCKET_SECRET),
             uses_role: checked.is_on(&keys::BUCKET_USE_ROLE),
@@ -109,7 +118,8 @@ impl BucketSettings {
 
     /// Returns why the node cannot use its bucket with these settings.
     pub(super) fn problem(&self) -> Option<Problem> {
-        let text = self.locate(self.url.as_ref()?).err()?;
+        let url = self.url.as_ref()?;
+        let text = self.locate(url).and_then(|location| Ok(self.check_service_options(&location)?)).err()?;
         Some(Problem { location: format!("`{}`", keys::BUCKET_URL.name), text })
     }
 
@@ -123,6 +133,27 @@ impl BucketSettings {
             self.check_credentials(scheme)?;
         }
         Ok(location)
+    }
+
+    /// Checks that the node's own bucket can apply the options that only some services have.
+    fn check_service_options(&self, location: &Location) -> Result<(), &'static str> {
+        let is_s3 = matches!(location, Location::Cloud { scheme, .. } if scheme == "s3");
+        if !is_s3 && (self.is_virtual_hosted || self.kms_key.is_some()) {
+            return Err("bucket.virtualHosted and bucket.kmsKey apply only to s3://");
+        }
+        if self.kms_key.as_ref().is_some_and(|key| !key.bytes().all(|byte| byte.is_ascii_graphic())) {
+            return Err("bucket.kmsKey must be the ARN, id or alias of a key");
+        }
+
+        let endpoint = self.endpoint.as_deref().and_then(|endpoint| reqwest::Url::parse(endpoint).ok());
+        let Some(endpoint) = endpoint else { return Ok(()) };
+        if self.is_virtual_hosted && endpoint.domain().is_none() {
+            return Err("bucket.virtualHosted needs a host name in bucket.endpoint, not an IP address");
+        }
+        if self.ca_file.is_some() && endpoint.scheme() == "http" {
+            return Err("bucket.caFile needs https:// in bucket.endpoint");
+        }
+        Ok(())
     }
 
     fn check_credentials(&self, scheme: &str) -> Result<(), &'static str> {
@@ -219,6 +250,9 @@ mod tests {
             ("URL=s3://b SECRET=hush USE_ROLE=true", with_feature("not both")),
             ("URL=s3://b SECRET=hush KEY=hush\nhush", with_feature("one word")),
             ("URL=s3://b SECRET=hush KEY=hush REGION=a/b", with_feature("code of a region")),
+            ("URL=file:///b KMS_KEY=k", "only to s3://"),
+            ("URL=s3://b USE_ROLE=true VIRTUAL_HOSTED=true ENDPOINT=http://127.0.0.1", with_feature("a host name")),
+            ("URL=s3://b USE_ROLE=true CA_FILE=ca.pem ENDPOINT=http://localhost", with_feature("needs https://")),
             ("URL=az://c SECRET=hush", with_feature("storage account")),
         ] {
             let error = load(variables).unwrap_err();

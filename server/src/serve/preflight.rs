@@ -21,8 +21,8 @@ pub struct Preflight {
     pub warnings: Vec<String>,
 }
 
-/// Loads the certificates, keys, policy, routing table and cluster credentials as a start does, and checks the ports,
-/// the data directory and the bindings.
+/// Loads the certificates, keys, policy, routing table and the credentials of the cluster and the bucket as a start
+/// does, and checks the ports, the data directory and the bindings.
 pub async fn preflight(config: &Config, runtime: &Runtime) -> Preflight {
     super::install_crypto_provider();
     let mut found = Preflight::default();
@@ -47,6 +47,10 @@ pub async fn preflight(config: &Config, runtime: &Runtime) -> Preflight {
     for expiry in expiries.all().into_iter().filter(|expiry| expiry.needs_renewal(now)) {
         let list = if expiry.has_expired(now) { &mut found.problems } else { &mut found.warnings };
         list.push(format!("{}: renew it", expiry.describe(now)));
+    }
+
+    if let Some(url) = &config.bucket.url {
+        found.problems.extend(crate::bucket::open(url, &config.bucket, runtime).err());
     }
 
     found.check_bindings(config);

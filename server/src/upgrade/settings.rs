@@ -68,10 +68,27 @@ pub(super) const STEPS: &[Step] = &[
                not created by its first record: check the scripts that manage topics",
     },
     Step {
+        applies: has_ignored_bucket_variables,
+        text: "the bucket takes only credentials and the region from the provider's variables: set `bucket.endpoint`, \
+               `bucket.virtualHosted` or `bucket.kmsKey` if it relied on others",
+    },
+    Step {
         applies: |_| true,
         text: "some changes concern only clients and scripts: read the checklist in the changelog",
     },
 ];
+
+fn has_ignored_bucket_variables(config: &Config) -> bool {
+    let prefixes: &[&str] = match config.bucket.url.as_deref().and_then(|url| url.get(..3)) {
+        Some("s3:") => &["AWS_ENDPOINT", "AWS_VIRTUAL_HOSTED", "AWS_S3_", "AWS_SERVER_SIDE_", "AWS_REQUEST_PAYER"],
+        Some("gs:") => &["GOOGLE_BASE_URL"],
+        Some("az:") => &["AZURE_ENDPOINT", "AZURE_STORAGE_ENDPOINT", "AZURE_STORAGE_USE_", "AZURE_STORAGE_ENCRYPTION"],
+        _ => &[],
+    };
+
+    let mut names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    config.bucket.uses_role && names.any(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
+}
 
 fn is_strict(config: &Config) -> bool {
     config.compatibility == CompatibilityMode::Strict

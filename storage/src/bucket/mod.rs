@@ -24,6 +24,9 @@ pub enum BucketError {
     /// The credentials are wrong or lack a permission.
     #[error("the bucket denied access: {0}")]
     Denied(String),
+    /// A retention policy or a hold does not allow the object to be replaced or deleted yet.
+    #[error("the bucket's retention policy protects the object: {0}")]
+    Retained(String),
     /// Any other failure. A write may have taken effect.
     #[error("the bucket is unavailable: {0}")]
     Unavailable(String),

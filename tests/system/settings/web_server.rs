@@ -29,16 +29,7 @@ impl WebServer {
 
     /// Starts a server with the certificate in `files`, which requires the bearer token if one is given.
     pub(super) fn with_tls(files: &SecurityFiles, token: Option<&'static str>) -> Self {
-        let certificate = CertificateDer::from_pem_slice(files.read("server.pem").as_bytes()).unwrap();
-        let key = PrivateKeyDer::from_pem_slice(files.read("server.key").as_bytes()).unwrap();
-        let config = ServerConfig::builder_with_provider(Arc::new(kubemq_listener::tls::crypto_provider()))
-            .with_safe_default_protocol_versions()
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(vec![certificate], key)
-            .unwrap();
-
-        Self::listen(Value::Null, Some(TlsAcceptor::from(Arc::new(config))), token)
+        Self::listen(Value::Null, Some(tls_acceptor(files)), token)
     }
 
     fn listen(document: Value, tls: Option<TlsAcceptor>, token: Option<&'static str>) -> Self {
@@ -65,6 +56,20 @@ impl WebServer {
     pub(super) fn set(&self, document: Value) {
         *self.document.lock() = document;
     }
+}
+
+/// Returns the server's side of TLS with the certificate in `files`.
+pub(super) fn tls_acceptor(files: &SecurityFiles) -> TlsAcceptor {
+    let certificate = CertificateDer::from_pem_slice(files.read("server.pem").as_bytes()).unwrap();
+    let key = PrivateKeyDer::from_pem_slice(files.read("server.key").as_bytes()).unwrap();
+    let config = ServerConfig::builder_with_provider(Arc::new(kubemq_listener::tls::crypto_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate], key)
+        .unwrap();
+
+    TlsAcceptor::from(Arc::new(config))
 }
 
 async fn respond(client: impl AsyncRead + AsyncWrite + Unpin, document: &Mutex<Value>, token: Option<&str>) {

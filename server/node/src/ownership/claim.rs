@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kubemq_storage::bucket::{Bucket as _, BucketError};
+use kubemq_storage::bucket::BucketError;
 use serde::{Deserialize, Serialize};
 
+use super::versions;
 use crate::types::bucket::{BucketHandle, NotOwner};
 
 /// The name of the marker in the bucket.
 pub const MARKER: &str = "owner.json";
-/// More than any marker has.
-const MARKER_READ_BYTES: u64 = 4096;
 /// A former leader's write of the marker may arrive late, so earlier tokens remain valid.
 const KEPT_TOKENS: usize = 16;
 
@@ -79,16 +78,12 @@ pub(super) struct Marker {
 
 impl Marker {
     pub(super) async fn read(bucket: &BucketHandle) -> Result<Option<Self>, BucketError> {
-        match bucket.get(MARKER, 0..MARKER_READ_BYTES).await {
-            Ok(json) => Ok(Some(serde_json::from_slice(&json).unwrap_or_default())),
-            Err(BucketError::NotFound) => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(versions::read(bucket).await?.map(|json| serde_json::from_slice(&json).unwrap_or_default()))
     }
 
     pub(super) async fn write(&self, bucket: &BucketHandle) -> Result<(), BucketError> {
         let json = serde_json::to_vec(self).unwrap_or_default();
-        bucket.put(MARKER, Bytes::from(json)).await
+        versions::write(bucket, Bytes::from(json)).await
     }
 }
 

@@ -17,6 +17,7 @@ mod claim;
 mod keeper;
 #[cfg(test)]
 mod tests;
+mod versions;
 
 use kubemq_broker::{Documents, Feature, Operation, Step};
 

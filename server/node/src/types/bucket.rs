@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -137,7 +138,7 @@ impl RequestKind {
 pub struct RequestTotals {
     /// The requests that have ended.
     pub requests: u64,
-    /// Those that failed. The response that an object does not exist is no failure.
+    /// Those that failed. The response that an object does not exist, or is retained, is no failure.
     pub failures: u64,
     /// The content that was transferred.
     pub bytes: u64,
@@ -154,6 +155,7 @@ struct Shared {
     clock: Clock,
     totals: Mutex<[RequestTotals; 4]>,
     ownership: Mutex<Result<(), NotOwner>>,
+    marker_version: AtomicU64,
 }
 
 impl BucketHandle {
@@ -161,7 +163,13 @@ impl BucketHandle {
     #[must_use]
     pub fn new(options: BucketOptions, clock: Clock) -> Self {
         let ownership = Mutex::new(Err(NotOwner::Unconfirmed));
-        Self(Arc::new(Shared { options, clock, totals: Mutex::default(), ownership }))
+        Self(Arc::new(Shared {
+            options,
+            clock,
+            totals: Mutex::default(),
+            ownership,
+            marker_version: AtomicU64::new(0),
+        }))
     }
 
     /// Returns the URL, which contains no credentials.
@@ -204,6 +212,15 @@ impl BucketHandle {
         *self.0.ownership.lock() = ownership;
     }
 
+    /// Returns the number of the marker's last version when this node last read it.
+    pub(crate) fn marker_version(&self) -> u64 {
+        self.0.marker_version.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_marker_version(&self, number: u64) {
+        self.0.marker_version.store(number, Ordering::Relaxed);
+    }
+
     async fn request<T>(
         &self,
         kind: RequestKind,
@@ -221,7 +238,7 @@ impl BucketHandle {
 
     fn count(&self, kind: RequestKind, error: Option<&BucketError>) {
         let now = self.0.clock.now();
-        let failure = error.filter(|error| **error != BucketError::NotFound);
+        let failure = error.filter(|error| !matches!(error, BucketError::NotFound | BucketError::Retained(_)));
 
         let mut all_totals = self.0.totals.lock();
         let totals = &mut all_totals[kind as usize];

@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_api::{BucketCheck, BucketCheckRequest, BucketStatus, FaultyObject, Finding, FindingCode, Severity};
+use kubemq_api::{
+    BucketCheck, BucketCheckRequest, BucketStatus, FaultyObject, Finding, FindingCode, Severity, TriedOperation,
+};
 use kubemq_broker::Kind;
 use kubemq_management::bucket::{self, BucketOperationError, NeededObject};
 use kubemq_management::inventory::Reports;
+use kubemq_management::probe::{self, Operation, Outcome};
 use kubemq_node::status::report::{BucketProblem, BucketProblemKind};
 use kubemq_node::status::sizes::Sizes;
 use kubemq_node::types::bucket::NotOwner;
@@ -41,7 +44,7 @@ async fn get_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
     Ok(Json(status(&call, call.gateway.bucket_owner().ownership())))
 }
 
-/// Lists the bucket, to find the objects that are missing and those that nothing needs.
+/// Tries each operation on the bucket. Also lists it, to find the objects that are missing and those that nothing needs.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/bucket/check",
@@ -51,7 +54,13 @@ async fn get_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
     responses((status = OK, body = BucketCheck)),
 ))]
 async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Result<Json<BucketCheck>, Problem> {
-    let comparison = Box::pin(bucket::check(&call.session, request.delete_unknown)).await?;
+    let (outcomes, comparison) = tokio::join!(
+        biased;
+        Box::pin(probe::try_operations(&call.session)),
+        Box::pin(bucket::check(&call.session, request.delete_unknown)),
+    );
+    let operations: Vec<TriedOperation> = outcomes?.into_iter().map(tried_operation).collect();
+    let comparison = comparison.map_err(|error| explain(error, &operations))?;
     let ownership = call.gateway.bucket_owner().confirm().await;
 
     // Only the nodes' reports tell that an object is corrupt, or that the leader cannot write the marker.
@@ -74,6 +83,7 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
     };
     Ok(Json(BucketCheck {
         status,
+        operations,
         faulty_count: comparison.faulty.len() as u64,
         faulty: comparison.faulty.iter().take(LISTED_OBJECTS).map(describe).collect(),
         unknown_count: comparison.unknown.len() as u64,
@@ -82,6 +92,22 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
         kept_for_backups: comparison.kept_for_backups as u64,
         deleted: comparison.deleted as u64,
     }))
+}
+
+fn tried_operation((operation, outcome): (Operation, Outcome)) -> TriedOperation {
+    TriedOperation {
+        name: operation.name().to_owned(),
+        retained: outcome == Outcome::Retained,
+        failure: if let Outcome::Failed(failure) = outcome { Some(failure) } else { None },
+    }
+}
+
+/// Replaces the error of a request to the bucket with that of a tried operation, which says what to do.
+fn explain(error: BucketOperationError, operations: &[TriedOperation]) -> Problem {
+    match operations.iter().find_map(TriedOperation::problem) {
+        Some(problem) if matches!(error, BucketOperationError::Bucket(_)) => Problem::unavailable(problem),
+        _ => error.into(),
+    }
 }
 
 /// Returns why a node's problem fails a check, if it does.

@@ -36,6 +36,38 @@ keys! {
         since: "0.7",
     }
 
+    BUCKET_VIRTUAL_HOSTED {
+        name: "bucket.virtualHosted",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_VIRTUAL_HOSTED"],
+        kind: Kind::Switch,
+        default: "false",
+        doc: "Whether requests to S3 put the bucket's name before the host name of the endpoint, instead of into the \
+             path. Alibaba's and Tencent's stores require that.",
+        since: "0.8",
+    }
+
+    BUCKET_CA_FILE {
+        name: "bucket.caFile",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_CA_FILE"],
+        kind: Kind::File,
+        default: "",
+        doc: "A PEM file with CAs that verify the bucket's service, in addition to the system's. Nothing else uses them.",
+        since: "0.8",
+    }
+
+    BUCKET_KMS_KEY {
+        name: "bucket.kmsKey",
+        aliases: &[],
+        env: &["KUBEMQ_BUCKET_KMS_KEY"],
+        kind: Kind::Text,
+        default: "",
+        doc: "The ARN, id or alias of the KMS key that each upload to S3 names, for a bucket whose policy requires \
+             that. If empty, the bucket's default encryption applies.",
+        since: "0.8",
+    }
+
     BUCKET_KEY {
         name: "bucket.key",
         aliases: &[],

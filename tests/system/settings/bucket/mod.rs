@@ -1,5 +1,8 @@
 //! Where the requests to a bucket go, and how they are signed.
 
+mod store;
+mod stores;
+
 use kubemq_tests::Server;
 use kubemq_tests::api::Api;
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
@@ -47,6 +50,8 @@ async fn requests_go_to_the_endpoint_with_the_chosen_credentials_which_are_never
         assert!(head.starts_with("GET /history/prod/owner.json "), "{head}");
         assert!(head.contains(&format!("Credential={key}/")) && head.contains("/eu-west-7/s3/"), "{head}");
 
+        // A listing would tell whether the object is only missing.
+        assert!(reject_request(&listener).await.starts_with("GET /history?"));
         server.wait_for_log("AccessDenied").await;
         assert!(!server.log().contains("hush"));
         for path in ["/bucket", "/overview", "/config"] {
