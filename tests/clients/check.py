@@ -140,6 +140,7 @@ def check_mirrors():
     assert [group.name for group in call("list_groups").items] == ["billing"]
 
     call("end_mirror", "clicks")
+    rejected(404, "fail_over_mirror", "clicks")
     assert call("list_mirrors").items == []
 
 

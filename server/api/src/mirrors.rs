@@ -18,16 +18,6 @@ pub struct Mirror {
     pub start_offsets: Vec<i64>,
 }
 
-/// Says how a mirror ends.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
-#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
-pub struct EndMirrorQuery {
-    /// The source may have records that were not copied. Each partition then leaves a gap, so that no new record gets the
-    /// offset of one of those.
-    pub without_source: bool,
-}
-
 /// Describes the source of a mirror.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

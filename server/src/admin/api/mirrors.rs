@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use axum::http::StatusCode;
-use kubemq_api::{
-    CopiedOffsets, DryRunQuery, EndMirrorQuery, Mirror, MirrorChange, MirrorOffsets, NewMirror, Page, PageQuery,
-};
+use kubemq_api::{CopiedOffsets, DryRunQuery, Mirror, MirrorChange, MirrorOffsets, NewMirror, Page, PageQuery};
 use kubemq_broker::limits::FAILOVER_GAP;
 use kubemq_broker::{Channel, Kind, State};
 use kubemq_management::state::catch_up;
@@ -37,6 +35,7 @@ pub(super) fn routes() -> Routes {
         get "/mirrors" => list_mirrors,
         put "/mirrors/{topic}" => put_mirror,
         delete "/mirrors/{topic}" => end_mirror,
+        post "/mirrors/{topic}/failover" => fail_over_mirror,
         post "/mirrors/{topic}/offsets" => copy_mirror_offsets,
     }
 }
@@ -179,24 +178,40 @@ fn differences(source: &NewMirror, entries: &[ConfigEntry]) -> Vec<String> {
     delete,
     path = "/mirrors/{topic}",
     tag = "mirrors",
-    params(MirrorPath, EndMirrorQuery),
+    params(MirrorPath),
     security(("token" = ["write"])),
     responses((status = OK, body = Mirror, description = "The mirror just before it ended.")),
 ))]
-async fn end_mirror(
-    call: Call,
-    Path(MirrorPath { topic }): Path<MirrorPath>,
-    Query(EndMirrorQuery { without_source }): Query<EndMirrorQuery>,
-) -> Result<Json<Mirror>, Problem> {
+async fn end_mirror(call: Call, Path(MirrorPath { topic }): Path<MirrorPath>) -> Result<Json<Mirror>, Problem> {
     let kafka = authorize(&call, &topic, &[Action::Write])?;
     let mirror = find(&call, &topic).await?.ok_or_else(no_mirror)?;
-    if without_source {
-        Box::pin(skip_lost_offsets(&kafka, &mirror)).await.map_err(problem)?;
-    }
 
-    let changes = [(MIRROR.to_owned(), ConfigChange::Set("false".to_owned()))];
-    Box::pin(kafka.admin().alter_topic_config(&topic, &changes, false)).await.map_err(problem)?;
+    Box::pin(end(&kafka, &topic)).await.map_err(problem)?;
     Ok(Json(mirror))
+}
+
+/// Ends a mirror whose source is lost. Each partition leaves a gap, so that no new record gets the offset of a lost one.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
+    post,
+    path = "/mirrors/{topic}/failover",
+    tag = "mirrors",
+    params(MirrorPath),
+    security(("token" = ["write"])),
+    responses((status = OK, body = Mirror, description = "The mirror just before its gap.")),
+))]
+async fn fail_over_mirror(call: Call, Path(MirrorPath { topic }): Path<MirrorPath>) -> Result<Json<Mirror>, Problem> {
+    let kafka = authorize(&call, &topic, &[Action::Write])?;
+    let mirror = find(&call, &topic).await?.ok_or_else(no_mirror)?;
+
+    Box::pin(skip_lost_offsets(&kafka, &mirror)).await.map_err(problem)?;
+    Box::pin(end(&kafka, &topic)).await.map_err(problem)?;
+    Ok(Json(mirror))
+}
+
+async fn end(kafka: &KafkaSession, topic: &str) -> Result<(), KafkaError> {
+    let changes = [(MIRROR.to_owned(), ConfigChange::Set("false".to_owned()))];
+
+    kafka.admin().alter_topic_config(topic, &changes, false).await
 }
 
 /// Leaves a gap at the end of each partition. A consumer that has read further at the source then misses no new record.

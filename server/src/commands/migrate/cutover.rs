@@ -166,8 +166,10 @@ async fn local_topics(migration: &Migration<'_>) -> Result<Names, Failure> {
 async fn end(migration: &Migration<'_>, topics: &Names, has_source: bool) -> Result<Vec<Mirror>, Failure> {
     let mut ended = Vec::new();
     for topic in topics {
-        let path = format!("/api/v1/mirrors/{}?withoutSource={}", encode(topic), !has_source);
-        ended.push(migration.broker.send::<Mirror>(Method::DELETE, &path, &json!({})).await?);
+        let mirror = format!("/api/v1/mirrors/{}", encode(topic));
+        let method = if has_source { Method::DELETE } else { Method::POST };
+        let path = if has_source { mirror } else { format!("{mirror}/failover") };
+        ended.push(migration.broker.send::<Mirror>(method, &path, &json!({})).await?);
     }
     Ok(ended)
 }
