@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use kubemq_node::types::bucket::BucketOptions;
 use kubemq_runtime::Runtime;
@@ -10,6 +9,7 @@ use kubemq_storage::bucket::{Bucket, DirectoryBucket};
 use kubemq_storage::fs::RealDisk;
 
 use crate::config::bucket::{BucketSettings, Location};
+use crate::data_dir::origin::directory_id;
 
 /// Returns whether an argument is meant as a URL rather than a path.
 #[must_use]
@@ -65,10 +65,4 @@ pub(crate) fn of_node(
     let defaults = BucketOptions::new(url, open(url, settings, runtime)?);
 
     Ok(Some(BucketOptions { delete_delay: settings.delete_delay, directory_id: directory_id(data), ..defaults }))
-}
-
-/// Returns when a directory was created. On Linux, a copy cannot keep that time, while a rename or a new mount does.
-fn directory_id(directory: &Path) -> Option<u64> {
-    let created = std::fs::metadata(directory).ok()?.created().ok()?;
-    u64::try_from(created.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok()
 }

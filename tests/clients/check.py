@@ -149,6 +149,11 @@ def check_bucket():
     assert call("check_bucket", api.BucketCheckRequest()).faulty_count == 0
     assert call("adopt_bucket").owned
 
+    number = str(call("request_backup").number)
+    wait_until(lambda: call("get_backup_request", number).backup)
+    saved = call("list_backups").items[0].id
+    assert call("delete_backups", api.BackupDeletion(ids=[saved])).ids == [saved]
+
 
 def check_transactions():
     assert call("list_transactions").items == []

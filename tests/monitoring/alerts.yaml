@@ -183,6 +183,21 @@ tests:
           - {value: 1, labels: '{alertname="KubeMQBackupFailing", job="k"}'}
           - {value: 1, labels: '{alertname="KubeMQBackupLate", job="k"}'}
 
+  - name: a gap in a kept backup or in the offloaded events
+    interval: 1m
+    input_series:
+      - {series: 'kubemq_scheduled_backups_incomplete{job="backup", instance="a"}', values: 0x4 2x10}
+      - {series: 'kubemq_scheduled_backups_incomplete{job="events", instance="a"}', values: 0x15}
+      - {series: 'kubemq_bucket_missing_objects{job="events", instance="a"}', values: 0x4 7x10}
+    promql_expr_test:
+      - eval_time: 9m
+        expr: *firing
+      - eval_time: 12m
+        expr: *firing
+        exp_samples:
+          - {value: 1, labels: '{alertname="KubeMQBackupIncomplete", job="backup"}'}
+          - {value: 1, labels: '{alertname="KubeMQBackupIncomplete", job="events"}'}
+
   - name: disk and index
     interval: 1m
     input_series:

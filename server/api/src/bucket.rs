@@ -23,6 +23,9 @@ pub struct BucketStatus {
     pub objects: u64,
     /// The objects that are no longer in use, and wait for `bucket.deleteDelay` or for a backup to expire.
     pub retired_objects: u64,
+    /// The objects of offloaded events that the bucket lacked at the latest check or at the adoption.
+    #[serde(default)]
+    pub missing_objects: u64,
 }
 
 /// What a check of the bucket may change.

@@ -23,8 +23,11 @@ pub struct Overview {
     pub totals: OverviewTotals,
     /// Up to an hour of samples, the oldest first. Empty if a policy limits what the caller sees.
     pub history: Vec<Sample>,
-    /// The scheduled backups, or null if they are off.
+    /// The backups in the bucket, or null if none is scheduled and none was ever requested.
     pub backups: Option<Backups>,
+    /// Whether the node has a bucket.
+    #[serde(default)]
+    pub has_bucket: bool,
     /// Whether the node had no leader and responded from its own state, which may be outdated.
     pub stale: bool,
     /// The names of the nodes that did not respond.
@@ -123,6 +126,10 @@ pub enum FindingCode {
     BackupFailing,
     /// A scheduled backup should be complete by now.
     BackupLate,
+    /// The bucket lacks something that a kept backup names.
+    BackupIncomplete,
+    /// The bucket lacks objects of the cluster's offloaded events.
+    ObjectsMissing,
     /// Nodes differ in a setting that matters, or in their policy.
     SettingsDiffer,
     /// A node cannot load its changed configuration file, its policy or its keys. The subject is the node.

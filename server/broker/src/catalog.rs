@@ -9,10 +9,46 @@ use bytes::Bytes;
 use crate::clock_history::ClockHistory;
 use crate::effect::{OperationError, Outcome};
 use crate::levels::{FIRST_LEVEL, Feature};
-use crate::limits::{MAX_CATALOG_BYTES, MAX_DOCUMENT_BYTES, MAX_DOCUMENTS};
+use crate::limits::{
+    MAX_BACKUP_RECORD_BYTES, MAX_CATALOG_BYTES, MAX_DOCUMENT_BYTES, MAX_DOCUMENTS, RESERVED_CATALOG_BYTES,
+    RESERVED_DOCUMENTS,
+};
 
 /// The prefix of the documents that hold the configuration of topics. Deleting a channel removes its document.
 pub const TOPIC_PREFIX: &str = "topics/";
+/// The document that records the backups in the bucket.
+pub const BACKUPS: &str = "cluster/backups";
+/// The prefixes of the cluster's own records, which are written even if definitions have filled the catalog.
+const RESERVED_PREFIXES: [&str; 3] = ["bucket/", "cluster/", "members/"];
+
+/// The limits that apply to a write.
+#[derive(Clone, Copy)]
+struct Capacity {
+    documents: usize,
+    total_bytes: usize,
+    document_bytes: usize,
+}
+
+impl Capacity {
+    const COMMON: Self =
+        Self { documents: MAX_DOCUMENTS, total_bytes: MAX_CATALOG_BYTES, document_bytes: MAX_DOCUMENT_BYTES };
+    const RESERVED: Self = Self {
+        documents: MAX_DOCUMENTS + RESERVED_DOCUMENTS,
+        total_bytes: MAX_CATALOG_BYTES + RESERVED_CATALOG_BYTES,
+        document_bytes: MAX_DOCUMENT_BYTES,
+    };
+    const LARGEST: Self = Self { document_bytes: MAX_BACKUP_RECORD_BYTES, ..Self::RESERVED };
+
+    fn of(name: &str) -> Self {
+        if name == BACKUPS {
+            Self::LARGEST
+        } else if RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+            Self::RESERVED
+        } else {
+            Self::COMMON
+        }
+    }
+}
 
 /// Returns the name of the channel of a topic's partition.
 pub(crate) fn partition_name(topic: &str, number: usize) -> String {
@@ -140,6 +176,24 @@ impl Documents {
         expected: Option<u64>,
         value: &[u8],
     ) -> Result<Outcome, OperationError> {
+        let capacity = if self.supports(Feature::BackupInventory) { Capacity::of(name) } else { Capacity::COMMON };
+
+        self.put_within(capacity, entry, name, expected, value)
+    }
+
+    /// Adds a document of a snapshot. Those come in the order of their names, so any one may lie in the reserve.
+    pub(crate) fn restore(&mut self, revision: u64, name: &str, value: &[u8]) -> Result<Outcome, OperationError> {
+        self.put_within(Capacity::LARGEST, revision, name, Some(0), value)
+    }
+
+    fn put_within(
+        &mut self,
+        capacity: Capacity,
+        entry: u64,
+        name: &str,
+        expected: Option<u64>,
+        value: &[u8],
+    ) -> Result<Outcome, OperationError> {
         self.require(Feature::Catalog)?;
         if expected.is_some_and(|expected| expected != self.revision(name)) {
             return Err(OperationError::Conflict);
@@ -152,8 +206,8 @@ impl Documents {
             return Ok(Outcome::Written { revision: 0 });
         }
         let bytes = others + name.len() + value.len();
-        let is_one_too_many = replaced.is_none() && self.all.len() >= MAX_DOCUMENTS;
-        if value.len() > MAX_DOCUMENT_BYTES || bytes > MAX_CATALOG_BYTES || is_one_too_many {
+        let is_one_too_many = replaced.is_none() && self.all.len() >= capacity.documents;
+        if value.len() > capacity.document_bytes || bytes > capacity.total_bytes || is_one_too_many {
             return Err(OperationError::CatalogFull);
         }
         // Copy the value, because a slice would keep its whole log entry in memory.

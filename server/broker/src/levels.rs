@@ -105,6 +105,8 @@ pub enum Feature {
     GroupRewinds,
     /// A mirror knows where its source starts, and keeps the records from there on.
     SourceStarts,
+    /// Requests for backups, reserved catalog space, and the deletion of objects behind those that a backup needs.
+    BackupInventory,
 }
 
 impl Feature {
@@ -155,7 +157,8 @@ impl Feature {
             | Self::TopicEpochs
             | Self::TransactionEpochs
             | Self::SourceStarts
-            | Self::GroupRewinds => 9,
+            | Self::GroupRewinds
+            | Self::BackupInventory => 9,
         }
     }
 }

@@ -59,7 +59,7 @@ mod topic;
 mod transactions;
 pub mod wildcard;
 
-pub use catalog::{Document, Documents, TOPIC_PREFIX};
+pub use catalog::{BACKUPS, Document, Documents, TOPIC_PREFIX};
 pub use channel::{BatchSlice, CertainSize, Channel, Location, Lookup, MessageRange, Piece, PieceKind, Totals};
 pub use clock_history::{ClockChange, ClockHistory};
 pub use codec::DecodeError;

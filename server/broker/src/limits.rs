@@ -50,6 +50,15 @@ pub const MAX_DOCUMENTS: usize = 10_000;
 /// Max total size of the names and contents of all catalog documents.
 pub const MAX_CATALOG_BYTES: usize = 16 << 20;
 
+/// By how many documents the cluster's own records may exceed [`MAX_DOCUMENTS`].
+pub const RESERVED_DOCUMENTS: usize = 1_000;
+
+/// By how much the cluster's own records may exceed [`MAX_CATALOG_BYTES`].
+pub const RESERVED_CATALOG_BYTES: usize = 8 << 20;
+
+/// Max size of the record of the backups, which has an entry for each backup in the bucket.
+pub const MAX_BACKUP_RECORD_BYTES: usize = 2 << 20;
+
 /// Max number of quotas.
 pub const MAX_QUOTAS: usize = 100;
 

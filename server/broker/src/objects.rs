@@ -152,11 +152,15 @@ impl UnusedObjects {
         Arc::make_mut(&mut self.retired).push_back(RetiredObject { id, time });
     }
 
-    /// Removes those of the oldest retired objects that are among `deleted`.
-    pub(crate) fn forget(&mut self, deleted: &[ObjectId]) {
+    /// Removes the retired objects that are among `deleted`. Without `searches_all`, only the oldest are considered.
+    pub(crate) fn forget(&mut self, deleted: &[ObjectId], searches_all: bool) {
         let deleted: BTreeSet<&ObjectId> = deleted.iter().collect();
         let retired = Arc::make_mut(&mut self.retired);
-        let count = retired.len().min(MAX_FORGOTTEN_OBJECTS);
+        let mut count = retired.len().min(MAX_FORGOTTEN_OBJECTS);
+        if searches_all {
+            let matches = retired.iter().enumerate().filter(|(_, object)| deleted.contains(&object.id));
+            count = matches.take(deleted.len()).fold(count, |count, (index, _)| count.max(index + 1));
+        }
 
         let kept: Vec<RetiredObject> = retired.drain(..count).filter(|object| !deleted.contains(&object.id)).collect();
         for object in kept.into_iter().rev() {
@@ -166,5 +170,24 @@ impl UnusedObjects {
         if retired.len() < retired.capacity() / 4 {
             retired.shrink_to_fit();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_object_behind_many_that_must_stay_can_be_forgotten() {
+        let id = |time| ObjectId { time, random: 0 };
+        let count = 3 * MAX_FORGOTTEN_OBJECTS;
+        let mut unused = UnusedObjects::default();
+        (0..count as u64).for_each(|time| unused.retire(id(time), time));
+
+        unused.forget(&[id(600)], false);
+        assert_eq!(unused.count(), count);
+
+        unused.forget(&[id(600), id(500)], true);
+        assert!(unused.ids().eq((0..count as u64).filter(|time| ![500, 600].contains(time)).map(id)));
     }
 }

@@ -77,7 +77,17 @@ async fn adopt(broker: &Management, is_confirmed: bool) -> Result<(), Failure> {
         Some(reason) => format!("This cluster has adopted {url}, but {reason}."),
         None => format!("This cluster now owns {url}."),
     };
-    Ok(output::result(broker.output(), &status, text)?)
+    output::result(broker.output(), &status, text)?;
+    output::note(format_args!("Earlier backups stay in the bucket until you run `kubemq backup delete --inherited`."));
+
+    if status.missing_objects == 0 {
+        return Ok(());
+    }
+    Err(Failure::Failed(format!(
+        "the bucket lacks {} with this cluster's offloaded events; copy the folder `events` from the previous bucket, \
+         and run `kubemq bucket check`",
+        units::count(status.missing_objects, "object")
+    )))
 }
 
 async fn check(broker: &Management, delete_unknown: bool, is_confirmed: bool) -> Result<(), Failure> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_broker::{Kind, OBJECT_FOLDER, ObjectId, PackObject, State};
+use kubemq_node::backups::Inventory;
 use kubemq_node::session::{Error, Gateway, Session, Unavailable};
 use kubemq_node::types::bucket::{BucketHandle, NotOwner};
 use kubemq_runtime::chain;
@@ -66,12 +67,12 @@ pub struct Comparison {
     pub deleted: usize,
 }
 
-/// Makes this cluster the owner of its bucket.
+/// Makes this cluster the owner of its bucket. Returns how many objects of its offloaded events the bucket lacks.
 ///
 /// # Errors
 ///
 /// [`BucketOperationError`] if the caller is no admin, or the bucket or the leader is unavailable.
-pub async fn adopt(session: &Session) -> Result<(), BucketOperationError> {
+pub async fn adopt(session: &Session) -> Result<usize, BucketOperationError> {
     session.require_admin()?;
     let gateway = session.gateway();
     let bucket = gateway.bucket().ok_or(NotOwner::NoBucket)?;
@@ -80,7 +81,9 @@ pub async fn adopt(session: &Session) -> Result<(), BucketOperationError> {
     // Even a failed attempt may have replaced the marker.
     let result = gateway.bucket_owner().adopt().await;
     audit::record(session, AuditEvent::new("bucket.adopt", bucket.url()).with("owned", result.is_ok())).await;
-    Ok(result?)
+    result?;
+
+    Ok(backup::missing_from_state(gateway, bucket).await?.len())
 }
 
 /// Compares the bucket's listing with the state, and optionally deletes the unknown objects.
@@ -137,7 +140,11 @@ async fn compare(gateway: &Gateway, bucket: &BucketHandle) -> Result<Comparison,
 
     let not_in_state = sizes.len();
     if not_in_state > 0 {
-        let named = Box::pin(backup::named_objects(Arc::new(bucket.clone()), gateway.runtime())).await;
+        let inventory = gateway.state().read(|state| Inventory::read(state.documents())).await?;
+        let inventory = inventory.ok_or_else(|| BucketOperationError::Backup("their record is corrupt".to_owned()))?;
+
+        let named = backup::named_objects(Arc::new(bucket.clone()), inventory.ids().collect(), gateway.runtime());
+        let named = Box::pin(named).await;
         let named = named.map_err(|error| BucketOperationError::Backup(chain(&error).to_string()))?;
         sizes.retain(|id, _| !named.contains(&id.name()));
     }

@@ -1,5 +1,5 @@
 //! The hold: while it lasts, nothing runs that would repeat the work of the cluster that the data came from, or remove
-//! data. A restore starts it, and so does a node that is started with `cluster.hold`.
+//! data. A restore starts it, and so does a node that is started with `cluster.hold` or on a copied directory.
 
 use std::time::Duration;
 
@@ -17,26 +17,32 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(200);
 
 /// Puts this node on hold at once. The returned task does so for the whole cluster, and runs until the node stops.
 pub(crate) fn start(gateway: &Gateway) -> impl Future<Output = ()> + Send + use<> {
-    let catalog = gateway.catalog();
-    let session = gateway.session(Caller::default());
-    catalog.set_local_hold(true);
+    let gateway = gateway.clone();
+    gateway.catalog().set_local_hold(true);
+
     async move {
-        let gateway = session.gateway();
-        loop {
-            gateway.leadership().wait_until_serving().await;
-            match store(&session, true).await {
-                Ok(_) => break,
-                Err(error) => tracing::debug!(%error, "could not store the hold; will retry"),
-            }
-            gateway.runtime().clock.sleep(RETRY_BACKOFF).await;
-        }
-        // Make sure that this node has applied the change, before it relies on its own documents again.
-        while gateway.state().read(|_| ()).await.is_err() {
-            gateway.runtime().clock.sleep(RETRY_BACKOFF).await;
-        }
-        catalog.set_local_hold(false);
+        extend_to_cluster(&gateway).await;
         std::future::pending::<()>().await;
     }
+}
+
+/// Replaces this node's local hold by a hold of the whole cluster.
+pub async fn extend_to_cluster(gateway: &Gateway) {
+    let session = gateway.session(Caller::default());
+    loop {
+        gateway.leadership().wait_until_serving().await;
+        match store(&session, true).await {
+            Ok(_) => break,
+            Err(error) => tracing::debug!(%error, "could not store the hold; will retry"),
+        }
+        gateway.runtime().clock.sleep(RETRY_BACKOFF).await;
+    }
+
+    // Make sure that this node has applied the change, before it relies on its own documents again.
+    while gateway.state().read(|_| ()).await.is_err() {
+        gateway.runtime().clock.sleep(RETRY_BACKOFF).await;
+    }
+    gateway.catalog().set_local_hold(false);
 }
 
 /// Ends the hold, and returns whether there was one. The caller checks the permission.

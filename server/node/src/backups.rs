@@ -1,21 +1,22 @@
 //! Which backups the bucket holds, and which offloaded objects they may still need.
 //!
-//! A backup is complete once its manifest, `backups/ID.json`, exists. The catalog records when each backup began, before
-//! its state is copied. So a backup cannot name an object that was retired before that time.
+//! A backup can be restored once its manifest, `backups/ID.json`, exists. The catalog records when each backup began,
+//! before its state is copied. So a backup cannot name an object that was retired before that time.
+//!
+//! A store may list too little. So a listing adds to the backups in the catalog, and never replaces them.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use kubemq_broker::Documents;
+use kubemq_broker::{BACKUPS, Documents, RetiredObject};
 use kubemq_storage::bucket::{Bucket, BucketError};
 use serde::{Deserialize, Serialize};
 
-/// The document of the scheduled backups. It has the fields of [`BackupTimes`], among others.
-pub const BACKUPS: &str = "cluster/backups";
 /// The max number of manifests in a bucket.
 pub const MAX_LISTED_BACKUPS: usize = 10_000;
-const MANIFEST_FOLDER: &str = "backups";
+/// The folder of the bucket that holds the manifests.
+pub(crate) const MANIFEST_FOLDER: &str = "backups";
 
 /// The name of a backup in a bucket. Later backups have greater ids, whatever the clocks do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -78,25 +79,65 @@ impl TryFrom<String> for BackupId {
     }
 }
 
-/// When this cluster's backups began.
+/// The backups that may be in the bucket. These are fields of the document [`BACKUPS`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BackupTimes {
-    /// The cluster time at the start of each kept or running backup.
+pub struct Inventory {
+    /// This cluster's own backups, each with the cluster time of its start.
     pub started: BTreeMap<BackupId, u64>,
-    /// The backup that may not have its manifest yet.
+    /// The one among them that may not have its manifest yet.
     pub running: Option<BackupId>,
+    /// The backups of other clusters, and those from before an adoption, each with a cluster time at which it existed.
+    #[serde(default)]
+    pub inherited: BTreeMap<BackupId, u64>,
 }
 
-impl BackupTimes {
-    fn horizon(&self, kept: &[BackupId]) -> u64 {
-        // After a restore, the bucket may hold later backups of the former cluster. Those may name any object.
-        let start_of = |id: &BackupId| self.started.get(id).copied().unwrap_or(0);
+impl Inventory {
+    /// Returns the inventory in the catalog, or `None` if it cannot be decoded.
+    #[must_use]
+    pub fn read(documents: &Documents) -> Option<Self> {
+        match documents.get(BACKUPS) {
+            Some(document) => serde_json::from_slice(&document.value).ok(),
+            None => Some(Self::default()),
+        }
+    }
 
-        kept.iter().chain(&self.running).map(start_of).min().unwrap_or(u64::MAX)
+    /// Returns whether it has this backup.
+    #[must_use]
+    pub fn contains(&self, id: BackupId) -> bool {
+        self.started.contains_key(&id) || self.inherited.contains_key(&id)
+    }
+
+    /// Returns all its backups, the inherited ones first.
+    pub fn ids(&self) -> impl Iterator<Item = BackupId> + '_ {
+        self.inherited.keys().chain(self.started.keys()).copied()
+    }
+
+    /// Returns which objects no backup names, or `None` if a `listed` backup is unknown and so may name any.
+    #[must_use]
+    pub fn horizon(&self, listed: &[BackupId]) -> Option<Horizon> {
+        listed.iter().all(|id| self.contains(*id)).then(|| Horizon {
+            retired_before: self.started.values().copied().min().unwrap_or(u64::MAX),
+            created_after: self.inherited.values().copied().max().unwrap_or(0),
+        })
     }
 }
 
-/// Returns the complete backups in a bucket, the oldest first.
+/// The cluster times that separate the objects that a backup may name from the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Horizon {
+    retired_before: u64,
+    created_after: u64,
+}
+
+impl Horizon {
+    /// Returns whether no backup can name an object.
+    #[must_use]
+    pub fn releases(self, object: &RetiredObject) -> bool {
+        object.time < self.retired_before && object.id.time > self.created_after
+    }
+}
+
+/// Returns the backups that a bucket lists, the oldest first.
 ///
 /// # Errors
 ///
@@ -114,18 +155,24 @@ pub async fn list(bucket: &dyn Bucket) -> Result<Vec<BackupId>, BucketError> {
     Ok(ids)
 }
 
-/// Returns the cluster time before which an object must have been retired, so that no kept or running backup names it.
-/// `documents` must be at least as new as the list of retired objects.
-///
-/// # Errors
-///
-/// [`BucketError`] if the backups cannot be listed.
-pub async fn deletion_horizon(documents: &Documents, bucket: &dyn Bucket) -> Result<u64, BucketError> {
-    let times: BackupTimes = match documents.get(BACKUPS).map(|document| serde_json::from_slice(&document.value)) {
-        Some(Ok(times)) => times,
-        Some(Err(_)) => return Ok(0),
-        None => BackupTimes::default(),
-    };
+#[cfg(test)]
+mod tests {
+    use kubemq_broker::ObjectId;
 
-    Ok(times.horizon(&list(bucket).await?))
+    use super::*;
+
+    #[test]
+    fn an_empty_listing_releases_no_object_that_a_recorded_backup_may_name() {
+        let id = |number| BackupId { number, random: 0 };
+        let inventory = Inventory { started: [(id(2), 50)].into(), running: None, inherited: [(id(1), 20)].into() };
+        let horizon = inventory.horizon(&[]).unwrap();
+        let releases =
+            |created, time| horizon.releases(&RetiredObject { id: ObjectId { time: created, random: 0 }, time });
+
+        assert!(releases(30, 40));
+        assert!(!releases(10, 40), "the inherited backup may name it");
+        assert!(!releases(30, 60), "the cluster's own backup may name it");
+        assert_eq!(inventory.horizon(&[id(1), id(2)]), Some(horizon));
+        assert_eq!(inventory.horizon(&[id(3)]), None);
+    }
 }

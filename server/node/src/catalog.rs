@@ -3,7 +3,8 @@
 //! | Name | Content |
 //! |---|---|
 //! | `cluster/id` | The cluster's id |
-//! | `cluster/backups` | When the backups in the bucket began, and how the last attempt ended |
+//! | `cluster/backups` | The backups in the bucket, which of them have expired, and how the last attempt ended |
+//! | `cluster/backup-request`, `cluster/backup-deletions` | What operators have asked the leader to do with backups |
 //! | `cluster/epochs/ID` | The time of a restore or a recovery, which starts a leader epoch for Kafka clients |
 //! | `cluster/leader-changes` | How often Kafka clients had to look for the leader within that epoch |
 //! | `cluster/brokers/LISTENER` | The Kafka broker id of each advertised address |

@@ -80,6 +80,7 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
     }
     checked.fit_defaults(available_memory.unwrap_or(u64::MAX));
     problems.extend(super::backup::problem(&checked));
+    problems.extend(super::backup::bucket_in_data_directory(&checked));
     let security = security::options(&checked, &mut problems);
     problems.extend(security::never_enabled(&checked));
     warnings.extend(security::warnings(&checked, &security));

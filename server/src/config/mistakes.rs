@@ -25,7 +25,7 @@ static ALTERNATIVES: [&[&Key]; 10] = [
 /// A key or the start of keys, and the keys of which they need one.
 static PREREQUISITES: [(&str, &[&Key]); 10] = [
     ("store.offloadAfter", &[&keys::BUCKET_URL]),
-    ("backup.keep", &[&keys::BACKUP_INTERVAL]),
+    ("backup.keep", &[&keys::BUCKET_URL]),
     ("kafka.", &[&keys::KAFKA_ENABLE]),
     ("store.flushIntervalMilliseconds", &[&keys::DURABILITY]),
     ("routing.autoReload", &[&keys::ROUTING_URL]),

@@ -1,9 +1,10 @@
 //! The data directory as a whole: its lock, which admits one process at a time, and its format version. The
-//! marker that reveals a power loss and the quarantine of unusable files belong here too.
+//! markers that reveal a power loss or a copy and the quarantine of unusable files belong here too.
 //!
 //! The contents belong to the log, the snapshots and the index. This module rejects a directory that is in use by
 //! another process, contains another program's files, or has an unknown format version.
 
+pub(crate) mod origin;
 pub(crate) mod power;
 pub(crate) mod quarantine;
 

@@ -262,6 +262,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("objects that `kubemq bucket check` compares", Count(kubemq_management::bucket::MAX_CHECKED_OBJECTS as u64)),
     ("size of the large object that `kubemq bucket check` writes", Bytes(kubemq_management::probe::PROBE_BYTES as u64)),
     ("time for the operations that `kubemq bucket check` tries", Time(kubemq_management::probe::PROBE_TIMEOUT)),
+    ("time between the leader's checks of kept backups", Time(management::backup::MAX_CHECK_INTERVAL)),
     ("manifests of backups in a bucket", Count(kubemq_node::backups::MAX_LISTED_BACKUPS as u64)),
     ("memory for the list of a backup's messages", Bytes(management::backup::MAX_SPOOL_MEMORY_BYTES as u64)),
     ("evicted index blocks that a snapshot", Bytes(broker::WALK_READ_AHEAD_BYTES)),
@@ -286,6 +287,10 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("size of a handshake message between nodes", Bytes(wire::MAX_HANDSHAKE_BYTES as u64)),
     // Management API
     ("documents in the replicated catalog: one for each pause", Count(broker::MAX_DOCUMENTS as u64)),
+    ("size of all documents in the catalog", Bytes(broker::MAX_CATALOG_BYTES as u64)),
+    ("further catalog space for the cluster's own records", Bytes(broker::RESERVED_CATALOG_BYTES as u64)),
+    ("further documents for the cluster's own records", Count(broker::RESERVED_DOCUMENTS as u64)),
+    ("size of the record of the backups", Bytes(broker::MAX_BACKUP_RECORD_BYTES as u64)),
     ("size of one document in the catalog", Bytes(broker::MAX_DOCUMENT_BYTES as u64)),
     ("items in one page of a list of the management API", Count(kubemq_api::MAX_PAGE_ITEMS as u64)),
     ("client ids that one connection remembers", Count(node::clients::MAX_CLIENTS_PER_CONNECTION as u64)),

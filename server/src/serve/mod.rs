@@ -4,6 +4,7 @@
 //! Everything that can be rejected is checked before anything is written: first the ports, then the data directory.
 //! Calls that arrive before the node serves wait for it. This module knows nothing about queues.
 
+mod copies;
 mod environment;
 mod error;
 mod grpc_services;

@@ -1,5 +1,6 @@
 //! Starts a node on the data directory.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tokio::net::TcpListener;
 
 use super::environment::{NodeEnvironment, OpenedDataDir, open};
 use super::member::{self, Member};
-use super::{ServerError, profile, quarantines};
+use super::{ServerError, copies, profile, quarantines};
 use crate::cluster::Cluster;
 use crate::config::{Config, memory};
 use crate::data_dir::DataDir;
@@ -50,6 +51,12 @@ pub(super) async fn start(
     let OpenedDataDir { data_dir, is_in_cluster, may_lack_entries } =
         opened.map_err(|_| ServerError::Task { task: "data-directory" })??;
 
+    let peers = match &cluster {
+        Some((cluster, _)) if is_in_cluster => cluster.plan.nodes.values().cloned().collect(),
+        _ => BTreeSet::new(),
+    };
+    let suspicion = copies::examine(environment, peers).await?;
+
     let certificates = environment.certificates.clone();
     let protections = security.status().clone();
     let election_timeout = cluster.as_ref().map(|(cluster, _)| cluster.election_timeout);
@@ -68,6 +75,7 @@ pub(super) async fn start(
         access: security.access().clone(),
         schedules: config.schedules.items.clone(),
         starts_on_hold: config.starts_on_hold,
+        starts_on_local_hold: suspicion.is_some(),
         backups: config.backups,
     };
     let starting = Box::pin(async {
@@ -94,6 +102,13 @@ pub(super) async fn start(
         Some(task) => Err(ServerError::Task { task }),
         None => node,
     }?;
+
+    if let Some(suspicion) = suspicion {
+        // With `cluster.hold`, the leader's state does not matter.
+        let members = member.as_ref().filter(|_| !config.starts_on_hold).map(|member| member.members.clone());
+        let settling = suspicion.settle(node.gateway().clone(), members, environment.clone());
+        drop(runtime.tasks.spawn("copy", OnFailure::Log, settling));
+    }
 
     if config.bucket.url.is_none()
         && let Some(problem) = node.gateway().bucket_owner().problem()

@@ -73,6 +73,11 @@ pub(super) const STEPS: &[Step] = &[
                `bucket.virtualHosted` or `bucket.kmsKey` if it relied on others",
     },
     Step {
+        applies: |config| config.backups.interval.is_some(),
+        text: "the bucket holds more backups: those from before a start of the whole cluster stay for \
+               `bucket.deleteDelay`, and those from before an adoption until `kubemq backup delete --inherited`",
+    },
+    Step {
         applies: |_| true,
         text: "some changes concern only clients and scripts: read the checklist in the changelog",
     },

@@ -1,5 +1,6 @@
 //! Guarantee: only its owner changes a bucket, and an operator learns what is wrong with it.
 
+mod backups;
 mod check;
 mod ownership;
 mod services;

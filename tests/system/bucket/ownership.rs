@@ -23,6 +23,8 @@ async fn a_copied_directory_reads_the_objects_and_deletes_them_only_after_an_ado
     copy.options().arguments.extend(["--set", "bucket.deleteDelay=0"].map(str::to_owned));
     copy_directory(&original.data(), &copy.data());
     copy.restart().await;
+    Api::of(&copy).get_when("/audit?search=cluster.hold", |page| page["items"][0].is_object()).await;
+    copy.manage(&["cluster", "resume"]).await;
     wait_for_finding(&copy, "bucket_not_owned", "copied").await;
     assert_readable(&copy, "log").await;
 

@@ -167,13 +167,15 @@ async fn a_copy_at_other_addresses_leaves_the_original_cluster_alone() {
     original.nodes.iter().zip(&copy.nodes).for_each(|(from, to)| copy_directory(&from.data(), &to.data()));
     original.start_all().await;
     copy.start_all().await;
-    copy.nodes[0].wait_for_log("start it with --hold").await;
+    let api = kubemq_tests::api::Api::of(&copy.nodes[0]);
+    api.get_when("/audit?search=cluster.hold", |page| page["items"][0].is_object()).await;
     copy.nodes[0].fill("work", &["copy"]).await;
     original.nodes[0].fill("work", &["original"]).await;
     for (cluster, own) in [(&original, "original"), (&copy, "copy")] {
         cluster.wait_until_healthy().await;
         for node in &cluster.nodes {
             node.wait_for_queue("work", &["both", own]).await;
+            assert_eq!(node.metric("kubemq_on_hold") == 1.0, own == "copy");
         }
     }
 }

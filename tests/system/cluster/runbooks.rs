@@ -161,6 +161,68 @@ async fn move_all_nodes() {
     cluster.wait_until_healthy().await;
     assert!(run("Move", 0, &cluster.nodes[0], scratch.path()).await.contains(&ports[2].to_string()));
     cluster.nodes[2].wait_for_queue("orders", &["one"]).await;
+
+    // It might be a clone of the volumes.
+    wait_for_stored_hold(&cluster.nodes[0]).await;
+    cluster.nodes[0].manage(&["cluster", "resume"]).await;
+}
+
+async fn wait_for_stored_hold(server: &Server) {
+    kubemq_tests::api::Api::of(server)
+        .get_when("/audit?search=cluster.hold", |page| page["items"][0].is_object())
+        .await;
+}
+
+/// Replaces a stopped node's data directory by a copy of it.
+#[cfg(target_os = "linux")]
+fn move_by_copying(server: &Server) {
+    let old = server.data().with_extension("old");
+    std::fs::rename(server.data(), &old).unwrap();
+    copy_directory(&old, &server.data());
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copied_directory_starts_on_hold_once_and_a_renamed_one_does_not() {
+    let mut server = Server::start().await;
+    server.fill("payments", &["one"]).await;
+    server.stop().await;
+
+    let renamed = server.data().with_extension("renamed");
+    std::fs::rename(server.data(), &renamed).unwrap();
+    server.options().data = Some(renamed);
+    server.restart().await;
+    assert_eq!(server.metric("kubemq_on_hold"), 0.0);
+    server.stop().await;
+
+    let binding = "[{name: out, source: {kind: kubemq.queue, properties: {channel: payments}}, \
+                   target: {kind: kubemq.queue, properties: {channel: paid}}}]";
+    server.options().environment.insert("KUBEMQ_BINDINGS".to_owned(), binding.to_owned());
+    move_by_copying(&server);
+    server.restart().await;
+    wait_for_stored_hold(&server).await;
+    let is_held = async || server.manage(&["bindings", "list"]).await.contains("on hold").then_some(());
+    wait_until("the binding to be on hold", WAIT_TIMEOUT, is_held).await;
+    server.wait_for_queue("payments", &["one"]).await;
+
+    server.manage(&["cluster", "resume"]).await;
+    server.wait_for_queue("paid", &["one"]).await;
+    server.stop().await;
+    server.restart().await;
+    assert_eq!(server.metric("kubemq_on_hold"), 0.0);
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_moves_to_another_disk_does_not_put_its_cluster_on_hold() {
+    let mut cluster = Cluster::start().await;
+    let follower = (cluster.leader().await + 1) % 3;
+    cluster.nodes[follower].stop().await;
+
+    move_by_copying(&cluster.nodes[follower]);
+    cluster.nodes[follower].restart().await;
+    let is_active = async || cluster.nodes.iter().all(|node| node.metric("kubemq_on_hold") == 0.0).then_some(());
+    wait_until("the node to end its own hold", WAIT_TIMEOUT, is_active).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -61,6 +61,9 @@ const UNCHANGED_METRICS: &[&str] = &[
     "kubemq_scheduled_backup_bytes",
     "kubemq_scheduled_backup_failing",
     "kubemq_scheduled_backup_late",
+    // Tested in `bucket/backups.rs`.
+    "kubemq_scheduled_backups_incomplete",
+    "kubemq_bucket_missing_objects",
     // Tested in `cluster/resync.rs`.
     "kubemq_backup_sent_bytes_total",
     // Tested in `cluster/health.rs`.

@@ -76,6 +76,8 @@ async fn a_cluster_that_lost_all_disks_returns_from_its_scheduled_backups() {
     let leader = cluster.leader().await;
     cluster.nodes[leader].fill("orders", &["one", "two"]).await;
     let first = backup_after(&cluster.nodes[leader], "").await;
+    let api = Api::of(&cluster.nodes[leader]);
+    api.get_when("/bucket", |status| status["nodesWithoutAccess"].as_array().is_some_and(Vec::is_empty)).await;
 
     cluster.nodes[leader].kill();
     let has_expired = async || listed_ids(url).await.first().is_some_and(|oldest| *oldest > first).then_some(());
@@ -110,7 +112,12 @@ async fn a_cluster_that_lost_all_disks_returns_from_its_scheduled_backups() {
     assert_eq!(listed_ids(url).await, kept);
 
     node.manage(&["bucket", "adopt", "--yes"]).await;
-    backup_after(node, newest).await;
+    let own = backup_after(node, newest).await;
+    let has_expired = async || (!listed_ids(url).await.contains(&own)).then_some(());
+    wait_until("the new cluster's first backup to expire", WAIT_TIMEOUT, has_expired).await;
+
+    assert!(listed_ids(url).await.starts_with(&kept), "only an operator deletes those of the lost cluster");
+    printed(&kubemq(&["backup", "verify", url, "--id", newest]).await, 0);
 }
 
 /// redpanda-data/redpanda#10099: objects were deleted while a manifest still named them.
@@ -182,8 +189,9 @@ async fn backup_files_and_doctor_account_for_offloaded_events() {
 async fn mistakes_with_backups_in_a_bucket_are_explained() {
     let bucket = tempfile::tempdir().unwrap();
     let url = &format!("file://{}", bucket.path().display());
-    let cases: [(&[&str], i32, &str); 6] = [
+    let cases: [(&[&str], i32, &str); 7] = [
         (&["config", "check", "--set", "backup.interval=1h"], 1, "set `bucket.url`"),
+        (&["config", "check", "--set", "bucket.url=file:///d/b", "--data", "/d"], 1, "inside the data directory"),
         (&["backup", "save", url], 2, "backup.interval"),
         (&["backup", "list", url], 0, "holds no backups"),
         (&["backup", "verify", url], 1, "holds no backups"),

@@ -46,7 +46,8 @@ pub enum PackOperation {
         /// Uploads that began at this time or later continue.
         before: u64,
     },
-    /// Reports that retired objects were deleted. Only the oldest [`MAX_FORGOTTEN_OBJECTS`] are considered.
+    /// Reports that retired objects were deleted. Before level 9, only the oldest [`MAX_FORGOTTEN_OBJECTS`] are
+    /// considered.
     ForgetObjects(Vec<ObjectId>),
 }
 

@@ -84,6 +84,22 @@ fn the_catalog_is_bounded_and_survives_a_snapshot_when_full() {
 }
 
 #[test]
+fn definitions_cannot_take_the_space_of_the_clusters_own_records() {
+    let mut broker = raised();
+    let puts: Vec<_> = (0..MAX_DOCUMENTS).map(|number| put(&format!("users/{number}"), None, "x")).collect();
+    broker.apply_all(&puts);
+    assert_eq!(broker.apply(put("cluster/backups", None, "x")), FULL, "an older node would reject it");
+
+    broker.apply(Operation::Raise { level: Feature::BackupInventory.level() });
+    assert_ne!(broker.apply(put("cluster/backups", None, vec![b'x'; 2 * MAX_DOCUMENT_BYTES])), FULL);
+    assert_ne!(broker.apply(put("bucket/claim", None, "x")), FULL);
+    assert_eq!(broker.apply(put("users/more", None, "x")), FULL);
+
+    let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+    assert_eq!(restored.digest(), broker.state.digest());
+}
+
+#[test]
 fn a_chain_runs_up_to_the_first_rejection() {
     let mut broker = raised();
     let channel = broker.publish("in", &[1, 1]);

@@ -7,10 +7,11 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kubemq_node::backups::{BackupId, list};
 use kubemq_runtime::{Clock, OnFailure, Runtime, Task};
-use kubemq_storage::bucket::Bucket;
+use kubemq_storage::bucket::{Bucket, ObjectInfo};
 
 use super::check::read_state;
 use super::manifest::{Manifest, PIECE_BYTES, piece_name};
+use super::offloaded::{self, exists};
 use super::retry::with_retries;
 use super::{BackupError, Input};
 
@@ -88,21 +89,23 @@ async fn read_piece(bucket: Arc<dyn Bucket>, name: String, clock: Clock) -> Resu
     if piece.is_empty() { Err(BackupError::CorruptObject(name)) } else { Ok(piece) }
 }
 
-/// Returns the names of the offloaded objects that the backups in a bucket need. It downloads the state of each backup,
-/// but not its messages.
-///
-/// # Errors
-///
-/// [`BackupError`] if a backup cannot be read.
-pub async fn named_objects(bucket: Arc<dyn Bucket>, runtime: &Runtime) -> Result<BTreeSet<String>, BackupError> {
+/// Returns the names of the offloaded objects that the `recorded` and the listed backups need. It downloads the state of
+/// each backup, but not its messages.
+pub(crate) async fn named_objects(
+    bucket: Arc<dyn Bucket>,
+    mut recorded: BTreeSet<BackupId>,
+    runtime: &Runtime,
+) -> Result<BTreeSet<String>, BackupError> {
+    recorded.extend(list(&*bucket).await?);
     let mut names = BTreeSet::new();
 
-    for id in list(&*bucket).await? {
-        match objects_of(Arc::clone(&bucket), id, runtime).await {
-            Ok(objects) => names.extend(objects),
+    for id in recorded {
+        let reading = async { objects_of(Download::open(Arc::clone(&bucket), id, runtime).await?).await };
+        match reading.await {
+            Ok(objects) => names.extend(objects.into_iter().map(|object| object.name)),
             Err(error) => {
-                let has_expired = !list(&*bucket).await?.contains(&id);
-                if !has_expired {
+                let remains = list(&*bucket).await?.contains(&id) || exists(&*bucket, &id.manifest_name()).await?;
+                if remains {
                     return Err(error);
                 }
             }
@@ -111,12 +114,10 @@ pub async fn named_objects(bucket: Arc<dyn Bucket>, runtime: &Runtime) -> Result
     Ok(names)
 }
 
-async fn objects_of(bucket: Arc<dyn Bucket>, id: BackupId, runtime: &Runtime) -> Result<Vec<String>, BackupError> {
-    let mut download = Download::open(bucket, id, runtime).await?;
-    let reading = async move {
-        let state = read_state(&mut download).await?;
-        Ok::<Vec<String>, BackupError>(state.objects().map(|object| object.id.name()).collect())
-    };
+/// Reads the state of a backup, and returns the offloaded objects that it names.
+pub(super) async fn objects_of(mut download: Download) -> Result<Vec<ObjectInfo>, BackupError> {
+    let runtime = download.runtime.clone();
+    let reading = async move { read_state(&mut download).await.map(|state| offloaded::objects(&state)) };
 
     // Decoding a state would hold up clients on a runtime worker.
     runtime.tasks.spawn_thread("backup-state", OnFailure::Log, reading).await.map_err(|_| BackupError::Canceled)?

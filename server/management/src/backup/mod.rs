@@ -25,16 +25,20 @@ use kubemq_node::types::bucket::NotOwner;
 use kubemq_storage::bucket::BucketError;
 
 pub use self::check::{KindTotals, Summary, verify};
-pub use self::download::{Download, named_objects};
+pub use self::download::Download;
+pub(crate) use self::download::named_objects;
 pub use self::format::{Decoder, FormatError, Header};
 pub use self::input::Input;
 pub use self::manifest::{Manifest, PIECE_BYTES};
 pub use self::offline::{Directory, Survivor, recover, restore};
+pub(crate) use self::offloaded::missing_from_state;
 pub use self::offloaded::{OffloadedTotals, missing_objects};
 pub use self::retry::MAX_PIECE_ATTEMPTS;
 pub use self::save::{STALL_TIMEOUT, save};
 pub(crate) use self::scheduled::run_backups;
-pub use self::scheduled::{BackupSchedule, BackupStatus, MAX_KEPT_BACKUPS, ScheduledBackups};
+pub use self::scheduled::{
+    BackupSchedule, BackupState, BackupStatus, MAX_CHECK_INTERVAL, MAX_KEPT_BACKUPS, RequestError, ScheduledBackups,
+};
 pub use self::spool::{MAX_SPOOL_MEMORY_BYTES, Scratch};
 
 /// Why a backup could not be saved, verified or restored.
@@ -78,7 +82,15 @@ pub enum BackupError {
     /// The bucket cannot be used.
     #[error(transparent)]
     Bucket(#[from] BucketError),
-    /// A request for a piece or a manifest failed.
+    /// The bucket did not store a piece or a manifest. It may be full.
+    #[error("cannot write {name}")]
+    Write {
+        /// The object.
+        name: String,
+        /// The cause.
+        source: BucketError,
+    },
+    /// Another request for a piece or a manifest failed.
     #[error("cannot {action} {name}")]
     Object {
         /// What was requested.
@@ -100,15 +112,24 @@ pub enum BackupError {
     /// The leader needs the disk space that a backup keeps it from reclaiming.
     #[error("the backup was canceled because the leader's disk is filling up; free some space or grow the disk")]
     DiskShortage,
-    /// Old backups remain in the bucket.
-    #[error("the backup is complete, but old ones were not deleted")]
-    Expiry(#[source] Box<BackupError>),
+    /// The bucket lacks something that a new backup names.
+    #[error("the backup {id} is incomplete: {gap}")]
+    Incomplete {
+        /// The backup.
+        id: BackupId,
+        /// What it lacks.
+        gap: String,
+    },
 }
 
 impl BackupError {
     /// Returns a function that adds the object's name to the error of a request.
     fn object(action: &'static str, name: &str) -> impl FnOnce(BucketError) -> Self {
         move |source| Self::Object { action, name: name.to_owned(), source }
+    }
+
+    fn write(name: &str) -> impl FnOnce(BucketError) -> Self {
+        move |source| Self::Write { name: name.to_owned(), source }
     }
 }
 

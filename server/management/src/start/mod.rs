@@ -5,8 +5,6 @@ mod arrival_tests;
 #[cfg(test)]
 mod kafka_tests;
 
-use std::sync::Arc;
-
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_node::node::{ExtraTasks, Node, OpenedNode, StartError};
@@ -30,6 +28,8 @@ pub struct Options {
     pub schedules: Vec<Schedule>,
     /// Whether the node puts the broker on hold.
     pub starts_on_hold: bool,
+    /// Whether only this node starts on hold. The caller ends that hold, or [extends](hold::extend_to_cluster) it.
+    pub starts_on_local_hold: bool,
     /// When backups are saved into the bucket.
     pub backups: BackupSchedule,
 }
@@ -78,11 +78,11 @@ impl Management {
         };
         if options.starts_on_hold {
             tasks.always.push(("hold", hold::start(&gateway).boxed()));
+        } else if options.starts_on_local_hold {
+            gateway.catalog().set_local_hold(true);
         }
         if let Some(bucket) = gateway.bucket() {
-            tasks
-                .always
-                .push(("backups", run_backups(gateway.clone(), Arc::new(bucket.clone()), options.backups).boxed()));
+            tasks.always.push(("backups", run_backups(gateway.clone(), bucket.clone(), options.backups).boxed()));
         }
 
         let backups = ScheduledBackups::new(&gateway, options.backups);
@@ -97,6 +97,8 @@ impl Management {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use std::sync::Arc;
+
     use kubemq_node::node::{self, NodeResources};
     use kubemq_raft::network::NoPeers;
     use kubemq_runtime::Runtime;

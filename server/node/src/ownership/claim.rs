@@ -27,6 +27,9 @@ pub(super) struct Claim {
     pub(super) tokens: Vec<String>,
     /// The newest token at each of the latest starts of the whole cluster. Such a start may be that of a clone.
     pub(super) started_from: Vec<String>,
+    /// The cluster time of the latest such start.
+    #[serde(default)]
+    pub(super) started_at: u64,
     /// Whether a marker has been read back, so that its absence is a fault.
     pub(super) is_written: bool,
     /// The id of each member's data directory.
@@ -43,7 +46,8 @@ impl Claim {
         }
     }
 
-    pub(super) fn record_start(&mut self) {
+    pub(super) fn record_start(&mut self, now: u64) {
+        self.started_at = now;
         self.started_from.extend(self.tokens.last().cloned());
         if self.started_from.len() > KEPT_TOKENS {
             self.started_from.remove(0);

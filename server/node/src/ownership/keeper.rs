@@ -70,7 +70,7 @@ impl Keeper {
 
     async fn check(&mut self) -> Result<(), NotOwner> {
         let observation = self.owner.observe().await?;
-        let verdict = observation.claim.check(observation.marker.as_ref());
+        let verdict = self.owner.judge(&observation).await;
         self.access.has_read_marker = verdict.is_ok();
 
         self.owner.check_documents()?;
@@ -131,7 +131,7 @@ impl Keeper {
 
         if self.unwritten != Some(claim.marker()) {
             if !self.has_owned {
-                claim.record_start();
+                claim.record_start(self.replica.time().0);
             }
             claim.add_token(self.owner.new_token(), observation.marker.as_ref());
             self.commit(&claim, observation.revision).await?;

@@ -10,6 +10,7 @@
 //! | Copied file by file | The data directory's id is not the one in the claim |
 //! | Cloned with its volume, before the latest token | The clone does not know the token |
 //! | Cloned since then, or while it was stopped | One of the two finds the other's token and voids the marker, which stops both |
+//! | Written by another cluster, and the marker is gone | A cluster without a claim finds backups or events |
 //!
 //! In each case, only [`BucketOwner::adopt`] makes the cluster the owner.
 
@@ -19,11 +20,15 @@ mod keeper;
 mod tests;
 mod versions;
 
-use kubemq_broker::{Documents, Feature, Operation, Step};
+use std::time::Duration;
+
+use kubemq_broker::{Documents, Feature, OBJECT_FOLDER, Operation, Step};
+use kubemq_storage::bucket::Bucket as _;
 
 pub use self::claim::MARKER;
 use self::claim::{Claim, Marker, MemberAccess};
 pub(crate) use self::keeper::keep_ownership;
+use crate::backups::MANIFEST_FOLDER;
 use crate::catalog::{CLUSTER_ID, Catalog, decode, put_operation};
 use crate::replication::replica::Replica;
 use crate::status::report::{BucketProblem, BucketProblemKind};
@@ -35,6 +40,8 @@ const CLAIM: &str = "bucket/claim";
 const SUSPENDED: &str = "bucket/suspended";
 /// The kind of member document that holds a [`MemberAccess`].
 const ACCESS: &str = "bucket";
+/// The kind of member document that holds a node's `bucket.deleteDelay`.
+pub(crate) const DELETE_DELAY: &str = "delete-delay";
 const ADOPTION_ATTEMPTS: u32 = 3;
 /// The problem of a node whose bucket was removed from its settings.
 const NO_URL: &str = "events are offloaded, but bucket.url is not set";
@@ -82,6 +89,19 @@ impl BucketOwner {
     pub async fn confirm(&self) -> Result<(), NotOwner> {
         let observation = self.observe().await?;
         self.check_documents()?;
+        self.judge(&observation).await
+    }
+
+    /// Compares the marker with the claim. A cluster takes an unmarked bucket by itself only if that is empty.
+    async fn judge(&self, observation: &Observation) -> Result<(), NotOwner> {
+        if observation.revision == 0 && observation.marker.is_none() {
+            for folder in [MANIFEST_FOLDER, OBJECT_FOLDER] {
+                if !self.bucket()?.list(folder, "", 1).await?.is_empty() {
+                    return Err(NotOwner::NotEmpty);
+                }
+            }
+        }
+
         observation.claim.check(observation.marker.as_ref())
     }
 
@@ -92,7 +112,7 @@ impl BucketOwner {
 
         match self.ownership() {
             Err(NotOwner::NoBucket) if self.has_objects() => failing(NO_URL.to_owned()),
-            Err(reason @ (NotOwner::NotAdopted | NotOwner::Foreign | NotOwner::MarkerMissing)) => {
+            Err(reason @ (NotOwner::NotAdopted | NotOwner::Foreign | NotOwner::NotEmpty | NotOwner::MarkerMissing)) => {
                 Some(BucketProblem { kind: BucketProblemKind::Ownership, cause: reason.to_string() })
             }
             _ => {
@@ -171,6 +191,26 @@ impl BucketOwner {
     #[must_use]
     pub fn adopted_at(&self) -> u64 {
         claim_in(&self.catalog().documents()).adopted_at
+    }
+
+    /// Returns the cluster time at which the whole cluster last started. That may have been the start of a clone.
+    #[must_use]
+    pub fn started_at(&self) -> u64 {
+        claim_in(&self.catalog().documents()).started_at
+    }
+
+    /// Returns the longest `bucket.deleteDelay` of all members, so that one wrong setting deletes nothing early.
+    #[must_use]
+    pub fn delete_delay(&self) -> Duration {
+        let own = self.0.bucket().map(BucketHandle::delete_delay).unwrap_or_default();
+
+        self.catalog().of_members::<Duration>(DELETE_DELAY).into_values().fold(own, Duration::max)
+    }
+
+    /// Returns the members that have reported a bucket in their settings.
+    #[must_use]
+    pub fn members_with_bucket(&self) -> Vec<u64> {
+        self.catalog().of_members::<MemberAccess>(ACCESS).into_keys().collect()
     }
 
     /// Removes what this node published while it had a bucket.

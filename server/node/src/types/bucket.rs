@@ -89,10 +89,16 @@ pub enum NotOwner {
     NotAdopted,
     /// The marker has a token that this cluster does not know.
     #[error(
-        "another cluster or a copy of this one has claimed the bucket; correct bucket.url, or stop that cluster and run \
-         `kubemq bucket adopt`"
+        "another cluster or a copy of this one has claimed the bucket; correct bucket.url, get that cluster's data with \
+         `kubemq backup restore`, or stop that cluster and run `kubemq bucket adopt`"
     )]
     Foreign,
+    /// The bucket has no marker, but data that this cluster did not write.
+    #[error(
+        "the bucket holds backups or events of another cluster; correct bucket.url, get that cluster's data with \
+         `kubemq backup restore`, or run `kubemq bucket adopt`"
+    )]
+    NotEmpty,
     /// The marker that this cluster wrote is gone.
     #[error(
         "the bucket lacks this cluster's marker, owner.json; check bucket.url and the mount, or run \

@@ -1,34 +1,58 @@
-//! What the overview says about scheduled backups.
+//! What the overview says about the backups in the bucket.
 
 use kubemq_api::{Backups, Finding, FindingCode, SavedBackup, Severity};
+use kubemq_management::backup::{BackupState, BackupStatus, Manifest};
 
-use super::findings::finding;
+use super::findings::{counted, finding};
 use super::{Call, time};
 
-/// Returns `None` if they are off.
-pub(super) fn describe(call: &Call) -> Option<Backups> {
-    let status = call.management.backups.status()?;
-    let last = status.last.map(|manifest| SavedBackup {
+pub(super) fn describe(call: &Call, status: &BackupStatus) -> Backups {
+    // The error may name paths and hosts.
+    let show = |error: &str| if call.is_admin() { error.to_owned() } else { "see the leader's log".to_owned() };
+
+    Backups {
+        interval_seconds: status.interval.map_or(0, |interval| interval.as_secs()),
+        keep: status.keep as u64,
+        last: status.last.as_ref().map(saved),
+        running: status.is_running,
+        late: status.is_late,
+        error: status.error.as_deref().map(show),
+        inherited: status.backups.values().filter(|state| **state == BackupState::Inherited).count() as u64,
+    }
+}
+
+pub(super) fn saved(manifest: &Manifest) -> SavedBackup {
+    SavedBackup {
         id: manifest.id.to_string(),
         saved_at: time::format(manifest.header.saved_at.saturating_mul(1_000_000_000)),
         bytes: manifest.bytes,
-    });
+    }
+}
 
-    Some(Backups {
-        interval_seconds: status.interval.as_secs(),
-        keep: status.keep as u64,
-        last,
-        running: status.is_running,
-        late: status.is_late,
-        // The error may name paths and hosts.
-        error: status.error.map(|error| if call.is_admin() { error } else { "see the leader's log".to_owned() }),
-    })
+/// Reports what the leader's checks have not found in the bucket.
+pub(super) fn gaps(status: &BackupStatus) -> Vec<Finding> {
+    let mut findings = Vec::new();
+
+    if status.missing_objects > 0 {
+        let summary = format!("The bucket lacks {} with offloaded events.", counted(status.missing_objects, "object"));
+        let advice =
+            "Consumers stop at those events. Copy the objects that `kubemq bucket check` lists into the bucket.";
+        findings.push(finding(FindingCode::ObjectsMissing, Severity::Error, summary, advice));
+    }
+
+    if let Some((newest, gap)) = status.gaps().last() {
+        let backups = counted(status.gaps().count() as u64, "kept backup");
+        let summary = format!("{backups} cannot be restored in full. The newest is {newest}: {gap}.");
+        let advice = "Find out what removes objects from the bucket. Put them back, or run `kubemq backup delete`.";
+        findings.push(finding(FindingCode::BackupIncomplete, Severity::Warning, summary, advice));
+    }
+    findings
 }
 
 pub(super) fn problem(backups: &Backups) -> Option<Finding> {
     let newest = match &backups.last {
         Some(last) => format!("the newest is from {}", last.saved_at),
-        None => "there is none yet".to_owned(),
+        None => "there is no whole one".to_owned(),
     };
 
     if let Some(error) = &backups.error {

@@ -65,7 +65,7 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
 
     // Only the nodes' reports tell that an object is corrupt, or that the leader cannot write the marker.
     let may_hide_cause = matches!(ownership, Ok(()) | Err(NotOwner::Unconfirmed));
-    let mut status = status(&call, ownership);
+    let mut status = BucketStatus { missing_objects: comparison.faulty.len() as u64, ..status(&call, ownership) };
     if may_hide_cause {
         let inventory = call.management.reports.inventory(&call.session).await;
         let mut problems = inventory.reports.nodes.values().filter_map(|report| report.bucket_problem.as_ref());
@@ -128,10 +128,10 @@ fn reason_of(problem: &BucketProblem, status: &BucketStatus) -> Option<String> {
     responses((status = OK, body = BucketStatus)),
 ))]
 async fn adopt_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
-    Box::pin(bucket::adopt(&call.session)).await?;
+    let missing = Box::pin(bucket::adopt(&call.session)).await?;
     let ownership = call.gateway.bucket_owner().confirm().await;
 
-    Ok(Json(status(&call, ownership)))
+    Ok(Json(BucketStatus { missing_objects: missing as u64, ..status(&call, ownership) }))
 }
 
 fn status(call: &Call, ownership: Result<(), NotOwner>) -> BucketStatus {
@@ -140,6 +140,7 @@ fn status(call: &Call, ownership: Result<(), NotOwner>) -> BucketStatus {
         owned: ownership.is_ok(),
         reason: ownership.err().map(|reason| reason.to_string()),
         nodes_without_access: call.node_names().of_all(&call.gateway.bucket_owner().members_without_access()),
+        missing_objects: call.management.backups.status().map_or(0, |status| status.missing_objects),
         ..BucketStatus::default()
     };
 

@@ -16,6 +16,7 @@ mod binding_transform;
 mod bindings;
 mod browse;
 mod bucket;
+mod bucket_backups;
 mod call;
 mod channel_list;
 mod channels;
@@ -83,6 +84,7 @@ fn described_routes() -> Routes {
         .merge(bindings::routes())
         .merge(browse::routes())
         .merge(bucket::routes())
+        .merge(bucket_backups::routes())
         .merge(channel_list::routes())
         .merge(channels::routes())
         .merge(clients::routes())

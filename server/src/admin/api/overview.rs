@@ -40,7 +40,8 @@ async fn get_overview(call: Call) -> Json<Overview> {
     let stale = view.inventory.is_stale;
     let names = call.node_names();
     let cluster = cluster::describe(&call, status, reports, stale);
-    let backups = backup_status::describe(&call);
+    let backup_status = call.management.backups.status();
+    let backups = backup_status.as_ref().map(|status| backup_status::describe(&call, status));
     let mut problems = findings::of_cluster(&cluster, reports, &names);
     problems.extend(findings::of_removal(&call));
     problems.extend(findings::of_clocks(&call, &names));
@@ -52,6 +53,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(quotas::findings(&call));
     problems.extend(findings::of_schedules(&call));
     problems.extend(backups.as_ref().and_then(backup_status::problem));
+    problems.extend(backup_status.iter().flat_map(backup_status::gaps));
     problems.extend(findings::of_kafka_groups(call.gateway.coordinator().usage()));
     problems.extend(transactions::findings(&call, &mut suspects.omitted));
     problems.extend(bindings);
@@ -67,7 +69,8 @@ async fn get_overview(call: Call) -> Json<Overview> {
         problems,
         totals,
         history: if call.session.caller.access.is_limited() { Vec::new() } else { call.shared.history.of_broker() },
-        backups,
+        has_bucket: backup_status.is_some(),
+        backups: backups.filter(|_| backup_status.is_some_and(|status| status.is_in_use)),
         stale,
         missing: names.of_all(&reports.missing),
     })

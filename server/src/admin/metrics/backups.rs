@@ -5,9 +5,10 @@ use prometheus::proto::MetricFamily;
 
 use super::families::gauge;
 
-/// Without a schedule, all are 0.
-pub(super) fn families(status: Option<&BackupStatus>) -> [MetricFamily; 4] {
-    let last = status.and_then(|status| status.last.as_ref());
+/// Without a bucket, all are 0.
+pub(super) fn families(status: Option<&BackupStatus>) -> [MetricFamily; 6] {
+    // A timestamp silences the alert about old backup files, so there is none without a schedule.
+    let last = status.filter(|status| status.interval.is_some()).and_then(|status| status.last.as_ref());
 
     [
         gauge(
@@ -33,6 +34,18 @@ pub(super) fn families(status: Option<&BackupStatus>) -> [MetricFamily; 4] {
             "1 if a newer scheduled backup should be complete by now",
             &[],
             status.is_some_and(|status| status.is_late).into(),
+        ),
+        gauge(
+            "kubemq_scheduled_backups_incomplete",
+            "kept backups that name something that the bucket lacks",
+            &[],
+            status.map_or(0, |status| status.gaps().count() as u64),
+        ),
+        gauge(
+            "kubemq_bucket_missing_objects",
+            "objects of offloaded events that the bucket lacked at the leader's latest check",
+            &[],
+            status.map_or(0, |status| status.missing_objects),
         ),
     ]
 }

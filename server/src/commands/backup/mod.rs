@@ -1,8 +1,9 @@
-//! `kubemq backup`: saves, lists, verifies and restores backups.
+//! `kubemq backup`: saves, lists, verifies, restores and deletes backups.
 #![expect(clippy::disallowed_types, reason = "reads and writes the user's files; never runs in a node")]
 
 mod destination;
 mod list;
+mod requests;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use http_body_util::BodyExt as _;
 use kubemq_cli::client::Connection;
 use kubemq_cli::management::{self, Management};
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
-use kubemq_management::backup::{self, BackupError, Decoder, STALL_TIMEOUT, Scratch, Summary};
+use kubemq_management::backup::{self, BackupError, BackupId, Decoder, STALL_TIMEOUT, Scratch, Summary};
 use kubemq_runtime::{Runtime, chain};
 use kubemq_storage::fs::RealDisk;
 use serde_json::json;
@@ -30,7 +31,7 @@ use crate::offline::progress::Meter;
 /// How long the node may send nothing. It may have to fetch a corrupt message from another node.
 const IDLE_TIMEOUT: Duration = STALL_TIMEOUT.saturating_mul(2);
 
-/// Save, list, verify and restore backups
+/// Save, list, verify, restore and delete backups
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   kubemq backup save kubemq.backup
@@ -38,6 +39,7 @@ const IDLE_TIMEOUT: Duration = STALL_TIMEOUT.saturating_mul(2);
   kubemq backup save - | gzip > kubemq.backup.gz
   kubemq backup verify kubemq.backup
   kubemq backup restore kubemq.backup --data /var/lib/kubemq
+  kubemq backup now
   kubemq backup list s3://acme/kubemq --config /etc/kubemq/config.yaml
   kubemq backup restore s3://acme/kubemq --config /etc/kubemq/config.yaml
 
@@ -46,7 +48,7 @@ offsets and pauses, users and quotas, and the rules, schedules and bindings that
 were defined through the API. It holds no configuration file, and it is not
 encrypted.
 Offloaded events stay in the bucket: a backup only names their objects. To save
-backups into the bucket, set backup.interval on the server.
+backups into the bucket regularly, set backup.interval on the server.
 
 Exit codes: 0 success, 1 failed or corrupt, 2 usage error.")]
 pub struct BackupArguments {
@@ -67,7 +69,21 @@ enum BackupCommand {
         #[arg(long, value_name = "N")]
         keep: Option<NonZeroUsize>,
     },
-    /// List the scheduled backups in a bucket, the oldest first
+    /// Save a backup into the cluster's bucket, and wait for it; this needs admin rights
+    Now,
+    /// Delete backups from the cluster's bucket; this needs admin rights
+    Delete {
+        /// The backups, as `backup list` shows them
+        #[arg(value_name = "ID", required_unless_present = "inherited")]
+        ids: Vec<BackupId>,
+        /// Delete all backups from other clusters and from before the last `bucket adopt`
+        #[arg(long)]
+        inherited: bool,
+        /// Do not ask for confirmation, even on a terminal
+        #[arg(long, short)]
+        yes: bool,
+    },
+    /// List the backups in a bucket, the oldest first
     #[command(args = help::hidden_connection_flags())]
     List {
         /// The bucket with its prefix, as in `bucket.url`
@@ -108,6 +124,14 @@ impl BackupArguments {
         management::run(connection, async |management| {
             match command {
                 BackupCommand::Save { path, keep } => save(management, &path, keep).await?,
+                BackupCommand::Now => requests::back_up_now(management).await?,
+                BackupCommand::Delete { ids, inherited, yes } => {
+                    let mut ids: Vec<String> = ids.iter().map(BackupId::to_string).collect();
+                    if inherited {
+                        ids.extend(requests::inherited(management).await?);
+                    }
+                    requests::delete(management, ids, yes).await?;
+                }
                 BackupCommand::List { bucket, config } => list::list(management, &bucket, config).await?,
                 BackupCommand::Verify { source, config } => {
                     let runtime = management.runtime();
@@ -129,7 +153,7 @@ impl BackupArguments {
 
 async fn save(management: &Management, path: &Path, keep: Option<NonZeroUsize>) -> Result<(), Failure> {
     if as_url(path).is_some() {
-        let advice = "this command writes a file; for backups in a bucket, set `backup.interval` on the server";
+        let advice = "this command writes a file; for the bucket, use `kubemq backup now` or set `backup.interval`";
         return Err(Failure::Usage(advice.to_owned()));
     }
 

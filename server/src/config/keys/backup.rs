@@ -24,7 +24,8 @@ keys! {
         env: &["KUBEMQ_BACKUP_KEEP"],
         kind: Kind::Number { min: 1, max: MAX_KEPT_BACKUPS as u64, unit: "backups" },
         default: "24",
-        doc: "How many scheduled backups stay in the bucket. The oldest is deleted only when a new one is complete.",
+        doc: "How many whole backups stay in the bucket. The largest value of all nodes applies. Backups from before a \
+             start of the whole cluster also stay for `bucket.deleteDelay`.",
         since: "0.7",
     }
 }

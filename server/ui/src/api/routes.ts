@@ -134,6 +134,8 @@ export const api = {
   cluster: () => get<T.Cluster>("cluster"),
   changeCluster: (change: "transfer" | "add" | "remove" | "resume", details: T.ClusterChange) =>
     post(`cluster/${change}`, details),
+  requestBackup: () => post<T.BackupRequest>("backups/requests"),
+  backupRequest: (number: number) => get<T.BackupRequest>(`backups/requests/${number}`),
 
   clients: (search: string) => list<T.Client>("clients", { search }),
   disconnectClient: (clientId: string) => post<T.ClientDisconnected>("clients/disconnect", { clientId }),

@@ -3,6 +3,7 @@ import type { components } from "./schema";
 type Schemas = components["schemas"];
 
 export type AuditRecord = Schemas["AuditRecord"];
+export type BackupRequest = Schemas["BackupRequest"];
 export type Backups = Schemas["Backups"];
 export type Binding = Schemas["Binding"];
 export type BindingChannel = Schemas["BindingChannel"];

@@ -1,11 +1,16 @@
+import { useAction } from "../api/action";
+import { send } from "../api/client";
 import { type Resource, SLOW_POLL_INTERVAL_MS, useResource } from "../api/resource";
 import { api } from "../api/routes";
 import type { Backups, Finding, Overview } from "../api/types";
+import { useSession } from "../auth/session";
+import { Button } from "../components/Button";
 import { Icon } from "../components/Icon";
 import { Card, Screen, Stats, Verdict } from "../components/Screen";
-import { Loaded } from "../components/States";
+import { ErrorNotice, Loaded } from "../components/States";
 import { Table } from "../components/Table";
 import { Age, Prose } from "../components/Text";
+import { toast } from "../components/Toast";
 import { Traffic } from "../components/Traffic";
 import { bytes, count, plural } from "../lib/format";
 import { useSeries } from "../lib/rates";
@@ -14,9 +19,32 @@ import { backlogOf } from "./channel/diagnose";
 import { channelKey, useChannelColumns } from "./channelColumns";
 import { FirstMessage } from "./FirstMessage";
 
+const BACKUP_POLL_INTERVAL_MS = 500;
+
+/** Requests a backup, and waits until the leader has saved it. */
+async function backUpNow() {
+  let request = await send(api.requestBackup());
+
+  while (!request.backup) {
+    if (request.error) throw new Error(`The backup failed: ${request.error}`);
+    await new Promise((resolve) => setTimeout(resolve, BACKUP_POLL_INTERVAL_MS));
+    request = await send(api.backupRequest(request.number));
+  }
+  toast(`Saved backup ${request.backup.id}.`);
+}
+
 export function OverviewScreen({ overview }: { overview: Resource<Overview> }) {
+  const { admin } = useSession();
+  const backup = useAction();
+  const actions = admin && overview.data?.hasBucket && (
+    <Button disabled={backup.busy} onClick={() => backup.run(backUpNow)}>
+      {backup.busy ? "Backing up…" : "Back up now"}
+    </Button>
+  );
+
   return (
-    <Screen title="Overview">
+    <Screen title="Overview" actions={actions}>
+      <ErrorNotice error={backup.error} />
       <Loaded resource={overview}>
         {(data) => (
           <>
@@ -49,7 +77,7 @@ function remedyOf({ code, subject, kind }: Finding): [title: string, href: strin
   if (code === "quota_nearly_full") return [subject ? "Open quota" : "Open quotas", link(["quotas"])];
   if (code === "backup_failing" || code === "backup_late")
     return ["Open backup settings", link(["config"], { search: "backup." })];
-  if (code === "bucket_failing" || code === "bucket_not_owned")
+  if (["bucket_failing", "bucket_not_owned", "backup_incomplete", "objects_missing"].includes(code))
     return ["Open bucket settings", link(["config"], { search: "bucket." })];
   if (code === "expires_before_offload") return ["Open rules", link(["rules"], { kind: "events_store" })];
   if (code === "job_waiting") return ["Open jobs", link(["jobs"])];
@@ -61,12 +89,13 @@ function remedyOf({ code, subject, kind }: Finding): [title: string, href: strin
   return ["Open cluster", link(["cluster"])];
 }
 
-function LastBackup({ backups: { last, running } }: { backups: Backups }) {
-  if (!last) return <>{running ? "The first backup is running." : "No backup yet."}</>;
+function LastBackup({ backups: { last, running, inherited } }: { backups: Backups }) {
+  if (!last) return <>{running ? "A backup is running." : "No whole backup yet."}</>;
 
   return (
     <>
       Last backup: <Age time={last.savedAt} />, {bytes(last.bytes)}.{running && " The next one is running."}
+      {inherited ? ` The bucket also keeps ${plural(inherited, "inherited backup")}.` : null}
     </>
   );
 }

@@ -32,6 +32,8 @@ test("a rule offloads a channel, and the overview shows the bucket's state", asy
   await page.goto(`${node.url}#/`);
   await see(page.locator(".stats"), /Offloaded[\d.]+ MiB/);
   await see(page, /Last backup: \d+ s ago/);
+  await button(page, "Back up now").click();
+  await see(page, /Saved backup \d{8}-/);
 
   rmSync(join(bucket, "owner.json"));
   await see(page, "Scheduled backups are failing");

@@ -3,6 +3,7 @@
 //! - The state names an object only after it was read back intact.
 //! - No object is overwritten, and no name is used twice.
 //! - Only the owner writes and deletes. It deletes only retired objects and expired backups.
+//! - The backups from before an adoption or the start of a clone stay until an operator deletes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +13,7 @@ use kubemq_node::ownership::MARKER;
 
 use super::objects::{Objects, folder_of};
 
-/// The nodes' `backup.keep`.
+/// The largest `backup.keep` of the nodes.
 pub(crate) const KEPT_BACKUPS: usize = 3;
 const MANIFEST_FOLDER: &str = "backups";
 const PIECE_FOLDER: &str = "backups/pieces";
@@ -47,6 +48,11 @@ pub(crate) struct Ledger {
     /// The uploads and the retired objects as of that entry.
     unused: BTreeSet<ObjectId>,
     ever_retired: BTreeSet<ObjectId>,
+    /// The manifests that must stay, and those that an operator has deleted.
+    guarded: BTreeSet<String>,
+    released: BTreeSet<String>,
+    /// The owner's `backup.keep`, if it is not [`KEPT_BACKUPS`].
+    pub(crate) keep: Option<usize>,
     pub(crate) stats: Stats,
 }
 
@@ -58,6 +64,23 @@ impl Ledger {
     /// Follows another cluster's state from now on.
     pub(crate) fn change_owner(&mut self) {
         self.entry = 0;
+    }
+
+    /// From now on, only an operator may delete the present backups.
+    pub(crate) fn guard_backups(&mut self) {
+        self.guarded.extend(self.objects.0.keys().filter(|name| folder_of(name) == MANIFEST_FOLDER).cloned());
+    }
+
+    /// Records that an operator deletes a backup.
+    pub(crate) fn release_backup(&mut self, manifest: String) {
+        self.released.insert(manifest);
+    }
+
+    /// Removes the retired objects, whatever the backups need.
+    pub(crate) fn drop_retired_objects(&mut self) {
+        for id in self.ever_retired.difference(&self.named) {
+            self.objects.0.remove(&id.name());
+        }
     }
 
     /// Checks the state of one of the owner's nodes, unless a newer one is known.
@@ -156,8 +179,9 @@ impl Ledger {
             return !self.objects.contains(&format!("{MANIFEST_FOLDER}{backup}.json"));
         }
 
-        folder_of(name) == MANIFEST_FOLDER
-            && self.objects.page(MANIFEST_FOLDER, name, KEPT_BACKUPS).len() == KEPT_BACKUPS
+        let keep = self.keep.unwrap_or(KEPT_BACKUPS);
+        let has_expired = !self.guarded.contains(name) && self.objects.page(MANIFEST_FOLDER, name, keep).len() == keep;
+        folder_of(name) == MANIFEST_FOLDER && (has_expired || self.released.contains(name))
     }
 }
 

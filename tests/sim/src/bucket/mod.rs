@@ -1,5 +1,5 @@
-//! An object store that is slow, fails, hangs, loses responses and returns wrong bytes. Its [`Ledger`] judges every
-//! change that a node makes.
+//! An object store that is slow, fails, hangs, loses responses, returns wrong bytes, lists too little or late, and runs
+//! full. Its [`Ledger`] judges every change that a node makes.
 
 mod ledger;
 mod objects;
@@ -70,6 +70,19 @@ pub(crate) enum Health {
     Outage(BucketFault),
 }
 
+/// What a successful listing shows. This is independent of the [`Health`].
+#[derive(Clone)]
+pub(crate) enum Listing {
+    /// What the bucket holds.
+    Exact,
+    /// About half of that.
+    Short,
+    /// Nothing.
+    Empty,
+    /// What it held earlier.
+    Late(Objects),
+}
+
 /// The bucket of one world. Clones share it.
 #[derive(Clone)]
 pub(crate) struct SimBucket(Arc<Inner>);
@@ -80,6 +93,9 @@ struct Inner {
     random: Random,
     planted_bug: PlantedBug,
     health: Mutex<Health>,
+    listing: Mutex<Listing>,
+    /// The max total size of the objects.
+    capacity: Mutex<Option<usize>>,
     ledger: Mutex<Ledger>,
 }
 
@@ -91,6 +107,8 @@ impl SimBucket {
             random: simulation.world().random("bucket"),
             planted_bug,
             health: Mutex::new(Health::Healthy),
+            listing: Mutex::new(Listing::Exact),
+            capacity: Mutex::default(),
             ledger: Mutex::default(),
         }))
     }
@@ -103,6 +121,16 @@ impl SimBucket {
     pub(crate) fn set_health(&self, health: Health) {
         self.0.world.trace(0, format_args!("bucket is {health:?}"));
         *self.0.health.lock() = health;
+    }
+
+    pub(crate) fn set_listing(&self, listing: Listing) {
+        *self.0.listing.lock() = listing;
+    }
+
+    /// Lets the bucket hold only as much as it does now, or lifts that limit.
+    pub(crate) fn set_full(&self, is_full: bool) {
+        self.0.world.trace(0, format_args!("bucket is full: {is_full}"));
+        *self.0.capacity.lock() = is_full.then(|| self.ledger().objects().bytes());
     }
 
     pub(crate) fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -151,6 +179,28 @@ impl Inner {
             return Err(BucketError::Unavailable("injected loss of the response".to_owned()));
         }
         Ok(())
+    }
+
+    fn check_capacity(&self, name: &str, content: &Bytes) -> Result<(), BucketError> {
+        let Some(capacity) = *self.capacity.lock() else { return Ok(()) };
+        let ledger = self.ledger.lock();
+        let replaced = ledger.objects().0.get(name).map_or(0, Bytes::len);
+
+        if ledger.objects().bytes() - replaced + content.len() > capacity {
+            return Err(BucketError::Unavailable("injected lack of space".to_owned()));
+        }
+        Ok(())
+    }
+
+    fn page(&self, folder: &str, after: &str, max: usize) -> Vec<ObjectInfo> {
+        let exact = self.ledger.lock().objects().page(folder, after, max);
+
+        match &*self.listing.lock() {
+            Listing::Exact => exact,
+            Listing::Short => exact.into_iter().filter(|_| self.random.below(2) == 0).collect(),
+            Listing::Empty => Vec::new(),
+            Listing::Late(earlier) => earlier.page(folder, after, max),
+        }
     }
 
     /// Flips a bit, or cuts off the end.
@@ -214,6 +264,7 @@ impl Bucket for Connection {
         let allowed = self.bucket.ledger.lock().begin_put(self.node, name, &content);
         self.bucket.check(allowed);
         let fault = self.bucket.arrive().await?;
+        self.bucket.check_capacity(name, &content)?;
 
         // A corrupt marker needs an operator, and a corrupt manifest is listed before its writer can notice.
         let holds_messages = !name.ends_with(".json");
@@ -255,9 +306,9 @@ impl Bucket for Connection {
 
     async fn list(&self, folder: &str, after: &str, max: usize) -> Result<Vec<ObjectInfo>, BucketError> {
         let fault = self.bucket.arrive().await?;
-        let page = self.bucket.ledger.lock().objects().page(folder, after, max);
+        let page = self.bucket.page(folder, after, max);
         self.bucket.respond(fault).await?;
 
-        if self.bucket.planted_bug == PlantedBug::IgnoredBackups { Ok(Vec::new()) } else { Ok(page) }
+        Ok(page)
     }
 }

@@ -16,6 +16,10 @@ impl Objects {
         self.0.contains_key(name)
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.0.values().map(Bytes::len).sum()
+    }
+
     pub(super) fn read(&self, name: &str, range: &Range<u64>) -> Result<Bytes, BucketError> {
         let content = self.0.get(name).ok_or(BucketError::NotFound)?;
         let end = range.end.min(content.len() as u64);

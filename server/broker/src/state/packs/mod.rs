@@ -72,7 +72,9 @@ impl State {
             }
             PackOperation::Offload(offload) => self.offload(at, offload, parts)?,
             PackOperation::AbandonUploads { before } => self.unused_objects.abandon_uploads(*before, context.time),
-            PackOperation::ForgetObjects(deleted) => self.unused_objects.forget(deleted),
+            PackOperation::ForgetObjects(deleted) => {
+                self.unused_objects.forget(deleted, self.documents.supports(crate::Feature::BackupInventory));
+            }
             PackOperation::Part(_) => return Err(OperationError::Malformed),
         }
         Ok(Outcome::Recorded)

@@ -334,5 +334,5 @@ fn read_document(record: &mut Bytes, documents: &mut Documents) -> Option<()> {
     let name = Name::from_bytes(take_bytes(record).ok()?).ok()?;
     let revision = take_number(record).ok().filter(|revision| *revision > 0)?;
     let value = take_bytes(record).ok().filter(|value| !value.is_empty())?;
-    documents.put(revision, name.as_str(), Some(0), &value).ok().map(drop)
+    documents.restore(revision, name.as_str(), &value).ok().map(drop)
 }

@@ -155,7 +155,11 @@ impl Management {
 
     /// Sends a GET request of a command that keeps watching. Returns the failure as the inner error if the command
     /// should try again.
-    pub(crate) async fn poll<T: DeserializeOwned>(&self, path: &str) -> Result<Result<T, Failure>, Failure> {
+    ///
+    /// # Errors
+    ///
+    /// If the broker rejects the request for good.
+    pub async fn poll<T: DeserializeOwned>(&self, path: &str) -> Result<Result<T, Failure>, Failure> {
         match self.exchange(Method::GET, path, Vec::new(), None, POLL_TIMEOUT).await {
             Ok(body) => Ok(Ok(parse(&body)?)),
             Err(error) if error.is_temporary() => Ok(Err(error.into())),

@@ -1,31 +1,45 @@
-//! The leader's task that saves a backup whenever one is due.
+//! The leader's task that saves a backup whenever one is due, and checks the kept ones in between.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_node::backups::{BackupId, list};
+use futures_util::future::join;
+use kubemq_broker::Documents;
+use kubemq_node::backups::BackupId;
 use kubemq_node::catalog::{CatalogError, HOLD};
 use kubemq_node::session::Gateway;
-use kubemq_node::types::bucket::NotOwner;
-use kubemq_runtime::chain;
-use kubemq_storage::bucket::{Bucket, BucketError};
+use kubemq_node::types::bucket::{BucketHandle, NotOwner};
+use kubemq_runtime::{Backoff, chain};
+use kubemq_storage::bucket::Bucket;
 
-use super::BackupSchedule;
-use super::expiry::{delete_pieces, expire};
-use super::record::Draft;
+use super::gaps::{Gap, find_gap};
+use super::record::{Draft, Record, Served, describe, nanos};
+use super::requests::{DELETIONS, REQUEST};
 use super::upload::upload;
-use crate::backup::BackupError;
-use crate::backup::manifest::{Manifest, piece_name};
+use super::{BackupSchedule, MAX_CHECK_INTERVAL};
+use crate::backup::{BackupError, Manifest};
 
-/// How often the leader checks whether it may save a backup that is due.
+/// The kind of member document that holds a node's `backup.keep`.
+pub(super) const KEEP: &str = "backup-keep";
+/// How often the leader checks whether it may use the bucket.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Cluster time also passes while the host is suspended, so a long wait is made in steps.
 const MAX_SLEEP: Duration = Duration::from_secs(60);
+const CHECK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), MAX_CHECK_INTERVAL);
 
 /// Runs until the node stops.
-pub(crate) async fn run_backups(gateway: Gateway, bucket: Arc<dyn Bucket>, schedule: BackupSchedule) {
+pub(crate) async fn run_backups(gateway: Gateway, bucket: BucketHandle, schedule: BackupSchedule) {
     let catalog = gateway.catalog();
-    let runner = Runner { gateway: gateway.clone(), bucket, schedule };
+
+    join(
+        Box::pin(catalog.keep_published(KEEP, &schedule.keep)),
+        Box::pin(run_while_leader(&gateway, &bucket, schedule)),
+    )
+    .await;
+}
+
+async fn run_while_leader(gateway: &Gateway, bucket: &BucketHandle, schedule: BackupSchedule) {
+    let catalog = gateway.catalog();
 
     loop {
         catalog.wait_until_active_leader().await;
@@ -35,113 +49,206 @@ pub(crate) async fn run_backups(gateway: Gateway, bucket: Arc<dyn Bucket>, sched
             biased;
             () = gateway.leadership().lost_since(losses) => {}
             () = catalog.wait_for(|documents| documents.get(HOLD).is_some()) => {}
-            () = Box::pin(runner.lead()) => {}
+            () = Box::pin(Runner::new(gateway, bucket, schedule).lead()) => {}
         }
         gateway.runtime().clock.sleep(POLL_INTERVAL).await;
     }
 }
 
-struct Runner {
-    gateway: Gateway,
-    bucket: Arc<dyn Bucket>,
-    schedule: BackupSchedule,
+/// The state of one leadership.
+pub(super) struct Runner {
+    pub(super) gateway: Gateway,
+    pub(super) bucket: Arc<dyn Bucket>,
+    pub(super) url: String,
+    pub(super) schedule: BackupSchedule,
+    /// Whether this node has seen the cluster own the bucket.
+    pub(super) has_owned: bool,
+    pub(super) last_checked: Option<BackupId>,
+    /// The cluster time of the next check.
+    next_check: u64,
+    failed_checks: u32,
+    triggers: Triggers,
+}
+
+/// What operators change to make the leader act at once.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+struct Triggers {
+    adopted_at: u64,
+    deletions: u64,
+    request: u64,
+}
+
+impl Triggers {
+    fn read(gateway: &Gateway, documents: &Documents) -> Self {
+        Self {
+            adopted_at: gateway.bucket_owner().adopted_at(),
+            deletions: documents.revision(DELETIONS),
+            request: documents.revision(REQUEST),
+        }
+    }
 }
 
 impl Runner {
-    async fn lead(&self) {
-        while self.gateway.leadership().is_leader() {
-            let wait = self.step().await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "could not update the record of the backups; will retry");
-                POLL_INTERVAL
-            });
-            self.gateway.runtime().clock.sleep(wait.min(MAX_SLEEP)).await;
+    fn new(gateway: &Gateway, bucket: &BucketHandle, schedule: BackupSchedule) -> Self {
+        Self {
+            gateway: gateway.clone(),
+            bucket: Arc::new(bucket.clone()),
+            url: bucket.url().to_owned(),
+            schedule,
+            has_owned: false,
+            last_checked: None,
+            next_check: 0,
+            failed_checks: 0,
+            triggers: Triggers::default(),
         }
     }
 
-    /// Saves a backup if one is due. Returns how long to wait before the next step.
-    async fn step(&self) -> Result<Duration, CatalogError> {
-        let mut draft = Draft::read(&self.gateway).await?;
-        let Some(interval) = self.schedule.interval else {
-            // An interrupted backup must not hold back the deletion of objects for ever.
-            if draft.record.times.running.take().is_some() {
-                draft.record.uploaded = None;
-                draft.commit(&self.gateway).await?;
+    async fn lead(mut self) {
+        while self.gateway.leadership().is_leader() {
+            match Box::pin(self.step()).await {
+                Ok(wait) => self.wait_for_trigger(wait.min(MAX_SLEEP)).await,
+                Err(error) => {
+                    tracing::debug!(%error, "could not update the record of the backups; will retry");
+                    self.gateway.runtime().clock.sleep(POLL_INTERVAL).await;
+                }
             }
-            return Ok(MAX_SLEEP);
+        }
+    }
+
+    async fn wait_for_trigger(&self, timeout: Duration) {
+        let mut changes = self.gateway.catalog().watch();
+        let waiting = async {
+            while Triggers::read(&self.gateway, &self.gateway.catalog().documents()) == self.triggers {
+                if changes.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
+            }
         };
 
-        let started = self.gateway.time().now().0;
-        let due = draft.record.next_attempt(interval);
-        if started < due {
-            return Ok(Duration::from_nanos(due - started));
-        }
+        self.gateway.runtime().clock.timeout(timeout, waiting).await.ok();
+    }
+
+    /// Makes the check and the backup that are due. Returns how long to wait before the next step.
+    async fn step(&mut self) -> Result<Duration, CatalogError> {
+        let ownership = self.gateway.bucket_owner().ownership();
+        self.has_owned |= ownership.is_ok();
+        let mut draft = Draft::read(&self.gateway).await?;
+        self.notice_triggers(&draft.documents);
 
         // Neither a first start nor a rolling upgrade is a failure. If it lasts, the backup is reported as late.
-        if matches!(self.gateway.bucket_owner().ownership(), Err(NotOwner::Unconfirmed | NotOwner::NotUpgraded)) {
+        if matches!(ownership, Err(NotOwner::Unconfirmed | NotOwner::NotUpgraded)) {
             return Ok(POLL_INTERVAL);
         }
-
-        let error = self.attempt(&mut draft).await.err().map(|error| chain(&error).to_string());
-        if let Some(error) = &error {
-            tracing::warn!(%error, "a scheduled backup failed; will retry");
+        if self.now() >= self.next_check {
+            self.check(&mut draft).await;
         }
 
-        draft.record.end_attempt(started, self.gateway.time().now().0, error.as_deref());
+        let served = draft.record.served.as_ref().map_or(0, |served| served.request);
+        let request = Some(self.triggers.request).filter(|request| *request > served);
+        let due = draft.record.next_attempt(self.schedule.interval).unwrap_or(u64::MAX);
+        if request.is_none() && self.now() < due {
+            return Ok(Duration::from_nanos(due.min(self.next_check).saturating_sub(self.now())));
+        }
+
+        self.back_up(&mut draft, request).await;
         match draft.commit(&self.gateway).await {
             Ok(()) => Ok(Duration::ZERO),
-            // The backoff could not be stored, for example because the catalog is full.
-            Err(_) => Ok(interval),
+            // The backoff could not be stored.
+            Err(_) => Ok(self.schedule.interval.unwrap_or(MAX_SLEEP)),
         }
     }
 
-    async fn attempt(&self, draft: &mut Draft) -> Result<(), BackupError> {
-        let gateway = &self.gateway;
-        let bucket = &*self.bucket;
-        gateway.bucket_owner().confirm().await?;
-        self.complete_interrupted(draft).await?;
+    fn notice_triggers(&mut self, documents: &Documents) {
+        let triggers = Triggers::read(&self.gateway, documents);
 
-        let mut complete = list(bucket).await?;
-        let id = draft.record.begin(&complete, gateway.runtime().random.u64() as u32, gateway.time().now().0);
+        if triggers.adopted_at != self.triggers.adopted_at || triggers.deletions != self.triggers.deletions {
+            self.last_checked = None;
+            self.next_check = 0;
+        }
+        self.triggers = triggers;
+    }
+
+    async fn check(&mut self, draft: &mut Draft) {
+        let mut delay = self.schedule.interval.map_or(MAX_CHECK_INTERVAL, |interval| interval.min(MAX_CHECK_INTERVAL));
+
+        match Box::pin(self.check_next(draft)).await {
+            Ok(()) => self.failed_checks = 0,
+            Err(error) => {
+                // The overview reports a lost ownership and failing requests.
+                tracing::debug!(error = %chain(&error), "could not check the kept backups; will retry");
+                self.failed_checks = self.failed_checks.saturating_add(1);
+                delay = delay.min(CHECK_BACKOFF.delay_after(self.failed_checks));
+            }
+        }
+        self.next_check = self.now() + nanos(delay);
+    }
+
+    /// Makes one attempt, and writes its result into the draft.
+    async fn back_up(&self, draft: &mut Draft, request: Option<u64>) {
+        let started = self.now();
+        let result = Box::pin(self.attempt(draft, request.is_some())).await;
+        draft.record.end_attempt(started, self.now(), result.as_ref().err());
+
+        if let Err(error) = &result {
+            tracing::warn!(error = %chain(error), "a scheduled backup failed; will retry");
+        }
+        let has_succeeded = result.is_ok();
+        if let Some(request) = request {
+            draft.record.served = Some(Served { request, result: result.map_err(|error| describe(&error)) });
+        }
+
+        // The next check repeats this if it fails.
+        if has_succeeded && self.gateway.bucket_owner().adopted_at() == draft.record.adopted_at {
+            Box::pin(self.expire_and_delete(draft)).await.ok();
+        }
+    }
+
+    async fn attempt(&self, draft: &mut Draft, is_requested: bool) -> Result<Manifest, BackupError> {
+        let gateway = &self.gateway;
+        draft.record.is_wanted |= is_requested;
+        Box::pin(self.update(draft)).await?;
+
+        let id = draft.record.begin(gateway.runtime().random.u64() as u32, self.now());
         draft.commit(gateway).await?;
 
-        // A bucket that denies deletions still gets its backup. The expiry below reports the error.
-        delete_pieces(bucket, &complete, id).await.ok();
-
         let manifest = upload(gateway, &self.bucket, id, self.schedule.piece_bytes).await?;
-        gateway.bucket_owner().confirm().await?;
         draft.record.uploaded = Some(manifest.clone());
         draft.commit(gateway).await?;
 
-        manifest.write(bucket).await?;
-        tracing::info!(backup = %id, bytes = manifest.bytes, "saved a backup into the bucket");
-        draft.record.complete(manifest);
-
-        complete.push(id);
-        self.expire(&complete).await.map_err(|error| BackupError::Expiry(Box::new(error)))
+        self.finish(&mut draft.record, manifest).await
     }
 
-    async fn expire(&self, complete: &[BackupId]) -> Result<(), BackupError> {
+    /// Checks the running backup, whose manifest is committed, and writes that manifest.
+    ///
+    /// A backup that lacks only offloaded objects gets its manifest too, because it still restores everything else.
+    pub(super) async fn finish(&self, record: &mut Record, manifest: Manifest) -> Result<Manifest, BackupError> {
+        let id = manifest.id;
+        let bucket = &*self.bucket;
+        let gap = find_gap(&self.bucket, &manifest, self.gateway.runtime()).await?;
         self.gateway.bucket_owner().confirm().await?;
 
-        expire(&*self.bucket, complete, self.schedule.keep).await
+        if matches!(gap, None | Some(Gap::Objects { .. })) {
+            // An earlier attempt may have written it, and some stores let no object be replaced.
+            if !Manifest::read(bucket, id).await.is_ok_and(|stored| stored == manifest) {
+                manifest.write(bucket).await?;
+            }
+            record.complete(id);
+            record.missing_objects = if let Some(Gap::Objects { count, .. }) = gap { count as u64 } else { 0 };
+        } else {
+            record.end_upload();
+        }
+
+        if let Some(gap) = gap {
+            record.record_gap(id, gap.to_string());
+            return Err(BackupError::Incomplete { id, gap: gap.to_string() });
+        }
+
+        tracing::info!(backup = %id, bytes = manifest.bytes, "saved a backup into the bucket");
+        record.record_whole(&manifest);
+        Ok(manifest)
     }
 
-    /// Writes the manifest that an earlier attempt has committed.
-    async fn complete_interrupted(&self, draft: &mut Draft) -> Result<(), BackupError> {
-        let Some(manifest) = draft.record.uploaded.clone() else { return Ok(()) };
-        let bucket = &*self.bucket;
-
-        match bucket.get(&piece_name(manifest.id, 0), 0..1).await {
-            Ok(_) => {}
-            // This state is from an old copy of the data, and the backup has expired since.
-            Err(BucketError::NotFound) => return Ok(()),
-            Err(error) => return Err(error.into()),
-        }
-
-        if !Manifest::read(bucket, manifest.id).await.is_ok_and(|stored| stored == manifest) {
-            manifest.write(bucket).await?;
-        }
-        draft.record.complete(manifest);
-        Ok(())
+    fn now(&self) -> u64 {
+        self.gateway.time().now().0
     }
 }

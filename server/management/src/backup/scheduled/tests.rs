@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use kubemq_node::backups::{BackupId, deletion_horizon, list};
+use kubemq_broker::{ObjectId, RetiredObject};
+use kubemq_node::backups::{BackupId, Inventory, list};
 use kubemq_node::node::{self, Node};
 use kubemq_node::types::bucket::BucketOptions;
 use kubemq_runtime::Runtime;
@@ -16,7 +17,7 @@ use parking_lot::Mutex;
 use super::shortage::wait_for_disk_shortage;
 use super::*;
 use crate::Options;
-use crate::backup::manifest::{backup_of_piece, piece_name};
+use crate::backup::manifest::{parse_piece_name, piece_name};
 use crate::backup::tests::{scratch, send};
 use crate::backup::{Download, verify};
 use crate::start::tests::{options, start_with};
@@ -30,6 +31,9 @@ enum Fault {
     None,
     CorruptsPieces,
     DeniesDeletes,
+    ListsNothing,
+    /// It stores no piece while it has those of this many other backups.
+    FullAt(usize),
     /// A write of a name that contains this never returns.
     Hangs(&'static str),
 }
@@ -41,12 +45,25 @@ struct FaultyBucket {
     hung_write: Mutex<Option<String>>,
 }
 
+impl FaultyBucket {
+    fn backups_with_pieces(&self) -> BTreeSet<BackupId> {
+        self.objects.lock().keys().filter_map(|name| parse_piece_name(name)).map(|(id, _)| id).collect()
+    }
+
+    fn lacks_space(&self, name: &str, max_backups: usize) -> bool {
+        let others = self.backups_with_pieces();
+
+        parse_piece_name(name).is_some_and(|(id, _)| !others.contains(&id) && others.len() >= max_backups)
+    }
+}
+
 #[async_trait]
 impl Bucket for FaultyBucket {
     async fn put(&self, name: &str, content: Bytes) -> Result<(), BucketError> {
         let fault = *self.fault.lock();
         let content = match fault {
             Fault::CorruptsPieces if name.contains("pieces") => content.iter().map(|byte| !byte).collect(),
+            Fault::FullAt(max) if self.lacks_space(name, max) => return Err(BucketError::Denied("full".to_owned())),
             Fault::Hangs(part) if name.contains(part) => {
                 *self.hung_write.lock() = Some(name.to_owned());
                 std::future::pending().await
@@ -58,8 +75,10 @@ impl Bucket for FaultyBucket {
         Ok(())
     }
 
-    async fn get(&self, name: &str, _: Range<u64>) -> Result<Bytes, BucketError> {
-        self.objects.lock().get(name).cloned().ok_or(BucketError::NotFound)
+    async fn get(&self, name: &str, range: Range<u64>) -> Result<Bytes, BucketError> {
+        let content = self.objects.lock().get(name).cloned().ok_or(BucketError::NotFound)?;
+
+        Ok(content.slice(content.len().min(range.start as usize)..content.len().min(range.end as usize)))
     }
 
     async fn delete(&self, name: &str) -> Result<(), BucketError> {
@@ -72,6 +91,10 @@ impl Bucket for FaultyBucket {
     }
 
     async fn list(&self, folder: &str, after: &str, max: usize) -> Result<Vec<ObjectInfo>, BucketError> {
+        if *self.fault.lock() == Fault::ListsNothing {
+            return Ok(Vec::new());
+        }
+
         let is_listed = |name: &str| name > after && name.rsplit_once('/').is_some_and(|(parent, _)| parent == folder);
         let objects = self.objects.lock().clone().into_iter().filter(|(name, _)| is_listed(name));
 
@@ -79,10 +102,17 @@ impl Bucket for FaultyBucket {
     }
 }
 
-#[derive(Default)]
 struct Site {
     disk: MemoryDisk,
     bucket: Arc<FaultyBucket>,
+    keep: usize,
+    delete_delay: Duration,
+}
+
+impl Default for Site {
+    fn default() -> Self {
+        Self { disk: MemoryDisk::default(), bucket: Arc::default(), keep: 2, delete_delay: Duration::ZERO }
+    }
 }
 
 impl Site {
@@ -90,10 +120,13 @@ impl Site {
         self.disk.set_capacity(DISK_BYTES);
         *self.bucket.fault.lock() = fault;
         *self.bucket.hung_write.lock() = None;
-        let bucket = Some(BucketOptions::new("memory", self.bucket.clone()));
+        let bucket = Some(BucketOptions {
+            delete_delay: self.delete_delay,
+            ..BucketOptions::new("memory", self.bucket.clone())
+        });
         // Without a reserve, the log does not watch the free space.
         let log = log::Options { segment_bytes: 1 << 20, reserve_bytes: 1 << 20, ..options().log };
-        let backups = BackupSchedule { interval, keep: 2, piece_bytes: 200 };
+        let backups = BackupSchedule { interval, keep: self.keep, piece_bytes: 200 };
 
         let (node, management) = start_with(
             node::Options { bucket, log, ..options() },
@@ -110,6 +143,7 @@ impl Site {
         wait_until(async || condition(backups.status().unwrap())).await;
         node.stop().await;
 
+        *self.bucket.fault.lock() = Fault::None;
         let ids = list(&*self.bucket).await.unwrap();
         for id in &ids {
             let mut download = Download::open(self.bucket.clone(), *id, &Runtime::real()).await.unwrap();
@@ -123,16 +157,18 @@ impl Site {
         self.bucket.hung_write.lock().clone()
     }
 
-    fn backups_with_pieces(&self) -> Vec<BackupId> {
-        let ids: BTreeSet<BackupId> =
-            self.bucket.objects.lock().keys().filter_map(|name| backup_of_piece(name)).collect();
-        ids.into_iter().collect()
-    }
+    /// Returns whether an object that is retired now may be deleted.
+    async fn may_delete(&self, node: &Node) -> bool {
+        let listed = list(&*self.bucket).await.unwrap();
+        let inventory = node.gateway().state().read(|state| Inventory::read(state.documents())).await.unwrap().unwrap();
+        let object = RetiredObject { id: ObjectId { time: 1, random: 0 }, time: node.gateway().time().now().0 };
 
-    async fn horizon(&self, node: &Node) -> u64 {
-        let documents = node.gateway().state().read(|state| state.documents().clone()).await.unwrap();
-        deletion_horizon(&documents, &*self.bucket).await.unwrap()
+        inventory.horizon(&listed).is_some_and(|horizon| horizon.releases(&object))
     }
+}
+
+fn has_reached(status: &BackupStatus, number: u32) -> bool {
+    status.last.as_ref().is_some_and(|last| last.id.number >= number)
 }
 
 async fn wait_until(condition: impl AsyncFn() -> bool) {
@@ -148,7 +184,6 @@ async fn wait_until(condition: impl AsyncFn() -> bool) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_faulty_bucket_is_reported_and_never_costs_a_good_backup() {
     let site = Site::default();
-    let has_reached = |status: &BackupStatus, number| status.last.as_ref().is_some_and(|last| last.id.number >= number);
     let reports = |status: &BackupStatus, text: &str| status.error.as_ref().is_some_and(|error| error.contains(text));
 
     let good = site.run_until(Fault::DeniesDeletes, |it| has_reached(&it, 4) && reports(&it, "no deletions")).await;
@@ -161,7 +196,7 @@ async fn a_faulty_bucket_is_reported_and_never_costs_a_good_backup() {
     site.run_until(Fault::None, |status| has_reached(&status, next) && status.error.is_none()).await;
     let kept = site.run_until(Fault::Hangs("pieces"), |_| site.hung_write().is_some()).await;
     assert!(kept.len() <= 3, "two, and perhaps one whose expiry the stop interrupted: {kept:?}");
-    assert_eq!(site.backups_with_pieces(), kept);
+    assert_eq!(Vec::from_iter(site.bucket.backups_with_pieces()), kept);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -174,16 +209,67 @@ async fn the_next_leader_completes_a_backup_whose_manifest_may_still_arrive() {
     assert_eq!(kept.iter().map(|id| id.manifest_name()).collect::<Vec<_>>(), [manifest]);
 }
 
-#[tokio::test]
-async fn a_deposed_leader_leaves_the_pieces_of_its_successor() {
-    let site = Site::default();
-    let ids = [1, 2, 3].map(|number| BackupId { number, random: 0 });
-    for id in ids {
-        site.bucket.objects.lock().extend((0..1_200).map(|index| (piece_name(id, index), Bytes::new())));
-    }
+#[tokio::test(flavor = "multi_thread")]
+async fn empty_listings_cost_no_backup_and_leave_no_pieces_behind() {
+    let site = Site { keep: 100, ..Site::default() };
+    let before = site.run_until(Fault::None, |status| has_reached(&status, 3)).await;
+    let next = before.last().unwrap().number + 2;
 
-    expiry::expire(&*site.bucket, &ids[..2], 1).await.unwrap();
-    assert_eq!(site.backups_with_pieces(), ids[1..]);
+    let after = site.run_until(Fault::ListsNothing, |it| has_reached(&it, next) && it.gaps().count() == 0).await;
+    assert!(after.starts_with(&before));
+
+    let site = Site { keep: 1, ..site };
+    site.run_until(Fault::ListsNothing, |_| site.bucket.backups_with_pieces().iter().all(|id| !after.contains(id)))
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn backups_from_before_a_start_stay_unless_the_bucket_is_full() {
+    let site = Site { keep: 100, delete_delay: Duration::from_secs(3600), ..Site::default() };
+    let before = site.run_until(Fault::None, |status| has_reached(&status, 5)).await;
+
+    // This might be a clone.
+    let site = Site { keep: 1, ..site };
+    let next = before.last().unwrap().number + 4;
+    let after = site.run_until(Fault::None, |status| has_reached(&status, next)).await;
+    assert!(after.starts_with(&before) && after.len() <= before.len() + 2, "{after:?}");
+
+    let next = after.last().unwrap().number + 4;
+    let freed = site.run_until(Fault::FullAt(4), |status| has_reached(&status, next)).await;
+    assert!(freed.len() <= 4 && !freed.contains(&before[0]), "{freed:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_piece_is_reported_and_starts_a_new_backup() {
+    let site = Site::default();
+    let daily = Some(Duration::from_secs(24 * 3600));
+    let (node, backups) = site.start(Fault::None, daily).await;
+    wait_until(async || has_reached(&backups.status().unwrap(), 1)).await;
+    let first = backups.status().unwrap().last.unwrap().id;
+    node.stop().await;
+
+    site.bucket.objects.lock().remove(&piece_name(first, 1));
+    let (node, backups) = site.start(Fault::None, daily).await;
+    wait_until(async || has_reached(&backups.status().unwrap(), 2)).await;
+
+    let status = backups.status().unwrap();
+    assert!(status.gaps().any(|(id, gap)| id == first && gap.contains(&piece_name(first, 1))), "{status:?}");
+    node.stop().await;
+}
+
+/// A clone of a volume has the state of a moment at which the original was saving a backup.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_abandoned_backup_that_another_copy_has_completed_keeps_its_pieces() {
+    let site = Site::default();
+    site.run_until(Fault::Hangs("pieces"), |_| site.hung_write().is_some()).await;
+    let piece = site.hung_write().unwrap();
+    let (id, _) = parse_piece_name(&piece).unwrap();
+    site.bucket.objects.lock().extend([piece.clone(), id.manifest_name()].map(|name| (name, Bytes::from("x"))));
+
+    let (node, backups) = site.start(Fault::None, OFTEN).await;
+    wait_until(async || backups.status().unwrap().backups.get(&id) == Some(&BackupState::Inherited)).await;
+    assert!(site.bucket.objects.lock().contains_key(&piece));
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -191,14 +277,14 @@ async fn running_and_unknown_backups_hold_back_deletions_and_abandoned_ones_do_n
     let site = Site::default();
     let (node, backups) = site.start(Fault::Hangs("pieces"), OFTEN).await;
     wait_until(async || site.hung_write().is_some() && backups.status().unwrap().is_running).await;
-    assert!((1..=node.gateway().time().now().0).contains(&site.horizon(&node).await));
+    assert!(!site.may_delete(&node).await);
     node.stop().await;
 
     let (node, _) = site.start(Fault::None, None).await;
-    wait_until(async || site.horizon(&node).await == u64::MAX).await;
+    wait_until(async || site.may_delete(&node).await).await;
 
     site.bucket.put(&BackupId { number: 9, random: 9 }.manifest_name(), Bytes::new()).await.unwrap();
-    assert_eq!(site.horizon(&node).await, 0);
+    assert!(!site.may_delete(&node).await);
     node.stop().await;
 }
 

@@ -62,7 +62,13 @@ impl PieceWriter<'_> {
 
         let header = saving.await.map_err(|_| BackupError::Canceled)??;
         self.write(buffer).await?;
-        Ok(Manifest { id: self.id, header, bytes: self.bytes, pieces: self.checksums.len() as u32 })
+        Ok(Manifest {
+            id: self.id,
+            header,
+            bytes: self.bytes,
+            pieces: self.checksums.len() as u32,
+            piece_bytes: self.piece_bytes as u64,
+        })
     }
 
     async fn write(&mut self, piece: BytesMut) -> Result<(), BackupError> {
@@ -73,6 +79,6 @@ impl PieceWriter<'_> {
         let piece = piece.freeze();
         let bucket = self.bucket;
         let written = with_retries(&self.gateway.runtime().clock, || bucket.put(&name, piece.clone())).await;
-        written.map_err(BackupError::object("write", &name))
+        written.map_err(BackupError::write(&name))
     }
 }

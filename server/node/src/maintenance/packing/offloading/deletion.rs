@@ -1,30 +1,26 @@
 //! Deletes retired objects once their delay has passed and no backup in the bucket can name them.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use kubemq_broker::limits::MAX_FORGOTTEN_OBJECTS;
-use kubemq_broker::{ChannelId, ObjectId, PackOperation, RetiredObject};
+use kubemq_broker::{ChannelId, Feature, ObjectId, PackOperation, RetiredObject, State};
 use kubemq_storage::bucket::Bucket as _;
 
 use super::MAX_WAIT_FACTOR;
-use crate::backups::deletion_horizon;
+use crate::backups::{Inventory, list};
 use crate::catalog::Catalog;
 use crate::maintenance::packing::error::PackingError;
 use crate::maintenance::packing::writer::propose;
 use crate::maintenance::packing::{Packer, Topic};
-use crate::ownership::BucketOwner;
+use crate::ownership::{BucketOwner, DELETE_DELAY};
 use crate::status::packing::PackJob;
 use crate::types::bucket::BucketHandle;
 
-/// The kind of member document that holds a node's `bucket.deleteDelay`.
-const DELAY_DOCUMENT: &str = "delete-delay";
 /// How many objects are deleted at once, after one check of the ownership.
 const CONCURRENT_DELETIONS: usize = 16;
 
 impl Packer {
     pub(super) async fn publish_delete_delay(&self, bucket: &BucketHandle) {
-        Catalog::new(&self.replica).keep_published(DELAY_DOCUMENT, &bucket.delete_delay()).await;
+        Catalog::new(&self.replica).keep_published(DELETE_DELAY, &bucket.delete_delay()).await;
     }
 
     pub(super) async fn keep_deleting(&self, bucket: &BucketHandle) {
@@ -69,26 +65,27 @@ impl Packer {
 
     /// Returns the oldest objects that may be deleted.
     async fn due_for_deletion(&self, bucket: &BucketHandle) -> Result<Vec<ObjectId>, PackingError> {
-        // The longest delay counts, so that one node with a wrong setting deletes nothing early.
-        let delays = Catalog::new(&self.replica).of_members::<Duration>(DELAY_DOCUMENT);
-        let cutoff = self.time_ago(delays.into_values().fold(bucket.delete_delay(), Duration::max));
+        let owner = BucketOwner::new(&self.replica);
+        let cutoff = self.time_ago(owner.delete_delay());
+        let is_due = |object: &RetiredObject| object.time <= cutoff;
+        let has_due = |state: &State| state.unused_objects().retired().iter().any(is_due);
 
         // The previous owner's backup files may name objects that this cluster retired long ago.
-        if BucketOwner::new(&self.replica).adopted_at() > cutoff {
+        if owner.adopted_at() > cutoff || !self.replica.shared_state().read(has_due) {
             return Ok(Vec::new());
         }
 
-        let (expired, documents) = self.replica.shared_state().read(|state| {
-            let oldest = state.unused_objects().retired().iter().take(MAX_FORGOTTEN_OBJECTS);
-            let expired: Vec<RetiredObject> = oldest.filter(|object| object.time <= cutoff).copied().collect();
-            (expired, state.documents().clone())
-        });
-        if expired.is_empty() {
-            return Ok(Vec::new());
-        }
+        let listed = list(bucket).await.map_err(PackingError::UnknownBackups)?;
+        Ok(self.replica.shared_state().read(|state| {
+            let documents = state.documents();
+            let horizon = Inventory::read(documents).and_then(|inventory| inventory.horizon(&listed));
+            let Some(horizon) = horizon else { return Vec::new() };
 
-        let horizon = deletion_horizon(&documents, bucket).await.map_err(PackingError::UnknownBackups)?;
-        Ok(expired.iter().filter(|object| object.time < horizon).map(|object| object.id).collect())
+            let window = if documents.supports(Feature::BackupInventory) { usize::MAX } else { MAX_FORGOTTEN_OBJECTS };
+            let retired = state.unused_objects().retired().iter().take(window);
+            let unneeded = retired.filter(|object| is_due(object) && horizon.releases(object));
+            unneeded.map(|object| object.id).take(MAX_FORGOTTEN_OBJECTS).collect()
+        }))
     }
 
     async fn delete_objects(&self, bucket: &BucketHandle, ids: &[ObjectId]) -> Result<(), PackingError> {

@@ -12,6 +12,7 @@ use kubemq_storage::fs::MemoryDisk;
 
 use super::{Deployment, POLL_INTERVAL};
 use crate::bucket::Objects;
+use crate::run::PlantedBug;
 
 /// A data directory that was restored.
 pub(super) struct Restored {
@@ -42,6 +43,10 @@ impl Deployment {
 
         loop {
             self.world().sleep(POLL_INTERVAL).await;
+            if self.scenario.planted_bug == PlantedBug::IgnoredBackups {
+                self.bucket.ledger().drop_retired_objects();
+            }
+
             let contents = self.contents();
             let kept = self.kept_backups();
             // A manifest that returns after its deletion is checked again.

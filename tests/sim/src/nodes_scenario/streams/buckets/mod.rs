@@ -17,14 +17,14 @@ use kubemq_node::maintenance::packing::OffloadOptions;
 use kubemq_node::node::Options;
 use kubemq_node::policy::rules::Rule;
 use kubemq_node::replication::reads::chunks::ChunkCacheOptions;
-use kubemq_node::types::bucket::BucketOptions;
+use kubemq_node::types::bucket::{BucketOptions, DEFAULT_DELETE_DELAY};
 use kubemq_runtime::Random;
 use parking_lot::Mutex;
 
 use super::model::Cleanup;
 use super::readers::read_state;
 use super::{PACK_AFTER, Stream, StreamClient};
-use crate::bucket::{BucketFault, Health, KEPT_BACKUPS, SimBucket};
+use crate::bucket::{BucketFault, Health, KEPT_BACKUPS, Listing, SimBucket};
 use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
 use crate::faults::FaultPlan;
 use crate::nodes_scenario::{NODES, Nodes, Scenario, Sizes};
@@ -39,6 +39,10 @@ const DELETE_DELAY: Duration = Duration::from_secs(2);
 /// It is longer than a node stalls, as the real timeout is.
 const UPLOAD_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The member whose `backup.keep` is too low by mistake.
+const MISCONFIGURED_NODE: usize = 2;
+/// A clone that has the same mistake, and runs for less than its `bucket.deleteDelay`.
+const LONE_CLONE_NODE: usize = 104;
 
 /// The bucket of the nodes, with sizes that give many objects, chunks and evictions in one run.
 #[derive(Clone)]
@@ -66,7 +70,7 @@ impl BucketSetup {
         options: &mut Options,
     ) -> kubemq_management::Options {
         options.bucket = Some(BucketOptions {
-            delete_delay: DELETE_DELAY,
+            delete_delay: if node == LONE_CLONE_NODE { DEFAULT_DELETE_DELAY } else { DELETE_DELAY },
             check_interval: CHECK_INTERVAL,
             token_interval: Duration::from_secs(3),
             request_timeout: Duration::from_secs(3),
@@ -85,7 +89,8 @@ impl BucketSetup {
             capacity_bytes: Some(self.cached_chunks * self.chunk_bytes),
         };
 
-        let backups = BackupSchedule { interval: Some(BACKUP_INTERVAL), keep: KEPT_BACKUPS, piece_bytes: 64 << 10 };
+        let keep = if matches!(node, MISCONFIGURED_NODE | LONE_CLONE_NODE) { 1 } else { KEPT_BACKUPS };
+        let backups = BackupSchedule { interval: Some(BACKUP_INTERVAL), keep, piece_bytes: 64 << 10 };
         kubemq_management::Options { backups, ..kubemq_management::Options::default() }
     }
 }
@@ -184,12 +189,23 @@ impl Deployment {
             }
         }
 
+        self.wait_until("old backups do not expire", || self.kept_backups().len() <= KEPT_BACKUPS).await?;
         self.bucket.ledger().check_no_orphans()?;
         Box::pin(self.lose_all_disks()).await.map_err(|reason| format!("after the loss of all disks: {reason}"))
     }
 
     async fn inject_bucket_faults(&self, until: u64) {
+        let mut earlier = self.contents();
+
         while self.world().now() < until {
+            let outdated = std::mem::replace(&mut earlier, self.contents());
+            self.bucket.set_listing(match self.random.below(6) {
+                0 => Listing::Short,
+                1 => Listing::Empty,
+                2 => Listing::Late(outdated),
+                _ => Listing::Exact,
+            });
+            self.bucket.set_full(self.random.below(8) == 0);
             self.bucket.set_health(match self.random.below(6) {
                 0 => Health::Outage(BucketFault::draw(&self.random)),
                 1 => Health::Healthy,
@@ -199,6 +215,8 @@ impl Deployment {
         }
 
         self.bucket.set_health(Health::Healthy);
+        self.bucket.set_listing(Listing::Exact);
+        self.bucket.set_full(false);
     }
 
     /// Waits until a condition holds, and otherwise fails with the problem.

@@ -2,13 +2,15 @@
 
 use std::time::Duration;
 
+use kubemq_management::backup::{BackupId, BackupState};
+use kubemq_node::session::{Caller, Role};
 use kubemq_node::types::kafka::ErrorCode;
 use kubemq_storage::fs::MemoryDisk;
 use parking_lot::Mutex;
 
 use super::super::CALL_TIMEOUT;
-use super::{BACKUP_INTERVAL, DELETE_DELAY, Deployment};
-use crate::bucket::KEPT_BACKUPS;
+use super::{BACKUP_INTERVAL, DELETE_DELAY, Deployment, LONE_CLONE_NODE};
+use crate::bucket::{KEPT_BACKUPS, Listing};
 use crate::cluster::Cluster;
 use crate::nodes_scenario::Nodes;
 use crate::nodes_scenario::operators::Launch;
@@ -44,7 +46,8 @@ impl Deployment {
 
     /// Replaces the cluster by its newest backup, which must serve every event and take over the bucket.
     ///
-    /// In the end no object of its deleted topics may remain, as they did in apache/pulsar#9962.
+    /// The earlier backups must stay until an operator deletes them. Then no object of its deleted topics may remain, as
+    /// they did in apache/pulsar#9962.
     pub(super) async fn lose_all_disks(&self) -> Result<(), String> {
         // The first may have begun before the last event.
         self.wait_for_backup().await?;
@@ -66,13 +69,22 @@ impl Deployment {
 
         end_hold(&cluster, RESTORED_NODE).await?;
         self.bucket.ledger().readers.remove(&RESTORED_NODE);
+        self.bucket.ledger().guard_backups();
+        self.bucket.set_listing(Listing::Empty);
         self.adopt(&cluster, RESTORED_NODE).await?;
         self.wait_for_backup().await?;
+        self.bucket.set_listing(Listing::Exact);
 
         self.run_clone(cluster.copy_disk(RESTORED_NODE)).await?;
         self.adopt(&cluster, RESTORED_NODE).await?;
+        self.wait_for_backup().await?;
+
+        self.run_lone_clone(&cluster).await?;
+        self.adopt(&cluster, RESTORED_NODE).await?;
 
         self.delete_topics(&cluster).await?;
+        self.wait_for_backup().await?;
+        self.delete_inherited_backups(&cluster).await?;
         let are_gone = || restored.objects.iter().all(|object| !self.bucket.ledger().objects().contains(&object.name));
         self.wait_until("the objects of deleted topics remain", are_gone).await?;
 
@@ -90,6 +102,38 @@ impl Deployment {
         self.world().sleep(BACKUP_INTERVAL * (KEPT_BACKUPS as u32 + 2) + DELETE_DELAY).await;
         clone.stop(CLONED_NODE);
         Ok(())
+    }
+
+    /// Runs a clone while the owner is stopped, so that nothing reveals it. It must delete none of the owner's backups.
+    async fn run_lone_clone(&self, owner: &Cluster<Nodes>) -> Result<(), String> {
+        owner.stop(RESTORED_NODE);
+        self.bucket.ledger().guard_backups();
+        self.bucket.ledger().keep = Some(1);
+
+        let clone = self.start_beside(LONE_CLONE_NODE, owner.copy_disk(RESTORED_NODE)).await?;
+        self.wait_for_backup().await?;
+        self.wait_for_backup().await?;
+        clone.stop(LONE_CLONE_NODE);
+
+        self.bucket.ledger().keep = None;
+        owner.resume(RESTORED_NODE);
+        owner.wait_until_converged().await
+    }
+
+    async fn delete_inherited_backups(&self, owner: &Cluster<Nodes>) -> Result<(), String> {
+        let status = owner.running(RESTORED_NODE).and_then(|running| running.management.backups.status());
+        let backups = status.ok_or("the restored node is down")?.backups.into_iter();
+        let ids: Vec<BackupId> =
+            backups.filter(|(_, state)| *state == BackupState::Inherited).map(|(id, _)| id).collect();
+        for id in &ids {
+            self.bucket.ledger().release_backup(id.manifest_name());
+        }
+
+        let deleting = owner.call(RESTORED_NODE, CALL_TIMEOUT, |running| async move {
+            let session = running.node.gateway().session(Caller { role: Role::Admin, ..Caller::default() });
+            running.management.backups.delete(&session, &ids).await.map_err(|error| error.to_string())
+        });
+        deleting.await.ok_or("the deletion of the inherited backups timed out")?
     }
 
     async fn wait_for_backup(&self) -> Result<(), String> {
