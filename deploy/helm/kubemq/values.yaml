@@ -146,8 +146,8 @@ recovery:
   file: ""
   backup: ""
   node: 0
-  # The Job has the nodes' labels, annotations, variables and volumes. These annotations replace theirs, for example to
-  # keep out the sidecar of a service mesh, with which the Job would never end.
+  # The Job has the nodes' labels and annotations, and for a restore their variables and volumes. These annotations
+  # replace theirs, for example to keep out the sidecar of a service mesh, with which the Job would never end.
   podAnnotations: {}
 
 # The Service type of each interface: ClusterIP, NodePort or LoadBalancer. The last two need authentication: `users`,

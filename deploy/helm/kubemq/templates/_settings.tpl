@@ -1,4 +1,4 @@
-{{- /* The variables and files from which a node reads its settings. The check before a change and the recovery Job get
+{{- /* The variables and files from which a node reads its settings. The check before a change and the restore Job get
      the same ones. */}}
 
 {{- define "kubemq.environment" -}}
@@ -104,6 +104,7 @@ env:
 {{ .Values.users.adminSecretName | default (print (include "kubemq.name" .) "-admin") }}
 {{- end }}
 
+{{- /* The variables of the bucket, which every recovery Job gets. */}}
 {{- define "kubemq.bucket" -}}
 {{- with .Values.bucket }}
 {{- if and (not .url) (or .backupInterval .offloadAfter) }}

@@ -76,25 +76,35 @@ spec:
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           {{- include "kubemq.containerSecurity" . | nindent 10 }}
+          {{- if $isRestore }}
           {{- /* The nodes' access to the bucket may be in any of their variables and files. */}}
           {{- $environment := include "kubemq.environment" . | fromYaml }}
           {{- range $environment.env }}
             {{- if eq .name "TMPDIR" }}{{ $_ := set . "value" "/kubemq-scratch" }}{{ end }}
           {{- end }}
           {{- toYaml $environment | nindent 10 }}
+          {{- else }}
+          env:
+            - {name: TMPDIR, value: /kubemq-scratch}
+            {{- with include "kubemq.bucket" . | trim }}{{ nindent 12 . }}{{ end }}
+          {{- end }}
           volumeMounts:
             - {name: {{ $name }}-vol, mountPath: /kubemq/store}
             - {name: recovery-scratch, mountPath: /kubemq-scratch}
+            {{- if $isRestore }}
             {{- with include "kubemq.mounts" . | trim }}{{ nindent 12 . }}{{ end }}
+            {{- end }}
             {{- if $isFromClaim }}
             - {name: recovery-backups, mountPath: /kubemq-backups, readOnly: true}
             {{- end }}
       volumes:
         - {name: {{ $name }}-vol, persistentVolumeClaim: {claimName: {{ $claim }}}}
         - {name: recovery-scratch, emptyDir: {}}
+        {{- if $isRestore }}
         {{- with include "kubemq.volumes" (list . (print $name "-config")) | trim }}{{ nindent 8 . }}{{ end }}
         {{- with .Values.extraVolumes }}
         {{- toYaml . | nindent 8 }}
+        {{- end }}
         {{- end }}
         {{- if $isFromClaim }}
         - {name: recovery-backups, persistentVolumeClaim: {claimName: {{ .Values.backup.claimName }}, readOnly: true}}
