@@ -33,7 +33,7 @@ fn large_body() -> Vec<u8> {
 }
 
 /// Stores one event in a channel, and waits until it is in the bucket.
-async fn offload(server: &Server, channel: &str) {
+pub(crate) async fn offload(server: &Server, channel: &str) {
     Client::connect(&server.grpc()).await.store_all(&[stored(channel, large_body())]).await;
 
     let path = format!("/channels/events_store/{channel}");

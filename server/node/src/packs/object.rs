@@ -3,6 +3,8 @@
 //! Readers use the directory in the log. The trailer has a copy for `kubemq doctor`, followed by the copy's checksum and
 //! its length, each in four little-endian bytes.
 
+use std::ops::Range;
+
 use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::{BlockInfo, Directory, ObjectBlock, PackError, PackedEvent, decode_block, split_parts};
@@ -88,6 +90,21 @@ impl ObjectBuilder {
 }
 
 impl Directory {
+    /// Returns the indexes of a partition's blocks in an object.
+    pub(crate) fn section(&self, partition: Option<u16>) -> Range<usize> {
+        let start = self.blocks.partition_point(|info| info.partition < partition);
+
+        start..self.blocks.partition_point(|info| info.partition <= partition)
+    }
+
+    /// Returns the blocks that may have events of a partition, or for `None` of the topic, with their indexes.
+    pub(crate) fn blocks_for(&self, partition: Option<u16>) -> impl Iterator<Item = (usize, &BlockInfo)> {
+        let is_object = self.blocks.first().is_some_and(|info| info.object.is_some());
+        let indexes = if is_object && partition.is_some() { self.section(partition) } else { 0..self.blocks.len() };
+
+        indexes.map(|index| (index, &self.blocks[index]))
+    }
+
     /// Decodes the copy in an object's trailer, given a whole object or its last [`MAX_TRAILER_BYTES`].
     ///
     /// # Errors

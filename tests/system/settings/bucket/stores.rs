@@ -1,5 +1,8 @@
 //! Guarantee: backups reach a bucket that differs from a plain one at Amazon, and a check explains what one lacks.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_tests::api::Api;
@@ -8,9 +11,10 @@ use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Server, wait_until};
 use ring::digest::{SHA256, digest};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::store::{Request, Response, Store};
+use crate::bucket::offload;
 use crate::settings::options;
 use crate::settings::web_server::tls_acceptor;
 
@@ -77,8 +81,9 @@ async fn a_bucket_with_a_retention_policy_stays_in_use_after_restarts() {
     let store = Store::start(|request| {
         (request.method != "GET" && request.exists).then(|| Response::error(403, "RetentionPolicyNotMet"))
     });
-    let Some(mut server) = start(&store.url, &KEYS, &[]).await else { return };
-    wait_for_backup(&server).await;
+    let settings = ["backup.interval=0", "store.packAfter=1s", "store.offloadAfter=1s", "bucket.deleteDelay=0"];
+    let Some(mut server) = start(&store.url, &KEYS, &settings).await else { return };
+    Api::of(&server).get_when("/bucket", |status| status["owned"] == true).await;
 
     for markers in 2..=4 {
         server.stop().await;
@@ -87,8 +92,21 @@ async fn a_bucket_with_a_retention_policy_stays_in_use_after_restarts() {
         assert!(store.names("shop/owner").len() >= markers);
     }
 
+    offload(&server, "log").await;
     assert!(check(&server, 0).await.contains("retention policy"));
-    assert_eq!(server.metric("kubemq_bucket_problem"), 0.0);
+
+    // The object is deleted once the policy allows it.
+    let attempts = Arc::new(AtomicU64::new(0));
+    let counted = Arc::clone(&attempts);
+    store.set_rule(move |request| {
+        let is_protected = request.method == "DELETE" && counted.fetch_add(1, Ordering::Relaxed) == 0;
+        is_protected.then(|| Response::error(403, "RetentionPolicyNotMet"))
+    });
+    Api::of(&server).call("DELETE", "/channels/events_store/log", &Value::Null).await;
+    wait_until("the deletion", WAIT_TIMEOUT, async || store.names("shop/events/").is_empty().then_some(())).await;
+
+    assert_eq!(attempts.load(Ordering::Relaxed), 2);
+    assert!(!server.log().contains("RetentionPolicyNotMet"), "{}", server.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -114,16 +132,14 @@ async fn a_private_ca_verifies_only_the_bucket() {
     untrusting.wait_for_log("for a private CA, set bucket.caFile").await;
 
     let ca = format!("bucket.caFile={}", files.path("ca.pem").display());
-    let server = start(&store.url, &KEYS, &[&ca]).await.unwrap();
+    let table = format!("routing.url={}/routes", store.url);
+    let server = start(&store.url, &KEYS, &[&ca, "routing.enable=true", &table]).await.unwrap();
     wait_for_backup(&server).await;
     check(&server, 0).await;
 
-    // The routing table's server has a certificate of the same CA.
-    let table = format!("routing.url={}/routes", store.url);
-    let endpoint = format!("bucket.endpoint={}", store.url);
-    let settings = [&KEYS[..], &[&ca, &endpoint, "routing.enable=true", &table]].concat();
-    let Err(failure) = Server::try_start(options(&settings)).await else { panic!("the routing table was trusted") };
-    assert!(failure.output.contains("certificate"), "{}", failure.output);
+    // The routing table comes from the same server.
+    server.wait_for_log("cannot read the routing table").await;
+    assert!(server.log().contains("certificate"), "{}", server.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]

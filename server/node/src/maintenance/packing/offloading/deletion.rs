@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use kubemq_broker::limits::MAX_FORGOTTEN_OBJECTS;
 use kubemq_broker::{ChannelId, Feature, ObjectId, PackOperation, RetiredObject, State};
-use kubemq_storage::bucket::Bucket as _;
+use kubemq_storage::bucket::{Bucket as _, BucketError};
 
 use super::MAX_WAIT_FACTOR;
 use crate::backups::{Inventory, list};
@@ -54,10 +54,11 @@ impl Packer {
 
         loop {
             let due = self.due_for_deletion(bucket).await?;
+            let mut deleted = 0;
             for ids in due.chunks(CONCURRENT_DELETIONS) {
-                self.delete_objects(bucket, ids).await?;
+                deleted += self.delete_objects(bucket, ids).await?;
             }
-            if due.len() < MAX_FORGOTTEN_OBJECTS {
+            if deleted == 0 || due.len() < MAX_FORGOTTEN_OBJECTS {
                 return Ok(());
             }
         }
@@ -88,21 +89,27 @@ impl Packer {
         }))
     }
 
-    async fn delete_objects(&self, bucket: &BucketHandle, ids: &[ObjectId]) -> Result<(), PackingError> {
+    /// Returns how many were deleted.
+    async fn delete_objects(&self, bucket: &BucketHandle, ids: &[ObjectId]) -> Result<usize, PackingError> {
         BucketOwner::new(&self.replica).confirm().await?;
 
         let deletions: Vec<_> = ids.iter().map(|id| delete_object(bucket, *id)).collect();
         let results = join_all(deletions).await;
 
-        let deleted: Vec<ObjectId> = results.iter().flatten().copied().collect();
+        let deleted: Vec<ObjectId> = results.iter().flatten().flatten().copied().collect();
+        let count = deleted.len();
         if !deleted.is_empty() {
             propose(&self.replica, PackOperation::ForgetObjects(deleted), Vec::new()).await?;
         }
-        results.into_iter().find_map(Result::err).map_or(Ok(()), Err)
+        results.into_iter().find_map(Result::err).map_or(Ok(count), Err)
     }
 }
 
-async fn delete_object(bucket: &BucketHandle, id: ObjectId) -> Result<ObjectId, PackingError> {
-    bucket.delete(&id.name()).await.map_err(|error| PackingError::object("delete", id, &error))?;
-    Ok(id)
+/// Returns `None` if the bucket's retention policy still protects the object, which then stays retired.
+async fn delete_object(bucket: &BucketHandle, id: ObjectId) -> Result<Option<ObjectId>, PackingError> {
+    match bucket.delete(&id.name()).await {
+        Ok(()) => Ok(Some(id)),
+        Err(BucketError::Retained(_)) => Ok(None),
+        Err(error) => Err(PackingError::object("delete", id, &error)),
+    }
 }

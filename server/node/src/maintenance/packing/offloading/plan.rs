@@ -200,6 +200,13 @@ mod tests {
     }
 
     #[test]
+    fn the_size_of_an_object_follows_the_memory() {
+        let mebibytes = |index: u64| OffloadOptions::default().scaled_to(index << 20).max_object_bytes >> 20;
+
+        assert_eq!([1, 32, 128, 256, 4096].map(mebibytes), [8, 8, 16, 32, 32]);
+    }
+
+    #[test]
     fn an_object_that_is_not_full_waits_for_its_min_size_and_for_more_packs() {
         let sizes = [OFFLOADED, MIN_OBJECT_BYTES - 1, 1, 1];
 

@@ -32,7 +32,7 @@ impl Extent {
         Self { start: self.start.max(range.start), end: self.end.min(range.end), ..self }
     }
 
-    pub(in crate::replication::reads) fn bytes(self) -> u64 {
+    pub(super) fn bytes(self) -> u64 {
         self.end - self.start
     }
 

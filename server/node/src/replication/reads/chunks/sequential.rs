@@ -36,8 +36,13 @@ impl ChunkCache {
         chunks.map(|chunk| BlockPart { exact: chunk.within(block), section: chunk.within(section) }).collect()
     }
 
-    /// Returns how far one consumer may be prefetched, for all its partitions together.
-    pub(in crate::replication::reads) fn max_prefetch_bytes(&self) -> u64 {
+    /// Returns how much of the cache the section of a part takes.
+    pub(in crate::replication::reads) fn weight(&self, part: &BlockPart) -> u64 {
+        self.entries.lock().weight(part.section)
+    }
+
+    /// Returns how much may be prefetched for one consumer, in all its partitions together.
+    pub(in crate::replication::reads) fn max_prefetch_weight(&self) -> u64 {
         self.capacity / 4
     }
 

@@ -246,7 +246,7 @@ impl PackReader<'_> {
 
 /// Returns the blocks that may have events among `wanted`, ordered by their first sequences.
 fn blocks_among<'a>(directory: &'a Directory, partition: Option<u16>, wanted: &Range<u64>) -> Vec<IndexedBlock<'a>> {
-    let all = directory.blocks.iter().enumerate();
+    let all = directory.blocks_for(partition);
     let mut blocks: Vec<IndexedBlock> =
         all.filter(|(_, info)| overlap(&info.sequences_in(partition), wanted)).collect();
 

@@ -128,8 +128,8 @@ impl PackReader<'_> {
         if requested.iter().all(Option::is_some) {
             let mut ahead = Vec::new();
             for step in steps {
-                let max_bytes = self.0.chunks().max_prefetch_bytes() / steps.len() as u64;
-                ahead.extend(Box::pin(self.parts_ahead(step, max_bytes)).await);
+                let max_weight = self.0.chunks().max_prefetch_weight() / steps.len() as u64;
+                ahead.extend(Box::pin(self.parts_ahead(step, max_weight)).await);
             }
             self.0.chunks().prefetch(&ahead);
         }
@@ -158,12 +158,12 @@ impl PackReader<'_> {
     }
 
     /// Returns the first part in each section that a reader needs after a step, in that order. The sections have at most
-    /// `max_bytes` together.
-    async fn parts_ahead(self, step: &OffloadedStep, max_bytes: u64) -> Vec<BlockPart> {
+    /// `max_weight` together.
+    async fn parts_ahead(self, step: &OffloadedStep, max_weight: u64) -> Vec<BlockPart> {
         let mut known: BTreeSet<_> = step.parts.iter().map(|part| part.section).collect();
         let mut at = step.at;
         let mut ahead = Vec::new();
-        let mut bytes = 0;
+        let mut weight = 0;
 
         for _ in 0..=PREFETCH_CHUNKS {
             let Some(object) = at.pack.object else { break };
@@ -172,8 +172,8 @@ impl PackReader<'_> {
             let blocks = blocks_among(&directory, step.owner.partition, &(step.end..u64::MAX));
             let parts = blocks.iter().flat_map(|(_, info)| self.parts_of(object.id, &directory, info));
             for part in parts.filter(|part| known.insert(part.section)) {
-                bytes += part.section.bytes();
-                if bytes > max_bytes || ahead.len() == PREFETCH_CHUNKS {
+                weight += self.0.chunks().weight(&part);
+                if weight > max_weight || ahead.len() == PREFETCH_CHUNKS {
                     return ahead;
                 }
                 ahead.push(part);
@@ -221,12 +221,10 @@ impl PackReader<'_> {
     fn parts_of(self, object: ObjectId, directory: &Directory, info: &BlockInfo) -> Vec<BlockPart> {
         let Some(block) = info.object_range() else { return Vec::new() };
 
-        // An object's blocks are ordered by partition.
-        let first = directory.blocks.partition_point(|other| other.partition < info.partition);
-        let end = directory.blocks.partition_point(|other| other.partition <= info.partition);
+        let indexes = directory.section(info.partition);
         let range_of = |index: usize| directory.blocks.get(index).and_then(BlockInfo::object_range);
-        let start = range_of(first).map_or(block.start, |range| range.start.min(block.start));
-        let end = range_of(end.saturating_sub(1)).map_or(block.end, |range| range.end.max(block.end));
+        let start = range_of(indexes.start).map_or(block.start, |range| range.start.min(block.start));
+        let end = range_of(indexes.end.saturating_sub(1)).map_or(block.end, |range| range.end.max(block.end));
 
         self.0.chunks().parts_of(object, &block, &(start..end))
     }

@@ -38,7 +38,7 @@ impl PackReader<'_> {
 
         let (owner, ()) = self.read(channel, |_| ())?;
         let holder = Box::pin(self.holder(owner, wanted.start)).await.ok()??;
-        let blocks = holder.directory.as_ref()?.blocks.iter().enumerate();
+        let blocks = holder.directory.as_ref()?.blocks_for(owner.partition);
         let unread = blocks.filter(|(_, info)| info.sequences_in(owner.partition).end > wanted.start);
         let (index, info) = unread.min_by_key(|(_, info)| info.sequences_in(owner.partition).start)?;
 
