@@ -81,7 +81,7 @@ async fn a_bucket_with_a_retention_policy_stays_in_use_after_restarts() {
     let store = Store::start(|request| {
         (request.method != "GET" && request.exists).then(|| Response::error(403, "RetentionPolicyNotMet"))
     });
-    let settings = ["backup.interval=0", "store.packAfter=1s", "store.offloadAfter=1s", "bucket.deleteDelay=0"];
+    let settings = ["backup.interval=off", "store.packAfter=1s", "store.offloadAfter=1s", "bucket.deleteDelay=0"];
     let Some(mut server) = start(&store.url, &KEYS, &settings).await else { return };
     Api::of(&server).get_when("/bucket", |status| status["owned"] == true).await;
 
