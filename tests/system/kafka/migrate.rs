@@ -256,8 +256,11 @@ async fn a_cutover_stops_at_a_key_whose_tombstone_the_source_has_removed() {
     pause(&target).await;
     there.produce("updated", 0, batch(vec![keyed("ada"), keyed("ada")])).await.unwrap();
     there.produce("deleted", 0, batch(vec![Record { value: None, ..keyed("bob") }, keyed("ada")])).await.unwrap();
-    for (topic, remaining) in [("deleted", 1), ("updated", 2)] {
-        let is_compacted = async || (there.read_committed(topic, 0).await.len() == remaining).then_some(());
+    for (topic, first_removed) in [("deleted", 1), ("updated", 2)] {
+        let is_compacted = async || {
+            let records = there.fetch(topic, 0, first_removed).await.unwrap();
+            records.iter().find(|record| record.offset >= first_removed).filter(|record| record.offset == 3).map(drop)
+        };
         wait_until("the source's compaction", Duration::from_secs(120), is_compacted).await;
     }
     Api::of(&target).ok("POST", &format!("{BINDING}/resume"), &json!({})).await;
