@@ -71,7 +71,7 @@ fn the_start_of_a_source_and_the_cutover_survive_a_restart_but_not_the_topic() {
     assert_eq!(report(&mut broker), Outcome::Rejected(OperationError::NotMirror));
 
     let deleted = topic(&broker).clone();
-    broker.apply(Operation::Delete { kind: Kind::EventsStore, channel: id });
+    broker.apply(Operation::Delete { kind: Kind::EventsStore, channel: name("t") });
     assert_eq!(broker.state.mirror_source(&deleted, 0), None);
 }
 
