@@ -109,7 +109,7 @@ async fn a_new_bucket_gets_a_backup_at_once_which_does_not_count_until_the_event
     back_up(&server).await;
     server.stop().await;
 
-    server.options().arguments = options(&new, &["backup.interval=24h"]).arguments;
+    *server.options() = Options { errors_expected: true, ..options(&new, &["backup.interval=24h"]) };
     server.restart().await;
     let adoption = kubemq(&["bucket", "adopt", "--yes", "--management", &server.http()]).await;
     assert!(printed(&adoption, 1).contains("lacks 1 object"));
@@ -137,7 +137,7 @@ async fn a_moved_bucket_that_lacks_the_last_objects_is_reported() {
     offload(&server, "last").await;
     server.stop().await;
 
-    server.options().arguments = options(&new, &[]).arguments;
+    *server.options() = Options { errors_expected: true, ..options(&new, &[]) };
     server.restart().await;
     wait_for_finding(&server, "objects_missing", "1 object").await;
 }
