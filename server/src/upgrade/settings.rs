@@ -91,7 +91,9 @@ fn has_ignored_bucket_variables(config: &Config) -> bool {
         _ => &[],
     };
 
-    let mut names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let endpoint = config.bucket.endpoint.as_deref();
+    let differing = std::env::vars_os().filter(|(_, value)| value.to_str() != endpoint);
+    let mut names = differing.filter_map(|(name, _)| name.into_string().ok());
     config.bucket.uses_role && names.any(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
 }
 

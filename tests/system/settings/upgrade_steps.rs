@@ -66,6 +66,31 @@ fn a_step_for_a_setting_is_named_until_it_is_taken() {
     }
 }
 
+#[test]
+fn the_step_for_an_endpoint_in_a_variable_is_named_until_the_bucket_has_that_endpoint() {
+    let directory = tempfile::tempdir().unwrap();
+
+    for (endpoint, is_named) in [("bucket.endpoint=", true), ("bucket.endpoint=http://127.0.0.1:1", false)] {
+        let mut command = Command::new(binary());
+        command.args([
+            "config",
+            "check",
+            "--set",
+            "bucket.url=s3://b",
+            "--set",
+            "bucket.useRole=true",
+            "--set",
+            endpoint,
+        ]);
+        command.current_dir(directory.path()).env_clear();
+        command.envs(["AWS_ENDPOINT_URL", "AWS_METADATA_ENDPOINT"].map(|name| (name, "http://127.0.0.1:1")));
+
+        let output = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        let is_built = !output.contains("--features cloud-buckets");
+        assert_eq!(output.contains("the bucket takes only credentials"), is_named && is_built, "{output}");
+    }
+}
+
 #[tokio::test]
 async fn a_step_for_a_binding_is_named_until_it_is_taken() {
     let events = "bindings: [{name: a, source: {kind: events, properties: {channel: a}}, target: {kind: echo}, STEP}]";
