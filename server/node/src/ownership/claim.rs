@@ -19,6 +19,9 @@ const KEPT_TOKENS: usize = 16;
 pub(super) struct Claim {
     /// Random, and new with every adoption.
     pub(super) id: String,
+    /// The id of the claim that the adoption replaced.
+    #[serde(default)]
+    pub(super) replaced: Option<String>,
     /// The id of the cluster that made the claim.
     pub(super) cluster: String,
     /// The cluster time of the adoption, or 0 if the bucket had no owner before.
@@ -57,12 +60,20 @@ impl Claim {
     /// Returns the marker with the newest token.
     pub(super) fn marker(&self) -> Marker {
         let token = self.tokens.last().cloned().unwrap_or_default();
-        Marker { cluster: self.cluster.clone(), claim: self.id.clone(), token, started_from: self.started_from.clone() }
+        let started_from = self.started_from.clone();
+
+        Marker { cluster: self.cluster.clone(), claim: self.id.clone(), token, started_from, voids: None }
+    }
+
+    /// Returns whether a marker voids the previous claim, and arrived only after the adoption.
+    pub(super) fn supersedes(&self, marker: &Marker) -> bool {
+        marker.voids.is_some() && marker.voids == self.replaced
     }
 
     /// Checks that the marker is one of this claim.
     pub(super) fn check(&self, marker: Option<&Marker>) -> Result<(), NotOwner> {
         match marker {
+            Some(marker) if self.supersedes(marker) => Err(NotOwner::Unconfirmed),
             Some(marker) if !self.tokens.contains(&marker.token) => Err(NotOwner::Foreign),
             _ if !self.is_written => Err(NotOwner::Unconfirmed),
             Some(_) => Ok(()),
@@ -78,6 +89,9 @@ pub(super) struct Marker {
     pub(super) claim: String,
     pub(super) token: String,
     pub(super) started_from: Vec<String>,
+    /// In a marker without an owner, the claim that two copies of a cluster have used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) voids: Option<String>,
 }
 
 impl Marker {

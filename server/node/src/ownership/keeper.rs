@@ -83,7 +83,7 @@ impl Keeper {
             Err(reason) => {
                 // One corrupt read must not stop the owner.
                 if self.is_contested(&observation) && Marker::read(&self.bucket).await? == observation.marker {
-                    Marker::default().write(&self.bucket).await?;
+                    Marker { voids: Some(observation.claim.id), ..Marker::default() }.write(&self.bucket).await?;
                 }
                 Err(reason)
             }
@@ -101,7 +101,8 @@ impl Keeper {
 
     /// Claims an unclaimed bucket, or keeps the claim and the marker up to date.
     async fn maintain(&mut self, mut observation: Observation) -> Result<(), NotOwner> {
-        if observation.marker.is_none() || self.is_renewal_due() {
+        let lacks_token = observation.marker.as_ref().is_none_or(|marker| observation.claim.supersedes(marker));
+        if lacks_token || self.is_renewal_due() {
             self.renew(observation).await?;
             observation = self.owner.observe().await?;
         }

@@ -157,7 +157,9 @@ impl BucketOwner {
         let observation = self.observe().await?;
         let ownership = observation.claim.check(observation.marker.as_ref());
         bucket.set_ownership(ownership.clone());
-        ownership
+
+        // The leader replaces such a marker.
+        if observation.marker.is_some_and(|marker| observation.claim.supersedes(&marker)) { Ok(()) } else { ownership }
     }
 
     async fn replace_claim(&self, bucket: &BucketHandle) -> Result<(), NotOwner> {
@@ -165,6 +167,7 @@ impl BucketOwner {
 
         // The earlier tokens stay valid, because the leader may be writing one of them.
         let mut claim = Claim { tokens: observation.claim.tokens, adopted_at: self.0.time().0, ..self.new_claim()? };
+        claim.replaced = Some(observation.claim.id);
         claim.add_token(self.new_token(), observation.marker.as_ref());
 
         // The marker comes first, so that a failed adoption lifts no suspension.

@@ -91,3 +91,20 @@ async fn a_clone_with_the_latest_token_stops_both_until_one_adopts() {
         original.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_marker_that_voids_the_previous_claim_does_not_undo_an_adoption() {
+    let bucket = bucket();
+    let node = start(&MemoryDisk::default(), &bucket, NEVER).await;
+    wait_for(&node, Ok(())).await;
+    let contested = claim_in(&node.gateway().catalog().documents()).id;
+    node.gateway().bucket_owner().adopt().await.unwrap();
+
+    let handle = node.replica().bucket().unwrap();
+    let puts = handle.totals(RequestKind::Put).requests;
+    Marker { voids: Some(contested), ..Marker::default() }.write(handle).await.unwrap();
+    until(&node, || handle.totals(RequestKind::Put).requests >= puts + 2).await;
+
+    assert_eq!(node.gateway().bucket_owner().confirm().await, Ok(()));
+    node.stop().await;
+}

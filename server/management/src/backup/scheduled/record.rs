@@ -129,7 +129,7 @@ impl Record {
         if self.uploaded.is_none()
             && let Some(id) = self.inventory.running.take()
         {
-            self.inventory.started.remove(&id);
+            self.forget(id);
             self.expired.insert(id);
         }
     }

@@ -40,6 +40,7 @@ impl Record {
             return;
         }
         self.started_at = started_at;
+        self.protected.extend(self.inventory.running.map(|id| (id, started_at)));
 
         // A clone may have a lower setting than the original had.
         let renewed = keep.max(self.keep);
@@ -146,6 +147,17 @@ mod tests {
         assert_eq!(kept_after(&mut record, 1, 9), [6, 5, 3, 2, 1]);
         assert_eq!(kept_after(&mut record, 1, 10), [6, 5]);
         assert_eq!(kept_after(&mut record, 1, 20), [6]);
+    }
+
+    #[test]
+    fn a_start_also_protects_the_backup_that_was_being_completed() {
+        let mut record = Record::default();
+        let id = record.begin(0, 1);
+        record.protect(10, 1);
+        record.complete(id);
+        save(&mut record, 11..=11);
+
+        assert_eq!(kept_after(&mut record, 1, 9), [2, 1]);
     }
 
     #[test]

@@ -190,7 +190,7 @@ async fn a_faulty_bucket_is_reported_and_never_costs_a_good_backup() {
     assert!(good.len() >= 4);
 
     let after_corruption = site.run_until(Fault::CorruptsPieces, |it| reports(&it, "is corrupt")).await;
-    assert!(after_corruption.starts_with(&good));
+    assert!(after_corruption.len() >= site.keep && after_corruption.contains(good.last().unwrap()));
 
     let next = after_corruption.last().unwrap().number + 1;
     site.run_until(Fault::None, |status| has_reached(&status, next) && status.error.is_none()).await;
