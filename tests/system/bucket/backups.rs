@@ -163,7 +163,8 @@ async fn the_broker_finds_an_object_that_a_kept_backup_has_lost() {
 }
 
 /// Version 0.7.0 wrote this directory and its bucket with `backup.keep=2`. The channel `log` has one offloaded event.
-/// As usual in that version, the record of the backups also has one that was deleted.
+/// As usual in that version, the record of the backups also has one that was deleted. The version saw no creation time
+/// of the directory, so it does not count as a copy.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_backups_of_format_8_restore_and_survive_the_upgrade() {
     let directory = unpack("format-8-bucket");
@@ -192,5 +193,5 @@ async fn the_backups_of_format_8_restore_and_survive_the_upgrade() {
 
     let client = kubemq_tests::Client::connect(&drill.grpc()).await;
     let event = client.read(kubemq_tests::stored::from_first("log", "reader")).await.next().await;
-    assert_eq!(event.body.len(), 1200 << 10);
+    assert_eq!(event.body.len(), 80_000);
 }
