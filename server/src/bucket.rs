@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::UNIX_EPOCH;
 
 use kubemq_node::types::bucket::BucketOptions;
 use kubemq_runtime::Runtime;
@@ -10,6 +9,7 @@ use kubemq_storage::bucket::{Bucket, DirectoryBucket};
 use kubemq_storage::fs::RealDisk;
 
 use crate::config::bucket::{BucketSettings, Location};
+use crate::data_dir::origin::directory_id;
 
 /// Returns whether an argument is meant as a URL rather than a path.
 #[must_use]
@@ -33,6 +33,9 @@ pub fn open(url: &str, settings: &BucketSettings, runtime: &Runtime) -> Result<A
                 prefix,
                 endpoint: settings.endpoint.clone(),
                 region: settings.region.clone(),
+                is_virtual_hosted: settings.is_virtual_hosted,
+                kms_key: settings.kms_key.clone(),
+                ca: settings.ca_file.as_deref().map(read_ca).transpose()?,
                 key: settings.key.clone(),
                 secret: settings.secret.clone(),
                 uses_role: settings.uses_role,
@@ -40,11 +43,16 @@ pub fn open(url: &str, settings: &BucketSettings, runtime: &Runtime) -> Result<A
             };
 
             crate::auth::crypto_provider().install_default().ok();
-            kubemq_bucket::open(&options, &runtime.clock)
+            kubemq_bucket::open(&options, runtime).map_err(|error| error.to_string())
         }
         #[cfg(not(feature = "cloud-buckets"))]
         Location::Cloud { scheme, .. } => Err(crate::config::bucket::missing_feature(&scheme)),
     }
+}
+
+#[cfg(feature = "cloud-buckets")]
+fn read_ca(file: &Path) -> Result<Vec<u8>, String> {
+    std::fs::read(file).map_err(|error| format!("could not read bucket.caFile, {}: {error}", file.display()))
 }
 
 /// Returns the bucket of the node whose data directory is `data`, if it has one.
@@ -57,10 +65,4 @@ pub(crate) fn of_node(
     let defaults = BucketOptions::new(url, open(url, settings, runtime)?);
 
     Ok(Some(BucketOptions { delete_delay: settings.delete_delay, directory_id: directory_id(data), ..defaults }))
-}
-
-/// Returns when a directory was created. On Linux, a copy cannot keep that time, while a rename or a new mount does.
-fn directory_id(directory: &Path) -> Option<u64> {
-    let created = std::fs::metadata(directory).ok()?.created().ok()?;
-    u64::try_from(created.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok()
 }

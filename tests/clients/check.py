@@ -140,6 +140,7 @@ def check_mirrors():
     assert [group.name for group in call("list_groups").items] == ["billing"]
 
     call("end_mirror", "clicks")
+    rejected(404, "fail_over_mirror", "clicks")
     assert call("list_mirrors").items == []
 
 
@@ -147,6 +148,11 @@ def check_bucket():
     wait_until(lambda: call("get_bucket").owned)
     assert call("check_bucket", api.BucketCheckRequest()).faulty_count == 0
     assert call("adopt_bucket").owned
+
+    number = str(call("request_backup").number)
+    wait_until(lambda: call("get_backup_request", number).backup)
+    saved = call("list_backups").items[0].id
+    assert call("delete_backups", api.BackupDeletion(ids=[saved])).ids == [saved]
 
 
 def check_transactions():

@@ -13,6 +13,9 @@ pub struct Mirror {
     pub topic: String,
     /// The next offset to copy in each partition, by number.
     pub end_offsets: Vec<i64>,
+    /// The first offset that each partition still has, by number.
+    #[serde(default)]
+    pub start_offsets: Vec<i64>,
 }
 
 /// Describes the source of a mirror.

@@ -103,6 +103,10 @@ pub enum Feature {
     TransactionEpochs,
     /// A group member's unread events go to the other members when its connection breaks.
     GroupRewinds,
+    /// A mirror knows where its source starts, and keeps the records from there on.
+    SourceStarts,
+    /// Requests for backups, reserved catalog space, and the deletion of objects behind those that a backup needs.
+    BackupInventory,
 }
 
 impl Feature {
@@ -152,7 +156,9 @@ impl Feature {
             | Self::BindingLists
             | Self::TopicEpochs
             | Self::TransactionEpochs
-            | Self::GroupRewinds => 9,
+            | Self::SourceStarts
+            | Self::GroupRewinds
+            | Self::BackupInventory => 9,
         }
     }
 }

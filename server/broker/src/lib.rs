@@ -59,7 +59,7 @@ mod topic;
 mod transactions;
 pub mod wildcard;
 
-pub use catalog::{Document, Documents, TOPIC_PREFIX};
+pub use catalog::{BACKUPS, Document, Documents, TOPIC_PREFIX};
 pub use channel::{BatchSlice, CertainSize, Channel, Location, Lookup, MessageRange, Piece, PieceKind, Totals};
 pub use clock_history::{ClockChange, ClockHistory};
 pub use codec::DecodeError;
@@ -88,6 +88,7 @@ pub use state::audit::AUDIT_ID;
 pub use state::expiries::ExpiryKey;
 pub use state::kafka::active_producers::ActiveProducer;
 pub use state::kafka::partition::Partition;
+pub use state::kafka::sources::{Cutover, MirrorSource};
 pub use state::memory::EvictionCursor;
 pub use state::referenced::{ReferenceWalk, ReferencedRange};
 pub use state::restore::{RestoreError, SnapshotLoader};

@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kubemq_storage::bucket::{Bucket as _, BucketError};
+use kubemq_storage::bucket::BucketError;
 use serde::{Deserialize, Serialize};
 
+use super::versions;
 use crate::types::bucket::{BucketHandle, NotOwner};
 
 /// The name of the marker in the bucket.
 pub const MARKER: &str = "owner.json";
-/// More than any marker has.
-const MARKER_READ_BYTES: u64 = 4096;
 /// A former leader's write of the marker may arrive late, so earlier tokens remain valid.
 const KEPT_TOKENS: usize = 16;
 
@@ -20,6 +19,9 @@ const KEPT_TOKENS: usize = 16;
 pub(super) struct Claim {
     /// Random, and new with every adoption.
     pub(super) id: String,
+    /// The id of the claim that the adoption replaced.
+    #[serde(default)]
+    pub(super) replaced: Option<String>,
     /// The id of the cluster that made the claim.
     pub(super) cluster: String,
     /// The cluster time of the adoption, or 0 if the bucket had no owner before.
@@ -28,6 +30,9 @@ pub(super) struct Claim {
     pub(super) tokens: Vec<String>,
     /// The newest token at each of the latest starts of the whole cluster. Such a start may be that of a clone.
     pub(super) started_from: Vec<String>,
+    /// The cluster time of the latest such start.
+    #[serde(default)]
+    pub(super) started_at: u64,
     /// Whether a marker has been read back, so that its absence is a fault.
     pub(super) is_written: bool,
     /// The id of each member's data directory.
@@ -44,7 +49,8 @@ impl Claim {
         }
     }
 
-    pub(super) fn record_start(&mut self) {
+    pub(super) fn record_start(&mut self, now: u64) {
+        self.started_at = now;
         self.started_from.extend(self.tokens.last().cloned());
         if self.started_from.len() > KEPT_TOKENS {
             self.started_from.remove(0);
@@ -54,12 +60,20 @@ impl Claim {
     /// Returns the marker with the newest token.
     pub(super) fn marker(&self) -> Marker {
         let token = self.tokens.last().cloned().unwrap_or_default();
-        Marker { cluster: self.cluster.clone(), claim: self.id.clone(), token, started_from: self.started_from.clone() }
+        let started_from = self.started_from.clone();
+
+        Marker { cluster: self.cluster.clone(), claim: self.id.clone(), token, started_from, voids: None }
+    }
+
+    /// Returns whether a marker voids the previous claim, and arrived only after the adoption.
+    pub(super) fn supersedes(&self, marker: &Marker) -> bool {
+        marker.voids.is_some() && marker.voids == self.replaced
     }
 
     /// Checks that the marker is one of this claim.
     pub(super) fn check(&self, marker: Option<&Marker>) -> Result<(), NotOwner> {
         match marker {
+            Some(marker) if self.supersedes(marker) => Err(NotOwner::Unconfirmed),
             Some(marker) if !self.tokens.contains(&marker.token) => Err(NotOwner::Foreign),
             _ if !self.is_written => Err(NotOwner::Unconfirmed),
             Some(_) => Ok(()),
@@ -75,20 +89,19 @@ pub(super) struct Marker {
     pub(super) claim: String,
     pub(super) token: String,
     pub(super) started_from: Vec<String>,
+    /// In a marker without an owner, the claim that two copies of a cluster have used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) voids: Option<String>,
 }
 
 impl Marker {
     pub(super) async fn read(bucket: &BucketHandle) -> Result<Option<Self>, BucketError> {
-        match bucket.get(MARKER, 0..MARKER_READ_BYTES).await {
-            Ok(json) => Ok(Some(serde_json::from_slice(&json).unwrap_or_default())),
-            Err(BucketError::NotFound) => Ok(None),
-            Err(error) => Err(error),
-        }
+        Ok(versions::read(bucket).await?.map(|json| serde_json::from_slice(&json).unwrap_or_default()))
     }
 
     pub(super) async fn write(&self, bucket: &BucketHandle) -> Result<(), BucketError> {
         let json = serde_json::to_vec(self).unwrap_or_default();
-        bucket.put(MARKER, Bytes::from(json)).await
+        versions::write(bucket, Bytes::from(json)).await
     }
 }
 

@@ -70,7 +70,7 @@ impl Keeper {
 
     async fn check(&mut self) -> Result<(), NotOwner> {
         let observation = self.owner.observe().await?;
-        let verdict = observation.claim.check(observation.marker.as_ref());
+        let verdict = self.owner.judge(&observation).await;
         self.access.has_read_marker = verdict.is_ok();
 
         self.owner.check_documents()?;
@@ -83,7 +83,7 @@ impl Keeper {
             Err(reason) => {
                 // One corrupt read must not stop the owner.
                 if self.is_contested(&observation) && Marker::read(&self.bucket).await? == observation.marker {
-                    Marker::default().write(&self.bucket).await?;
+                    Marker { voids: Some(observation.claim.id), ..Marker::default() }.write(&self.bucket).await?;
                 }
                 Err(reason)
             }
@@ -101,7 +101,8 @@ impl Keeper {
 
     /// Claims an unclaimed bucket, or keeps the claim and the marker up to date.
     async fn maintain(&mut self, mut observation: Observation) -> Result<(), NotOwner> {
-        if observation.marker.is_none() || self.is_renewal_due() {
+        let lacks_token = observation.marker.as_ref().is_none_or(|marker| observation.claim.supersedes(marker));
+        if lacks_token || self.is_renewal_due() {
             self.renew(observation).await?;
             observation = self.owner.observe().await?;
         }
@@ -131,7 +132,7 @@ impl Keeper {
 
         if self.unwritten != Some(claim.marker()) {
             if !self.has_owned {
-                claim.record_start();
+                claim.record_start(self.replica.time().0);
             }
             claim.add_token(self.owner.new_token(), observation.marker.as_ref());
             self.commit(&claim, observation.revision).await?;

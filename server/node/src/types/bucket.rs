@@ -3,6 +3,7 @@
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -88,10 +89,16 @@ pub enum NotOwner {
     NotAdopted,
     /// The marker has a token that this cluster does not know.
     #[error(
-        "another cluster or a copy of this one has claimed the bucket; correct bucket.url, or stop that cluster and run \
-         `kubemq bucket adopt`"
+        "another cluster or a copy of this one has claimed the bucket; correct bucket.url, get that cluster's data with \
+         `kubemq backup restore`, or stop that cluster and run `kubemq bucket adopt`"
     )]
     Foreign,
+    /// The bucket has no marker, but data that this cluster did not write.
+    #[error(
+        "the bucket holds backups or events of another cluster; correct bucket.url, get that cluster's data with \
+         `kubemq backup restore`, or run `kubemq bucket adopt`"
+    )]
+    NotEmpty,
     /// The marker that this cluster wrote is gone.
     #[error(
         "the bucket lacks this cluster's marker, owner.json; check bucket.url and the mount, or run \
@@ -137,7 +144,7 @@ impl RequestKind {
 pub struct RequestTotals {
     /// The requests that have ended.
     pub requests: u64,
-    /// Those that failed. The response that an object does not exist is no failure.
+    /// Those that failed. The response that an object does not exist, or is retained, is no failure.
     pub failures: u64,
     /// The content that was transferred.
     pub bytes: u64,
@@ -154,6 +161,7 @@ struct Shared {
     clock: Clock,
     totals: Mutex<[RequestTotals; 4]>,
     ownership: Mutex<Result<(), NotOwner>>,
+    marker_version: AtomicU64,
 }
 
 impl BucketHandle {
@@ -161,7 +169,13 @@ impl BucketHandle {
     #[must_use]
     pub fn new(options: BucketOptions, clock: Clock) -> Self {
         let ownership = Mutex::new(Err(NotOwner::Unconfirmed));
-        Self(Arc::new(Shared { options, clock, totals: Mutex::default(), ownership }))
+        Self(Arc::new(Shared {
+            options,
+            clock,
+            totals: Mutex::default(),
+            ownership,
+            marker_version: AtomicU64::new(0),
+        }))
     }
 
     /// Returns the URL, which contains no credentials.
@@ -204,6 +218,15 @@ impl BucketHandle {
         *self.0.ownership.lock() = ownership;
     }
 
+    /// Returns the number of the marker's last version when this node last read it.
+    pub(crate) fn marker_version(&self) -> u64 {
+        self.0.marker_version.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_marker_version(&self, number: u64) {
+        self.0.marker_version.store(number, Ordering::Relaxed);
+    }
+
     async fn request<T>(
         &self,
         kind: RequestKind,
@@ -221,7 +244,7 @@ impl BucketHandle {
 
     fn count(&self, kind: RequestKind, error: Option<&BucketError>) {
         let now = self.0.clock.now();
-        let failure = error.filter(|error| **error != BucketError::NotFound);
+        let failure = error.filter(|error| !matches!(error, BucketError::NotFound | BucketError::Retained(_)));
 
         let mut all_totals = self.0.totals.lock();
         let totals = &mut all_totals[kind as usize];

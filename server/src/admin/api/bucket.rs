@@ -2,10 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_api::{BucketCheck, BucketCheckRequest, BucketStatus, FaultyObject, Finding, FindingCode, Severity};
+use kubemq_api::{
+    BucketCheck, BucketCheckRequest, BucketStatus, FaultyObject, Finding, FindingCode, Severity, TriedOperation,
+};
 use kubemq_broker::Kind;
 use kubemq_management::bucket::{self, BucketOperationError, NeededObject};
 use kubemq_management::inventory::Reports;
+use kubemq_management::probe::{self, Operation, Outcome};
 use kubemq_node::status::report::{BucketProblem, BucketProblemKind};
 use kubemq_node::status::sizes::Sizes;
 use kubemq_node::types::bucket::NotOwner;
@@ -41,7 +44,7 @@ async fn get_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
     Ok(Json(status(&call, call.gateway.bucket_owner().ownership())))
 }
 
-/// Lists the bucket, to find the objects that are missing and those that nothing needs.
+/// Tries each operation on the bucket. Also lists it, to find the objects that are missing and those that nothing needs.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/bucket/check",
@@ -51,12 +54,18 @@ async fn get_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
     responses((status = OK, body = BucketCheck)),
 ))]
 async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Result<Json<BucketCheck>, Problem> {
-    let comparison = Box::pin(bucket::check(&call.session, request.delete_unknown)).await?;
+    let (outcomes, comparison) = tokio::join!(
+        biased;
+        Box::pin(probe::try_operations(&call.session)),
+        Box::pin(bucket::check(&call.session, request.delete_unknown)),
+    );
+    let operations: Vec<TriedOperation> = outcomes?.into_iter().map(tried_operation).collect();
+    let comparison = comparison.map_err(|error| explain(error, &operations))?;
     let ownership = call.gateway.bucket_owner().confirm().await;
 
     // Only the nodes' reports tell that an object is corrupt, or that the leader cannot write the marker.
     let may_hide_cause = matches!(ownership, Ok(()) | Err(NotOwner::Unconfirmed));
-    let mut status = status(&call, ownership);
+    let mut status = BucketStatus { missing_objects: comparison.faulty.len() as u64, ..status(&call, ownership) };
     if may_hide_cause {
         let inventory = call.management.reports.inventory(&call.session).await;
         let mut problems = inventory.reports.nodes.values().filter_map(|report| report.bucket_problem.as_ref());
@@ -74,6 +83,7 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
     };
     Ok(Json(BucketCheck {
         status,
+        operations,
         faulty_count: comparison.faulty.len() as u64,
         faulty: comparison.faulty.iter().take(LISTED_OBJECTS).map(describe).collect(),
         unknown_count: comparison.unknown.len() as u64,
@@ -82,6 +92,22 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
         kept_for_backups: comparison.kept_for_backups as u64,
         deleted: comparison.deleted as u64,
     }))
+}
+
+fn tried_operation((operation, outcome): (Operation, Outcome)) -> TriedOperation {
+    TriedOperation {
+        name: operation.name().to_owned(),
+        retained: outcome == Outcome::Retained,
+        failure: if let Outcome::Failed(failure) = outcome { Some(failure) } else { None },
+    }
+}
+
+/// Replaces the error of a request to the bucket with that of a tried operation, which says what to do.
+fn explain(error: BucketOperationError, operations: &[TriedOperation]) -> Problem {
+    match operations.iter().find_map(TriedOperation::problem) {
+        Some(problem) if matches!(error, BucketOperationError::Bucket(_)) => Problem::unavailable(problem),
+        _ => error.into(),
+    }
 }
 
 /// Returns why a node's problem fails a check, if it does.
@@ -102,10 +128,10 @@ fn reason_of(problem: &BucketProblem, status: &BucketStatus) -> Option<String> {
     responses((status = OK, body = BucketStatus)),
 ))]
 async fn adopt_bucket(call: Call) -> Result<Json<BucketStatus>, Problem> {
-    Box::pin(bucket::adopt(&call.session)).await?;
+    let missing = Box::pin(bucket::adopt(&call.session)).await?;
     let ownership = call.gateway.bucket_owner().confirm().await;
 
-    Ok(Json(status(&call, ownership)))
+    Ok(Json(BucketStatus { missing_objects: missing as u64, ..status(&call, ownership) }))
 }
 
 fn status(call: &Call, ownership: Result<(), NotOwner>) -> BucketStatus {
@@ -114,6 +140,7 @@ fn status(call: &Call, ownership: Result<(), NotOwner>) -> BucketStatus {
         owned: ownership.is_ok(),
         reason: ownership.err().map(|reason| reason.to_string()),
         nodes_without_access: call.node_names().of_all(&call.gateway.bucket_owner().members_without_access()),
+        missing_objects: call.management.backups.status().map_or(0, |status| status.missing_objects),
         ..BucketStatus::default()
     };
 

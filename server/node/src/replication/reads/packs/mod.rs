@@ -225,7 +225,9 @@ impl PackReader<'_> {
     ) -> Result<Option<Step>, Unavailable> {
         let directory = holder.directory.as_deref();
         let infos = directory.map(|it| blocks_of_step(it, owner.partition, &mut wanted, max)).unwrap_or_default();
-        self.start_downloads(holder.at, &infos);
+        if let Some(directory) = directory {
+            self.start_downloads(holder.at, directory, &infos);
+        }
 
         let mut blocks = Vec::with_capacity(infos.len());
         for (index, info) in infos {
@@ -244,7 +246,7 @@ impl PackReader<'_> {
 
 /// Returns the blocks that may have events among `wanted`, ordered by their first sequences.
 fn blocks_among<'a>(directory: &'a Directory, partition: Option<u16>, wanted: &Range<u64>) -> Vec<IndexedBlock<'a>> {
-    let all = directory.blocks.iter().enumerate();
+    let all = directory.blocks_for(partition);
     let mut blocks: Vec<IndexedBlock> =
         all.filter(|(_, info)| overlap(&info.sequences_in(partition), wanted)).collect();
 
