@@ -143,6 +143,19 @@ bucket:
   # Values: text. Environment: KUBEMQ_BUCKET_REGION. Since 0.7.
   # region:
 
+  # Whether requests to S3 put the bucket's name before the host name of the endpoint, instead of into the path.
+  # Alibaba's and Tencent's stores require that. Values: true or false. Environment: KUBEMQ_BUCKET_VIRTUAL_HOSTED.
+  # Since 0.8.
+  virtualHosted: false
+
+  # A PEM file with CAs that verify the bucket's service, in addition to the system's. Nothing else uses them.
+  # Values: a file. Environment: KUBEMQ_BUCKET_CA_FILE. Since 0.8.
+  # caFile:
+
+  # The ARN, id or alias of the KMS key that each upload to S3 names, for a bucket whose policy requires that. If
+  # empty, the bucket's default encryption applies. Values: text. Environment: KUBEMQ_BUCKET_KMS_KEY. Since 0.8.
+  # kmsKey:
+
   # The access key id for S3, or the name of the storage account for Azure. Google needs none. Values: secret
   # text, never displayed. Environment: KUBEMQ_BUCKET_KEY. Since 0.7.
   # key:
@@ -168,8 +181,9 @@ backup:
   # KUBEMQ_BACKUP_INTERVAL. Since 0.7.
   interval: off
 
-  # How many scheduled backups stay in the bucket. The oldest is deleted only when a new one is complete. Values:
-  # 1 to 1000 backups. Environment: KUBEMQ_BACKUP_KEEP. Since 0.7.
+  # How many whole backups stay in the bucket. The largest value of all nodes applies. Backups from before a start
+  # of the whole cluster also stay for `bucket.deleteDelay`. Values: 1 to 1000 backups. Environment:
+  # KUBEMQ_BACKUP_KEEP. Since 0.7.
   keep: 24
 
 grpc:

@@ -34,6 +34,74 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/backups": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the backups that the cluster has recorded in its bucket, and whether each is whole. */
+        get: operations["list_backups"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backups/delete": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Makes the leader delete backups from the bucket. They are listed until it has done so. */
+        post: operations["delete_backups"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backups/requests": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Makes the leader save a backup into the bucket now. To wait for it, read the request until it has ended. */
+        post: operations["request_backup"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/backups/requests/{number}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns a request for a backup, with its result once it has ended. */
+        get: operations["get_backup_request"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/binding-rows": {
         parameters: {
             query?: never;
@@ -232,7 +300,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Lists the bucket, to find the objects that are missing and those that nothing needs. */
+        /** Tries each operation on the bucket. Also lists it, to find the objects that are missing and those that nothing needs. */
         post: operations["check_bucket"];
         delete?: never;
         options?: never;
@@ -742,6 +810,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/mirrors/{topic}/failover": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Ends a mirror whose source is lost. Each partition leaves a gap, so that no new record gets the offset of a lost one. */
+        post: operations["fail_over_mirror"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/mirrors/{topic}/offsets": {
         parameters: {
             query?: never;
@@ -1056,13 +1141,46 @@ export interface components {
              */
             backlog: number;
         };
+        /** @description The backups to delete. */
+        BackupDeletion: {
+            /** @description Their ids. */
+            ids: string[];
+        };
+        /** @description The backups that the cluster has recorded in its bucket. */
+        BackupList: {
+            /** @description Why expired backups remain. */
+            deletionError?: string | null;
+            /** @description The backups, the oldest first. */
+            items: components["schemas"]["KeptBackup"][];
+        };
+        /** @description A request for a backup. It has ended once it has a `backup` or an `error`. */
+        BackupRequest: {
+            backup?: components["schemas"]["SavedBackup"] | null;
+            /** @description Why the attempt failed. */
+            error?: string | null;
+            /**
+             * Format: int64
+             * @description Its number.
+             */
+            number: number;
+        };
+        /**
+         * @description The states of a backup.
+         * @enum {string}
+         */
+        BackupState: "running" | "whole" | "incomplete" | "inherited" | "expired" | "retained";
         /** @description The state of the scheduled backups. */
         Backups: {
             /** @description Why the last attempt failed, or null if it succeeded. Only admins get the details. */
             error?: string | null;
             /**
              * Format: int64
-             * @description The setting `backup.interval`.
+             * @description The number of backups from another cluster or from before an adoption. They stay until an operator deletes them.
+             */
+            inherited?: number;
+            /**
+             * Format: int64
+             * @description The setting `backup.interval`, or 0 if backups are saved only on request.
              */
             intervalSeconds: number;
             /**
@@ -1181,6 +1299,11 @@ export interface components {
             /** @description The names of the nodes that run it. */
             nodes: string[];
             /**
+             * @description With `keep_offsets`: the first 1,000 topics that the binding retries after a temporary error, or whose keys it has yet
+             *     to compare with the source. They need no operator.
+             */
+            pendingTopics?: string[];
+            /**
              * Format: int64
              * @description Messages received from the source since the binding started on those nodes.
              */
@@ -1279,6 +1402,8 @@ export interface components {
              * @description The number of objects that only a kept backup knows.
              */
             keptForBackups: number;
+            /** @description The operations that the responding node tried, in order. There are none if the bucket may be another cluster's. */
+            operations?: components["schemas"]["TriedOperation"][];
             /** @description The state of the bucket, after reading its marker. */
             status: components["schemas"]["BucketStatus"];
             /** @description Their names. */
@@ -1306,6 +1431,11 @@ export interface components {
              * @description The size of the stored events in the log of each node.
              */
             localBytes: number;
+            /**
+             * Format: int64
+             * @description The objects of offloaded events that the bucket lacked at the latest check or at the adoption.
+             */
+            missingObjects?: number;
             /** @description The names of the nodes that have not found this cluster's marker in their bucket. Offloading waits for them. */
             nodesWithoutAccess: string[];
             /**
@@ -1854,7 +1984,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "expires_before_offload" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "workers_saturated" | "retention_held";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "backup_incomplete" | "objects_missing" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "expires_before_offload" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "workers_saturated" | "retention_held";
         /** @description A Kafka or native consumer group on one channel of stored events. */
         Group: {
             /** @description The channel, which is a topic to Kafka clients. */
@@ -2031,6 +2161,15 @@ export interface components {
              * @description The partition.
              */
             partition: number;
+        };
+        /** @description A backup that the cluster has recorded. */
+        KeptBackup: {
+            /** @description What it lacks, if it is incomplete. */
+            gap?: string | null;
+            /** @description Its id. */
+            id: string;
+            /** @description What the cluster knows about it. */
+            state: components["schemas"]["BackupState"];
         };
         /** @description The ways to sign in. */
         Login: {
@@ -2240,6 +2379,8 @@ export interface components {
         Mirror: {
             /** @description The next offset to copy in each partition, by number. */
             endOffsets: number[];
+            /** @description The first offset that each partition still has, by number. */
+            startOffsets?: number[];
             /** @description The name of the topic. */
             topic: string;
         };
@@ -2319,6 +2460,8 @@ export interface components {
         /** @description The state of the whole broker. Totals and history count only the channels that the caller may see. */
         Overview: {
             backups?: components["schemas"]["Backups"] | null;
+            /** @description Whether the node has a bucket. */
+            hasBucket?: boolean;
             /** @description Up to an hour of samples, the oldest first. Empty if a policy limits what the caller sees. */
             history: components["schemas"]["Sample"][];
             /** @description The name of the leader, or null if there is none. */
@@ -2685,6 +2828,8 @@ export interface components {
             items: {
                 /** @description The next offset to copy in each partition, by number. */
                 endOffsets: number[];
+                /** @description The first offset that each partition still has, by number. */
+                startOffsets?: number[];
                 /** @description The name of the topic. */
                 topic: string;
             }[];
@@ -3438,6 +3583,15 @@ export interface components {
             /** @description A jq program to run instead of the binding's own. */
             transform?: string | null;
         };
+        /** @description An operation that the broker needs of its bucket, and whether it works. */
+        TriedOperation: {
+            /** @description What happened and what to do, if it failed. */
+            failure?: string | null;
+            /** @description `write`, `list`, `read`, `read missing`, `replace`, `large upload` or `delete`. */
+            name: string;
+            /** @description Whether a retention policy forbids it for a while. The broker works with such a bucket. */
+            retained: boolean;
+        };
         /** @description A stored user. The user `admin` of the configuration is not one. */
         User: {
             /** @description Its name, which is also its client id. */
@@ -3545,6 +3699,136 @@ export interface operations {
                 };
                 content: {
                     "application/octet-stream": unknown;
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    list_backups: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupList"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_backups: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "ids": [
+                 *         "00000042-1f0c9a7e"
+                 *       ]
+                 *     }
+                 */
+                "application/json": components["schemas"]["BackupDeletion"];
+            };
+        };
+        responses: {
+            /** @description The decision is stored. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupDeletion"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    request_backup: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request is stored. */
+            202: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupRequest"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_backup_request: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The number of the request. */
+                number: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["BackupRequest"];
                 };
             };
             /** @description The request failed. */
@@ -5400,6 +5684,38 @@ export interface operations {
         requestBody?: never;
         responses: {
             /** @description The mirror just before it ended. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Mirror"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    fail_over_mirror: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The name of the topic. */
+                topic: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The mirror just before its gap. */
             200: {
                 headers: {
                     [name: string]: unknown;
