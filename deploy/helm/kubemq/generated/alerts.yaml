@@ -90,6 +90,15 @@ groups:
         annotations:
           summary: A scheduled backup is late
           description: "{{ $labels.job }} has no backup in its bucket as recent as `backup.interval` requires."
+      - alert: KubeMQBackupIncomplete
+        expr: |
+          max by (namespace, job) (kubemq_scheduled_backups_incomplete{job=~".+"}) > 0
+          or max by (namespace, job) (kubemq_bucket_missing_objects{job=~".+"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Objects are missing from the bucket
+          description: "The bucket of {{ $labels.job }} lacks offloaded events or a part of a backup. Its overview names them."
 
   - name: kubemq-storage
     rules:
