@@ -89,7 +89,7 @@ async fn readers_find_the_offsets_of_the_source_before_and_after_packing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn no_limit_removes_what_the_source_has_or_what_a_group_had_not_read_at_the_cutover() {
+async fn no_limit_removes_what_the_source_has_or_had_at_the_cutover() {
     for (partitions, limit) in
         [(1, MAX_AGE), (2, MAX_AGE), (1, ("retention.bytes", "1")), (2, ("retention.bytes", "1"))]
     {
@@ -109,10 +109,11 @@ async fn no_limit_removes_what_the_source_has_or_what_a_group_had_not_read_at_th
         fixture.kafka.mirror().set_source_starts("t", vec![5]).await.unwrap();
         assert_eq!(start_after(2 * MAX_AGE_NANOS).await, 5, "{partitions} {limit:?}");
 
+        // A reader may keep its offset elsewhere, so this one must not decide.
         fixture.commit(&outside("g"), 0, 8).await.unwrap();
         fixture.set_mirror("false").await.unwrap();
-        assert_eq!(start_after(2 * MAX_AGE_NANOS).await, 8, "{partitions} {limit:?}");
-        assert_eq!(fixture.copied_from(8).await.len(), 32);
+        assert_eq!(start_after(2 * MAX_AGE_NANOS).await, 5, "{partitions} {limit:?}");
+        assert_eq!(fixture.copied_from(5).await.len(), 35);
 
         assert!(start_after(100 * MAX_AGE_NANOS).await > 8, "`segment.ms` has passed");
         fixture.node.stop().await;
@@ -120,10 +121,9 @@ async fn no_limit_removes_what_the_source_has_or_what_a_group_had_not_read_at_th
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn unread_copies_stay_only_until_the_partition_has_grown_by_a_segment() {
+async fn copies_stay_only_until_the_partition_has_grown_by_a_segment() {
     let fixture = Fixture::with(options(), 1, &[MIRRORED, MAX_AGE, ("segment.bytes", "1000")]).await;
     fixture.copy(copies(0, &records_at(0..10), 10)).await.unwrap();
-    fixture.commit(&outside("g"), 0, 0).await.unwrap();
     fixture.set_mirror("false").await.unwrap();
 
     let later = fixture.node.replica().time().0 + 2 * MAX_AGE_NANOS;
