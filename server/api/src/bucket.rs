@@ -52,6 +52,9 @@ pub struct BucketCheck {
     pub faulty_count: u64,
     /// Those objects.
     pub faulty: Vec<FaultyObject>,
+    /// What each incomplete backup lacks, the newest first.
+    #[serde(default)]
+    pub incomplete_backups: Vec<String>,
     /// The number of remaining objects that neither this cluster nor a kept backup knows.
     pub unknown_count: u64,
     /// Their size.

@@ -201,6 +201,7 @@ fn problem(found: &BucketCheck) -> Option<String> {
             units::count(found.faulty_count, "object")
         ));
     }
+    problems.extend(found.incomplete_backups.iter().cloned());
 
     if problems.is_empty() { None } else { Some(problems.join(". Also, ")) }
 }

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_broker::{Kind, OBJECT_FOLDER, ObjectId, PackObject, State};
-use kubemq_node::backups::Inventory;
+use kubemq_node::backups::{BackupId, Inventory};
 use kubemq_node::session::{Error, Gateway, Session, Unavailable};
 use kubemq_node::types::bucket::{BucketHandle, NotOwner};
 use kubemq_runtime::chain;
-use kubemq_storage::bucket::{Bucket as _, BucketError, list_all};
+use kubemq_storage::bucket::{Bucket, BucketError, list_all};
 
 use crate::audit::{self, AuditEvent};
-use crate::backup;
+use crate::backup::{self, BackupError};
 
 /// The max number of objects that a check compares.
 pub const MAX_CHECKED_OBJECTS: usize = 2_000_000;
@@ -43,6 +43,12 @@ pub enum BucketOperationError {
     Backup(String),
 }
 
+impl From<BackupError> for BucketOperationError {
+    fn from(error: BackupError) -> Self {
+        Self::Backup(chain(&error).to_string())
+    }
+}
+
 /// An object that holds stored events.
 #[derive(Clone, Debug)]
 pub struct NeededObject {
@@ -59,8 +65,10 @@ pub struct NeededObject {
 pub struct Comparison {
     /// The needed objects that are missing or have another size, with that size.
     pub faulty: Vec<(NeededObject, Option<u64>)>,
-    /// The sizes of the remaining objects that neither the state nor a kept backup knows.
-    pub unknown: BTreeMap<ObjectId, u64>,
+    /// The sizes of the remaining objects that neither the state nor a kept backup knows, by name.
+    pub unknown: BTreeMap<String, u64>,
+    /// What each incomplete backup lacks. Only the bucket's owner knows which backups there should be.
+    pub incomplete_backups: BTreeMap<BackupId, String>,
     /// The number of objects that only a kept backup knows.
     pub kept_for_backups: usize,
     /// The number of unknown objects that were deleted.
@@ -101,6 +109,12 @@ pub async fn check(session: &Session, delete_unknown: bool) -> Result<Comparison
     }
 
     let mut comparison = compare(gateway, bucket).await?;
+    if gateway.bucket_owner().ownership().is_ok() {
+        let shared: Arc<dyn Bucket> = Arc::new(bucket.clone());
+        comparison.incomplete_backups = Box::pin(backup::find_incomplete(gateway, &shared)).await?;
+        comparison.unknown.extend(backup::find_stray_pieces(gateway, bucket, MAX_CHECKED_OBJECTS).await?);
+    }
+
     let event = AuditEvent::new("bucket.check", bucket.url())
         .with("faulty", comparison.faulty.len())
         .with("unknown", comparison.unknown.len())
@@ -144,12 +158,13 @@ async fn compare(gateway: &Gateway, bucket: &BucketHandle) -> Result<Comparison,
         let inventory = inventory.ok_or_else(|| BucketOperationError::Backup("their record is corrupt".to_owned()))?;
 
         let named = backup::named_objects(Arc::new(bucket.clone()), inventory.ids().collect(), gateway.runtime());
-        let named = Box::pin(named).await;
-        let named = named.map_err(|error| BucketOperationError::Backup(chain(&error).to_string()))?;
+        let named = Box::pin(named).await?;
         sizes.retain(|id, _| !named.contains(&id.name()));
     }
 
-    Ok(Comparison { faulty, kept_for_backups: not_in_state - sizes.len(), unknown: sizes, deleted: 0 })
+    let kept_for_backups = not_in_state - sizes.len();
+    let unknown = sizes.into_iter().map(|(id, bytes)| (id.name(), bytes)).collect();
+    Ok(Comparison { faulty, unknown, kept_for_backups, ..Comparison::default() })
 }
 
 async fn delete_round(
@@ -159,7 +174,7 @@ async fn delete_round(
 ) -> Result<(), BucketOperationError> {
     gateway.bucket_owner().confirm().await?;
 
-    let names: Vec<String> = comparison.unknown.keys().take(DELETIONS_PER_ROUND).map(|id| id.name()).collect();
+    let names: Vec<String> = comparison.unknown.keys().take(DELETIONS_PER_ROUND).cloned().collect();
     let deletions: Vec<_> = names.iter().map(|name| bucket.delete(name)).collect();
     for result in join_all(deletions).await {
         result?;

@@ -162,6 +162,40 @@ async fn the_broker_finds_an_object_that_a_kept_backup_has_lost() {
     assert_eq!(server.metric("kubemq_scheduled_backups_incomplete"), 0.0);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn no_backup_counts_once_the_broker_knows_that_its_object_is_lost() {
+    let bucket = tempfile::tempdir().unwrap();
+    let server = Server::start_with(Options { errors_expected: true, ..options(bucket.path(), &[]) }).await;
+    offload(&server, "log").await;
+    let earlier = [back_up(&server).await, back_up(&server).await];
+
+    fs::remove_dir_all(bucket.path().join("events")).unwrap();
+    printed(&kubemq(&["backup", "now", "--management", &server.http()]).await, 1);
+    assert!(Api::of(&server).get("/overview").await["backups"]["last"].is_null());
+
+    let are_all_known = async || (server.metric("kubemq_scheduled_backups_incomplete") >= 3.0).then_some(());
+    wait_until("the check of the earlier backups", WAIT_TIMEOUT, are_all_known).await;
+    assert!(earlier.iter().all(|id| listed(bucket.path()).contains(id)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_check_finds_a_lost_piece_and_the_pieces_of_no_backup() {
+    let bucket = tempfile::tempdir().unwrap();
+    let pieces = bucket.path().join("backups/pieces");
+    let server = Server::start_with(options(bucket.path(), &[])).await;
+    let id = back_up(&server).await;
+
+    let piece = pieces.join(format!("{id}-00000000"));
+    let stray = pieces.join("00000099-0000abcd-00000000");
+    fs::copy(&piece, &stray).unwrap();
+    server.manage(&["bucket", "check", "--delete-unknown", "--yes"]).await;
+    assert!(piece.exists() && !stray.exists());
+
+    fs::remove_file(piece).unwrap();
+    let output = printed(&kubemq(&["bucket", "check", "--management", &server.http()]).await, 1);
+    assert!(output.contains(&format!("backup {id} is incomplete")), "{output}");
+}
+
 /// Version 0.7.0 wrote this directory and its bucket with `backup.keep=2`. The channel `log` has one offloaded event.
 /// As usual in that version, the record of the backups also has one that was deleted. The version saw no creation time
 /// of the directory, so it does not count as a copy.

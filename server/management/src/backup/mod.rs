@@ -35,10 +35,10 @@ pub(crate) use self::offloaded::missing_from_state;
 pub use self::offloaded::{OffloadedTotals, missing_objects};
 pub use self::retry::MAX_PIECE_ATTEMPTS;
 pub use self::save::{STALL_TIMEOUT, save};
-pub(crate) use self::scheduled::run_backups;
 pub use self::scheduled::{
     BackupSchedule, BackupState, BackupStatus, MAX_CHECK_INTERVAL, MAX_KEPT_BACKUPS, RequestError, ScheduledBackups,
 };
+pub(crate) use self::scheduled::{find_incomplete, find_stray_pieces, run_backups};
 pub use self::spool::{MAX_SPOOL_MEMORY_BYTES, Scratch};
 
 /// Why a backup could not be saved, verified or restored.

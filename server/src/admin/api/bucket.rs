@@ -81,6 +81,7 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
         expected_bytes: needed.object.bytes(),
         actual_bytes: *actual_bytes,
     };
+    let incomplete = comparison.incomplete_backups.iter().rev().take(LISTED_OBJECTS);
     Ok(Json(BucketCheck {
         status,
         operations,
@@ -88,7 +89,8 @@ async fn check_bucket(call: Call, Json(request): Json<BucketCheckRequest>) -> Re
         faulty: comparison.faulty.iter().take(LISTED_OBJECTS).map(describe).collect(),
         unknown_count: comparison.unknown.len() as u64,
         unknown_bytes: comparison.unknown.values().sum(),
-        unknown: comparison.unknown.keys().take(LISTED_OBJECTS).map(|id| id.name()).collect(),
+        unknown: comparison.unknown.keys().take(LISTED_OBJECTS).cloned().collect(),
+        incomplete_backups: incomplete.map(|(id, gap)| format!("backup {id} is incomplete: {gap}")).collect(),
         kept_for_backups: comparison.kept_for_backups as u64,
         deleted: comparison.deleted as u64,
     }))

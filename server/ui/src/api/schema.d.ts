@@ -1397,6 +1397,8 @@ export interface components {
              * @description The number of needed objects that are missing or have the wrong size.
              */
             faultyCount: number;
+            /** @description What each incomplete backup lacks, the newest first. */
+            incompleteBackups?: string[];
             /**
              * Format: int64
              * @description The number of objects that only a kept backup knows.

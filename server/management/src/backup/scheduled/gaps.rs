@@ -5,12 +5,13 @@ use std::sync::Arc;
 use kubemq_node::backups::BackupId;
 use kubemq_runtime::Runtime;
 use kubemq_storage::bucket::{Bucket, BucketError};
+use serde::{Deserialize, Serialize};
 
 use crate::backup::download::objects_of;
 use crate::backup::{BackupError, Download, Manifest, missing_objects};
 
 /// What a backup lacks.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub(super) enum Gap {
     #[error("its manifest is missing or corrupt")]
     Manifest,

@@ -23,6 +23,7 @@ mod gaps;
 mod record;
 mod requests;
 mod retention;
+mod review;
 mod runner;
 mod shortage;
 mod upkeep;
@@ -38,6 +39,7 @@ use kubemq_runtime::Instant;
 
 use self::record::Record;
 pub use self::requests::RequestError;
+pub(crate) use self::review::{find_incomplete, find_stray_pieces};
 pub(crate) use self::runner::run_backups;
 use super::manifest::{Manifest, PIECE_BYTES};
 

@@ -13,6 +13,7 @@ use kubemq_runtime::{Backoff, chain};
 use serde::{Deserialize, Serialize};
 
 use super::BackupState;
+use super::gaps::Gap;
 use crate::backup::{BackupError, Manifest};
 
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_secs(5 * 60));
@@ -33,11 +34,13 @@ pub(super) struct Record {
     /// Those of them that the store's retention policy protected at the last attempt.
     pub(super) retained: BTreeSet<BackupId>,
     /// What each incomplete backup lacks.
-    pub(super) gaps: BTreeMap<BackupId, String>,
+    pub(super) gaps: BTreeMap<BackupId, Gap>,
     /// For a backup from before a start of the whole cluster, the time of that start.
     pub(super) protected: BTreeMap<BackupId, u64>,
     /// How many objects of the current state the bucket lacks.
     pub(super) missing_objects: u64,
+    /// Whether that number has risen since all kept backups were checked.
+    pub(super) needs_full_check: bool,
 
     /// The bucket's URL, the latest adoption, the latest start and `backup.keep`, as far as the record reflects them.
     pub(super) url: String,
@@ -90,7 +93,7 @@ impl Record {
         } else if self.inventory.running == Some(id) {
             BackupState::Running
         } else {
-            self.gaps.get(&id).cloned().map_or(BackupState::Whole, BackupState::Incomplete)
+            self.gaps.get(&id).map_or(BackupState::Whole, |gap| BackupState::Incomplete(gap.to_string()))
         }
     }
 
@@ -143,9 +146,18 @@ impl Record {
     }
 
     /// Records what a backup lacks. Returns whether it had counted as whole.
-    pub(super) fn record_gap(&mut self, id: BackupId, gap: String) -> bool {
+    pub(super) fn record_gap(&mut self, id: BackupId, gap: Gap) -> bool {
         self.last.take_if(|last| last.id == id);
         self.gaps.insert(id, gap).is_none()
+    }
+
+    /// Records how many objects of the current state are missing. Any kept backup may name a newly missing one.
+    pub(super) fn record_missing_objects(&mut self, count: usize) {
+        if count as u64 > self.missing_objects {
+            self.last = None;
+            self.needs_full_check = true;
+        }
+        self.missing_objects = count as u64;
     }
 
     /// Makes a backup due now, whatever the earlier attempts were.
@@ -251,7 +263,6 @@ mod tests {
 
     use super::*;
     use crate::backup::Header;
-    use crate::backup::scheduled::gaps::Gap;
 
     const MINUTE: u64 = 60_000_000_000;
     const HOURLY: Duration = Duration::from_secs(3600);
@@ -296,7 +307,7 @@ mod tests {
             let id = BackupId { number, random: 0 };
             record.inventory.started.insert(id, u64::MAX);
             record.protected.insert(id, u64::MAX);
-            record.record_gap(id, gap.to_string());
+            record.record_gap(id, gap.clone());
         }
         record.end_attempt(0, 0, Some(&BackupError::CorruptObject("\0".repeat(100_000))));
 

@@ -2,6 +2,7 @@
 
 use kubemq_node::backups::BackupId;
 
+use super::gaps::Gap;
 use super::record::Record;
 
 impl Record {
@@ -53,6 +54,9 @@ impl Record {
 
     /// Expires each backup that has `keep` whole successors, unless it is protected by a start after `cutoff`.
     ///
+    /// While offloaded objects are missing, no new backup is whole. Such backups replace only each other, or they would
+    /// fill the bucket.
+    ///
     /// If the bucket stores nothing more, only the newest `keep` of the protected ones stay. Otherwise a lower `keep`
     /// could not free a full bucket, because that setting takes a restart.
     pub(super) fn apply_retention(&mut self, keep: usize, cutoff: u64) {
@@ -60,13 +64,18 @@ impl Record {
         let max_protected = if self.has_failed_write { keep } else { usize::MAX };
         let mut whole = 0;
         let mut whole_protected = 0;
+        let mut without_objects = 0;
 
         for id in self.kept() {
             let is_recent = self.protected.get(&id).is_some_and(|started_at| *started_at > cutoff);
             let is_protected = is_recent && whole_protected < max_protected;
+            let lacks_objects = matches!(self.gaps.get(&id), Some(Gap::Objects { .. }));
+            let successors = if lacks_objects { whole + without_objects } else { whole };
 
-            if whole >= keep && !is_protected {
+            if successors >= keep && !is_protected {
                 self.expire(id);
+            } else if lacks_objects {
+                without_objects += 1;
             } else if !self.gaps.contains_key(&id) {
                 whole += 1;
                 whole_protected += usize::from(is_protected);
@@ -114,10 +123,21 @@ mod tests {
         let mut record = Record::default();
         save(&mut record, 1..=6);
         for number in [1, 5, 6] {
-            record.record_gap(BackupId { number, random: 0 }, "lost".to_owned());
+            record.record_gap(BackupId { number, random: 0 }, Gap::Manifest);
         }
 
         assert_eq!(kept_after(&mut record, 2, 0), [6, 5, 4, 3]);
+    }
+
+    #[test]
+    fn backups_that_lack_offloaded_objects_replace_only_each_other() {
+        let mut record = Record::default();
+        save(&mut record, 1..=7);
+        for number in 3..=7 {
+            record.record_gap(BackupId { number, random: 0 }, Gap::Objects { count: 1, first: "lost".to_owned() });
+        }
+
+        assert_eq!(kept_after(&mut record, 2, 0), [7, 6, 2, 1]);
     }
 
     #[test]

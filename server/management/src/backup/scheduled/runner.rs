@@ -139,7 +139,7 @@ impl Runner {
         if matches!(ownership, Err(NotOwner::Unconfirmed | NotOwner::NotUpgraded)) {
             return Ok(POLL_INTERVAL);
         }
-        if self.now() >= self.next_check {
+        if self.now() >= self.next_check || (draft.record.needs_full_check && self.failed_checks == 0) {
             self.check(&mut draft).await;
         }
 
@@ -233,13 +233,13 @@ impl Runner {
                 manifest.write(bucket).await?;
             }
             record.complete(id);
-            record.missing_objects = if let Some(Gap::Objects { count, .. }) = gap { count as u64 } else { 0 };
+            record.record_missing_objects(if let Some(Gap::Objects { count, .. }) = gap { count } else { 0 });
         } else {
             record.end_upload();
         }
 
         if let Some(gap) = gap {
-            record.record_gap(id, gap.to_string());
+            record.record_gap(id, gap.clone());
             return Err(BackupError::Incomplete { id, gap: gap.to_string() });
         }
 

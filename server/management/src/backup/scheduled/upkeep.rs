@@ -119,7 +119,8 @@ impl Runner {
         settings.into_values().max().filter(|_| is_known)
     }
 
-    /// Checks the next kept backup. A round goes from the newest to the oldest, and also checks the current state.
+    /// Checks the next kept backup, or all after objects were lost. A round goes from the newest to the oldest, and also
+    /// checks the current state.
     pub(super) async fn check_next(&mut self, draft: &mut Draft) -> Result<(), BackupError> {
         self.update(draft).await?;
 
@@ -130,7 +131,9 @@ impl Runner {
         if older.is_none() || draft.record.missing_objects > 0 {
             self.check_state(&mut draft.record).await?;
         }
-        if let Some(id) = self.last_checked {
+
+        let due = if draft.record.needs_full_check { kept } else { Vec::from_iter(self.last_checked) };
+        for id in due {
             let inspected = inspect(&self.bucket, id, self.gateway.runtime()).await?;
             // A bucket that has lost its marker too is another problem, such as a missing mount.
             self.gateway.bucket_owner().confirm().await?;
@@ -140,6 +143,8 @@ impl Runner {
                 Err(gap) => report_gap(&mut draft.record, id, &gap),
             }
         }
+
+        draft.record.needs_full_check = false;
         Ok(draft.commit(&self.gateway).await?)
     }
 
@@ -153,14 +158,14 @@ impl Runner {
                 "the bucket lacks objects of offloaded events; `kubemq bucket check` lists them"
             );
         }
-        record.missing_objects = missing.len() as u64;
+        record.record_missing_objects(missing.len());
         Ok(())
     }
 }
 
 /// Records a gap in a kept backup. A new gap makes another backup due.
 fn report_gap(record: &mut Record, id: BackupId, gap: &Gap) {
-    if record.record_gap(id, gap.to_string()) {
+    if record.record_gap(id, gap.clone()) {
         tracing::warn!(backup = %id, %gap, "a kept backup is incomplete; check what deletes objects from the bucket");
         record.is_wanted = true;
     }
