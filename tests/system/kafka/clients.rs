@@ -293,8 +293,12 @@ async fn confluent_kafka_survives_a_failover_and_a_restore(packages: &str) {
     printed(&kubemq(&["backup", "restore", &backup, "--data", restored.data().to_str().unwrap()]).await, 0);
     restored.restart().await;
     let read = round_trip("new");
-    let end = Connection::open(&addresses[survivor]).await.offset("orders", 0, super::raw::LATEST).await.unwrap();
-    assert_eq!(read, format!("{}:new", end - 1));
+
+    // The producer is not idempotent, so a copy of that record may follow it.
+    let after_gap = Connection::open(&addresses[survivor]).await.fetch("orders", 0, 2).await.unwrap();
+    assert!(after_gap[0].offset > 2, "the offset of the lost record is not assigned again");
+    assert!(super::raw::values(&after_gap).iter().all(|value| value == "new"));
+    assert_eq!(read, format!("{}:new", after_gap[0].offset));
 
     drop(input);
     assert!(client.wait().unwrap().success());
