@@ -234,6 +234,26 @@ async fn a_cutover_stops_if_the_mirror_has_deleted_what_a_group_has_not_read() {
 }
 
 #[tokio::test]
+async fn a_cutover_stops_at_a_key_that_the_source_has_trimmed() {
+    let Some(Sites { source, target, mut there, mut here }) = Sites::start().await else { return };
+    let policy =
+        CreatableTopicConfig::default().with_name(text("cleanup.policy")).with_value(Some(text("compact,delete")));
+    let keyed = |key: &'static str| Record { key: Some(key.into()), ..record("value") };
+    assert_eq!(there.try_create(new_topic("customers", 1).with_configs(vec![policy])).await, 0);
+    there.produce("customers", 0, batch(vec![keyed("ada"), keyed("bob")])).await.unwrap();
+    succeeds(&target, &format!("start --from {}", address(&source))).await;
+    succeeds(&target, "status --wait").await;
+
+    // A topic without compaction may keep more than its source.
+    trim(&mut there, "orders", 1).await;
+    trim(&mut there, "customers", 1).await;
+    fails(&target, CUTOVER, "the keys of customers before the offsets [1];").await;
+
+    trim(&mut here, "customers", 1).await;
+    succeeds(&target, CUTOVER).await;
+}
+
+#[tokio::test]
 async fn a_cutover_stops_at_a_key_whose_tombstone_the_source_has_removed() {
     let target = start(&[]).await;
     if !has_driver(&target).await {

@@ -10,7 +10,7 @@ use kubemq_cli::output::{self, Failure};
 use kubemq_drivers::inspect::Extent;
 use serde_json::json;
 
-use super::migration::Migration;
+use super::migration::{Ends, Migration};
 use super::offsets::{self, GroupResult};
 use super::selection::{Names, listed};
 use super::source::{Extents, Source};
@@ -140,11 +140,33 @@ async fn drain(
     let moving: Names = after.iter().filter(|it| !before.contains(it)).map(|it| it.group.name.clone()).collect();
     reject_any(&moving, "these groups still consume at the source:", group_advice)?;
     offsets::check_unread(&after, &extents, &now.starts)?;
+    Box::pin(check_trimmed_keys(&source, &extents, &now.starts)).await?;
     let groups = Box::pin(offsets::copy(migration, &after, &copied)).await?;
 
     let written = changed(&extents, &source.extents(topics).await?);
     reject_any(&written, "the source still gets records in", "stop the producers first")?;
     Ok(Drained { source, extents, groups })
+}
+
+/// Fails if a compacted mirror starts before its source. The keys that the source lost to its retention or to
+/// DeleteRecords have no tombstone, so they would return.
+async fn check_trimmed_keys(source: &Source, extents: &Extents, starts: &Ends) -> Result<(), Failure> {
+    let mut longer = Names::new();
+    for (topic, partitions) in extents {
+        let Some(here) = starts.get(topic) else { continue };
+        if partitions.iter().zip(here).all(|(there, here)| *here >= there.start) {
+            continue;
+        }
+
+        let config = source.config(topic).await?;
+        let policy = config.explicit.get("cleanup.policy").or_else(|| config.inherited.get("cleanup.policy"));
+        if policy.is_some_and(|policy| policy.contains("compact") && policy.contains("delete")) {
+            let there: Vec<i64> = partitions.iter().map(|partition| partition.start).collect();
+            longer.insert(format!("{topic} before the offsets {there:?}"));
+        }
+    }
+
+    reject_any(&longer, "the source has deleted the keys of", "delete those records here too, with DeleteRecords")
 }
 
 /// Checks that the cutover neither leaves a selected topic behind, nor ends one whose exclusion was mistyped.
