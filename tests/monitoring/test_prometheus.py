@@ -88,6 +88,7 @@ class Cluster(Test):
     def make_traffic(self, hook):
         a, b, c = self.nodes
         a.run("quotas set shop channels=orders maxBytes=1MiB maxChannels=4")
+        a.run("rules set queues doomed onReceiveLimit=drop")
         a.run("queues send orders x --messages 5")
         a.run("queues send orders x --delay 3600")
         a.run("queues send purged x")
