@@ -1,7 +1,7 @@
 //! Where a data directory was last used, which reveals most copies.
 //!
 //! A directory that is renamed, or a volume that is mounted elsewhere, keeps its creation time. Pods keep their
-//! addresses, because those are host names. A clone of a volume at the same addresses cannot be told from the original.
+//! addresses, because those are host names. A clone of a volume at the same addresses cannot be told from its source.
 
 use std::collections::BTreeSet;
 use std::path::Path;

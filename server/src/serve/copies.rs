@@ -1,4 +1,4 @@
-//! Puts a copy of a broker on hold, so that it does not repeat the original's work.
+//! Puts a copy of a broker on hold, so that it does not repeat the work of its source.
 //!
 //! A node whose directory may be a copy starts on a hold of its own. If it joins a leader that is not on hold, it was only
 //! moved, and goes on. If it leads, the whole cluster goes on hold.

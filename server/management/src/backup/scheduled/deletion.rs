@@ -41,7 +41,7 @@ async fn delete_backup(bucket: &dyn Bucket, record: &mut Record, id: BackupId) -
         delete(bucket, &id.manifest_name()).await?;
         record.forget(id);
     } else if exists(bucket, &id.manifest_name()).await? {
-        // This cluster started from a copy, and the original has completed the backup. It is inherited then.
+        // This cluster is a clone, and its source has completed the backup. It is inherited then.
         record.expired.remove(&id);
         return Ok(());
     }
@@ -59,7 +59,7 @@ async fn delete_backup(bucket: &dyn Bucket, record: &mut Record, id: BackupId) -
     Ok(())
 }
 
-/// Returns the index after a backup's last piece. A listing passes over missing pieces, and reads find unlisted ones.
+/// Returns the index after a backup's last piece. A listing skips missing pieces, and reads find unlisted ones.
 async fn count_pieces(bucket: &dyn Bucket, id: BackupId) -> Result<u32, BucketError> {
     let page = bucket.list(PIECE_FOLDER, &format!("{PIECE_FOLDER}/{id}"), LIST_PAGE_SIZE).await?;
     let listed = page.iter().filter_map(|object| parse_piece_name(&object.name)).filter(|(backup, _)| *backup == id);

@@ -43,7 +43,7 @@ impl Record {
         self.started_at = started_at;
         self.protected.extend(self.inventory.running.map(|id| (id, started_at)));
 
-        // A clone may have a lower setting than the original had.
+        // A clone may have a lower setting than its source had.
         let renewed = keep.max(self.keep);
         for (rank, id) in self.kept().into_iter().enumerate() {
             if rank < renewed || !self.protected.contains_key(&id) {

@@ -257,7 +257,7 @@ async fn a_lost_piece_is_reported_and_starts_a_new_backup() {
     node.stop().await;
 }
 
-/// A clone of a volume has the state of a moment at which the original was saving a backup.
+/// A clone of a volume has the state of a moment at which its source was saving a backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_abandoned_backup_that_another_copy_has_completed_keeps_its_pieces() {
     let site = Site::default();
