@@ -137,12 +137,6 @@ pub enum Rejection {
     /// The caller is not permitted to perform this action on this channel.
     #[error("Error 412: access denied to resource")]
     AccessDenied,
-    /// The request's client id differs from the one that the caller authenticated as.
-    #[error(
-        "Error 412: access denied to resource, the caller is authenticated as {0} and cannot use a different ClientID; \
-         use that one (--client-id on the command line)"
-    )]
-    ClientIdMismatch(String),
     /// The call requires a token but has none.
     #[error("Authorization token is not supplied")]
     NoToken,
@@ -398,7 +392,7 @@ impl Rejection {
             | Self::QuotaExceeded { .. }
             | Self::TooManyRequests => Code::ResourceExhausted,
             Self::Unsupported(_) => Code::Unimplemented,
-            Self::AccessDenied | Self::ClientIdMismatch(_) => Code::PermissionDenied,
+            Self::AccessDenied => Code::PermissionDenied,
             Self::NoToken | Self::TokenHeader | Self::AuthenticationFailed(_) => Code::Unauthenticated,
             Self::Unreadable => Code::DataLoss,
             _ => Code::Internal,

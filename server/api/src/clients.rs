@@ -11,6 +11,8 @@ use crate::ChannelKind;
 pub struct ClientQuery {
     /// Only clients whose id, address or channels contain this text, ignoring case.
     pub search: Option<String>,
+    /// Only clients that use the previous password of this user.
+    pub previous_password_of: Option<String>,
     /// The max number of items: 100 by default, at most 1000.
     pub limit: Option<usize>,
     /// The `next` of the previous page.
@@ -22,8 +24,14 @@ pub struct ClientQuery {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Client {
-    /// The client id.
+    /// The client id. If the client has authenticated under another name, that follows in parentheses.
     pub client_id: String,
+    /// The name that its rights and quotas go by: the authenticated one, or else the client id.
+    #[serde(default)]
+    pub name: String,
+    /// Whether the connection uses a user's previous password. Retiring that password closes it.
+    #[serde(default)]
+    pub uses_previous_password: bool,
     /// The name of the node that it is connected to.
     pub node: String,
     /// Its IP address. Empty for a binding.
@@ -54,7 +62,7 @@ pub struct ClientChannel {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ClientDisconnect {
-    /// The client id, or the name of a user.
+    /// The `clientId` of a listed client, or its `name` for all clients of that name.
     pub client_id: String,
 }
 

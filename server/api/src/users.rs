@@ -10,7 +10,7 @@ use crate::ChannelKind;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct User {
-    /// Its name, which is also its client id.
+    /// Its name.
     pub name: String,
     /// Its groups and grants.
     pub spec: UserSpec,
@@ -20,6 +20,9 @@ pub struct User {
     pub status: UserStatus,
     /// When its password was set, in RFC 3339.
     pub password_changed_at: String,
+    /// Whether its previous password is still valid too.
+    #[serde(default)]
+    pub has_previous_password: bool,
 }
 
 /// What a user may do.
@@ -27,10 +30,10 @@ pub struct User {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct UserSpec {
-    /// Its groups, for the policy, quotas and `api.admins`.
+    /// Its groups, for their grants, the policy, quotas and `api.admins`.
     #[serde(default)]
     pub groups: Vec<String>,
-    /// Its rights, in addition to those that the policy gives its name or groups.
+    /// Its rights, in addition to those of its groups and those that the policy gives it.
     #[serde(default)]
     pub grants: Vec<UserGrant>,
 }
@@ -69,6 +72,54 @@ pub struct NewUser {
     /// 12 to 256 printable ASCII characters without spaces. A new user needs one; an existing one keeps its own by default.
     #[serde(default, deserialize_with = "secret")]
     pub password: Option<String>,
+    /// Whether the password that a new one replaces stays valid until it is retired. By default it ends at once.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_previous: bool,
+}
+
+/// The grants of a group. Its members are the users that list it.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct UserGroup {
+    /// Its name.
+    pub name: String,
+    /// Its grants.
+    pub spec: UserGroupSpec,
+    /// The value for `If-Match`. Null in the dry run of a new group.
+    pub revision: Option<u64>,
+}
+
+/// What the members of a group may do.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct UserGroupSpec {
+    /// Their rights, in addition to their own.
+    #[serde(default)]
+    pub grants: Vec<UserGrant>,
+}
+
+/// Sets the grants of a group.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct NewUserGroup {
+    /// Replaces all its grants.
+    pub spec: UserGroupSpec,
+}
+
+/// Selects and pages users or their groups.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct UserQuery {
+    /// Only those whose name, groups or patterns contain this text, ignoring case.
+    pub search: Option<String>,
+    /// The max number of items: 100 by default, at most 1000.
+    pub limit: Option<usize>,
+    /// The `next` of the previous page.
+    pub cursor: Option<String>,
 }
 
 /// The usual error for a wrong type would repeat the value.

@@ -107,6 +107,10 @@ pub enum Feature {
     SourceStarts,
     /// Requests for backups, reserved catalog space, and the deletion of objects behind those that a backup needs.
     BackupInventory,
+    /// Grants of user groups.
+    UserGroups,
+    /// A user's previous password stays valid until it is retired.
+    PreviousPasswords,
 }
 
 impl Feature {
@@ -158,7 +162,9 @@ impl Feature {
             | Self::TransactionEpochs
             | Self::SourceStarts
             | Self::GroupRewinds
-            | Self::BackupInventory => 9,
+            | Self::BackupInventory
+            | Self::UserGroups
+            | Self::PreviousPasswords => 9,
         }
     }
 }

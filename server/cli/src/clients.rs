@@ -40,7 +40,7 @@ enum ClientsCommand {
     },
     /// Close a client's connections on all nodes, and release its messages
     Disconnect {
-        /// The client id, or the name of a user
+        /// A listed client id, or the name of a user for all its clients
         name: String,
     },
 }

@@ -1,7 +1,7 @@
-//! Users as [definitions](crate::definitions). They come only from the API, and the ports check their logins.
+//! Users and their groups as [definitions](crate::definitions). They come only from the API, and the ports check their logins.
 
 use kubemq_broker::Feature;
-use kubemq_node::catalog::USER_PREFIX;
+use kubemq_node::catalog::{USER_GROUP_PREFIX, USER_PREFIX};
 use kubemq_node::session::Gateway;
 use serde_json::{Value, json};
 
@@ -9,11 +9,13 @@ use crate::definitions::{Definitions, Kind};
 
 /// The max number of stored users.
 pub const MAX_USERS: usize = 1000;
+/// The max number of groups that have grants.
+pub const MAX_USER_GROUPS: usize = 1000;
 /// The max length of the name of a user or a group.
 pub const MAX_NAME_BYTES: usize = 128;
 /// The max number of groups of one user.
 pub const MAX_GROUPS: usize = 32;
-/// The max number of grants of one user. Each call may be compared with all of them.
+/// The max number of grants of one user or group. Each call may be compared with all of them.
 pub const MAX_GRANTS: usize = 100;
 
 /// A document has the verifiers of a password, so the audit record takes only the fields that are named here.
@@ -28,9 +30,28 @@ pub const USERS: Kind = Kind {
     read_summary: |_| None,
     audit: |event, user| {
         let spec = json!({"groups": user["groups"], "grants": user["grants"]});
-        event.with("spec", &spec).with("passwordChangedAt", &user["passwordChangedAt"])
+        let event = event.with("spec", &spec).with("passwordChangedAt", &user["passwordChangedAt"]);
+
+        event.with("hasPreviousPassword", &user.get("previous").is_some())
     },
 };
+
+/// A group needs a document only for its grants. Its members are the users that list it.
+pub const USER_GROUPS: Kind = Kind {
+    noun: "group",
+    prefix: USER_GROUP_PREFIX,
+    pauses: None,
+    progress: None,
+    feature: Feature::UserGroups,
+    max_stored: MAX_USER_GROUPS,
+    advice_at_limit: "give the grants to its users",
+    read_summary: |_| None,
+    audit: |event, group| event.with("spec", group),
+};
+
+pub(crate) fn group_definitions(gateway: &Gateway) -> Definitions {
+    Definitions::new(&USER_GROUPS, gateway, || Value::Null)
+}
 
 pub(crate) fn definitions(gateway: &Gateway) -> Definitions {
     Definitions::new(&USERS, gateway, || Value::Null)

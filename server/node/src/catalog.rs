@@ -16,7 +16,8 @@
 //! | `bindings/NAME` | A binding that was defined through the API |
 //! | `binding-state/…` | A value that a binding needs after a restart, such as an offset, or its current owner |
 //! | `rules/KIND/PATTERN` | A channel rule that was defined through the API |
-//! | `users/NAME` | A user's groups and grants, and the verifiers of its password |
+//! | `users/NAME` | A user's groups and grants, and the verifiers of its passwords |
+//! | `user-groups/NAME` | The grants that a group gives to its users |
 //! | `quotas/NAME` | A quota. Only the operation `SetQuota` writes it |
 //! | `paused/BINDING` | Exists while the binding is paused |
 //! | `queue-pauses/QUEUE-ID` | Exists while the queue is paused |
@@ -45,6 +46,8 @@ pub const CLUSTER_ID: &str = "cluster/id";
 pub const HOLD: &str = "cluster/hold";
 /// The prefix of the documents of users.
 pub const USER_PREFIX: &str = "users/";
+/// The prefix of the documents of user groups.
+pub const USER_GROUP_PREFIX: &str = "user-groups/";
 /// The prefix of the documents with the ids of the Kafka brokers.
 pub(crate) const KAFKA_BROKERS: &str = "cluster/brokers/";
 /// The document that lists the Kafka topics whose configuration was rejected.

@@ -85,6 +85,7 @@ pub mod management {
 
 pub mod member {
     pub use crate::dispatch::subscriptions::member::MAX_RECENT_SPANS;
+    pub use crate::session::events::departures::{DEPARTURE_TTL, MAX_DEPARTURES};
     pub use crate::session::events::subscription::sent_events::{MAX_SENT_RUNS, MAX_UNREAD_AGE};
 }
 

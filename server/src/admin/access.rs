@@ -81,6 +81,21 @@ pub(super) async fn admit(shared: &Shared, parts: &Parts) -> Result<(), Denied> 
     Ok(())
 }
 
+/// Rejects the login of a stored user while the node is not serving. Its copy of the users may be outdated then, and still
+/// have a deleted admin or lack a new password.
+pub(super) fn check_users_are_current(shared: &Shared, parts: &Parts) -> Result<(), Denied> {
+    let Some(outage) = shared.gateway().and_then(|gateway| gateway.status().why_not_serving()) else { return Ok(()) };
+    if is_from_admin_socket(parts) || !shared.admission.security.names_stored_user(&parts.headers) {
+        return Ok(());
+    }
+
+    let message = format!(
+        "this node cannot check the password, because {outage}; use another node. The user `admin` and the admin socket \
+         work here too"
+    );
+    Err(Denied { status: StatusCode::SERVICE_UNAVAILABLE, message })
+}
+
 /// Returns the caller of a request, for a session.
 pub(super) fn caller(shared: &Shared, parts: &Parts) -> Result<Caller, Denied> {
     let authenticated = authenticate(shared, parts)?;
@@ -93,7 +108,7 @@ pub(super) fn caller(shared: &Shared, parts: &Parts) -> Result<Caller, Denied> {
         role,
         address: peer(parts).address,
         credentials_expire_at: authenticated.expires_at,
-        token_key: authenticated.token_key,
+        login_key: authenticated.login_key,
         stop: shared.admission.stop.clone(),
         ..Caller::default()
     })
@@ -207,8 +222,9 @@ fn require(
 
 /// Returns which channels and bindings the caller may see.
 pub(super) fn viewer(shared: &Shared, parts: &Parts) -> Viewer {
-    let Ok(caller) = authenticate(shared, parts) else {
-        // The credentials have expired or were revoked since the request was admitted.
+    let caller = authenticate(shared, parts).ok().filter(|_| check_users_are_current(shared, parts).is_ok());
+    let Some(caller) = caller else {
+        // The credentials have expired, or may have been revoked.
         return Viewer { access: Access::with_policy(Policy::deny_all()), is_view_only: true, ..Viewer::default() };
     };
     if is_admin(shared, parts, &caller) {

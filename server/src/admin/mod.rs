@@ -190,6 +190,13 @@ async fn admit(State(shared): State<Shared>, request: Request, next: Next) -> Re
         || dashboard::has_file(path)
         || path == api::SESSION_PATH && !parts.headers.contains_key(header::AUTHORIZATION)
         || path == METRICS_PATH && admission.security.metrics_are_public();
+    // Alerts need the metrics of a node that is not serving. Its scraper then sees no channel and no binding.
+    if !is_public
+        && path != METRICS_PATH
+        && let Err(denied) = access::check_users_are_current(&shared, &parts)
+    {
+        return reject(denied.status, denied.message);
+    }
     if !is_public && let Err(denied) = access::admit(&shared, &parts).await {
         return reject(denied.status, denied.message);
     }

@@ -45,7 +45,7 @@ server.yaml are kept. The server's certificate is renewed, for the same hosts
 unless you give --host, and a running server reloads it.
 
 With --client and without --host, an existing server certificate is kept. Each
-client certificate is valid for one ClientID. If server.yaml is created in the
+client certificate proves one identity. If server.yaml is created in the
 same run, it requires client certificates.
 
 Exit codes: 0 success, 1 the files could not be created, 2 usage error.")]

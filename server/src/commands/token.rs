@@ -38,7 +38,7 @@ server's configuration. If that has a public key, pass the private key with
 
 Exit codes: 0 success, 1 the token could not be created, 2 usage error.")]
 struct CreateToken {
-    /// The client that the token is for: the only ClientID that its bearer may use
+    /// The identity that the token proves, which rights and quotas go by
     name: String,
     /// A group of the client, for the policy and `api.admins`; may be repeated
     #[arg(long, value_name = "NAME")]

@@ -70,7 +70,7 @@ async fn a_job_of_a_user_waits_for_the_users_and_ends_when_its_creator_is_no_adm
     for remaining in [Some(UserRights::default()), None] {
         let access = Access::default().with_users();
         let set_ann = |rights: Option<UserRights>| {
-            access.set_users(rights.into_iter().map(|rights| ("ann".into(), rights.into())).collect());
+            access.set_users(rights.into_iter().map(|rights| ("ann".into(), rights)).collect());
         };
         let management = crate::Options { access: access.clone(), ..Default::default() };
         let (node, _management) = start_with(options(), management, &MemoryDisk::default()).await;

@@ -51,6 +51,8 @@ pub struct Management {
     pub schedules: Schedules,
     /// The users.
     pub users: Definitions,
+    /// The grants of user groups.
+    pub user_groups: Definitions,
     /// The scheduled backups.
     pub backups: ScheduledBackups,
 }
@@ -87,10 +89,20 @@ impl Management {
 
         let backups = ScheduledBackups::new(&gateway, options.backups);
         let users = users::definitions(&gateway);
+        let user_groups = users::group_definitions(&gateway);
         let scanner = Scanner::default();
         let browser = Browser::new(scanner.clone());
-        let management =
-            Self { scanner, browser, reports: ReportCache::default(), rules, quotas, schedules, users, backups };
+        let management = Self {
+            scanner,
+            browser,
+            reports: ReportCache::default(),
+            rules,
+            quotas,
+            schedules,
+            users,
+            user_groups,
+            backups,
+        };
         Box::pin(async { Ok((node.start(tasks).await?, management)) })
     }
 }

@@ -61,7 +61,6 @@ impl From<Error> for Rejection {
             Error::ShuttingDown => Self::Shutdown,
             // KubeMQ drops an oversized request, so its clients see a timeout.
             Error::RequestTimedOut | Error::RequestTooLarge => Self::RequestTimedOut,
-            Error::AnotherClient(client) => Self::ClientIdMismatch(client),
             Error::ExceedsResponseLimit { sequence, bytes, setting } => {
                 Self::ExceedsReceiveLimit { sequence, bytes, setting }
             }

@@ -2,9 +2,10 @@
 //! visibility timeout expires.
 //!
 //! The response to the final request is sent before the stream ends. If the client disconnects without settling, that
-//! counts as one delivery. The stream outlasts the caller's credentials only while it holds its message.
+//! counts as one delivery. The stream outlasts the caller's credentials only while it holds its message. If the caller
+//! loses its right to read the queue, the stream ends and the message is released.
 
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Instant, OnFailure};
 
 use super::validate::{self, StreamStep};
+use crate::policy::access::Action;
+use crate::session::permit::Permit;
 use crate::session::stream::{Ended, ResponseSender, StreamLatencies};
 use crate::session::validate::{queue_destination, queue_source};
 use crate::session::{
@@ -54,6 +57,7 @@ where
         timed_client: None,
         timed_job: None,
         oversize_watch: None,
+        permit: None,
         last,
     };
 
@@ -64,6 +68,7 @@ where
             biased;
             ended = stream.sender.ended() => Err(ended),
             () = &mut credentials_expiry, if !holds_message => Err(Ended::Expired),
+            error = revocation(&mut stream.permit) => stream.on_revocation(error).await,
             taken = received(&mut stream.state) => stream.on_received(taken).await,
             () = expiry(&mut stream.timer) => stream.on_visibility_timeout().await,
             request = requests.next() => match request {
@@ -139,6 +144,8 @@ struct QueueStream {
     timed_job: Option<TimedJob>,
     /// The response that carried the message, if it may exceed the client's size limit.
     oversize_watch: Option<OversizeWatch>,
+    /// The right to read the queue of the held message.
+    permit: Option<Permit>,
     last: RequestRef,
 }
 
@@ -154,6 +161,14 @@ async fn received(state: &mut StreamState) -> Result<Held, Error> {
 async fn expiry(timer: &mut Option<BoxFuture<'static, ()>>) {
     match timer {
         Some(timer) => timer.await,
+        None => pending().await,
+    }
+}
+
+/// Waits until the permit ends. Stays pending if there is none. Cancel safe.
+async fn revocation(permit: &mut Option<Permit>) -> Error {
+    match permit {
+        Some(permit) => poll_fn(|cx| permit.poll_ended(cx)).await,
         None => pending().await,
     }
 }
@@ -277,9 +292,17 @@ impl QueueStream {
             return self.end(ids, Some(&cause)).await;
         };
 
-        batch.record_traffic(&client_id);
+        // The stream never receives a second message.
+        self.session = self.session.for_settlements();
+        match self.session.permit(&client_id, Kind::Queue, batch.held.channel(), Action::Read) {
+            Ok(permit) => self.permit = Some(permit),
+            Err(error) => return self.end(ids, Some(&error.into())).await,
+        }
+
+        let client = self.session.effective_client_id(&client_id);
+        batch.record_traffic(client);
         self.oversize_watch =
-            OversizeWatch::start(&self.session.caller.response_limit, &client_id, batch.bytes, &mut batch.memory);
+            OversizeWatch::start(&self.session.caller.response_limit, client, batch.bytes, &mut batch.memory);
         let message = batch.messages.pop();
 
         // The channel's processing timeout applies only if the client named no visibility timeout.
@@ -289,14 +312,18 @@ impl QueueStream {
 
         batch.held.register_holder(&self.session, &client_id);
         self.state = StreamState::Active { ids: ids.clone(), held: Box::new(batch.held), sequence };
-        // The stream never receives a second message.
-        self.session = self.session.for_settlements();
 
         self.start_timer(processing_timeout.unwrap_or(visibility));
-        self.timed_client = processing_timeout.is_some().then_some(client_id);
+        self.timed_client = processing_timeout.is_some().then(|| self.session.caller.identity.full_name(&client_id));
         self.timed_job = processing_timeout.is_some().then(|| self.session.caller.connection.begin_timed_job());
 
         self.sender.send((StreamQueueMessagesResponse { message, ..response(ids) }, batch.memory)).await
+    }
+
+    /// Releases the held message without counting its delivery, and ends the stream.
+    async fn on_revocation(&mut self, error: Error) -> Step {
+        self.state = StreamState::Finished;
+        self.end(self.last.clone(), Some(&error.into())).await
     }
 
     /// Handles the visibility timeout, whether or not a message is held.

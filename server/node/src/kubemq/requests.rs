@@ -39,7 +39,7 @@ impl Api<'_> {
     ///
     /// # Errors
     ///
-    /// If the response is invalid, names another client or cannot be passed on.
+    /// If the response is invalid or cannot be passed on.
     pub async fn respond(self, response: Response) -> Result<(), Rejection> {
         Ok(self.0.requests().respond(response.into()).await?)
     }

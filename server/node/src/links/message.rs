@@ -32,7 +32,10 @@ pub(crate) enum LinkMessage {
 /// A [`LinkMessage`] on the wire. The two fields share one range of tags, and exactly one of them is set.
 #[derive(Clone, PartialEq, Message)]
 struct WireMessage {
-    #[prost(oneof = "Notification", tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26, 28, 95")]
+    #[prost(
+        oneof = "Notification",
+        tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26, 28, 95, 96"
+    )]
     notification: Option<Notification>,
     #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 60, 71, 81")]
     request: Option<WireRequest>,
@@ -180,6 +183,9 @@ pub(crate) enum Notification {
     /// A group member at the sender is lost, and may not have read these events.
     #[prost(message, tag = "95")]
     Unread(GroupClaim),
+    /// A subscription to stored events without a group has ended at the sender, or has been resumed there.
+    #[prost(message, tag = "96")]
+    Departure(Departure),
 }
 
 /// What the node that serves a link sends on it.
@@ -370,6 +376,25 @@ impl GroupClaim {
             generation: self.generation,
         })
     }
+}
+
+/// Where a client without a group has ended its subscription to stored events.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Departure {
+    #[prost(uint64, tag = "1")]
+    pub(crate) channel: u64,
+    /// The name of its offset.
+    #[prost(string, tag = "2")]
+    pub(crate) client: String,
+    /// The generation of that offset.
+    #[prost(uint64, tag = "3")]
+    pub(crate) generation: u64,
+    /// The last event that it has received.
+    #[prost(uint64, tag = "4")]
+    pub(crate) after: u64,
+    /// Whether a new subscription has taken the place of one that ended.
+    #[prost(bool, tag = "5")]
+    pub(crate) is_resumed: bool,
 }
 
 /// A request whose content is JSON.

@@ -70,7 +70,7 @@ pub struct Options {
     pub pubsub: pubsub::Limits,
     /// The access policy and the users, for revocations and the subscribers of other nodes. A local caller brings its own.
     pub access: Access,
-    /// Notified after a [token key](crate::types::token_key) was removed.
+    /// Notified after a [token key](crate::types::login_key::LoginKey) was removed.
     pub key_removed: Arc<Notify>,
     /// How long stored events are kept.
     pub retention: Retention,

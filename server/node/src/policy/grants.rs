@@ -99,28 +99,11 @@ fn deserialize_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, 
 pub struct UserRights {
     /// The groups, to which the policy may give further rights.
     pub groups: Arc<[String]>,
-    /// The user's own grants.
-    pub grants: Vec<Grant>,
-    /// A number that changes with the password.
-    pub password_id: u64,
+    /// The user's own grants, and those of each of its groups.
+    pub grants: Vec<Arc<[Grant]>>,
 }
 
 impl UserRights {
-    /// Returns every right on every channel.
-    #[must_use]
-    pub fn all() -> Self {
-        let grants = Kind::ALL.map(|kind| Grant { kind, pattern: ">".to_owned(), rights: Action::ALL.into() });
-        Self { grants: grants.into(), ..Self::default() }
-    }
-
-    /// Returns whether these have every group and every right of `other`.
-    #[must_use]
-    pub fn includes(&self, other: &Self) -> bool {
-        let is_kept = |grant: &Grant| grant.rights.iter().all(|right| self.allows(grant.kind, &grant.pattern, *right));
-
-        other.groups.iter().all(|group| self.groups.contains(group)) && other.grants.iter().all(is_kept)
-    }
-
     /// Returns whether a grant allows `action` on a channel, or on all channels of a subscription with wildcards.
     pub(super) fn allows(&self, kind: Kind, channel: &str, action: Action) -> bool {
         self.patterns(kind, action).any(|pattern| wildcard::covers(pattern, channel))
@@ -130,6 +113,7 @@ impl UserRights {
     pub(super) fn patterns(&self, kind: Kind, action: Action) -> impl Iterator<Item = &str> {
         self.grants
             .iter()
+            .flat_map(|grants| grants.iter())
             .filter(move |grant| grant.kind == kind && grant.rights.iter().any(|right| right.includes(action)))
             .map(|grant| grant.pattern.as_str())
     }

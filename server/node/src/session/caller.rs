@@ -49,7 +49,8 @@ use crate::policy::access::{Access, Action};
 use crate::status::clients::{Activity, ChannelUse, Subject};
 use crate::status::traffic::Side;
 use crate::types::connection::Connection;
-use crate::types::token_key::TokenKey;
+use crate::types::login_key::LoginKey;
+use crate::types::names::full_client_name;
 
 /// The max length of a client id or channel name in the log.
 const MAX_LOGGED_BYTES: usize = 256;
@@ -57,7 +58,10 @@ const MAX_LOGGED_BYTES: usize = 256;
 /// How long after its credentials have expired a client can still settle the messages that it holds.
 pub const SETTLEMENT_GRACE_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The identity that a caller proved with a token or a certificate. The default is unauthenticated.
+/// The name that a caller proved with a password, a token or a certificate. The default is unauthenticated.
+///
+/// Rights, quotas, metrics, the audit trail and the sender of a message go by the identity. The client id of a request is
+/// free, and names a connection and its offsets within the identity. Without an identity, the client id takes its place.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Identity(Option<Arc<str>>);
 
@@ -68,10 +72,16 @@ impl Identity {
         Self(Some(client.into()))
     }
 
-    /// Returns the authenticated client id, or `None` if the caller may use any.
+    /// Returns the authenticated name, if there is one.
     #[must_use]
     pub fn client(&self) -> Option<&str> {
         self.0.as_deref()
+    }
+
+    /// Returns the name that tells a client from all others, also from those of the same identity.
+    #[must_use]
+    pub fn full_name(&self, client_id: &str) -> String {
+        self.client().map_or_else(|| client_id.to_owned(), |identity| full_client_name(identity, client_id))
     }
 }
 
@@ -106,8 +116,8 @@ pub struct Caller {
     pub socket: Option<Socket>,
     /// When the caller's credentials expire. Its open calls and streams end then, except those that hold messages.
     pub credentials_expire_at: Option<Instant>,
-    /// The key that signed the caller's token. When it is removed, the caller's connection is closed.
-    pub token_key: Option<TokenKey>,
+    /// The caller's password, or the key that signed its token. When it is removed, the caller's connection is closed.
+    pub login_key: Option<LoginKey>,
     /// The deadline of the call or stream.
     pub deadline: Deadline,
     /// How long after the wait of a poll the caller still accepts its response, if the transport knows that.
@@ -144,35 +154,37 @@ pub struct Session {
     pub(super) gateway: Gateway,
     /// The caller.
     pub caller: Caller,
-    /// Shows the caller's socket that its token key is still in use there.
-    _key_in_use: Option<Arc<TokenKey>>,
+    /// Shows the caller's socket that its login key is still in use there.
+    _key_in_use: Option<Arc<LoginKey>>,
 }
 
 impl Gateway {
     /// Returns the session of an admitted caller.
     #[must_use]
     pub fn session(&self, caller: Caller) -> Session {
-        let key_in_use = self.register_token_key(&caller);
+        let key_in_use = self.register_login_key(&caller);
         let session = Session { gateway: self.clone(), caller, _key_in_use: key_in_use };
         if let Some(client) = session.caller.identity.client() {
             session.register_client(client);
+            session.log_previous_password(client);
         }
         session
     }
 }
 
 impl Session {
-    /// Returns the client id to authorize, given the one in the request. An authenticated caller may omit it or repeat
-    /// its own.
-    ///
-    /// # Errors
-    ///
-    /// If the caller authenticated as another client.
-    pub(super) fn effective_client_id<'a>(&'a self, client_id: &'a str) -> Result<&'a str, Error> {
-        match self.caller.identity.client() {
-            Some(client) if client_id.is_empty() || client_id == client => Ok(client),
-            Some(client) => Err(Error::AnotherClient(client.to_owned())),
-            None => Ok(client_id),
+    /// Returns the name that rights, quotas and metrics go by: the caller's identity, or else the client id of its request.
+    pub(crate) fn effective_client_id<'a>(&'a self, client_id: &'a str) -> &'a str {
+        self.caller.identity.client().unwrap_or(client_id)
+    }
+
+    /// Makes the caller's identity the sender of a message, so that its receiver can trust that name.
+    #[inline]
+    pub(super) fn set_sender(&self, client_id: &mut String) {
+        if let Some(identity) = self.caller.identity.client()
+            && client_id != identity
+        {
+            identity.clone_into(client_id);
         }
     }
 
@@ -181,8 +193,7 @@ impl Session {
     ///
     /// # Errors
     ///
-    /// If the caller's credentials have expired, it authenticated as another client, or the policy does not allow the
-    /// action.
+    /// If the caller's credentials have expired, or its rights do not allow the action.
     pub fn check(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {
         if self.caller.identity.client().is_none() {
             self.register_client(client_id);
@@ -197,7 +208,7 @@ impl Session {
         if self.caller.role == Role::ViewOnly {
             return Err(Error::ViewOnly);
         }
-        let client = self.effective_client_id(client_id)?;
+        let client = self.effective_client_id(client_id);
         let is_allowed = self.caller.access.allows(client, kind, self.name_in_policy(kind, channel), action);
         if is_allowed { Ok(()) } else { Err(Error::AccessDenied) }
     }
@@ -241,25 +252,25 @@ impl Session {
     /// Records for operators that the caller sends to a channel.
     pub(crate) fn record_send(&self, client_id: &str, kind: Kind, channel: &str) {
         if let Some(activity) = self.activity() {
-            activity.record_send(Subject { client: self.caller.identity.client().unwrap_or(client_id), kind, channel });
+            activity.record_send(Subject { client: self.effective_client_id(client_id), client_id, kind, channel });
         }
     }
 
     /// Records for operators that the caller consumes from a channel, for as long as the result exists.
     pub(super) fn record_receive(&self, client_id: &str, kind: Kind, channel: &str) -> Option<Arc<ChannelUse>> {
-        let subject = Subject { client: self.caller.identity.client().unwrap_or(client_id), kind, channel };
+        let subject = Subject { client: self.effective_client_id(client_id), client_id, kind, channel };
         Some(self.activity()?.record_receive(subject, self.runtime().clock.now()))
     }
 
     /// Returns the record of the caller's connection. The node's own sessions have none.
-    fn activity(&self) -> Option<&Activity> {
+    pub(super) fn activity(&self) -> Option<&Activity> {
         let Caller { address, identity, connection, .. } = &self.caller;
         (address.is_some() || identity.client().is_some())
             .then(|| self.gateway.0.clients.activity(connection.registration(), *address))
     }
 
     pub(crate) fn check_credentials(&self) -> Result<(), Error> {
-        if self.caller.token_key.as_ref().is_some_and(TokenKey::is_removed) {
+        if self.caller.login_key.as_ref().is_some_and(LoginKey::is_removed) {
             return Err(Error::CredentialsExpired);
         }
 
@@ -283,8 +294,21 @@ impl Session {
         self.gateway.session(Caller { credentials_expire_at: None, ..self.caller.clone() })
     }
 
+    /// A client that connects only briefly, such as a cron job, is rarely in the list of clients.
+    fn log_previous_password(&self, user: &str) {
+        if !self.caller.login_key.as_ref().is_some_and(LoginKey::is_previous_password) {
+            return;
+        }
+
+        let address = self.caller.address.map(|address| address.to_canonical());
+        if self.gateway.0.previous_passwords.admit(self.runtime().clock.now(), &(user, address)).is_some() {
+            let address = address.map(tracing::field::display);
+            tracing::info!(user, address, "a client still uses the previous password of its user");
+        }
+    }
+
     fn log_denial(&self, client_id: &str, kind: Kind, channel: &str, action: Action, error: &Error) {
-        let client = self.caller.identity.client().unwrap_or(client_id);
+        let client = self.effective_client_id(client_id);
         let event = (client, kind.name(), channel, action);
         if let Some(denials) = self.gateway.0.denials.admit(self.runtime().clock.now(), &event) {
             let [client, channel] = [client, channel].map(|name| &name[..name.floor_char_boundary(MAX_LOGGED_BYTES)]);

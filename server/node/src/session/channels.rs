@@ -156,9 +156,9 @@ impl ChannelAdmin<'_> {
     ///
     /// # Errors
     ///
-    /// If the caller is another client, or the state cannot be read now.
+    /// If the state cannot be read now.
     pub async fn channels(self, client: &str, kind: Kind, filter: impl Fn(&str) -> bool) -> Result<Channels, Error> {
-        let client = self.session.effective_client_id(client)?;
+        let client = self.session.effective_client_id(client);
         let is_listed = |name: &str| self.lists(client, kind, name) && filter(name);
         let mut stored = self.channel_views(kind).await?;
         let counters = match pattern_of(kind) {

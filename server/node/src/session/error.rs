@@ -176,9 +176,6 @@ pub enum Error {
     /// The node is shutting down.
     #[error("the node is shutting down")]
     ShuttingDown,
-    /// The caller gave a client id other than the one it authenticated as, which is the value.
-    #[error("the caller authenticated as {0} and may not use another client id")]
-    AnotherClient(String),
     /// A message stays in its queue because it exceeds the caller's response size limit.
     #[error("message {sequence} has {bytes} bytes and exceeds the client's response size limit; raise {setting}")]
     ExceedsResponseLimit {

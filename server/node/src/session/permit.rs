@@ -43,8 +43,8 @@ impl Session {
         self.check(client, kind, channel, action)?;
         self.check_connection(client)?;
 
-        let Caller { access, credentials_expire_at, token_key, .. } = &self.caller;
-        let can_end = access.limits_anyone() || credentials_expire_at.is_some() || token_key.is_some();
+        let Caller { access, credentials_expire_at, login_key, .. } = &self.caller;
+        let can_end = access.limits_anyone() || credentials_expire_at.is_some() || login_key.is_some();
         let consumer = match action {
             Action::Read => self.record_receive(client, kind, channel),
             Action::Send | Action::Write => {

@@ -43,7 +43,7 @@ impl Requests<'_> {
         self.request_as(None, request).await
     }
 
-    /// Sends a request with the permissions of `client`, which defaults to the one that the request names.
+    /// Sends a request with the permissions of `client`, under the name that it has. By default it is the caller's own.
     pub(super) async fn request_as(self, client: Option<&str>, request: Request) -> Result<Response, Error> {
         let span = self.session.gateway.traces().trace_request(&request);
         let result = self.check_and_send(client, request).await;
@@ -61,9 +61,12 @@ impl Requests<'_> {
         };
         validate::request(&request).map_err(rejected)?;
         let message = &mut request.message;
-        let client = client.unwrap_or(&message.client);
+        let client_id = client.unwrap_or(&message.client);
         let mut permit =
-            self.session.permit(client, pattern.kind(), &message.channel, Action::Send).map_err(rejected)?;
+            self.session.permit(client_id, pattern.kind(), &message.channel, Action::Send).map_err(rejected)?;
+        if client.is_none() {
+            self.session.set_sender(&mut message.client);
+        }
         message.id = id::or_nuid(std::mem::take(&mut message.id), &self.session.runtime().random);
         let record = RequestRecord::from(request);
         let bytes = record.encoded_len();
@@ -160,18 +163,16 @@ impl Requests<'_> {
     ///
     /// # Errors
     ///
-    /// If the response is invalid, names another client or cannot be passed on, or its client may not read the request's
-    /// channel.
-    pub async fn respond(self, response: Response) -> Result<(), Error> {
+    /// If the response is invalid or cannot be passed on, or its client may not read the request's channel.
+    pub async fn respond(self, mut response: Response) -> Result<(), Error> {
         validate::response(&response)?;
         let Message { client, channel: token, .. } = &response.message;
         match request_channel(token) {
             Some((pattern, channel)) => self.session.check(client, pattern.kind(), channel, Action::Read)?,
             // There is no policy, or no request has this token.
-            None => {
-                self.session.check_credentials().and_then(|()| self.session.effective_client_id(client).map(drop))?
-            }
+            None => self.session.check_credentials()?,
         }
+        self.session.set_sender(&mut response.message.client);
 
         let gateway = &self.session.gateway;
         let is_passed_on = gateway.pubsub().respond(gateway.replica().links(), response.into()).await;

@@ -61,7 +61,7 @@ async fn peek_needs_read_permission() {
 async fn purge_needs_write_permission() {
     let (node, reader, writer) = node_with_a_message().await;
     assert_eq!(reader.receiver().purge("", "q").await, Err(Error::AccessDenied));
-    assert_eq!(reader.receiver().purge("writer", "q").await, Err(Error::AnotherClient("reader".to_owned())));
+    assert_eq!(reader.receiver().purge("writer", "q").await, Err(Error::AccessDenied));
     assert_eq!(writer.receiver().purge("", "q").await, Ok(1));
     node.stop().await;
 }
@@ -101,10 +101,18 @@ async fn every_other_operation_is_denied_without_permission() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn only_a_relay_may_send_under_another_client_id() {
-    let (node, _, writer) = node_with_a_message().await;
+    let (node, reader, writer) = node_with_a_message().await;
     let forwarded = || Enqueue::from(message("origin", "q"));
-    assert_eq!(writer.sender().send(forwarded()).await.result, Err(Error::AnotherClient("writer".to_owned())));
+    writer.sender().send(forwarded()).await.result.unwrap();
     writer.sender().relay().send(forwarded()).await.unwrap().result.unwrap();
+
+    let take = Take::new("q", 3, reader.after(Duration::from_secs(30)));
+    let messages: Vec<Dequeued> = reader.receiver().take(take).await.unwrap().messages().unwrap();
+    assert_eq!(
+        messages.iter().map(|it| it.message.client.as_str()).collect::<Vec<_>>(),
+        ["writer", "writer", "origin"]
+    );
+
     let policy = Some(Policy { dead_letter_queue: "dead".to_owned(), ..Policy::default() });
     assert_eq!(writer.sender().relay().send(Enqueue { policy, ..forwarded() }).await, Err(Error::AccessDenied));
     node.stop().await;

@@ -74,10 +74,12 @@ struct Uses {
     active: usize,
 }
 
-/// A client id and a channel.
+/// A client and a channel.
 #[derive(Clone, Copy, Hash)]
 pub(crate) struct Subject<'a> {
+    /// The identity, or else the client id.
     pub(crate) client: &'a str,
+    pub(crate) client_id: &'a str,
     pub(crate) kind: Kind,
     pub(crate) channel: &'a str,
 }
@@ -86,6 +88,7 @@ pub(crate) struct Subject<'a> {
 #[derive(Debug)]
 pub(crate) struct ChannelUse {
     client: Box<str>,
+    client_id: Box<str>,
     kind: Kind,
     channel: Box<str>,
     sends: AtomicBool,
@@ -164,7 +167,7 @@ impl Activity {
         used
     }
 
-    fn channel_use(&self, key: u64, Subject { client, kind, channel }: Subject<'_>) -> Arc<ChannelUse> {
+    fn channel_use(&self, key: u64, Subject { client, client_id, kind, channel }: Subject<'_>) -> Arc<ChannelUse> {
         let mut uses = self.uses.lock();
         if let Some(used) = uses.by_key.get(&key) {
             return Arc::clone(used);
@@ -176,6 +179,7 @@ impl Activity {
         }
         let used = Arc::new(ChannelUse {
             client: client[..client.floor_char_boundary(MAX_CLIENT_ID_BYTES)].into(),
+            client_id: client_id[..client_id.floor_char_boundary(MAX_CLIENT_ID_BYTES)].into(),
             kind,
             channel: channel[..channel.floor_char_boundary(kubemq_proto::validate::MAX_NAME_BYTES)].into(),
             sends: AtomicBool::new(false),
@@ -192,7 +196,12 @@ impl Activity {
             let is_consuming =
                 Arc::strong_count(used) > 1 || now.as_nanos() < used.consumes_until.load(Ordering::Relaxed);
             visit(UseView {
-                subject: Subject { client: &used.client, kind: used.kind, channel: &used.channel },
+                subject: Subject {
+                    client: &used.client,
+                    client_id: &used.client_id,
+                    kind: used.kind,
+                    channel: &used.channel,
+                },
                 sends: used.sends.load(Ordering::Relaxed),
                 is_consuming,
                 in_flight: used.in_flight.load(Ordering::Relaxed),
@@ -238,7 +247,7 @@ mod tests {
     use super::*;
 
     fn queue(channel: &str) -> Subject<'_> {
-        Subject { client: "worker", kind: Kind::Queue, channel }
+        Subject { client: "worker", client_id: "worker", kind: Kind::Queue, channel }
     }
 
     fn consuming(activity: &Activity, now: Instant) -> Vec<(String, u64)> {

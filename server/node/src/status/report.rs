@@ -179,8 +179,14 @@ impl From<&ChannelCounters> for ChannelActivity {
 /// One client id on one connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientReport {
-    /// The client id.
+    /// The identity, or else the client id.
     pub client: String,
+    /// The client id, if it differs from the identity.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub client_id: String,
+    /// Whether retiring a user's previous password would close the connection.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_previous_password: bool,
     /// The IP address. A binding has none.
     pub address: Option<IpAddr>,
     /// The channels that it uses.
@@ -206,7 +212,7 @@ pub struct ClientChannel {
 /// The client that holds a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
-    /// The client id.
+    /// The client's full name.
     pub client: String,
     /// The id of the node that it is connected to.
     pub node: u64,

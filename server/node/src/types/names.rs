@@ -1,4 +1,4 @@
-//! Names that the broker derives from the names of bindings and queues.
+//! Names that the broker derives from the names of bindings, queues and clients.
 
 use std::fmt::Write as _;
 
@@ -35,6 +35,17 @@ pub(crate) const DEAD_LETTER_SUFFIX: &str = ".dead";
 pub(crate) fn default_dead_letter_queue(queue: &str) -> String {
     // Clients could not use the name if it had the empty segment of a return queue.
     shortened("", &queue.replace("..", "."), DEAD_LETTER_SUFFIX)
+}
+
+/// Returns the name of a client that has authenticated as `identity`, and calls itself `client_id`. No other identity
+/// has this name, whichever client id it states.
+#[must_use]
+pub fn full_client_name(identity: &str, client_id: &str) -> String {
+    if client_id.is_empty() || client_id == identity {
+        return identity.to_owned();
+    }
+
+    shortened("", &format!("{client_id} ({identity})"), "")
 }
 
 /// Joins the parts to the name of a channel or document. If that is too long, `text` is cut and ends with its digest.

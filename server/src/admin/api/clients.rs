@@ -3,6 +3,7 @@
 use kubemq_api::{Client, ClientChannel, ClientDisconnect, ClientDisconnected, ClientQuery, Page};
 use kubemq_management::clients;
 use kubemq_node::status::report::ClientReport;
+use kubemq_node::types::names::full_client_name;
 
 use super::extract::{Json, Query, api_kind};
 use super::page::Pager;
@@ -32,6 +33,11 @@ async fn list_clients(call: Call, Query(query): Query<ClientQuery>) -> Result<Js
     let search = query.search.unwrap_or_default().to_lowercase();
     for (node, report) in &reports.nodes {
         for (number, client) in report.clients.iter().enumerate() {
+            let user = query.previous_password_of.as_ref();
+            if user.is_some_and(|user| client.client != *user || !client.uses_previous_password) {
+                continue;
+            }
+
             let client = describe(client, names.of(*node));
             let channels = client.channels.iter().map(|channel| &channel.name);
             if [&client.client_id, &client.address]
@@ -78,7 +84,9 @@ fn describe(client: &ClientReport, node: String) -> Client {
         .collect();
     channels.sort_by(|one, other| (&one.name, one.kind).cmp(&(&other.name, other.kind)));
     Client {
-        client_id: client.client.clone(),
+        client_id: full_client_name(&client.client, &client.client_id),
+        name: client.client.clone(),
+        uses_previous_password: client.uses_previous_password,
         node,
         address: client.address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
         channels,

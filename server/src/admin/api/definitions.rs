@@ -80,7 +80,7 @@ pub(super) fn source(origin: Origin) -> BindingOrigin {
 
 /// Evaluates `If-Match` and `If-None-Match` against the current revision, which is 0 if there is no document. Returns
 /// the revision that the write must still find, unless the request has no condition. `noun` names the thing in errors.
-fn expected_revision(call: &Call, noun: &str, current: u64) -> Result<Option<u64>, Problem> {
+pub(super) fn expected_revision(call: &Call, noun: &str, current: u64) -> Result<Option<u64>, Problem> {
     let matches = |name: HeaderName, label: &str| {
         let Some(tags) = call.parts.headers.get(name) else { return Ok(None) };
         // A proxy that compresses responses marks their tags as weak.

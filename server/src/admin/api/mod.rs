@@ -51,6 +51,7 @@ pub(super) mod time;
 mod topics;
 mod transactions;
 pub(crate) mod transfer;
+mod user_groups;
 mod users;
 
 use std::time::Duration;
@@ -105,6 +106,7 @@ fn described_routes() -> Routes {
         .merge(topics::routes())
         .merge(transactions::routes())
         .merge(transfer::routes())
+        .merge(user_groups::routes())
         .merge(users::routes())
 }
 

@@ -156,7 +156,6 @@ impl From<Error> for Problem {
             Error::AccessDenied => {
                 Self::new(StatusCode::FORBIDDEN, format!("{text}; the broker's log names the channel and the right"))
             }
-            Error::AnotherClient(_) => Self::new(StatusCode::FORBIDDEN, text),
             Error::IsMirror => Self::new(StatusCode::CONFLICT, text),
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),

@@ -2,15 +2,15 @@
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use kubemq_api::{DryRunQuery, NewUser, Page, PageQuery, User, UserGrant, UserSpec, UserStatus};
-use kubemq_broker::Documents;
+use kubemq_api::{DryRunQuery, NewUser, Page, User, UserGrant, UserQuery, UserSpec, UserStatus};
+use kubemq_broker::{Documents, Feature};
 use kubemq_management::definitions::{Definitions, Kind, Origin};
-use kubemq_management::state::catch_up;
+use kubemq_management::state::{catch_up, require_feature};
 use kubemq_management::users::{MAX_GRANTS, MAX_GROUPS, MAX_NAME_BYTES, USERS};
 use kubemq_node::catalog::decode;
 use kubemq_node::policy::grants::Grant;
 use kubemq_wire::auth::Authenticated;
-use kubemq_wire::auth::users::{ADMIN, Password, StoredUser, Verifiers};
+use kubemq_wire::auth::users::{ADMIN, Password, StoredUser, Users, Verifiers};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -27,6 +27,7 @@ pub(super) fn routes() -> Routes {
         get "/users/{name}" => get_user,
         put "/users/{name}" => put_user,
         delete "/users/{name}" => delete_user,
+        delete "/users/{name}/previous-password" => retire_previous_password,
     }
 }
 
@@ -42,22 +43,32 @@ struct UserPath {
     get,
     path = "/users",
     tag = "users",
-    params(PageQuery),
+    params(UserQuery),
     security(("token" = ["admin"])),
     responses((status = OK, body = Page<User>)),
 ))]
-async fn list_users(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Page<User>>, Problem> {
+async fn list_users(call: Call, Query(query): Query<UserQuery>) -> Result<Json<Page<User>>, Problem> {
     call.session.require_admin()?;
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let stale = !catch_up(&call.gateway).await;
 
     let documents = call.management.users.view().documents;
     for (name, _) in documents.list(USERS.prefix) {
-        if let Some(user) = read(&call, &documents, name) {
+        if let Some(user) = read(&call, &documents, name)
+            && matches_search(&query, name, &user.spec.groups, &user.spec.grants)
+        {
             pager.offer(name.to_owned(), user);
         }
     }
     Ok(Json(Page { stale, ..pager.finish() }))
+}
+
+pub(super) fn matches_search(query: &UserQuery, name: &str, groups: &[String], grants: &[UserGrant]) -> bool {
+    let Some(search) = &query.search else { return true };
+    let search = search.trim().to_lowercase();
+
+    let others = groups.iter().chain(grants.iter().map(|grant| &grant.pattern));
+    others.map(String::as_str).chain([name]).any(|text| text.to_lowercase().contains(&search))
 }
 
 /// Returns a user, without its password.
@@ -74,7 +85,8 @@ async fn get_user(call: Call, Path(path): Path<UserPath>) -> Result<Response, Pr
     definitions::get::<User>(&call, &path.name).await
 }
 
-/// Creates or replaces a user. A new password, or the loss of a right or group, ends its connections on every node.
+/// Creates or replaces a user. The loss of a right ends only the calls that need it. A new password ends the connections
+/// of the old one on every node, unless `keepPrevious` is set.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     put,
     path = "/users/{name}",
@@ -124,7 +136,36 @@ async fn delete_user(
 ) -> Result<Json<User>, Problem> {
     call.session.require_admin()?;
     check_is_not_admin(&path.name)?;
+    check_keeps_an_admin(&call, &path.name).await?;
     definitions::delete(&call, &path.name, dry_run).await
+}
+
+/// Retires a user's previous password, and ends the connections that still use it. The others stay.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
+    delete,
+    path = "/users/{name}/previous-password",
+    tag = "users",
+    params(
+        UserPath,
+        ("If-Match" = Option<String>, Header, description = "The revision that the user must have."),
+    ),
+    security(("token" = ["admin"])),
+    responses((status = OK, body = User)),
+))]
+async fn retire_previous_password(call: Call, Path(UserPath { name }): Path<UserPath>) -> Result<Json<User>, Problem> {
+    USERS.begin_change(&call.session).await?;
+    check_is_not_admin(&name)?;
+
+    let documents = call.management.users.view().documents;
+    let revision = documents.revision(&USERS.key(&name));
+    let mut user: StoredUser = decode(&documents, &USERS.key(&name)).ok_or_else(|| USERS.not_found(&name))?;
+    definitions::expected_revision(&call, USERS.noun, revision)?;
+    if user.previous.take().is_none() {
+        return Err(Problem::conflict(format!("the user `{name}` has only one password, so nothing was done")));
+    }
+
+    call.management.users.put(&call.session, &name, &json!(user), Some(revision)).await?;
+    Ok(Json(User::find(&call, &name).await?))
 }
 
 impl Resource for User {
@@ -151,31 +192,98 @@ impl Resource for User {
 
         let stored: Option<StoredUser> = decode(&call.management.users.view().documents, &USERS.key(name));
         let user = match request.password {
-            Some(password) => with_password(call, stored, &password).await?,
+            Some(password) => with_password(call, stored, &password, request.keep_previous).await?,
             None => stored.ok_or_else(|| Problem::invalid("/password", "is required for a new user"))?,
         };
+
+        if !is_admin(call, name, &groups) {
+            check_keeps_an_admin(call, name).await?;
+        }
 
         let user = StoredUser { groups, grants, ..user };
         Ok((json!(user), describe(call, name, user, origin.revision())))
     }
 }
 
-/// Returns a user that has this password. If it is the stored one, nothing changes, and so no connection ends.
-async fn with_password(call: &Call, stored: Option<StoredUser>, password: &str) -> Result<StoredUser, Problem> {
+/// Returns a user that has this password. If it is the current one, nothing changes, and so no connection ends.
+async fn with_password(
+    call: &Call,
+    stored: Option<StoredUser>,
+    password: &str,
+    keeps_previous: bool,
+) -> Result<StoredUser, Problem> {
     let password = Password::new(password).map_err(|rule| Problem::invalid("/password", rule))?;
-    let password_changed_at = time::format(call.now());
+    let now = time::format(call.now());
 
-    let derive = move || match stored {
-        Some(user) if user.verifiers.matches(&password) => Ok(user),
-        _ => Verifiers::new(&password).map(|verifiers| StoredUser {
+    let derive = move || change_password(stored, &password, keeps_previous, now);
+    let user = call.blocking("key derivation", derive).await??;
+    if user.previous.is_some() {
+        require_feature(&call.session, Feature::PreviousPasswords).await?;
+    }
+    Ok(user)
+}
+
+fn change_password(
+    stored: Option<StoredUser>,
+    password: &Password,
+    keeps_previous: bool,
+    password_changed_at: String,
+) -> Result<StoredUser, Problem> {
+    let with_new_salt =
+        || Verifiers::new(password).map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()));
+    let Some(user) = stored else {
+        let verifiers = with_new_salt()?;
+        return Ok(StoredUser {
             groups: Vec::new(),
             grants: Vec::new(),
             verifiers,
             password_changed_at,
-        }),
+            previous: None,
+        });
     };
-    let derived = call.blocking("key derivation", derive).await?;
-    derived.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))
+    if user.verifiers.matches(password) {
+        return Ok(user);
+    }
+
+    let verifiers = match user.previous {
+        // Going back to the previous password keeps the connections that use it.
+        Some(previous) if previous.matches(password) => previous,
+        Some(_) if keeps_previous => {
+            let advice = "the user has two passwords already; first retire the previous one, with `kubemq users \
+                retire-password`";
+            return Err(Problem::conflict(advice));
+        }
+        None if keeps_previous => user.verifiers.beside(password),
+        _ => with_new_salt()?,
+    };
+    let previous = keeps_previous.then_some(user.verifiers);
+    Ok(StoredUser { verifiers, password_changed_at, previous, ..user })
+}
+
+/// Rejects a change that takes the admin role from the user `name`, if that is the caller and no other admin is known.
+/// Any other caller is an admin itself, and remains one.
+async fn check_keeps_an_admin(call: &Call, name: &str) -> Result<(), Problem> {
+    let is_caller = call.session.caller.access.user().is_some_and(|caller| **caller == *name);
+    if !is_caller || call.shared.admission.security.users().is_some_and(Users::has_admin) {
+        return Ok(());
+    }
+
+    USERS.begin_change(&call.session).await?;
+    let documents = call.management.users.view().documents;
+    let others = documents.list(USERS.prefix).filter(|(other, _)| *other != name);
+    if others.filter_map(|(other, _)| read(call, &documents, other)).any(|other| other.status.admin) {
+        return Ok(());
+    }
+
+    Err(Problem::conflict(format!(
+        "`{name}` is the last admin among the users, and cannot remove itself; first make another user an admin"
+    )))
+}
+
+fn is_admin(call: &Call, name: &str, groups: &[String]) -> bool {
+    let caller = Authenticated { client: Some(name.into()), groups: groups.into(), ..Default::default() };
+
+    call.shared.admission.security.is_listed_admin(&caller)
 }
 
 fn check_is_not_admin(name: &str) -> Result<(), Problem> {
@@ -210,19 +318,23 @@ fn check_groups(groups: &[String]) -> Result<(), Problem> {
     }
 
     for (index, group) in groups.iter().enumerate() {
-        let field = format!("/spec/groups/{index}");
-        if group.is_empty() || group.len() > MAX_NAME_BYTES || group.contains(|it: char| it.is_control() || it == ',') {
-            let rule = format!("must have 1 to {MAX_NAME_BYTES} bytes, without commas and control characters");
-            return Err(Problem::invalid(field, rule));
-        }
-        if group.starts_with("group:") {
-            return Err(Problem::invalid(field, "must be the group's name, without `group:`"));
-        }
+        check_group_name(group).map_err(|rule| Problem::invalid(format!("/spec/groups/{index}"), rule))?;
     }
     Ok(())
 }
 
-fn parse_grants(grants: &[UserGrant]) -> Result<Vec<Grant>, Problem> {
+/// Returns the rule that the name of a group breaks.
+pub(super) fn check_group_name(group: &str) -> Result<(), String> {
+    if group.is_empty() || group.len() > MAX_NAME_BYTES || group.contains(|it: char| it.is_control() || it == ',') {
+        return Err(format!("must have 1 to {MAX_NAME_BYTES} bytes, without commas and control characters"));
+    }
+    if group.starts_with("group:") {
+        return Err("must be the group's name, without `group:`".to_owned());
+    }
+    Ok(())
+}
+
+pub(super) fn parse_grants(grants: &[UserGrant]) -> Result<Vec<Grant>, Problem> {
     if grants.len() > MAX_GRANTS {
         let rule = format!("must have at most {MAX_GRANTS} grants: cover several channels with a pattern");
         return Err(Problem::invalid("/spec/grants", rule));
@@ -241,19 +353,24 @@ fn read(call: &Call, documents: &Documents, name: &str) -> Option<User> {
 }
 
 fn describe(call: &Call, name: &str, user: StoredUser, revision: Option<u64>) -> User {
-    let security = &call.shared.admission.security;
-    let caller = Authenticated { client: Some(name.into()), groups: user.groups.clone().into(), ..Default::default() };
-    let grants = user.grants.into_iter().map(|grant| UserGrant {
-        kind: api_kind(grant.kind),
-        rights: grant.rights.iter().map(|right| right.name().to_owned()).collect(),
-        pattern: grant.pattern,
-    });
+    let enabled = call.shared.admission.security.users().is_some();
 
     User {
         name: name.to_owned(),
-        spec: UserSpec { groups: user.groups, grants: grants.collect() },
+        status: UserStatus { enabled, admin: is_admin(call, name, &user.groups) },
+        spec: UserSpec { groups: user.groups, grants: describe_grants(user.grants) },
         revision,
-        status: UserStatus { enabled: security.users().is_some(), admin: security.is_listed_admin(&caller) },
         password_changed_at: user.password_changed_at,
+        has_previous_password: user.previous.is_some(),
     }
+}
+
+pub(super) fn describe_grants(grants: Vec<Grant>) -> Vec<UserGrant> {
+    let describe = |grant: Grant| UserGrant {
+        kind: api_kind(grant.kind),
+        rights: grant.rights.iter().map(|right| right.name().to_owned()).collect(),
+        pattern: grant.pattern,
+    };
+
+    grants.into_iter().map(describe).collect()
 }

@@ -72,7 +72,7 @@ keys! {
         env: &["SECURITY_CERTIFICATES_NAME_CLIENTS"],
         kind: Kind::Switch,
         default: "true",
-        doc: "Whether a client must use the name in its certificate as its ClientID. If false, the certificate \
+        doc: "Whether the name in a client's certificate is its identity. If false, the certificate \
              only allows the client to connect.",
         since: "0.3",
     }
@@ -258,7 +258,7 @@ keys! {
         env: &["AUTHENTICATION_REQUIRE_CLIENT_ID"],
         kind: Kind::Switch,
         default: "false",
-        doc: "Whether a token must have the claim ClientID, which is then the only ClientID that the caller may use. \
+        doc: "Whether a token must have the claim ClientID, which is then the caller's identity. \
              With a policy the default is true, unless certificates or `authentication.identityClaim` name the \
              clients. If false, a token without the claim is valid for any ClientID, and so for anything that the \
              policy allows any client to do.",
@@ -272,7 +272,7 @@ keys! {
         kind: Kind::Text,
         default: "",
         doc: "The claim that names the client, such as sub, azp or preferred_username; dots select a nested claim. \
-             Every token must then have it, and its value is the only ClientID that the caller may use. If empty, the \
+             Every token must then have it, and its value is the caller's identity. If empty, the \
              claim is ClientID.",
         since: "0.3",
     }

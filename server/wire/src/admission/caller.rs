@@ -101,7 +101,7 @@ impl Admission {
     ) -> Caller {
         let is_admin = self.security.identifies_callers() && self.security.is_listed_admin(&authenticated);
         let access = self.security.access_of(&authenticated);
-        let Authenticated { client, expires_at: until, token_key, .. } = authenticated;
+        let Authenticated { client, expires_at: until, login_key, .. } = authenticated;
 
         // Commands and queries stop last, so that those in progress can still get their responses.
         let is_request_response = method.is_some_and(|method| REQUEST_RESPONSE_METHODS.contains(&method));
@@ -115,7 +115,7 @@ impl Admission {
             lists_all_channels: is_admin,
             address: peer.address,
             credentials_expire_at: until,
-            token_key,
+            login_key,
             connection: peer.connection.clone(),
             socket: peer.socket.clone(),
             deadline,

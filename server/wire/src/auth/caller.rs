@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kubemq_node::session::{ObservedSizes, Socket};
 use kubemq_node::types::connection::Connection;
-use kubemq_node::types::token_key::TokenKey;
+use kubemq_node::types::login_key::LoginKey;
 use kubemq_runtime::Instant;
 
 /// Information about a call's connection. The listener adds it to the extensions of each request.
@@ -30,16 +30,16 @@ pub struct ConnectionInfo {
 /// The result of authenticating a caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Authenticated {
-    /// The only `ClientID` that the caller may use. With `None`, any is allowed.
+    /// The caller's identity. With `None`, the client id of each request takes its place.
     pub client: Option<Arc<str>>,
     /// When the credentials expire. The caller's open streams end at that time.
     pub expires_at: Option<Instant>,
-    /// The key that signed the caller's token.
-    pub token_key: Option<TokenKey>,
+    /// The caller's password, or the key that signed its token.
+    pub login_key: Option<LoginKey>,
     /// The groups of the user, or those that the caller's token lists.
     pub groups: Arc<[String]>,
     /// Whether the token is from the identity provider of the dashboard.
     pub is_signed_in: bool,
-    /// Set if the caller is the user `client`, and not a token of that name. It changes with the user's password.
-    pub password_id: Option<u64>,
+    /// Whether the caller is the user `client`, and not a token of that name.
+    pub is_user: bool,
 }

@@ -9,7 +9,7 @@ use kubemq_listener::accept::{self, Peer};
 use kubemq_listener::browser::{self, ForeignHost};
 use kubemq_listener::open_files::{FDS_RESERVED_FROM_CLIENTS, FDS_RESERVED_FROM_OPERATORS};
 use kubemq_listener::tls::{NameField, certificate_name};
-use kubemq_node::policy::access::{Access, Policy};
+use kubemq_node::policy::access::Access;
 use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::sync::Notify;
@@ -54,7 +54,7 @@ pub struct SecuritySettings {
     pub tls: Option<TlsForPort>,
     /// Whether every caller needs a client certificate.
     pub requires_client_certificate: bool,
-    /// Whether a client must use the name in its certificate as its `ClientID`.
+    /// Whether the name in a client's certificate is its identity.
     pub client_id_from_certificate: bool,
     /// The part of a client certificate that names the client.
     pub certificate_name: NameField,
@@ -200,16 +200,9 @@ impl Security {
 
     /// Returns what decides about the permissions of a caller.
     pub fn access_of(&self, caller: &Authenticated) -> Access {
-        let (Some(user), Some(password_id)) = (&caller.client, caller.password_id) else {
-            return self.0.access.for_groups(&caller.groups);
-        };
-
-        // The access ends with any later change of the password, but there may have been one since it was checked.
-        let access = self.0.access.for_user(user);
-        if self.users().is_some_and(|users| users.has_password(user, password_id)) {
-            access
-        } else {
-            Access::with_policy(Policy::deny_all())
+        match &caller.client {
+            Some(user) if caller.is_user => self.0.access.for_user(user),
+            _ => self.0.access.for_groups(&caller.groups),
         }
     }
 
@@ -271,7 +264,7 @@ impl Security {
 
     /// Returns whether `api.admins` lists the caller, by name or by group. The user `admin` needs no entry.
     pub fn is_listed_admin(&self, caller: &Authenticated) -> bool {
-        if caller.password_id.is_some() && caller.client.as_deref() == Some(ADMIN) {
+        if caller.is_user && caller.client.as_deref() == Some(ADMIN) {
             return true;
         }
 
@@ -352,6 +345,11 @@ impl Security {
         authenticate().map_err(|_| rejection)
     }
 
+    /// Returns whether only the stored users can tell if the headers have a valid login.
+    pub fn names_stored_user(&self, headers: &HeaderMap) -> bool {
+        self.password_login(headers).is_some_and(|(_, credentials)| credentials.name() != ADMIN)
+    }
+
     pub(super) fn password_login<'a>(&self, headers: &'a HeaderMap) -> Option<(&Users, Credentials<'a>)> {
         Some((self.users()?, Credentials::from_headers(headers)?))
     }
@@ -379,7 +377,7 @@ impl Security {
         if let Some(client) = &caller.client
             && client != certified
         {
-            let proof = if caller.password_id.is_some() { "password" } else { "token" };
+            let proof = if caller.is_user { "password" } else { "token" };
             let reason = format!("the {proof} is for the client {client}, but the certificate is for {certified}");
             return Err(Rejection::AuthenticationFailed(reason));
         }
@@ -417,10 +415,10 @@ impl Security {
         Authenticated {
             client: claims.client,
             expires_at,
-            token_key: Some(claims.key),
+            login_key: Some(claims.key),
             groups: claims.groups,
             is_signed_in: false,
-            password_id: None,
+            is_user: false,
         }
     }
 

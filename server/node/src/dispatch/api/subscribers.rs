@@ -7,7 +7,7 @@ use kubemq_broker::{Operation, SubscriberKey};
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 
-use crate::dispatch::subscriptions::{Assignment, OffsetCommit, OpenedCursor};
+use crate::dispatch::subscriptions::{Assignment, Left, OffsetCommit, OpenedCursor};
 use crate::dispatch::{Core, FetchLimit, Leave, Member, Span, SubscriptionKey, UnreadEvents};
 use crate::types::connection::Connection;
 
@@ -72,8 +72,8 @@ impl Subscribers<'_> {
         self.0.lock().assign_events(key, member, want, waker)
     }
 
-    /// Removes a member. Returns the offset to commit, if there is one.
-    pub(crate) fn leave(&self, key: &SubscriptionKey, member: &Member, leave: Leave) -> Option<OffsetCommit> {
+    /// Removes a member. Returns `None` if a reset has done that already.
+    pub(crate) fn leave(&self, key: &SubscriptionKey, member: &Member, leave: Leave) -> Option<Left> {
         self.0.lock().remove_member(key, member, leave)
     }
 

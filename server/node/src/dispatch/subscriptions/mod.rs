@@ -147,6 +147,14 @@ impl Assignment {
     }
 }
 
+/// The result of removing a member.
+pub(crate) struct Left {
+    /// Where its subscription stands.
+    pub(crate) cursor: OpenedCursor,
+    /// The offset to commit, if it has changed. Only the leader knows the offset of a group.
+    pub(crate) commit: Option<OffsetCommit>,
+}
+
 /// An offset to commit.
 #[derive(Clone, Debug)]
 pub(crate) struct OffsetCommit {
@@ -458,13 +466,8 @@ impl Core {
         Some(Assignment { generation: window.generation, channel: channel.id(), packed, ranges })
     }
 
-    /// Removes a member. Returns the offset to commit, if it has changed. Only the leader knows the offset of a group.
-    pub(super) fn remove_member(
-        &mut self,
-        key: &SubscriptionKey,
-        member: &Member,
-        leave: Leave,
-    ) -> Option<OffsetCommit> {
+    /// Removes a member. Returns `None` if a reset has done that already.
+    pub(super) fn remove_member(&mut self, key: &SubscriptionKey, member: &Member, leave: Leave) -> Option<Left> {
         let is_leader = self.dispatch.is_delivering();
         let subscriptions = self.dispatch.subscriptions.channels.get_mut(&key.channel)?;
         let active = subscriptions.get_mut(&key.channel_key())?;
@@ -478,6 +481,8 @@ impl Core {
             other.window.lock().uncommitted().for_each(|span| position.released.remove(span));
         }
 
+        let channel = position.channel;
+        let cursor = OpenedCursor { channel, after: active.committable_offset()?, generation: active.generation };
         active.wake(usize::MAX);
         active.left.notify_waiters();
 
@@ -492,7 +497,7 @@ impl Core {
         let commit =
             if is_known { offset_commit(&key.channel, &key.subscriber, &mut instances, consumed) } else { None };
         self.dispatch.subscriptions.remove_if_empty(key);
-        commit
+        Some(Left { cursor, commit })
     }
 
     /// Checks the progress of all subscriptions and returns the offsets to commit; those of groups only on the leader.

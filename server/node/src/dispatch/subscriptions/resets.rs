@@ -11,7 +11,7 @@ use super::{Member, ReceivedEvents, Span, SubscriptionKey, SubscriptionTable};
 use crate::dispatch::Core;
 use crate::types::connection::Connection;
 
-/// The cursor at which a subscription starts.
+/// The cursor at which a subscription starts or ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OpenedCursor {
     pub(crate) channel: ChannelId,
@@ -31,13 +31,20 @@ pub(crate) struct UnreadEvents {
     pub(crate) generation: u64,
 }
 
+impl UnreadEvents {
+    /// Returns the sequence before the first of them.
+    pub(crate) fn last_read(&self) -> Option<u64> {
+        self.events.iter().map(|(first, _)| first.saturating_sub(1)).min()
+    }
+}
+
 impl Core {
     /// Releases unread events to the members of their group. Returns the operation that moves the cursor before them,
     /// unless it was reset since.
     pub(in crate::dispatch) fn release_unread(&mut self, unread: &UnreadEvents) -> Option<Operation> {
         let UnreadEvents { subscriber, events, generation, .. } = unread;
         let channel = self.state.channel_by_id(unread.channel)?;
-        let after = events.iter().map(|(first, _)| first.saturating_sub(1)).min()?;
+        let after = unread.last_read()?;
         if channel.cursor_generation(subscriber) > *generation {
             return None;
         }

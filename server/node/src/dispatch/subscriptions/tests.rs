@@ -126,7 +126,7 @@ fn only_a_clean_leave_commits_the_latest_events() {
         let member = fixture.join();
         fixture.assign(&member, 100);
         take(&member, 4);
-        let commit = fixture.core.remove_member(&fixture.key, &member, leave);
+        let commit = fixture.core.remove_member(&fixture.key, &member, leave).and_then(|left| left.commit);
         assert_eq!(commit.as_ref().map(offset), Some(expected));
         assert!(fixture.core.dispatch.subscriptions.is_empty());
     }
@@ -174,7 +174,7 @@ fn group_members_split_events_and_take_over_from_one_that_leaves() {
     assert_eq!((fixture.assign(&one, 100), fixture.assign(&two, 100)), (50, 25));
     assert_eq!(take(&one, 10), (1..=10).collect::<Vec<_>>());
     assert_eq!(take(&two, 25), (51..=75).collect::<Vec<_>>());
-    let commit = fixture.core.remove_member(&fixture.key, &one, Leave::Clean).unwrap();
+    let commit = fixture.core.remove_member(&fixture.key, &one, Leave::Clean).and_then(|left| left.commit).unwrap();
     assert_eq!(offset(&commit), 10, "no other member has consumed the following events");
     assert_eq!(fixture.assign(&two, 1000), 65);
     let rest = take(&two, 65);
@@ -201,7 +201,7 @@ fn events_of_a_lost_member_are_read_again_by_the_others() {
     let two = fixture.join();
     fixture.assign(&one, 100);
     assert_eq!(take(&one, 2), [1, 2]);
-    let commit = fixture.core.remove_member(&fixture.key, &one, Leave::Lost);
+    let commit = fixture.core.remove_member(&fixture.key, &one, Leave::Lost).and_then(|left| left.commit);
     assert_eq!(commit.as_ref().map(offset), Some(0));
     fixture.assign(&two, 100);
     assert_eq!(take(&two, 9), [1, 2, 3, 4]);
@@ -231,7 +231,7 @@ fn the_offset_follows_confirmed_events_and_lags_for_a_lost_client() {
             );
         }
         connection.record_ping_ack(connection.ping().unwrap());
-        let commit = fixture.core.remove_member(&fixture.key, &member, leave);
+        let commit = fixture.core.remove_member(&fixture.key, &member, leave).and_then(|left| left.commit);
         assert_eq!(commit.as_ref().map_or(3, offset), expected);
     }
 }
@@ -253,9 +253,9 @@ fn a_client_with_two_subscriptions_has_the_offset_of_the_slower() {
     fixture.key = first.clone();
     assert_eq!(fixture.assign(&one, 1), 0, "the member waits for more events");
     assert_eq!(fixture.commit_offsets(), [4]);
-    let commit = fixture.core.remove_member(&key, &two, Leave::Lost);
+    let commit = fixture.core.remove_member(&key, &two, Leave::Lost).and_then(|left| left.commit);
     assert_eq!(commit.as_ref().map(offset), Some(10), "a subscription that ended does not hold back the offset");
-    assert!(fixture.core.remove_member(&first, &one, Leave::Clean).is_none());
+    assert!(fixture.core.remove_member(&first, &one, Leave::Clean).and_then(|left| left.commit).is_none());
     assert!(fixture.core.dispatch.subscriptions.is_empty());
 }
 
@@ -415,7 +415,7 @@ fn a_reset_ends_the_subscriptions_and_voids_the_claims_of_the_previous_generatio
     // This member opened its cursor before the reset.
     let new = fixture.join();
     assert_eq!(fixture.assign(&old, 100), 0);
-    assert!(fixture.core.remove_member(&key, &old, Leave::Clean).is_none());
+    assert!(fixture.core.remove_member(&key, &old, Leave::Clean).and_then(|left| left.commit).is_none());
     fixture.assign(&new, 100);
     assert_eq!(take(&new, 4), [3, 4, 5, 6]);
 }
@@ -440,7 +440,7 @@ fn skipped_events_are_not_counted_and_do_not_hold_back_the_offset() {
         while member.take().is_some() {}
         assert_eq!(member.taken(), (3, false));
         member.arrivals.record_written(confirmed);
-        let commit = fixture.core.remove_member(&fixture.key, &member, Leave::Clean);
+        let commit = fixture.core.remove_member(&fixture.key, &member, Leave::Clean).and_then(|left| left.commit);
         assert_eq!(commit.as_ref().map(offset), Some(expected), "{confirmed} confirmed");
     }
 }

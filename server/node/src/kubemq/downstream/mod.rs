@@ -704,7 +704,7 @@ impl Downstream {
             self.completions.track(&get.response);
         }
         if !get.response.is_error {
-            self.transactions.open(&get.response.transaction_id, get.consumer.into_client(), get.held, now);
+            self.transactions.open(&get.response.transaction_id, get.consumer.into_client_id(), get.held, now);
         }
         (get.encoded.unwrap_or_else(|| Framed::of(&get.response)), get.memory)
     }

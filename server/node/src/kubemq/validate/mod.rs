@@ -209,7 +209,7 @@ pub(super) fn no_start(subscribe: &Subscribe) -> Result<(), Rejection> {
 
 /// Returns where a subscription to stored events starts. Errors in its names are reported before 111 to 114.
 pub(super) fn start(subscribe: &Subscribe, caller: &Identity, mode: CompatibilityMode) -> Result<Position, Rejection> {
-    // An authenticated client cannot choose its name.
+    // Without an identity, this rule keeps a client from stating the full name of an authenticated one.
     if caller.client().is_none() && !subscribe.client_id.chars().all(is_plain_in_client_id) {
         return Err(Rejection::StoreClientId);
     }

@@ -246,6 +246,9 @@ impl ServedLink {
                     self.server.gateway.replica().redeliver(&unread);
                 }
             }
+            Notification::Departure(departure) => {
+                self.server.gateway.apply_departure(departure);
+            }
             Notification::Quit(member) => drop(self.members.remove(&member)),
             Notification::Interest(interest) => {
                 if let Some(peer) = &mut self.peer {

@@ -1,7 +1,7 @@
 //! Authorization: what a caller may do on a channel.
 //!
-//! A user has its [grants](super::grants), and what the [`Policy`] gives its name or its groups. Any other caller has
-//! what the policy gives it, or everything if there is no policy.
+//! A user has its own [grants](super::grants), those of its groups, and what the [`Policy`] gives its name or its
+//! groups. Any other caller has what the policy gives it, or everything if there is no policy.
 
 mod records;
 #[cfg(test)]
@@ -34,10 +34,8 @@ pub struct Access {
 #[derive(Clone)]
 struct Login {
     name: Arc<str>,
-    /// The version of the access at that time.
-    version: u64,
-    /// Whether it has every right until it is revoked.
-    is_admin: bool,
+    /// Set for an admin. It has every right for as long as it is in all these groups, any of which may make it one.
+    admin_groups: Option<Arc<[String]>>,
 }
 
 /// The groups of a caller. A token may list hundreds, so they are matched once per policy and not once per message.
@@ -73,29 +71,8 @@ struct Shared {
 }
 
 struct KnownUser {
-    rights: Arc<UserRights>,
+    rights: UserRights,
     groups: CallerGroups,
-    /// The version that brought the password. An earlier login has no rights.
-    password_since: u64,
-    /// The last version that took anything away. The connections of an earlier login must close.
-    reduced_at: u64,
-}
-
-impl KnownUser {
-    fn new(rights: Arc<UserRights>, before: Option<&Arc<Self>>, version: u64) -> Arc<Self> {
-        let mut user =
-            Self { groups: CallerGroups::new(&rights.groups), rights, password_since: version, reduced_at: version };
-
-        if let Some(before) = before
-            && before.rights.password_id == user.rights.password_id
-        {
-            user.password_since = before.password_since;
-            if user.rights == before.rights || user.rights.includes(&before.rights) {
-                user.reduced_at = before.reduced_at;
-            }
-        }
-        Arc::new(user)
-    }
 }
 
 impl Access {
@@ -120,19 +97,20 @@ impl Access {
         Self { shared: self.shared.clone(), groups, login: None }
     }
 
-    /// Returns the access of a user that signs in now. It follows the user's grants and groups, and ends with its password.
+    /// Returns the access of a user. It follows the user's grants and groups.
     #[must_use]
     pub fn for_user(&self, name: &Arc<str>) -> Self {
-        let login = Login { name: Arc::clone(name), version: self.version(), is_admin: false };
+        let login = Login { name: Arc::clone(name), admin_groups: None };
         Self { shared: self.shared.clone(), groups: None, login: Some(login) }
     }
 
-    /// Lifts all limits. A user keeps that only until it is [revoked](Self::is_revoked).
+    /// Lifts all limits. A user keeps that only until it is deleted or leaves a group.
     #[must_use]
     pub fn into_admin(mut self) -> Self {
+        let groups = self.groups();
         let Some(login) = &mut self.login else { return Self::default() };
 
-        login.is_admin = true;
+        login.admin_groups = Some(groups);
         self
     }
 
@@ -190,19 +168,15 @@ impl Access {
     }
 
     /// Replaces all users.
-    pub fn set_users(&self, users: BTreeMap<Arc<str>, Arc<UserRights>>) {
+    pub fn set_users(&self, users: BTreeMap<Arc<str>, UserRights>) {
         let Some(shared) = &self.shared else { return };
 
-        // Whoever sees the new version waits for this lock, and so sees the new users.
-        let mut known = shared.users.write();
-        let version = shared.version.fetch_add(1, Ordering::Release) + 1;
-        let before = std::mem::take(&mut *known);
-        for (name, rights) in users {
-            let user = KnownUser::new(rights, before.get(&name), version);
-            known.insert(name, user);
-        }
+        let known = |(name, rights): (Arc<str>, UserRights)| {
+            (name, Arc::new(KnownUser { groups: CallerGroups::new(&rights.groups), rights }))
+        };
 
-        drop(known);
+        *shared.users.write() = users.into_iter().map(known).collect();
+        shared.version.fetch_add(1, Ordering::Release);
         shared.replaced.notify_waiters();
     }
 
@@ -219,19 +193,11 @@ impl Access {
         self.shared.as_ref().is_some_and(|shared| shared.has_loaded_users.load(Ordering::Acquire))
     }
 
-    /// Returns whether the caller is a user that has lost its password, a right or a group since it signed in.
-    #[must_use]
-    pub fn is_revoked(&self) -> bool {
-        let Some(login) = &self.login else { return false };
-
-        login.version != self.version() && self.known_user().is_none_or(|user| user.reduced_at > login.version)
-    }
-
     /// Returns whether the caller has only the rights that a policy or its grants give it.
     #[must_use]
     pub fn is_limited(&self) -> bool {
         match &self.login {
-            Some(login) => !login.is_admin || self.is_revoked(),
+            Some(login) => !login.admin_groups.as_ref().is_some_and(|groups| self.is_user_in(groups)),
             None => self.shared.as_ref().is_some_and(|shared| shared.policy.is_some()),
         }
     }
@@ -297,12 +263,12 @@ impl Access {
         is_granted || policy_allows(name, Some(&user.groups))
     }
 
-    /// Returns the caller's user, if that still has the password with which the caller signed in.
+    /// Returns the caller's user, if that still exists.
     fn known_user(&self) -> Option<Arc<KnownUser>> {
         let login = self.login.as_ref()?;
         let users = self.shared.as_ref()?.users.read();
 
-        users.get(&login.name).filter(|user| user.password_since <= login.version).cloned()
+        users.get(&login.name).cloned()
     }
 }
 

@@ -3,12 +3,12 @@ use crate::policy::grants::Grant;
 
 fn rights(pattern: &str, right: &str) -> UserRights {
     let grant = Grant::parse("events", pattern, &[right.to_owned()]).unwrap();
-    UserRights { groups: ["shop".to_owned()].into(), grants: vec![grant], password_id: 1 }
+    UserRights { groups: ["shop".to_owned()].into(), grants: vec![[grant].into()] }
 }
 
 /// Makes `ann` the only user, and signs her in.
 fn set_ann(access: &Access, rights: UserRights) -> Access {
-    access.set_users(BTreeMap::from([("ann".into(), Arc::new(rights))]));
+    access.set_users(BTreeMap::from([("ann".into(), rights)]));
     access.for_user(&"ann".into())
 }
 
@@ -66,27 +66,17 @@ fn a_grant_covers_only_the_subscriptions_within_it() {
 }
 
 #[test]
-fn only_a_loss_revokes_a_login() {
-    let before = rights("a.*", "send");
-    for (after, is_revoked) in [
-        (before.clone(), false),
-        (rights("a.>", "write"), false),
-        (rights("a.b", "send"), true),
-        (rights("a.*", "read"), true),
-        (UserRights { groups: Arc::default(), ..before.clone() }, true),
-        (UserRights { password_id: 2, ..before.clone() }, true),
-    ] {
-        let access = Access::default().with_users();
-        let earlier = set_ann(&access, before.clone());
-        let admin = earlier.clone().into_admin();
-        let later = set_ann(&access, after.clone());
-        set_ann(&access, after.clone());
+fn a_login_follows_its_user_and_is_an_admin_only_while_it_keeps_its_groups() {
+    let access = Access::default().with_users();
+    let ann = set_ann(&access, rights("a.*", "send"));
+    let admin = ann.clone().into_admin();
 
-        assert_eq!(earlier.is_revoked(), is_revoked, "{after:?}");
-        assert_eq!(allowed(&earlier, "a.b").is_empty(), after.password_id != before.password_id);
-        assert_eq!(allowed(&admin, "other").is_empty(), is_revoked);
-        assert!(!later.is_revoked());
-    }
+    set_ann(&access, rights("a.b", "read"));
+    assert_eq!(allowed(&ann, "a.b"), [Action::Read]);
+    assert_eq!(allowed(&admin, "other"), Action::ALL);
+
+    set_ann(&access, UserRights { groups: Arc::default(), ..rights("a.b", "read") });
+    assert!(allowed(&admin, "other").is_empty());
 }
 
 #[test]

@@ -4,6 +4,7 @@
 //! Events that are not stored go to their subscribers at once, and the sender does not learn whether they were
 //! delivered.
 
+pub(crate) mod departures;
 pub(crate) mod remote_events;
 mod start_recorder;
 pub mod subscription;
@@ -124,6 +125,9 @@ impl Events<'_> {
         self.session.gateway.0.notices.check_wildcards(subscriber);
 
         let caller = &self.session.caller;
+        // Each message is authorized again under this name, here and at the other nodes.
+        let client = self.session.effective_client_id(&subscriber.client).to_owned();
+        let subscriber = &Subscriber { client, ..subscriber.clone() };
         let subscription =
             self.session.gateway.pubsub().subscribe_as(pattern, &subscriber.into(), &caller.access, caller.is_standby);
         self.session.gateway.pubsub().wait_for_propagation(self.session.gateway.replica().links()).await;
@@ -153,9 +157,10 @@ impl Events<'_> {
         self.session.gateway.0.notices.rejected_send(kind, &rejected, error);
     }
 
-    /// Returns the record of an event, with a generated id if it has none.
+    /// Returns the record of an event from the caller, with a generated id if it has none.
     pub(super) fn event_record(self, mut event: Message) -> EventRecord {
         event.id = id::or_nuid(event.id, &self.session.runtime().random);
+        self.session.set_sender(&mut event.client);
         event.into()
     }
 

@@ -83,7 +83,7 @@ impl Session {
         queue: ChannelId,
         sequences: Sequences,
     ) -> HolderRegistration {
-        let client = self.caller.identity.client().unwrap_or(client).to_owned();
+        let client = self.caller.identity.full_name(client);
         let delivered_at = self.runtime().clock.now();
         let holders = self.gateway.0.holders.clone();
         let mut registered = holders.0.lock();
@@ -156,9 +156,9 @@ impl Inspector<'_> {
         for transaction in self.gateway.0.transactions.of_queue(&name) {
             let transaction = transaction.lock();
             let Some(held) = transaction.held.as_ref().filter(|held| held.belongs_to_channel(queue)) else { continue };
-            let client = transaction.identity.client().unwrap_or(&transaction.client_id);
+            let client = transaction.identity.full_name(&transaction.client_id);
             for sequence in held.unsettled().filter(|sequence| in_flight.contains(sequence)) {
-                all.insert(sequence, Some(holder(client, transaction.address, transaction.delivered_at)));
+                all.insert(sequence, Some(holder(&client, transaction.address, transaction.delivered_at)));
             }
         }
         all

@@ -1,6 +1,7 @@
 //! What this node reports about its clients and channels, and the requests for the other nodes' reports.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{Kind, SubscriberKey};
@@ -12,7 +13,7 @@ use crate::links::request::Responses;
 use crate::links::requests::{CountMembers, ReadReport};
 use crate::pubsub::{OTHERS, Pattern};
 use crate::session::validate;
-use crate::status::clients::UseView;
+use crate::status::clients::{Activity, UseView};
 use crate::status::packing::PackBacklog;
 use crate::status::report::{ChannelActivity, ChannelReport, ClientChannel, ClientReport, NodeReport, OverduePackJob};
 
@@ -121,22 +122,46 @@ impl Inspector<'_> {
     }
 
     fn client_reports(self) -> Vec<ClientReport> {
+        // By the address of the connection's record, which these connections keep alive.
+        let outdated = self.gateway.clients_with_previous_password();
+        let mut outdated_names = BTreeMap::<*const Activity, Vec<&str>>::new();
+        for (connection, name) in &outdated {
+            if let Some(activity) = connection.registration().activity() {
+                outdated_names.entry(activity).or_default().push(name);
+            }
+        }
+
         let mut reports = Vec::new();
         let mut rows = 0;
         let now = self.gateway.runtime().clock.now();
         for connection in self.gateway.0.clients.open() {
-            let mut by_client = BTreeMap::<String, Vec<ClientChannel>>::new();
+            let mut by_client = BTreeMap::<(String, String), Vec<ClientChannel>>::new();
             connection.visit(now, |UseView { subject, sends, is_consuming: receives, in_flight, .. }| {
                 if (sends || receives) && rows < MAX_REPORTED_ROWS {
                     rows += 1;
                     let kind = subject.kind;
                     let name = subject.channel.to_owned();
                     let channel = ClientChannel { kind, name, sends, receives, in_flight };
-                    by_client.entry(subject.client.to_owned()).or_default().push(channel);
+                    let client_id = if subject.client_id == subject.client { "" } else { subject.client_id };
+                    by_client.entry((subject.client.to_owned(), client_id.to_owned())).or_default().push(channel);
                 }
             });
-            let address = connection.address;
-            reports.extend(by_client.into_iter().map(|(client, channels)| ClientReport { client, address, channels }));
+
+            // An operator must see a connection with a previous password even while it is idle.
+            let outdated = outdated_names.remove(&Arc::as_ptr(&connection)).unwrap_or_default();
+            for name in &outdated {
+                if !by_client.keys().any(|(client, _)| client == name) {
+                    by_client.insert(((*name).to_owned(), String::new()), Vec::new());
+                }
+            }
+
+            reports.extend(by_client.into_iter().map(|((client, client_id), channels)| ClientReport {
+                client,
+                client_id,
+                uses_previous_password: !outdated.is_empty(),
+                address: connection.address,
+                channels,
+            }));
         }
         reports
     }

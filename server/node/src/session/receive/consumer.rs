@@ -51,15 +51,21 @@ impl Consumer {
         &self.session
     }
 
-    /// Returns the client id.
+    /// Returns the caller's identity, or else its client id.
     #[must_use]
     pub fn client(&self) -> &str {
+        self.session.effective_client_id(&self.client)
+    }
+
+    /// Returns the client id of the request.
+    #[must_use]
+    pub fn client_id(&self) -> &str {
         &self.client
     }
 
     /// Returns the client id without copying it.
     #[must_use]
-    pub fn into_client(self) -> String {
+    pub fn into_client_id(self) -> String {
         self.client
     }
 
@@ -117,7 +123,7 @@ impl Consumer {
 
     /// Applies the response size limit that this client recently hit on another connection, if any.
     pub fn restore_response_limit(&self) {
-        self.session.gateway.restore_rejection(&self.session.caller.response_limit, &self.client);
+        self.session.gateway.restore_rejection(&self.session.caller.response_limit, self.client());
     }
 
     /// Reports, at most once a minute, that the queue has a message that is too large for this client.
@@ -144,6 +150,6 @@ impl Consumer {
     /// Returns the traffic counters of this client and queue.
     #[must_use]
     pub fn traffic(&self) -> Arc<TrafficRow> {
-        self.session.gateway.traffic().row(Kind::Queue, Side::Receive, &self.channel, &self.client)
+        self.session.gateway.traffic().row(Kind::Queue, Side::Receive, &self.channel, self.client())
     }
 }

@@ -78,7 +78,8 @@ impl Consumer {
     pub async fn peek<M: From<Dequeued>>(&self, fetch: Fetch) -> Result<Received<M>, Error> {
         let session = &self.session;
         let limit = &self.session.caller.response_limit;
-        let mut peeked = self.unless_stopped(session.receiver().peek_as(self.client(), self.take_for(fetch))).await?;
+        let mut peeked =
+            self.unless_stopped(session.receiver().peek_as(self.client_id(), self.take_for(fetch))).await?;
 
         let bytes = peeked.deliveries.iter().map(|delivery| delivery.message.len() as u64).sum();
         let deferred_ack = if limit.may_reject(bytes) {

@@ -92,7 +92,7 @@ impl Consumer {
     ///
     /// A successor also needs the same authenticated identity, client id and queue, because anyone can state a name.
     pub(crate) fn name_stream(&self, name: &str, replaced: Stop) -> NamedStream {
-        let parts = serde_json::json!([self.session.caller.identity.client(), self.client(), self.channel(), name]);
+        let parts = serde_json::json!([self.session.caller.identity.client(), self.client_id(), self.channel(), name]);
         let key = Bytes::copy_from_slice(digest(&SHA256, parts.to_string().as_bytes()).as_ref());
 
         let gateway = self.session.gateway.clone();

@@ -89,7 +89,7 @@ impl Receiver<'_> {
             // A binding keeps its messages outside any transaction.
             held.register_holder(self.session, client);
         }
-        held.trace(client);
+        held.trace(self.session.effective_client_id(client));
         Ok(held)
     }
 

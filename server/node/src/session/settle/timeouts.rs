@@ -2,8 +2,7 @@
 //!
 //! The node that has the consumer's stream keeps the time, so a leader change neither stops nor restarts it. One task
 //! serves all streams, because a stream whose client has stopped reading makes no progress itself. Bindings have no
-//! transactions, and so are exempt. So are the uncounted deliveries that the bindings of other brokers request, for
-//! as long as their reader may read the queue.
+//! transactions, and so are exempt. So are the uncounted deliveries that the bindings of other brokers request.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -82,7 +81,7 @@ fn time_out(transaction: &SharedTransaction) {
     let Some(held) = transaction.held.take() else { return };
     debug_assert!(transaction.timed_out_in.is_none(), "a transaction that has timed out holds no messages");
     transaction.timed_out_in = Some(held.shared_channel().clone());
-    let client = transaction.client_id.clone();
+    let client = transaction.identity.full_name(&transaction.client_id);
     drop(transaction);
     held.time_out(&client);
 }

@@ -24,13 +24,14 @@ pub(in crate::session) struct Transaction {
     pub(in crate::session) client_id: String,
     /// The authenticated identity of the caller that opened it.
     pub(in crate::session) identity: Identity,
+    pub(super) access: Access,
     pub(in crate::session) address: Option<IpAddr>,
     pub(in crate::session) delivered_at: Instant,
     /// `None` once all messages are settled, or the transaction is closed or has timed out.
     pub(in crate::session) held: Option<Held>,
     /// Shared with its stream's other transactions of the same queue. `None` if it never had messages.
     pub(in crate::session) settlement_time: Option<Arc<SettlementTime>>,
-    /// Its queue, once it has timed out.
+    /// Its queue, once it has timed out. The loss of the right to read the queue has the same effect.
     pub(super) timed_out_in: Option<Arc<str>>,
 }
 
@@ -38,6 +39,22 @@ impl Transaction {
     pub(in crate::session) fn is_closed(&self) -> bool {
         self.held.as_ref().is_none_or(Held::is_settled)
     }
+}
+
+/// Releases a transaction's messages if its holder may no longer read them, and returns whether it did. The holder's other
+/// transactions go on, so its settlement is then ignored like one that comes too late.
+pub(super) fn release_if_denied(transaction: &SharedTransaction) -> bool {
+    let mut transaction = transaction.lock();
+    let Transaction { client_id, identity, access, held, timed_out_in, .. } = &mut *transaction;
+    let client = identity.client().unwrap_or(client_id);
+    let Some(denied) = held.take_if(|held| !access.allows(client, Kind::Queue, held.channel(), Action::Read)) else {
+        return false;
+    };
+
+    *timed_out_in = Some(Arc::clone(denied.shared_channel()));
+    // Release the messages outside the lock.
+    drop(transaction);
+    true
 }
 
 /// The open transactions, and those that have timed out while their streams remember them. Clones share the table.
@@ -63,18 +80,12 @@ struct Entry {
     transaction: SharedTransaction,
     queue: Arc<str>,
     delivered_at: Instant,
-    exemption: Option<Box<Exemption>>,
+    /// Whether the delivery is exempt from `processingTimeout`.
+    is_uncounted: bool,
     deadline: Option<Instant>,
     connection: Connection,
     /// Set while there is a deadline.
     job: Option<TimedJob>,
-}
-
-/// The reader of an uncounted delivery. It has no deadline for as long as it may read the queue.
-#[derive(Debug)]
-pub(in crate::session) struct Exemption {
-    pub(super) access: Access,
-    pub(super) client: String,
 }
 
 impl Entry {
@@ -88,9 +99,7 @@ impl Entry {
     }
 
     fn deadline_under(&self, rules: &Rules) -> Option<Instant> {
-        if let Some(reader) = &self.exemption
-            && reader.access.allows(&reader.client, Kind::Queue, &self.queue, Action::Read)
-        {
+        if self.is_uncounted {
             return None;
         }
 
@@ -107,13 +116,12 @@ impl Transactions {
         held: &Held,
         delivered_at: Instant,
         connection: &Connection,
-        exemption: Option<Box<Exemption>>,
     ) {
         let mut entry = Entry {
             transaction,
             queue: Arc::clone(held.shared_channel()),
             delivered_at,
-            exemption,
+            is_uncounted: held.is_uncounted,
             deadline: None,
             connection: connection.clone(),
             job: None,
@@ -178,10 +186,13 @@ impl Transactions {
         }
     }
 
-    /// Computes all deadlines again, after the rights of readers have changed.
-    pub(in crate::session) fn review_exemptions(&self, rules: &Rules) {
-        self.reschedule(rules);
-        self.0.earlier_deadline.notify_one();
+    /// Releases the messages whose holders may no longer read their queues. Returns the number of those transactions.
+    pub(in crate::session) fn release_denied(&self) -> usize {
+        // A transaction is locked before the table, never after it.
+        let all: Vec<SharedTransaction> =
+            self.0.table.lock().by_id.values().map(|entry| Arc::clone(&entry.transaction)).collect();
+
+        all.iter().filter(|transaction| release_if_denied(transaction)).count()
     }
 
     /// Takes a transaction whose deadline has passed at `now`. It stays in the table.

@@ -14,7 +14,7 @@ use kubemq_runtime::{FixedHashMap, Instant};
 use parking_lot::Mutex;
 
 use super::Settler;
-use super::transaction_table::{Exemption, SharedTransaction, Transaction, Transactions};
+use super::transaction_table::{SharedTransaction, Transaction, Transactions, release_if_denied};
 use crate::policy::access::Access;
 use crate::session::inspect::overdue::SettlementTime;
 use crate::session::{Caller, Error, Held, Identity, Session, Submitted, Unavailable};
@@ -72,12 +72,6 @@ impl StreamTransactions {
             self.evict_closed();
         }
 
-        let is_uncounted = held.as_ref().is_some_and(|held| held.is_uncounted);
-        let exemption = is_uncounted.then(|| {
-            let client = self.identity.client().unwrap_or(&client_id).to_owned();
-            Box::new(Exemption { access: self.access.clone(), client })
-        });
-
         let queue = held.as_ref().map(|held| Arc::clone(held.shared_channel()));
         let settlement_time = queue.map(|queue| Arc::clone(self.settlement_times.entry(queue).or_default()));
         let id: Arc<str> = id.into();
@@ -85,6 +79,7 @@ impl StreamTransactions {
         let transaction = Transaction {
             client_id,
             identity,
+            access: self.access.clone(),
             address: self.address,
             delivered_at,
             held,
@@ -94,15 +89,11 @@ impl StreamTransactions {
         let transaction = Arc::new(Mutex::new(transaction));
 
         if let Some(held) = &transaction.lock().held {
-            self.node.insert(
-                Arc::clone(&id),
-                Arc::clone(&transaction),
-                held,
-                delivered_at,
-                &self.connection,
-                exemption,
-            );
+            self.node.insert(Arc::clone(&id), Arc::clone(&transaction), held, delivered_at, &self.connection);
         }
+        // A revocation between the delivery and now has not found the transaction.
+        release_if_denied(&transaction);
+
         self.known.insert(Arc::clone(&id), transaction);
         self.order.push_back(id);
     }

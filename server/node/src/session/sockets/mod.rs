@@ -17,10 +17,9 @@ use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
 use super::{Caller, Gateway, Session};
-use crate::policy::access::Access;
 use crate::status::clients::MAX_CLIENT_ID_BYTES;
 use crate::types::connection::Connection;
-use crate::types::token_key::TokenKey;
+use crate::types::login_key::LoginKey;
 
 /// How many clients one connection remembers. Beyond this it forgets those that are not users, until their next call.
 pub const MAX_CLIENTS_PER_CONNECTION: usize = 256;
@@ -43,21 +42,28 @@ struct Usage {
     /// The registry that lists the socket from its first call on, and its number there.
     listing: Option<(Sockets, u64)>,
     clients: BTreeMap<Box<str>, SocketClient>,
-    /// The keys that signed the tokens of the open calls. The sessions of those calls keep them alive.
-    token_keys: Vec<Weak<TokenKey>>,
+    /// The token keys and passwords of the open calls. The sessions of those calls keep them alive.
+    login_keys: Vec<Weak<LoginKey>>,
 }
 
 impl Usage {
-    fn token_keys(&self) -> impl Iterator<Item = Arc<TokenKey>> {
-        self.token_keys.iter().filter_map(Weak::upgrade)
+    fn login_keys(&self) -> impl Iterator<Item = Arc<LoginKey>> {
+        self.login_keys.iter().filter_map(Weak::upgrade)
+    }
+
+    /// Returns whether an open call, or the latest call of a user, has logged in with a key that `is_selected`.
+    fn depends_on(&self, is_selected: fn(&LoginKey) -> bool) -> bool {
+        let mut passwords = self.clients.values().filter_map(|client| client.password.as_ref());
+
+        passwords.any(is_selected) || self.login_keys().any(|key| is_selected(&key))
     }
 }
 
 /// One client on one socket.
 #[derive(Debug)]
 struct SocketClient {
-    /// That of a user's first call, or of any other client's last call.
-    access: Access,
+    /// The password of its latest call, if it is a user.
+    password: Option<LoginKey>,
     connection: Connection,
     counted: Option<Counted>,
 }
@@ -168,28 +174,40 @@ fn recorded_name(client: &str) -> &str {
 }
 
 impl Gateway {
-    /// Records that a call on the caller's socket depends on its token key, for as long as the result exists.
-    pub(super) fn register_token_key(&self, caller: &Caller) -> Option<Arc<TokenKey>> {
+    /// Records that a call on the caller's socket depends on its login key, for as long as the result exists.
+    pub(super) fn register_login_key(&self, caller: &Caller) -> Option<Arc<LoginKey>> {
         let socket = caller.socket.as_ref()?;
-        let key = caller.token_key.as_ref()?;
+        let key = caller.login_key.as_ref()?;
 
         let mut usage = socket.0.usage.lock();
-        let known = usage.token_keys().find(|known| **known == *key);
+        let known = usage.login_keys().find(|known| **known == *key);
         if known.is_some() || usage.is_closed {
             return known;
         }
 
         let in_use = Arc::new(key.clone());
         usage.listing.get_or_insert_with(|| (self.0.sockets.clone(), self.0.sockets.add(socket)));
-        usage.token_keys.retain(|key| key.strong_count() > 0);
-        usage.token_keys.push(Arc::downgrade(&in_use));
+        usage.login_keys.retain(|key| key.strong_count() > 0);
+        usage.login_keys.push(Arc::downgrade(&in_use));
         drop(usage);
 
-        // A removal between the token's check and now may not have found the socket.
+        // A removal between the login and now may not have found the socket.
         if key.is_removed() {
             socket.disconnect();
         }
         Some(in_use)
+    }
+
+    /// Returns the clients on the connections that use a previous password, and would be closed if it were retired.
+    pub(super) fn clients_with_previous_password(&self) -> Vec<(Connection, String)> {
+        let mut found = Vec::new();
+        for socket in self.0.sockets.open() {
+            let usage = socket.0.usage.lock();
+            if usage.depends_on(LoginKey::is_previous_password) {
+                found.extend(usage.clients.iter().map(|(name, client)| (client.connection.clone(), name.to_string())));
+            }
+        }
+        found
     }
 }
 
@@ -197,29 +215,27 @@ impl Session {
     /// Records that the caller uses its socket, under `client_id` unless it has an identity.
     pub(crate) fn register_client(&self, client_id: &str) {
         let Some(socket) = &self.caller.socket else { return };
-        let name = recorded_name(self.caller.identity.client().unwrap_or(client_id));
-        let access = &self.caller.access;
+        let name = recorded_name(self.effective_client_id(client_id));
+        let password = self.caller.login_key.as_ref().filter(|_| self.caller.access.user().is_some());
 
         let mut usage = socket.0.usage.lock();
         if let Some(known) = usage.clients.get_mut(name) {
-            if known.access.user().is_none() {
-                known.access.clone_from(access);
+            if password.is_some() && known.password.as_ref() != password {
+                known.password = password.cloned();
             }
         } else if !usage.is_closed {
             let sockets = &self.gateway.0.sockets;
             usage.listing.get_or_insert_with(|| (sockets.clone(), sockets.add(socket)));
             if usage.clients.len() >= MAX_CLIENTS_PER_CONNECTION {
-                usage.clients.retain(|_, client| client.access.user().is_some());
+                usage.clients.retain(|_, client| client.password.is_some());
             }
 
             let connection = self.caller.connection.clone();
-            usage.clients.insert(name.into(), SocketClient { access: access.clone(), connection, counted: None });
-        }
-        drop(usage);
-
-        // A revocation between the login and now may not have found the socket.
-        if access.is_revoked() {
-            socket.disconnect();
+            usage.clients.insert(name.into(), SocketClient { password: password.cloned(), connection, counted: None });
+            if password.is_some() {
+                // This lists the connection, which may have to be reported before it has used a channel.
+                self.activity();
+            }
         }
     }
 
@@ -232,7 +248,7 @@ impl Session {
             self.register_client(client_id);
         }
 
-        let name = recorded_name(self.caller.identity.client().unwrap_or(client_id));
+        let name = recorded_name(self.effective_client_id(client_id));
         let mut usage = socket.0.usage.lock();
         let Some(client) = usage.clients.get_mut(name) else { return true };
         if client.counted.is_none() {

@@ -1,19 +1,21 @@
-//! Closes the connections of a client, because an admin asks for that or because the client has lost a right or
-//! the key of its token.
+//! Closes the connections of a client, because an admin asks for that or because its password or token key was removed.
 //!
 //! The port drops the connection without waiting for the client. That ends its streams, which release their messages.
+//!
+//! The loss of a right closes no connection. It ends the [permits](crate::session::permit) that needed it, and releases
+//! the messages that the client may no longer read.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_runtime::sync::Notify;
 
-use super::{SocketClient, recorded_name};
+use super::{SocketClient, Usage, recorded_name};
 use crate::links::requests::DisconnectClient;
-use crate::policy::access::{Access, Action};
+use crate::policy::access::Access;
 use crate::session::{Error, Gateway, Session};
-use crate::status::clients::Subject;
+use crate::types::login_key::LoginKey;
+use crate::types::names::full_client_name;
 
 /// How long the other nodes may take to respond, on a local network.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,7 +30,8 @@ pub struct Disconnected {
 }
 
 impl Session {
-    /// Closes the connections of a client at every node. This needs no leader.
+    /// Closes the connections of a client at every node: all of an identity, or those with one full name. This needs no
+    /// leader.
     ///
     /// # Errors
     ///
@@ -51,52 +54,32 @@ impl Session {
 impl Gateway {
     /// Closes the connections of a client at this node, and returns their number.
     pub(crate) fn disconnect_locally(&self, client: &str) -> usize {
-        self.disconnect_where("an admin requested it", |name, _| name == recorded_name(client))
-    }
-
-    fn disconnect_where(&self, reason: &str, is_selected: impl Fn(&str, &SocketClient) -> bool) -> usize {
-        let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-        for socket in self.0.sockets.open() {
-            let usage = socket.0.usage.lock();
-            if let Some((name, _)) = usage.clients.iter().find(|(name, client)| is_selected(name, client))
-                && socket.disconnect()
-            {
-                *counts.entry(name.to_string()).or_default() += 1;
-            }
-        }
-
-        for (client, connections) in &counts {
-            tracing::info!(client, connections, reason, "disconnected a client");
-        }
-        counts.values().sum()
-    }
-
-    /// Closes the connections on which a call with a token of a removed key is open.
-    fn disconnect_removed_keys(&self) {
-        let mut connections = 0_usize;
-        for socket in self.0.sockets.open() {
-            if socket.0.usage.lock().token_keys().any(|key| key.is_removed()) && socket.disconnect() {
-                connections += 1;
-            }
-        }
+        let is_selected =
+            |name: &str, known: &SocketClient| name == recorded_name(client) || self.has_full_name(known, client);
+        let connections =
+            self.disconnect_where(|usage| usage.clients.iter().any(|(name, known)| is_selected(name, known)));
 
         if connections > 0 {
-            tracing::info!(connections, "disconnected the clients whose token key was removed");
+            tracing::info!(client, connections, "disconnected a client, because an admin requested it");
         }
+        connections
     }
 
-    /// Returns whether a client holds messages of a queue that it may no longer read. Its subscriptions and waiting
-    /// calls end by themselves, with an error that says why.
-    fn holds_denied_messages(&self, name: &str, client: &SocketClient) -> bool {
+    fn has_full_name(&self, client: &SocketClient, full_name: &str) -> bool {
         let Some(activity) = client.connection.registration().activity() else { return false };
 
-        let mut holds_denied = false;
+        let mut has_name = false;
         activity.visit(self.runtime().clock.now(), |used| {
-            let Subject { client: holder, kind, channel } = used.subject;
-            holds_denied |=
-                holder == name && used.in_flight > 0 && !client.access.allows(name, kind, channel, Action::Read);
+            has_name |= full_client_name(used.subject.client, used.subject.client_id) == full_name;
         });
-        holds_denied
+        has_name
+    }
+
+    /// Closes the selected connections, and returns how many of them were open.
+    fn disconnect_where(&self, is_selected: impl Fn(&Usage) -> bool) -> usize {
+        let sockets = self.0.sockets.open();
+
+        sockets.iter().filter(|socket| is_selected(&socket.0.usage.lock()) && socket.disconnect()).count()
     }
 }
 
@@ -106,12 +89,15 @@ pub(crate) async fn enforce_revocations(gateway: Gateway, access: Access, key_re
     loop {
         let version = access.version();
 
-        gateway.disconnect_where("its user was changed or deleted", |_, client| client.access.is_revoked());
-        gateway.disconnect_where("it holds messages that it may no longer read", |name, client| {
-            gateway.holds_denied_messages(name, client)
-        });
-        gateway.disconnect_removed_keys();
-        gateway.0.transactions.review_exemptions(gateway.replica().rules());
+        let connections = gateway.disconnect_where(|usage| usage.depends_on(LoginKey::is_removed));
+        if connections > 0 {
+            tracing::info!(connections, "disconnected the clients whose password or token key was removed");
+        }
+
+        let transactions = gateway.0.transactions.release_denied();
+        if transactions > 0 {
+            tracing::info!(transactions, "released the messages of clients that may no longer read their queues");
+        }
 
         tokio::select! {
             biased;

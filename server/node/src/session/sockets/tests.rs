@@ -2,6 +2,7 @@ use kubemq_storage::fs::MemoryDisk;
 
 use super::*;
 use crate::node::tests::start;
+use crate::policy::access::Access;
 use crate::session::{Caller, Gateway, Identity};
 
 fn session_on(gateway: &Gateway, socket: &OpenSocket, client: &str, access: Access) -> Session {
@@ -42,19 +43,27 @@ async fn a_connection_counts_once_for_each_client_until_it_closes() {
 async fn a_user_cannot_evade_its_revocation() {
     let node = start(&MemoryDisk::default()).await;
     let access = Access::default().with_users();
-    access.set_users(BTreeMap::from([("ann".into(), Arc::default())]));
-    let ann = access.for_user(&"ann".into());
+    let password = LoginKey::default();
+    let log_in = |socket: &OpenSocket| {
+        node.gateway().session(Caller {
+            identity: Identity::of("ann"),
+            access: access.for_user(&"ann".into()),
+            login_key: Some(password.clone()),
+            socket: Some(socket.socket()),
+            ..Caller::default()
+        })
+    };
 
     let crowded = OpenSocket::default();
-    assert!(!session_on(node.gateway(), &crowded, "ann", ann.clone()).was_disconnected());
+    assert!(!log_in(&crowded).was_disconnected());
     for number in 0..2 * MAX_CLIENTS_PER_CONNECTION {
         session_on(node.gateway(), &crowded, &number.to_string(), access.clone());
     }
     assert!(crowded.0.usage.lock().clients.len() <= MAX_CLIENTS_PER_CONNECTION);
     assert_eq!(node.gateway().disconnect_locally("ann"), 1);
 
-    // The login was before the deletion, and the first call is after it.
-    access.set_users(BTreeMap::new());
-    assert!(session_on(node.gateway(), &OpenSocket::default(), "ann", ann).was_disconnected());
+    // The login was before the removal, and the first call is after it.
+    password.mark_removed();
+    assert!(log_in(&OpenSocket::default()).was_disconnected());
     node.stop().await;
 }

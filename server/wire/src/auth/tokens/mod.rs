@@ -8,7 +8,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, PublicKeyUse};
 use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, DecodingKeyKind, Validation, decode};
-use kubemq_node::types::token_key::TokenKey;
+use kubemq_node::types::login_key::LoginKey;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
@@ -58,7 +58,7 @@ pub(super) struct Claims {
     /// The start of validity, in Unix seconds.
     not_before: Option<u64>,
     /// The key that signed the token.
-    pub(super) key: TokenKey,
+    pub(super) key: LoginKey,
 }
 
 /// Why a token is rejected. The message is sent to the client.
@@ -136,7 +136,7 @@ struct VerifyingKey {
     algorithms: Vec<Algorithm>,
     key: DecodingKey,
     /// Shared with the callers whose tokens it signed.
-    status: TokenKey,
+    status: LoginKey,
 }
 
 /// The token's header, which says how it is signed.
@@ -202,7 +202,7 @@ impl Keys {
             id: None,
             algorithms: vec![algorithm],
             key,
-            status: TokenKey::default(),
+            status: LoginKey::default(),
         });
         Ok(Self { keys: keys.collect(), ..Self::default() })
     }
@@ -264,12 +264,12 @@ impl Keys {
         }
 
         statuses.retain(|_, status| !self.keys.iter().any(|key| key.status == *status));
-        statuses.values().for_each(TokenKey::mark_removed);
+        statuses.values().for_each(LoginKey::mark_removed);
         !statuses.is_empty()
     }
 
     /// Returns the token's claims, and the key that signed them.
-    fn verify_signature(&self, token: &str) -> Result<(Map<String, Value>, TokenKey), TokenError> {
+    fn verify_signature(&self, token: &str) -> Result<(Map<String, Value>, LoginKey), TokenError> {
         let header = token.split('.').next().unwrap_or_default();
         let header = URL_SAFE_NO_PAD.decode(header).map_err(|_| TokenError::Malformed)?;
         let header: TokenHeader = serde_json::from_slice(&header).map_err(|_| TokenError::Malformed)?;
@@ -326,7 +326,7 @@ impl VerifyingKey {
             |algorithm: &Algorithm| [named, wanted].into_iter().flatten().all(|wanted| wanted == *algorithm);
         let algorithms: Vec<_> =
             family.algorithms().iter().filter(|one| fits_key(one) && is_wanted(one)).copied().collect();
-        (!algorithms.is_empty()).then_some(Self { id: jwk.common.key_id, algorithms, key, status: TokenKey::default() })
+        (!algorithms.is_empty()).then_some(Self { id: jwk.common.key_id, algorithms, key, status: LoginKey::default() })
     }
 }
 
@@ -342,7 +342,7 @@ fn has_expected_size(key: &[u8], algorithm: Algorithm) -> bool {
 
 impl Claims {
     /// Parses and checks the claims. A malformed claim is an error and is never treated as absent.
-    fn read(claims: &Map<String, Value>, key: TokenKey, rules: &TokenRules) -> Result<Self, TokenError> {
+    fn read(claims: &Map<String, Value>, key: LoginKey, rules: &TokenRules) -> Result<Self, TokenError> {
         let time = |name: &'static str| match claims.get(name) {
             None => Ok(None),
             Some(Value::Number(number)) => seconds(number).map(Some).ok_or(TokenError::Claim(name)),

@@ -188,7 +188,7 @@ fn key_sets_are_parsed_and_symmetric_keys_are_ignored() {
 fn token_cache_is_bounded() {
     let keys = Keys::from_text("secret", Algorithm::HS256).unwrap();
     let claims =
-        Claims { client: None, groups: Arc::default(), expires: None, not_before: None, key: TokenKey::default() };
+        Claims { client: None, groups: Arc::default(), expires: None, not_before: None, key: LoginKey::default() };
     for n in 0..MAX_CACHED_TOKENS {
         let mut name = [0; 32];
         name[..8].copy_from_slice(&(n as u64).to_be_bytes());
@@ -202,7 +202,7 @@ fn token_cache_is_bounded() {
 #[test]
 fn large_groups_fill_the_token_cache_sooner() {
     let groups = Arc::from(["g".repeat(MAX_CACHED_GROUP_BYTES / 100)]);
-    let claims = Claims { client: None, groups, expires: None, not_before: None, key: TokenKey::default() };
+    let claims = Claims { client: None, groups, expires: None, not_before: None, key: LoginKey::default() };
     let mut cache = Cache::default();
 
     for number in 0..=100 {

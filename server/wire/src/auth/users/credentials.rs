@@ -30,7 +30,7 @@ impl<'a> Credentials<'a> {
         Some(Self { text, colon })
     }
 
-    pub(super) fn name(&self) -> &str {
+    pub(in crate::auth) fn name(&self) -> &str {
         &self.text[..self.colon]
     }
 

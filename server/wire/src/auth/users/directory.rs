@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use kubemq_broker::Documents;
-use kubemq_node::catalog::USER_PREFIX;
+use kubemq_broker::{Documents, Kind};
+use kubemq_node::catalog::{USER_GROUP_PREFIX, USER_PREFIX};
 use kubemq_node::policy::access::Access;
-use kubemq_node::policy::grants::{Grant, UserRights};
+use kubemq_node::policy::grants::{Action, Grant, UserRights};
+use kubemq_node::types::login_key::LoginKey;
 use kubemq_runtime::sync::watch;
 use parking_lot::RwLock;
 use ring::hmac;
@@ -29,37 +30,81 @@ pub struct StoredUser {
     pub verifiers: Verifiers,
     /// When the password was set, in RFC 3339.
     pub password_changed_at: String,
+    /// What is stored of its previous password, until that is retired. It has the same salt.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub previous: Option<Verifiers>,
+}
+
+/// A user group's document in the catalog. Its members are the users that list it.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct StoredUserGroup {
+    /// What its members may do.
+    pub grants: Vec<Grant>,
 }
 
 /// A user, ready for logins.
 pub(super) struct Account {
     pub(super) name: Arc<str>,
-    pub(super) rights: Arc<UserRights>,
+    pub(super) groups: Arc<[String]>,
+    grants: Arc<[Grant]>,
+    pub(super) current: Arc<KnownPassword>,
+    previous: Option<Arc<KnownPassword>>,
+}
+
+/// One password of a user. It stays the same value through changes of the user, for as long as it is valid.
+pub(super) struct KnownPassword {
     pub(super) verifiers: Verifiers,
-    /// A keyed hash of the password, once a caller has sent the right one.
-    pub(super) cached_password: Arc<OnceLock<hmac::Tag>>,
+    /// A keyed hash of the password, once a caller has sent it.
+    pub(super) cached: OnceLock<hmac::Tag>,
+    pub(super) key: LoginKey,
+}
+
+impl KnownPassword {
+    fn new(verifiers: Verifiers) -> Arc<Self> {
+        Arc::new(Self { verifiers, cached: OnceLock::new(), key: LoginKey::default() })
+    }
 }
 
 impl Account {
-    fn new(name: &str, user: StoredUser, previous: Option<&Arc<Self>>) -> Self {
-        let StoredUser { groups, grants, verifiers, .. } = user;
-        let cached_password = match previous {
-            Some(previous) if previous.verifiers == verifiers => Arc::clone(&previous.cached_password),
-            _ => Arc::default(),
+    fn new(name: &str, user: StoredUser, before: Option<&Arc<Self>>) -> Self {
+        let password = |verifiers: Verifiers, is_previous: bool| {
+            let known = before.and_then(|account| account.passwords().find(|known| known.verifiers == verifiers));
+            let password = known.cloned().unwrap_or_else(|| KnownPassword::new(verifiers));
+
+            password.key.set_previous_password(is_previous);
+            password
         };
 
-        let rights = UserRights { groups: groups.into(), grants, password_id: verifiers.id() };
-        Self { name: name.into(), rights: Arc::new(rights), verifiers, cached_password }
+        Self {
+            name: name.into(),
+            groups: user.groups.into(),
+            grants: user.grants.into(),
+            current: password(user.verifiers, false),
+            previous: user.previous.map(|verifiers| password(verifiers, true)),
+        }
+    }
+
+    pub(super) fn passwords(&self) -> impl Iterator<Item = &Arc<KnownPassword>> {
+        std::iter::once(&self.current).chain(&self.previous)
+    }
+
+    fn rights(&self, groups: &GroupGrants) -> UserRights {
+        let of_groups = self.groups.iter().filter_map(|group| groups.get(group));
+        let grants = std::iter::once(&self.grants).chain(of_groups).cloned().collect();
+
+        UserRights { groups: Arc::clone(&self.groups), grants }
     }
 }
 
 type Accounts = BTreeMap<Arc<str>, Arc<Account>>;
+type GroupGrants = BTreeMap<String, Arc<[Grant]>>;
 
-/// The stored users, and the documents that they were read from.
+/// The stored users and groups, and the documents that they were read from.
 #[derive(Default)]
 struct Stored {
     documents: Documents,
     accounts: Accounts,
+    groups: GroupGrants,
 }
 
 pub(super) struct Directory {
@@ -73,13 +118,21 @@ pub(super) struct Directory {
 impl Directory {
     pub(super) fn new(access: Access, admin: Option<Verifiers>) -> Self {
         let admin = admin.map(|verifiers| {
-            let rights = Arc::new(UserRights::all());
-            Arc::new(Account { name: ADMIN.into(), rights, verifiers, cached_password: Arc::default() })
+            let every_right = |kind| Grant { kind, pattern: ">".to_owned(), rights: Action::ALL.into() };
+            let grants = Kind::ALL.map(every_right).into();
+            let current = KnownPassword::new(verifiers);
+
+            Arc::new(Account { name: ADMIN.into(), groups: Arc::default(), grants, current, previous: None })
         });
 
         let directory = Self { access, admin, catalog: OnceLock::new(), stored: RwLock::default() };
-        directory.publish_rights(&Accounts::new());
+        directory.publish_rights(&Stored::default());
         directory
+    }
+
+    /// Returns whether the configuration has the user `admin`.
+    pub(super) fn has_admin(&self) -> bool {
+        self.admin.is_some()
     }
 
     /// Adds the users of the catalog, now and as they change.
@@ -112,17 +165,53 @@ impl Directory {
 
         let mut stored = self.stored.write();
         let documents = catalog.borrow().clone();
-        if !documents.list(USER_PREFIX).eq(stored.documents.list(USER_PREFIX)) {
-            stored.accounts = read_accounts(&documents, &stored);
-            self.publish_rights(&stored.accounts);
+        let has_changed = |prefix: &str| !documents.list(prefix).eq(stored.documents.list(prefix));
+        let have_users_changed = has_changed(USER_PREFIX);
+        let have_groups_changed = has_changed(USER_GROUP_PREFIX);
+
+        if have_users_changed {
+            let accounts = read_accounts(&documents, &stored);
+            remove_lost_passwords(&stored.accounts, &accounts);
+            stored.accounts = accounts;
+        }
+        if have_groups_changed {
+            stored.groups = read_groups(&documents, &stored);
+        }
+        if have_users_changed || have_groups_changed {
+            self.publish_rights(&stored);
         }
         stored.documents = documents;
     }
 
-    fn publish_rights(&self, stored: &Accounts) {
-        let all = stored.values().chain(&self.admin);
-        self.access.set_users(all.map(|account| (Arc::clone(&account.name), Arc::clone(&account.rights))).collect());
+    /// This also makes the node close the connections of removed passwords.
+    fn publish_rights(&self, stored: &Stored) {
+        let all = stored.accounts.values().chain(&self.admin);
+        self.access.set_users(all.map(|account| (Arc::clone(&account.name), account.rights(&stored.groups))).collect());
     }
+}
+
+fn remove_lost_passwords(before: &Accounts, after: &Accounts) {
+    for (name, account) in before {
+        let is_kept = |password: &Arc<KnownPassword>| {
+            after.get(name).is_some_and(|account| account.passwords().any(|kept| Arc::ptr_eq(kept, password)))
+        };
+
+        account.passwords().filter(|password| !is_kept(password)).for_each(|password| password.key.mark_removed());
+    }
+}
+
+fn read_groups(documents: &Documents, before: &Stored) -> GroupGrants {
+    let mut groups = GroupGrants::new();
+    for (name, document) in documents.list(USER_GROUP_PREFIX) {
+        if before.documents.get(&format!("{USER_GROUP_PREFIX}{name}")) == Some(document) {
+            groups.extend(before.groups.get(name).map(|grants| (name.to_owned(), Arc::clone(grants))));
+        } else if let Ok(group) = serde_json::from_slice::<StoredUserGroup>(&document.value) {
+            groups.insert(name.to_owned(), group.grants.into());
+        } else {
+            tracing::error!(group = name, "cannot read a user group, so its grants do not count; upgrade this node");
+        }
+    }
+    groups
 }
 
 fn read_accounts(documents: &Documents, before: &Stored) -> Accounts {

@@ -30,8 +30,8 @@ use ring::hmac;
 
 use self::checker::Checker;
 pub(super) use self::credentials::Credentials;
-pub use self::directory::{ADMIN, StoredUser};
-use self::directory::{Account, Directory};
+pub use self::directory::{ADMIN, StoredUser, StoredUserGroup};
+use self::directory::{Account, Directory, KnownPassword};
 pub use self::password::{NoRandomness, Password, ScramHash, Verifiers};
 use self::password::{SALT_BYTES, is_jwt, random_bytes};
 pub use self::scram::ScramExchange;
@@ -91,17 +91,16 @@ impl Users {
 
     /// Authenticates a user whose password [`Self::check_password`] has accepted before.
     pub(super) fn recognize(&self, credentials: &Credentials<'_>) -> Result<Authenticated, Rejection> {
-        match self.directory.find(credentials.name()) {
-            Some(account) if is_cached(&account, &self.cache_key, credentials.password()) => {
-                Ok(authenticated(&account))
-            }
-            _ => Err(wrong_login()),
-        }
+        let account = self.directory.find(credentials.name()).ok_or_else(wrong_login)?;
+        let password = find_cached(&account, &self.cache_key, credentials.password()).ok_or_else(wrong_login)?;
+
+        Ok(authenticated(&account, password))
     }
 
-    /// Returns whether a user still has the password of a login.
-    pub(super) fn has_password(&self, name: &str, password_id: u64) -> bool {
-        self.directory.find(name).is_some_and(|account| account.rights.password_id == password_id)
+    /// Returns whether the configuration has the user `admin`.
+    #[must_use]
+    pub fn has_admin(&self) -> bool {
+        self.directory.has_admin()
     }
 
     /// Checks a password against the user's verifiers, and caches it if it is right. Fails with `NotReady` if the node
@@ -124,11 +123,16 @@ impl Users {
                 let Some(account) = account else { return Verifiers::decoy(&[0; SALT_BYTES]).matches(&password) };
 
                 // A client that starts many calls at once needs only one derivation.
-                let is_right = is_cached(&account, &key, &text) || account.verifiers.matches(&password);
-                if is_right {
-                    account.cached_password.get_or_init(|| hmac::sign(&key, text.as_bytes()));
+                if find_cached(&account, &key, &text).is_some() {
+                    return true;
                 }
-                is_right
+
+                let salted = account.current.verifiers.salt_password(&password);
+                let Some(known) = account.passwords().find(|known| known.verifiers.matches_salted(&salted)) else {
+                    return false;
+                };
+                known.cached.get_or_init(|| hmac::sign(&key, text.as_bytes()));
+                true
             };
             queued.run(check).await
         };
@@ -160,21 +164,25 @@ impl Users {
         let nonce = URL_SAFE_NO_PAD.encode(random_bytes::<NONCE_BYTES>().map_err(|_| Rejection::NotReady)?);
 
         let exchange = ScramExchange::start(hash, message, &nonce, |name| {
-            self.directory.find(name).map_or_else(|| self.decoy(name), |account| account.verifiers.clone())
+            self.directory.find(name).map_or_else(|| self.decoy(name), |account| account.current.verifiers.clone())
         });
         exchange.ok_or_else(|| Rejection::AuthenticationFailed("the SCRAM message is malformed".to_owned()))
     }
 
-    /// Checks the final message of a SCRAM client against the password that the user has now. Returns the server's.
+    /// Checks the final message of a SCRAM client against the passwords that the user has now. Returns the server's.
     pub(super) fn finish_scram(
         &self,
         exchange: &ScramExchange,
         message: &str,
     ) -> Result<(Authenticated, String), Rejection> {
         let account = self.directory.find(exchange.user()).ok_or_else(wrong_login)?;
-        let response = exchange.finish(message, &account.verifiers).ok_or_else(wrong_login)?;
+        for password in account.passwords() {
+            if let Some(response) = exchange.finish(message, &password.verifiers) {
+                return Ok((authenticated(&account, password), response));
+            }
+        }
 
-        Ok((authenticated(&account), response))
+        Err(wrong_login())
     }
 
     /// Returns verifiers for an unknown name. Like a real salt, theirs is the same on every node and after a restart.
@@ -194,18 +202,20 @@ pub fn plain_token(user: &str, password: &str) -> String {
     if is_jwt(without_scheme) { password.to_owned() } else { format!("{user}:{password}") }
 }
 
-fn is_cached(account: &Account, key: &hmac::Key, password: &str) -> bool {
-    account.cached_password.get().is_some_and(|hash| hmac::verify(key, password.as_bytes(), hash.as_ref()).is_ok())
+fn find_cached<'a>(account: &'a Account, key: &hmac::Key, password: &str) -> Option<&'a Arc<KnownPassword>> {
+    account.passwords().find(|known| {
+        known.cached.get().is_some_and(|hash| hmac::verify(key, password.as_bytes(), hash.as_ref()).is_ok())
+    })
 }
 
-fn authenticated(account: &Account) -> Authenticated {
+fn authenticated(account: &Account, password: &KnownPassword) -> Authenticated {
     Authenticated {
         client: Some(Arc::clone(&account.name)),
         expires_at: None,
-        token_key: None,
-        groups: Arc::clone(&account.rights.groups),
+        login_key: Some(password.key.clone()),
+        groups: Arc::clone(&account.groups),
         is_signed_in: false,
-        password_id: Some(account.rights.password_id),
+        is_user: true,
     }
 }
 

@@ -177,16 +177,26 @@ impl Verifiers {
         Self { salt: Base64(salt.to_vec()), iterations: ITERATIONS, sha256: Keys::default(), sha512: Keys::default() }
     }
 
+    /// Derives the verifiers of a second password. They have the same salt, because SCRAM states the salt before it
+    /// learns which password the client has. This takes a few milliseconds.
+    #[must_use]
+    pub fn beside(&self, password: &Password) -> Self {
+        Self::derive(&password.0, &self.salt.0)
+    }
+
     /// Returns whether they were derived from this password. This takes about a millisecond.
     #[must_use]
     pub fn matches(&self, password: &Password) -> bool {
-        let salted = ScramHash::Sha256.salted_password(&password.0, &self.salt.0, self.iterations);
-        hmac::verify(&salted, b"Server Key", &self.sha256.server_key.0).is_ok()
+        self.matches_salted(&self.salt_password(password))
     }
 
-    /// Returns a number that changes with the password, and says nothing about it.
-    pub(super) fn id(&self) -> u64 {
-        self.salt.0.iter().fold(0, |id, byte| (id << 8) | u64::from(*byte))
+    /// The slow step of [`Self::matches`]. Its result serves all verifiers with this salt.
+    pub(super) fn salt_password(&self, password: &Password) -> hmac::Key {
+        ScramHash::Sha256.salted_password(&password.0, &self.salt.0, self.iterations)
+    }
+
+    pub(super) fn matches_salted(&self, salted: &hmac::Key) -> bool {
+        hmac::verify(salted, b"Server Key", &self.sha256.server_key.0).is_ok()
     }
 
     /// Returns the salt and the iteration count as attributes of a SCRAM message.

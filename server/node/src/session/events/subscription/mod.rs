@@ -22,7 +22,7 @@ use self::open::PendingSubscription;
 pub use self::open::StoredEvents;
 use self::sent_events::SentEvents;
 use super::remote_events::RemoteEvents;
-use crate::dispatch::subscriptions::Assignment;
+use crate::dispatch::subscriptions::{Assignment, Left};
 use crate::dispatch::{FetchLimit, Leave, Member, Span, StoredEvent, SubscriptionKey, UnreadEvents};
 use crate::links::message::Notification;
 use crate::policy::filter::{Fields, Filter};
@@ -303,8 +303,7 @@ impl StoredSubscription {
     }
 
     /// Has those events delivered again. For a group the leader does that, so that the rewind follows its own commits.
-    fn return_unread_events(&self) {
-        let Some(unread) = self.unread_events() else { return };
+    fn return_unread_events(&self, unread: UnreadEvents) {
         let replica = self.gateway.replica();
 
         match replica.leadership().link_to_leader().filter(|_| unread.subscriber.is_group()) {
@@ -383,15 +382,20 @@ impl Drop for StoredSubscription {
     fn drop(&mut self) {
         self.record_traffic();
         let leave = if self.connection.is_lost() { Leave::Lost } else { Leave::Clean };
-        let commit = self.gateway.replica().shared_state().subscribers().leave(&self.key, &self.member, leave);
-        if let Some(commit) = commit {
+        let left = self.gateway.replica().shared_state().subscribers().leave(&self.key, &self.member, leave);
+        if let Some(commit) = left.as_ref().and_then(|left| left.commit.as_ref()) {
             let operation = commit.encode(&self.gateway.replica().documents().borrow());
             // This is ordered before the client's next request.
             self.gateway.replica().submit(vec![operation]).forget();
         }
 
-        if leave == Leave::Lost {
-            self.return_unread_events();
+        let unread = if leave == Leave::Lost { self.unread_events() } else { None };
+        if let Some(Left { mut cursor, .. }) = left {
+            cursor.after = unread.as_ref().and_then(UnreadEvents::last_read).unwrap_or(u64::MAX).min(cursor.after);
+            self.gateway.record_departure(&self.key.subscriber, cursor, &self.connection);
+        }
+        if let Some(unread) = unread {
+            self.return_unread_events(unread);
         }
     }
 }

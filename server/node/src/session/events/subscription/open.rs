@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kubemq_broker::{
     AUDIT_CHANNEL, Channel, ChannelId, Feature, Kind, Name, Operation, Outcome, Start, StartRequest, SubscriberKey,
 };
-use kubemq_proto::subscribe::{self, CompatibilityMode, ONE_OFF_CLIENT_PREFIX, Position};
+use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
 
 use super::sent_events::SentEvents;
 use super::{FETCH_EVENTS, StoredSubscription};
@@ -21,7 +21,6 @@ use crate::session::{Error, Gateway, Session, Subscriber, Unavailable, validate}
 use crate::status::traffic::Side;
 use crate::types::codec::{self, SubscriberRecord};
 use crate::types::connection::Connection;
-use crate::types::names::shortened;
 
 /// How long to wait for a client's previous subscription to end. The client may have noticed the end before this node
 /// did.
@@ -43,7 +42,7 @@ impl Session {
     }
 }
 
-impl<'a> StoredEvents<'a> {
+impl StoredEvents<'_> {
     /// Subscribes to stored events. A known subscriber resumes at its saved offset, unless the channel's
     /// [`StartPolicy`] lets the position win. The position is resolved by the time this returns. If the client already
     /// subscribes to the channel, the new subscription also gets every event.
@@ -56,13 +55,7 @@ impl<'a> StoredEvents<'a> {
         subscriber: &Subscriber,
         position: Position,
     ) -> Result<StoredSubscription, Error> {
-        let one_off = self.one_off_subscriber(subscriber);
-        let (client, subscriber) = match &one_off {
-            Some((client, renamed)) => (*client, renamed),
-            None => (subscriber.client.as_str(), subscriber),
-        };
-
-        let subscribed = self.subscribe_locally(client, subscriber, position).await;
+        let subscribed = self.subscribe_locally(subscriber, position).await;
         let mut subscription =
             subscribed.inspect_err(|_| self.session.count_rejected(Kind::EventsStore, Side::Receive))?;
 
@@ -75,21 +68,10 @@ impl<'a> StoredEvents<'a> {
         Ok(subscription)
     }
 
-    /// An authenticated client may subscribe under a one-off id, which leaves its own offset alone. Returns that client,
-    /// and the subscriber under a name that no other client can use.
-    fn one_off_subscriber(self, subscriber: &Subscriber) -> Option<(&'a str, Subscriber)> {
-        let client = self.session.caller.identity.client()?;
-        if subscriber.client == client || !subscriber.client.starts_with(ONE_OFF_CLIENT_PREFIX) {
-            return None;
-        }
-
-        let name = shortened("", &format!("{} ({client})", subscriber.client), "");
-        Some((client, Subscriber { client: name, ..subscriber.clone() }))
-    }
-
     /// Describes a member of a group for the leader.
     fn record_for_leader(self, member: &Subscriber, position: Position) -> SubscriberRecord {
         let mut member = member.clone();
+        self.session.set_sender(&mut member.client);
 
         // During a rolling upgrade the leader may run a release that accepts only plain characters in a client id.
         // Replacing the others is harmless, because the offset is saved under the group's name.
@@ -108,7 +90,7 @@ impl<'a> StoredEvents<'a> {
     pub async fn create_offset(self, subscriber: &Subscriber, position: Position) -> Result<(), Error> {
         self.validate(subscriber, position)?;
 
-        let (channel, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
+        let (channel, key) = subscription_key(subscriber, &self.offset_name(subscriber))?;
         if self.session.gateway.cursors().saved_offset(&key).is_some() {
             return Ok(());
         }
@@ -130,7 +112,7 @@ impl<'a> StoredEvents<'a> {
     /// If the subscriber may not read the channel, or the offset may not have been marked.
     pub async fn refresh_offset(self, subscriber: &Subscriber) -> Result<(), Error> {
         self.session.check(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
-        let (_, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
+        let (_, key) = subscription_key(subscriber, &self.offset_name(subscriber))?;
 
         let refresh = self.session.gateway.replica().shared_state().read(|state| {
             let channel = state.channel(Kind::EventsStore, &key.channel)?;
@@ -154,14 +136,14 @@ impl<'a> StoredEvents<'a> {
     /// Returns the subscriber's saved offset, as far as this node knows it.
     #[must_use]
     pub fn saved_offset(self, subscriber: &Subscriber) -> Option<u64> {
-        let (_, key) = subscription_key(subscriber, self.offset_name(subscriber)).ok()?;
+        let (_, key) = subscription_key(subscriber, &self.offset_name(subscriber)).ok()?;
         self.session.gateway.cursors().saved_offset(&key)
     }
 
     /// Returns the subscriber's channel, if it has a saved offset there.
     #[must_use]
     pub fn channel_with_offset(self, subscriber: &Subscriber) -> Option<ChannelId> {
-        let (_, key) = subscription_key(subscriber, self.offset_name(subscriber)).ok()?;
+        let (_, key) = subscription_key(subscriber, &self.offset_name(subscriber)).ok()?;
 
         self.session.gateway.replica().shared_state().read(|state| {
             let channel = state.channel(Kind::EventsStore, &key.channel)?;
@@ -176,7 +158,7 @@ impl<'a> StoredEvents<'a> {
     /// If the subscriber may not read the channel, or the offset may not have moved.
     pub async fn rewind_offset(self, subscriber: &Subscriber) -> Result<(), Error> {
         self.session.check(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
-        let (_, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
+        let (_, key) = subscription_key(subscriber, &self.offset_name(subscriber))?;
         let Some(channel) = self.channel_with_offset(subscriber) else { return Ok(()) };
         if !self.session.gateway.replica().supports(Feature::OffsetResets) {
             return Ok(());
@@ -209,7 +191,7 @@ impl<'a> StoredEvents<'a> {
 
         let position = subscribe::position(record, self.session.subscription_mode()).ok()?;
         let member: Subscriber = record.into();
-        let subscription = self.subscribe_locally(&member.client, &member, position).await.ok()?;
+        let subscription = self.subscribe_locally(&member, position).await.ok()?;
         subscription.member.mark_remote();
 
         // The group may also have been reset while the cursor was being opened.
@@ -247,21 +229,16 @@ impl<'a> StoredEvents<'a> {
             && !self.session.caller.connection.confirms_explicitly()
     }
 
-    /// Subscribes at this node's dispatcher only, with the permissions of `client`. Group members get events from it
-    /// only while this node leads.
-    async fn subscribe_locally(
-        self,
-        client: &str,
-        subscriber: &Subscriber,
-        position: Position,
-    ) -> Result<StoredSubscription, Error> {
+    /// Subscribes at this node's dispatcher only. Group members get events from it only while this node leads.
+    async fn subscribe_locally(self, subscriber: &Subscriber, position: Position) -> Result<StoredSubscription, Error> {
         let gateway = &self.session.gateway;
+        let client = self.session.effective_client_id(&subscriber.client);
         self.validate(subscriber, position)?;
-        let permit = self.session.permit(client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
+        let permit = self.session.permit(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
 
-        let (name, key) = subscription_key(subscriber, self.offset_name(subscriber))?;
+        let (name, key) = subscription_key(subscriber, &self.offset_name(subscriber))?;
         let generation = gateway.cursors().cursor_generation(&key);
-        let exclusive = gateway.cursors().lock_client(self.offset_name(subscriber)).await?;
+        let exclusive = gateway.cursors().lock_client(&self.offset_name(subscriber)).await?;
         let mut announced = gateway.cursors().announce(&key).await.ok_or(Error::AlreadySubscribed)?;
 
         let records_later = self.records_start_later(&key);
@@ -283,6 +260,11 @@ impl<'a> StoredEvents<'a> {
         let key = announced.key.clone();
         let connection = self.session.caller.connection.clone();
         let cursor = OpenedCursor { channel, after, generation };
+        if let Some(departed_at) = gateway.resume_departure(&key.subscriber, cursor, &connection)
+            && policy != StartPolicy::Requested
+        {
+            announced.from = Some(announced.from.map_or(departed_at, |from| from.min(departed_at)));
+        }
         let member = announced.join(cursor, connection.clone()).ok_or(Unavailable::OffsetReset)?;
 
         let row = gateway.traffic().row(Kind::EventsStore, Side::Receive, topic, client);
@@ -357,8 +339,10 @@ impl<'a> StoredEvents<'a> {
     }
 
     /// Returns the name under which the offset of a subscriber without a group is saved.
-    fn offset_name(self, subscriber: &'a Subscriber) -> &'a str {
-        self.session.caller.offset_name.as_deref().unwrap_or(&subscriber.client)
+    fn offset_name(self, subscriber: &Subscriber) -> String {
+        let caller = &self.session.caller;
+
+        caller.offset_name.as_deref().map_or_else(|| caller.identity.full_name(&subscriber.client), str::to_owned)
     }
 }
 
@@ -531,7 +515,7 @@ impl Cursors<'_> {
 pub(super) struct PendingSubscription {
     gateway: Gateway,
     key: SubscriptionKey,
-    /// The saved offset, if the client already has a subscription to the channel.
+    /// An earlier offset than the cursor's may apply: another subscription with this client id may have moved that.
     from: Option<u64>,
     joined: bool,
 }

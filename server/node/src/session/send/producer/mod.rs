@@ -134,6 +134,7 @@ impl<'a> Producer<'a> {
         for mut message in messages {
             self.trace(Kind::Queue, &message.message);
             let plan = self.session.sender().may_send(&message).and_then(|()| self.plan_enqueue(&mut message));
+            self.session.set_sender(&mut message.message.client);
             self.add(message, plan, no_space.as_ref());
         }
     }

@@ -70,7 +70,9 @@ impl Producer<'_> {
         let mut stored = sent.clone();
         let Some(plan) = self.plan_encoded(&mut stored, &identified) else { return false };
         let id = id::or_nuid(identified.id, &session.runtime().random);
+        let sender = session.effective_client_id(sent.client);
         stored.id = &id;
+        stored.client = sender;
         if validate::storable_message(sent.channel, stored.encoded_len(None) + sent.ignored_bytes(), limits).is_err() {
             return false;
         }
@@ -92,7 +94,7 @@ impl Producer<'_> {
         }
 
         self.uncounted.add(session, sent.client, bytes);
-        self.batch.sent.add(gateway.traffic(), Kind::Queue, sent.channel, sent.client, bytes);
+        self.batch.sent.add(gateway.traffic(), Kind::Queue, sent.channel, sender, bytes);
         let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| stored.encode(None, out));
         self.accept(id, operation, Kind::Queue, plan.expiration);
         true

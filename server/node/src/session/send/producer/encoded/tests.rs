@@ -178,7 +178,6 @@ async fn an_encoded_message_has_the_effects_of_a_decoded_one() {
     assert!(shortcuts > 2000, "only {shortcuts} messages took the shortcut");
     for error in [
         Error::AccessDenied,
-        Error::AnotherClient("c".to_owned()),
         Error::ViewOnly,
         Error::EmptyClientId,
         Error::QueueName,

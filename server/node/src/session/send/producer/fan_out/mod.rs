@@ -197,6 +197,7 @@ impl Sender<'_> {
             operations.insert(0, Operation::AllOrNone { count }.to_bytes());
         }
 
+        self.session.set_sender(&mut original.message.client);
         let event =
             if channels.is_empty() { Message::default() } else { Message { id: id.to_owned(), ..original.message } };
         Ok(Accepted { operations, copies, events: Events { event, channels }, memory })
@@ -223,7 +224,7 @@ impl Sender<'_> {
     /// Checks a copy that is not stored, and returns its channel.
     fn accept_event(self, event: Message) -> Result<String, Error> {
         self.session.events().check_event(&event, Kind::Events)?;
-        let record = EventRecord::from(event);
+        let record = self.session.events().event_record(event);
         if !self.session.events().is_deliverable(record.encoded_len()) {
             self.session.events().log_rejected_event(Kind::Events, &record, &Error::MessageTooLarge);
             self.session.count_rejected(Kind::Events, Side::Send);
