@@ -5,13 +5,14 @@ use base64::engine::general_purpose::STANDARD;
 use kafka_protocol::messages::*;
 use kubemq_tests::Server;
 use ring::{digest, hmac, pbkdf2};
+use serde_json::{Value, json};
 
 use super::connection::{Connection, text};
 use super::error_codes::*;
 use super::raw::batch_of;
 use super::security::{logged_in, plain, token, with_policy};
 use super::{address, with_kafka};
-use crate::security::users::{PASSWORD, put_orders, with_users};
+use crate::security::users::{ADMIN, PASSWORD, api_as, put_orders, with_users};
 
 const SHA_256: &str = "SCRAM-SHA-256";
 const SHA_512: &str = "SCRAM-SHA-512";
@@ -128,6 +129,29 @@ async fn scram_treats_unknown_names_and_outdated_passwords_like_wrong_ones() {
 
     let mut unfinished = start("orders").await;
     assert_eq!(unfinished.kafka.try_call(12, &MetadataRequest::default()).await, None);
+}
+
+#[tokio::test]
+async fn scram_accepts_both_passwords_during_a_rotation() {
+    let server = Server::start_with(with_kafka(with_users(), &[])).await;
+    let admin = api_as(&server, ADMIN);
+    let user = put_orders(&server, PASSWORD).await;
+    let log_in = async |mechanism, password: &str| {
+        Scram::start(&server, mechanism, "orders", false).await.finish(password).await
+    };
+
+    let rotation = json!({"spec": user["spec"], "password": "another-password", "keepPrevious": true});
+    admin.ok("PUT", "/users/orders", &rotation).await;
+    let mut outdated = log_in(SHA_512, PASSWORD).await.unwrap();
+    let mut current = log_in(SHA_256, "another-password").await.unwrap();
+    let listed = admin.get("/clients").await;
+    assert_eq!(listed["items"].as_array().unwrap().len(), 1, "an idle connection is listed for its password");
+    assert_eq!(listed["items"][0]["usesPreviousPassword"], true);
+
+    admin.ok("DELETE", "/users/orders/previous-password", &Value::Null).await;
+    outdated.assert_closed().await;
+    current.create("shop.a", 1).await;
+    assert!(log_in(SHA_256, PASSWORD).await.is_err());
 }
 
 #[tokio::test]

@@ -100,7 +100,7 @@ async fn a_one_off_id_gives_neither_a_permission_nor_the_offset_of_another_clien
 
     let denied = printed(&run(&server, "other", "es receive sales --start-first -m 1").await, 1);
     assert!(denied.contains("access denied"), "{denied}");
-    printed(&run(&server, "auth0|17", "es receive sales --start-first -m 1 --client-id billing").await, 1);
+    printed(&run(&server, "other", "es receive sales --start-first -m 1 --client-id billing").await, 1);
 }
 
 #[tokio::test]

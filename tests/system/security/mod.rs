@@ -13,6 +13,7 @@ mod malformed_input;
 mod manual;
 mod peer_certificates;
 mod policy;
+mod replicas;
 mod reporting;
 mod revocation;
 mod secret_rotation;

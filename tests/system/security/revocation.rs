@@ -1,10 +1,13 @@
 //! Guarantee: a client that is revoked or disconnected loses its connections on every node, and its messages return.
+//! The loss of a right ends only what needed it.
 
 use kubemq_proto::downstream::UNCOUNTED_CLOSE;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
-use kubemq_proto::kubemq::{Event, QueueMessage, QueuesDownstreamRequest};
+use kubemq_proto::kubemq::{Event, QueueMessage, QueuesDownstreamRequest, QueuesDownstreamRequestType};
 use kubemq_tests::api::Api;
-use kubemq_tests::client::{CLIENT_ID, Downstream, Duplex, message, receive_counts, receive_request, sequences};
+use kubemq_tests::client::{
+    CLIENT_ID, Downstream, Duplex, message, receive_counts, receive_request, sequences, settle,
+};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::subscribe;
 use kubemq_tests::rest::{Rest, RestWebSocket};
@@ -109,7 +112,6 @@ async fn every_revocation_returns_the_messages_from_every_node() {
 
     for (queue, method, path, body) in [
         ("disconnect", "POST", "/clients/disconnect", disconnect.clone()),
-        ("grant", "PUT", USER_PATH, user("queues", "other", &["read"], PASSWORD)),
         ("password", "PUT", USER_PATH, user("queues", ">", &["read", "send"], "another-password")),
         ("deletion", "DELETE", USER_PATH, Value::Null),
     ] {
@@ -140,6 +142,77 @@ async fn every_revocation_returns_the_messages_from_every_node() {
     cluster.nodes[2].kill();
     let response = admin.ok("POST", "/clients/disconnect", &disconnect).await;
     assert_eq!(response["unreachableNodes"].as_array().unwrap().len(), 1);
+}
+
+#[tokio::test]
+async fn the_loss_of_a_grant_returns_only_the_messages_of_its_queues() {
+    let (cluster, admin) = start_with_users().await;
+    let nodes = &cluster.nodes;
+    admin.ok("PUT", USER_PATH, &user("queues", ">", &["read", "send"], PASSWORD)).await;
+    fill_as_admin(&nodes[0], "kept", 3).await;
+    fill_as_admin(&nodes[0], "lost", 3).await;
+
+    let (mut stream, kept) = hold(&nodes[0], "kept", false).await;
+    let lost = stream.hold("lost", 1).await.0;
+    let _uncounted = hold(&nodes[1], "lost", true).await;
+    let mut kept_socket = hold_over_rest(&nodes[2], "kept").await;
+    let mut lost_socket = hold_over_rest(&nodes[2], "lost").await;
+
+    admin.ok("PUT", USER_PATH, &user("queues", "kept", &["read"], PASSWORD)).await;
+    let returned = take_as_admin(&nodes[0], "lost", 3).await;
+    assert_eq!(receive_counts(&returned), [1, 1, 1]);
+    assert_eq!(sequences(&returned).into_iter().max(), Some(3), "none has moved to the tail");
+    assert!(lost_socket.next().await["Error"].as_str().unwrap().contains("access denied"));
+
+    // An error in response to this ack would make some SDKs close the stream.
+    stream.send(settle(QueuesDownstreamRequestType::AckAll, &lost)).await;
+    assert_eq!(stream.active_offsets(&kept).await, [1]);
+    assert!(stream.get(get("lost", 1, 0)).await.error.contains("access denied"));
+    kept_socket.send(json!({"ClientID": CLIENT_ID, "StreamRequestTypeData": 2, "RefSequence": 2})).await;
+    assert_ne!(kept_socket.next().await["IsError"], true);
+    assert_eq!(sequences(&take_as_admin(&nodes[0], "kept", 1).await), [3]);
+}
+
+#[tokio::test]
+async fn retiring_a_password_ends_only_the_connections_that_the_list_shows_with_it() {
+    let (cluster, admin) = start_with_users().await;
+    let nodes = &cluster.nodes;
+    let renewed = "C:another-password";
+    admin.ok("PUT", USER_PATH, &user("queues", ">", &["read", "send"], PASSWORD)).await;
+    fill_as_admin(&nodes[0], "jobs", 3).await;
+    let named = |client_id: &str| QueuesDownstreamRequest { client_id: client_id.to_owned(), ..get("jobs", 1, 50_000) };
+
+    let mut late = Client::connect(&nodes[1].grpc()).await;
+    let (mut outdated, outdated_transaction) = hold_with(&mut late, USER, named("late")).await;
+    let mut switched = Client::connect(&nodes[2].grpc()).await;
+    switched.api.send_queue_message(with_token(USER, message("other", "x"))).await.unwrap();
+
+    let mut rotation = user("queues", ">", &["read", "send"], "another-password");
+    rotation["keepPrevious"] = json!(true);
+    assert_eq!(admin.ok("PUT", USER_PATH, &rotation).await["hasPreviousPassword"], true);
+    let (mut current, transaction) = hold_with(&mut switched, renewed, named("switched")).await;
+    // A later call with the new password does not save a stream.
+    late.api.send_queue_message(with_token(renewed, message("other", "x"))).await.unwrap();
+    assert_eq!(outdated.active_offsets(&outdated_transaction).await, [1]);
+
+    let uses_previous = |page: &Value, name: &str| {
+        page["items"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .find(|it| it["clientId"] == name)
+            .map(|it| it["usesPreviousPassword"] == true)
+    };
+    let is_listed = |page: &Value| {
+        uses_previous(page, "late (C)") == Some(true) && uses_previous(page, "switched (C)") == Some(false)
+    };
+    admin.get_when("/clients", is_listed).await;
+
+    admin.ok("DELETE", "/users/C/previous-password", &Value::Null).await;
+    assert_breaks(&mut outdated).await;
+    let returned = take_as_admin(&nodes[0], "jobs", 2).await;
+    assert!(receive_counts(&returned) == [1, 1] && sequences(&returned).contains(&1), "{returned:?}");
+    assert_eq!(current.active_offsets(&transaction).await, [2]);
 }
 
 #[tokio::test]
@@ -195,13 +268,13 @@ async fn a_new_policy_takes_back_the_messages_that_a_client_may_no_longer_read()
 
     let (mut kept, kept_transaction) = hold(&server, "timed.kept", true).await;
     let _exempt = hold(&server, "timed.lost", true).await;
-    let (mut lost, _) = hold(&server, "lost", false).await;
+    let (mut lost, lost_transaction) = hold(&server, "lost", false).await;
     allow("timed.kept");
 
     assert_eq!(take_as_admin(&server, "timed.lost", 1).await.len(), 1);
     assert_eq!(kept.active_offsets(&kept_transaction).await, [1]);
-    assert_breaks(&mut lost).await;
     assert_eq!(receive_counts(&take_as_admin(&server, "lost", 1).await), [1]);
+    assert!(lost.active_offsets(&lost_transaction).await.is_empty());
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use tonic::{Code, Status};
 
 use crate::settings::options;
 
-const ADMIN: &str = "admin:the-admins-password";
+pub(crate) const ADMIN: &str = "admin:the-admins-password";
 pub(crate) const PASSWORD: &str = "a:password,with=signs";
 const ORDERS: &str = "orders:a:password,with=signs";
 
@@ -30,7 +30,7 @@ pub(crate) fn with_users() -> Options {
     ])
 }
 
-fn api_as(server: &Server, token: &str) -> Api {
+pub(crate) fn api_as(server: &Server, token: &str) -> Api {
     Api::of(server).with_header("Authorization", token)
 }
 
@@ -97,6 +97,137 @@ async fn users_are_managed_with_the_command_line() {
 
     run("users delete orders", 0).await;
     assert_rejected(&server, ORDERS).await;
+}
+
+#[tokio::test]
+async fn a_group_gives_its_grants_to_its_users() {
+    let server = Server::start_with(with_users()).await;
+    let run = async |command: &str, code: i32| printed(&run_as_admin(&server, command).await, code);
+    let may_send = async |queue: &str| send(&server, ORDERS, queue).await.unwrap();
+    run(&format!("users create orders --group shop --password {PASSWORD}"), 0).await;
+
+    run("users grant group:shop queues shop.> send", 0).await;
+    run("users grant group:billing queues billing.> send", 0).await;
+    assert!(may_send("shop.a").await && !may_send("billing.a").await);
+    assert!(run("users revoke orders queues shop.>", 1).await.contains("no such grant of its own"));
+
+    run("users join orders billing", 0).await;
+    run("users leave orders shop", 0).await;
+    assert!(!may_send("shop.a").await && may_send("billing.a").await);
+
+    run("users revoke group:billing queues billing.>", 0).await;
+    assert!(!may_send("billing.a").await);
+    let groups = run("users groups", 0).await;
+    assert!(groups.contains("shop.>") && !groups.contains("billing"), "{groups}");
+
+    let admin = api_as(&server, ADMIN);
+    assert_eq!(admin.get("/audit?search=group.delete").await["items"][0]["target"], "user-groups/billing");
+    assert_eq!(admin.get("/users?search=BILL").await["items"][0]["name"], "orders");
+    assert_eq!(admin.get("/user-groups?search=billing").await["items"], json!([]));
+    assert_eq!(admin.problem("PUT", "/user-groups/group:a", &json!({"spec": {}})).await, (422, "name".to_owned()));
+}
+
+#[tokio::test]
+async fn a_user_has_at_most_two_passwords_and_a_plain_change_ends_both() {
+    let server = Server::start_with(with_users()).await;
+    let run = async |command: &str, code: i32| printed(&run_as_admin(&server, command).await, code);
+    let second = "orders:second-password";
+    put_orders(&server, PASSWORD).await;
+    assert!(run("users retire-password orders", 1).await.contains("only one password"));
+
+    run("users rotate-password orders --password second-password", 0).await;
+    assert!(run("users rotate-password orders", 1).await.contains("retire the previous one"));
+    run("users grant orders queues other read", 0).await;
+    for token in [ORDERS, second] {
+        assert!(send(&server, token, "shop.a").await.unwrap());
+    }
+    server.wait_for_log("still uses the previous password").await;
+
+    // Going back makes the second password the previous one.
+    run(&format!("users rotate-password orders --password {PASSWORD}"), 0).await;
+    run("users retire-password orders", 0).await;
+    assert!(send(&server, ORDERS, "shop.a").await.unwrap());
+    assert_rejected(&server, second).await;
+
+    run("users rotate-password orders --password second-password", 0).await;
+    run("users password orders", 0).await;
+    for token in [ORDERS, second] {
+        assert_rejected(&server, token).await;
+    }
+    assert!(!api_as(&server, ADMIN).get("/audit").await.to_string().contains("storedKey"));
+}
+
+#[tokio::test]
+async fn the_last_admin_cannot_remove_itself() {
+    let mut server = Server::start_with(with_users()).await;
+    let in_group = |group: &str| json!({"spec": {"groups": [group]}, "password": PASSWORD});
+    api_as(&server, ADMIN).ok("PUT", "/users/orders", &in_group("ops")).await;
+    server.stop().await;
+    server.options().environment.remove("AUTHENTICATION_ADMIN_PASSWORD").unwrap();
+    server.restart().await;
+
+    let admin = api_as(&server, ORDERS);
+    assert_eq!(admin.problem("DELETE", "/users/orders", &Value::Null).await.0, 409);
+    assert_eq!(admin.problem("PUT", "/users/orders", &in_group("shop")).await.0, 409);
+
+    admin.ok("PUT", "/users/successor", &in_group("ops")).await;
+    admin.ok("DELETE", "/users/orders", &Value::Null).await;
+}
+
+#[tokio::test]
+async fn a_node_without_a_leader_decides_nothing_from_its_copy_of_the_users() {
+    let mut options = Options { errors_expected: true, ..with_users() };
+    options.arguments.extend(["--set", "metrics.open=false"].map(str::to_owned));
+    let mut cluster = Cluster::start_with(&options).await;
+    put_orders(&cluster.nodes[0], PASSWORD).await;
+    assert!(send(&cluster.nodes[0], ORDERS, "shop.a").await.unwrap());
+    let scrape = async |server: &Server| {
+        let response = Rest::new(server.http()).call("GET", "/metrics", &[("Authorization", ORDERS)], "").await;
+        assert_eq!(response.status, 200);
+        response.text
+    };
+    assert!(scrape(&cluster.nodes[0]).await.contains("shop.a"));
+
+    cluster.nodes[1].kill();
+    cluster.nodes[2].kill();
+    let alone = &cluster.nodes[0];
+    let status_of = async |token: &str| api_as(alone, token).call("GET", "/session", &Value::Null).await.status;
+    wait_until("a rejected login", WAIT_TIMEOUT, async || (status_of(ORDERS).await == 503).then_some(())).await;
+
+    assert_eq!(status_of("orders:a-newer-password").await, 503);
+    assert_eq!(status_of(ADMIN).await, 200);
+    let metrics = scrape(alone).await;
+    assert!(metrics.contains("kubemq_ready") && !metrics.contains("shop.a"), "{metrics}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs to mount a file system: tests/run all"]
+async fn a_deleted_admin_cannot_act_through_a_node_with_a_full_disk() {
+    let disk = SmallDisk::new(48 << 20).unwrap();
+    let cluster = Cluster::start_each(|node: usize| {
+        let mut options = Options { errors_expected: true, ..with_users() };
+        options.data = (node == 2).then(|| disk.path().join("data"));
+        options.arguments.extend(["--set", "store.segmentSize=2MiB"].map(str::to_owned));
+        options
+    })
+    .await;
+    let [healthy, _, full] = &cluster.nodes[..] else { unreachable!() };
+    let admin = api_as(healthy, ADMIN);
+    admin.ok("PUT", "/users/orders", &json!({"spec": {"groups": ["ops"]}, "password": PASSWORD})).await;
+    api_as(full, ORDERS).get_when("/session", |session| session["admin"] == true).await;
+
+    disk.leave_free(0).unwrap();
+    wait_until("the full node to go out of service", WAIT_TIMEOUT, async || {
+        admin.call("POST", "/channels/queues/filler/messages", &json!({"body": "x".repeat(500_000)})).await;
+        full.log().contains("this node is out of service").then_some(())
+    })
+    .await;
+    admin.ok("DELETE", "/users/orders", &Value::Null).await;
+
+    let headers = [("Authorization", ORDERS), ("Content-Type", "application/json")];
+    for (method, path) in [("GET", "/api/v1/channels"), ("POST", "/cluster/snapshot")] {
+        assert_eq!(Rest::new(full.http()).call(method, path, &headers, "{}").await.status, 503, "{path}");
+    }
 }
 
 #[tokio::test]
