@@ -114,9 +114,22 @@ export const api = {
   controlSchedule: (name: string, action: "pause" | "resume") => post(`${schedulePath(name)}/${action}`),
   fireSchedule: (name: string) => post<T.SentMessage>(`${schedulePath(name)}/fire`),
 
-  users: () => list<T.User>("users"),
+  users: (search: string) => list<T.User>("users", { search }),
   saveUser: (name: string, user: T.NewUser, revision?: number | null) => ({
     ...put<T.User>(`users/${encode(name)}`, user),
+    headers: precondition(revision),
+  }),
+  retirePassword: ({ name, revision }: T.User) => ({
+    ...remove(`users/${encode(name)}/previous-password`),
+    headers: precondition(revision),
+  }),
+  userGroups: (search: string) => list<T.UserGroup>("user-groups", { search }),
+  saveUserGroup: ({ name, spec, revision }: T.UserGroup) => ({
+    ...put<T.UserGroup>(`user-groups/${encode(name)}`, { spec }),
+    headers: precondition(revision),
+  }),
+  deleteUserGroup: ({ name, revision }: T.UserGroup) => ({
+    ...remove(`user-groups/${encode(name)}`),
     headers: precondition(revision),
   }),
   deleteUser: ({ name, revision }: T.User) => ({ ...remove(`users/${encode(name)}`), headers: precondition(revision) }),
@@ -138,6 +151,7 @@ export const api = {
   backupRequest: (number: number) => get<T.BackupRequest>(`backups/requests/${number}`),
 
   clients: (search: string) => list<T.Client>("clients", { search }),
+  clientsWithPreviousPassword: (user: string) => list<T.Client>("clients", { previousPasswordOf: user }),
   disconnectClient: (clientId: string) => post<T.ClientDisconnected>("clients/disconnect", { clientId }),
   audit: (search: string) => list<T.AuditRecord>("audit", { search }),
   config: () => get<T.Page<T.Setting>>("config"),

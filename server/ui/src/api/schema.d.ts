@@ -1071,6 +1071,42 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/user-groups": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the user groups that have been given grants, by name. */
+        get: operations["list_user_groups"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/user-groups/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns the grants of a user group. */
+        get: operations["get_user_group"];
+        /** Sets the grants of a user group. The loss of a right ends only the calls that need it. */
+        put: operations["put_user_group"];
+        post?: never;
+        /** Deletes the grants of a user group. Its users stay members, for quotas, the policy and `api.admins`. */
+        delete: operations["delete_user_group"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/users": {
         parameters: {
             query?: never;
@@ -1097,11 +1133,31 @@ export interface paths {
         };
         /** Returns a user, without its password. */
         get: operations["get_user"];
-        /** Creates or replaces a user. A new password, or the loss of a right or group, ends its connections on every node. */
+        /**
+         * Creates or replaces a user. The loss of a right ends only the calls that need it. A new password ends the connections
+         *     of the old one on every node, unless `keepPrevious` is set.
+         */
         put: operations["put_user"];
         post?: never;
         /** Deletes a user, and ends its connections on every node. */
         delete: operations["delete_user"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/users/{name}/previous-password": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Retires a user's previous password, and ends the connections that still use it. The others stay. */
+        delete: operations["retire_previous_password"];
         options?: never;
         head?: never;
         patch?: never;
@@ -1668,15 +1724,19 @@ export interface components {
             address: string;
             /** @description The channels that it has used on this connection. */
             channels: components["schemas"]["ClientChannel"][];
-            /** @description The client id. */
+            /** @description The client id. If the client has authenticated under another name, that follows in parentheses. */
             clientId: string;
             /**
              * Format: int64
              * @description The queue messages that it has received and not settled.
              */
             inFlight: number;
+            /** @description The name that its rights and quotas go by: the authenticated one, or else the client id. */
+            name?: string;
             /** @description The name of the node that it is connected to. */
             node: string;
+            /** @description Whether the connection uses a user's previous password. Retiring that password closes it. */
+            usesPreviousPassword?: boolean;
         };
         /** @description A client's use of a channel. */
         ClientChannel: {
@@ -1691,7 +1751,7 @@ export interface components {
         };
         /** @description A request to close the connections of a client. */
         ClientDisconnect: {
-            /** @description The client id, or the name of a user. */
+            /** @description The `clientId` of a listed client, or its `name` for all clients of that name. */
             clientId: string;
         };
         /** @description The result of disconnecting a client. */
@@ -2713,15 +2773,19 @@ export interface components {
                 address: string;
                 /** @description The channels that it has used on this connection. */
                 channels: components["schemas"]["ClientChannel"][];
-                /** @description The client id. */
+                /** @description The client id. If the client has authenticated under another name, that follows in parentheses. */
                 clientId: string;
                 /**
                  * Format: int64
                  * @description The queue messages that it has received and not settled.
                  */
                 inFlight: number;
+                /** @description The name that its rights and quotas go by: the authenticated one, or else the client id. */
+                name?: string;
                 /** @description The name of the node that it is connected to. */
                 node: string;
+                /** @description Whether the connection uses a user's previous password. Retiring that password closes it. */
+                usesPreviousPassword?: boolean;
             }[];
             /** @description The names of the nodes that did not respond. Their part is not included. */
             missing: string[];
@@ -3063,7 +3127,9 @@ export interface components {
         Page_User: {
             /** @description The items of this page. */
             items: {
-                /** @description Its name, which is also its client id. */
+                /** @description Whether its previous password is still valid too. */
+                hasPreviousPassword?: boolean;
+                /** @description Its name. */
                 name: string;
                 /** @description When its password was set, in RFC 3339. */
                 passwordChangedAt: string;
@@ -3076,6 +3142,32 @@ export interface components {
                 spec: components["schemas"]["UserSpec"];
                 /** @description What follows from the configuration of the node that responds. */
                 status: components["schemas"]["UserStatus"];
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_UserGroup: {
+            /** @description The items of this page. */
+            items: {
+                /** @description Its name. */
+                name: string;
+                /**
+                 * Format: int64
+                 * @description The value for `If-Match`. Null in the dry run of a new group.
+                 */
+                revision?: number | null;
+                /** @description Its grants. */
+                spec: components["schemas"]["UserGroupSpec"];
             }[];
             /** @description The names of the nodes that did not respond. Their part is not included. */
             missing: string[];
@@ -3596,7 +3688,9 @@ export interface components {
         };
         /** @description A stored user. The user `admin` of the configuration is not one. */
         User: {
-            /** @description Its name, which is also its client id. */
+            /** @description Whether its previous password is still valid too. */
+            hasPreviousPassword?: boolean;
+            /** @description Its name. */
             name: string;
             /** @description When its password was set, in RFC 3339. */
             passwordChangedAt: string;
@@ -3619,8 +3713,32 @@ export interface components {
             /** @description At least one of `read`, `send` and `write`. `write` includes `send`. */
             rights: string[];
         };
+        /** @description The grants of a group. Its members are the users that list it. */
+        UserGroup: {
+            /** @description Its name. */
+            name: string;
+            /**
+             * Format: int64
+             * @description The value for `If-Match`. Null in the dry run of a new group.
+             */
+            revision?: number | null;
+            /** @description Its grants. */
+            spec: components["schemas"]["UserGroupSpec"];
+        };
+        /** @description Sets the grants of a group. */
+        UserGroupInput: {
+            /** @description Replaces all its grants. */
+            spec: components["schemas"]["UserGroupSpec"];
+        };
+        /** @description What the members of a group may do. */
+        UserGroupSpec: {
+            /** @description Their rights, in addition to their own. */
+            grants?: components["schemas"]["UserGrant"][];
+        };
         /** @description Creates or replaces a user. */
         UserInput: {
+            /** @description Whether the password that a new one replaces stays valid until it is retired. By default it ends at once. */
+            keepPrevious?: boolean;
             /** @description 12 to 256 printable ASCII characters without spaces. A new user needs one; an existing one keeps its own by default. */
             password?: string | null;
             /** @description Replaces all its groups and grants. */
@@ -3628,9 +3746,9 @@ export interface components {
         };
         /** @description What a user may do. */
         UserSpec: {
-            /** @description Its rights, in addition to those that the policy gives its name or groups. */
+            /** @description Its rights, in addition to those of its groups and those that the policy gives it. */
             grants?: components["schemas"]["UserGrant"][];
-            /** @description Its groups, for the policy, quotas and `api.admins`. */
+            /** @description Its groups, for their grants, the policy, quotas and `api.admins`. */
             groups?: string[];
         };
         /** @description What a node's configuration says about a user. */
@@ -5243,6 +5361,8 @@ export interface operations {
             query?: {
                 /** @description Only clients whose id, address or channels contain this text, ignoring case. */
                 search?: string;
+                /** @description Only clients that use the previous password of this user. */
+                previousPasswordOf?: string;
                 /** @description The max number of items: 100 by default, at most 1000. */
                 limit?: number;
                 /** @description The `next` of the previous page. */
@@ -6532,9 +6652,188 @@ export interface operations {
             };
         };
     };
+    list_user_groups: {
+        parameters: {
+            query?: {
+                /** @description Only those whose name, groups or patterns contain this text, ignoring case. */
+                search?: string;
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_UserGroup"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_user_group: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The group's name, as its users list it. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    /** @description The revision. */
+                    ETag?: string;
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UserGroup"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    put_user_group: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the group must have, or `*` for any. */
+                "If-Match"?: string | null;
+                /** @description `*` if the group must not exist yet. */
+                "If-None-Match"?: string | null;
+            };
+            path: {
+                /** @description The group's name, as its users list it. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "spec": {
+                 *         "grants": [
+                 *           {
+                 *             "kind": "queues",
+                 *             "pattern": "shop.>",
+                 *             "rights": [
+                 *               "read",
+                 *               "send"
+                 *             ]
+                 *           }
+                 *         ]
+                 *       }
+                 *     }
+                 */
+                "application/json": components["schemas"]["UserGroupInput"];
+            };
+        };
+        responses: {
+            /** @description It was replaced, was unchanged, or passed the dry run. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UserGroup"];
+                };
+            };
+            /** @description It was created. */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UserGroup"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_user_group: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: {
+                /** @description The revision that the group must have. */
+                "If-Match"?: string | null;
+            };
+            path: {
+                /** @description The group's name, as its users list it. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The group as it was. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["UserGroup"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     list_users: {
         parameters: {
             query?: {
+                /** @description Only those whose name, groups or patterns contain this text, ignoring case. */
+                search?: string;
                 /** @description The max number of items: 100 by default, at most 1000. */
                 limit?: number;
                 /** @description The `next` of the previous page. */
@@ -6692,6 +6991,41 @@ export interface operations {
         requestBody?: never;
         responses: {
             /** @description The user as it was. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["User"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    retire_previous_password: {
+        parameters: {
+            query?: never;
+            header?: {
+                /** @description The revision that the user must have. */
+                "If-Match"?: string | null;
+            };
+            path: {
+                /** @description The user's name: ASCII letters, digits and `-_.@`, starting with a letter or digit. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
             200: {
                 headers: {
                     [name: string]: unknown;

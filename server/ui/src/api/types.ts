@@ -61,6 +61,7 @@ export type TransformMessage = Schemas["TransformMessage"];
 export type TransformResult = Schemas["TransformResult"];
 export type Topic = Schemas["Topic"];
 export type User = Schemas["User"];
+export type UserGroup = Schemas["UserGroup"];
 export type UserGrant = Schemas["UserGrant"];
 
 /** OpenAPI has no generics, so this is derived from one instance. */

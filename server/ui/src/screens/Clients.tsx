@@ -9,7 +9,7 @@ import { SearchBox } from "../components/Fields";
 import { Screen } from "../components/Screen";
 import { Empty, Loaded } from "../components/States";
 import { PagedTable } from "../components/Table";
-import { Figure, None } from "../components/Text";
+import { Badge, Figure, None } from "../components/Text";
 import { toast } from "../components/Toast";
 import { useDebounced } from "../lib/debounce";
 import { count, plural } from "../lib/format";
@@ -89,9 +89,9 @@ export function ClientsScreen() {
               {
                 title: "Client",
                 type: "name",
-                cell: ({ clientId, address }) => (
+                cell: ({ clientId, address, usesPreviousPassword }) => (
                   <>
-                    <bdi>{clientId}</bdi>
+                    <bdi>{clientId}</bdi> {usesPreviousPassword && <Badge tone="warning">previous password</Badge>}
                     <small>{address || "Inside the broker"}</small>
                   </>
                 ),

@@ -87,6 +87,31 @@ describe("teams", () => {
     await see(own, "Your password is no longer accepted");
   });
 
+  test("a group gets grants, and a password is rotated and retired", async (t) => {
+    await node.api("PUT", "users/replica", { spec: { groups: ["store"] }, password: PASSWORD });
+    const page = await open(t, `${node.url}#/users?search=store`);
+    await signIn(page, "admin");
+
+    await button(page, "New group").click();
+    await field(page, "Name").fill("store");
+    await button(page, "Add a grant").click();
+    await field(page, "Pattern").fill("store.>");
+    await submit(page, "Save");
+    await see(rows(page, "Grants of groups"), "store.>");
+
+    await button(page, "Password of replica").click();
+    await field(page, "The old one").selectOption("keep");
+    await inspectBothSizes(page, "rotate-password");
+    await submit(page, "Save");
+    await see(rows(page, "Users"), "two passwords");
+    await inspectBothSizes(page, "user-groups");
+
+    await button(page, "Retire the previous password of replica").click();
+    await see(page, "No connected client uses it.");
+    await submit(page, "Retire");
+    assert.equal((await node.api("GET", "users/replica")).hasPreviousPassword, false);
+  });
+
   test("an admin stays signed in after changing their own password", async (t) => {
     await node.api("PUT", "users/operator", { spec: { groups: ["operators"] }, password: PASSWORD });
     const page = await open(t, `${node.url}#/users`);

@@ -1,11 +1,14 @@
 import { useState } from "preact/hooks";
 import { send } from "../../api/client";
+import { usePages } from "../../api/resource";
 import { api } from "../../api/routes";
 import type { User } from "../../api/types";
 import { currentToken, setToken } from "../../auth/token";
 import { CopyButton } from "../../components/Code";
 import { FormDialog } from "../../components/Dialog";
-import { Field } from "../../components/Fields";
+import { Field, Select } from "../../components/Fields";
+import { Loaded } from "../../components/States";
+import { PagedTable } from "../../components/Table";
 import { toast } from "../../components/Toast";
 
 /** 128 random bits in hex, which needs no quoting in a shell, a URL or a client's configuration. */
@@ -28,12 +31,19 @@ export function PasswordField({ value, onInput }: { value: string; onInput: (val
   );
 }
 
+const OLD_PASSWORD: [choice: "end" | "keep", title: string][] = [
+  ["end", "Stops working at once"],
+  ["keep", "Works until it is retired"],
+];
+
 export function PasswordDialog({ user, onClose }: { user: User; onClose: () => void }) {
   const [password, setPassword] = useState(randomPassword);
+  const [old, setOld] = useState<"end" | "keep">("end");
+  const keepPrevious = old === "keep";
 
   async function save() {
     const isOwn = currentToken()?.startsWith(`${user.name}:`);
-    await send(api.saveUser(user.name, { spec: user.spec, password }, user.revision));
+    await send(api.saveUser(user.name, { spec: user.spec, password, keepPrevious }, user.revision));
 
     if (isOwn) setToken(`${user.name}:${password}`);
     toast(`Changed the password of ${user.name}.`);
@@ -41,8 +51,51 @@ export function PasswordDialog({ user, onClose }: { user: User; onClose: () => v
 
   return (
     <FormDialog title={`New password for ${user.name}`} submitLabel="Save" onSubmit={save} onClose={onClose}>
-      <p>The old password stops working at once, and the user's connections end on every node.</p>
       <PasswordField value={password} onInput={setPassword} />
+      {user.hasPreviousPassword ? (
+        <p>Both of its passwords stop working. To keep the current one, first retire the previous one.</p>
+      ) : (
+        <Select label="The old one" value={old} options={OLD_PASSWORD} onChange={setOld} />
+      )}
+      <p>
+        {keepPrevious
+          ? "No connection ends. The list of clients shows which still use the old password."
+          : "The user's connections end on every node."}
+      </p>
+    </FormDialog>
+  );
+}
+
+export function RetireDialog({ user, onClose }: { user: User; onClose: () => void }) {
+  const clients = usePages(api.clientsWithPreviousPassword(user.name));
+
+  async function retire() {
+    await send(api.retirePassword(user));
+    toast(`Retired the previous password of ${user.name}.`);
+  }
+
+  return (
+    <FormDialog
+      title={`Retire the previous password of ${user.name}`}
+      submitLabel="Retire"
+      onSubmit={retire}
+      onClose={onClose}
+    >
+      <p>It stops working, and the connections that still use it end.</p>
+      <Loaded resource={clients}>
+        {() => (
+          <PagedTable
+            label="Clients with the previous password"
+            pages={clients}
+            rowKey={(_client, index) => index}
+            empty={<p>No connected client uses it.</p>}
+            columns={[
+              { title: "Client", type: "name", cell: ({ clientId }) => <bdi>{clientId}</bdi> },
+              { title: "Address", cell: ({ address }) => address },
+            ]}
+          />
+        )}
+      </Loaded>
     </FormDialog>
   );
 }

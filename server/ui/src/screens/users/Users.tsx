@@ -6,27 +6,28 @@ import type { User } from "../../api/types";
 import { useSession } from "../../auth/session";
 import { Button } from "../../components/Button";
 import { FormDialog } from "../../components/Dialog";
+import { SearchBox } from "../../components/Fields";
 import { Screen } from "../../components/Screen";
 import { Empty, Loaded, Notice } from "../../components/States";
 import { type Column, PagedTable } from "../../components/Table";
 import { Age, Badge, None } from "../../components/Text";
 import { toast } from "../../components/Toast";
-import { count } from "../../lib/format";
-import { KINDS } from "../../lib/kinds";
-import { PasswordDialog } from "./Password";
+import { useDebounced } from "../../lib/debounce";
+import { setParameters, useRoute } from "../../lib/router";
+import { Grants } from "./Grants";
+import { PasswordDialog, RetireDialog } from "./Password";
 import { UserDialog } from "./UserDialog";
+import { UserGroups } from "./UserGroups";
 
-const MAX_GRANTS_SHOWN = 5;
-
-type Choice = { action: "edit"; user?: User } | { action: "password" | "delete"; user: User };
+type Choice = { action: "edit"; user?: User } | { action: "password" | "retire" | "delete"; user: User };
 
 const COLUMNS: Column<User>[] = [
   {
     title: "Name",
     type: "name",
-    cell: ({ name, status }) => (
+    cell: ({ name, status, hasPreviousPassword }) => (
       <>
-        {name} {status.admin && <Badge>admin</Badge>}
+        {name} {status.admin && <Badge>admin</Badge>} {hasPreviousPassword && <Badge tone="info">two passwords</Badge>}
       </>
     ),
   },
@@ -36,7 +37,9 @@ const COLUMNS: Column<User>[] = [
 ];
 
 export function UsersScreen() {
-  const pages = usePages(api.users());
+  const typed = useRoute().query.get("search") ?? "";
+  const search = useDebounced(typed.trim());
+  const pages = usePages(api.users(search));
   const { admin, login } = useSession();
   const [choice, setChoice] = useState<Choice>();
   const close = () => setChoice(undefined);
@@ -54,6 +57,14 @@ export function UsersScreen() {
       <Button label={`Password of ${user.name}`} onClick={() => setChoice({ action: "password", user })}>
         Password
       </Button>
+      {user.hasPreviousPassword && (
+        <Button
+          label={`Retire the previous password of ${user.name}`}
+          onClick={() => setChoice({ action: "retire", user })}
+        >
+          Retire
+        </Button>
+      )}
       <Button label={`Delete ${user.name}`} onClick={() => setChoice({ action: "delete", user })}>
         Delete
       </Button>
@@ -67,6 +78,13 @@ export function UsersScreen() {
           Users cannot sign in until you turn on <code>authentication.users</code>.
         </Notice>
       )}
+      <div class="toolbar">
+        <SearchBox
+          label="Search by name, group or pattern"
+          value={typed}
+          onInput={(value) => setParameters({ search: value })}
+        />
+      </div>
       <Loaded resource={pages}>
         {() => (
           <PagedTable
@@ -74,7 +92,7 @@ export function UsersScreen() {
             pages={pages}
             rowKey={(user) => user.name}
             empty={
-              <Empty icon="users" title="No users">
+              <Empty icon="users" title={search ? "No user matches" : "No users"}>
                 Create one for each service or person. The user <code>admin</code> is set in the configuration.
               </Empty>
             }
@@ -82,25 +100,12 @@ export function UsersScreen() {
           />
         )}
       </Loaded>
+      {admin && <UserGroups search={search} />}
+      {choice?.action === "retire" && <RetireDialog user={choice.user} onClose={close} />}
       {choice?.action === "edit" && <UserDialog user={choice.user} onClose={close} />}
       {choice?.action === "password" && <PasswordDialog user={choice.user} onClose={close} />}
       {choice?.action === "delete" && <DeleteDialog user={choice.user} onClose={close} />}
     </Screen>
-  );
-}
-
-function Grants({ grants = [] }: Pick<User["spec"], "grants">) {
-  if (grants.length === 0) return <None />;
-
-  return (
-    <>
-      {grants.slice(0, MAX_GRANTS_SHOWN).map(({ kind, pattern, rights }, index) => (
-        <div key={index}>
-          <span class="muted">{KINDS[kind].many}</span> <code>{pattern}</code> {rights.join(", ")}
-        </div>
-      ))}
-      {grants.length > MAX_GRANTS_SHOWN && <div class="muted">and {count(grants.length - MAX_GRANTS_SHOWN)} more</div>}
-    </>
   );
 }
 
