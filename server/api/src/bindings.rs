@@ -140,10 +140,17 @@ pub struct BindingChannels {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct BindingTest {
-    /// The request, as for `POST /bindings/request`.
+    /// The request, as for `POST /bindings/request`: its `data` is decoded if it is valid Base64.
     // It is kept as it was written, because encoding it again could change numbers.
-    #[cfg_attr(feature = "openapi", schema(value_type = Value))]
-    pub payload: Box<RawValue>,
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Value>))]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub payload: Option<Box<RawValue>>,
+    /// Instead of `payload`: the request's data as text, which the target gets unchanged.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub text: Option<String>,
+    /// With `text`: the request's `method` and that operation's fields.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub metadata: BTreeMap<String, String>,
 }
 
 /// One row for each binding on each node.

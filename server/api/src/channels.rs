@@ -77,6 +77,9 @@ pub struct Channel {
     pub consumers: u64,
     /// Whether this is a queue that holds dead letters.
     pub dead_letters: bool,
+    /// How many of the queue's messages are dead letters, including those in flight.
+    #[serde(default)]
+    pub dead_letter_count: u64,
     /// Whether this is a queue whose deliveries are paused.
     #[serde(default)]
     pub paused: bool,
@@ -94,7 +97,7 @@ pub struct Channel {
 pub struct ChannelTotals {
     /// Messages sent.
     pub sent: u64,
-    /// Messages settled, or delivered to subscribers.
+    /// Messages settled, or delivered to subscribers. What Kafka consumers fetch from a node counts until it restarts.
     pub delivered: u64,
     /// Messages that were returned for another delivery.
     pub redelivered: u64,
@@ -117,6 +120,10 @@ pub struct ChannelDetails {
     /// The same figures as in the list.
     #[serde(flatten)]
     pub channel: Channel,
+    /// Identifies a stored channel and what it holds now. An action that is given this reaches nothing else.
+    pub as_of: Option<String>,
+    /// The topic, if the channel is one of its partitions. Such a channel can be neither sent to nor deleted.
+    pub partition_of: Option<String>,
     /// The sequence of the oldest message.
     pub first_sequence: Option<u64>,
     /// The sequence of the newest message.

@@ -20,7 +20,7 @@ pub enum JobAction {
     Deliver,
 }
 
-/// A job to start. It covers the messages that the queue holds at that moment.
+/// A job to start. It covers the messages that the queue holds at that moment, or held at `asOf`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -45,6 +45,10 @@ pub struct NewJob {
     pub limit: Option<u64>,
     /// The max number of messages per second.
     pub rate: Option<u32>,
+    /// The `asOf` of a dry run or of a search. The job leaves the messages that arrived later, and is rejected with 409
+    /// if the queue was deleted or created again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub as_of: Option<String>,
 }
 
 /// What a job would do.
@@ -58,6 +62,11 @@ pub struct JobPreview {
     pub exact: bool,
     /// The number of stored messages in the queue, or of delayed ones if the job takes those.
     pub total: u64,
+    /// How many of the job's `sequences` it would skip, because they are in flight.
+    #[serde(default)]
+    pub in_flight: u64,
+    /// Start the job with this, so that it takes only what was counted.
+    pub as_of: Option<String>,
 }
 
 /// The state of a job.
@@ -105,4 +114,7 @@ pub struct Job {
     pub done: u64,
     /// Matches that were left alone, because they were in flight, have no target, or were about to become due.
     pub skipped: u64,
+    /// Whether the job has not ended, and the caller may cancel it.
+    #[serde(default)]
+    pub can_cancel: bool,
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::ChannelKind;
+use crate::{ChannelKind, MessagePartition};
 
 /// Conditions that a message must all meet, at most 16. A key is `tags.NAME`, `id`, `metadata`, `origin`, `reason` or
 /// `cause`. Its condition is a text, a list of texts, `{"prefix": TEXT}`, `{"exists": BOOLEAN}` or `{"not": CONDITION}`.
@@ -30,6 +30,9 @@ pub struct NewMessage {
     pub body_base64: Option<String>,
     /// When and how often a queue message is delivered.
     pub policy: Option<MessagePolicy>,
+    /// The partitioning hints of a queue message. A schedule has none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition_hints: Option<MessagePartition>,
 }
 
 /// When a queue message is delivered, and how many times.
@@ -58,12 +61,13 @@ pub struct SentMessage {
     pub duplicate: bool,
 }
 
-/// The changes to a dead letter. What is left out stays as it is.
+/// The changes to a queue message. What is left out stays as it is.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct Correction {
-    /// The queue that gets the corrected message. By default it goes where a redrive would return it.
+    /// The queue that gets the corrected message. By default a dead letter goes where a redrive would return it, and
+    /// any other message stays in its queue.
     pub to: Option<String>,
     /// Free text that accompanies the body.
     pub metadata: Option<String>,
@@ -73,9 +77,12 @@ pub struct Correction {
     pub body: Option<String>,
     /// The body in Base64, instead of `body`.
     pub body_base64: Option<String>,
+    /// The `asOf` of the search that found the message. The request fails with 409 if the queue was created again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub as_of: Option<String>,
 }
 
-/// The result of correcting a dead letter.
+/// The result of a correction.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -110,6 +117,12 @@ pub struct Browse {
     pub filter: Filter,
     /// Text that a message must contain in any case: in its id, metadata, body, tags or reason, also if JSON escaped it.
     pub text: Option<String>,
+    /// The whole key of a Kafka record: as text, or in hexadecimal after `0x`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The `asOf` of an earlier response. The request fails with 409 if the channel was created again since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub as_of: Option<String>,
     /// The max number of matches: by default and at most 100, or 1000 for an export. It does not apply to causes.
     pub limit: Option<usize>,
     /// The `next` of the previous response. It replaces `from`.
@@ -151,6 +164,11 @@ pub struct BrowsePage {
     /// The number of events that no page has yet, because they are in or behind an open Kafka transaction.
     #[serde(default)]
     pub withheld: u64,
+    /// The number of delayed messages, which a search of the stored ones leaves out.
+    #[serde(default)]
+    pub delayed: u64,
+    /// Identifies the channel and what it holds now. An action that is given this reaches nothing else.
+    pub as_of: Option<String>,
     /// The `cursor` that continues the search, or null at the end of the channel.
     pub next: Option<String>,
     /// Whether the node had no leader and responded from its own state, which may be outdated.
@@ -269,6 +287,30 @@ pub struct MessageHolder {
     pub since: String,
 }
 
+/// What a Kafka consumer gets with the value of a record. Binary keys and values are in hexadecimal after `0x`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct KafkaRecord {
+    /// The key. An empty one is two quotation marks.
+    pub key: Option<String>,
+    /// The time that its producer gave it, in RFC 3339.
+    pub time: Option<String>,
+    /// The headers, in order.
+    pub headers: Vec<KafkaHeader>,
+}
+
+/// A header of a Kafka record.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct KafkaHeader {
+    /// The name, which may be repeated.
+    pub name: String,
+    /// The value, unless it is null.
+    pub value: Option<String>,
+}
+
 /// A stored message.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -276,6 +318,9 @@ pub struct MessageHolder {
 pub struct Message {
     /// The position in the channel. A delayed message has none yet.
     pub sequence: Option<u64>,
+    /// Names a delayed message in place of a sequence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delayed_id: Option<String>,
     /// The Kafka partition of a stored event. An event that was deleted from its partition may have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partition: Option<u16>,
@@ -318,6 +363,15 @@ pub struct Message {
     pub metadata: String,
     /// Headers.
     pub tags: BTreeMap<String, String>,
+    /// The Kafka record that those tags store, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record: Option<KafkaRecord>,
+    /// The TTL, the receive limit and the dead-letter queue that a queue message was sent with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<MessagePolicy>,
+    /// The partitioning hints of a queue message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition_hints: Option<MessagePartition>,
     /// The body, if it is UTF-8.
     pub body: Option<String>,
     /// The body in Base64, if it is not UTF-8.
@@ -326,4 +380,14 @@ pub struct Message {
     pub size: u64,
     /// Whether the body is cut.
     pub truncated: bool,
+}
+
+/// Ties a request to the channel that the caller saw.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct AsOfQuery {
+    /// The `asOf` of the channel or of a search. The request fails with 409 if the channel was deleted or created again
+    /// since. A purge leaves the messages that arrived later.
+    pub as_of: Option<String>,
 }

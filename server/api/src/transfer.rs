@@ -45,6 +45,9 @@ pub struct ExportedMessage {
     /// The partitioning hints of a queue message.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub partition: Option<MessagePartition>,
+    /// The partition of a record whose topic has several. An import keeps it if its topic has as many.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kafka_partition: Option<RecordPartition>,
     /// Free text that accompanies the body.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub metadata: String,
@@ -72,6 +75,17 @@ pub struct MessagePartition {
     pub key: String,
 }
 
+/// The partition of a Kafka record.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+pub struct RecordPartition {
+    /// Its number, from 0.
+    pub number: u16,
+    /// The number of partitions of the topic.
+    pub of: u16,
+}
+
 /// The next matches of an export. A page may be empty although `next` is set.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -89,6 +103,9 @@ pub struct ExportPage {
     /// transaction.
     #[serde(default)]
     pub withheld: u64,
+    /// The number of delayed messages, which an export of the stored ones leaves out.
+    #[serde(default)]
+    pub delayed: u64,
     /// The `cursor` that continues the export, or null at its end.
     pub next: Option<String>,
     /// Whether the node had no leader and responded from its own state, which may be outdated.
@@ -127,4 +144,65 @@ pub struct RejectedMessage {
     pub index: usize,
     /// Why it was rejected, or that its outcome is unknown.
     pub error: String,
+}
+
+/// Some bytes of a file of JSON lines. The first part starts at the start of the file, and may have any size from 2 bytes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct FilePart {
+    /// The bytes in Base64.
+    pub bytes_base64: String,
+    /// Whether the file ends with them.
+    pub is_last: bool,
+    /// The `cursor` of the previous response's `next`.
+    pub cursor: Option<String>,
+    /// The lines before this one are skipped.
+    pub from_line: u64,
+}
+
+/// What became of the messages at the start of a part, at most 1000. After a dry run, only `messages` is counted.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct FilePartResult {
+    /// The number of messages that were read.
+    pub messages: u64,
+    /// How many of them were stored.
+    pub stored: u64,
+    /// How many were not stored, because the channel's `dedupBy` rule remembers their keys.
+    pub duplicates: u64,
+    /// The others, in order.
+    pub rejected: Vec<RejectedLines>,
+    /// The `fromLine` that continues an import which stops here. If the last messages were rejected, as when a queue is
+    /// full, it is the first of those.
+    pub resume_line: u64,
+    /// The next part to send, or null at the end of the file.
+    pub next: Option<NextFilePart>,
+}
+
+/// Consecutive messages of a file that were rejected for the same reason.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct RejectedLines {
+    /// The line of the first.
+    pub first: u64,
+    /// The line of the last.
+    pub last: u64,
+    /// Why they were rejected, or that their outcome is unknown.
+    pub error: String,
+}
+
+/// Where the next part of a file starts, and how large it should be.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct NextFilePart {
+    /// It starts this many bytes after the start of the part that was sent.
+    pub consumed: usize,
+    /// Its size, unless the file ends earlier.
+    pub bytes: usize,
+    /// Its `cursor`.
+    pub cursor: String,
 }

@@ -14,7 +14,7 @@ use crate::reference::Reference;
 const BLOCK_BYTES: u64 = 72;
 
 /// Memory used by the table once it has a block: the first node of its tree has capacity for eleven.
-const TREE_BYTES: u64 = 224;
+const TREE_BYTES: u64 = 232;
 
 /// Memory used per copy.
 const COPY_BYTES: u64 = size_of::<MessageCopy>() as u64;
@@ -78,6 +78,11 @@ impl MessageCopy {
         self.arrival().death()
     }
 
+    /// Whether it is a dead letter of the broker or of a binding.
+    fn is_dead_letter(&self) -> bool {
+        self.rerouted_from.is_some() || self.death().is_some()
+    }
+
     /// Returns what it arrived as.
     pub(crate) fn arrival(&self) -> Arrival {
         Arrival::from_parts(self.arrival_tag, self.arrival_value).unwrap_or_default()
@@ -118,6 +123,8 @@ struct CopyTable {
     blocks: BTreeMap<u64, Arc<Vec<MessageCopy>>>,
     /// Number of copies in all blocks.
     count: u64,
+    /// How many of them are dead letters.
+    dead_letters: u64,
 }
 
 impl CopyTable {
@@ -132,6 +139,7 @@ impl Copies {
     pub(crate) fn push(&mut self, copy: MessageCopy) {
         let table = self.0.get_or_insert_default();
         table.count += 1;
+        table.dead_letters += u64::from(copy.is_dead_letter());
         if let Some(mut last) = table.blocks.last_entry()
             && last.get().len() < COPIES_PER_BLOCK
         {
@@ -165,6 +173,7 @@ impl Copies {
                 removed.count += 1;
                 removed.bytes += u64::from(copy.bytes);
                 removed.ordered += u32::from(copy.is_ordered());
+                table.dead_letters -= u64::from(copy.is_dead_letter());
             }
             if copies.is_empty() {
                 empty.push(*key);
@@ -193,6 +202,11 @@ impl Copies {
     /// Returns the number of copies.
     pub(crate) fn count(&self) -> u64 {
         self.0.as_ref().map_or(0, |table| table.count)
+    }
+
+    /// Returns how many of the copies are dead letters.
+    pub(crate) fn dead_letters(&self) -> u64 {
+        self.0.as_ref().map_or(0, |table| table.dead_letters)
     }
 
     /// Returns the memory used by the copies.
@@ -238,6 +252,7 @@ impl Copies {
         }
         let table = self.0.get_or_insert_default();
         table.count += copies.len() as u64;
+        table.dead_letters += copies.iter().filter(|copy| copy.is_dead_letter()).count() as u64;
         table.blocks.insert(first, Arc::new(copies));
         Some(())
     }

@@ -89,6 +89,8 @@ pub enum Feature {
     WaitingBindings,
     /// A Kafka batch is stored as one part, as its producer sent it.
     WholeBatches,
+    /// A delayed message can be corrected, and jobs search Kafka records and pasted text as operators see them.
+    Corrections,
     /// The rule `onReceiveLimit`.
     DefaultDeadLetters,
     /// A channel that is deleted for being idle keeps its next sequence.
@@ -155,6 +157,7 @@ impl Feature {
             | Self::WaitingBindings
             | Self::WholeBatches => 8,
             Self::DefaultDeadLetters
+            | Self::Corrections
             | Self::KeptSequences
             | Self::BindingHandover
             | Self::BindingLists

@@ -36,7 +36,7 @@ pub(crate) struct Browse {
     #[command(flatten)]
     position: Position,
     /// Show the whole message that has this sequence
-    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["messages", "from", "reverse", "delayed", "Selection"])]
+    #[arg(long, value_name = "NUMBER", conflicts_with_all = ["messages", "from", "reverse", "delayed", "record_key", "Selection"])]
     sequence: Option<u64>,
     /// Print only that message's body, byte for byte
     #[arg(long, requires = "sequence")]
@@ -45,7 +45,7 @@ pub(crate) struct Browse {
     selection: Selection,
 }
 
-/// Where a search starts, and which way it goes.
+/// The flags of a search that jobs do not have.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Position {
     /// Start at this sequence, or at a time such as 2026-01-31T12:00:00Z, '2026-01-31 12:00' (UTC) or 2h (ago)
@@ -57,6 +57,9 @@ pub(crate) struct Position {
     /// Search the messages that are not due yet
     #[arg(long)]
     delayed: bool,
+    /// Only the Kafka records with this key: text, or hexadecimal after 0x
+    #[arg(long, value_name = "KEY", help_heading = "Selection")]
+    record_key: Option<String>,
 }
 
 impl Position {
@@ -66,6 +69,7 @@ impl Position {
         kubemq_api::Browse {
             from: self.from.as_ref().map(start),
             reverse: self.reverse,
+            key: self.record_key.clone(),
             state: if self.delayed { BrowseState::Delayed } else { BrowseState::Stored },
             ..search
         }
@@ -97,6 +101,7 @@ impl Browse {
         let mut request = self.position.apply(self.selection.search()?);
         let (mut rows, mut found, mut scanned, mut is_stale) = (Vec::new(), 0, 0, false);
         let mut withheld = 0;
+        let mut delayed = 0;
         let mut progress = Progress::default();
         loop {
             request.limit = Some((self.messages - found).min(MAX_PAGE_MESSAGES));
@@ -108,6 +113,7 @@ impl Browse {
             }
             (found, scanned, is_stale) = (found + page.items.len(), scanned + page.scanned, is_stale || page.stale);
             withheld = page.withheld.max(withheld);
+            delayed = page.delayed.max(delayed);
             (request.from, request.cursor) = (None, page.next);
             if request.cursor.is_none() || found >= self.messages {
                 break;
@@ -116,6 +122,7 @@ impl Browse {
         }
         management::warn_if_incomplete(is_stale, &[]);
         warn_if_withheld(withheld);
+        note_delayed(delayed, "searches");
         if broker.output() == Format::Table {
             let (searched, time) =
                 (units::count(scanned, "message"), if self.position.delayed { "DUE" } else { "TIME" });
@@ -142,11 +149,23 @@ pub(crate) fn warn_if_withheld(count: u64) {
     }
 }
 
+/// Says that a search of a queue's stored messages has left out its delayed ones.
+pub(crate) fn note_delayed(count: u64, verb: &str) {
+    if count > 0 {
+        let messages = units::count(count, "delayed message");
+        output::note(format_args!("the queue also has {messages}, which only --delayed {verb}"));
+    }
+}
+
 fn row(message: &Message) -> Vec<String> {
     let cell = |text: &str| units::shorten(text, MAX_CELL_CHARACTERS);
     let reason = |text: &String| units::shorten(text, MAX_REASON_CHARACTERS);
     vec![
-        message.sequence.map(|sequence| sequence.to_string()).unwrap_or_default(),
+        message
+            .sequence
+            .map(|sequence| sequence.to_string())
+            .or_else(|| message.delayed_id.clone())
+            .unwrap_or_default(),
         units::time(message.due_at.as_ref().unwrap_or(&message.time)),
         cell(&message.id),
         message.receive_count.to_string(),

@@ -6,9 +6,9 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
-use kubemq_api::{BrowseState, Channel, ChannelKind, ExportPage};
+use kubemq_api::{ChannelKind, ExportPage};
 
-use crate::browse::{Position, warn_if_withheld};
+use crate::browse::{Position, note_delayed, warn_if_withheld};
 use crate::flags::integer;
 use crate::management::{self, Management, Method, encode};
 use crate::output::{self, CommandOutcome, Failure, Progress, units};
@@ -50,6 +50,7 @@ impl Export {
         let mut exported = 0;
         let mut unreadable = 0;
         let mut withheld = 0;
+        let mut delayed = 0;
         let mut is_stale = false;
         let mut progress = Progress::default();
 
@@ -65,6 +66,7 @@ impl Export {
             exported += page.items.len() as u64;
             unreadable += page.unreadable;
             withheld += page.withheld;
+            delayed = page.delayed.max(delayed);
             is_stale |= page.stale;
             request.cursor = page.next;
             if request.cursor.is_none() || exported >= max {
@@ -82,26 +84,15 @@ impl Export {
             let messages = units::count(unreadable, "message");
             output::note(format_args!("warning: could not read {messages}: corrupt, or removed at that moment"));
         }
-        if kind == ChannelKind::Queues && request.state == BrowseState::Stored {
-            Box::pin(self.note_delayed(broker)).await;
+        note_delayed(delayed, "exports");
+        if request.reverse && exported > 1 {
+            output::note(format_args!(
+                "the newest message is first; to keep their order, reverse the lines before an import"
+            ));
         }
 
         output::note(format_args!("exported {}", units::count(exported, "message")));
         Ok(if exported == 0 { CommandOutcome::NothingReceived } else { CommandOutcome::Done })
-    }
-
-    /// Says that the export of a queue's stored messages has left out its delayed ones.
-    async fn note_delayed(&self, broker: &Management) {
-        let path = format!("/api/v1/channels/queues/{}", encode(&self.channel));
-
-        match broker.get::<Channel>(&path).await {
-            Ok(queue) if queue.delayed > 0 => {
-                let messages = units::count(queue.delayed, "delayed message");
-                output::note(format_args!("the queue also has {messages}, which only --delayed exports"));
-            }
-            Ok(_) => {}
-            Err(error) => output::note(format_args!("warning: could not check for delayed messages: {error}")),
-        }
     }
 }
 

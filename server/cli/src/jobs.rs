@@ -26,8 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 `kubemq queues redrive`, `move`, `remove` and `deliver` start jobs. A job runs
 in the broker, and continues after a failover.
 
-Exit codes: 0 success, 1 rejected, unreachable, or the job did not finish
-or could not delete a match, 2 usage error.")]
+Exit codes: 0 success, 1 rejected, unreachable, or the job did not finish,
+skipped all matches or could not delete one, 2 usage error.")]
 pub struct Jobs {
     #[command(subcommand)]
     command: Option<JobsCommand>,
@@ -118,6 +118,9 @@ pub(crate) async fn follow(job: Job, broker: &Management) -> Result<CommandOutco
 
     match job.state {
         JobState::Done if job.spec.action == JobAction::Delete && job.skipped > 0 => Err(not_removed(&job)),
+        JobState::Done if job.done == 0 && job.skipped > 0 => {
+            Err(Failure::Failed("nothing was changed, because every match was skipped".to_owned()))
+        }
         JobState::Done => Ok(CommandOutcome::Done),
         _ => Err(Failure::Failed(job.error.unwrap_or_else(|| "the job did not finish".to_owned()))),
     }

@@ -157,6 +157,7 @@ impl Set {
             body_base64: body.is_none().then(|| STANDARD.encode(&bytes)),
             body,
             policy: Some(policy).filter(|policy| *policy != MessagePolicy::default()),
+            partition_hints: None,
         };
         Ok(ScheduleSpec {
             cron: self.cron.clone(),

@@ -1,53 +1,59 @@
-//! Correcting a dead letter: a changed message is returned to work and the dead letter is removed, in one step.
+//! Correcting a queue message: a changed message is stored and the original is removed, in one step.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kubemq_broker::Kind;
+use kubemq_broker::limits::MAX_MOVE_ITEMS;
+use kubemq_broker::{Channel, ChannelId, DeliveryOrder, Feature, Kind, MessageCopy, MoveItem};
+use kubemq_node::Reserved;
 use kubemq_node::catalog::CatalogError;
 use kubemq_node::policy::access::Action;
-use kubemq_node::session::{DeadLetter, Enqueue, Error, Message, Session, validate};
+use kubemq_node::session::{AsOf, DeadLetter, Delivery, Enqueue, Error, Message, Original, Session, validate};
 use kubemq_proto::kafka::is_record;
 
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;
-use crate::scan::home_queue;
-use crate::state::channel_id;
+use crate::scan::{Position, find_delayed, home_queue};
+use crate::state::{channel_as_of, require_feature};
 
-/// The changes to a dead letter. What is `None` stays as it is.
+/// The changes to a message. What is `None` stays as it is.
 #[derive(Clone, Debug, Default)]
 pub struct Correction {
-    /// The queue to store it in, instead of its origin.
+    /// The queue to store it in. By default a dead letter returns to its origin, and any other message stays.
     pub to: Option<String>,
     /// The body.
     pub body: Option<Bytes>,
     /// The metadata.
     pub metadata: Option<String>,
-    /// All tags. Those in which a binding recorded the dead letter cannot be changed.
+    /// All tags. Those in which a binding recorded a dead letter cannot be changed.
     pub tags: Option<BTreeMap<String, String>>,
+    /// The queue must still be the one that the caller saw.
+    pub as_of: Option<AsOf>,
 }
 
 /// Where a corrected message is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corrected {
-    /// Its id, which is that of the dead letter.
+    /// Its id, which is that of the original.
     pub id: String,
     /// Its queue.
     pub queue: String,
 }
 
-/// Replaces the dead letter `sequence` of `queue`. The new message keeps its id, its sender and its policy.
+/// Replaces a message of `queue`. The new one keeps its id, its sender and its policy. A dead letter is returned to work.
+/// Any other message keeps its due time and its expiration, and stays ahead of the later messages of its key.
 ///
 /// # Errors
 ///
-/// If the caller may not read and write `queue` or write the target, or the message is gone or is not a dead letter.
-/// Nothing has changed then, unless the error says that the outcome is unknown.
+/// If the caller may not read and write `queue` or write the target, or the message is gone or in flight. Nothing has
+/// changed then, unless the error says that the outcome is unknown.
 pub async fn correct(
     session: &Session,
     queue: &str,
-    sequence: u64,
+    position: impl Into<Position>,
     correction: Correction,
 ) -> Result<Corrected, ManagementError> {
+    let position = position.into();
     session.check("", Kind::Queue, queue, Action::Read)?;
     session.check("", Kind::Queue, queue, Action::Write)?;
     let gateway = session.gateway();
@@ -55,28 +61,32 @@ pub async fn correct(
     if !session.settler().can_replace() {
         return Err(CatalogError::NotUpgraded.into());
     }
-    let gone = || {
-        ManagementError::NotFound(format!(
-            "queues/{queue} has no message {sequence}; it may have been consumed or moved"
-        ))
-    };
-    let channel = channel_id(session, Kind::Queue, queue)?;
-    let location = gateway.state().index().message(channel, sequence).await?.ok_or_else(gone)?;
-    let delivery = gateway.inspector().read_delivery(&location).await?.ok_or_else(gone)?;
+
+    let gone = || position.gone(&format!("queues/{queue}"));
+    let channel = channel_as_of(session, Kind::Queue, queue, correction.as_of)?.channel;
+    let (mut original, delivery) = read(session, channel, position).await?.ok_or_else(gone)?;
     let sent = delivery.as_sent(Kind::Queue, queue).ok_or_else(gone)?;
     let policy = sent.policy.clone().unwrap_or_default();
-    let Some(letter) = gateway.arrivals().dead_letter(queue, &delivery, &policy, &sent.message.tags) else {
-        return Err(ManagementError::Conflict(format!("message {sequence} of queues/{queue} is not a dead letter")));
-    };
-    let target = target(session, &letter, correction.to.as_deref())?;
-    let message = correction.apply(sent.message, &letter, target.clone())?;
-    let event = AuditEvent::on_channel("message.correct", Kind::Queue, queue).with("sequence", sequence);
+    let letter = gateway.arrivals().dead_letter(queue, &delivery, &policy, &sent.message.tags);
+
+    let target = target(session, queue, letter.as_ref(), correction.to.as_deref())?;
+    if let Original::Stored { sequence, expires_at, successors, .. } = &mut original
+        && letter.is_none()
+        && target == queue
+    {
+        *expires_at = Some(delivery.expires_at).filter(|time| *time > 0);
+        *successors = later_of_key(session, channel, *sequence)?;
+    }
+
+    let message = correction.apply(sent.message, letter.as_ref(), target.clone())?;
+    let event = position.described(AuditEvent::on_channel("message.correct", Kind::Queue, queue));
     let event = event.with("to", &target).with("bytes", message.body.len());
-    let published = session.sender().store_correction(channel, sequence, Enqueue { message, ..sent }).await;
+    let published = session.sender().store_correction(original, Enqueue { message, ..sent }).await;
     // A chain holds one publish, so the record cannot be a step of it.
     if matches!(published.result, Ok(_) | Err(Error::Unconfirmed)) {
         audit::record(session, event).await;
     }
+
     match published.result {
         Ok(_) => Ok(Corrected { id: published.id, queue: target }),
         Err(Error::AlreadySettled) => Err(gone()),
@@ -84,9 +94,69 @@ pub async fn correct(
     }
 }
 
-/// Returns the queue that a corrected dead letter goes to, if the caller may write to it.
-fn target(session: &Session, letter: &DeadLetter, to: Option<&str>) -> Result<String, ManagementError> {
-    let Some(queue) = to.map(str::to_owned).or_else(|| home_queue(session.gateway(), &letter.origin)) else {
+/// Reads the message to correct, if the queue still holds it.
+async fn read(
+    session: &Session,
+    queue: ChannelId,
+    position: Position,
+) -> Result<Option<(Original, Delivery)>, ManagementError> {
+    let gateway = session.gateway();
+    let found = match position {
+        Position::Sequence(sequence) => {
+            if !gateway.inspector().holders(queue, vec![sequence]).await.is_empty() {
+                return Err(ManagementError::Conflict(format!(
+                    "message {sequence} is in flight, so its consumer already has it; pause the queue, and correct the \
+                     message if it is returned"
+                )));
+            }
+            let original = Original::Stored { queue, sequence, expires_at: None, successors: Vec::new() };
+            gateway.state().index().message(queue, sequence).await?.map(|location| (original, location))
+        }
+        Position::Delayed(position) => {
+            require_feature(session, Feature::Corrections).await?;
+            let delayed = find_delayed(gateway, queue, position).await?;
+            delayed.map(|delayed| (Original::Delayed(delayed), Reserved::of_delayed(&delayed)))
+        }
+    };
+
+    let Some((original, location)) = found else { return Ok(None) };
+    Ok(gateway.inspector().read_delivery(&location).await?.map(|delivery| (original, delivery)))
+}
+
+/// Returns the messages that wait behind `sequence` because they have its key.
+fn later_of_key(session: &Session, queue: ChannelId, sequence: u64) -> Result<Vec<MoveItem>, ManagementError> {
+    let unchanged = |copy: &MessageCopy| MoveItem {
+        sequence: copy.sequence,
+        receive_count: copy.receive_count,
+        expires_at: copy.expires_at,
+        stored: None,
+        arrival: None,
+    };
+    let later = |queue: &Channel| -> Vec<MoveItem> {
+        let key @ DeliveryOrder::Key(_) = queue.order(sequence) else { return Vec::new() };
+        queue.copies_from(sequence + 1).filter(|it| it.order() == key).take(MAX_MOVE_ITEMS + 1).map(unchanged).collect()
+    };
+
+    let items = session.gateway().state().read_local(|state| state.channel_by_id(queue).map(later)).unwrap_or_default();
+    if items.len() > MAX_MOVE_ITEMS {
+        return Err(ManagementError::Conflict(format!(
+            "more than {MAX_MOVE_ITEMS} messages of its key wait behind message {sequence}, so a correction could not \
+             keep their order; correct it into another queue"
+        )));
+    }
+    Ok(items)
+}
+
+/// Returns the queue that a corrected message of `own` goes to, if the caller may write to it.
+fn target(
+    session: &Session,
+    own: &str,
+    letter: Option<&DeadLetter>,
+    to: Option<&str>,
+) -> Result<String, ManagementError> {
+    let default =
+        || letter.map_or_else(|| Some(own.to_owned()), |letter| home_queue(session.gateway(), &letter.origin));
+    let Some(queue) = to.map(str::to_owned).or_else(default) else {
         return Err(ManagementError::invalid("/to", "the dead letter has no queue to return to, so name one"));
     };
     to.map_or(Ok(()), validate::queue_destination)
@@ -96,9 +166,9 @@ fn target(session: &Session, letter: &DeadLetter, to: Option<&str>) -> Result<St
 }
 
 impl Correction {
-    fn apply(self, mut message: Message, letter: &DeadLetter, channel: String) -> Result<Message, Error> {
+    fn apply(self, mut message: Message, letter: Option<&DeadLetter>, channel: String) -> Result<Message, Error> {
         if let Some(mut tags) = self.tags {
-            if letter.origin.binding.is_some() {
+            if letter.is_some_and(|letter| letter.origin.binding.is_some()) {
                 tags.extend(DeadLetter::TAGS.into_iter().filter_map(|name| message.tags.remove_entry(name)));
             }
             message.tags = tags;

@@ -19,7 +19,7 @@
 //! | [`browse`] | Reading messages |
 //! | [`transactions`] | Open Kafka transactions, and the readers that wait behind them |
 //! | [`inventory`], [`offsets`], [`pauses`], [`clients`] | The cluster's channels and clients; resetting offsets; pausing queues; disconnecting clients |
-//! | [`correct`], [`import`], [`hold`] | Replacing a dead letter with a corrected message; sending exported messages; starting and ending the hold |
+//! | [`correct`], [`import`], [`hold`] | Replacing a message with a corrected one; sending exported messages; starting and ending the hold |
 //! | [`audit`], [`scan`] | Writing audit records; bounded searches in this node's log |
 //! | [`state`] | Reads this node's copy of the replicated state |
 //! | `error` | [`ManagementError`] |

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kubemq_broker::{AUDIT_ID, Channel, ChannelId, Documents, Feature, Kind};
-use kubemq_node::session::{Gateway, Session};
+use kubemq_broker::{AUDIT_ID, ChannelId, Documents, Feature, Kind};
+use kubemq_node::session::{AsOf, Error, Gateway, Session};
 use kubemq_schema::spelling;
 
 use crate::error::ManagementError;
@@ -38,11 +38,26 @@ pub(crate) fn applied_documents(gateway: &Gateway) -> Documents {
 
 /// Returns the id of a channel. Only an admin finds the audit trail.
 pub(crate) fn channel_id(session: &Session, kind: Kind, name: &str) -> Result<ChannelId, ManagementError> {
-    let id = session.gateway().state().read_local(|state| state.channel(kind, name).map(Channel::id));
-    if id == Some(AUDIT_ID) {
+    Ok(channel_as_of(session, kind, name, None)?.channel)
+}
+
+/// Returns a channel as it is now. With `seen`, it must be the one that the caller saw.
+pub(crate) fn channel_as_of(
+    session: &Session,
+    kind: Kind,
+    name: &str,
+    seen: Option<AsOf>,
+) -> Result<AsOf, ManagementError> {
+    let now = session.gateway().state().read_local(|state| Some(AsOf::now(state, state.channel(kind, name)?)));
+    if now.is_some_and(|now| now.channel == AUDIT_ID) {
         session.require_admin()?;
     }
-    id.ok_or_else(|| unknown_channel(session, kind, name))
+
+    match (now, seen) {
+        (_, Some(seen)) if now.is_none_or(|now| now.channel != seen.channel) => Err(Error::ChannelReplaced.into()),
+        (Some(now), _) => Ok(now),
+        (None, _) => Err(unknown_channel(session, kind, name)),
+    }
 }
 
 /// Returns the error for a channel that does not exist. It names one that the caller may see and may have meant.
@@ -65,4 +80,14 @@ pub(crate) fn unknown_channel(session: &Session, kind: Kind, name: &str) -> Mana
         Some(near) => suggest(kind, near),
         None => error,
     }
+}
+
+/// Returns the number of partitions of the topic that a channel is or belongs to. Any other channel has one.
+#[must_use]
+pub fn partition_count(session: &Session, kind: Kind, name: &str) -> u16 {
+    let state_reader = session.gateway().state();
+    let topic = state_reader.topic_of(name);
+    let count = state_reader.read_local(|state| Some(state.topic(topic)?.partition_count()));
+
+    count.filter(|_| kind == Kind::EventsStore).unwrap_or(1)
 }

@@ -203,7 +203,7 @@ async fn admit(State(shared): State<Shared>, request: Request, next: Next) -> Re
     // An unauthenticated caller must not take memory from the budget.
     let body = if is_public { Body::empty() } else { body };
     let mut memory = admission.ingest.reservation();
-    let limits = api::transfer::body_limits(&shared, &parts);
+    let limits = api::uploads::body_limits(&shared, &parts);
     match body::read(body, limits, &mut memory, &admission.runtime.clock).await {
         Ok(body) => {
             let _memory = memory.take();

@@ -149,12 +149,6 @@ impl LocalBindings {
         &self.0.engine
     }
 
-    /// Returns the dead-letter queues of this node's bindings, whether or not they run here.
-    #[must_use]
-    pub fn dead_letter_queues(&self) -> BTreeSet<String> {
-        self.loaded().all().map(|binding| binding.dead_letter_queue.clone()).collect()
-    }
-
     /// Locks the names of the bindings that no other node may start; see [`handover`](super::handover).
     pub(super) fn claims(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.0.claims.lock()

@@ -310,7 +310,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("messages in one page of an export", Count(management::browse::MAX_EXPORTED_MESSAGES as u64)),
     ("size of one page of an export", Bytes(management::browse::MAX_EXPORTED_BYTES)),
     ("messages in one import request", Count(management::import::MAX_IMPORTED_MESSAGES as u64)),
-    ("fields and tags in one import request", Count(crate::admin::api::transfer::MAX_IMPORT_VALUES as u64)),
+    ("fields and tags in one send, correction or import", Count(crate::admin::api::uploads::MAX_UPLOAD_VALUES as u64)),
     ("live tails that one node serves", Count(management::browse::MAX_TAILS as u64)),
     ("events that a live tail shows in a quarter of a second", Count(management::browse::MAX_TAIL_EVENTS as u64)),
     ("jobs that have not ended", Count(management::jobs::MAX_RUNNING_JOBS as u64)),

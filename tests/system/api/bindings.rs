@@ -190,14 +190,18 @@ async fn a_binding_runs_where_its_secret_is_and_fails_over() {
     assert_eq!(api.get("/overview").await["problems"].to_string().matches("mover").count(), 0);
     let tried = api.ok("POST", "/bindings/mover/try", &json!({"payload": {"data": "dHJpZWQ="}})).await;
     assert_eq!(tried["is_error"], false, "the request is forwarded: {tried}");
-    api.get_when("/channels/queues/out/backlog", |out| out["backlog"] == 1).await;
+    let texts = ["test", r#"{"id": 1.10}"#, r#"{"metadata":{},"data":"test"}"#];
+    for text in texts {
+        api.ok("POST", "/bindings/mover/try", &json!({"text": text})).await;
+    }
+    cluster.nodes[0].wait_for_queue("out", &[&["tried"], &texts[..]].concat()).await;
 
     cluster.nodes[1].kill();
     cluster.leader().await;
     cluster.nodes[0].fill("in", &["after"]).await;
     assert_eq!(in_state(&api, "mover", "waiting").await["status"]["nodes"], json!([]));
     give_secret(2);
-    api.get_when("/channels/queues/out/backlog", |out| out["backlog"] == 2).await;
+    api.get_when("/channels/queues/out/backlog", |out| out["backlog"] == 5).await;
     let list = api.get("/bindings").await;
     assert_eq!((&list["items"][0]["status"]["nodes"], &list["missing"]), (&json!([NAMES[2]]), &json!([NAMES[1]])));
 }

@@ -38,7 +38,8 @@ async fn delayed_messages_are_delivered_or_removed_by_filter() {
         assert_eq!(api.problem("POST", "/jobs", &job).await, (422, field.into()));
     }
     let deliver = json!({"action": "deliver", "channel": "q", "filter": {"tags.rest": "0"}});
-    assert_eq!(api.ok("POST", "/jobs?dryRun", &deliver).await, json!({"count": 100, "exact": true, "total": 300}));
+    let preview = api.ok("POST", "/jobs?dryRun", &deliver).await;
+    assert_eq!(preview, json!({"count": 100, "exact": true, "total": 300, "inFlight": 0, "asOf": preview["asOf"]}));
 
     server.manage(&["queues", "deliver", "q", "--tag", "rest=0", "--yes"]).await;
     let by_due_time = (150..300).chain(0..150).filter(|number| number % 3 == 0).map(|number| number.to_string());

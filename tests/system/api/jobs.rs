@@ -67,7 +67,8 @@ async fn dead_letters_return_to_their_origins_with_their_policies() {
     let into_itself = json!({"action": "redrive", "channel": "parked", "to": "parked"});
     assert_eq!(api.problem("POST", "/jobs", &into_itself).await, (422, "/to".to_owned()));
     let redrive = json!({"action": "redrive", "channel": "parked"});
-    assert_eq!(api.ok("POST", "/jobs?dryRun", &redrive).await, json!({"count": 4, "exact": true, "total": 5}));
+    let preview = api.ok("POST", "/jobs?dryRun", &redrive).await;
+    assert_eq!(preview, json!({"count": 4, "exact": true, "total": 5, "inFlight": 0, "asOf": preview["asOf"]}));
     assert_eq!(counts(&run(&api, redrive).await), json!(["done", 5, 5, 4, 1]));
     let again = client.take("b", 2).await;
     assert_eq!(bodies(&again), ["2", "from a binding"]);

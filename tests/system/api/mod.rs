@@ -1,11 +1,14 @@
 //! The management API.
 
+mod as_of;
 mod audit;
 mod bindings;
 mod browse;
 mod channels;
 mod conditions;
+mod corrections;
 mod do_it_now;
+mod figures;
 pub(crate) mod finding;
 mod jobs;
 mod one_view;

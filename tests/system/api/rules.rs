@@ -136,7 +136,7 @@ async fn commands_set_rules_whose_effects_are_shown_and_backed_up() {
     let metrics = ["kubemq_messages_backing_off", "kubemq_messages_duplicate_total"].map(|name| server.metric(name));
     assert_eq!(metrics, [1.0, 1.0]);
     client.fill("q.dead", ["parked by hand"]).await;
-    assert_eq!(api.get("/channels?deadLetters").await["items"][0]["name"], "q.dead");
+    assert_eq!(api.get("/channels?deadLetters").await["items"], json!([]), "it is no dead letter");
 
     let (backup, mut restored) = (directory.path().join("backup"), Server::prepare(Options::default()));
     let (backup, data) = (backup.to_str().unwrap(), restored.data().display().to_string());

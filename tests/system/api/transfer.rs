@@ -2,6 +2,8 @@
 
 use std::os::unix::fs::PermissionsExt;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::message_with;
@@ -96,6 +98,24 @@ async fn a_malformed_import_stores_nothing_and_names_the_message() {
     let output = shell::run(&server, &["queues", "import", "orders", file.path().to_str().unwrap()], "").await;
     assert!(printed(&output, 1).contains("line 1502, `bdy`: unknown field"), "{output:?}");
     assert_eq!(api.problem("GET", "/channels/queues/orders", &Value::Null).await.0, 404);
+}
+
+#[tokio::test]
+async fn the_broker_reads_a_file_a_part_at_a_time() {
+    let (server, _) = connected().await;
+    let api = Api::of(&server);
+    let path = "/channels/queues/q/import-file";
+    let file = "{\"body\":\"x\",\"tags\":{\"v\":1.10,\"id\":12345678901234567890}}\r\n\r\n{\"body\":\"y\"}";
+
+    let first = api.ok("POST", path, &json!({"bytesBase64": STANDARD.encode(&file[..file.len() - 3])})).await;
+    assert_eq!(json!([first["stored"], first["resumeLine"]]), json!([1, 3]));
+    let rest = &file[usize::try_from(first["next"]["consumed"].as_u64().unwrap()).unwrap()..];
+    let last = json!({"bytesBase64": STANDARD.encode(rest), "isLast": true, "cursor": first["next"]["cursor"]});
+    assert_eq!(api.ok("POST", path, &last).await["next"], Value::Null);
+
+    let page = api.ok("POST", "/channels/queues/q/browse", &Value::Null).await;
+    assert_eq!(column(&page, "tags"), json!([{"v": "1.10", "id": "12345678901234567890"}, {}]));
+    assert_eq!(api.problem("POST", path, &json!({"cursor": "7"})).await, (422, "/cursor".to_owned()));
 }
 
 #[tokio::test]

@@ -24,6 +24,7 @@ mod packs;
 mod producers;
 mod quotas;
 mod raw;
+mod records_for_operators;
 mod scenarios;
 pub(crate) mod security;
 mod settings;

@@ -302,6 +302,12 @@ impl Channel {
         self.waiting_bytes.saturating_add(self.packed_size().bytes)
     }
 
+    /// The number of unsettled messages that are dead letters.
+    #[must_use]
+    pub fn dead_letters(&self) -> u64 {
+        self.copies.dead_letters()
+    }
+
     /// The channel's counters.
     #[must_use]
     pub fn totals(&self) -> &Totals {

@@ -6,15 +6,19 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::Operation;
-use super::codes::CHAIN;
+use super::codes::{CHAIN, RELEASE_VERSION};
+use super::decode::take_timers;
+use super::encode::put_timers;
 use crate::codec::{DecodeError, put_number, put_text, take_byte, take_bytes, take_count, take_number};
 use crate::limits::MAX_CHAIN_STEPS;
 use crate::name::{ChannelId, Name};
 use crate::sequences::Sequences;
+use crate::timer::TimerRef;
 
 const RUN: u8 = 1;
 const REVISION: u8 = 2;
 const ALIVE: u8 = 3;
+const REPLACES: u8 = 4;
 
 /// One step of an [`Operation::Chain`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,6 +39,12 @@ pub enum Step {
         /// The sequences of the messages.
         sequences: Sequences,
     },
+    /// Ends the chain unless these messages are still delayed, and removes them once all its steps have succeeded. Needs
+    /// level 9.
+    Replaces {
+        /// The messages.
+        timers: Vec<TimerRef>,
+    },
 }
 
 impl Step {
@@ -43,7 +53,7 @@ impl Step {
     pub fn into_operation(self) -> Option<Operation> {
         match self {
             Self::Run(operation) => Some(operation),
-            Self::Revision { .. } | Self::Alive { .. } => None,
+            Self::Revision { .. } | Self::Alive { .. } | Self::Replaces { .. } => None,
         }
     }
 }
@@ -67,6 +77,10 @@ pub(crate) fn encode(steps: &[Step], out: &mut BytesMut) {
                 out.put_u8(ALIVE);
                 put_number(out, channel.0);
                 sequences.encode(out);
+            }
+            Step::Replaces { timers } => {
+                out.put_u8(REPLACES);
+                put_timers(out, timers);
             }
         }
     }
@@ -92,6 +106,7 @@ fn decode_step(from: &mut Bytes) -> Result<Step, DecodeError> {
         }
         REVISION => Ok(Step::Revision { name: Name::from_bytes(take_bytes(from)?)?, revision: take_number(from)? }),
         ALIVE => Ok(Step::Alive { channel: ChannelId(take_number(from)?), sequences: Sequences::decode(from)? }),
+        REPLACES => Ok(Step::Replaces { timers: take_timers(from, RELEASE_VERSION)? }),
         other => Err(DecodeError::UnknownCode(other)),
     }
 }

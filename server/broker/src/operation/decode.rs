@@ -280,7 +280,7 @@ fn take_arrival(from: &mut Bytes) -> Result<Option<Arrival>, DecodeError> {
 }
 
 /// Decodes a list of delayed messages as this `version` of a release has it.
-fn take_timers(from: &mut Bytes, version: u8) -> Result<Vec<TimerRef>, DecodeError> {
+pub(super) fn take_timers(from: &mut Bytes, version: u8) -> Result<Vec<TimerRef>, DecodeError> {
     let count = take_count(from, MAX_RELEASE_TIMERS)?;
     let mut timers = Vec::with_capacity(count.min(from.len() / 3));
     for _ in 0..count {

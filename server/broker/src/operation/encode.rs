@@ -254,7 +254,7 @@ fn put_name(out: &mut BytesMut, name: &Name) {
     out.put_slice(name.as_bytes());
 }
 
-fn put_timers(out: &mut BytesMut, timers: &[TimerRef]) {
+pub(super) fn put_timers(out: &mut BytesMut, timers: &[TimerRef]) {
     put_number(out, timers.len() as u64);
     for timer in timers {
         put_number(out, timer.due);

@@ -306,6 +306,7 @@ fn examples() -> Vec<Operation> {
             steps: vec![
                 Step::Revision { name: name("a/b"), revision: 7 },
                 Step::Alive { channel: ChannelId(9), sequences: Sequences::one(3) },
+                Step::Replaces { timers: vec![TimerRef { due: 5, entry: 6, part: 7, scheduled: None }] },
                 Step::Run(Operation::Tick),
             ],
         },

@@ -15,7 +15,9 @@ impl State {
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
         self.documents.require(Feature::Chains)?;
+
         let mut first = None;
+        let mut replaced = Vec::new();
         for step in steps {
             let holds = match step {
                 Step::Run(operation) => {
@@ -27,10 +29,21 @@ impl State {
                 Step::Alive { channel, sequences } => self
                     .channel_by_id(channel)
                     .is_some_and(|channel| sequences.iter().all(|sequence| channel.is_unsettled(sequence))),
+                Step::Replaces { timers } => {
+                    self.documents.require(Feature::Corrections)?;
+                    self.check_delayed(&timers)?;
+                    replaced.extend(timers);
+                    true
+                }
             };
             if !holds {
                 return Err(OperationError::Conflict);
             }
+        }
+
+        // A publish with the same key has already removed its predecessor.
+        for timer in &replaced {
+            self.remove_timer(timer, context);
         }
         Ok(first.unwrap_or(Outcome::Recorded))
     }

@@ -14,17 +14,21 @@ impl State {
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
         self.documents.require(Feature::WorkControl)?;
-        // Without that data, the result would depend on which blocks this node has in memory.
-        if timers.iter().any(|timer| timer.scheduled.is_none()) {
-            return Err(OperationError::Malformed);
-        }
-        if !timers.iter().all(|timer| self.timers.contains(timer)) {
-            return Err(OperationError::Conflict);
-        }
+        self.check_delayed(timers)?;
         if !cancels {
             return Ok(self.release(timers, u64::MAX, context));
         }
         let count = timers.iter().filter(|timer| self.remove_timer(timer, context)).count();
         Ok(Outcome::Settled { count: count as u64 })
+    }
+
+    /// Checks that all of `timers` are still delayed.
+    pub(super) fn check_delayed(&self, timers: &[TimerRef]) -> Result<(), OperationError> {
+        // Without that data, the result would depend on which blocks this node has in memory.
+        if timers.iter().any(|timer| timer.scheduled.is_none()) {
+            return Err(OperationError::Malformed);
+        }
+
+        if timers.iter().all(|timer| self.timers.contains(timer)) { Ok(()) } else { Err(OperationError::Conflict) }
     }
 }

@@ -85,6 +85,12 @@ fn a_transfer_keeps_a_dead_letter_as_it_is_and_a_redrive_restores_its_policy() {
         let target = broker.state.channel(Kind::Queue, to).unwrap();
         let copy = target.locate(1).found().unwrap().copy.unwrap();
         assert_eq!((copy.rerouted_from.as_deref(), copy.cleared_policy), expected, "{mode:?}");
+
+        let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+        for state in [&broker.state, &restored] {
+            let count: u64 = state.channels(Kind::Queue).map(|queue| queue.dead_letters()).sum();
+            assert_eq!(count, u64::from(expected.1), "{mode:?}");
+        }
         from = target.id();
     }
 }

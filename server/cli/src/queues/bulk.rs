@@ -155,6 +155,8 @@ impl JobFlags {
             return Ok(CommandOutcome::NothingReceived);
         }
         output::announce(&format!("This will {plan}."), self.yes)?;
+        // Messages may have come and gone while the user read that.
+        let job = NewJob { as_of: preview.as_of, ..job };
         let job: Job = broker.send(Method::POST, "/api/v1/jobs", &job).await?;
         if !self.detach {
             return jobs::follow(job, broker).await;

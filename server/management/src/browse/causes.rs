@@ -4,12 +4,12 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use kubemq_broker::Kind;
-use kubemq_node::session::Session;
+use kubemq_node::session::{AsOf, Session};
 
 use super::{Browse, Browser, readable};
 use crate::audit::AuditEvent;
 use crate::error::ManagementError;
-use crate::scan::{ScanPage, Selector, StoredMessage, reason};
+use crate::scan::{ScanPage, StoredMessage, reason};
 
 /// The max number of causes that one call returns.
 pub const MAX_CAUSES: usize = 100;
@@ -82,11 +82,11 @@ impl Browser {
         name: &str,
         browse: &Browse,
     ) -> Result<CausePage, ManagementError> {
-        let (channel, is_stale) = readable(session, kind, name).await?;
+        let (AsOf { channel, .. }, is_stale) = readable(session, kind, name, browse.as_of).await?;
         if kind != Kind::Queue {
             return Err(ManagementError::invalid("kind", "only `queues` hold dead letters"));
         }
-        let selector = Selector::new(&browse.filter, browse.text.as_deref())?;
+        let selector = browse.selector()?;
         let mut tally = Tally::default();
         let count = |stored| {
             if selector.matches(&stored) {

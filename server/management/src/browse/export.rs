@@ -1,12 +1,13 @@
 //! Reads the matches of a search whole, a page at a time.
 
 use kubemq_broker::Kind;
-use kubemq_node::session::Session;
+use kubemq_node::session::{AsOf, Session};
 
-use super::{Browse, Browser, readable};
+use super::{Browse, Browser, add_positions, readable};
 use crate::audit::AuditEvent;
 use crate::error::ManagementError;
-use crate::scan::{Position, Scan, ScanPage, Selector, StoredMessage};
+use crate::scan::{Position, Scan, ScanPage, StoredMessage};
+use crate::state::partition_count;
 use crate::transactions::withheld_events;
 
 /// The max number of messages in one page.
@@ -25,6 +26,10 @@ pub struct ExportPage {
     pub unreadable: u64,
     /// On the first page, the number of events from `end` on, which are in or behind an open transaction.
     pub withheld: u64,
+    /// The number of delayed messages, unless they are the ones that are exported.
+    pub delayed: u64,
+    /// The number of partitions of the topic. With several, the matches have their positions.
+    pub partitions: u16,
 }
 
 impl Browser {
@@ -42,8 +47,8 @@ impl Browser {
         browse: &Browse,
         end: Option<u64>,
     ) -> Result<ExportPage, ManagementError> {
-        let (channel, is_stale) = readable(session, kind, name).await?;
-        let selector = Selector::new(&browse.filter, browse.text.as_deref())?;
+        let (AsOf { channel, .. }, is_stale) = readable(session, kind, name, browse.as_of).await?;
+        let selector = browse.selector()?;
         let limit = browse.limit(MAX_EXPORTED_MESSAGES)?;
         let state_reader = session.gateway().state();
         let bounds = end.map(|end| (end, 0)).or_else(|| {
@@ -57,12 +62,26 @@ impl Browser {
             (stored.sequence < Some(end) && selector.matches(&stored)).then_some(stored)
         };
         let scan = Scan { limit, max_matched_bytes: MAX_EXPORTED_BYTES, ..browse.scan(kind, channel) };
-        let page = self.scanner.scan(session.gateway(), name, scan, select).await?;
+        let mut page = self.scanner.scan(session.gateway(), name, scan, select).await?;
         if page.scanned > 0 {
             self.audit_read(session, browse.described(AuditEvent::on_channel("channel.export", kind, name))).await;
         }
+
+        let delayed = state_reader.read_local(|state| Some(state.channel_by_id(channel)?.totals().delayed));
+        let partitions = partition_count(session, kind, name);
+        if partitions > 1 && !add_positions(session, kind, channel, &mut page.items).await {
+            return Err(ManagementError::Busy("could not look up the partitions of the records; try again".to_owned()));
+        }
+
         let is_past_end = |next: &Position| !browse.reverse && matches!(next, Position::Sequence(it) if *it >= end);
         let next = page.next.filter(|next| !is_past_end(next));
-        Ok(ExportPage { end, withheld, unreadable: page.scanned - read, page: ScanPage { next, is_stale, ..page } })
+        Ok(ExportPage {
+            end,
+            withheld,
+            delayed: delayed.filter(|_| !browse.is_delayed).unwrap_or(0),
+            partitions,
+            unreadable: page.scanned - read,
+            page: ScanPage { next, is_stale, ..page },
+        })
     }
 }

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{AUDIT_CHANNEL, AUDIT_ID, ChannelId, Kind};
+use kubemq_node::Reserved;
 use kubemq_node::policy::access::Action;
 use kubemq_node::policy::filter::Filter;
-use kubemq_node::session::Session;
+use kubemq_node::session::{AsOf, Session};
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -25,8 +26,8 @@ pub use self::status::{BrowsedMessage, MessageStatus};
 pub use self::tail::{MAX_TAIL_EVENTS, MAX_TAILS, TAIL_INTERVAL, Tail, TailBatch};
 use crate::audit::{self, AuditEvent, AuditRecord};
 use crate::error::ManagementError;
-use crate::scan::{Position, Scan, ScanPage, Scanner, Selector, Start, StoredMessage};
-use crate::state::{catch_up, channel_id};
+use crate::scan::{Position, Scan, ScanPage, Scanner, Selector, Start, StoredMessage, find_delayed};
+use crate::state::{catch_up, channel_as_of};
 use crate::transactions::withheld_events;
 
 /// The max number of matches of one call.
@@ -53,6 +54,10 @@ pub struct Browse {
     pub filter: Filter,
     /// Text that a message must contain.
     pub text: Option<String>,
+    /// The key that a Kafka record must have.
+    pub key: Option<String>,
+    /// The channel must still be the one that the caller saw.
+    pub as_of: Option<AsOf>,
     /// The max number of matches. The default is as many as one call returns.
     pub limit: Option<usize>,
 }
@@ -63,13 +68,17 @@ impl Browse {
         limit.ok_or_else(|| ManagementError::invalid("/limit", format!("the limit must be from 1 to {max}")))
     }
 
+    fn selector(&self) -> Result<Selector, ManagementError> {
+        Ok(Selector::new(&self.filter, self.text.as_deref())?.with_key(self.key.clone()))
+    }
+
     fn scan(&self, kind: Kind, channel: ChannelId) -> Scan {
         Scan { start: self.start, reverse: self.reverse, is_delayed: self.is_delayed, ..Scan::of(kind, channel) }
     }
 
     /// Adds what is searched for to an audit record.
     fn described(&self, event: AuditEvent) -> AuditEvent {
-        event.with("filter", &self.filter).with("text", &self.text)
+        event.with("filter", &self.filter).with("text", &self.text).with("key", &self.key)
     }
 }
 
@@ -100,8 +109,24 @@ impl Browser {
         name: &str,
         browse: &Browse,
     ) -> Result<ScanPage<BrowsedMessage>, ManagementError> {
-        let (channel, is_stale) = readable(session, kind, name).await?;
-        let selector = Selector::new(&browse.filter, browse.text.as_deref())?;
+        Ok(self.search_with_coverage(session, kind, name, browse).await?.0)
+    }
+
+    /// Like [`Self::search`], and also returns what the search covers.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::search`].
+    pub async fn search_with_coverage(
+        &self,
+        session: &Session,
+        kind: Kind,
+        name: &str,
+        browse: &Browse,
+    ) -> Result<(ScanPage<BrowsedMessage>, Coverage), ManagementError> {
+        let (as_of, is_stale) = readable(session, kind, name, browse.as_of).await?;
+        let channel = as_of.channel;
+        let selector = browse.selector()?;
         let scan = Scan { limit: browse.limit(MAX_MATCHES)?, ..browse.scan(kind, channel) };
         let mut page = self
             .scanner
@@ -113,31 +138,44 @@ impl Browser {
 
         add_positions(session, kind, channel, &mut page.items).await;
         let items = with_statuses(session, (kind == Kind::Queue).then_some(channel), page.items).await;
-        Ok(ScanPage { items, scanned: page.scanned, next: page.next, is_stale })
+        Ok((ScanPage { items, scanned: page.scanned, next: page.next, is_stale }, coverage(session, as_of, browse)))
     }
 
     /// Returns one message with its whole body.
     ///
     /// # Errors
     ///
-    /// If the caller may not read the channel, or the channel does not hold the message.
+    /// If the caller may not read the channel, or the channel does not hold the message or is not that of `as_of`.
     pub async fn message(
         &self,
         session: &Session,
         kind: Kind,
         name: &str,
-        sequence: u64,
+        position: Position,
+        as_of: Option<AsOf>,
     ) -> Result<BrowsedMessage, ManagementError> {
-        let (channel, _) = readable(session, kind, name).await?;
-        let gone = || missing_message(session, kind, name, sequence);
+        let (AsOf { channel, .. }, _) = readable(session, kind, name, as_of).await?;
+        let gone = || missing_message(session, kind, name, position);
         let gateway = session.gateway();
         let slot = self.scanner.slot(gateway).await?;
-        let location = gateway.state().index().committed_message(channel, sequence).await?.ok_or_else(gone)?;
-        let delivery = gateway.inspector().read_one(kind, &location).await?.ok_or_else(gone)?;
+
+        let mut delayed = None;
+        let location = match position {
+            Position::Sequence(sequence) => gateway.state().index().committed_message(channel, sequence).await?,
+            Position::Delayed(position) => {
+                delayed = find_delayed(gateway, channel, position).await?;
+                delayed.as_ref().map(Reserved::of_delayed)
+            }
+        };
+        let delivery = gateway.inspector().read_one(kind, &location.ok_or_else(gone)?).await?.ok_or_else(gone)?;
         let mut stored = StoredMessage::decode(gateway, kind, name, &delivery).ok_or_else(gone)?;
+        if let Some(delayed) = &delayed {
+            stored = stored.into_delayed(gateway, delayed, &delivery);
+        }
         add_positions(session, kind, channel, std::slice::from_mut(&mut stored)).await;
         drop(slot);
-        self.audit_read(session, AuditEvent::on_channel("message.read", kind, name).with("sequence", sequence)).await;
+
+        self.audit_read(session, position.described(AuditEvent::on_channel("message.read", kind, name))).await;
         with_statuses(session, (kind == Kind::Queue).then_some(channel), vec![stored]).await.pop().ok_or_else(gone)
     }
 
@@ -188,34 +226,47 @@ impl Browser {
     }
 }
 
-/// Counts the events of a channel that a search does not reach, because they are in or behind an open transaction. It is
-/// 0 unless the caller may see the channel.
-#[must_use]
-pub fn withheld(session: &Session, kind: Kind, name: &str) -> u64 {
-    let state_reader = session.gateway().state();
-    let count = state_reader.read_local(|state| state.channel(kind, name).map_or(0, withheld_events));
-
-    if session.may_see(kind, name) { count } else { 0 }
+/// A channel at the start of a search, and what that search does not reach.
+#[derive(Clone, Copy, Debug)]
+pub struct Coverage {
+    /// The channel.
+    pub as_of: AsOf,
+    /// The number of events that are in or behind an open transaction.
+    pub withheld: u64,
+    /// The number of delayed messages, unless they are the ones that are searched.
+    pub delayed: u64,
 }
 
-/// Adds their partitions and offsets to stored events. If that fails or takes too long, they are shown without.
-async fn add_positions(session: &Session, kind: Kind, channel: ChannelId, events: &mut [StoredMessage]) {
+/// Returns what a search covers that starts at `as_of`.
+fn coverage(session: &Session, as_of: AsOf, browse: &Browse) -> Coverage {
+    session.gateway().state().read_local(|state| {
+        let channel = state.channel_by_id(as_of.channel);
+        let delayed = channel.filter(|_| !browse.is_delayed).map_or(0, |channel| channel.totals().delayed);
+
+        Coverage { as_of, withheld: channel.map_or(0, withheld_events), delayed }
+    })
+}
+
+/// Adds their partitions and offsets to stored events. Returns false if that fails or takes too long.
+async fn add_positions(session: &Session, kind: Kind, channel: ChannelId, events: &mut [StoredMessage]) -> bool {
     if kind != Kind::EventsStore || events.is_empty() {
-        return;
+        return true;
     }
 
     let sequences: Vec<u64> = events.iter().filter_map(|event| event.sequence).collect();
     let lookup = Box::pin(session.gateway().state().index().record_positions(channel, &sequences));
-    let Ok(Ok(positions)) = session.runtime().clock.timeout(POSITION_TIMEOUT, lookup).await else { return };
+    let Ok(Ok(positions)) = session.runtime().clock.timeout(POSITION_TIMEOUT, lookup).await else { return false };
 
     for event in events {
         event.position = event.sequence.and_then(|sequence| positions.get(&sequence).copied());
     }
+    true
 }
 
 /// Returns the error for a message that could not be read.
-fn missing_message(session: &Session, kind: Kind, name: &str, sequence: u64) -> ManagementError {
+fn missing_message(session: &Session, kind: Kind, name: &str, position: Position) -> ManagementError {
     let path = format!("{}/{name}", kind.name());
+    let Position::Sequence(sequence) = position else { return position.gone(&path) };
 
     session.gateway().state().read_local(|state| match state.channel(kind, name) {
         Some(channel) if sequence >= channel.stable_sequence() && channel.is_unsettled(sequence) => {
@@ -226,7 +277,7 @@ fn missing_message(session: &Session, kind: Kind, name: &str, sequence: u64) -> 
         Some(channel) if channel.has_aborts() => ManagementError::NotFound(format!(
             "{path} has no message {sequence}; it may have been removed, or its transaction aborted"
         )),
-        _ => ManagementError::NotFound(format!("{path} has no message {sequence}; it may have been consumed or moved")),
+        _ => position.gone(&path),
     })
 }
 
@@ -237,14 +288,19 @@ fn contains(record: &AuditRecord, lowercase: &str) -> bool {
         || details.values().any(|value| has_text(&value.to_string()))
 }
 
-/// Returns the id of a channel that the caller may read, and whether this node's state may be outdated.
-async fn readable(session: &Session, kind: Kind, name: &str) -> Result<(ChannelId, bool), ManagementError> {
+/// Returns a channel that the caller may read, and whether this node's state may be outdated.
+async fn readable(
+    session: &Session,
+    kind: Kind,
+    name: &str,
+    as_of: Option<AsOf>,
+) -> Result<(AsOf, bool), ManagementError> {
     session.check("", kind, name, Action::Read)?;
     if !kind.is_stored() {
         return Err(ManagementError::invalid("kind", "only `queues` and `events_store` keep their messages"));
     }
     let is_stale = !catch_up(session.gateway()).await;
-    Ok((channel_id(session, kind, name)?, is_stale))
+    Ok((channel_as_of(session, kind, name, as_of)?, is_stale))
 }
 
 /// Cuts a long body. A text is not cut within a character, so that it stays a text.

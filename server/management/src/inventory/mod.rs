@@ -12,7 +12,7 @@ use std::sync::Arc;
 use kubemq_broker::{Channel, ChannelId, Kind, Lookup, Name, Reference, SubscriberKey, Totals};
 use kubemq_node::View;
 use kubemq_node::session::inspect::lag;
-use kubemq_node::session::{Error, Session};
+use kubemq_node::session::{AsOf, Error, Session};
 use kubemq_node::status::report::ChannelActivity;
 use kubemq_node::status::sizes::Sizes;
 
@@ -66,8 +66,10 @@ pub struct ChannelFigures {
     pub oldest: Option<Oldest>,
     /// The sequence of the last stored message.
     pub last_sequence: Option<u64>,
-    /// Whether the first or the last message of a queue reached its receive limit in another queue.
-    pub has_dead_letters: bool,
+    /// How many of the stored messages are dead letters.
+    pub dead_letters: u64,
+    /// The stored channel that these figures describe.
+    pub as_of: Option<AsOf>,
 }
 
 /// The first message of a channel.
@@ -166,7 +168,9 @@ impl Inventory {
         let stored =
             state_reader.view(|view| view.state().channel(kind, name).map(|it| ChannelFigures::stored(view, it, now)));
         let activity = self.activity_of(kind, name);
-        let mut figures = stored.or_else(|| activity.map(|_| ChannelFigures::unstored(kind, name.into())))?;
+        let unstored =
+            || activity.filter(|it| is_in_use(kind, it)).map(|_| ChannelFigures::unstored(kind, name.into()));
+        let mut figures = stored.or_else(unstored)?;
         if !self.session.may_see(kind, name) {
             return None;
         }
@@ -220,7 +224,8 @@ impl Inventory {
         }
         // These have consumers or pub/sub traffic, but nothing was ever stored in them.
         for (kind, channels) in &self.activity {
-            for (name, activity) in channels.iter().filter(|(name, _)| !visited.contains(&(*kind, Arc::clone(name)))) {
+            let used = channels.iter().filter(|(_, activity)| is_in_use(*kind, activity));
+            for (name, activity) in used.filter(|(name, _)| !visited.contains(&(*kind, Arc::clone(name)))) {
                 visit_if_allowed(ChannelFigures {
                     activity: *activity,
                     ..ChannelFigures::unstored(*kind, Arc::clone(name))
@@ -256,6 +261,12 @@ impl Inventory {
     }
 }
 
+/// Returns whether a channel that the state does not have is shown. A report may still count the deliveries of a topic
+/// that was just deleted.
+fn is_in_use(kind: Kind, activity: &ChannelActivity) -> bool {
+    !kind.is_stored() || activity.consumers > 0
+}
+
 impl ChannelFigures {
     fn unstored(kind: Kind, name: Arc<str>) -> Self {
         Self {
@@ -273,7 +284,8 @@ impl ChannelFigures {
             activity: ChannelActivity::default(),
             oldest: None,
             last_sequence: None,
-            has_dead_letters: false,
+            dead_letters: 0,
+            as_of: None,
         }
     }
 
@@ -281,7 +293,6 @@ impl ChannelFigures {
     fn stored(view: &View<'_>, channel: &Channel, now: u64) -> Self {
         let first = channel.first_sequence();
         let last = channel.last_sequence();
-        let copy = |sequence: u64| channel.locate(sequence).found()?.copy;
         let oldest =
             first.map(|sequence| Oldest { channel: channel.id(), sequence, since: Since::of(channel, sequence) });
         Self {
@@ -295,11 +306,8 @@ impl ChannelFigures {
             totals: *channel.totals(),
             oldest,
             last_sequence: last,
-            has_dead_letters: first
-                .into_iter()
-                .chain(last)
-                .filter_map(copy)
-                .any(|copy| copy.rerouted_from.is_some() || copy.death().is_some()),
+            dead_letters: if channel.kind() == Kind::Queue { channel.dead_letters() } else { 0 },
+            as_of: Some(AsOf::now(view.state(), channel)),
             ..Self::unstored(channel.kind(), Arc::clone(channel.name()))
         }
     }

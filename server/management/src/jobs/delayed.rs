@@ -10,7 +10,7 @@ use kubemq_broker::{Delayed, DelayedPosition, Kind, Operation, OperationError, O
 use kubemq_node::Reserved;
 use kubemq_node::session::{Gateway, Session, Unavailable};
 
-use super::JobPreview;
+use super::Matches;
 use super::document::{Job, JobAction, JobState};
 use super::step::{INDEX_FULL, MAX_STEP_BYTES, MAX_STEP_MESSAGES, Stepped, max_matches};
 use crate::error::ManagementError;
@@ -52,17 +52,12 @@ impl ScannedDelayed {
     }
 }
 
-/// Counts the messages that `job` would take among the `total` delayed ones of its queue.
-pub(super) async fn preview(
-    scanner: &Scanner,
-    session: &Session,
-    job: &Job,
-    total: u64,
-) -> Result<JobPreview, ManagementError> {
+/// Counts the delayed messages that `job` would take.
+pub(super) async fn count(scanner: &Scanner, session: &Session, job: &Job) -> Result<Matches, ManagementError> {
     let selector = job.selector()?;
     let limit = job.spec.limit.unwrap_or(u64::MAX);
-    if selector.is_empty() {
-        return Ok(JobPreview { count: total.min(limit), is_exact: true, total });
+    if selector.is_empty() && job.spec.as_of.is_none() {
+        return Ok(Matches { count: job.total.min(limit), is_exact: true });
     }
     let _slot = scanner.slot(session.gateway()).await?;
     let deadline = session.after(SCAN_TIMEOUT);
@@ -73,7 +68,7 @@ pub(super) async fn preview(
         count += batch.count(Verdict::Take);
         let is_exact = batch.is_last || count == limit;
         if is_exact || session.runtime().clock.now() >= deadline {
-            return Ok(JobPreview { count, is_exact, total });
+            return Ok(Matches { count, is_exact });
         }
         from = batch.next;
     }

@@ -11,6 +11,7 @@
 
 use kubemq_broker::{ChannelId, Documents, Name, Operation, OperationError, Step};
 use kubemq_node::policy::filter::Filter;
+use kubemq_node::session::AsOf;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ManagementError;
@@ -64,6 +65,9 @@ pub struct JobSpec {
     pub limit: Option<u64>,
     /// The max number of messages per second.
     pub rate: Option<u32>,
+    /// Only what the queue held when the caller looked at it. A stored job has this as its `queue` and `last`.
+    #[serde(skip)]
+    pub as_of: Option<AsOf>,
 }
 
 /// The state of a job.
@@ -125,6 +129,9 @@ pub struct Job {
     /// was counted, whichever version continues it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) searches_everywhere: bool,
+    /// The same for the search of level 9.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) searches_as_shown: bool,
 }
 
 /// Returns the jobs that have not ended, each with the revision of its document.
@@ -156,7 +163,13 @@ impl Job {
     }
 
     pub(super) fn selector(&self) -> Result<Selector, ManagementError> {
-        let scope = if self.searches_everywhere { TextScope::Everywhere } else { TextScope::Exact };
+        let scope = if self.searches_as_shown {
+            TextScope::AsShown
+        } else if self.searches_everywhere {
+            TextScope::Everywhere
+        } else {
+            TextScope::Exact
+        };
         Selector::with_scope(&self.spec.filter, self.spec.text.as_deref(), scope)
     }
 

@@ -13,10 +13,10 @@ mod tests;
 
 use std::cmp::Reverse;
 
-use kubemq_broker::{Feature, Kind, Operation, OperationError};
+use kubemq_broker::{Channel, Feature, Kind, Operation, OperationError};
 use kubemq_node::catalog::CatalogError;
 use kubemq_node::policy::access::Action;
-use kubemq_node::session::{Gateway, Role, Session, validate};
+use kubemq_node::session::{AsOf, Gateway, Holder, Role, Session, validate};
 
 pub use self::document::{Job, JobAction, JobSpec, JobState, MAX_ENDED_JOBS};
 use self::plan::{Planner, Verdict};
@@ -24,7 +24,7 @@ pub(crate) use self::runner::run_jobs;
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;
 use crate::scan::{BATCH_SIZE, SCAN_TIMEOUT, Scanner};
-use crate::state::{applied_documents, catch_up, require_feature};
+use crate::state::{applied_documents, catch_up, channel_as_of, require_feature};
 
 /// The max number of jobs that have not ended.
 pub const MAX_RUNNING_JOBS: usize = 32;
@@ -40,22 +40,48 @@ pub struct JobPreview {
     pub is_exact: bool,
     /// The number of messages in the queue.
     pub total: u64,
+    /// How many of the messages that the job names by sequence it would skip, because they are in flight.
+    pub in_flight: u64,
+    /// What was counted. A job with this takes no other messages.
+    pub as_of: AsOf,
+}
+
+/// The number of matches that a preview has found.
+struct Matches {
+    count: u64,
+    is_exact: bool,
+}
+
+/// A job that is not stored yet.
+struct Draft {
+    job: Job,
+    /// What it covers.
+    as_of: AsOf,
+    /// The number of stored messages in the queue, or of delayed ones if the job takes those.
+    total: u64,
 }
 
 /// Counts the messages that a job would take, and changes nothing.
 ///
 /// # Errors
 ///
-/// If the job is invalid or not allowed, or its queue does not exist.
+/// If the job is invalid or not allowed, or its queue does not exist or is not that of its `as_of`.
 pub async fn preview(scanner: &Scanner, session: &Session, spec: JobSpec) -> Result<JobPreview, ManagementError> {
-    let (job, total) = new_job(session, spec).await?;
-    if job.spec.is_delayed {
-        return delayed::preview(scanner, session, &job, total).await;
-    }
-    let mut planner = Planner::new(session.gateway(), &session.caller.access, &job)?;
+    let Draft { job, as_of, total } = draft(session, spec).await?;
+    let Matches { count, is_exact } = if job.spec.is_delayed {
+        delayed::count(scanner, session, &job).await?
+    } else {
+        count(scanner, session, &job).await?
+    };
+
+    Ok(JobPreview { count, is_exact, total, in_flight: count_in_flight(session, &job).await, as_of })
+}
+
+async fn count(scanner: &Scanner, session: &Session, job: &Job) -> Result<Matches, ManagementError> {
+    let mut planner = Planner::new(session.gateway(), &session.caller.access, job)?;
     let limit = job.spec.limit.unwrap_or(u64::MAX);
     if planner.takes_all() {
-        return Ok(JobPreview { count: total.min(limit), is_exact: true, total });
+        return Ok(Matches { count: job.total.min(limit), is_exact: true });
     }
     let _slot = scanner.slot(session.gateway()).await?;
     let deadline = session.after(SCAN_TIMEOUT);
@@ -63,11 +89,11 @@ pub async fn preview(scanner: &Scanner, session: &Session, spec: JobSpec) -> Res
     let mut count = 0;
     loop {
         let messages = planner.candidates(from, BATCH_SIZE).await?;
-        let Some(last) = messages.last() else { return Ok(JobPreview { count, is_exact: true, total }) };
+        let Some(last) = messages.last() else { return Ok(Matches { count, is_exact: true }) };
         from = last.sequence + 1;
         for message in &messages {
             if count == limit || session.runtime().clock.now() >= deadline {
-                return Ok(JobPreview { count, is_exact: count == limit, total });
+                return Ok(Matches { count, is_exact: count == limit });
             }
             count += u64::from(matches!(planner.judge(message).await?, Verdict::Delete | Verdict::Move(..)));
         }
@@ -75,14 +101,23 @@ pub async fn preview(scanner: &Scanner, session: &Session, spec: JobSpec) -> Res
     }
 }
 
-/// Starts a job on the messages that its queue holds now.
+async fn count_in_flight(session: &Session, job: &Job) -> u64 {
+    let Some(sequences) = job.spec.sequences.clone() else { return 0 };
+    let holders = session.gateway().inspector().holders(job.queue(), sequences).await;
+    // A deletion also reaches what a binding has prefetched.
+    let is_reached = |holder: &Holder| holder.is_prefetched && job.spec.action == JobAction::Delete;
+
+    holders.values().filter(|holder| !holder.as_ref().is_some_and(is_reached)).count() as u64
+}
+
+/// Starts a job on the messages that its queue holds now, or held at its `as_of`.
 ///
 /// # Errors
 ///
 /// As [`preview`]; or if the queue already has a job, or the job may not have been stored.
 pub async fn start(session: &Session, spec: JobSpec) -> Result<Job, ManagementError> {
-    let (job, _) = new_job(session, spec).await?;
-    let JobSpec { action, channel, is_delayed, to, filter, text, sequences, limit, rate } = &job.spec;
+    let job = draft(session, spec).await?.job;
+    let JobSpec { action, channel, is_delayed, to, filter, text, sequences, limit, rate, .. } = &job.spec;
     if applied_documents(session.gateway()).list(document::RUNNING).count() >= MAX_RUNNING_JOBS {
         return Err(ManagementError::Busy(format!("{MAX_RUNNING_JOBS} jobs are running; wait for one or cancel it")));
     }
@@ -146,13 +181,19 @@ pub async fn cancel(session: &Session, id: &str) -> Result<Job, ManagementError>
     }
 }
 
+/// Returns whether the caller may cancel a job that has not ended.
+#[must_use]
+pub fn may_cancel(session: &Session, job: &Job) -> bool {
+    [Action::Read, Action::Write].into_iter().all(|action| session.may(Kind::Queue, &job.spec.channel, action))
+}
+
 fn check_source(session: &Session, queue: &str) -> Result<(), ManagementError> {
     session.check("", Kind::Queue, queue, Action::Read)?;
     Ok(session.check("", Kind::Queue, queue, Action::Write)?)
 }
 
-/// Checks a request and returns its job, with the number of messages in the queue.
-async fn new_job(session: &Session, mut spec: JobSpec) -> Result<(Job, u64), ManagementError> {
+/// Checks a request and returns its job.
+async fn draft(session: &Session, mut spec: JobSpec) -> Result<Draft, ManagementError> {
     check_source(session, &spec.channel)?;
     if let Some(to) = &spec.to {
         session.check("", Kind::Queue, to, Action::Send)?;
@@ -165,18 +206,26 @@ async fn new_job(session: &Session, mut spec: JobSpec) -> Result<(Job, u64), Man
         sequences.sort_unstable();
         sequences.dedup();
     }
-    let counts = session.gateway().state().read(|state| {
-        let queue = state.channel(Kind::Queue, &spec.channel)?;
-        if spec.is_delayed {
-            return Some((queue.id(), state.entry(), queue.totals().delayed, None));
-        }
-        let named = spec.sequences.as_ref().map(|all| all.iter().filter(|it| queue.is_unsettled(**it)).count() as u64);
-        Some((queue.id(), queue.next_sequence() - 1, queue.waiting(), named))
+
+    session.gateway().leadership().barrier().await?;
+    let now = channel_as_of(session, Kind::Queue, &spec.channel, spec.as_of)?;
+    // A job never chases messages, whatever the caller states.
+    let as_of = spec.as_of.map_or(now, |seen| AsOf {
+        sequence: seen.sequence.min(now.sequence),
+        entry: seen.entry.min(now.entry),
+        ..now
     });
-    let (queue, last, waiting, named) =
-        counts.await?.ok_or_else(|| crate::state::unknown_channel(session, Kind::Queue, &spec.channel))?;
-    let searches_everywhere =
-        spec.text.is_some() && applied_documents(session.gateway()).supports(Feature::WorkControl);
+    let counts = session.gateway().state().read_local(|state| {
+        let queue = state.channel_by_id(as_of.channel)?;
+        let total = if spec.is_delayed { queue.totals().delayed } else { queue.waiting() };
+        Some((total, count_covered(queue, &spec, as_of)))
+    });
+    let (total, covered) = counts.ok_or_else(|| ManagementError::no_channel(Kind::Queue, &spec.channel))?;
+
+    let last = if spec.is_delayed { as_of.entry } else { as_of.sequence };
+    let documents = applied_documents(session.gateway());
+    let searches_everywhere = spec.text.is_some() && documents.supports(Feature::WorkControl);
+    let searches_as_shown = spec.text.is_some() && documents.supports(Feature::Corrections);
     let job = Job {
         id: format!("{:012x}", session.runtime().random.below(1 << 48)),
         spec,
@@ -187,18 +236,28 @@ async fn new_job(session: &Session, mut spec: JobSpec) -> Result<(Job, u64), Man
         creator_groups: session.caller.access.effective_groups(),
         created_at: session.gateway().time().wall_time(),
         finished_at: None,
-        total: named.unwrap_or(waiting),
+        total: covered,
         scanned: 0,
         done: 0,
         skipped: 0,
-        queue: queue.0,
+        queue: as_of.channel.0,
         next: 1,
         next_minute: 0,
         last,
         searches_everywhere,
+        searches_as_shown,
     };
     Planner::new(session.gateway(), &session.caller.access, &job)?;
-    Ok((job, waiting))
+    Ok(Draft { job, as_of, total })
+}
+
+/// Returns the number of messages that a job has to scan. Of delayed ones, that is an upper bound.
+fn count_covered(queue: &Channel, spec: &JobSpec, as_of: AsOf) -> u64 {
+    match &spec.sequences {
+        _ if spec.is_delayed => queue.totals().delayed,
+        Some(named) => named.iter().filter(|it| **it <= as_of.sequence && queue.is_unsettled(**it)).count() as u64,
+        None => queue.waiting() - queue.waiting_after(as_of.sequence),
+    }
 }
 
 /// Returns a job as callers see it. The hold is not part of its document.

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_broker::{Kind, MoveItem, MoveMode};
+use kubemq_broker::{Channel, Kind, MoveItem, MoveMode};
 use kubemq_node::Reserved;
 use kubemq_node::policy::access::{Access, Action};
 use kubemq_node::session::{Gateway, Unavailable};
+use serde_json::json;
 
 use super::document::{Job, JobAction};
 use crate::error::ManagementError;
@@ -50,7 +51,19 @@ impl<'a> Planner<'a> {
     /// Returns whether the job takes every message of its queue.
     pub(super) fn takes_all(&self) -> bool {
         let spec = &self.job.spec;
-        self.selector.is_empty() && spec.sequences.is_none() && (spec.to.is_some() || spec.action == JobAction::Delete)
+        let selects_all = self.selector.is_empty() || self.selects_dead_letters() && self.holds_only_dead_letters();
+
+        selects_all && spec.sequences.is_none() && (spec.to.is_some() || spec.action == JobAction::Delete)
+    }
+
+    fn selects_dead_letters(&self) -> bool {
+        let spec = &self.job.spec;
+        spec.text.is_none() && json!(spec.filter) == json!({"reason": {"exists": true}})
+    }
+
+    fn holds_only_dead_letters(&self) -> bool {
+        let is_pure = |queue: &Channel| queue.dead_letters() == queue.waiting();
+        self.gateway.state().read_local(|state| state.channel_by_id(self.job.queue()).is_some_and(is_pure))
     }
 
     /// Returns the queue for which the creator has lost a permission that the whole job needs, if there is one.

@@ -117,10 +117,9 @@ async fn a_redrive_writes_only_where_its_creator_may_and_ends_when_the_policy_do
     let denied = start(&session, spec(JobAction::Move, "dead", Some("foreign"))).await;
     assert_eq!(denied, Err(Error::AccessDenied.into()));
     let redrive = spec(JobAction::Redrive, "dead", None);
-    assert_eq!(
-        preview(&management.scanner, &session, redrive.clone()).await,
-        Ok(JobPreview { count: 80, is_exact: true, total: 83 })
-    );
+    let JobPreview { count, is_exact, total, .. } =
+        preview(&management.scanner, &session, redrive.clone()).await.unwrap();
+    assert_eq!((count, is_exact, total), (80, true, 83));
     let job = run(&session, redrive).await;
     assert_eq!((job.done, job.skipped, waiting(&root, "own39"), waiting(&root, "foreign")), (80, 3, 3, 1));
 

@@ -1,11 +1,12 @@
 //! Stored messages as operators see them, and the selection of messages by filter and text.
 
-use kubemq_broker::Kind;
+use kubemq_broker::{Delayed, DelayedPosition, Kind};
 use kubemq_node::policy::filter::{Fields, Filter};
 use kubemq_node::session::{DeadLetter, Delivery, Enqueue, Gateway, Message, Partition, Policy};
 use kubemq_node::types::kafka::RecordPosition;
 
 use super::home::is_queue;
+use super::record::RecordView;
 use super::text::{TextScope, TextSearch};
 use crate::error::ManagementError;
 
@@ -18,6 +19,8 @@ pub struct StoredMessage {
     pub size: u64,
     /// The position in the channel. A delayed message has none.
     pub sequence: Option<u64>,
+    /// The position of a delayed message.
+    pub delayed_position: Option<DelayedPosition>,
     /// The partition and offset of a stored event. It is looked up only for the events that are shown.
     pub position: Option<RecordPosition>,
     /// When it was stored in this channel.
@@ -43,22 +46,29 @@ pub struct StoredMessage {
 pub(crate) struct Selector {
     filter: Filter,
     text: Option<TextSearch>,
+    /// The key of a Kafka record.
+    key: Option<String>,
 }
 
 impl Selector {
-    /// Returns a selector that searches for `text` [everywhere](TextScope::Everywhere).
+    /// Returns a selector that searches for `text` [as messages are shown](TextScope::AsShown).
     pub(crate) fn new(filter: &Filter, text: Option<&str>) -> Result<Self, ManagementError> {
-        Self::with_scope(filter, text, TextScope::Everywhere)
+        Self::with_scope(filter, text, TextScope::AsShown)
     }
 
     pub(crate) fn with_scope(filter: &Filter, text: Option<&str>, scope: TextScope) -> Result<Self, ManagementError> {
         let text = text.filter(|text| !text.is_empty()).map(|text| TextSearch::new(text, scope)).transpose()?;
-        Ok(Self { filter: filter.clone(), text })
+        Ok(Self { filter: filter.clone(), text, key: None })
+    }
+
+    /// Also requires a Kafka record with this key.
+    pub(crate) fn with_key(self, key: Option<String>) -> Self {
+        Self { key, ..self }
     }
 
     /// Returns whether it selects every message.
     pub(crate) fn is_empty(&self) -> bool {
-        self.filter.is_empty() && self.text.is_none()
+        self.filter.is_empty() && self.text.is_none() && self.key.is_none()
     }
 
     pub(crate) fn matches(&self, stored: &StoredMessage) -> bool {
@@ -66,7 +76,11 @@ impl Selector {
         let cause = reason.filter(|_| self.filter.tests_cause()).map(super::reason::cause);
         let origin = stored.origin_queue.as_deref();
         let fields = Fields { origin, reason, cause: cause.as_deref(), ..Fields::of(&stored.message) };
-        self.filter.matches(&fields) && self.text.as_ref().is_none_or(|text| text.matches(&stored.message, reason))
+        let has_key = |key: &String| RecordView::of(&stored.message.tags).is_some_and(|record| record.has_key(key));
+
+        self.filter.matches(&fields)
+            && self.key.as_ref().is_none_or(has_key)
+            && self.text.as_ref().is_none_or(|text| text.matches(&stored.message, reason))
     }
 }
 
@@ -84,6 +98,7 @@ impl StoredMessage {
             size: message.body.len() as u64,
             message,
             sequence: Some(delivery.sequence),
+            delayed_position: None,
             position: None,
             stored_at: clock.past(delivery.time),
             due_at: None,
@@ -94,5 +109,20 @@ impl StoredMessage {
             policy,
             partition,
         })
+    }
+
+    /// Completes a message that was decoded from the `delivery` of a delayed one.
+    pub(crate) fn into_delayed(self, gateway: &Gateway, delayed: &Delayed, delivery: &Delivery) -> Self {
+        let due = gateway.time().offset().to_wall_time(delayed.due);
+        // The TTL of a delayed message starts when it is due.
+        let ttl = delivery.expires_at.saturating_sub(delivery.time);
+
+        Self {
+            sequence: None,
+            delayed_position: Some(DelayedPosition::of(delayed)),
+            due_at: Some(due),
+            expires_at: self.expires_at.map(|_| due.saturating_add(ttl)),
+            ..self
+        }
     }
 }

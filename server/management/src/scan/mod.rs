@@ -5,6 +5,7 @@
 mod home;
 mod message;
 pub mod reason;
+mod record;
 mod text;
 
 use std::collections::VecDeque;
@@ -13,14 +14,15 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, DelayedPosition, Kind};
+use kubemq_broker::{ChannelId, Delayed, DelayedPosition, Kind};
 use kubemq_node::Reserved;
-use kubemq_node::session::{Gateway, Unavailable};
+use kubemq_node::session::{AuditEvent, Gateway, Unavailable};
 use kubemq_runtime::sync::Semaphore;
 
 pub(crate) use self::home::home_queue;
 pub(crate) use self::message::Selector;
 pub use self::message::StoredMessage;
+pub use self::record::RecordView;
 pub use self::text::MAX_TEXT_BYTES;
 pub(crate) use self::text::TextScope;
 use crate::error::ManagementError;
@@ -98,8 +100,7 @@ impl Scan {
 struct Candidate {
     position: Position,
     location: Reserved,
-    /// When a delayed message is due, in cluster time.
-    due: Option<u64>,
+    delayed: Option<Delayed>,
 }
 
 /// Runs the scans of one node, at most [`MAX_SCANS`] at a time. Clones share the limit.
@@ -109,6 +110,32 @@ pub struct Scanner(Arc<Semaphore>);
 impl Default for Scanner {
     fn default() -> Self {
         Self(Arc::new(Semaphore::new(MAX_SCANS)))
+    }
+}
+
+impl Position {
+    /// Returns the error for a message at this position that the channel `path` no longer holds.
+    pub(crate) fn gone(self, path: &str) -> ManagementError {
+        ManagementError::NotFound(match self {
+            Self::Sequence(_) => format!("{path} has no message {self}; it may have been consumed or moved"),
+            Self::Delayed(_) => {
+                format!("{path} has no delayed message {self}; it may have become due or been canceled")
+            }
+        })
+    }
+
+    /// Adds the position to an audit record.
+    pub(crate) fn described(self, event: AuditEvent) -> AuditEvent {
+        match self {
+            Self::Sequence(sequence) => event.with("sequence", sequence),
+            Self::Delayed(_) => event.with("delayedId", self.to_string()),
+        }
+    }
+}
+
+impl From<u64> for Position {
+    fn from(sequence: u64) -> Self {
+        Self::Sequence(sequence)
     }
 }
 
@@ -161,7 +188,7 @@ impl Scanner {
             let (candidates, after) = candidates(gateway, scan, from).await?;
             let locations: Vec<Reserved> = candidates.iter().map(|candidate| candidate.location.clone()).collect();
             let mut batch = VecDeque::new();
-            for (index, Candidate { position, due, .. }) in candidates.into_iter().enumerate() {
+            for (index, Candidate { position, delayed, .. }) in candidates.into_iter().enumerate() {
                 let is_spent = page.scanned >= MAX_SCANNED_MESSAGES || bytes >= MAX_SCANNED_BYTES;
                 let is_full = page.items.len() >= scan.limit || matched_bytes >= scan.max_matched_bytes;
                 if is_spent || is_full || (page.scanned > 0 && clock.now() >= deadline) {
@@ -176,11 +203,8 @@ impl Scanner {
 
                 bytes += delivery.message.len() as u64;
                 let Some(mut stored) = StoredMessage::decode(gateway, scan.kind, name, &delivery) else { continue };
-                if let Some(due) = due.map(|due| gateway.time().offset().to_wall_time(due)) {
-                    // The TTL of a delayed message starts when it is due.
-                    let ttl = delivery.expires_at.saturating_sub(delivery.time);
-                    let expires_at = stored.expires_at.map(|_| due.saturating_add(ttl));
-                    stored = StoredMessage { sequence: None, due_at: Some(due), expires_at, ..stored };
+                if let Some(delayed) = &delayed {
+                    stored = stored.into_delayed(gateway, delayed, &delivery);
                 }
                 if let Some(item) = select(stored) {
                     matched_bytes += delivery.message.len() as u64;
@@ -192,6 +216,18 @@ impl Scanner {
         }
         Ok(page)
     }
+}
+
+/// Returns the delayed message at a position, unless it has become due or was removed.
+pub(crate) async fn find_delayed(
+    gateway: &Gateway,
+    queue: ChannelId,
+    position: DelayedPosition,
+) -> Result<Option<Delayed>, Unavailable> {
+    // A walk begins with the block that holds its position.
+    let page = gateway.state().index().delayed(queue, position, false).await?;
+
+    Ok(page.messages.into_iter().find(|message| DelayedPosition::of(message) == position))
 }
 
 async fn first_position(gateway: &Gateway, scan: Scan) -> Result<Position, ManagementError> {
@@ -267,8 +303,11 @@ async fn candidates(
         Position::Sequence(from) => {
             let messages = index.committed_messages(channel, from, reverse, BATCH_SIZE).await?;
             let after = messages.last().map(|last| if reverse { last.sequence - 1 } else { last.sequence + 1 });
-            let candidate =
-                |location: Reserved| Candidate { position: Position::Sequence(location.sequence), location, due: None };
+            let candidate = |location: Reserved| Candidate {
+                position: Position::Sequence(location.sequence),
+                location,
+                delayed: None,
+            };
             Ok((messages.into_iter().map(candidate).collect(), after.map(Position::Sequence)))
         }
         Position::Delayed(from) => {
@@ -276,7 +315,7 @@ async fn candidates(
             let candidates = page.messages.iter().map(|delayed| Candidate {
                 position: Position::Delayed(DelayedPosition::of(delayed)),
                 location: Reserved::of_delayed(delayed),
-                due: Some(delayed.due),
+                delayed: Some(*delayed),
             });
             Ok((candidates.collect(), page.next.map(Position::Delayed)))
         }

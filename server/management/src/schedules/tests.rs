@@ -68,7 +68,7 @@ async fn a_rejected_tick_is_reported_and_sent_once_there_is_room() {
     session.receiver().purge("c", "q").await.unwrap();
     wait_until(gateway, || management.schedules.all()[0].last_tick == due).await;
     assert_eq!((&management.schedules.all()[0].state, stored(gateway)), (&ScheduleState::Active, 2));
-    let tick = management.browser.message(&session, Kind::Queue, "q", 2).await.unwrap().stored.message;
+    let tick = management.browser.message(&session, Kind::Queue, "q", 2.into(), None).await.unwrap().stored.message;
     assert_eq!(Message { channel: "q".into(), ..tick }, leap.message(due.unwrap()).message);
     node.stop().await;
 }

@@ -54,7 +54,7 @@ impl From<Error> for Rejection {
             Error::RulesNotSupported => Self::RulesNotSupported,
             Error::InvalidTag(problem) => Self::InvalidTag(problem),
             Error::Route(error) => Self::Route(error.to_string()),
-            Error::AlreadySettled => Self::NothingToAck,
+            Error::AlreadySettled | Error::ChannelReplaced => Self::NothingToAck,
             Error::UnknownTransaction => Self::UnknownTransaction,
             Error::Unconfirmed => Self::PublishTimeout,
             Error::Interrupted => Self::OutcomeUnknown,

@@ -8,13 +8,13 @@
 use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
-use kubemq_broker::{AUDIT_CHANNEL, Kind, Name, Operation, Step};
+use kubemq_broker::{AUDIT_CHANNEL, Kind, Name, Operation, Sequences, Step};
 use kubemq_proto::{frame, id};
 use kubemq_runtime::Random;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Role, Session};
+use super::{AsOf, Role, Session};
 use crate::catalog::Catalog;
 use crate::types::codec::EventRecord;
 
@@ -121,16 +121,19 @@ impl Session {
 
     /// Encodes `change` together with its record. Before the cluster is upgraded it has no chains, so the record is
     /// logged instead. The caller must have waited for a leader, so that this node knows the protocol level.
-    pub(super) fn with_record(&self, client: &str, change: Operation, event: AuditEvent) -> Bytes {
+    ///
+    /// With `as_of`, the change is rejected as a conflict unless that channel still exists.
+    pub(super) fn with_record(&self, client: &str, change: Operation, as_of: Option<AsOf>, event: AuditEvent) -> Bytes {
         let record = self.audit_record(client, event);
         let publish = record.to_operation(&self.runtime().random);
-        match publish.filter(|_| Catalog::new(self.gateway.replica()).is_enabled()) {
-            Some(publish) => Operation::Chain { steps: vec![Step::Run(change), Step::Run(publish)] }.to_bytes(),
-            None => {
-                record.log();
-                change.to_bytes()
-            }
-        }
+        let Some(publish) = publish.filter(|_| Catalog::new(self.gateway.replica()).is_enabled()) else {
+            record.log();
+            return change.to_bytes();
+        };
+
+        let exists = as_of.map(|as_of| Step::Alive { channel: as_of.channel, sequences: Sequences::new() });
+        let steps = exists.into_iter().chain([Step::Run(change), Step::Run(publish)]).collect();
+        Operation::Chain { steps }.to_bytes()
     }
 
     /// Returns whether the caller may subscribe to the trail: admins may, and so may bindings, which have no address.

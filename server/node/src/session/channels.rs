@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, Kind, Name, Operation, State, Totals};
+use kubemq_broker::{Channel, ChannelId, Kind, Name, Operation, OperationError, Outcome, State, Totals};
 use kubemq_proto::validate::has_empty_token;
 
 use super::inspect::lag::{Lag, topic_lags};
 use super::receive::direct::RESPONSE_OVERHEAD_BYTES;
-use super::{AuditEvent, Error, Session, Unavailable, validate};
+use super::{AsOf, AuditEvent, Error, Session, Unavailable, validate};
 use crate::policy::access::Action;
 use crate::pubsub::{ChannelCounters, OTHERS, Pattern, PubSub};
 use crate::status::sizes::Sizes;
@@ -113,7 +113,7 @@ impl ChannelAdmin<'_> {
         let channel = self.writable("", kind, name)?;
         self.session.gateway.replica().leadership().available().await?;
         let event = AuditEvent::on_channel("channel.create", kind, name);
-        self.commit(self.session.with_record("", Operation::Create { kind, channel }, event)).await
+        self.commit(self.session.with_record("", Operation::Create { kind, channel }, None, event)).await
     }
 
     /// Deletes a channel with its messages and counters, and records that in the audit trail.
@@ -122,16 +122,41 @@ impl ChannelAdmin<'_> {
     ///
     /// As [`ChannelAdmin::create_channel`].
     pub async fn delete_channel(self, client: &str, kind: Kind, name: &str) -> Result<(), Error> {
+        self.delete_channel_as_of(client, kind, name, None).await
+    }
+
+    /// Like [`ChannelAdmin::delete_channel`], but with `as_of` only if it is still the channel that the caller saw.
+    ///
+    /// # Errors
+    ///
+    /// Also [`Error::ChannelReplaced`].
+    pub async fn delete_channel_as_of(
+        self,
+        client: &str,
+        kind: Kind,
+        name: &str,
+        as_of: Option<AsOf>,
+    ) -> Result<(), Error> {
         let channel = deletable_name(kind, name)?;
         self.session.check(client, kind, name, Action::Write)?;
         self.session.gateway.replica().leadership().available().await?;
+        self.require_same(kind, name, as_of).await?;
+
         let event = self.removal_event("channel.delete", kind, name);
-        self.commit(self.session.with_record(client, Operation::Delete { kind, channel }, event)).await?;
+        self.commit(self.session.with_record(client, Operation::Delete { kind, channel }, as_of, event)).await?;
         if let Some(pattern) = pattern_of(kind) {
             self.session.gateway.pubsub().forget(pattern, name);
             PubSub::forget_remotely(self.session.gateway.replica().links(), pattern, name);
         }
         Ok(())
+    }
+
+    /// Checks that the name still belongs to the channel of `as_of`, if there is one.
+    pub(super) async fn require_same(self, kind: Kind, name: &str, as_of: Option<AsOf>) -> Result<(), Error> {
+        let Some(as_of) = as_of else { return Ok(()) };
+        let current = self.session.gateway.replica().read(|state| state.channel(kind, name).map(Channel::id)).await?;
+
+        if current == Some(as_of.channel) { Ok(()) } else { Err(Error::ChannelReplaced) }
     }
 
     fn writable(self, client: &str, kind: Kind, name: &str) -> Result<Name, Error> {
@@ -149,7 +174,10 @@ impl ChannelAdmin<'_> {
 
     async fn commit(self, operation: Bytes) -> Result<(), Error> {
         let outcomes = self.session.gateway.replica().submit(vec![operation]).await?;
-        Error::first_of(&outcomes).map_or(Ok(()), Err)
+        match outcomes[..] {
+            [Outcome::Rejected(OperationError::Conflict)] => Err(Error::ChannelReplaced),
+            _ => Error::first_of(&outcomes).map_or(Ok(()), Err),
+        }
     }
 
     /// Lists the channels of a kind that `client` may see and whose names pass `filter`.

@@ -158,6 +158,9 @@ pub enum Error {
     /// The message that was to be replaced is no longer in its queue, so the new one was not stored.
     #[error("the message to replace is no longer in its queue")]
     AlreadySettled,
+    /// The channel that the caller saw no longer exists. Another one may have its name.
+    #[error("the channel was deleted or created again after you looked at it, so nothing was done")]
+    ChannelReplaced,
     /// No node has this transaction.
     #[error("no node has this transaction")]
     UnknownTransaction,

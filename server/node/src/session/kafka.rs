@@ -1,8 +1,8 @@
 //! What a gateway keeps for [Kafka's calls](crate::kafka), and what the other protocols need to know about them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use kubemq_broker::{Feature, Name, RecordOptions, SubscriberKey};
+use kubemq_broker::{ChannelId, Feature, Name, RecordOptions, SubscriberKey};
 use kubemq_proto::kafka::{Placement, placement};
 use parking_lot::Mutex;
 
@@ -19,11 +19,23 @@ pub(crate) struct KafkaState {
     pub(crate) rejections: LogLimiter,
     /// The warnings that were logged, each as a setting and what it was about.
     warned: Mutex<BTreeSet<(&'static str, String)>>,
+    /// How many records this node has returned to consumers, for each topic and each channel of a partition.
+    fetched: Mutex<BTreeMap<ChannelId, u64>>,
 }
 
 impl KafkaState {
     pub(super) fn new(retention: SharedRetention) -> Self {
-        Self { retention, rejections: LogLimiter::default(), warned: Mutex::default() }
+        Self { retention, rejections: LogLimiter::default(), warned: Mutex::default(), fetched: Mutex::default() }
+    }
+
+    /// Counts records that a fetch returns from a partition. With one partition, both ids are the same.
+    pub(crate) fn count_fetched(&self, topic: ChannelId, partition: ChannelId, records: u64) {
+        let mut fetched = self.fetched.lock();
+
+        *fetched.entry(topic).or_default() += records;
+        if partition != topic {
+            *fetched.entry(partition).or_default() += records;
+        }
     }
 
     /// Returns true only the first time that this node warns about a setting for a subject.
@@ -59,6 +71,20 @@ impl Gateway {
         let Placement { partition, timestamp } = Some(placement(tag)).filter(|it| *it != Placement::default())?;
         let timestamp_ms = timestamp.map(|timestamp| timestamp.max(0).unsigned_abs());
         self.supports_kafka().then_some(RecordOptions { partition, timestamp_ms })
+    }
+
+    /// Returns how many records of each channel this node has returned to consumers, and forgets deleted channels.
+    pub(super) fn fetched_records(&self) -> Vec<(String, u64)> {
+        let fetched = self.kafka_state().fetched.lock().clone();
+        let mut counts = Vec::new();
+
+        for (id, records) in fetched {
+            match self.replica().shared_state().read(|state| Some(state.channel_by_id(id)?.name().to_string())) {
+                Some(name) => counts.push((name, records)),
+                None => drop(self.kafka_state().fetched.lock().remove(&id)),
+            }
+        }
+        counts
     }
 
     /// Returns the Kafka groups with members on a channel or on its topic, each with the number of its members.

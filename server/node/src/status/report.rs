@@ -152,7 +152,7 @@ pub struct ChannelActivity {
     pub in_flight: u64,
     /// Pub/sub messages that were sent.
     pub sent: u64,
-    /// Copies of them that were delivered.
+    /// Copies of them that were delivered, or stored events that Kafka consumers fetched.
     pub delivered: u64,
     /// Copies that slow subscribers missed.
     pub dropped: u64,

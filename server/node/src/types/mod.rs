@@ -3,6 +3,7 @@
 //! What operators decide belongs in [`policy`](crate::policy), and what they observe in [`status`](crate::status).
 
 pub mod acceptance;
+pub(crate) mod as_of;
 pub mod bucket;
 pub mod codec;
 pub(crate) mod compaction;

@@ -7,6 +7,8 @@ use std::num::NonZeroU32;
 
 use axum::http::StatusCode;
 use axum::response::Response;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{
     Binding, BindingOrigin, BindingRows, BindingStatus, BindingTest, DryRunQuery, NewBinding, Page, PageQuery,
     SkipQuery, SkippedMessage,
@@ -15,6 +17,7 @@ use kubemq_broker::Feature;
 use kubemq_connectors::binding::ON_UNCLEAR_ERROR;
 use kubemq_connectors::config::api::{InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
+use kubemq_connectors::{Message, Request};
 use kubemq_management::definitions::{Definitions, Kind, Origin};
 use kubemq_management::state::{catch_up, require_feature};
 use kubemq_schema::file;
@@ -249,11 +252,27 @@ async fn skip_binding_message(
 async fn try_binding(
     call: Call,
     Path(BindingPath { name }): Path<BindingPath>,
-    Json(BindingTest { payload }): Json<BindingTest>,
+    Json(test): Json<BindingTest>,
 ) -> Result<Json<Value>, Problem> {
     access::require_binding_right(&call.shared, &call.parts, &name)?;
     let members = call.shared.handles.members.get();
-    Ok(Json(local(&call)?.try_request(&call.session, &name, payload.get(), members).await?))
+    Ok(Json(local(&call)?.try_request(&call.session, &name, &test_body(test)?, members).await?))
+}
+
+/// Returns the body of the message that carries a test request.
+fn test_body(BindingTest { payload, text, metadata }: BindingTest) -> Result<String, Problem> {
+    let text = match (payload, text) {
+        (Some(payload), None) if metadata.is_empty() => return Ok(payload.get().to_owned()),
+        (None, Some(text)) => text,
+        _ => return Err(Problem::invalid("/payload", "give either this, or `text` with any `metadata`")),
+    };
+
+    // Templates read the whole body, so a text is wrapped only if it has metadata or looks like a request itself.
+    let as_body = Request::parse(Message { body: text.clone().into(), ..Message::default() });
+    if metadata.is_empty() && as_body.is_ok_and(|request| request.data == text) {
+        return Ok(text);
+    }
+    Ok(json!({"metadata": metadata, "data": STANDARD.encode(text)}).to_string())
 }
 
 async fn set_paused(call: &Call, name: &str, is_paused: bool) -> Result<Binding, Problem> {

@@ -3,16 +3,17 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{
-    Browse, BrowsePage, BrowseStart, BrowseState, CausePage, ChannelKind, DeadLetterCause, DeadLetterSource, Message,
-    MessageHolder, MessageStatus,
+    AsOfQuery, Browse, BrowsePage, BrowseStart, BrowseState, CausePage, ChannelKind, DeadLetterCause, DeadLetterSource,
+    KafkaHeader, KafkaRecord, Message, MessageHolder, MessagePartition, MessagePolicy, MessageStatus,
 };
 use kubemq_management::browse::{self, BrowsedMessage};
-use kubemq_management::scan::{Position, Start, StoredMessage, reason};
+use kubemq_management::scan::{Position, RecordView, Start, StoredMessage, reason};
 use kubemq_node::policy::filter::{Filter, FilterError};
-use kubemq_node::session::DeadLetter;
+use kubemq_node::session::{DeadLetter, Partition, Policy};
+use kubemq_proto::validate::QueueLimits;
 use serde::Deserialize;
 
-use super::extract::{ChannelPath, Json, Path, api_kind, broker_kind};
+use super::extract::{ChannelPath, Json, Path, Query, api_kind, as_of, broker_kind};
 use super::routes::{Routes, routes};
 use super::{Call, Problem, time};
 
@@ -41,11 +42,14 @@ async fn browse_messages(
 ) -> Result<Json<BrowsePage>, Problem> {
     let browse = search(request)?;
     let kind = broker_kind(path.kind);
-    let page = call.management.browser.search(&call.session, kind, &path.name, &browse).await?;
+    let (page, coverage) =
+        call.management.browser.search_with_coverage(&call.session, kind, &path.name, &browse).await?;
     Ok(Json(BrowsePage {
         items: page.items.into_iter().map(|found| describe(&call, found)).collect(),
         scanned: page.scanned,
-        withheld: browse::withheld(&call.session, kind, &path.name),
+        withheld: coverage.withheld,
+        delayed: coverage.delayed,
+        as_of: Some(coverage.as_of.to_string()),
         next: page.next.map(|position| position.to_string()),
         stale: page.is_stale,
     }))
@@ -101,6 +105,8 @@ pub(super) fn search(request: Browse) -> Result<browse::Browse, Problem> {
         is_delayed: request.state == BrowseState::Delayed,
         filter: filter(request.filter)?,
         text: request.text,
+        key: request.key,
+        as_of: as_of(request.as_of, "/asOf")?,
         limit: request.limit,
     })
 }
@@ -122,15 +128,30 @@ pub(super) struct MessagePath {
     get,
     path = "/channels/{kind}/{name}/messages/{sequence}",
     tag = "messages",
-    params(MessagePath),
+    params(MessagePath, AsOfQuery),
     security(("token" = ["read"])),
     responses((status = OK, body = Message)),
 ))]
-async fn get_message(call: Call, Path(path): Path<MessagePath>) -> Result<Json<Message>, Problem> {
-    Ok(Json(describe(
-        &call,
-        call.management.browser.message(&call.session, broker_kind(path.kind), &path.name, path.sequence).await?,
-    )))
+async fn get_message(
+    call: Call,
+    Path(path): Path<MessagePath>,
+    Query(query): Query<AsOfQuery>,
+) -> Result<Json<Message>, Problem> {
+    read(&call, path.kind, &path.name, path.sequence.into(), query).await.map(Json)
+}
+
+/// Reads a stored or a delayed message.
+pub(super) async fn read(
+    call: &Call,
+    kind: ChannelKind,
+    name: &str,
+    position: Position,
+    query: AsOfQuery,
+) -> Result<Message, Problem> {
+    let seen = as_of(query.as_of, "asOf")?;
+    let message = call.management.browser.message(&call.session, broker_kind(kind), name, position, seen).await?;
+
+    Ok(describe(call, message))
 }
 
 /// Parses the `filter` of a request.
@@ -148,20 +169,50 @@ pub(super) fn position(cursor: Option<&str>, pointer: &str) -> Result<Option<Pos
 }
 
 fn describe(call: &Call, BrowsedMessage { stored, status }: BrowsedMessage) -> Message {
-    let message = describe_content(stored);
+    let policy = policy(&stored.policy, call.session.limits());
+    let partition_hints = partition_hints(&stored.partition);
+    let message = Message { policy, partition_hints, ..describe_content(stored) };
     match status {
         Some(status) => with_status(call, message, status),
         None => message,
     }
 }
 
-/// Returns a message without its status.
+/// Returns the policy that would send a message again without its delay, unless that is the default.
+pub(super) fn policy(policy: &Policy, limits: &QueueLimits) -> Option<MessagePolicy> {
+    let Policy { expiration_seconds, max_receive_count, dead_letter_queue, .. } = policy.clone();
+    // A message without a receive limit is stored with this broker's, which must not follow it to another broker.
+    let is_default_limit = max_receive_count == limits.max_receive_count.unsigned_abs();
+    let max_receive_count = if is_default_limit { 0 } else { max_receive_count };
+
+    let policy = MessagePolicy { expiration_seconds, delay_seconds: 0, max_receive_count, dead_letter_queue };
+    Some(policy).filter(|policy| *policy != MessagePolicy::default())
+}
+
+/// Returns the partitioning hints of a message that has any.
+pub(super) fn partition_hints(partition: &Partition) -> Option<MessagePartition> {
+    let Partition { topic, number, key } = partition.clone();
+    Some(MessagePartition { topic, number, key }).filter(|hints| *hints != MessagePartition::default())
+}
+
+fn describe_record(record: RecordView) -> KafkaRecord {
+    let time = record.timestamp_ms.and_then(|millis| jiff::Timestamp::from_millisecond(millis).ok());
+
+    KafkaRecord {
+        key: record.key(),
+        time: time.map(|time| format!("{time:.3}")),
+        headers: record.headers.into_iter().map(|(name, value)| KafkaHeader { name, value }).collect(),
+    }
+}
+
+/// Returns a message without its status and its policy.
 pub(super) fn describe_content(stored: StoredMessage) -> Message {
     let kubemq_node::session::Message { id, client, metadata, body, tags, .. } = stored.message;
     let letter = stored.dead_letter.as_ref();
     let text = std::str::from_utf8(&body).ok();
     Message {
         sequence: stored.sequence,
+        delayed_id: stored.delayed_position.map(|position| Position::Delayed(position).to_string()),
         partition: stored.position.map(|position| position.partition),
         offset: stored.position.map(|position| position.offset),
         id,
@@ -177,6 +228,7 @@ pub(super) fn describe_content(stored: StoredMessage) -> Message {
         attempts: letter.and_then(|letter| letter.attempts),
         source: letter.map(source),
         metadata,
+        record: RecordView::of(&tags).map(describe_record),
         tags,
         body: text.map(str::to_owned),
         body_base64: text.is_none().then(|| STANDARD.encode(&body)),

@@ -1,20 +1,16 @@
 //! The list of channels, and the figures that all views of a channel share.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
 use kubemq_api::{Channel, ChannelKind, ChannelOrder, ChannelQuery, ChannelTotals, Page};
-use kubemq_broker::Kind;
 use kubemq_management::inventory::{ChannelFigures, Inventory};
-use kubemq_node::policy::rules::DeadLetterQueues;
 
 use super::extract::{Json, Query, api_kind};
 use super::page::Pager;
 use super::routes::{Routes, routes};
 use super::{Call, Problem, time};
-use crate::bindings::LocalBindings;
 
 /// How many times of oldest messages are read from the log at once.
 const CONCURRENT_READS: usize = 16;
@@ -44,7 +40,7 @@ async fn list_channels(call: Call, Query(query): Query<ChannelQuery>) -> Result<
     let select = |channel: ChannelFigures| {
         let kind = api_kind(channel.kind);
         if query.kind.is_some_and(|wanted| wanted != kind)
-            || query.dead_letters && !view.holds_dead_letters(&channel)
+            || query.dead_letters && channel.dead_letters == 0
             || !search.is_empty() && !channel.name.to_lowercase().contains(&search)
         {
             return;
@@ -55,6 +51,7 @@ async fn list_channels(call: Call, Query(query): Query<ChannelQuery>) -> Result<
                 let oldest = channel.oldest.filter(|_| kind == ChannelKind::Queues);
                 oldest.map_or(u64::MAX, |oldest| inventory.age_rank(oldest))
             }
+            ChannelOrder::Messages if query.dead_letters => u64::MAX - channel.dead_letters,
             ChannelOrder::Messages => u64::MAX - channel.waiting,
             ChannelOrder::Bytes => u64::MAX - channel.sizes.original,
         };
@@ -72,28 +69,14 @@ async fn list_channels(call: Call, Query(query): Query<ChannelQuery>) -> Result<
     Ok(Json(Page { items, next, total, stale: inventory.is_stale, missing }))
 }
 
-/// The caller's inventory, with what bindings and rules add to it.
+/// The caller's inventory, as the API describes it.
 pub(super) struct ChannelsView {
     pub(super) inventory: Inventory,
-    /// The dead-letter queues of the bindings. The broker itself cannot tell them from other queues.
-    binding_queues: BTreeSet<String>,
-    rule_queues: DeadLetterQueues,
 }
 
 impl ChannelsView {
     pub(super) async fn new(call: &Call) -> Self {
-        let binding_queues = call.shared.handles.bindings.get().map(LocalBindings::dead_letter_queues);
-        let inventory = call.management.reports.inventory(&call.session).await;
-        let rule_queues = DeadLetterQueues::new(call.gateway.state().rules().current());
-        Self { inventory, binding_queues: binding_queues.unwrap_or_default(), rule_queues }
-    }
-
-    pub(super) fn holds_dead_letters(&self, channel: &ChannelFigures) -> bool {
-        channel.kind == Kind::Queue
-            && channel.waiting > 0
-            && (channel.has_dead_letters
-                || self.binding_queues.contains(&*channel.name)
-                || self.rule_queues.contains(&channel.name))
+        Self { inventory: call.management.reports.inventory(&call.session).await }
     }
 
     async fn describe_all(&self, call: &Call, channels: Vec<ChannelFigures>) -> Vec<Channel> {
@@ -101,7 +84,7 @@ impl ChannelsView {
         let deadline = call.session.after(READ_TIMEOUT);
         let describe = |channel: ChannelFigures| async move {
             let oldest_at = clock.timeout_at(deadline, self.oldest_at(&channel)).await.ok().flatten();
-            self.describe(&channel, oldest_at)
+            Self::describe(&channel, oldest_at)
         };
         stream::iter(channels).map(describe).buffered(CONCURRENT_READS).collect().await
     }
@@ -111,7 +94,7 @@ impl ChannelsView {
         self.inventory.stored_at(channel.oldest?).await
     }
 
-    pub(super) fn describe(&self, channel: &ChannelFigures, oldest_at: Option<u64>) -> Channel {
+    pub(super) fn describe(channel: &ChannelFigures, oldest_at: Option<u64>) -> Channel {
         Channel {
             kind: api_kind(channel.kind),
             name: channel.name.as_ref().to_owned(),
@@ -128,7 +111,8 @@ impl ChannelsView {
             unpacked_bytes: Some(channel.sizes.unpacked),
             oldest_at: oldest_at.map(time::format),
             consumers: channel.activity.consumers,
-            dead_letters: self.holds_dead_letters(channel),
+            dead_letters: channel.dead_letters > 0,
+            dead_letter_count: channel.dead_letters,
             totals: ChannelTotals {
                 sent: channel.sent(),
                 delivered: channel.delivered(),

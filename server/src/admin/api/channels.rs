@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use kubemq_api::{
-    Backlog, BacklogQuery, ChannelClient, ChannelDetails, ChannelKind, ChannelSetting, ChannelSettings, Count,
+    AsOfQuery, Backlog, BacklogQuery, ChannelClient, ChannelDetails, ChannelKind, ChannelSetting, ChannelSettings,
+    Count,
 };
 use kubemq_broker::Kind;
 use kubemq_management::inventory;
@@ -15,7 +16,7 @@ use kubemq_node::session::Error;
 use kubemq_schema::quantities::format_size;
 
 use super::channel_list::ChannelsView;
-use super::extract::{ChannelPath, Json, Path, Query, broker_kind};
+use super::extract::{ChannelPath, Json, Path, Query, as_of, broker_kind};
 use super::routes::{Routes, routes};
 use super::{Call, Problem, time};
 use crate::config::keys;
@@ -53,8 +54,12 @@ async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<C
     let unknown = || Problem::not_found(format!("there is no channel {name:?} of the kind `{}`", path.kind.name()));
     let figures = view.inventory.channel(kind, name).await.ok_or_else(unknown)?;
     let oldest_at = view.oldest_at(&figures).await;
+    let topic = Some(call.gateway.state().topic_of(name)).filter(|topic| kind == Kind::EventsStore && *topic != name);
+
     Ok(Json(ChannelDetails {
-        channel: view.describe(&figures, oldest_at),
+        channel: ChannelsView::describe(&figures, oldest_at),
+        as_of: figures.as_of.map(|as_of| as_of.to_string()),
+        partition_of: topic.map(str::to_owned),
         first_sequence: figures.oldest.map(|oldest| oldest.sequence),
         last_sequence: figures.last_sequence,
         compacted_by: (kind == Kind::EventsStore).then(|| call.gateway.topic_settings().compacted_by(name)).flatten(),
@@ -62,7 +67,7 @@ async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<C
         clients,
         history: call.shared.history.of_channel(kind, name),
         can_read: call.session.may(kind, name, Action::Read),
-        can_send: call.session.may(kind, name, Action::Send),
+        can_send: topic.is_none() && call.session.may(kind, name, Action::Send),
         can_write: call.session.may(kind, name, Action::Write),
         now: time::format(call.now()),
         stale: view.inventory.is_stale,
@@ -269,15 +274,20 @@ async fn create_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Sta
     delete,
     path = "/channels/{kind}/{name}",
     tag = "channels",
-    params(ChannelPath),
+    params(ChannelPath, AsOfQuery),
     security(("token" = ["write"])),
     responses((status = OK, body = Count)),
 ))]
-async fn delete_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<Count>, Problem> {
+async fn delete_channel(
+    call: Call,
+    Path(path): Path<ChannelPath>,
+    Query(query): Query<AsOfQuery>,
+) -> Result<Json<Count>, Problem> {
+    let seen = as_of(query.as_of, "asOf")?;
     let kind = broker_kind(path.kind);
     call.require_leader().await?;
     let before = call.management.reports.inventory(&call.session).await.channel(kind, &path.name).await;
-    call.session.channel_admin().delete_channel("", kind, &path.name).await?;
+    call.session.channel_admin().delete_channel_as_of("", kind, &path.name, seen).await?;
     Ok(Json(Count { count: before.map_or(0, |channel| channel.waiting + channel.totals.delayed) }))
 }
 
@@ -286,13 +296,19 @@ async fn delete_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Jso
     post,
     path = "/channels/{kind}/{name}/purge",
     tag = "channels",
-    params(ChannelPath),
+    params(ChannelPath, AsOfQuery),
     security(("token" = ["write"])),
     responses((status = OK, body = Count)),
 ))]
-async fn purge_queue(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<Count>, Problem> {
+async fn purge_queue(
+    call: Call,
+    Path(path): Path<ChannelPath>,
+    Query(query): Query<AsOfQuery>,
+) -> Result<Json<Count>, Problem> {
     if path.kind != ChannelKind::Queues {
         return Err(Problem::invalid("kind", "only a queue can be purged; delete another channel instead"));
     }
-    Ok(Json(Count { count: call.session.receiver().purge("", &path.name).await? }))
+
+    let seen = as_of(query.as_of, "asOf")?;
+    Ok(Json(Count { count: call.session.receiver().purge_as_of("", &path.name, seen).await? }))
 }

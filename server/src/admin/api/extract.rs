@@ -7,6 +7,7 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use kubemq_api::ChannelKind;
 use kubemq_broker::Kind;
+use kubemq_node::session::AsOf;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_path_to_error::Segment;
@@ -107,6 +108,12 @@ pub(super) struct ChannelPath {
     pub(super) kind: ChannelKind,
     /// The name of the channel, percent-encoded.
     pub(super) name: String,
+}
+
+/// Parses an `asOf`, which is at `pointer` in the request.
+pub(super) fn as_of(text: Option<String>, pointer: &str) -> Result<Option<AsOf>, Problem> {
+    let invalid = || Problem::invalid(pointer, "must be the `asOf` of a channel, a search or a dry run");
+    text.map(|text| AsOf::parse(&text).ok_or_else(invalid)).transpose()
 }
 
 /// Converts the API's kind of channel to the broker's.

@@ -385,10 +385,10 @@ pub(super) struct Suspects {
 }
 
 impl Suspects {
-    pub(super) fn consider(&mut self, channel: ChannelFigures, holds_dead_letters: bool) {
+    pub(super) fn consider(&mut self, channel: ChannelFigures) {
         let (code, longest) = match channel.kind {
             Kind::Queue if channel.is_paused => (FindingCode::QueuePaused, &mut self.paused),
-            Kind::Queue if holds_dead_letters => (FindingCode::DeadLetters, &mut self.dead_letters),
+            Kind::Queue if channel.dead_letters > 0 => (FindingCode::DeadLetters, &mut self.dead_letters),
             Kind::Queue if channel.waiting > 0 && channel.activity.consumers == 0 => {
                 (FindingCode::NoConsumers, &mut self.unattended)
             }
@@ -414,7 +414,7 @@ impl Suspects {
             findings.push(about(queue, FindingCode::QueuePaused, summary, "Resume it when its consumers may go on."));
         }
         for queue in &self.dead_letters {
-            let summary = format!("Queue {} holds {}.", queue.name, counted(queue.waiting, "dead letter"));
+            let summary = format!("Queue {} holds {}.", queue.name, counted(queue.dead_letters, "dead letter"));
             findings.push(about(
                 queue,
                 FindingCode::DeadLetters,

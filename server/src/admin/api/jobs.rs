@@ -6,7 +6,7 @@ use kubemq_api::{BrowseState, DryRunQuery, Filter, Job, JobAction, JobPreview, J
 use kubemq_management::jobs::{self, JobSpec};
 use serde::Deserialize;
 
-use super::extract::{Json, Path, Query};
+use super::extract::{Json, Path, Query, as_of};
 use super::page::Pager;
 use super::routes::{Routes, routes};
 use super::{Call, Problem, browse, time};
@@ -33,7 +33,7 @@ async fn list_jobs(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Pa
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let (jobs, stale) = jobs::list(&call.session).await;
     for job in jobs {
-        pager.offer((u64::MAX - job.created_at, job.id.clone()), describe(job));
+        pager.offer((u64::MAX - job.created_at, job.id.clone()), describe(&call, job));
     }
     Ok(Json(Page { stale, ..pager.finish() }))
 }
@@ -52,7 +52,7 @@ async fn list_jobs(call: Call, Query(query): Query<PageQuery>) -> Result<Json<Pa
     ),
 ))]
 async fn start_job(call: Call, Query(query): Query<DryRunQuery>, Json(new): Json<NewJob>) -> Result<Response, Problem> {
-    let NewJob { action, channel, state, to, filter, text, sequences, limit, rate } = new;
+    let NewJob { action, channel, state, to, filter, text, sequences, limit, rate, as_of: seen } = new;
     let is_delayed = state.map_or(action == JobAction::Deliver, |state| state == BrowseState::Delayed);
     let action = match action {
         JobAction::Redrive => jobs::JobAction::Redrive,
@@ -60,14 +60,17 @@ async fn start_job(call: Call, Query(query): Query<DryRunQuery>, Json(new): Json
         JobAction::Delete => jobs::JobAction::Delete,
         JobAction::Deliver => jobs::JobAction::Deliver,
     };
-    let spec =
-        JobSpec { action, channel, is_delayed, to, filter: browse::filter(filter)?, text, sequences, limit, rate };
+    let filter = browse::filter(filter)?;
+    let as_of = as_of(seen, "/asOf")?;
+    let spec = JobSpec { action, channel, is_delayed, to, filter, text, sequences, limit, rate, as_of };
+
     if query.dry_run {
-        let jobs::JobPreview { count, is_exact, total } =
+        let jobs::JobPreview { count, is_exact, total, in_flight, as_of } =
             jobs::preview(&call.management.scanner, &call.session, spec).await?;
-        return Ok(Json(JobPreview { count, exact: is_exact, total }).into_response());
+        let preview = JobPreview { count, exact: is_exact, total, in_flight, as_of: Some(as_of.to_string()) };
+        return Ok(Json(preview).into_response());
     }
-    Ok((StatusCode::CREATED, Json(describe(jobs::start(&call.session, spec).await?))).into_response())
+    Ok((StatusCode::CREATED, Json(describe(&call, jobs::start(&call.session, spec).await?))).into_response())
 }
 
 #[derive(Deserialize)]
@@ -87,7 +90,7 @@ struct JobPath {
     responses((status = OK, body = Job)),
 ))]
 async fn get_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Problem> {
-    Ok(Json(describe(jobs::get(&call.session, &path.id).await?)))
+    Ok(Json(describe(&call, jobs::get(&call.session, &path.id).await?)))
 }
 
 /// Cancels a job and returns its final counts. What it has done stays done. A job that has ended is unchanged.
@@ -100,11 +103,12 @@ async fn get_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Pro
     responses((status = OK, body = Job)),
 ))]
 async fn cancel_job(call: Call, Path(path): Path<JobPath>) -> Result<Json<Job>, Problem> {
-    Ok(Json(describe(jobs::cancel(&call.session, &path.id).await?)))
+    Ok(Json(describe(&call, jobs::cancel(&call.session, &path.id).await?)))
 }
 
-fn describe(job: jobs::Job) -> Job {
-    let JobSpec { action, channel, is_delayed, to, filter, text, sequences, limit, rate } = job.spec;
+fn describe(call: &Call, job: jobs::Job) -> Job {
+    let can_cancel = job.finished_at.is_none() && jobs::may_cancel(&call.session, &job);
+    let JobSpec { action, channel, is_delayed, to, filter, text, sequences, limit, rate, .. } = job.spec;
     let action = match action {
         jobs::JobAction::Redrive => JobAction::Redrive,
         jobs::JobAction::Move => JobAction::Move,
@@ -130,6 +134,7 @@ fn describe(job: jobs::Job) -> Job {
             sequences,
             limit,
             rate,
+            as_of: None,
         },
         state,
         error,
@@ -140,5 +145,6 @@ fn describe(job: jobs::Job) -> Job {
         scanned: job.scanned,
         done: job.done,
         skipped: job.skipped,
+        can_cancel,
     }
 }

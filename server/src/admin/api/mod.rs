@@ -29,6 +29,7 @@ mod extract;
 mod findings;
 mod groups;
 pub(super) mod history;
+mod import_file;
 mod jobs;
 mod mirrors;
 mod openapi;
@@ -50,7 +51,8 @@ mod tests;
 pub(super) mod time;
 mod topics;
 mod transactions;
-pub(crate) mod transfer;
+mod transfer;
+pub(crate) mod uploads;
 mod user_groups;
 mod users;
 
@@ -92,6 +94,7 @@ fn described_routes() -> Routes {
         .merge(cluster::routes())
         .merge(delayed::routes())
         .merge(groups::routes())
+        .merge(import_file::routes())
         .merge(jobs::routes())
         .merge(mirrors::routes())
         .merge(overview::routes())

@@ -30,9 +30,8 @@ async fn get_overview(call: Call) -> Json<Overview> {
     let mut totals = OverviewTotals { stored_bytes: Some(0), ..OverviewTotals::default() };
     let mut suspects = Suspects::default();
     let count = |channel: ChannelFigures| {
-        let holds_dead_letters = view.holds_dead_letters(&channel);
-        add(&mut totals, &channel, holds_dead_letters);
-        suspects.consider(channel, holds_dead_letters);
+        add(&mut totals, &channel);
+        suspects.consider(channel);
     };
     view.inventory.for_each(count).await;
 
@@ -76,7 +75,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     })
 }
 
-fn add(totals: &mut OverviewTotals, channel: &ChannelFigures, holds_dead_letters: bool) {
+fn add(totals: &mut OverviewTotals, channel: &ChannelFigures) {
     totals.channels += 1;
     totals.delayed += channel.totals.delayed;
     totals.bytes += channel.sizes.original;
@@ -86,11 +85,10 @@ fn add(totals: &mut OverviewTotals, channel: &ChannelFigures, holds_dead_letters
     totals.sent += channel.sent();
     totals.delivered += channel.delivered();
     if channel.kind == Kind::Queue {
-        let ready = channel.ready();
-        totals.ready += ready;
+        totals.ready += channel.ready();
         totals.backing_off += channel.backing_off;
         totals.behind_key += channel.behind_key();
         totals.in_flight += channel.in_flight();
-        totals.dead_letters += if holds_dead_letters { ready } else { 0 };
+        totals.dead_letters += channel.dead_letters;
     }
 }

@@ -50,5 +50,5 @@ async fn set_paused(call: &Call, path: &ChannelPath, is_paused: bool) -> Result<
     let view = ChannelsView::new(call).await;
     let deleted = || Problem::not_found(format!("the queue {:?} was deleted in the meantime", path.name));
     let figures = view.inventory.channel(Kind::Queue, &path.name).await.ok_or_else(deleted)?;
-    Ok(view.describe(&figures, view.oldest_at(&figures).await))
+    Ok(ChannelsView::describe(&figures, view.oldest_at(&figures).await))
 }

@@ -156,7 +156,7 @@ impl From<Error> for Problem {
             Error::AccessDenied => {
                 Self::new(StatusCode::FORBIDDEN, format!("{text}; the broker's log names the channel and the right"))
             }
-            Error::IsMirror => Self::new(StatusCode::CONFLICT, text),
+            Error::IsMirror | Error::ChannelReplaced => Self::new(StatusCode::CONFLICT, text),
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
             Error::ShuttingDown | Error::RulesNotSupported => Self::unavailable(text),

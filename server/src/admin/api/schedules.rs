@@ -196,7 +196,10 @@ impl Resource for Schedule {
 
 fn parse(name: &str, spec: ScheduleSpec) -> Result<node::Schedule, Problem> {
     let ScheduleSpec { cron, zone, kind, channel, message, paused } = spec;
-    let NewMessage { id, metadata, tags, body, body_base64, policy } = message;
+    let NewMessage { id, metadata, tags, body, body_base64, policy, partition_hints } = message;
+    if partition_hints.is_some() {
+        return Err(Problem::invalid("/spec/message/partitionHints", "must be left out: a tick has none"));
+    }
     if id.is_some() {
         return Err(Problem::invalid("/spec/message/id", "must be left out: the id of a tick is NAME@DUE"));
     }
@@ -238,5 +241,5 @@ fn describe_message(ScheduledMessage { metadata, tags, body, body_base64, policy
     let policy = policy.map(|Policy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue }| {
         MessagePolicy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue }
     });
-    NewMessage { id: None, metadata, tags, body, body_base64, policy }
+    NewMessage { id: None, metadata, tags, body, body_base64, policy, partition_hints: None }
 }

@@ -1,15 +1,18 @@
-//! Sends one message, to try a consumer or to correct a dead letter.
+//! Sends one message, to try a consumer or to correct another.
 
+use axum::body::Bytes;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubemq_api::{ChannelKind, CorrectedMessage, Correction, MessagePolicy, NewMessage, SentMessage};
+use kubemq_api::{ChannelKind, CorrectedMessage, Correction, MessagePartition, MessagePolicy, NewMessage, SentMessage};
 use kubemq_management::audit::{self, AuditEvent};
 use kubemq_management::correct::{self, Corrected};
-use kubemq_node::session::{Enqueue, Error, Message, Policy};
+use kubemq_management::scan::Position;
+use kubemq_node::session::{Enqueue, Error, Message, Partition, Policy};
 
 use super::browse::MessagePath;
-use super::extract::{ChannelPath, Json, Path, broker_kind};
+use super::extract::{ChannelPath, Json, Path, as_of, broker_kind};
 use super::routes::{Routes, routes};
+use super::uploads::parse_upload;
 use super::{Call, Problem};
 
 /// The client id of a sender that has no name.
@@ -37,9 +40,15 @@ pub(super) fn routes() -> Routes {
 async fn send_message(
     call: Call,
     Path(ChannelPath { kind, name }): Path<ChannelPath>,
-    Json(new): Json<NewMessage>,
+    request: Bytes,
 ) -> Result<Json<SentMessage>, Problem> {
-    let body = body(new.body, new.body_base64)?.unwrap_or_default();
+    let (new, body) = call.blocking("send", move || read_message(&request)).await??;
+    if new.partition_hints.is_some() && kind != ChannelKind::Queues {
+        return Err(Problem::invalid(
+            "/partitionHints",
+            "only a queue message has them; use the tag `kafka.partition`",
+        ));
+    }
     if new.policy.is_some() && kind != ChannelKind::Queues {
         return Err(Problem::invalid("/policy", "only a queue message has a policy"));
     }
@@ -54,7 +63,8 @@ async fn send_message(
     };
     let published = match kind {
         ChannelKind::Queues => {
-            call.session.sender().send(Enqueue { policy: new.policy.map(policy), ..message.into() }).await
+            let partition = partition(new.partition_hints);
+            call.session.sender().send(Enqueue { policy: new.policy.map(policy), partition, ..message.into() }).await
         }
         ChannelKind::EventsStore => {
             call.require_leader().await?;
@@ -76,8 +86,16 @@ async fn send_message(
     Ok(Json(SentMessage { duplicate: published.result?.is_duplicate, id: published.id }))
 }
 
-/// Returns a changed dead letter to work and removes the original, both or neither. It keeps its id and its policy, and
-/// is never a duplicate.
+/// Parses a message to send, and takes out its body.
+fn read_message(request: &[u8]) -> Result<(NewMessage, Vec<u8>), Problem> {
+    let mut new: NewMessage = parse_upload(request)?;
+    let body = body(new.body.take(), new.body_base64.take())?;
+
+    Ok((new, body.unwrap_or_default()))
+}
+
+/// Stores a changed message at the tail and removes the original, both or neither. It keeps its id and its policy, and is
+/// never a duplicate. A dead letter is returned to work. For a message in flight: 409.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/channels/{kind}/{name}/messages/{sequence}/correct",
@@ -90,15 +108,37 @@ async fn send_message(
 async fn correct_dead_letter(
     call: Call,
     Path(MessagePath { kind, name, sequence }): Path<MessagePath>,
-    Json(request): Json<Correction>,
+    request: Bytes,
 ) -> Result<Json<CorrectedMessage>, Problem> {
     if kind != ChannelKind::Queues {
-        return Err(Problem::invalid("kind", "only `queues` hold dead letters"));
+        return Err(Problem::invalid("kind", "only a queue message can be corrected"));
     }
-    let body = body(request.body, request.body_base64)?.map(Into::into);
-    let correction = correct::Correction { to: request.to, body, metadata: request.metadata, tags: request.tags };
-    let Corrected { id, queue } = correct::correct(&call.session, &name, sequence, correction).await?;
-    Ok(Json(CorrectedMessage { id, queue }))
+    correct(&call, &name, sequence.into(), request).await.map(Json)
+}
+
+/// Corrects a stored or a delayed message.
+pub(super) async fn correct(
+    call: &Call,
+    queue: &str,
+    position: Position,
+    request: Bytes,
+) -> Result<CorrectedMessage, Problem> {
+    let correction = call.blocking("correction", move || read_correction(&request)).await??;
+    let Corrected { id, queue } = correct::correct(&call.session, queue, position, correction).await?;
+
+    Ok(CorrectedMessage { id, queue })
+}
+
+fn read_correction(request: &[u8]) -> Result<correct::Correction, Problem> {
+    let request: Correction = parse_upload(request)?;
+
+    Ok(correct::Correction {
+        to: request.to,
+        body: body(request.body, request.body_base64)?.map(Into::into),
+        metadata: request.metadata,
+        tags: request.tags,
+        as_of: as_of(request.as_of, "/asOf")?,
+    })
 }
 
 /// Returns the body that a request gives as text or in Base64.
@@ -118,4 +158,9 @@ pub(super) fn body(text: Option<String>, base64: Option<String>) -> Result<Optio
 pub(super) fn policy(policy: MessagePolicy) -> Policy {
     let MessagePolicy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue } = policy;
     Policy { expiration_seconds, delay_seconds, max_receive_count, dead_letter_queue }
+}
+
+pub(super) fn partition(hints: Option<MessagePartition>) -> Partition {
+    let MessagePartition { topic, number, key } = hints.unwrap_or_default();
+    Partition { topic, number, key }
 }

@@ -43,6 +43,7 @@ fn operations() -> Vec<Operation> {
             "{change}" => "snapshot".to_owned(),
             "{action}" => "pause".to_owned(),
             "{sequence}" | "{id}" => "1".to_owned(),
+            "{delayedId}" => "1-1".to_owned(),
             _ if segment.starts_with('{') => "orders".to_owned(),
             _ => segment.to_owned(),
         };

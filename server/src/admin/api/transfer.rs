@@ -1,36 +1,33 @@
 //! Exporting the matches of a search as whole messages, and importing such messages.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use axum::body::Bytes;
-use axum::http::request::Parts;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{
-    Browse, DryRunQuery, ExportPage, ExportedMessage, ImportResult, MessageImport, MessagePartition, MessagePolicy,
-    RejectedMessage,
+    Browse, DryRunQuery, ExportPage, ExportedMessage, ImportResult, MessageImport, RecordPartition, RejectedMessage,
 };
-use kubemq_listener::body::BodyLimits;
+use kubemq_broker::Kind;
 use kubemq_management::import::{self, MAX_IMPORTED_MESSAGES};
 use kubemq_management::scan::StoredMessage;
-use kubemq_node::session::{Enqueue, Error, Message, Partition, Policy, Role};
-use kubemq_proto::kafka::is_record;
+use kubemq_management::state::{catch_up, partition_count};
+use kubemq_node::session::{Enqueue, Error, Message};
+use kubemq_proto::kafka::{is_record, placement};
 use kubemq_proto::validate::{QueueLimits, is_deliverable};
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value};
 
-use super::extract::{ChannelPath, Json, Path, Query, broker_kind, parse_json, pointer};
+use super::extract::{ChannelPath, Json, Path, Query, broker_kind, pointer};
 use super::routes::{Routes, routes};
+use super::uploads::parse_upload;
 use super::{Call, Problem, browse, send, time};
-use crate::admin::{BODY_LIMITS, Shared, access};
 
-/// How long a client may take to send an import, which may hold a message of the max size.
-const IMPORT_BODY_TIMEOUT: Duration = BODY_LIMITS.timeout.saturating_mul(3);
-/// The max number of JSON values in an import. Each takes far more memory when it is parsed than in the request.
-pub(crate) const MAX_IMPORT_VALUES: usize = 1 << 20;
 /// The fields that a browsed message has beyond those of an exported one. An import ignores them.
-const BROWSED_FIELDS: [&str; 11] = [
+const BROWSED_FIELDS: [&str; 14] = [
+    "delayedId",
+    "offset",
+    "record",
     "expiresAt",
     "status",
     "holder",
@@ -45,7 +42,9 @@ const BROWSED_FIELDS: [&str; 11] = [
 ];
 
 /// The fields that hold whole numbers.
-const COUNT_FIELDS: [&str; 6] = [
+const COUNT_FIELDS: [&str; 8] = [
+    "/kafkaPartition/number",
+    "/kafkaPartition/of",
     "/sequence",
     "/attempts",
     "/partition/number",
@@ -53,6 +52,8 @@ const COUNT_FIELDS: [&str; 6] = [
     "/policy/delaySeconds",
     "/policy/maxReceiveCount",
 ];
+/// The tag that chooses the partition of a stored event.
+const PARTITION_TAG: &str = "kafka.partition";
 /// What to do with a file of the user's own JSON documents.
 const OWN_JSON_ADVICE: &str =
     "an import reads exported messages; to send each line as a body, use `send CHANNEL @FILE --lines`";
@@ -90,12 +91,13 @@ async fn export_messages(
     let export = call.management.browser.export(&call.session, broker_kind(kind), &name, &search, end).await?;
     let limits = call.session.limits().clone();
     let encode = move || {
-        let line = |stored| to_raw_value(&exported(stored, &name, &limits)).unwrap_or_default();
+        let line = |stored| to_raw_value(&exported(stored, &name, export.partitions, &limits)).unwrap_or_default();
         ExportPage {
             items: export.page.items.into_iter().map(line).collect(),
             scanned: export.page.scanned,
             unreadable: export.unreadable,
             withheld: export.withheld,
+            delayed: export.delayed,
             next: export.page.next.map(|position| format!("{position}.{}", export.end)),
             stale: export.page.is_stale,
         }
@@ -103,17 +105,12 @@ async fn export_messages(
     call.blocking("export", encode).await.map(Json)
 }
 
-fn exported(stored: StoredMessage, channel: &str, limits: &QueueLimits) -> ExportedMessage {
+fn exported(stored: StoredMessage, channel: &str, partitions: u16, limits: &QueueLimits) -> ExportedMessage {
     let Message { id, client, metadata, body, tags, .. } = stored.message;
     // JSON needs six bytes for a control character, so Base64 is the shorter form of such a body.
     let is_text = |text: &&str| !text.bytes().any(|byte| byte < b' ' && !matches!(byte, b'\t' | b'\n' | b'\r'));
     let text = std::str::from_utf8(&body).ok().filter(is_text);
-    let Policy { expiration_seconds, max_receive_count, dead_letter_queue, .. } = stored.policy;
-    // A message without a receive limit is stored with this broker's, which must not follow it to another broker.
-    let is_default_limit = max_receive_count == limits.max_receive_count.unsigned_abs();
-    let max_receive_count = if is_default_limit { 0 } else { max_receive_count };
-    let policy = MessagePolicy { expiration_seconds, delay_seconds: 0, max_receive_count, dead_letter_queue };
-    let Partition { topic, number, key } = stored.partition;
+    let position = stored.position.filter(|_| partitions > 1);
     let letter = stored.dead_letter.as_ref();
     ExportedMessage {
         id: Some(id),
@@ -125,26 +122,13 @@ fn exported(stored: StoredMessage, channel: &str, limits: &QueueLimits) -> Expor
         reason: letter.map(|letter| letter.reason.clone()),
         attempts: letter.and_then(|letter| letter.attempts),
         source: letter.map(browse::source),
-        policy: Some(policy).filter(|policy| *policy != MessagePolicy::default()),
-        partition: Some(MessagePartition { topic, number, key }).filter(|it| *it != MessagePartition::default()),
+        policy: browse::policy(&stored.policy, limits),
+        partition: browse::partition_hints(&stored.partition),
+        kafka_partition: position.map(|position| RecordPartition { number: position.partition, of: partitions }),
         metadata,
         tags,
         body: text.map(str::to_owned),
         body_base64: text.is_none().then(|| STANDARD.encode(&body)),
-    }
-}
-
-/// Returns the limits of a request's body. Those of an import leave space for one message of the max size.
-pub(in crate::admin) fn body_limits(shared: &Shared, parts: &Parts) -> BodyLimits {
-    let path = parts.uri.path().strip_prefix(super::PREFIX).unwrap_or_default();
-    let is_import = matches!(path.split('/').collect::<Vec<_>>()[..], ["", "channels", _, _, "import"]);
-    let may_send = || access::caller(shared, parts).is_ok_and(|caller| caller.role != Role::ViewOnly);
-    match shared.gateway().filter(|_| is_import && may_send()) {
-        Some(gateway) => {
-            let max_bytes = gateway.limits().max_message_bytes.saturating_mul(2).saturating_add(BODY_LIMITS.max_bytes);
-            BodyLimits { max_bytes, timeout: IMPORT_BODY_TIMEOUT }
-        }
-        None => BODY_LIMITS,
     }
 }
 
@@ -165,13 +149,7 @@ async fn import_messages(
     body: Bytes,
 ) -> Result<Json<ImportResult>, Problem> {
     let kind = broker_kind(kind);
-    import::check(&call.session, kind, &name)?;
-    let importer = Importer {
-        channel: name.clone(),
-        caller: call.session.caller.identity.client().map(str::to_owned),
-        now: call.now(),
-        max_message_bytes: call.session.limits().max_message_bytes,
-    };
+    let importer = Importer::new(&call, kind, &name).await?;
     let messages = call.blocking("import", move || importer.read_all(&body)).await??;
     if dry_run {
         return Ok(Json(ImportResult::default()));
@@ -186,20 +164,36 @@ async fn import_messages(
 }
 
 /// Turns the body of an import into messages to send.
-struct Importer {
+pub(super) struct Importer {
     channel: String,
     /// The authenticated name, under which every message is sent.
     caller: Option<String>,
     now: u64,
-    max_message_bytes: usize,
+    pub(super) max_message_bytes: usize,
+    /// The number of partitions of the channel.
+    partitions: u16,
 }
 
 impl Importer {
-    fn read_all(&self, body: &[u8]) -> Result<Vec<Enqueue>, Problem> {
-        if body.len() > MAX_IMPORT_VALUES && count_values(body) > MAX_IMPORT_VALUES {
-            return Err(Problem::invalid("/messages", format!("may have at most {MAX_IMPORT_VALUES} fields and tags")));
+    /// Checks that the caller may import into a channel.
+    pub(super) async fn new(call: &Call, kind: Kind, name: &str) -> Result<Self, Problem> {
+        import::check(&call.session, kind, name)?;
+        if kind == Kind::EventsStore {
+            // The topic may have been created on another node a moment ago.
+            catch_up(&call.gateway).await;
         }
-        let MessageImport { messages } = parse_json(body)?;
+
+        Ok(Self {
+            channel: name.to_owned(),
+            caller: call.session.caller.identity.client().map(str::to_owned),
+            now: call.now(),
+            max_message_bytes: call.session.limits().max_message_bytes,
+            partitions: partition_count(&call.session, kind, name),
+        })
+    }
+
+    fn read_all(&self, body: &[u8]) -> Result<Vec<Enqueue>, Problem> {
+        let MessageImport { messages } = parse_upload(body)?;
         if messages.len() > MAX_IMPORTED_MESSAGES {
             return Err(Problem::invalid("/messages", format!("may have at most {MAX_IMPORTED_MESSAGES} messages")));
         }
@@ -209,8 +203,8 @@ impl Importer {
         messages.into_iter().enumerate().map(read).collect()
     }
 
-    fn read(&self, line: &RawValue) -> Result<Enqueue, Problem> {
-        let line = parse_line(line)?;
+    pub(super) fn read(&self, line: &RawValue) -> Result<Enqueue, Problem> {
+        let mut line = parse_line(line)?;
         let body = send::body(line.body, line.body_base64)?.unwrap_or_default();
         if body.is_empty() && line.metadata.is_empty() && !is_record(|name| line.tags.contains_key(name)) {
             return Err(Problem::invalid("/body", format!("{}; {OWN_JSON_ADVICE}", Error::EmptyMessage)));
@@ -224,6 +218,9 @@ impl Importer {
             let delay = time::parse(&text).ok_or_else(invalid)?.saturating_sub(self.now).div_ceil(1_000_000_000);
             policy.get_or_insert_default().delay_seconds = u32::try_from(delay).unwrap_or(u32::MAX);
         }
+        if let Some(partition) = line.kafka_partition {
+            self.keep_partition(partition, &mut line.tags);
+        }
         let client = self.caller.clone().or(line.client_id).filter(|client| !client.is_empty());
         let message = Message {
             id: line.id.unwrap_or_default(),
@@ -233,8 +230,17 @@ impl Importer {
             body: body.into(),
             tags: line.tags,
         };
-        let MessagePartition { topic, number, key } = line.partition.unwrap_or_default();
-        Ok(Enqueue { message, policy, partition: Partition { topic, number, key }, ignored_bytes: 0 })
+        Ok(Enqueue { message, policy, partition: send::partition(line.partition), ignored_bytes: 0 })
+    }
+
+    /// Names a record's partition in its tags, unless they already lead there. In a topic with another number of
+    /// partitions, the key decides.
+    fn keep_partition(&self, RecordPartition { number, of }: RecordPartition, tags: &mut BTreeMap<String, String>) {
+        let by_tags = placement(|name| tags.get(name).map(String::as_str)).partition % u32::from(self.partitions);
+
+        if of == self.partitions && by_tags != u32::from(number) {
+            tags.insert(PARTITION_TAG.to_owned(), number.to_string());
+        }
     }
 }
 
@@ -251,6 +257,11 @@ fn parse_line(line: &RawValue) -> Result<ExportedMessage, Problem> {
         return Err(Problem::invalid("", detail));
     }
     fields.retain(|name, value| !value.is_null() && !BROWSED_FIELDS.contains(&name.as_str()));
+    // In a browsed event, this is the number of its Kafka partition.
+    fields.retain(|name, value| name != "partition" || !value.is_number());
+    if let Some(hints) = fields.remove("partitionHints") {
+        fields.insert("partition".to_owned(), hints);
+    }
     let has_body = ["body", "bodyBase64"].iter().any(|name| fields.contains_key(*name));
 
     let mut message = Value::Object(fields);
@@ -302,40 +313,28 @@ fn restore_tags(message: &mut Value, line: &RawValue) {
     }
 }
 
-/// Returns about how many values a JSON text has: its commas and opening brackets outside of strings.
-fn count_values(json: &[u8]) -> usize {
-    let mut count = 0;
-    let mut is_in_string = false;
-    let mut index = 0;
-    while index < json.len() {
-        match json[index] {
-            b'\\' => index += 1,
-            b'"' => is_in_string = !is_in_string,
-            b',' | b'[' | b'{' if !is_in_string => count += 1,
-            _ => {}
-        }
-        index += 1;
-    }
-    count
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::api::uploads::MAX_UPLOAD_VALUES;
+
+    fn importer() -> Importer {
+        Importer { channel: "q".to_owned(), caller: None, now: 0, max_message_bytes: 4 << 20, partitions: 1 }
+    }
 
     #[test]
     fn only_a_kafka_record_may_be_empty() {
-        let importer = Importer { channel: "t".to_owned(), caller: None, now: 0, max_message_bytes: 4 << 20 };
+        let importer = importer();
         assert!(importer.read_all(br#"{"messages": [{"body": "", "tags": {"kafka.tombstone": "true"}}]}"#).is_ok());
         assert!(importer.read_all(br#"{"messages": [{"body": "", "tags": {"region": "eu"}}]}"#).is_err());
     }
 
     #[test]
     fn the_values_of_an_import_are_bounded_but_not_the_commas_in_a_body() {
-        let importer = Importer { channel: "q".to_owned(), caller: None, now: 0, max_message_bytes: 4 << 20 };
+        let importer = importer();
         let read = |messages: String| importer.read_all(format!(r#"{{"messages": [{messages}]}}"#).as_bytes());
-        assert!(read(format!(r#"{{"body": "\"{}"}}"#, ",".repeat(2 * MAX_IMPORT_VALUES))).is_ok());
-        let error = read(format!(r#"{{"tags": [{}0]}}"#, "0,".repeat(MAX_IMPORT_VALUES))).unwrap_err();
+        assert!(read(format!(r#"{{"body": "\"{}"}}"#, ",".repeat(2 * MAX_UPLOAD_VALUES))).is_ok());
+        let error = read(format!(r#"{{"tags": [{}0]}}"#, "0,".repeat(MAX_UPLOAD_VALUES))).unwrap_err();
         assert!(error.detail().contains("fields and tags"), "{error:?}");
         let error = read(format!(r#"{{"body": "{}"}}"#, "x".repeat(4 << 20))).unwrap_err();
         assert!(error.detail().contains("`messages/0/body`: the message exceeds"), "{error:?}");

@@ -84,7 +84,7 @@ enum BindingsCommand {
     Try {
         /// Name of the binding
         name: String,
-        /// The request in JSON, as a producer would put it in a message
+        /// The request in JSON, as a producer would put it in a message; a `data` that is valid Base64 is decoded
         request: String,
     },
     /// Show what a transform makes of a sample message; nothing is sent
@@ -173,7 +173,10 @@ fn named<'a>(name: &str, broker: &'a Management) -> Definition<'a> {
 async fn try_request(name: &str, request: &str, broker: &Management) -> Result<(), Failure> {
     let payload = serde_json::from_str(request)
         .map_err(|error| Failure::Usage(format!("the request is not valid JSON: {error}")))?;
-    let response = match named(name, broker).post("try", &BindingTest { payload }).await {
+    let response = match named(name, broker)
+        .post("try", &BindingTest { payload: Some(payload), ..BindingTest::default() })
+        .await
+    {
         // A request that reached no target is printed in the same form as one that failed there.
         Err(RequestError::Rejected(problem)) if NOT_TRIED.contains(&problem.status) => {
             engine::error_response(&problem.detail)

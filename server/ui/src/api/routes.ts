@@ -6,6 +6,8 @@ export const PAGE_ITEMS = 50;
 
 const encode = encodeURIComponent;
 const channelPath = ({ kind, name }: T.ChannelId) => `channels/${kind}/${encode(name)}`;
+const messagePath = (channel: T.ChannelId, { sequence, delayedId }: T.MessageId) =>
+  `${channelPath(channel)}/${delayedId ? `delayed/${encode(delayedId)}` : `messages/${sequence}`}`;
 const subscriberPath = (channel: T.ChannelId, { type, name }: T.Subscriber) =>
   `${channelPath(channel)}/subscribers/${type}/${encode(name)}`;
 const rulePath = ({ kind, pattern }: T.RuleId) => `rules/${kind}/${encode(pattern)}`;
@@ -38,25 +40,26 @@ export const api = {
   channels: (query: ChannelQuery) => list<T.Channel>("channels", query),
   channel: (channel: T.ChannelId) => get<T.ChannelDetails>(channelPath(channel)),
   createChannel: (channel: T.ChannelId) => put(channelPath(channel)),
-  deleteChannel: (channel: T.ChannelId) => remove(channelPath(channel)),
-  purge: (channel: T.ChannelId) => post<T.Count>(`${channelPath(channel)}/purge`),
+  deleteChannel: (channel: T.SeenChannel) => remove<T.Count>(channelPath(channel), { asOf: channel.asOf }),
+  purge: (channel: T.SeenChannel) => post<T.Count>(`${channelPath(channel)}/purge`, undefined, { asOf: channel.asOf }),
   controlQueue: (channel: T.ChannelId, action: "pause" | "resume") => post(`${channelPath(channel)}/${action}`),
 
   sendMessage: (channel: T.ChannelId, message: T.NewMessage) =>
     post<T.SentMessage>(`${channelPath(channel)}/messages`, message),
-  correct: (channel: T.ChannelId, sequence: number, correction: T.Correction) =>
-    post<T.CorrectedMessage>(`${channelPath(channel)}/messages/${sequence}/correct`, correction),
+  correct: (channel: T.SeenChannel, message: T.MessageId, correction: T.Correction) =>
+    post<T.CorrectedMessage>(`${messagePath(channel, message)}/correct`, { ...correction, asOf: channel.asOf }),
   browse: (channel: T.ChannelId, search: T.Browse) =>
     post<T.BrowsePage>(`${channelPath(channel)}/browse`, { limit: PAGE_ITEMS, ...search }),
   causes: (channel: T.ChannelId, search: T.Browse) => post<T.CausePage>(`${channelPath(channel)}/causes`, search),
   exportMessages: (channel: T.ChannelId, search: T.Browse) =>
     post<T.ExportPage>(`${channelPath(channel)}/export`, search),
-  importMessages: (channel: T.ChannelId, messages: object[], dryRun: boolean) =>
-    post<T.ImportResult>(`${channelPath(channel)}/import`, { messages }, { dryRun }),
+  importFilePart: (channel: T.ChannelId, part: T.FilePart, dryRun: boolean) =>
+    post<T.FilePartResult>(`${channelPath(channel)}/import-file`, part, { dryRun }),
   tail: (channel: T.ChannelId, text?: string) => post<T.TailUpdate>(`${channelPath(channel)}/tail`, { text }),
-  message: (channel: T.ChannelId, sequence: number) => get<T.Message>(`${channelPath(channel)}/messages/${sequence}`),
-  cancelDelayed: (channel: T.ChannelId, key: string) =>
-    remove<T.Cancellation>(`${channelPath(channel)}/delayed`, { key }),
+  message: (channel: T.SeenChannel, message: T.MessageId) =>
+    get<T.Message>(messagePath(channel, message), { asOf: channel.asOf }),
+  cancelDelayed: (channel: T.SeenChannel, key: string) =>
+    remove<T.Cancellation>(`${channelPath(channel)}/delayed`, { key, asOf: channel.asOf }),
 
   groups: (search: string, sort: string) => list<T.Group>("groups", { search, sort }),
   partitions: (channel: T.ChannelId) => get<T.Topic>(`${channelPath(channel)}/partitions`),
@@ -89,7 +92,8 @@ export const api = {
   controlBinding: (name: string, action: "pause" | "resume") => post(`bindings/${encode(name)}/${action}`),
   skipBindingMessage: (name: string, count: number) =>
     post(`bindings/${encode(name)}/skip`, undefined, count === 1 ? {} : { count }),
-  tryBinding: (name: string, payload: unknown) => post(`bindings/${encode(name)}/try`, { payload }),
+  tryBinding: (name: string, metadata: Record<string, string>, text: string) =>
+    post(`bindings/${encode(name)}/try`, { metadata, text }),
   transformSample: (name: string, message: T.TransformMessage, transform?: string) =>
     post<T.TransformResult>(`bindings/${encode(name)}/transform`, { message, transform }),
 

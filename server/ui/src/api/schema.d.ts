@@ -412,6 +412,40 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/channels/{kind}/{name}/delayed/{delayedId}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns one delayed message with its whole body. */
+        get: operations["get_delayed"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/delayed/{delayedId}/correct": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /** Replaces a delayed message with a changed one, both or neither. It keeps its id, its policy and its due time. */
+        post: operations["correct_delayed"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/channels/{kind}/{name}/export": {
         parameters: {
             query?: never;
@@ -440,6 +474,26 @@ export interface paths {
         put?: never;
         /** Sends exported messages to a queue, or stores them as events. The channel's rules apply as for any other sender. */
         post: operations["import_messages"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/channels/{kind}/{name}/import-file": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Imports the messages at the start of a part of an exported file, and says which part to send next. If one of them is
+         *     malformed, none is stored, and the error names its line.
+         */
+        post: operations["import_file_part"];
         delete?: never;
         options?: never;
         head?: never;
@@ -490,8 +544,8 @@ export interface paths {
         get?: never;
         put?: never;
         /**
-         * Returns a changed dead letter to work and removes the original, both or neither. It keeps its id and its policy, and
-         *     is never a duplicate.
+         * Stores a changed message at the tail and removes the original, both or neither. It keeps its id and its policy, and is
+         *     never a duplicate. A dead letter is returned to work. For a message in flight: 409.
          */
         post: operations["correct_dead_letter"];
         delete?: never;
@@ -1375,11 +1429,22 @@ export interface components {
         };
         /** @description A test request. The target really executes it. */
         BindingTest: {
-            /** @description The request, as for `POST /bindings/request`. */
-            payload: unknown;
+            /** @description With `text`: the request's `method` and that operation's fields. */
+            metadata?: {
+                [key: string]: string;
+            };
+            /** @description The request, as for `POST /bindings/request`: its `data` is decoded if it is valid Base64. */
+            payload?: unknown;
+            /** @description Instead of `payload`: the request's data as text, which the target gets unchanged. */
+            text?: string | null;
         };
         /** @description A search in a queue or in stored events. It changes nothing. */
         Browse: {
+            /**
+             * @description The `asOf` of an earlier response. The request fails with 409 if the channel was created again since.
+             * @default null
+             */
+            asOf?: string | null;
             /**
              * @description The `next` of the previous response. It replaces `from`.
              * @default null
@@ -1392,6 +1457,11 @@ export interface components {
             filter?: components["schemas"]["Filter"];
             /** @default null */
             from?: components["schemas"]["BrowseStart"] | null;
+            /**
+             * @description The whole key of a Kafka record: as text, or in hexadecimal after `0x`.
+             * @default null
+             */
+            key?: string | null;
             /**
              * @description The max number of matches: by default and at most 100, or 1000 for an export. It does not apply to causes.
              * @default null
@@ -1415,6 +1485,13 @@ export interface components {
         };
         /** @description The matches of one call. A call scans a limited number of messages, so it may find none although `next` is set. */
         BrowsePage: {
+            /** @description Identifies the channel and what it holds now. An action that is given this reaches nothing else. */
+            asOf?: string | null;
+            /**
+             * Format: int64
+             * @description The number of delayed messages, which a search of the stored ones leaves out.
+             */
+            delayed?: number;
             /** @description The matching messages. Their bodies are cut at 4 KiB. */
             items: components["schemas"]["Message"][];
             /** @description The `cursor` that continues the search, or null at the end of the channel. */
@@ -1564,6 +1641,11 @@ export interface components {
              * @description Connected consumers or subscribers.
              */
             consumers: number;
+            /**
+             * Format: int64
+             * @description How many of the queue's messages are dead letters, including those in flight.
+             */
+            deadLetterCount?: number;
             /** @description Whether this is a queue that holds dead letters. */
             deadLetters: boolean;
             /**
@@ -1623,6 +1705,8 @@ export interface components {
         };
         /** @description Everything about one channel. */
         ChannelDetails: components["schemas"]["Channel"] & {
+            /** @description Identifies a stored channel and what it holds now. An action that is given this reaches nothing else. */
+            asOf?: string | null;
             /** @description Whether the caller may read the channel's messages. */
             canRead: boolean;
             /** @description Whether the caller may send and import messages. */
@@ -1652,6 +1736,8 @@ export interface components {
             missing: string[];
             /** @description The broker's clock, in RFC 3339. Compute ages from this. */
             now: string;
+            /** @description The topic, if the channel is one of its partitions. Such a channel can be neither sent to nor deleted. */
+            partitionOf?: string | null;
             /** @description The limits and rule settings that apply to the channel. */
             settings: components["schemas"]["ChannelSetting"][];
             /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
@@ -1694,7 +1780,7 @@ export interface components {
             deadLettered: number;
             /**
              * Format: int64
-             * @description Messages settled, or delivered to subscribers.
+             * @description Messages settled, or delivered to subscribers. What Kafka consumers fetch from a node counts until it restarts.
              */
             delivered: number;
             /**
@@ -1822,15 +1908,20 @@ export interface components {
              */
             copied: number;
         };
-        /** @description The result of correcting a dead letter. */
+        /** @description The result of a correction. */
         CorrectedMessage: {
             /** @description The id of the message, which has not changed. */
             id: string;
             /** @description The queue that now holds it. */
             queue: string;
         };
-        /** @description The changes to a dead letter. What is left out stays as it is. */
+        /** @description The changes to a queue message. What is left out stays as it is. */
         Correction: {
+            /**
+             * @description The `asOf` of the search that found the message. The request fails with 409 if the queue was created again.
+             * @default null
+             */
+            asOf?: string | null;
             /**
              * @description The body as text.
              * @default null
@@ -1854,7 +1945,8 @@ export interface components {
                 [key: string]: string;
             } | null;
             /**
-             * @description The queue that gets the corrected message. By default it goes where a redrive would return it.
+             * @description The queue that gets the corrected message. By default a dead letter goes where a redrive would return it, and
+             *     any other message stays in its queue.
              * @default null
              */
             to?: string | null;
@@ -1891,6 +1983,11 @@ export interface components {
         };
         /** @description The next matches of an export. A page may be empty although `next` is set. */
         ExportPage: {
+            /**
+             * Format: int64
+             * @description The number of delayed messages, which an export of the stored ones leaves out.
+             */
+            delayed?: number;
             /** @description The matching messages. */
             items: components["schemas"]["ExportedMessage"][];
             /** @description The `cursor` that continues the export, or null at its end. */
@@ -1952,6 +2049,8 @@ export interface components {
              * @default null
              */
             id?: string | null;
+            /** @default null */
+            kafkaPartition?: components["schemas"]["RecordPartition"] | null;
             /**
              * @description Free text that accompanies the body.
              * @default
@@ -2021,6 +2120,57 @@ export interface components {
             /** @description A JSON pointer into the body, such as `/filter/tags.region`, or the name of a parameter or header. */
             pointer: string;
         };
+        /** @description Some bytes of a file of JSON lines. The first part starts at the start of the file, and may have any size from 2 bytes. */
+        FilePart: {
+            /**
+             * @description The bytes in Base64.
+             * @default
+             */
+            bytesBase64?: string;
+            /**
+             * @description The `cursor` of the previous response's `next`.
+             * @default null
+             */
+            cursor?: string | null;
+            /**
+             * Format: int64
+             * @description The lines before this one are skipped.
+             * @default 0
+             */
+            fromLine?: number;
+            /**
+             * @description Whether the file ends with them.
+             * @default false
+             */
+            isLast?: boolean;
+        };
+        /** @description What became of the messages at the start of a part, at most 1000. After a dry run, only `messages` is counted. */
+        FilePartResult: {
+            /**
+             * Format: int64
+             * @description How many were not stored, because the channel's `dedupBy` rule remembers their keys.
+             */
+            duplicates: number;
+            /**
+             * Format: int64
+             * @description The number of messages that were read.
+             */
+            messages: number;
+            next?: components["schemas"]["NextFilePart"] | null;
+            /** @description The others, in order. */
+            rejected: components["schemas"]["RejectedLines"][];
+            /**
+             * Format: int64
+             * @description The `fromLine` that continues an import which stops here. If the last messages were rejected, as when a queue is
+             *     full, it is the first of those.
+             */
+            resumeLine: number;
+            /**
+             * Format: int64
+             * @description How many of them were stored.
+             */
+            stored: number;
+        };
         /**
          * @description Conditions that a message must all meet, at most 16. A key is `tags.NAME`, `id`, `metadata`, `origin`, `reason` or
          *     `cause`. Its condition is a text, a list of texts, `{"prefix": TEXT}`, `{"exists": BOOLEAN}` or `{"not": CONDITION}`.
@@ -2088,6 +2238,8 @@ export interface components {
         };
         /** @description A job and its progress. */
         Job: {
+            /** @description Whether the job has not ended, and the caller may cancel it. */
+            canCancel?: boolean;
             /** @description When it was started, in RFC 3339. */
             createdAt: string;
             /** @description The name of the caller that started it. */
@@ -2128,10 +2280,15 @@ export interface components {
          * @enum {string}
          */
         JobAction: "redrive" | "move" | "delete" | "deliver";
-        /** @description A job to start. It covers the messages that the queue holds at that moment. */
+        /** @description A job to start. It covers the messages that the queue holds at that moment, or held at `asOf`. */
         JobInput: {
             /** @description What to do. */
             action: components["schemas"]["JobAction"];
+            /**
+             * @description The `asOf` of a dry run or of a search. The job leaves the messages that arrived later, and is rejected with 409
+             *     if the queue was deleted or created again.
+             */
+            asOf?: string | null;
             /** @description The queue. */
             channel: string;
             /** @description Conditions on tags and fields. */
@@ -2156,6 +2313,8 @@ export interface components {
         };
         /** @description What a job would do. */
         JobPreview: {
+            /** @description Start the job with this, so that it takes only what was counted. */
+            asOf?: string | null;
             /**
              * Format: int64
              * @description The number of matching messages.
@@ -2163,6 +2322,11 @@ export interface components {
             count: number;
             /** @description Whether the whole queue was counted. If not, `count` is a lower bound. */
             exact: boolean;
+            /**
+             * Format: int64
+             * @description How many of the job's `sequences` it would skip, because they are in flight.
+             */
+            inFlight?: number;
             /**
              * Format: int64
              * @description The number of stored messages in the queue, or of delayed ones if the job takes those.
@@ -2191,6 +2355,13 @@ export interface components {
             offsets: components["schemas"]["KafkaOffset"][];
             /** @description Kafka's name for its state: `Empty`, `PreparingRebalance`, `CompletingRebalance` or `Stable`. */
             state: string;
+        };
+        /** @description A header of a Kafka record. */
+        KafkaHeader: {
+            /** @description The name, which may be repeated. */
+            name: string;
+            /** @description The value, unless it is null. */
+            value?: string | null;
         };
         /** @description A member of a Kafka consumer group. */
         KafkaMember: {
@@ -2223,6 +2394,15 @@ export interface components {
              * @description The partition.
              */
             partition: number;
+        };
+        /** @description What a Kafka consumer gets with the value of a record. Binary keys and values are in hexadecimal after `0x`. */
+        KafkaRecord: {
+            /** @description The headers, in order. */
+            headers: components["schemas"]["KafkaHeader"][];
+            /** @description The key. An empty one is two quotation marks. */
+            key?: string | null;
+            /** @description The time that its producer gave it, in RFC 3339. */
+            time?: string | null;
         };
         /** @description A backup that the cluster has recorded. */
         KeptBackup: {
@@ -2286,6 +2466,8 @@ export interface components {
             cause?: string | null;
             /** @description The client id of the sender. */
             clientId: string;
+            /** @description Names a delayed message in place of a sequence. */
+            delayedId?: string | null;
             /** @description When a delayed message is due, in RFC 3339. */
             dueAt?: string | null;
             /** @description When the message expires, in RFC 3339. */
@@ -2309,6 +2491,8 @@ export interface components {
              * @description The Kafka partition of a stored event. An event that was deleted from its partition may have none.
              */
             partition?: number | null;
+            partitionHints?: components["schemas"]["MessagePartition"] | null;
+            policy?: components["schemas"]["MessagePolicy"] | null;
             /** @description Why the message became a dead letter. */
             reason?: string | null;
             /**
@@ -2316,6 +2500,7 @@ export interface components {
              * @description The number of deliveries so far.
              */
             receiveCount: number;
+            record?: components["schemas"]["KafkaRecord"] | null;
             /**
              * Format: int64
              * @description The position in the channel. A delayed message has none yet.
@@ -2377,6 +2562,8 @@ export interface components {
              * @default
              */
             metadata?: string;
+            /** @default null */
+            partitionHints?: components["schemas"]["MessagePartition"] | null;
             /** @default null */
             policy?: components["schemas"]["MessagePolicy"] | null;
             /**
@@ -2490,6 +2677,15 @@ export interface components {
             group: string;
             /** @description Its offsets. */
             offsets: components["schemas"]["MirrorOffset"][];
+        };
+        /** @description Where the next part of a file starts, and how large it should be. */
+        NextFilePart: {
+            /** @description Its size, unless the file ends earlier. */
+            bytes: number;
+            /** @description It starts this many bytes after the start of the part that was sent. */
+            consumed: number;
+            /** @description Its `cursor`. */
+            cursor: string;
         };
         /** @description The progress of a subscriber. */
         Offset: {
@@ -2708,6 +2904,11 @@ export interface components {
                  * @description Connected consumers or subscribers.
                  */
                 consumers: number;
+                /**
+                 * Format: int64
+                 * @description How many of the queue's messages are dead letters, including those in flight.
+                 */
+                deadLetterCount?: number;
                 /** @description Whether this is a queue that holds dead letters. */
                 deadLetters: boolean;
                 /**
@@ -2841,6 +3042,8 @@ export interface components {
         Page_Job: {
             /** @description The items of this page. */
             items: {
+                /** @description Whether the job has not ended, and the caller may cancel it. */
+                canCancel?: boolean;
                 /** @description When it was started, in RFC 3339. */
                 createdAt: string;
                 /** @description The name of the caller that started it. */
@@ -3265,6 +3468,34 @@ export interface components {
              * @description Their number, including partitions.
              */
             channels: number;
+        };
+        /** @description The partition of a Kafka record. */
+        RecordPartition: {
+            /**
+             * Format: int32
+             * @description Its number, from 0.
+             */
+            number: number;
+            /**
+             * Format: int32
+             * @description The number of partitions of the topic.
+             */
+            of: number;
+        };
+        /** @description Consecutive messages of a file that were rejected for the same reason. */
+        RejectedLines: {
+            /** @description Why they were rejected, or that their outcome is unknown. */
+            error: string;
+            /**
+             * Format: int64
+             * @description The line of the first.
+             */
+            first: number;
+            /**
+             * Format: int64
+             * @description The line of the last.
+             */
+            last: number;
         };
         /** @description A message that an import could not store. */
         RejectedMessage: {
@@ -4594,7 +4825,13 @@ export interface operations {
     };
     delete_channel: {
         parameters: {
-            query?: never;
+            query?: {
+                /**
+                 * @description The `asOf` of the channel or of a search. The request fails with 409 if the channel was deleted or created again
+                 *     since. A purge leaves the messages that arrived later.
+                 */
+                asOf?: string;
+            };
             header?: never;
             path: {
                 /** @description The kind of the channel. */
@@ -4762,6 +4999,8 @@ export interface operations {
             query: {
                 /** @description The value of the tag that the queue's `delayKey` rule names. */
                 key: string;
+                /** @description The `asOf` of the queue. The request fails with 409 if the queue was deleted or created again since. */
+                asOf?: string;
             };
             header?: never;
             path: {
@@ -4781,6 +5020,93 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["Cancellation"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_delayed: {
+        parameters: {
+            query?: {
+                /**
+                 * @description The `asOf` of the channel or of a search. The request fails with 409 if the channel was deleted or created again
+                 *     since. A purge leaves the messages that arrived later.
+                 */
+                asOf?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The kind of the channel, which must be `queues`. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the queue, percent-encoded. */
+                name: string;
+                /** @description The message's `delayedId`. */
+                delayedId: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Message"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    correct_delayed: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The kind of the channel, which must be `queues`. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the queue, percent-encoded. */
+                name: string;
+                /** @description The message's `delayedId`. */
+                delayedId: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "body": "see you at ten"
+                 *     }
+                 */
+                "application/json": components["schemas"]["Correction"];
+            };
+        };
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["CorrectedMessage"];
                 };
             };
             /** @description The request failed. */
@@ -4888,6 +5214,53 @@ export interface operations {
             };
         };
     };
+    import_file_part: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "bytesBase64": "eyJib2R5IjoiaGVsbG8ifQo=",
+                 *       "isLast": true
+                 *     }
+                 */
+                "application/json": components["schemas"]["FilePart"];
+            };
+        };
+        responses: {
+            /** @description What became of the messages. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["FilePartResult"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     send_message: {
         parameters: {
             query?: never;
@@ -4936,7 +5309,13 @@ export interface operations {
     };
     get_message: {
         parameters: {
-            query?: never;
+            query?: {
+                /**
+                 * @description The `asOf` of the channel or of a search. The request fails with 409 if the channel was deleted or created again
+                 *     since. A purge leaves the messages that arrived later.
+                 */
+                asOf?: string;
+            };
             header?: never;
             path: {
                 /** @description The kind of the channel. */
@@ -5085,7 +5464,13 @@ export interface operations {
     };
     purge_queue: {
         parameters: {
-            query?: never;
+            query?: {
+                /**
+                 * @description The `asOf` of the channel or of a search. The request fails with 409 if the channel was deleted or created again
+                 *     since. A purge leaves the messages that arrived later.
+                 */
+                asOf?: string;
+            };
             header?: never;
             path: {
                 /** @description The kind of the channel. */

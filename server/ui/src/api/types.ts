@@ -23,7 +23,8 @@ export type ClusterChange = Schemas["ClusterChange"];
 export type Count = Schemas["Count"];
 export type DeadLetterCause = Schemas["DeadLetterCause"];
 export type ExportPage = Schemas["ExportPage"];
-export type ImportResult = Schemas["ImportResult"];
+export type FilePart = Schemas["FilePart"];
+export type FilePartResult = Schemas["FilePartResult"];
 export type NewBinding = Schemas["BindingInput"];
 export type TailEvent = Schemas["TailEvent"];
 export type TailUpdate = Schemas["TailUpdate"];
@@ -68,4 +69,7 @@ export type UserGrant = Schemas["UserGrant"];
 export type Page<T> = Omit<Schemas["Page_Channel"], "items"> & { items: T[] };
 
 export type ChannelId = Pick<Channel, "kind" | "name">;
+/** A channel as the user saw it. The broker rejects a change if it was deleted or created again since. */
+export type SeenChannel = ChannelId & Pick<ChannelDetails, "asOf">;
+export type MessageId = Pick<Message, "sequence" | "delayedId">;
 export type RuleId = Pick<Rule, "kind" | "pattern">;

@@ -41,8 +41,8 @@ export function Facts({ facts }: { facts: [string, ComponentChildren][] }) {
     <dl class="facts">
       {facts
         .filter(([, value]) => value != null && value !== false)
-        .map(([name, value]) => (
-          <div key={name}>
+        .map(([name, value], index) => (
+          <div key={`${name} ${index}`}>
             <dt>{name}</dt>
             <dd>{value}</dd>
           </div>

@@ -3,11 +3,21 @@ import type { Message } from "../api/types";
 
 /** Deeper levels are not indented further, or the output would grow with the square of the input. */
 const MAX_INDENT = 24;
+/** Far more arguments in one call would overflow the stack. */
+const MAX_ARGUMENTS = 8192;
 
 export function bytesOf({ body, bodyBase64 }: Pick<Message, "body" | "bodyBase64">): Uint8Array<ArrayBuffer> {
   if (bodyBase64 == null) return new TextEncoder().encode(body ?? "");
   const binary = atob(bodyBase64);
   return new Uint8Array(binary.length).map((_, index) => binary.charCodeAt(index));
+}
+
+export function base64Of(data: Uint8Array): string {
+  const pieces = [];
+  for (let start = 0; start < data.length; start += MAX_ARGUMENTS) {
+    pieces.push(String.fromCharCode(...data.subarray(start, start + MAX_ARGUMENTS)));
+  }
+  return btoa(pieces.join(""));
 }
 
 export interface Token {

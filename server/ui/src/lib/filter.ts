@@ -30,6 +30,7 @@ export function describeCondition(key: string, condition: unknown): string {
   if (typeof condition === "string") return `${field} is “${condition}”`;
   if (Array.isArray(condition)) return `${field} is “${condition.join("” or “")}”`;
   if (isObject(condition)) {
+    if (key === "reason" && condition.exists === true) return "it is a dead letter";
     if (typeof condition.prefix === "string") return `${field} starts with “${condition.prefix}”`;
     if (typeof condition.exists === "boolean") return `${field} is ${condition.exists ? "set" : "not set"}`;
     if (typeof condition.not === "string") return `${field} is not “${condition.not}”`;

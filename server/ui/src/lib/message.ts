@@ -1,9 +1,13 @@
 // Converts between a message to send and the fields of its form.
-import type { NewMessage } from "../api/types";
+import type { Message, NewMessage } from "../api/types";
+import { base64Of, bytesOf } from "./body";
+import { secondsSince } from "./clock";
 import { restoreLineEndings } from "./lineEndings";
 
 export interface MessageForm {
   body: string;
+  /** The text before it was edited, whose line endings the body gets back. */
+  original: string;
   /** `text` or `base64`. */
   encoding: string;
   tags: string;
@@ -46,7 +50,7 @@ function parseTag(line: string): [string, string] {
   return [line.slice(0, equals).trim(), line.slice(equals + 1)];
 }
 
-function parseTags(text: string): Record<string, string> {
+export function parseTags(text: string): Record<string, string> {
   const lines = text.split("\n").filter((line) => line.trim());
   return Object.fromEntries(lines.map(parseTag));
 }
@@ -54,6 +58,7 @@ function parseTags(text: string): Record<string, string> {
 export function messageForm({ body, bodyBase64, tags, metadata, policy }: Template): MessageForm {
   return {
     body: bodyBase64 ?? body ?? "",
+    original: body ?? "",
     encoding: bodyBase64 == null ? "text" : "base64",
     tags: tagsText(tags),
     metadata: metadata ?? "",
@@ -63,6 +68,28 @@ export function messageForm({ body, bodyBase64, tags, metadata, policy }: Templa
     maxReceives: String(policy?.maxReceiveCount || ""),
     deadLetterQueue: policy?.deadLetterQueue ?? "",
   };
+}
+
+const contentOf = ({ body, original, encoding }: MessageForm) =>
+  encoding === "text" ? { body: restoreLineEndings(body, original) } : { bodyBase64: body };
+
+/** Returns the form with the same bytes in another encoding. Throws if they have no such form. */
+export function withEncoding(form: MessageForm, encoding: string): MessageForm {
+  try {
+    const data = bytesOf(contentOf(form));
+    if (encoding !== "text") return { ...form, encoding, body: base64Of(data) };
+
+    const text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(data);
+    return { ...form, encoding, body: text, original: text };
+  } catch {
+    throw new Error("The body is not Base64 of text in UTF-8, so it cannot be edited as text.");
+  }
+}
+
+/** Returns what sends a message again: with its limits, and with what is left of its delay. */
+export function copyOf({ body, bodyBase64, metadata, tags, policy, partitionHints, dueAt }: Message): Template {
+  const delaySeconds = dueAt ? Math.max(Math.ceil(-secondsSince(dueAt)), 0) : 0;
+  return { body, bodyBase64, metadata, tags, partitionHints, policy: { ...policy, delaySeconds } };
 }
 
 export function messageOf(form: MessageForm, template: Template, isQueue: boolean): NewMessage {
@@ -76,9 +103,8 @@ export function messageOf(form: MessageForm, template: Template, isQueue: boolea
     id: form.id || undefined,
     metadata: form.metadata,
     tags: form.tags === tagsText(template.tags) ? template.tags : parseTags(form.tags),
-    ...(form.encoding === "text"
-      ? { body: restoreLineEndings(form.body, template.body ?? "") }
-      : { bodyBase64: form.body }),
+    ...contentOf(form),
+    ...(template.partitionHints && { partitionHints: template.partitionHints }),
     policy: isQueue && Object.values(policy).some(Boolean) ? policy : undefined,
   };
 }

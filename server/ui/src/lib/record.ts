@@ -1,21 +1,21 @@
 // Reads a stored event as a Kafka record.
 import type { Message } from "../api/types";
-import { bytesOf } from "./body";
-import { readableTag } from "./message";
 
-/** Returns the key, in hexadecimal if it is binary. An empty key is quoted, to tell it from none. */
-export function keyOf({ tags }: Pick<Message, "tags">): string | undefined {
-  const text = tags["kafka.key"];
-  if (text !== undefined) return readableTag(text) || '""';
+type Tags = Message["tags"];
 
-  const bodyBase64 = tags["kafka.key_b64"];
-  if (bodyBase64 === undefined) return undefined;
-  try {
-    return `0x${Array.from(bytesOf({ bodyBase64 }), (byte) => byte.toString(16).padStart(2, "0")).join("")}`;
-  } catch {
-    // A native sender can put anything into this tag.
-    return undefined;
-  }
+const PARTITION_TAG = "kafka.partition";
+const KEY_TAGS = ["kafka.key", "kafka.key_b64"];
+
+/**
+ * Returns the tags of a record's copy. Producers hash keys in different ways, so a copy with the same key names the
+ * partition of its original. One with another key goes where that key leads, unless the user chose a partition.
+ */
+export function withPartition(tags: Tags, original: Message): Tags {
+  if (!isKafkaRecord(original) || tags[PARTITION_TAG] !== original.tags[PARTITION_TAG]) return tags;
+
+  const { [PARTITION_TAG]: _, ...others } = tags;
+  const hasSameKey = KEY_TAGS.every((name) => tags[name] === original.tags[name]);
+  return hasSameKey ? { ...tags, [PARTITION_TAG]: String(original.partition) } : others;
 }
 
 export const isTombstone = ({ tags, size }: Message) => size === 0 && tags["kafka.tombstone"] === "true";

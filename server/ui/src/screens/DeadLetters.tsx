@@ -1,13 +1,21 @@
 import { usePages, useResource } from "../api/resource";
 import { api } from "../api/routes";
-import type { ChannelId } from "../api/types";
+import type { Channel, ChannelId } from "../api/types";
 import { Screen } from "../components/Screen";
 import { Empty, Loaded } from "../components/States";
 import { PagedTable } from "../components/Table";
-import { Age, Figure } from "../components/Text";
+import { Age, Figure, None } from "../components/Text";
 import { bytes, plural } from "../lib/format";
 import { channelLink, link } from "../lib/router";
+import { backlogOf } from "./channel/diagnose";
 import { Messages } from "./messages/Messages";
+
+const othersIn = (queue: Channel) => backlogOf(queue) - (queue.deadLetterCount ?? 0);
+
+function summaryOf(queue: Channel): string {
+  const others = othersIn(queue) > 0 ? `, beside ${plural(othersIn(queue), "other message")}` : "";
+  return `${plural(queue.deadLetterCount ?? 0, "dead letter")} in this queue${others}`;
+}
 
 export function DeadLettersScreen() {
   const pages = usePages(api.channels({ deadLetters: true, sort: "messages" }));
@@ -29,9 +37,20 @@ export function DeadLettersScreen() {
             }
             columns={[
               { title: "Queue", type: "name", cell: ({ name }) => <a href={link(["dead-letters", name])}>{name}</a> },
-              { title: "Messages", type: "number", cell: (queue) => <Figure value={queue.ready} /> },
-              { title: "Oldest", type: "number", cell: (queue) => <Age time={queue.oldestAt} bare /> },
-              { title: "Size", type: "number", cell: (queue) => <Figure value={queue.bytes} format={bytes} /> },
+              { title: "Dead letters", type: "number", cell: (queue) => <Figure value={queue.deadLetterCount} /> },
+              { title: "Other messages", type: "number", cell: (queue) => <Figure value={othersIn(queue)} /> },
+              {
+                title: "Oldest",
+                type: "number",
+                // The broker knows only the age of a queue's first message.
+                cell: (queue) => (othersIn(queue) > 0 ? <None /> : <Age time={queue.oldestAt} bare />),
+              },
+              {
+                title: "Queue size",
+                minor: true,
+                type: "number",
+                cell: (queue) => <Figure value={queue.bytes} format={bytes} />,
+              },
             ]}
           />
         )}
@@ -47,14 +66,14 @@ export function DeadLetterQueueScreen({ name }: { name: string }) {
     <Screen
       title={name}
       parent={{ title: "Dead letters", href: link(["dead-letters"]) }}
-      summary={queue.data ? `${plural(queue.data.ready, "message")} in this queue` : "\u00a0"}
+      summary={queue.data ? summaryOf(queue.data) : "\u00a0"}
       actions={
         <a class="button" href={channelLink(id)}>
           Open as a queue
         </a>
       }
     >
-      <Loaded resource={queue}>{(channel) => <Messages channel={channel} />}</Loaded>
+      <Loaded resource={queue}>{(channel) => <Messages channel={channel} onlyDeadLetters />}</Loaded>
     </Screen>
   );
 }

@@ -33,11 +33,12 @@ export function conditionsOf({ filter = {}, text }: NewJob): string {
 
 export function JobProgress({ job }: { job: Job }) {
   const total = Math.max(job.total, 1);
-  const tone = TONES[job.state];
+  const didNothing = job.state === "done" && job.done === 0;
+  const tone = didNothing || (job.state === "done" && job.skipped > 0) ? "warning" : TONES[job.state];
   return (
     <div class="stack tight">
       <div class="row">
-        <Badge tone={tone}>{job.state}</Badge>
+        <Badge tone={tone}>{didNothing ? "nothing changed" : job.state}</Badge>
         <span>
           {plural(job.done, "message")} {VERBS[job.spec.action].past}
           {job.skipped > 0 &&

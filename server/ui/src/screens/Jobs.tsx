@@ -1,14 +1,13 @@
 import { usePages } from "../api/resource";
 import { api } from "../api/routes";
 import type { Job } from "../api/types";
-import { useSession } from "../auth/session";
 import { Screen } from "../components/Screen";
 import { Empty, Loaded } from "../components/States";
 import { PagedTable } from "../components/Table";
 import { Age, None } from "../components/Text";
 import { count, duration, plural } from "../lib/format";
 import { channelLink, link } from "../lib/router";
-import { CancelButton, conditionsOf, isActive, JobProgress, VERBS } from "./JobProgress";
+import { CancelButton, conditionsOf, JobProgress, VERBS } from "./JobProgress";
 
 function Description({ job: { spec } }: { job: Job }) {
   const queue = (name: string) => <a href={channelLink({ kind: "queues", name })}>{name}</a>;
@@ -35,7 +34,6 @@ function Description({ job: { spec } }: { job: Job }) {
 
 export function JobsScreen() {
   const pages = usePages(api.jobs());
-  const { viewOnly } = useSession();
   return (
     <Screen
       title="Jobs"
@@ -64,12 +62,11 @@ export function JobsScreen() {
                 cell: ({ createdAt, finishedAt }) =>
                   finishedAt ? duration(Math.ceil((Date.parse(finishedAt) - Date.parse(createdAt)) / 1000)) : <None />,
               },
-              !viewOnly &&
-                items.some(isActive) && {
-                  title: "Actions",
-                  type: "actions",
-                  cell: (job) => isActive(job) && <CancelButton job={job} />,
-                },
+              items.some((job) => job.canCancel) && {
+                title: "Actions",
+                type: "actions",
+                cell: (job) => job.canCancel && <CancelButton job={job} />,
+              },
             ]}
           />
         )}

@@ -2,7 +2,7 @@ import type { Resource } from "../api/resource";
 import type { Channel, Page } from "../api/types";
 import type { Column } from "../components/Table";
 import { Age, Badge, Figure } from "../components/Text";
-import { bytes, compact, rate } from "../lib/format";
+import { bytes, compact, plural, rate } from "../lib/format";
 import { KINDS } from "../lib/kinds";
 import { type Reading, useRates } from "../lib/rates";
 import { channelLink } from "../lib/router";
@@ -30,8 +30,8 @@ export function useChannelColumns(list: Resource<Page<Channel>>, showsKind: bool
       cell: (channel) => (
         <>
           <a href={channelLink(channel)}>{channel.name}</a>{" "}
-          {channel.deadLetters ? (
-            <Badge tone="warning">dead letters</Badge>
+          {channel.deadLetterCount ? (
+            <Badge tone="warning">{plural(channel.deadLetterCount, "dead letter")}</Badge>
           ) : (
             isQueue(channel) && channel.ready > 0 && channel.consumers === 0 && <Badge>no consumer</Badge>
           )}

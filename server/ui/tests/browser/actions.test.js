@@ -78,7 +78,7 @@ describe("actions", () => {
     assert.deepEqual([await waiting("refunds"), await waiting("returns"), await waiting("mixed.dead")], [4, 0, 5]);
   });
 
-  test("a deletion needs the name, and stops at the count that was shown", async (t) => {
+  test("a deletion needs the name, and leaves what arrived after its count", async (t) => {
     await node.send(times(5, (index) => ({ channel: "drafts", ...order(index) })));
     const page = await open(t, `${node.url}#/channels/queues/drafts`);
     await button(page, "Delete all").click();
@@ -159,7 +159,7 @@ describe("actions", () => {
     await button(page, "Delete channel").click();
     await confirm(page, "scratch");
     await button(page, "Delete").click();
-    await see(page, "Deleted scratch.");
+    await see(page, "Deleted scratch with 1 message.");
     await assert.rejects(node.queue("scratch"), /404/);
   });
 

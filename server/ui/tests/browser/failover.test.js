@@ -47,6 +47,26 @@ describe("failover", () => {
     await see(page, "The cluster can lose 1 node");
   });
 
+  test("a deletion that is confirmed after the leader died takes only what was counted", async (t) => {
+    const [leader, follower] = await roles();
+    await follower.send(times(3, () => ({ channel: "drafts", body: "old" })));
+    const page = await open(t, `${follower.url}#/channels/queues/drafts`);
+    await button(page, "Delete all").click();
+    await button(page, "Delete 3 messages").waitFor();
+    await leader.kill();
+    await follower.send([{ channel: "drafts", body: "new" }]);
+
+    await page.getByLabel("to confirm").fill("drafts");
+    await button(page, "Delete 3 messages").click();
+    await see(page, "3 messages deleted");
+    await button(page, "Done").click();
+    await button(page, "#4").click();
+    await button(page, "Correct").click();
+    await button(page, "Replace").click();
+    await button(page, "#5").waitFor();
+    assert.equal((await follower.queue("drafts")).ready, 1);
+  });
+
   test("without a majority the data is marked as outdated, and without the node as unknown", async (t) => {
     const [leader, follower, other] = await roles();
     await follower.send([{ channel: "kept", body: "kept" }]);

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { messageForm, messageOf, readableTag } from "../../src/lib/message";
+import { messageForm, messageOf, readableTag, withEncoding } from "../../src/lib/message";
 
 test("a message that is saved without an edit stays the same", () => {
   const message = {
@@ -10,6 +10,17 @@ test("a message that is saved without an edit stays the same", () => {
     policy: { delaySeconds: 0, expirationSeconds: 3600, maxReceiveCount: 3, deadLetterQueue: "dead" },
   };
   assert.deepEqual(messageOf(messageForm(message), message, true), { id: undefined, ...message });
+});
+
+test("another encoding shows the same bytes", () => {
+  const body = "\ufeffé\r\nb";
+  const base64 = withEncoding({ ...messageForm({ body }), body: body.replace("\r", "") }, "base64");
+  assert.equal(messageOf(base64, {}, false).bodyBase64, Buffer.from(body).toString("base64"));
+
+  const text = withEncoding(messageForm({ bodyBase64: base64.body }), "text");
+  assert.equal(messageOf({ ...text, body: text.body.replace("\r", "") }, {}, false).body, body);
+  for (const bodyBase64 of ["AP8=", "?"])
+    assert.throws(() => withEncoding(messageForm({ bodyBase64 }), "text"), /UTF-8/);
 });
 
 test("a policy is sent only to a queue, and only if a field of it is set", () => {

@@ -21,7 +21,7 @@ test("a counter that restarts, or a node that returns, causes no spike", () => {
 });
 
 test("the diagnosis tells too much coming from too little going", () => {
-  const queue = { ready: 600, inFlight: 0, consumers: 1, deadLetters: false };
+  const queue = { ready: 600, inFlight: 0, consumers: 1 };
   assert.match(diagnose({ ...queue, consumers: 0 }).text, /no consumer/);
   assert.match(diagnose({ ...queue, consumers: 0 }, { sent: 1, delivered: 20 }).text, /no consumer/);
   assert.match(diagnose(queue, { sent: 5, delivered: 0 }).text, /settled none/);

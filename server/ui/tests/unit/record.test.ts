@@ -1,11 +1,14 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { keyOf } from "../../src/lib/record";
+import { withPartition } from "../../src/lib/record";
 
-test("text, empty, binary, malformed and missing keys are told apart", () => {
-  assert.equal(keyOf({ tags: { "kafka.key": "ann" } }), "ann");
-  assert.equal(keyOf({ tags: { "kafka.key": "" } }), '""');
-  assert.equal(keyOf({ tags: { "kafka.key_b64": "AP8=" } }), "0x00ff");
-  assert.equal(keyOf({ tags: { "kafka.key_b64": "?" } }), undefined);
-  assert.equal(keyOf({ tags: {} }), undefined);
+test("a copy stays in its partition, unless its key or its partition is edited", () => {
+  const tags = { "kafka.key": "ann" };
+  const record = { sequence: 9, partition: 2, offset: 0, tags };
+  assert.deepEqual(withPartition(tags, record), { ...tags, "kafka.partition": "2" });
+  assert.deepEqual(withPartition({ ...tags, "kafka.partition": "1" }, record), { ...tags, "kafka.partition": "1" });
+
+  const placed = { ...record, tags: { ...tags, "kafka.partition": "2" } };
+  assert.deepEqual(withPartition({ ...placed.tags, "kafka.key": "bob" }, placed), { "kafka.key": "bob" });
+  assert.deepEqual(withPartition({}, { sequence: 1, partition: 0, offset: 0, tags: {} }), {});
 });

@@ -35,7 +35,7 @@ test("text that is not exactly a number reaches the broker as it was typed", () 
 });
 
 test("a queue whose messages all back off is not reported as empty", () => {
-  const { text } = diagnose({ ready: 0, inFlight: 0, backingOff: 2, consumers: 1, deadLetters: false });
+  const { text } = diagnose({ ready: 0, inFlight: 0, backingOff: 2, consumers: 1 });
   assert.equal(text, "2 messages are backing off after a failed delivery.");
 });
 
@@ -46,7 +46,7 @@ test("without is a list in the rule and a line in the form", () => {
 });
 
 test("a queue that is paused or blocked by its keys is not called empty", () => {
-  const queue = { ready: 0, inFlight: 1, behindKey: 2, consumers: 1, deadLetters: false };
+  const queue = { ready: 0, inFlight: 1, behindKey: 2, consumers: 1 };
   assert.match(diagnose(queue).text, /^2 messages wait for an earlier one/);
   assert.match(diagnose({ ...queue, paused: true }).text, /is paused/);
 });

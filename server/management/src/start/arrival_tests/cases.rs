@@ -97,7 +97,7 @@ async fn a_dead_letter_keeps_its_record_whatever_happens_to_it_and_to_the_rule()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_correction_needs_a_dead_letter_and_every_permission() {
+async fn a_correction_needs_every_permission_and_happens_once() {
     let fixture = Fixture::start().await;
     fixture.send_and_fail(with_policy(message("q", "m", &[("a", "1")]), 1)).await;
     fixture.send(message("dead", "ordinary", &[])).await;
@@ -111,7 +111,7 @@ async fn a_correction_needs_a_dead_letter_and_every_permission() {
         assert_eq!(correct(&session, "dead", 1, body("y")).await, Err(Error::AccessDenied.into()), "{allowed}");
     }
     let session = &fixture.session;
-    assert!(matches!(correct(session, "dead", 2, body("y")).await, Err(ManagementError::Conflict(_))));
+    assert_eq!(correct(session, "dead", 2, body("y")).await.unwrap().queue, "dead", "it is no dead letter");
     assert_eq!(correct(session, "dead", 1, body("")).await, Err(Error::EmptyMessage.into()));
     assert_eq!(fixture.ids("dead").await, ["m", "ordinary"]);
 

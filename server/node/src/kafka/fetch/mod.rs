@@ -44,6 +44,7 @@ type Permits<'a> = BTreeMap<&'a str, KafkaResult<Permit>>;
 
 /// What a partition holds from the requested offset on.
 struct Available {
+    topic: ChannelId,
     /// The partition's first and next offsets.
     offsets: Range<u64>,
     /// The partition's last stable offset.
@@ -91,6 +92,7 @@ impl Available {
         let has_aborts = channel.has_aborts();
         let blocked = partition.blocked_channel().filter(|_| isolation == Isolation::ReadCommitted);
         Ok(Self {
+            topic: topic.id(),
             offsets,
             stable: partition.stable_offset(),
             leader_epoch: epoch.current,
@@ -360,6 +362,7 @@ impl<'a> KafkaReader<'a> {
             fetched.topic_sets_codec = config.codec(None).is_some();
             let row = self.kafka.gateway().traffic().row(Kind::EventsStore, Side::Receive, topic, &self.kafka.client);
             row.add(taken.count, taken.bytes, self.kafka.gateway().runtime().clock.wall());
+            self.kafka.gateway().kafka_state().count_fetched(available.topic, available.tail, taken.count);
         }
         fetched
     }

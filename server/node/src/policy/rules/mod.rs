@@ -14,7 +14,6 @@
 //! catalog document that every dispatcher follows (`dispatch/pauses.rs`). The gateway also applies `batchWait`, and
 //! releases a batch that is too late for its client (`session/receive/batching.rs`).
 
-mod dead_letter_queues;
 mod exemptions;
 mod rule;
 mod set;
@@ -29,7 +28,6 @@ use kubemq_broker::{Documents, Feature, Kind};
 use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
-pub use self::dead_letter_queues::DeadLetterQueues;
 pub use self::exemptions::Exemption;
 pub use self::rule::{KINDS, MAX_PATTERN_BYTES, Rule, RuleError, Spec, check_channel_pattern, kind_named};
 pub use self::set::{MAX_CACHED_CHANNELS, MAX_FILE_RULES_BYTES, RuleSet, check_file_rules};

@@ -124,12 +124,7 @@ impl RuleSet {
 
     /// Returns whether any rule in force has this setting.
     pub(crate) fn uses(&self, setting: &str) -> bool {
-        self.values_of(setting).next().is_some()
-    }
-
-    /// Returns the values that the rules in force give this setting.
-    pub(super) fn values_of<'a>(&'a self, setting: &'a str) -> impl Iterator<Item = &'a Value> {
-        self.in_force.iter().filter_map(move |rule| rule.spec().get(setting))
+        self.in_force.iter().any(|rule| rule.spec().get(setting).is_some())
     }
 
     /// Returns the merged settings of a channel, or `None` if no rule gives it any.

@@ -147,17 +147,6 @@ fn a_dead_letter_queue_is_named_after_its_channel_and_fits_the_name_limit() {
 }
 
 #[test]
-fn a_queue_is_a_dead_letter_queue_if_a_rule_sends_there() {
-    let rules = queues(&[
-        ("a.*", json!({"deadLetterQueue": "{channel}.dead"})),
-        ("a.special", json!({"deadLetterQueue": "parked"})),
-    ]);
-    let named = DeadLetterQueues::new(rules.current());
-    let queues = ["a.b.dead", "parked", "a.b", "b.dead", "a.special.dead", ".dead"];
-    assert_eq!(queues.map(|queue| named.contains(queue)), [true, true, false, false, false, false]);
-}
-
-#[test]
 fn the_most_specific_filter_applies_to_a_group() {
     let rules = Rules::default();
     let spec = json!({"filters": {">": {"id": "any"}, "eu.*": {"id": "eu"}, "eu.de": {}}});

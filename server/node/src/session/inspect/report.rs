@@ -106,6 +106,9 @@ impl Inspector<'_> {
         for queue in self.gateway.0.clients.queues_between_polls(now) {
             consumed.entry((Kind::Queue, queue)).or_default().consumers += 1;
         }
+        for (channel, records) in self.gateway.fetched_records().into_iter().take(MAX_REPORTED_ROWS) {
+            consumed.entry((Kind::EventsStore, channel)).or_default().delivered = records;
+        }
         let mut reports: Vec<ChannelReport> =
             consumed.into_iter().map(|((kind, name), activity)| ChannelReport { kind, name, activity }).collect();
         for pattern in Pattern::ALL {

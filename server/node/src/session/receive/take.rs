@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::pin::pin;
 use std::time::Duration;
 
-use kubemq_broker::{Kind, Outcome};
+use kubemq_broker::{Kind, Operation, OperationError, Outcome};
 use kubemq_runtime::Instant;
 
 use super::Receiver;
@@ -18,7 +18,7 @@ use crate::dispatch::PollRequest;
 use crate::policy::access::Action;
 use crate::replication::leadership::LEADER_TIMEOUT;
 use crate::session::settle::held::Held;
-use crate::session::{Error, LEADER_RETRY_BACKOFF, MemoryReservation, Unavailable};
+use crate::session::{AsOf, Error, LEADER_RETRY_BACKOFF, MemoryReservation, Unavailable};
 
 /// How much longer than for messages every call waits for a leader. Some clients time out half a second after the wait that
 /// they requested.
@@ -315,31 +315,47 @@ impl Receiver<'_> {
     ///
     /// If `client` may not write to the queue, or [`Error::Unavailable`] if the purge may not have happened.
     pub async fn purge(self, client: &str, channel: &str) -> Result<u64, Error> {
+        self.purge_as_of(client, channel, None).await
+    }
+
+    /// Like [`Self::purge`], but with `as_of` only the messages that the caller saw.
+    ///
+    /// # Errors
+    ///
+    /// Also [`Error::ChannelReplaced`].
+    pub async fn purge_as_of(self, client: &str, channel: &str, as_of: Option<AsOf>) -> Result<u64, Error> {
         self.session.check(client, Kind::Queue, channel, Action::Write)?;
         let clock = &self.session.gateway.runtime().clock;
         let leader_deadline = clock.now() + LEADER_TIMEOUT;
         loop {
-            match self.purge_once(client, channel).await {
+            match self.purge_once(client, channel, as_of).await {
                 // The purge definitely did not happen, so retry with the next leader.
-                Err(Unavailable::NotLeader) if clock.now() < leader_deadline => clock.sleep(LEADER_RETRY_BACKOFF).await,
-                purged => return Ok(purged?),
+                Err(Error::Unavailable(Unavailable::NotLeader)) if clock.now() < leader_deadline => {
+                    clock.sleep(LEADER_RETRY_BACKOFF).await;
+                }
+                purged => return purged,
             }
         }
     }
 
-    async fn purge_once(self, client: &str, channel: &str) -> Result<u64, Unavailable> {
+    async fn purge_once(self, client: &str, channel: &str, as_of: Option<AsOf>) -> Result<u64, Error> {
         let replica = self.session.gateway.replica();
+        let channels = self.session.channel_admin();
         replica.leadership().barrier().await?;
+        channels.require_same(Kind::Queue, channel, as_of).await?;
+
         let Some(mut purge) = replica.leadership().leader().purge(channel).await? else { return Ok(0) };
         self.session.gateway.bindings().include_prefetched(&mut purge).await;
+        if let Some(as_of) = as_of
+            && let Operation::Purge { upto, .. } = &mut purge
+        {
+            *upto = as_of.sequence.min(*upto);
+        }
 
-        let purge = self.session.with_record(
-            client,
-            purge,
-            self.session.channel_admin().removal_event("channel.purge", Kind::Queue, channel),
-        );
-        match replica.propose(vec![purge]).await?.first() {
+        let event = channels.removal_event("channel.purge", Kind::Queue, channel);
+        match replica.propose(vec![self.session.with_record(client, purge, as_of, event)]).await?.first() {
             Some(Outcome::Purged { count }) => Ok(*count),
+            Some(Outcome::Rejected(OperationError::Conflict)) => Err(Error::ChannelReplaced),
             _ => Ok(0),
         }
     }

@@ -1,12 +1,12 @@
 //! Canceling a delayed message by its key.
 
 use bytes::Bytes;
-use kubemq_broker::{Kind, Name, Operation, Outcome};
+use kubemq_broker::{Kind, Name, Operation, OperationError, Outcome};
 
 use super::Sender;
 use super::arrival::key_hash;
 use crate::policy::access::Action;
-use crate::session::{AuditEvent, Error, validate};
+use crate::session::{AsOf, AuditEvent, Error, validate};
 
 /// The length at which the audit trail cuts a key.
 const MAX_RECORDED_KEY_BYTES: usize = 256;
@@ -27,12 +27,14 @@ impl Sender<'_> {
     ///
     /// # Errors
     ///
-    /// As [`Self::cancel_delayed`].
-    pub async fn cancel_delayed_audited(self, queue: &str, key: &str) -> Result<bool, Error> {
+    /// As [`Self::cancel_delayed`], or [`Error::ChannelReplaced`] if the queue is not that of `as_of`.
+    pub async fn cancel_delayed_audited(self, queue: &str, key: &str, as_of: Option<AsOf>) -> Result<bool, Error> {
         let cancel = self.cancellation("", queue, key).await?;
+        self.session.channel_admin().require_same(Kind::Queue, queue, as_of).await?;
+
         let event = AuditEvent::on_channel("message.cancel", Kind::Queue, queue);
         let event = event.with("key", &key[..key.floor_char_boundary(MAX_RECORDED_KEY_BYTES)]);
-        self.commit_cancellation(self.session.with_record("", cancel, event)).await
+        self.commit_cancellation(self.session.with_record("", cancel, as_of, event)).await
     }
 
     async fn cancellation(self, client: &str, queue: &str, key: &str) -> Result<Operation, Error> {
@@ -48,6 +50,9 @@ impl Sender<'_> {
 
     async fn commit_cancellation(self, operation: Bytes) -> Result<bool, Error> {
         let outcomes = self.session.gateway.replica().submit(vec![operation]).await?;
-        Error::first_of(&outcomes).map_or(Ok(outcomes == [Outcome::Settled { count: 1 }]), Err)
+        match outcomes[..] {
+            [Outcome::Rejected(OperationError::Conflict)] => Err(Error::ChannelReplaced),
+            _ => Error::first_of(&outcomes).map_or(Ok(outcomes == [Outcome::Settled { count: 1 }]), Err),
+        }
     }
 }

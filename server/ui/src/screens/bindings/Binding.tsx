@@ -1,12 +1,12 @@
 import { useState } from "preact/hooks";
 import { useAction } from "../../api/action";
-import { asError, send } from "../../api/client";
+import { send } from "../../api/client";
 import { useResource } from "../../api/resource";
 import { api } from "../../api/routes";
 import type { Binding } from "../../api/types";
 import { useSession } from "../../auth/session";
 import { Button } from "../../components/Button";
-import { CopyButton, Json } from "../../components/Code";
+import { CopyButton } from "../../components/Code";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
 import { Card, Screen, Stats } from "../../components/Screen";
@@ -20,6 +20,7 @@ import { BindingChannels, backlogOf, hrefOf } from "./BindingChannels";
 import { BindingState } from "./Bindings";
 import { EditDialog } from "./EditDialog";
 import { TransformDialog } from "./TransformDialog";
+import { TryDialog } from "./TryDialog";
 
 export function BindingScreen({ name }: { name: string }) {
   const resource = useResource(api.binding(name));
@@ -101,42 +102,6 @@ function Contents({ binding: { name, status, spec, source, shadowed } }: { bindi
         </div>
       </Card>
     </>
-  );
-}
-
-function parseJson(text: string): unknown {
-  try {
-    return JSON.parse(text);
-  } catch (thrown) {
-    throw new Error(`This is not valid JSON: ${asError(thrown).message}`);
-  }
-}
-
-function TryDialog({ name, onClose }: { name: string; onClose: () => void }) {
-  const [request, setRequest] = useState('{\n  "metadata": {},\n  "data": ""\n}');
-  const [response, setResponse] = useState<string>();
-  async function execute() {
-    setResponse(undefined);
-    setResponse(JSON.stringify(await send(api.tryBinding(name, parseJson(request)))));
-  }
-  return (
-    <FormDialog
-      title="Send a test request"
-      shape="wide"
-      submitLabel="Execute"
-      staysOpen
-      onSubmit={execute}
-      onClose={onClose}
-    >
-      <Notice tone="warning">This is not a dry run: the target really executes the request.</Notice>
-      <Field label="Request" rows={6} value={request} onInput={setRequest} />
-      {response && (
-        <section class="stack tight" aria-live="polite">
-          <h3>Response</h3>
-          <Json text={response} />
-        </section>
-      )}
-    </FormDialog>
   );
 }
 

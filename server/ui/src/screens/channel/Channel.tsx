@@ -12,7 +12,7 @@ import { Traffic } from "../../components/Traffic";
 import { bytes, capitalize, count } from "../../lib/format";
 import { KINDS } from "../../lib/kinds";
 import { useSeries } from "../../lib/rates";
-import { channelLink, link, useRoute } from "../../lib/router";
+import { link, linkWith, useRoute } from "../../lib/router";
 import { Messages } from "../messages/Messages";
 import { Tail } from "../messages/Tail";
 import { CancelDialog } from "./CancelDialog";
@@ -31,9 +31,12 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
   const [changes, setChanges] = useState(0);
   const resume = useAction();
   const channel = resource.data;
+  // An open dialog keeps the channel that it was opened for, even if another one takes its name.
+  const [seen, setSeen] = useState(channel);
+  if (!dialog && seen !== channel) setSeen(channel);
   const close = () => setDialog(undefined);
-  const changed = () => setChanges(changes + 1);
-  const delayKey = channel?.settings.find((setting) => setting.name === "delayKey")?.value;
+  const changed = () => setChanges((old) => old + 1);
+  const delayKey = seen?.settings.find((setting) => setting.name === "delayKey")?.value;
   const sendButton = channel?.canSend && !channel.mirror && KINDS[id.kind].canSend && (
     <Button icon="send" onClick={() => setDialog("send")}>
       Send a message
@@ -53,7 +56,9 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
         </Button>
       )}
       {id.kind === "queues" && <Button onClick={() => setDialog("purge")}>Purge</Button>}
-      {KINDS[id.kind].isStored && <Button onClick={() => setDialog("delete")}>Delete channel</Button>}
+      {KINDS[id.kind].isStored && !channel.partitionOf && (
+        <Button onClick={() => setDialog("delete")}>Delete channel</Button>
+      )}
     </>
   );
   return (
@@ -85,12 +90,14 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
         )}
       </Loaded>
       {dialog === "send" && <SendDialog channel={id} onSent={changed} onClose={close} />}
-      {dialog === "cancel" && delayKey && (
-        <CancelDialog channel={id} delayKey={delayKey} onCanceled={changed} onClose={close} />
+      {dialog === "cancel" && seen && delayKey && (
+        <CancelDialog channel={seen} delayKey={delayKey} onChanged={changed} onClose={close} />
       )}
       {dialog === "pause" && <PauseDialog queue={id} onClose={close} />}
-      {dialog === "purge" && channel && <PurgeDialog channel={channel} onPurged={changed} onClose={close} />}
-      {dialog === "delete" && channel && <DeleteDialog channel={channel} onClose={close} />}
+      {dialog === "purge" && seen && <PurgeDialog channel={seen} onChanged={changed} onClose={close} />}
+      {dialog === "delete" && seen && (
+        <DeleteDialog channel={seen} current={channel} onChanged={changed} onClose={close} />
+      )}
     </Screen>
   );
 }
@@ -164,7 +171,7 @@ function Sections({ channel, changes }: { channel: ChannelDetails; changes: numb
   const current = sections.find((section) => section === query.get("tab")) ?? sections[0];
   const tabs = sections.map((tab) => ({
     title: tab === "tail" ? "Live tail" : capitalize(tab),
-    href: channelLink(channel, { tab }),
+    href: linkWith({ tab, message: null }),
     isCurrent: tab === current,
   }));
   return (

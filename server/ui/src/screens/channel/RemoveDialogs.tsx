@@ -1,7 +1,7 @@
-// The dialogs that remove all messages of a channel. Their counts follow the channel while they are open.
+// The dialogs that remove all messages of a channel.
 import { send } from "../../api/client";
 import { api } from "../../api/routes";
-import type { Channel } from "../../api/types";
+import type { ChannelDetails } from "../../api/types";
 import { FormDialog } from "../../components/Dialog";
 import { Notice } from "../../components/States";
 import { toast } from "../../components/Toast";
@@ -10,16 +10,18 @@ import { link, navigate } from "../../lib/router";
 import { backlogOf } from "./diagnose";
 
 interface Props {
-  channel: Channel;
+  /** The channel as it was when the dialog was opened. */
+  channel: ChannelDetails;
+  /** Called after each attempt, so that the screen shows what the channel holds now. */
+  onChanged: () => void;
   onClose: () => void;
 }
 
-export function PurgeDialog({ channel, onPurged, onClose }: Props & { onPurged: () => void }) {
+export function PurgeDialog({ channel, onChanged, onClose }: Props) {
   const backingOff = channel.backingOff ?? 0;
   async function purge() {
-    const purged = await send(api.purge(channel));
+    const purged = await send(api.purge(channel)).finally(onChanged);
     toast(`Purged ${plural(purged.count, "message")} from ${channel.name}.`);
-    onPurged();
   }
   return (
     <FormDialog
@@ -32,19 +34,20 @@ export function PurgeDialog({ channel, onPurged, onClose }: Props & { onPurged: 
       <p>
         This deletes <b>{plural(backlogOf(channel) - channel.inFlight, "waiting message")}</b>
         {backingOff > 0 && `, including ${count(backingOff)} in backoff,`} and cannot be undone. Messages that are in
-        flight or delayed stay.
+        flight or delayed stay, and so do those that arrive from now on.
       </p>
     </FormDialog>
   );
 }
 
-export function DeleteDialog({ channel, onClose }: Props) {
+/** No message can outlive its channel, so the count follows the `current` figures. */
+export function DeleteDialog({ channel, current = channel, onChanged, onClose }: Props & { current?: ChannelDetails }) {
   async function remove() {
-    await send(api.deleteChannel(channel));
-    toast(`Deleted ${channel.name}.`);
+    const deleted = await send(api.deleteChannel(channel)).finally(onChanged);
+    toast(`Deleted ${channel.name} with ${plural(deleted.count, "message")}.`);
     navigate(link(["channels"]));
   }
-  const messages = plural(backlogOf(channel) + channel.delayed, "message");
+  const messages = plural(backlogOf(current) + current.delayed, "message");
   return (
     <FormDialog
       title="Delete the channel"
@@ -55,9 +58,10 @@ export function DeleteDialog({ channel, onClose }: Props) {
     >
       <p>
         This deletes the channel with its <b>{messages}</b>
-        {channel.kind === "events_store" && " and all saved offsets"}. It cannot be undone.
+        {channel.kind === "events_store" && " and all saved offsets"}, and whatever arrives until you confirm. It cannot
+        be undone.
       </p>
-      {channel.kind === "events_store" && channel.consumers > 0 && (
+      {channel.kind === "events_store" && current.consumers > 0 && (
         <Notice tone="warning">
           Subscribers are connected. Stop Kafka consumers first, or they keep their positions and skip records of a new
           topic with this name.

@@ -8,7 +8,7 @@ const TOLERANCE = 0.1;
 
 type Figures = Pick<
   Channel,
-  "ready" | "inFlight" | "backingOff" | "behindKey" | "consumers" | "deadLetters" | "paused"
+  "ready" | "inFlight" | "backingOff" | "behindKey" | "consumers" | "deadLetterCount" | "paused"
 >;
 
 /** The stored messages of a queue, or of all queues. */
@@ -19,8 +19,12 @@ export const backlogOf = (queue: Pick<Channel, "ready" | "inFlight" | "backingOf
 export function diagnose(queue: Figures, rates?: Pick<Point, "sent" | "delivered">): { tone: Tone; text: string } {
   const { ready, inFlight, backingOff, behindKey, consumers } = queue;
   if (queue.paused) return { tone: "warning", text: "This queue is paused: it takes sends and delivers nothing." };
-  if (queue.deadLetters)
-    return { tone: "warning", text: "This queue holds dead letters. Fix the cause, then redrive them." };
+  if (queue.deadLetterCount) {
+    const others = backlogOf(queue) - queue.deadLetterCount;
+    const held =
+      plural(queue.deadLetterCount, "dead letter") + (others > 0 ? ` and ${plural(others, "other message")}` : "");
+    return { tone: "warning", text: `This queue holds ${held}. Fix the cause, then redrive the dead letters.` };
+  }
   if (ready === 0 && behindKey) {
     const subject = `${plural(behindKey, "message")} ${behindKey === 1 ? "waits" : "wait"}`;
     return { tone: "info", text: `${subject} for an earlier one of the same key, which is in flight or backing off.` };

@@ -1,34 +1,54 @@
 // Sends the messages of an exported file to a channel, once the broker has checked all of them.
 import { useId, useState } from "preact/hooks";
-import { ApiError, asError, send, statusOf } from "../../api/client";
+import { asError, send, statusOf } from "../../api/client";
 import { api } from "../../api/routes";
-import type { ChannelId, ImportResult } from "../../api/types";
+import type { ChannelId, FilePartResult } from "../../api/types";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
 import { toast } from "../../components/Toast";
+import { base64Of } from "../../lib/body";
 import { plural, sentence } from "../../lib/format";
-import { type Batch, batchesOf } from "../../lib/jsonLines";
 import { useLifetime } from "../../lib/lifetime";
 
-const range = (first?: number, last?: number) => (first === last ? `Line ${first}` : `Lines ${first} to ${last}`);
+/** The broker chooses the size of the other parts. */
+const FIRST_PART_BYTES = 256 * 1024;
 
-/** Describes an error with the line in place of the index of a message. */
-function located(error: Error, { numbers }: Batch): string {
-  const field = error instanceof ApiError ? error.fields[0] : undefined;
-  const [, index, name] = /^\/messages\/(\d+)\/?(.*)/.exec(field?.pointer ?? "") ?? [];
-  if (!field || !index) return sentence(error.message);
-  return sentence(`Line ${numbers[Number(index)]}${name ? `, \`${name}\`:` : ""} ${field.detail}`);
+/** Sends a file to the broker, which reads it, and yields what became of each part. */
+async function* upload(channel: ChannelId, file: Blob, fromLine: number, dryRun: boolean) {
+  let start = 0;
+  let size = FIRST_PART_BYTES;
+  let cursor: string | undefined;
+
+  for (;;) {
+    const data = new Uint8Array(await file.slice(start, start + size).arrayBuffer());
+    const part = { bytesBase64: base64Of(data), isLast: start + size >= file.size, cursor, fromLine };
+    const result: FilePartResult = await send(api.importFilePart(channel, part, dryRun));
+    yield result;
+
+    if (!result.next) return;
+    start += result.next.consumed;
+    size = result.next.bytes;
+    cursor = result.next.cursor;
+  }
 }
 
-/** Joins consecutive messages that were rejected for the same reason. */
-function runsOf({ rejected }: ImportResult) {
-  const runs: { first: number; last: number; error: string }[] = [];
-  for (const { index, error } of rejected) {
-    const run = runs.at(-1);
-    if (run?.error === error && run.last + 1 === index) run.last = index;
-    else runs.push({ first: index, last: index, error });
-  }
-  return runs;
+function describeRejections({ rejected }: FilePartResult): string {
+  const range = (first: number, last: number) => (first === last ? `Line ${first}` : `Lines ${first} to ${last}`);
+  return rejected.map(({ first, last, error }) => `${range(first, last)}: ${error}.`).join(" ");
+}
+
+/** How far an import has come. */
+interface Total {
+  stored: number;
+  duplicates: number;
+  /** The line with which it continues. */
+  line: number;
+}
+
+function describeStop(error: Error, { stored, line }: Total): string {
+  const isUnknown = [0, 500, 504].includes(statusOf(error) ?? -1);
+  const doubt = isUnknown ? ` Up to 1,000 messages from line ${line} on may have been stored.` : "";
+  return `${sentence(error.message)}${doubt} Stopped after ${plural(stored, "message")}. To continue, import from line ${line}.`;
 }
 
 interface Props {
@@ -43,54 +63,49 @@ export function ImportDialog({ channel, onImported, onClose }: Props) {
   const [firstLine, setFirstLine] = useState("");
   const [progress, setProgress] = useState("");
   const signal = useLifetime();
+  const fromLine = Number(firstLine) || 1;
+
+  function choose(chosen?: File) {
+    setFile(chosen);
+    // The line at which an import stopped belongs to its file.
+    if (file) setFirstLine("");
+  }
 
   async function check(chosen: File) {
     let checked = 0;
-    for await (const batch of batchesOf(chosen, Number(firstLine))) {
-      await send(api.importMessages(channel, batch.messages, true), signal).catch((thrown) => {
-        throw new Error(located(asError(thrown), batch));
-      });
-      checked += batch.messages.length;
+    for await (const { messages } of upload(channel, chosen, fromLine, true)) {
+      if (signal.aborted) throw new Error("The import was canceled.");
+      checked += messages;
       setProgress(`Checked ${plural(checked, "message")}`);
     }
     if (checked === 0) throw new Error("The file has no messages.");
   }
 
-  async function store(chosen: File, total: { stored: number; duplicates: number }) {
-    for await (const batch of batchesOf(chosen, Number(firstLine))) {
-      const { numbers } = batch;
-      if (signal.aborted) return toast(`Canceled after ${plural(total.stored, "message")}, at line ${numbers[0]}.`);
-      const result = await send(api.importMessages(channel, batch.messages, false)).catch((thrown) => {
-        const error = asError(thrown);
-        const isUnknown = [0, 500, 504].includes(statusOf(error) ?? 0);
-        setFirstLine(String(numbers[0]));
-        const doubt = isUnknown ? ` ${range(numbers[0], numbers.at(-1))} may have been stored.` : "";
-        throw new Error(located(error, batch) + doubt);
-      });
+  async function store(chosen: File, total: Total) {
+    for await (const result of upload(channel, chosen, fromLine, false)) {
       total.stored += result.stored;
       total.duplicates += result.duplicates;
+      total.line = Math.max(result.resumeLine, total.line);
       setProgress(`Imported ${plural(total.stored, "message")}`);
-      const runs = runsOf(result);
-      const last = runs.at(-1);
-      if (!last) continue;
-      // If the last lines were rejected, as when a queue is full, another attempt starts with them.
-      setFirstLine(String(last.last === numbers.length - 1 ? numbers[last.first] : (numbers.at(-1) ?? 0) + 1));
-      throw new Error(runs.map((run) => `${range(numbers[run.first], numbers[run.last])}: ${run.error}.`).join(" "));
+
+      if (result.rejected.length > 0) throw new Error(describeRejections(result));
+      if (signal.aborted && result.next) throw new Error("The import was canceled.");
     }
+
     const duplicates = total.duplicates > 0 ? `, and skipped ${plural(total.duplicates, "duplicate")}` : "";
     toast(`Imported ${plural(total.stored, "message")}${duplicates}.`);
   }
 
   async function run() {
     if (!file) return;
-    const total = { stored: 0, duplicates: 0 };
+    const total = { stored: 0, duplicates: 0, line: fromLine };
     try {
       await check(file).catch((thrown) => {
-        throw new Error(`${asError(thrown).message} Nothing was imported.`);
+        throw new Error(`${sentence(asError(thrown).message)} Nothing was imported.`);
       });
       await store(file, total).catch((thrown) => {
-        const stopped = `Stopped after ${plural(total.stored, "message")}. Import again to continue at the line above.`;
-        throw new Error(`${asError(thrown).message} ${stopped}`);
+        setFirstLine(String(total.line));
+        throw new Error(describeStop(asError(thrown), total));
       });
     } finally {
       setProgress("");
@@ -106,7 +121,7 @@ export function ImportDialog({ channel, onImported, onClose }: Props) {
       </p>
       <div class="field">
         <label for={id}>File</label>
-        <input id={id} type="file" onChange={(event) => setFile(event.currentTarget.files?.[0])} />
+        <input id={id} type="file" onChange={(event) => choose(event.currentTarget.files?.[0])} />
       </div>
       <Field label="Start at line" type="number" placeholder="1" value={firstLine} onInput={setFirstLine} />
       <p class="muted" role="status">

@@ -1,6 +1,6 @@
 // Starts a job: first its count, then its progress.
 import { useEffect, useState } from "preact/hooks";
-import { send } from "../../api/client";
+import { send, statusOf } from "../../api/client";
 import { refreshAll, useResource } from "../../api/resource";
 import { api } from "../../api/routes";
 import type { Job, JobAction, JobPreview, NewJob } from "../../api/types";
@@ -44,7 +44,7 @@ export function DelayedJobButtons({ scope, onChoose }: { scope: string; onChoose
 interface Props {
   /** The action and the messages. The dialog adds the target and the limits. */
   scope: NewJob;
-  /** Called when the job has ended, or when the user stops watching it. */
+  /** Called when the job has ended or was rejected, or when the user stops watching it. */
   onChanged: () => void;
   onClose: () => void;
 }
@@ -52,7 +52,7 @@ interface Props {
 export function JobDialog({ scope, onChanged, onClose }: Props) {
   const [job, setJob] = useState<Job>();
   if (job) return <Watch started={job} onChanged={onChanged} onClose={onClose} />;
-  return <Confirm scope={scope} onStarted={setJob} onClose={onClose} />;
+  return <Confirm scope={scope} onStarted={setJob} onChanged={onChanged} onClose={onClose} />;
 }
 
 function Summary({ scope, preview }: { scope: NewJob; preview: JobPreview }) {
@@ -78,7 +78,7 @@ const EFFECTS: Record<JobAction, string> = {
   deliver: "Each message joins the end of the queue now, instead of when it is due.",
 };
 
-function Confirm({ scope, onStarted, onClose }: { scope: NewJob; onStarted: (job: Job) => void; onClose: () => void }) {
+function Confirm({ scope, onStarted, onChanged, onClose }: Props & { onStarted: (job: Job) => void }) {
   const { action } = scope;
   const [to, setTo] = useState("");
   const [limit, setLimit] = useState("");
@@ -90,27 +90,32 @@ function Confirm({ scope, onStarted, onClose }: { scope: NewJob; onStarted: (job
     0,
   );
   const matches = preview.data;
-  // A deletion stops at the count that the user saw, even if more messages have arrived since.
-  const bounds = [Number(limit), action === "delete" && matches?.exact ? matches.count : 0].filter(
-    (bound) => bound > 0,
-  );
-  const maxMessages = bounds.length > 0 ? Math.min(...bounds) : undefined;
-  const affected = matches?.exact
-    ? plural(Math.min(matches.count, maxMessages ?? matches.count), "message")
-    : "the matches";
+  const inFlight = matches?.inFlight ?? 0;
+  const reachable = Math.max((matches?.count ?? 0) - inFlight, 0);
+  const affected = matches?.exact ? plural(Math.min(reachable, Number(limit) || reachable), "message") : "the matches";
+
+  const isReplaced = statusOf(preview.error) === 409;
+  // biome-ignore lint/correctness/useExhaustiveDependencies: runs once, when the queue turns out to be another one
+  useEffect(() => {
+    if (isReplaced) onChanged();
+  }, [isReplaced]);
+
   async function start() {
-    onStarted(
-      await send(
-        api.startJob({ ...scope, to: to.trim() || undefined, limit: maxMessages, rate: Number(rate) || undefined }),
-      ),
-    );
+    const options = { to: to.trim() || undefined, limit: Number(limit) || undefined, rate: Number(rate) || undefined };
+    try {
+      onStarted(await send(api.startJob({ ...scope, ...options, asOf: matches?.asOf })));
+    } catch (thrown) {
+      onChanged();
+      throw thrown;
+    }
   }
+
   return (
     <FormDialog
       title={`${VERBS[action].present} messages`}
       submitLabel={matches ? `${VERBS[action].present} ${affected}` : VERBS[action].present}
       confirmName={action === "delete" ? scope.channel : undefined}
-      disabled={!matches || (matches.exact && matches.count === 0)}
+      disabled={!matches || (matches.exact && reachable === 0)}
       staysOpen
       onSubmit={start}
       onClose={onClose}
@@ -125,8 +130,15 @@ function Confirm({ scope, onStarted, onClose }: { scope: NewJob; onStarted: (job
           options.
         </Notice>
       )}
+      {inFlight > 0 && (
+        <Notice tone="warning">
+          A consumer holds {plural(inFlight, "selected message")}, which the job would skip. Pause the queue, and try
+          again when the consumer has returned {inFlight === 1 ? "it" : "them"}.
+        </Notice>
+      )}
       <p>
-        {EFFECTS[action]} {scope.state !== "delayed" && "Messages that are in flight are skipped."}
+        {EFFECTS[action]} Messages that {scope.state !== "delayed" && "are in flight or "}arrive from now on are left
+        alone.
       </p>
       {action === "move" && <Field label="Target queue" required value={to} onInput={setTo} />}
       <MoreOptions>
@@ -169,7 +181,7 @@ function Watch({ started, onChanged, onClose }: Omit<Props, "scope"> & { started
         )}
       </div>
       <footer>
-        {isRunning && <CancelButton job={job} />}
+        {job.canCancel && <CancelButton job={job} />}
         <Button variant="primary" onClick={close}>
           {isRunning ? "Continue in the background" : "Done"}
         </Button>

@@ -1,25 +1,26 @@
 import { useState } from "preact/hooks";
 import { statusOf } from "../../api/client";
-import { useResource } from "../../api/resource";
+import { POLL_INTERVAL_MS, useResource } from "../../api/resource";
 import { api } from "../../api/routes";
-import type { ChannelDetails, JobAction, Message } from "../../api/types";
+import type { ChannelDetails, JobAction, Message, MessageId } from "../../api/types";
 import { Button } from "../../components/Button";
 import { Dialog } from "../../components/Dialog";
 import { ErrorNotice, Failure, Loading, Notice } from "../../components/States";
-import { Age, Facts } from "../../components/Text";
-import { bytes, count, dateTime } from "../../lib/format";
-import { readableTag } from "../../lib/message";
-import { isKafkaRecord, keyOf } from "../../lib/record";
-import { channelLink } from "../../lib/router";
+import { bytes } from "../../lib/format";
 import { SendDialog } from "../channel/SendDialog";
-import { Body } from "./Body";
 import { CorrectDialog } from "./CorrectDialog";
 import { JobButtons } from "./JobDialog";
-import { MessageStatus } from "./MessageStatus";
+import { MessageContents } from "./MessageContents";
+
+/** A larger message is loaded only once. */
+const MAX_POLLED_BYTES = 128 * 1024;
+/** A text area with more makes the page hang. */
+const MAX_EDITED_BYTES = 4 * 1024 * 1024;
 
 interface Props {
+  /** Its `asOf` is that of the list. */
   channel: ChannelDetails;
-  sequence?: number;
+  id: MessageId;
   /** The message as the list has it, with at most the start of its body. */
   listed?: Message;
   previous?: Message;
@@ -27,15 +28,34 @@ interface Props {
   /** Opens another message, or none. */
   onOpen: (message?: Message) => void;
   onJob: (action: JobAction, sequence: number) => void;
-  onCorrected: () => void;
+  /** Called when a copy was sent or the message was corrected. */
+  onChanged: () => void;
 }
 
-export function MessageDrawer({ channel, sequence, listed, previous, next, onOpen, onJob, onCorrected }: Props) {
-  const needsLoading = sequence !== undefined && (!listed || listed.truncated);
-  const whole = useResource(needsLoading ? api.message(channel, sequence) : undefined, 0);
-  const message = whole.data ?? listed;
-  const [isEditing, setEditing] = useState(false);
-  const isDeadLetter = sequence !== undefined && message?.reason != null;
+/** Follows a message. Once it has left its channel, `message` is the last that was seen of it. */
+function useMessage({ channel, id, listed }: Props) {
+  const call = api.message(channel, id);
+  const [last, setLast] = useState<{ path: string; message: Message }>();
+  const known = last?.path === call.path ? last.message : listed;
+  const isPolled = channel.kind === "queues" && (known?.size ?? 0) <= MAX_POLLED_BYTES;
+  const resource = useResource(call, isPolled ? POLL_INTERVAL_MS : 0);
+  if (resource.data && resource.data !== last?.message) setLast({ path: call.path, message: resource.data });
+
+  const status = statusOf(resource.error);
+  return { ...resource, message: known, hasLeft: status === 404 || status === 409 };
+}
+
+export function MessageDrawer(props: Props) {
+  const { channel, id, previous, next, onOpen, onJob, onChanged } = props;
+  const { message, hasLeft, error, reload } = useMessage(props);
+  // A form keeps what it was opened for, whatever happens to the message or its channel.
+  const [edit, setEdit] = useState<{ isCopy: boolean; message: Message; channel: ChannelDetails }>();
+  const endEdit = () => setEdit(undefined);
+  function changed() {
+    onOpen();
+    onChanged();
+  }
+
   const tools = (
     <>
       <Button
@@ -51,109 +71,76 @@ export function MessageDrawer({ channel, sequence, listed, previous, next, onOpe
   return (
     <>
       <Dialog
-        title={sequence ? `Message #${sequence}` : "Delayed message"}
+        title={id.sequence ? `Message #${id.sequence}` : "Delayed message"}
         shape="drawer"
         tools={tools}
-        onClose={() => onOpen()}
+        onClose={() => (hasLeft ? changed() : onOpen())}
       >
         {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the keyboard must be able to scroll it */}
         <div class="dialog-body" tabIndex={0}>
-          {!message && (whole.error ? <Failure error={whole.error} retry={whole.reload} /> : <Loading />)}
-          {message &&
-            (statusOf(whole.error) === 404 ? (
-              <Notice tone="info">This message has left the channel since the list was loaded.</Notice>
-            ) : (
-              <ErrorNotice error={whole.error} isChange={false} />
-            ))}
-          {message && <MessageContents message={message} isQueue={channel.kind === "queues"} />}
+          {!message && (error ? <Failure error={error} retry={reload} /> : <Loading />)}
+          {message && hasLeft && (
+            <Notice tone="info">
+              {id.sequence ? "This message has left the channel" : "This message is no longer delayed"}. Here is how it
+              was.
+            </Notice>
+          )}
+          {message && !hasLeft && <ErrorNotice error={error} isChange={false} />}
+          {message && (
+            <MessageContents
+              message={hasLeft ? { ...message, status: null, holder: null } : message}
+              isQueue={channel.kind === "queues"}
+            />
+          )}
         </div>
-        {message && (isDeadLetter ? channel.canWrite : channel.canSend && !channel.mirror) && (
-          <footer>
-            <Button disabled={message.truncated} onClick={() => setEditing(true)}>
-              {isDeadLetter ? "Correct" : "Edit a copy"}
-            </Button>
-            {channel.canWrite && channel.kind === "queues" && sequence && (
-              <JobButtons
-                canRedrive={Boolean(message.origin ?? message.source?.binding)}
-                onChoose={(action) => onJob(action, sequence)}
-              />
-            )}
-          </footer>
+        {message && !hasLeft && (
+          <Actions
+            channel={channel}
+            message={message}
+            onEdit={(isCopy) => setEdit({ isCopy, message, channel })}
+            onJob={onJob}
+          />
         )}
       </Dialog>
-      {isEditing && message && !isDeadLetter && (
-        <SendDialog channel={channel} template={message} onClose={() => setEditing(false)} />
-      )}
-      {isEditing && message && isDeadLetter && (
-        <CorrectDialog
-          channel={channel}
-          sequence={sequence}
-          letter={message}
-          onCorrected={onCorrected}
-          onClose={() => setEditing(false)}
-        />
+      {edit?.isCopy && <SendDialog channel={channel} original={edit.message} onSent={changed} onClose={endEdit} />}
+      {edit && !edit.isCopy && (
+        <CorrectDialog channel={edit.channel} message={edit.message} onCorrected={changed} onClose={endEdit} />
       )}
     </>
   );
 }
 
-export function MessageContents({ message, isQueue }: { message: Message; isQueue: boolean }) {
-  const { origin, reason, summary, attempts, source } = message;
-  const tags = Object.entries(message.tags);
-  const isRecord = isKafkaRecord(message);
-  const key = keyOf(message);
-  const when = (time?: string | null) =>
-    time && (
-      <>
-        {dateTime(time)}{" "}
-        <span class="muted">
-          (<Age time={time} />)
-        </span>
-      </>
-    );
+interface ActionsProps extends Pick<Props, "channel" | "onJob"> {
+  message: Message;
+  onEdit: (isCopy: boolean) => void;
+}
+
+function Actions({ channel, message, onEdit, onJob }: ActionsProps) {
+  const { sequence } = message;
+  const canChange = channel.canWrite && channel.kind === "queues";
+  const canCopy = channel.canSend && !channel.mirror && message.reason == null;
+  const fitsForm = message.size <= MAX_EDITED_BYTES;
+  if (!canChange && !canCopy) return null;
+
   return (
-    <>
-      <Body message={message} />
-      <Facts
-        facts={[
-          ["Partition", isRecord && message.partition],
-          ["Offset", isRecord && message.offset],
-          ["Key", key && <span class="mono">{key}</span>],
-          ["Origin", origin && <a href={channelLink({ kind: "queues", name: origin })}>{origin}</a>],
-          ["Source", !origin && source && [source.kind, source.channel].filter(Boolean).join("/")],
-          ["Binding", source?.binding],
-          ["Reason", reason && <b>{summary || reason}</b>],
-          ["In full", summary && summary !== reason ? reason : null],
-          ["Attempts", attempts != null && count(attempts)],
-          [
-            "Status",
-            message.status && (
-              <span>
-                <MessageStatus message={message} />
-              </span>
-            ),
-          ],
-          [
-            "Held by",
-            message.holder &&
-              `${message.holder.clientId} (${message.holder.address ?? "a binding"}) at node ${message.holder.node}`,
-          ],
-          ["Id", <span class="mono">{message.id}</span>],
-          [isQueue || message.sequence != null ? "Stored" : "Received", when(message.time)],
-          ["Due", when(message.dueAt)],
-          ["Expires", when(message.expiresAt)],
-          ["Sender", message.clientId || null],
-          ["Deliveries", isQueue && count(message.receiveCount)],
-          ["Size", bytes(message.size)],
-          ["Metadata", message.metadata || null],
-        ]}
-      />
-      {tags.length > 0 && (
-        <section class="stack tight">
-          <h3>Tags</h3>
-          <Facts facts={tags.map(([name, value]) => [name, readableTag(value)])} />
-        </section>
+    <footer>
+      {!fitsForm && <span class="muted">Edit a body of over {bytes(MAX_EDITED_BYTES)} on the command line.</span>}
+      {fitsForm && canChange && message.status !== "in_flight" && (
+        <Button disabled={message.truncated} onClick={() => onEdit(false)}>
+          Correct
+        </Button>
       )}
-    </>
+      {fitsForm && canCopy && (
+        <Button disabled={message.truncated} onClick={() => onEdit(true)}>
+          Edit a copy
+        </Button>
+      )}
+      {canChange && sequence != null && (
+        <JobButtons
+          canRedrive={Boolean(message.origin ?? message.source?.binding)}
+          onChoose={(action) => onJob(action, sequence)}
+        />
+      )}
+    </footer>
   );
 }

@@ -1,5 +1,8 @@
+import { useState } from "preact/hooks";
+import { asError } from "../../api/client";
 import { Field, MoreOptions, Select } from "../../components/Fields";
-import type { MessageForm } from "../../lib/message";
+import { ErrorNotice } from "../../components/States";
+import { type MessageForm, withEncoding } from "../../lib/message";
 
 interface Props {
   form: MessageForm;
@@ -12,17 +15,31 @@ interface Props {
 
 /** The fields of a message to send. */
 export function MessageFields({ form, onChange, isQueue, hasId, bodyRows }: Props) {
-  const setter = (name: keyof MessageForm) => (value: string) => onChange((old) => ({ ...old, [name]: value }));
-  const bind = (name: keyof MessageForm) => ({ value: form[name], onInput: setter(name) });
+  const bind = (name: keyof MessageForm) => ({
+    value: form[name],
+    onInput: (value: string) => onChange((old) => ({ ...old, [name]: value })),
+  });
+
+  const [failed, setFailed] = useState<{ body: string; error: Error }>();
+  function convert(encoding: string) {
+    try {
+      const converted = withEncoding(form, encoding);
+      onChange(() => converted);
+    } catch (thrown) {
+      setFailed({ body: form.body, error: asError(thrown) });
+    }
+  }
+
   return (
     <>
       <Field label={form.encoding === "text" ? "Body" : "Body in Base64"} rows={bodyRows} {...bind("body")} />
+      {failed?.body === form.body && <ErrorNotice error={failed.error} isChange={false} />}
       <Field label="Tags" rows={2} hint="One name=value per line." {...bind("tags")} />
       <MoreOptions>
         <Select
           label="Encoding"
           value={form.encoding}
-          onChange={setter("encoding")}
+          onChange={convert}
           options={[
             ["text", "Text"],
             ["base64", "Base64"],

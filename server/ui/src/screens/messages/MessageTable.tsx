@@ -2,7 +2,7 @@ import type { Message } from "../../api/types";
 import { type Column, Table } from "../../components/Table";
 import { Age, None } from "../../components/Text";
 import { bytes } from "../../lib/format";
-import { isKafkaRecord, isTombstone, keyOf } from "../../lib/record";
+import { isKafkaRecord, isTombstone } from "../../lib/record";
 import { MessageStatus } from "./MessageStatus";
 
 const PREVIEW_CHARACTERS = 200;
@@ -25,14 +25,14 @@ export function Preview({ message }: { message: Message }) {
 }
 
 function Key({ message }: { message: Message }) {
-  const key = keyOf(message);
+  const key = message.record?.key;
   return key ? <span class="clipped mono">{key.slice(0, PREVIEW_CHARACTERS)}</span> : <None />;
 }
 
 /** The columns of Kafka records, as far as the rows have any. */
 export function recordColumns<T>(rows: T[], messageOf: (row: T) => Message): (Column<T> | false)[] {
   const hasRecords = rows.map(messageOf).some(isKafkaRecord);
-  const hasKeys = rows.map(messageOf).some(keyOf);
+  const hasKeys = rows.map(messageOf).some(({ record }) => record?.key);
 
   return [
     hasRecords && { title: "Partition", type: "number", cell: (row) => messageOf(row).partition ?? <None /> },

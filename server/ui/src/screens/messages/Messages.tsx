@@ -20,15 +20,22 @@ interface Props {
   channel: ChannelDetails;
   /** The list is loaded again when this changes. */
   changes?: number;
+  /** Keeps the queue's other messages out of the list, and out of every job and export. */
+  onlyDeadLetters?: boolean;
 }
 
+const DEAD_LETTERS: Filter = { reason: { exists: true } };
+
+/** A queue that is created again reuses its sequences. */
+const identityOf = ({ sequence, time }: Message) => `${sequence} ${time}`;
+
 const clearSearch = (
-  <Button onClick={() => setParameters({ text: null, filter: null, from: null })}>Clear the search</Button>
+  <Button onClick={() => setParameters({ text: null, key: null, filter: null, from: null })}>Clear the search</Button>
 );
 
 export function Messages(props: Props) {
   const filter = parseFilter(useRoute().query.get("filter"));
-  if (props.channel.canRead && filter) return <Browser {...props} filter={filter} />;
+  if (props.channel.canRead && filter) return <Browser {...props} conditions={filter} />;
   return (
     <div class="card">
       {props.channel.canRead ? (
@@ -42,30 +49,35 @@ export function Messages(props: Props) {
   );
 }
 
-function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
+function Browser({ channel, changes = 0, onlyDeadLetters, conditions }: Props & { conditions: Filter }) {
   const { query } = useRoute();
   const isQueue = channel.kind === "queues";
   const show = query.get("show") ?? (isQueue ? "oldest" : "newest");
   const isDelayed = show === "delayed";
   const text = query.get("text") || undefined;
   const from = isDelayed ? undefined : parsePosition(query.get("from") ?? "");
+  const key = query.get("key") || undefined;
+  const filter = onlyDeadLetters ? { ...DEAD_LETTERS, ...conditions } : conditions;
   const request = {
     filter,
     text,
+    key,
     from,
     reverse: show === "newest",
     state: isDelayed ? "delayed" : "stored",
   } satisfies Browse;
-  const isFiltered = text !== undefined || Object.keys(filter).length > 0;
+  const isFiltered = text !== undefined || key !== undefined || Object.keys(conditions).length > 0;
 
   const [refreshes, setRefreshes] = useState(0);
   const refresh = () => setRefreshes((old) => old + 1);
   const search = useBrowse(api.browse(channel, request), changes + refreshes);
-  const { items } = search;
+  const { items, asOf } = search;
 
-  const [ticked, setTicked] = useState<number[]>([]);
+  const [ticked, setTicked] = useState(new Set<string>());
+  const tick = (sequences: number[]) =>
+    setTicked(new Set(items.filter((item) => sequences.includes(item.sequence ?? 0)).map(identityOf)));
   // Only what is listed counts as selected, so that a job never touches a message that a later search has hidden.
-  const selected = items.flatMap(({ sequence }) => (sequence != null && ticked.includes(sequence) ? sequence : []));
+  const selected = items.filter((item) => ticked.has(identityOf(item))).flatMap(({ sequence }) => sequence ?? []);
   const canStartJobs = isQueue && channel.canWrite && !isDelayed;
   const [job, setJob] = useState<NewJob>();
   const startJob = (action: JobAction, scope: Partial<NewJob>) => setJob({ action, channel: channel.name, ...scope });
@@ -73,19 +85,23 @@ function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
   const [transfer, setTransfer] = useState<"export" | "import">();
   const endTransfer = () => setTransfer(undefined);
 
-  // A delayed message has no sequence, and so no link.
-  const [openDelayed, setOpenDelayed] = useState<Message>();
-  const openSequence = Number(query.get("message")) || undefined;
-  function open(message?: Message) {
-    setOpenDelayed(message?.sequence == null ? message : undefined);
-    setParameters({ message: message?.sequence });
-  }
-  const openIndex = items.findIndex((item) => item === openDelayed || (openSequence && item.sequence === openSequence));
+  const opened = query.get("message");
+  const open = (message?: Message) => setParameters({ message: message?.sequence ?? message?.delayedId });
+  const openIndex = items.findIndex((item) => String(item.sequence ?? item.delayedId) === opened);
 
   return (
     <>
-      <SearchBar search={request} hasDelayed={channel.delayed > 0} onRefresh={refresh}>
-        <Button icon="download" disabled={items.length === 0 && !search.next} onClick={() => setTransfer("export")}>
+      <SearchBar
+        search={{ ...request, filter: conditions }}
+        hasDelayed={channel.delayed > 0 && !onlyDeadLetters}
+        hasKeys={!isQueue}
+        onRefresh={refresh}
+      >
+        <Button
+          icon="download"
+          disabled={items.length === 0 && !search.next && !search.delayed}
+          onClick={() => setTransfer("export")}
+        >
           Export
         </Button>
         {channel.canSend && !channel.mirror && <Button onClick={() => setTransfer("import")}>Import</Button>}
@@ -96,8 +112,14 @@ function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
       {!!search.withheld && (
         <Notice tone="info">Not shown: {plural(search.withheld, "event")} in or behind an open transaction.</Notice>
       )}
+      {!!search.delayed && !onlyDeadLetters && (
+        <Notice tone="info">
+          This list leaves out {plural(search.delayed, "delayed message")}.{" "}
+          <Button onClick={() => setParameters({ show: "delayed" })}>{isFiltered ? "Search" : "Show"} them</Button>
+        </Notice>
+      )}
       {channel.deadLetters && !isDelayed && (
-        <Causes call={api.causes(channel, { filter, text })} version={changes + refreshes} filter={filter} />
+        <Causes call={api.causes(channel, { filter, text })} version={changes + refreshes} filter={conditions} />
       )}
       <div class="card messages" aria-busy={search.loading}>
         {canStartJobs && items.length > 0 && (
@@ -110,7 +132,9 @@ function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
             <JobButtons
               scope={selected.length > 0 ? "selected" : isFiltered ? "all matches" : "all"}
               canRedrive={channel.deadLetters || items.some((item) => item.origin ?? item.source?.binding)}
-              onChoose={(action) => startJob(action, selected.length > 0 ? { sequences: selected } : { filter, text })}
+              onChoose={(action) =>
+                startJob(action, selected.length > 0 ? { sequences: selected, asOf } : { filter, text })
+              }
             />
           </header>
         )}
@@ -124,32 +148,24 @@ function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
           </header>
         )}
         {items.length > 0 ? (
-          <MessageTable
-            messages={items}
-            selected={canStartJobs ? selected : undefined}
-            onSelect={setTicked}
-            onOpen={open}
-          />
+          <MessageTable messages={items} selected={canStartJobs ? selected : undefined} onSelect={tick} onOpen={open} />
         ) : (
-          <NoMessages search={search} isNarrowed={isFiltered || from !== undefined} />
+          <NoMessages search={search} isNarrowed={isFiltered || from !== undefined} onlyDeadLetters={onlyDeadLetters} />
         )}
         {items.length > 0 && <Progress search={search} isFiltered={isFiltered} />}
       </div>
-      {(openSequence || openDelayed) && (
+      {opened && (
         <MessageDrawer
-          channel={channel}
-          sequence={openSequence}
+          channel={{ ...channel, asOf }}
+          id={opened.includes("-") ? { delayedId: opened } : { sequence: Number(opened) }}
           listed={items[openIndex]}
           previous={items[openIndex - 1]}
           next={openIndex < 0 ? undefined : items[openIndex + 1]}
           onOpen={open}
-          onCorrected={() => {
-            open(undefined);
-            refresh();
-          }}
+          onChanged={refresh}
           onJob={(action, sequence) => {
             open(undefined);
-            startJob(action, { sequences: [sequence] });
+            startJob(action, { sequences: [sequence], asOf });
           }}
         />
       )}
@@ -157,7 +173,7 @@ function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
         <JobDialog
           scope={job}
           onChanged={() => {
-            setTicked([]);
+            tick([]);
             refresh();
           }}
           onClose={() => setJob(undefined)}
@@ -168,7 +184,15 @@ function Browser({ channel, changes = 0, filter }: Props & { filter: Filter }) {
 }
 
 /** "Not found yet" differs from "not there": a search may stop before the end of the channel. */
-function NoMessages({ search, isNarrowed }: { search: Search; isNarrowed: boolean }) {
+function NoMessages({
+  search,
+  isNarrowed,
+  onlyDeadLetters,
+}: {
+  search: Search;
+  isNarrowed: boolean;
+  onlyDeadLetters?: boolean;
+}) {
   const searched = `Searched ${plural(search.scanned, "message")}`;
   if (search.error) return <Failure error={search.error} retry={search.more} />;
   if (search.loading)
@@ -186,7 +210,12 @@ function NoMessages({ search, isNarrowed }: { search: Search; isNarrowed: boolea
       </Empty>
     );
   }
-  if (!isNarrowed) return <Empty title="No messages">The channel was empty when this list was loaded.</Empty>;
+  if (!isNarrowed)
+    return (
+      <Empty title={onlyDeadLetters ? "No dead letters" : "No messages"}>
+        There were none when this list was loaded.
+      </Empty>
+    );
   return (
     <Empty icon="search" title="No message matches" action={clearSearch}>
       {searched}, up to the end of the channel.

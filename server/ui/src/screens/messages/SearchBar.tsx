@@ -15,29 +15,40 @@ export const setFilter = (filter: Filter) => setParameters({ filter: filterText(
 interface Props {
   search: Browse & { filter: Filter };
   hasDelayed: boolean;
+  /** Whether the messages can be Kafka records. */
+  hasKeys: boolean;
   onRefresh: () => void;
   /** More buttons. */
   children: ComponentChildren;
 }
 
-export function SearchBar({ search, hasDelayed, onRefresh, children }: Props) {
-  const applied = search.text ?? "";
-  const [draft, setDraft] = useState({ applied, text: applied });
-  if (draft.applied !== applied) setDraft({ applied, text: applied });
+/** What is typed for a parameter of the address. It applies when the form is submitted, or at once if it is empty. */
+function useDraft(parameter: string, current?: string | null) {
+  const applied = current ?? "";
+  const [draft, setDraft] = useState({ applied, value: applied });
+  if (draft.applied !== applied) setDraft({ applied, value: applied });
+
+  function type(value: string) {
+    setDraft({ applied, value });
+    if (value === "") setParameters({ [parameter]: null });
+  }
+  return { value: draft.value, isEdited: draft.value !== applied, type };
+}
+
+export function SearchBar({ search, hasDelayed, hasKeys, onRefresh, children }: Props) {
+  const text = useDraft("text", search.text);
+  const key = useDraft("key", search.key);
+  const isEdited = text.isEdited || key.isEdited;
   const [dialog, setDialog] = useState<"condition" | "start">();
   const isDelayed = search.state === "delayed";
   const { filter, from } = search;
 
   function submit(event: Event) {
     event.preventDefault();
-    if (draft.text === applied) onRefresh();
-    else setParameters({ text: draft.text });
+    if (isEdited) setParameters({ text: text.value, key: key.value });
+    else onRefresh();
   }
-  function type(text: string) {
-    setDraft({ applied, text });
-    if (text === "") setParameters({ text });
-  }
-  const without = (key: string) => Object.fromEntries(Object.entries(filter).filter(([other]) => other !== key));
+  const without = (field: string) => Object.fromEntries(Object.entries(filter).filter(([other]) => other !== field));
   const orders: [string, string][] = [
     ["oldest", "Oldest first"],
     ["newest", "Newest first"],
@@ -47,8 +58,9 @@ export function SearchBar({ search, hasDelayed, onRefresh, children }: Props) {
   return (
     <>
       <form class="toolbar" onSubmit={submit}>
-        <SearchBox label="Search body, id, tags and reason" value={draft.text} onInput={type} />
-        <Button submit>{draft.text === applied ? "Refresh" : "Search"}</Button>
+        <SearchBox label="Search body, id, tags and reason" value={text.value} onInput={text.type} />
+        {hasKeys && <SearchBox label="Kafka key" value={key.value} onInput={key.type} />}
+        <Button submit>{isEdited ? "Search" : "Refresh"}</Button>
         <Button icon="plus" onClick={() => setDialog("condition")}>
           Condition
         </Button>
@@ -64,8 +76,8 @@ export function SearchBar({ search, hasDelayed, onRefresh, children }: Props) {
       </form>
       {(Object.keys(filter).length > 0 || from != null) && (
         <div class="row">
-          {Object.entries(filter).map(([key, condition]) => (
-            <Chip key={key} text={describeCondition(key, condition)} onRemove={() => setFilter(without(key))} />
+          {Object.entries(filter).map(([field, condition]) => (
+            <Chip key={field} text={describeCondition(field, condition)} onRemove={() => setFilter(without(field))} />
           ))}
           {from != null && (
             <Chip

@@ -16,7 +16,7 @@ import { KINDS } from "../../lib/kinds";
 import { link, navigate, setParameters, useRoute } from "../../lib/router";
 import { useStore } from "../../lib/store";
 import { MAX_TAIL_EVENTS, useTail } from "./liveEvents";
-import { MessageContents } from "./MessageDrawer";
+import { MessageContents } from "./MessageContents";
 import { Preview, recordColumns } from "./MessageTable";
 
 /** The tail of any name or pattern, including a channel that nothing has used yet. */

@@ -36,7 +36,9 @@ export function useBrowse(call: Call<BrowsePage>, version: number): Search {
     let { found } = step;
     async function scan() {
       for (let calls = 1; ; calls++) {
-        const body = found.next ? { ...request.body, from: undefined, cursor: found.next } : request.body;
+        const body = found.next
+          ? { ...request.body, from: undefined, cursor: found.next, asOf: found.asOf }
+          : request.body;
         const page = await send({ ...request, body }, controller.signal);
         found = {
           ...page,

@@ -7,6 +7,7 @@
 //! | Key, priority | From this queue's rule | From this queue's rule | None |
 //! | Receive limit, `maxAge` | Apply | This queue's rule applies afresh | Exempt |
 
+mod corrected;
 mod dead_letter;
 mod requeue;
 mod returned;
@@ -16,6 +17,7 @@ use std::time::Duration;
 
 use kubemq_broker::{Feature, PublishOptions};
 
+pub use self::corrected::Original;
 pub use self::dead_letter::{DeadLetter, Origin};
 pub(in crate::session) use self::dead_letter::{Verdict, judge_failure};
 pub(in crate::session) use self::requeue::{RequeueTurns, Requeued};

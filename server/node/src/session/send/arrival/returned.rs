@@ -5,14 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{
-    Arrival, ChannelId, DeliveryOrder, Kind, MoveItem, MoveMode, Operation, PublishOptions, Sequences, Step, Stored,
-};
+use kubemq_broker::{Arrival, DeliveryOrder, Kind, MoveItem, MoveMode, PublishOptions, Stored};
 
 use super::{Arrivals, PublishPlan, millis, sent};
 use crate::policy::rules::Settings;
-use crate::session::send::Sender;
-use crate::session::{Delivery, Enqueue, Policy, Published};
+use crate::session::{Delivery, Enqueue, Policy};
 
 /// A queue that messages are returned to, with its rules as they were when this value was made.
 pub struct WorkQueue {
@@ -103,7 +100,7 @@ impl WorkQueue {
         self.settings.as_ref().map_or(own, |settings| settings.cap_expiration(own))
     }
 
-    fn plan(&self, Enqueue { message, policy, .. }: &Enqueue) -> PublishPlan {
+    pub(super) fn plan(&self, Enqueue { message, policy, .. }: &Enqueue) -> PublishPlan {
         let order = self.order(&message.tags);
         let is_ordered = self.supports_rules && order != DeliveryOrder::Arrival;
 
@@ -113,24 +110,5 @@ impl WorkQueue {
             is_queue_checked: true,
             ..PublishPlan::default()
         }
-    }
-}
-
-impl Sender<'_> {
-    /// Returns `corrected` to work and removes the message `sequence` of `channel`, both or neither. The management layer
-    /// checks the permissions and the name of the queue before it calls this, and that `Settler::can_replace`.
-    pub async fn store_correction(self, channel: ChannelId, sequence: u64, corrected: Enqueue) -> Published {
-        let gateway = &self.session.gateway;
-        let plan = gateway.arrivals().work_queue(&corrected.message.channel).plan(&corrected);
-        let (publish, pending) = match self.prepare_planned(corrected, &plan) {
-            Ok(prepared) => prepared,
-            Err(rejected) => return rejected,
-        };
-        let sequences: Sequences = [sequence].into_iter().collect();
-        let alive = Step::Alive { channel, sequences: sequences.clone() };
-        let steps = vec![alive, Step::Run(publish), Step::Run(Operation::Ack { channel, sequences })];
-        gateway.wait_for_capacity().await;
-        let outcomes = gateway.replica().submit(vec![Operation::Chain { steps }.to_bytes()]).await;
-        pending.finish(gateway, outcomes)
     }
 }

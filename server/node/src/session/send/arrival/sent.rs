@@ -133,7 +133,7 @@ impl Arrivals<'_> {
     }
 
     /// Returns a message's `deliverAt` in cluster time. All nodes have the same clock offset, and so the same result.
-    fn due_at(self, settings: &Settings, message: &Message) -> Result<Option<u64>, Error> {
+    pub(super) fn due_at(self, settings: &Settings, message: &Message) -> Result<Option<u64>, Error> {
         let Some((tag, value)) = settings.deliver_at.as_ref().and_then(|tag| Some((tag, tag.value(&message.tags)?)))
         else {
             return Ok(None);

@@ -1,22 +1,23 @@
 //! `kubemq queues import` and `kubemq events_store import`: send the messages of an exported file.
 #![expect(clippy::disallowed_types, reason = "reads the user's file; never runs in a node")]
 
-mod lines;
-
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
-use kubemq_api::{ChannelKind, ImportResult, MessageImport, Problem, RejectedMessage};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kubemq_api::{ChannelKind, FilePart, FilePartResult, RejectedLines};
 use serde_json::json;
 
-use self::lines::{Lines, RequestLines};
 use crate::flags::integer;
 use crate::management::{Management, Method, RequestError, encode};
 use crate::output::{self, CommandOutcome, Failure, Progress, units};
 
 /// The max number of rejections that an error lists. Consecutive lines with the same error are one.
 const MAX_LISTED_REJECTIONS: usize = 20;
+/// The size of the first part of a file. The broker chooses the others.
+const FIRST_PART_BYTES: usize = 256 << 10;
 
 /// Send the messages of a file that `export` has written
 #[derive(Debug, clap::Args)]
@@ -53,7 +54,7 @@ struct Totals {
 
 impl Import {
     pub(crate) async fn run(&self, kind: ChannelKind, broker: &Management) -> Result<CommandOutcome, Failure> {
-        let path = format!("/api/v1/channels/{}/{}/import", kind.name(), encode(&self.channel));
+        let path = format!("/api/v1/channels/{}/{}/import-file", kind.name(), encode(&self.channel));
         let mut totals = Totals::default();
         if self.dry_run || !self.is_stdin() && self.file.is_file() {
             let checked = self.send_all(broker, &format!("{path}?dryRun=true"), "checked", &mut totals).await;
@@ -78,40 +79,57 @@ impl Import {
         self.file == Path::new("-")
     }
 
-    fn open(&self) -> Result<Lines, String> {
-        let unreadable = |error| format!("could not read {}: {error}", self.file.display());
-        let input: Box<dyn Read> =
-            if self.is_stdin() { Box::new(io::stdin()) } else { Box::new(File::open(&self.file).map_err(unreadable)?) };
-        Lines::new(input, self.from_line).map_err(unreadable)
+    fn open(&self) -> io::Result<Box<dyn Read>> {
+        Ok(if self.is_stdin() { Box::new(io::stdin()) } else { Box::new(File::open(&self.file)?) })
     }
 
-    /// Sends the file in batches, and stops after the first in which a message fails.
+    /// Sends the file in parts, and stops after the first in which a message fails.
     async fn send_all(&self, broker: &Management, path: &str, verb: &str, totals: &mut Totals) -> Result<(), String> {
-        let mut lines = self.open()?;
+        let unreadable = |error| format!("could not read {}: {error}", self.file.display());
+        let mut input = self.open().map_err(unreadable)?;
         let mut progress = Progress::default();
-        while let Some(RequestLines { numbers, messages }) = lines.next_batch()? {
-            let response = broker.send(Method::POST, path, &MessageImport { messages }).await;
-            let result: ImportResult = response.map_err(|error| match error {
-                RequestError::Rejected(problem) if problem.status < 500 || problem.status == 503 => {
-                    located(&problem, &numbers)
-                }
+        let mut unsent = Vec::new();
+        let mut size = FIRST_PART_BYTES;
+        let mut cursor = None;
+
+        loop {
+            // One more byte tells whether the part is the last.
+            let missing = (size + 1).saturating_sub(unsent.len());
+            input.by_ref().take(missing as u64).read_to_end(&mut unsent).map_err(unreadable)?;
+            let bytes_base64 = STANDARD.encode(&unsent[..size.min(unsent.len())]);
+            let part = FilePart { bytes_base64, is_last: unsent.len() <= size, cursor, from_line: self.from_line };
+
+            let response = broker.send(Method::POST, path, &part).await;
+            let result: FilePartResult = response.map_err(|error| match error {
+                RequestError::Rejected(problem) if problem.status < 500 || problem.status == 503 => problem.detail,
                 error if path.ends_with("dryRun=true") => error.to_string(),
-                error => format!("{error}\nThe messages of {} may have been stored.", range(&numbers)),
+                error => {
+                    format!("{error}\nUp to 1,000 messages from line {} on may have been stored.", totals.next_line)
+                }
             })?;
-            totals.read += numbers.len() as u64;
-            totals.stored += result.stored;
-            totals.duplicates += result.duplicates;
-            totals.next_line = numbers.last().map_or(totals.next_line, |last| last + 1);
+
+            totals.add(&result);
             if !result.rejected.is_empty() {
-                return Err(rejections(&result, &numbers, totals));
+                return Err(rejections(&result));
             }
             progress.show(format_args!("{verb} {} messages", totals.read));
+
+            let Some(next) = result.next else { return Ok(()) };
+            unsent.drain(..next.consumed.min(unsent.len()));
+            size = next.bytes;
+            cursor = Some(next.cursor);
         }
-        Ok(())
     }
 }
 
 impl Totals {
+    fn add(&mut self, result: &FilePartResult) {
+        self.read += result.messages;
+        self.stored += result.stored;
+        self.duplicates += result.duplicates;
+        self.next_line = self.next_line.max(result.resume_line);
+    }
+
     fn imported(&self) -> String {
         let stored = units::count(self.stored, "message");
         match self.duplicates {
@@ -125,41 +143,21 @@ impl Totals {
     }
 }
 
-/// Describes a problem of a request, with the line in place of the index of a message.
-fn located(problem: &Problem, numbers: &[u64]) -> String {
-    let locate = || {
-        let field = problem.errors.first()?;
-        let pointer = field.pointer.strip_prefix("/messages/")?;
-        let (index, name) = pointer.split_once('/').unwrap_or((pointer, ""));
-        let line = numbers.get(index.parse::<usize>().ok()?)?;
-        let name = if name.is_empty() { String::new() } else { format!(", `{name}`:") };
-        Some(format!("line {line}{name} {}", field.detail))
-    };
-    locate().unwrap_or_else(|| problem.detail.clone())
-}
-
-/// Lists the rejected lines of a batch. If they are its last, as when a queue is full, the import continues with them.
-fn rejections(result: &ImportResult, numbers: &[u64], totals: &mut Totals) -> String {
-    let runs: Vec<_> = result.rejected.chunk_by(|a, b| a.index + 1 == b.index && a.error == b.error).collect();
-    let lines_of = |run: &[RejectedMessage]| -> Vec<u64> {
-        run.iter().filter_map(|rejected| numbers.get(rejected.index).copied()).collect()
-    };
-    let last_run = runs.last().map(|run| lines_of(run)).filter(|lines| lines.last() == numbers.last());
-    totals.next_line = last_run.and_then(|lines| lines.first().copied()).unwrap_or(totals.next_line);
-    let mut text = format!("the broker did not accept {}:", units::count(result.rejected.len() as u64, "message"));
-    for run in runs.iter().take(MAX_LISTED_REJECTIONS) {
-        text += &format!("\n  {}: {}", range(&lines_of(run)), run[0].error);
+/// Lists the rejected lines of a part.
+fn rejections(result: &FilePartResult) -> String {
+    let count = result.messages.saturating_sub(result.stored + result.duplicates);
+    let mut text = format!("the broker did not accept {}:", units::count(count, "message"));
+    for lines in result.rejected.iter().take(MAX_LISTED_REJECTIONS) {
+        text += &format!("\n  {}: {}", range(lines), lines.error);
     }
-    let others: Vec<String> = runs.iter().skip(MAX_LISTED_REJECTIONS).map(|run| range(&lines_of(run))).collect();
+
+    let others: Vec<String> = result.rejected.iter().skip(MAX_LISTED_REJECTIONS).map(range).collect();
     if !others.is_empty() {
         text += &format!("\n  and {}", others.join(", "));
     }
     text
 }
 
-fn range(numbers: &[u64]) -> String {
-    match numbers {
-        [first, .., last] => format!("lines {first} to {last}"),
-        _ => format!("line {}", numbers.first().unwrap_or(&0)),
-    }
+fn range(RejectedLines { first, last, .. }: &RejectedLines) -> String {
+    if first == last { format!("line {first}") } else { format!("lines {first} to {last}") }
 }

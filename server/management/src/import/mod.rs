@@ -1,5 +1,7 @@
 //! Sends exported messages to a channel. They arrive like any others: the channel's rules and limits apply.
 
+pub mod lines;
+
 use kubemq_broker::Kind;
 use kubemq_node::policy::access::Action;
 use kubemq_node::session::{Enqueue, Error, Session, validate};

@@ -1,0 +1,283 @@
+//! Reads a file of JSON lines as editors and shells save it: in UTF-8 or UTF-16, with or without a byte order mark, with
+//! any line ending, and with blank lines.
+//!
+//! A client sends the file in parts, and knows nothing about its format. Each part starts where the previous batch ended.
+
+use std::fmt;
+
+use serde_json::value::RawValue;
+
+use super::MAX_IMPORTED_MESSAGES;
+
+/// A batch ends with the line that takes it to this size.
+const BATCH_BYTES: usize = 1 << 20;
+/// The smallest part that a client is asked for.
+const MIN_PART_BYTES: usize = 64 << 10;
+const LINE_FEED: u16 = 0x0a;
+const CARRIAGE_RETURN: u16 = 0x0d;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Encoding {
+    Utf8,
+    Utf16Little,
+    Utf16Big,
+}
+
+/// Where in a file a part starts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Cursor {
+    encoding: Encoding,
+    /// The number of its first line, from 1.
+    pub line: u64,
+}
+
+/// Some bytes of a file, from the start of a line on.
+#[derive(Clone, Copy, Debug)]
+pub struct Part<'a> {
+    /// The bytes.
+    pub bytes: &'a [u8],
+    /// `None` at the start of the file.
+    pub cursor: Option<Cursor>,
+    /// Whether the file ends with them.
+    pub is_last: bool,
+    /// The lines before this one are skipped.
+    pub first_line: u64,
+}
+
+/// The messages at the start of a part.
+#[derive(Debug)]
+pub struct Batch {
+    /// The line of each message.
+    pub numbers: Vec<u64>,
+    /// The messages.
+    pub messages: Vec<Box<RawValue>>,
+    /// How many bytes of the part were read. The next part starts after them.
+    pub consumed: usize,
+    /// Where that is.
+    pub cursor: Cursor,
+    /// How large the next part should be, or `None` at the end of the file.
+    pub next_bytes: Option<usize>,
+}
+
+impl Encoding {
+    const ALL: [Self; 3] = [Self::Utf8, Self::Utf16Little, Self::Utf16Big];
+
+    fn of(start: &[u8]) -> Self {
+        match start {
+            [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => Self::Utf16Little,
+            [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => Self::Utf16Big,
+            _ => Self::Utf8,
+        }
+    }
+
+    fn name(self) -> &'static str {
+        match self {
+            Self::Utf8 => "utf8",
+            Self::Utf16Little => "utf16le",
+            Self::Utf16Big => "utf16be",
+        }
+    }
+
+    /// Returns the size of a code unit.
+    fn width(self) -> usize {
+        if self == Self::Utf8 { 1 } else { 2 }
+    }
+
+    fn units(self, bytes: &[u8]) -> impl Iterator<Item = u16> {
+        bytes.chunks_exact(self.width()).map(move |unit| match self {
+            Self::Utf8 => unit[0].into(),
+            Self::Utf16Little => u16::from_le_bytes([unit[0], unit[1]]),
+            Self::Utf16Big => u16::from_be_bytes([unit[0], unit[1]]),
+        })
+    }
+
+    /// Returns the length of the first line with its ending, if all of it is there.
+    fn line_length(self, bytes: &[u8], is_last: bool) -> Option<usize> {
+        let mut units = self.units(bytes).enumerate();
+        let Some((index, ending)) = units.find(|(_, unit)| matches!(*unit, LINE_FEED | CARRIAGE_RETURN)) else {
+            return Some(bytes.len()).filter(|length| is_last && *length > 0);
+        };
+
+        match (ending, units.next()) {
+            (CARRIAGE_RETURN, Some((_, LINE_FEED))) => Some((index + 2) * self.width()),
+            // A line feed may still follow.
+            (CARRIAGE_RETURN, None) if !is_last => None,
+            _ => Some((index + 1) * self.width()),
+        }
+    }
+
+    /// Never replaces a character, which would change a message.
+    fn decode(self, line: &[u8]) -> Result<String, String> {
+        let text = match self {
+            Self::Utf8 => std::str::from_utf8(line).ok().map(str::to_owned),
+            _ if !line.len().is_multiple_of(2) => None,
+            _ => char::decode_utf16(self.units(line)).map(Result::ok).collect(),
+        };
+
+        let invalid = || "is not text in UTF-8 or UTF-16; unpack the file, or save it as UTF-8".to_owned();
+        text.filter(|text| !text.contains('\0')).ok_or_else(invalid)
+    }
+}
+
+impl Cursor {
+    /// Parses the text form.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let (name, line) = text.split_once('-')?;
+        let encoding = Encoding::ALL.into_iter().find(|encoding| encoding.name() == name)?;
+
+        Some(Self { encoding, line: line.parse().ok()? })
+    }
+}
+
+impl fmt::Display for Cursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}", self.encoding.name(), self.line)
+    }
+}
+
+impl Part<'_> {
+    /// Reads the whole lines at the start of the part, as many as one import takes.
+    ///
+    /// # Errors
+    ///
+    /// If a line is no JSON object, or is longer than `max_line_bytes`. The error names the line.
+    pub fn read(self, max_line_bytes: usize) -> Result<Batch, String> {
+        let mut cursor = self.cursor.unwrap_or(Cursor { encoding: Encoding::of(self.bytes), line: 1 });
+        let mut numbers = Vec::new();
+        let mut messages = Vec::new();
+        let mut consumed = 0;
+
+        while messages.len() < MAX_IMPORTED_MESSAGES && consumed < BATCH_BYTES {
+            let rest = &self.bytes[consumed..];
+            let Some(length) = cursor.encoding.line_length(rest, self.is_last) else { break };
+
+            if cursor.line >= self.first_line {
+                let message = message(cursor.encoding, &rest[..length]);
+                if let Some(message) = message.map_err(|error| format!("line {} {error}", cursor.line))? {
+                    numbers.push(cursor.line);
+                    messages.push(message);
+                }
+            }
+            consumed += length;
+            cursor.line = cursor.line.saturating_add(1);
+        }
+
+        let next_bytes = match consumed {
+            _ if self.is_last && consumed == self.bytes.len() => None,
+            0 if self.bytes.len() >= max_line_bytes => {
+                return Err(format!("line {} is longer than any message", cursor.line));
+            }
+            0 => Some((2 * self.bytes.len()).max(MIN_PART_BYTES).min(max_line_bytes)),
+            // What a batch does not take is sent again, so a part should not be much larger.
+            _ => Some((2 * consumed).clamp(MIN_PART_BYTES, BATCH_BYTES)),
+        };
+        Ok(Batch { numbers, messages, consumed, cursor, next_bytes })
+    }
+}
+
+/// Returns the message on a line, unless it is blank.
+fn message(encoding: Encoding, line: &[u8]) -> Result<Option<Box<RawValue>>, String> {
+    let line = encoding.decode(line)?;
+    // Files that were joined have a byte order mark at the start of each.
+    let line = line.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
+
+    if line.is_empty() { Ok(None) } else { parse(line).map(Some) }
+}
+
+fn parse(line: &str) -> Result<Box<RawValue>, String> {
+    if line.starts_with('[') {
+        return Err("starts a JSON array; write one message on each line, for example with `jq -c '.[]'`".to_owned());
+    }
+    if line == "{" {
+        return Err("starts indented JSON; write one message on each line, for example with `jq -c .`".to_owned());
+    }
+    if !line.starts_with('{') {
+        return Err(r#"is not a JSON object; each line must be one message, such as {"body": "hello"}"#.to_owned());
+    }
+    RawValue::from_string(line.to_owned()).map_err(|error| match error.is_eof() {
+        true => "ends in the middle of a message; the file may be cut, or the line wrapped".to_owned(),
+        false => format!("is not valid JSON at column {}", error.column()),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads a file as a client does, beginning with a part of `size` bytes.
+    fn batches(mut file: &[u8], first_line: u64, mut size: usize) -> Result<Vec<Batch>, String> {
+        let mut all: Vec<Batch> = Vec::new();
+        loop {
+            let bytes = &file[..size.min(file.len())];
+            let cursor = all.last().map(|batch| batch.cursor);
+            let batch = Part { bytes, cursor, is_last: bytes.len() == file.len(), first_line }.read(3 * BATCH_BYTES)?;
+            let next_bytes = batch.next_bytes;
+
+            file = &file[batch.consumed..];
+            all.push(batch);
+            let Some(next_bytes) = next_bytes else { return Ok(all) };
+            size = next_bytes;
+        }
+    }
+
+    /// Returns the messages with their lines, which must be the same wherever the first part ends.
+    fn read(file: &[u8], first_line: u64) -> Result<Vec<(u64, String)>, String> {
+        let lines = |batch: Batch| batch.numbers.into_iter().zip(batch.messages.into_iter().map(|it| it.to_string()));
+        let read = |size| Ok(batches(file, first_line, size)?.into_iter().flat_map(lines).collect());
+
+        let whole = read(file.len());
+        for size in 2..file.len() {
+            assert_eq!(read(size), whole, "{size}");
+        }
+        whole
+    }
+
+    #[test]
+    fn a_file_is_read_however_it_was_saved() {
+        // The code units of U+0A0D and U+0D0A consist of the bytes of a line ending.
+        let first = "{\"body\":\"é😀\u{a0d}\u{d0a}\u{feff}\u{2028}\"}";
+        let expected = vec![(1, first.to_owned()), (3, "{}".to_owned())];
+        for ending in ["\n", "\r\n", "\r"] {
+            for mark in ["", "\u{feff}"] {
+                for last in ["", ending] {
+                    let text = format!("{mark}{first} {ending}\t{ending}{mark}{{}}{last}");
+                    let wide = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+                    for file in [text.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
+                        assert_eq!(read(&file, 1).as_ref(), Ok(&expected), "{file:?}");
+                        assert_eq!(read(&file, 2).unwrap(), expected[1..], "{file:?}");
+                    }
+                }
+            }
+        }
+        assert_eq!(read(b"", 1), Ok(Vec::new()));
+    }
+
+    #[test]
+    fn an_error_names_the_line_and_the_cause() {
+        let rows: [(&[u8], &str); 6] = [
+            (b"{}\r\n{\"body\":\"caf\xe9\"}", "line 2 is not text in UTF-8"),
+            (b"[{}]", "line 1 starts a JSON array"),
+            (b"{\n  \"body\": \"a\"\n}", "line 1 starts indented JSON"),
+            (b"{}\n\n{\"body\":\"a", "line 3 ends in the middle"),
+            (b"{},\n", "line 1 is not valid JSON at column 3"),
+            (b"id,body", "line 1 is not a JSON object"),
+        ];
+        for (file, expected) in rows {
+            let error = read(file, 1).unwrap_err();
+            assert!(error.starts_with(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn parts_grow_until_they_hold_a_line() {
+        let line = |bytes: usize| format!("{{\"body\":\"{}\"}}\n", "x".repeat(bytes));
+        let file = format!("{{}}\n{}{}", line(BATCH_BYTES), "{}\n".repeat(1001));
+        let all = batches(file.as_bytes(), 1, MIN_PART_BYTES).unwrap();
+        let spans: Vec<_> = all.iter().filter_map(|it| Some((*it.numbers.first()?, it.numbers.len()))).collect();
+        assert_eq!(spans, [(1, 1), (2, 1), (3, 1000), (1003, 1)]);
+
+        let error = batches(line(3 * BATCH_BYTES).as_bytes(), 1, MIN_PART_BYTES).unwrap_err();
+        assert_eq!(error, "line 1 is longer than any message");
+    }
+}
