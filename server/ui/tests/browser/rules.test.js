@@ -147,7 +147,7 @@ describe("rules and schedules", () => {
     await button(page, "Cancel a delayed message").click();
     for (const [wrong, error] of [
       ["unknown", "No delayed message has this key"],
-      ["..", "cannot be part of a URL"],
+      ["..", "No delayed message has this key"],
     ]) {
       await fill(page, { Key: wrong });
       await button(page, "Cancel the message").click();

@@ -24,7 +24,11 @@ interface Props {
   onlyDeadLetters?: boolean;
 }
 
-const DEAD_LETTERS: Filter = { reason: { exists: true } };
+/** Only a dead letter has a reason and a cause, so either field can carry the condition. */
+const amongDeadLetters = (filter: Filter) => ({
+  ["reason" in filter ? "cause" : "reason"]: { exists: true },
+  ...filter,
+});
 
 /** A queue that is created again reuses its sequences. */
 const identityOf = ({ sequence, time }: Message) => `${sequence} ${time}`;
@@ -57,7 +61,7 @@ function Browser({ channel, changes = 0, onlyDeadLetters, conditions }: Props & 
   const text = query.get("text") || undefined;
   const from = isDelayed ? undefined : parsePosition(query.get("from") ?? "");
   const key = query.get("key") || undefined;
-  const filter = onlyDeadLetters ? { ...DEAD_LETTERS, ...conditions } : conditions;
+  const filter = onlyDeadLetters ? amongDeadLetters(conditions) : conditions;
   const request = {
     filter,
     text,
@@ -104,7 +108,9 @@ function Browser({ channel, changes = 0, onlyDeadLetters, conditions }: Props & 
         >
           Export
         </Button>
-        {channel.canSend && !channel.mirror && <Button onClick={() => setTransfer("import")}>Import</Button>}
+        {channel.canSend && !channel.mirror && !onlyDeadLetters && (
+          <Button onClick={() => setTransfer("import")}>Import</Button>
+        )}
       </SearchBar>
       {transfer === "export" && <ExportDialog channel={channel} search={request} onClose={endTransfer} />}
       {transfer === "import" && <ImportDialog channel={channel} onImported={refresh} onClose={endTransfer} />}
