@@ -124,17 +124,19 @@ function Actions({ channel, message, onEdit, onJob }: ActionsProps) {
 
   return (
     <footer>
-      {!fitsForm && <span class="muted">Edit a body of over {bytes(MAX_EDITED_BYTES)} on the command line.</span>}
-      {fitsForm && canChange && message.status !== "in_flight" && (
-        <Button disabled={message.truncated} onClick={() => onEdit(false)}>
-          Correct
-        </Button>
-      )}
-      {fitsForm && canCopy && (
-        <Button disabled={message.truncated} onClick={() => onEdit(true)}>
-          Edit a copy
-        </Button>
-      )}
+      <div class="row">
+        {!fitsForm && <span class="muted">Edit a body of over {bytes(MAX_EDITED_BYTES)} on the command line.</span>}
+        {fitsForm && canChange && message.status !== "in_flight" && (
+          <Button disabled={message.truncated} onClick={() => onEdit(false)}>
+            Correct
+          </Button>
+        )}
+        {fitsForm && canCopy && (
+          <Button disabled={message.truncated} onClick={() => onEdit(true)}>
+            Edit a copy
+          </Button>
+        )}
+      </div>
       {canChange && sequence != null && (
         <JobButtons
           canRedrive={Boolean(message.origin ?? message.source?.binding)}
