@@ -33,6 +33,30 @@ pub(crate) fn warnings(bindings: &[Binding]) -> Vec<String> {
     find(links).into_iter().map(describe).collect()
 }
 
+/// The channels of this broker that a binding uses. A name may have wildcards or placeholders.
+#[derive(Clone, Debug, Default)]
+pub struct LocalChannels {
+    /// Those of its sources and targets.
+    pub endpoints: Vec<String>,
+    /// Those for responses, copies and dead letters.
+    pub side_channels: Vec<String>,
+}
+
+/// Returns the channels of this broker that a binding uses. `is_local` is as for [`endless`].
+pub fn local_channels(binding: &Binding, is_local: &dyn Fn(&str) -> bool) -> LocalChannels {
+    let names = |channels: &[(Pattern, &str)]| -> Vec<String> {
+        channels.iter().map(|(_, name)| (*name).to_owned()).filter(|name| !name.is_empty()).collect()
+    };
+
+    let mut link = Link::new(binding, is_local);
+    let endpoints = [names(&link.sources), names(&link.targets)].concat();
+
+    link.targets.clear();
+    let mut side_channels = names(&link.with_side_channels().targets);
+    side_channels.push(binding.dead_letter_queue.clone());
+    LocalChannels { endpoints, side_channels }
+}
+
 /// A transform or a choice among targets can end a circle, and a delay makes it a retry loop.
 fn forwards_everything(binding: &Binding) -> bool {
     let properties = &binding.properties;

@@ -74,6 +74,8 @@ pub struct Engine {
     local_broker: Arc<dyn LocalBroker>,
     /// In configuration order.
     running: Mutex<Vec<Running>>,
+    /// The names of the bindings that finish their in-flight work. Locked after `running`.
+    stopping: Mutex<Vec<String>>,
     standbys: Standbys,
     /// The names of the paused bindings, including those that do not run here. Locked before `running`.
     paused: Mutex<BTreeSet<String>>,
@@ -95,6 +97,7 @@ impl Engine {
         Self {
             local_broker,
             running: Mutex::default(),
+            stopping: Mutex::default(),
             standbys: Standbys::default(),
             paused: Mutex::default(),
             lease: Mutex::default(),
@@ -144,6 +147,7 @@ impl Engine {
         let (previous, new) = self.keep_unchanged(bindings);
         self.subscribe_for_changed(&previous, &new).await;
         stop_all(previous, STOP_GRACE_PERIOD).await;
+        self.stopping.lock().unwrap_or_else(PoisonError::into_inner).clear();
         let paused = self.paused.lock().unwrap_or_else(PoisonError::into_inner);
         let started: Vec<Running> = new
             .into_iter()
@@ -181,7 +185,15 @@ impl Engine {
             }
         }
 
+        let stopping = previous.iter().map(|running| running.worker.binding.name.to_string()).collect();
+        *self.stopping.lock().unwrap_or_else(PoisonError::into_inner) = stopping;
         (previous, new)
+    }
+
+    /// Returns the names of the bindings that were removed or changed, and still finish their in-flight work.
+    #[must_use]
+    pub fn stopping(&self) -> Vec<String> {
+        self.stopping.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Stops all bindings. They accept no new messages, and in-flight work has `grace` to finish. Messages that are

@@ -123,6 +123,6 @@ pub struct UserQuery {
 }
 
 /// The usual error for a wrong type would repeat the value.
-fn secret<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
+pub(crate) fn secret<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
     Option::<String>::deserialize(deserializer).map_err(|_| D::Error::custom("must be a string"))
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_api::BindingOrigin;
+use kubemq_api::{BindingOrigin, DefinitionAction, DefinitionChange, FieldChange};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -81,6 +81,27 @@ impl Mode {
     pub fn at(revision: Option<u64>) -> Self {
         Self { is_dry_run: false, revision }
     }
+}
+
+/// Formats a change as a heading, and one line for each field.
+#[must_use]
+pub fn format_change(change: &DefinitionChange) -> String {
+    let sign = match change.action {
+        DefinitionAction::Create => '+',
+        DefinitionAction::Update => '~',
+        DefinitionAction::Delete => '-',
+    };
+
+    let mut lines = vec![format!("{sign} {} {}", change.kind.name(), change.name)];
+    for FieldChange { path, before, after } in &change.fields {
+        let line = match (before, after) {
+            (Some(before), Some(after)) => format!("    ~ {path}: {before} -> {after}"),
+            (Some(before), None) => format!("    - {path}: {before}"),
+            (None, after) => format!("    + {path}: {}", after.as_deref().unwrap_or_default()),
+        };
+        lines.push(output::escape::one_line(&line).into_owned());
+    }
+    lines.join("\n")
 }
 
 /// Returns the `SOURCE` column of a list.

@@ -9,7 +9,7 @@
 //! | [`queues`], [`events_store`], [`events`], [`requests`], [`schedules`] | The commands that send and receive |
 //! | `causes`, `export`, `import` | Counting dead letters by cause; writing messages to a file and reading them from one |
 //! | `attach`, `browse`, `event_flags` | Subcommands and flags that they share |
-//! | [`jobs`], [`rules`], [`quotas`], [`subscribers`], [`transactions`], [`clients`], [`users`], [`audit`], [`bucket`], [`top`], [`contexts`], [`ping`] | The other commands |
+//! | [`jobs`], [`rules`], [`quotas`], [`subscribers`], [`transactions`], [`clients`], [`users`], [`teams`], [`audit`], [`bucket`], [`top`], [`contexts`], [`ping`] | The other commands |
 //! | `hints` | Why a command receives nothing |
 //! | [`channels`], `selection` | Listing channels and selecting messages, which other commands use too |
 //! | [`definitions`] | What the commands for rules, schedules and bindings share |
@@ -53,6 +53,7 @@ pub mod schedules;
 mod selection;
 mod session;
 pub mod subscribers;
+pub mod teams;
 pub mod top;
 pub mod transactions;
 pub mod users;

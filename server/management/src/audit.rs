@@ -33,13 +33,14 @@ pub async fn put_document<T: Serialize + Sync>(
 }
 
 /// Commits a chain of `steps` and their record, and returns the outcome of its first operation.
-pub(crate) async fn commit(
-    session: &Session,
-    mut steps: Vec<Step>,
-    event: AuditEvent,
-) -> Result<Outcome, CatalogError> {
+pub(crate) async fn commit(session: &Session, steps: Vec<Step>, event: AuditEvent) -> Result<Outcome, CatalogError> {
+    session.gateway().catalog().commit(&chain(session, steps, event)).await
+}
+
+/// Returns the chain of `steps` and their record.
+pub(crate) fn chain(session: &Session, mut steps: Vec<Step>, event: AuditEvent) -> Operation {
     steps.extend(session.audit_record("", event).to_operation(&session.runtime().random).map(Step::Run));
-    session.gateway().catalog().commit(&Operation::Chain { steps }).await
+    Operation::Chain { steps }
 }
 
 /// Stores a record on its own, or logs it if that fails.

@@ -146,18 +146,30 @@ impl Catalog {
     ///
     /// As [`Self::put`].
     pub async fn commit(&self, operation: &Operation) -> Result<Outcome, CatalogError> {
+        match self.commit_all(std::slice::from_ref(operation)).await?.pop().ok_or(Unavailable::Unknown)? {
+            Outcome::Rejected(error) => Err(error.into()),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// Like [`Self::commit`], for several operations in order. One that is rejected does not stop the others.
+    ///
+    /// # Errors
+    ///
+    /// [`CatalogError`] if nothing was written or the outcomes are unknown.
+    pub async fn commit_all(&self, operations: &[Operation]) -> Result<Vec<Outcome>, CatalogError> {
         self.0.leadership().available().await?;
         if !self.is_enabled() {
             return Err(CatalogError::NotUpgraded);
         }
-        let outcome = self.0.submit(vec![operation.to_bytes()]).await?.pop().ok_or(Unavailable::Unknown)?;
-        if let Outcome::Rejected(error) = outcome {
-            return Err(error.into());
+
+        let outcomes = self.0.submit(operations.iter().map(Operation::to_bytes).collect()).await?;
+        if outcomes.iter().any(|outcome| !matches!(outcome, Outcome::Rejected(_))) {
+            let request = AwaitEntry { entry: self.0.shared_state().read(State::entry) };
+            let links = self.0.links();
+            links.broadcast(&request).gather(&self.0.runtime().clock, links.stretch(APPLY_TIMEOUT)).await;
         }
-        let request = AwaitEntry { entry: self.0.shared_state().read(State::entry) };
-        let links = self.0.links();
-        links.broadcast(&request).gather(&self.0.runtime().clock, links.stretch(APPLY_TIMEOUT)).await;
-        Ok(outcome)
+        Ok(outcomes)
     }
 
     /// Returns the cluster's id. It has none until all members are upgraded.

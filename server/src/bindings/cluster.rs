@@ -76,13 +76,14 @@ pub(super) async fn all_bindings(members: &Members, local: &LocalBindings) -> No
     let names = members.membership().names();
     let name_of = |node: u64| names.get(&node).cloned().unwrap_or_else(|| node.to_string());
     let mut all = NodeBindings::default();
-    for (node, NodeBindings { list, stats, .. }) in responses.received {
+    for (node, NodeBindings { list, stats, stopping, .. }) in responses.received {
         let with_node = |mut row: Value| {
             row.as_object_mut().map(|row| row.insert("node".to_owned(), name_of(node).into()));
             row
         };
         all.list.extend(list.into_iter().map(with_node));
         all.stats.extend(stats.into_iter().map(with_node));
+        all.stopping.extend(stopping);
     }
     standby::mark(&mut all.list, &members.membership().topology().nodes);
 

@@ -196,15 +196,46 @@ impl LocalBindings {
 
     /// Checks a definition from the API, without connecting to anything. This blocks.
     pub(crate) fn validate(&self, name: &str, spec: &Spec) -> Result<ApiBinding, Vec<InvalidField>> {
-        let read = api::read(name, spec, &kubemq_drivers::REGISTRY, self.0.secrets_directory.as_deref())?;
-        let definitions = self.loaded();
-        let others: Vec<&Binding> = definitions.all().filter(|other| &*other.name != name).collect();
+        let changes = [(name.to_owned(), Some(spec.clone()))];
+        self.validate_all(&changes).remove(name).unwrap_or_else(|| Err(Vec::new()))
+    }
 
-        let mut problems = read.check(spec, &others, &super::check::offline_broker(self.0.ports.clone()));
-        let conflict = self.find_conflicts(others.iter().copied().chain([&read.binding])).remove(name);
-        problems.extend(conflict.map(|text| InvalidField { pointer: String::new(), text }));
+    /// Checks the definitions of several changes against each other, and against the bindings that stay. A change without
+    /// a definition is a deletion, and has no result. This blocks.
+    pub(crate) fn validate_all(
+        &self,
+        changes: &[(String, Option<Spec>)],
+    ) -> BTreeMap<String, Result<ApiBinding, Vec<InvalidField>>> {
+        let loaded = self.loaded();
+        let changed: BTreeSet<&str> = changes.iter().map(|(name, _)| name.as_str()).collect();
+        let specs = changes.iter().filter_map(|(name, spec)| Some((name, spec.as_ref()?)));
+        let read: Vec<_> = specs.map(|(name, spec)| (name, spec, self.read(name, spec))).collect();
 
-        if problems.is_empty() { Ok(read) } else { Err(problems) }
+        let broker = super::check::offline_broker(self.0.ports.clone());
+        let mut others: Vec<&Binding> = loaded.all().filter(|other| !changed.contains(&*other.name)).collect();
+        let mut all_problems = Vec::new();
+        for (_, spec, read) in &read {
+            all_problems.push(read.as_ref().map(|read| read.check(spec, &others, &broker)).unwrap_or_default());
+            others.extend(read.as_ref().map(|read| &read.binding));
+        }
+
+        let mut conflicts = self.find_conflicts(others.into_iter());
+        let mut results = BTreeMap::new();
+        for ((name, _, read), mut problems) in read.into_iter().zip(all_problems) {
+            problems.extend(conflicts.remove(name).map(|text| InvalidField { pointer: String::new(), text }));
+            results.insert(name.clone(), if problems.is_empty() { read } else { Err(problems) });
+        }
+        results
+    }
+
+    /// Reads a definition and its secrets. This blocks.
+    pub(crate) fn read(&self, name: &str, spec: &Spec) -> Result<ApiBinding, Vec<InvalidField>> {
+        api::read(name, spec, &kubemq_drivers::REGISTRY, self.0.secrets_directory.as_deref())
+    }
+
+    /// Returns the channels of this broker that a binding uses.
+    pub(crate) fn channels_of(&self, binding: &Binding) -> circles::LocalChannels {
+        circles::local_channels(binding, &|address| self.0.engine.is_local_address(address))
     }
 
     fn find_conflicts<'a>(&self, bindings: impl Iterator<Item = &'a Binding>) -> BTreeMap<String, String> {
@@ -313,6 +344,7 @@ impl LocalBindings {
     #[must_use]
     pub fn report(&self) -> NodeBindings {
         let mut report = self.running();
+        report.stopping = self.0.engine.stopping();
         let row = |name: &str, binding: Option<&Binding>, state: &str, reason: &str| {
             json!({
                 "binding": name,

@@ -200,6 +200,9 @@ pub struct NodeBindings {
     /// In a response to another node, the bindings that it must not start. Version 0.4.0 ignores this and sends none.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub claims: BTreeSet<String>,
+    /// The bindings that were removed or changed, and still finish their in-flight work.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub stopping: Vec<String>,
     /// In a report on the cluster, the names of the nodes that did not respond.
     #[serde(skip)]
     pub missing: Vec<String>,

@@ -5,6 +5,7 @@ pub mod bindings;
 pub mod cluster;
 pub mod completion;
 pub mod config;
+mod definitions;
 mod driver;
 mod help;
 mod local_cluster;
@@ -20,7 +21,7 @@ use clap::Parser as _;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_cli::{
     audit, bucket, channels, clients, contexts, events, events_store, jobs, ping, queues, quotas, requests, rules,
-    schedules, subscribers, top, transactions, users,
+    schedules, subscribers, teams, top, transactions, users,
 };
 
 use crate::offline::doctor::Doctor;
@@ -86,6 +87,10 @@ enum Command {
     Audit(audit::Audit),
     #[command(visible_aliases = ["binding", "b"])]
     Bindings(bindings::BindingsArguments),
+    #[command(visible_alias = "definition")]
+    Definitions(definitions::Definitions),
+    #[command(visible_alias = "team")]
+    Teams(teams::Teams),
     Migrate(migrate::Migrate),
     Cluster(cluster::ClusterArguments),
     Backup(backup::BackupArguments),
@@ -148,6 +153,8 @@ impl Cli {
             Command::Audit(audit) => audit.run(),
             Command::Context(context) => context.run(),
             Command::Bindings(bindings) => bindings.run(),
+            Command::Definitions(definitions) => definitions.run(),
+            Command::Teams(teams) => teams.run(),
             Command::Migrate(migrate) => migrate.run(),
             Command::Cluster(cluster) => cluster.run(),
             Command::Backup(backup) => backup.run(),

@@ -294,6 +294,7 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("further catalog space for the cluster's own records", Bytes(broker::RESERVED_CATALOG_BYTES as u64)),
     ("further documents for the cluster's own records", Count(broker::RESERVED_DOCUMENTS as u64)),
     ("size of the record of the backups", Bytes(broker::MAX_BACKUP_RECORD_BYTES as u64)),
+    ("time that the removal of a team waits", Time(crate::admin::api::definition_sets::teams::BINDING_STOP_TIMEOUT)),
     ("size of one document in the catalog", Bytes(broker::MAX_DOCUMENT_BYTES as u64)),
     ("items in one page of a list of the management API", Count(kubemq_api::MAX_PAGE_ITEMS as u64)),
     ("client ids that one connection remembers", Count(node::clients::MAX_CLIENTS_PER_CONNECTION as u64)),

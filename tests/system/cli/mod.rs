@@ -3,6 +3,7 @@
 mod contexts;
 #[cfg(target_os = "linux")]
 mod default_ports;
+mod definitions;
 mod jobs;
 mod management;
 mod manual;
@@ -11,6 +12,7 @@ mod operations;
 mod pubsub;
 mod queues;
 mod slow_upload;
+mod teams;
 mod tutorial;
 mod typed_input;
 mod with_token;

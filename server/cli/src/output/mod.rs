@@ -199,6 +199,18 @@ pub fn announce(plan: &str, is_confirmed: bool) -> Result<(), Failure> {
     if is_confirmed { Ok(()) } else { confirm(format_args!("Continue?")) }
 }
 
+/// Asks for the confirmation of an action that deletes many things. Unlike [`confirm`], it also asks without a terminal.
+///
+/// # Errors
+///
+/// Fails unless the reply is yes.
+pub fn require_yes() -> Result<(), Failure> {
+    if ask(format_args!("Continue? [y/N]")).unwrap_or(false) {
+        return Ok(());
+    }
+    Err(Failure::Failed("canceled, nothing was changed; use --yes to skip the confirmation".to_owned()))
+}
+
 /// Prints a table without the columns that are empty in all rows.
 pub(crate) fn sparse_table(header: &[&str], rows: &[Vec<String>]) -> io::Result<()> {
     let used: Vec<usize> = (0..header.len()).filter(|&column| rows.iter().any(|row| !row[column].is_empty())).collect();

@@ -1,7 +1,7 @@
 //! Creating, replacing, deleting and pausing definitions through the API.
 
 use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
-use kubemq_broker::{Feature, OperationError, Step};
+use kubemq_broker::{Feature, Operation, OperationError, Step};
 use kubemq_node::catalog::{CatalogError, decode, put_operation};
 use kubemq_node::session::{Error, Session};
 use serde_json::Value;
@@ -45,7 +45,9 @@ impl Kind {
         self.pauses.into_iter().chain(self.progress).map(|prefix| removal(&format!("{prefix}{name}"))).collect()
     }
 
-    fn defined_in_a_file(&self, name: &str) -> ManagementError {
+    /// Returns the error for a change of a name that a node's file has.
+    #[must_use]
+    pub fn defined_in_a_file(&self, name: &str) -> ManagementError {
         let noun = self.noun;
         ManagementError::Conflict(format!("the {noun} `{name}` is defined in a node's configuration: change it there"))
     }
@@ -84,12 +86,8 @@ impl Definitions {
         expected: Option<u64>,
     ) -> Result<(), ManagementError> {
         session.require_admin()?;
-        let action = if self.check_put(name)?.stored_revision == 0 { "create" } else { "update" };
-        Kind::check_size(document)?;
-        let event = (self.kind.audit)(self.kind.event(action, name), document);
-
-        let write = (self.write)(&self.kind.key(name), expected, Some(document)).map_err(CatalogError::from)?;
-        audit::commit(session, vec![Step::Run(write)], event).await?;
+        let change = self.change(session, name, self.check_put(name)?, Some(document), expected)?;
+        self.gateway.catalog().commit(&change).await?;
         Ok(())
     }
 
@@ -106,14 +104,38 @@ impl Definitions {
     /// [`Self::put`].
     pub async fn delete(&self, session: &Session, name: &str, expected: Option<u64>) -> Result<(), ManagementError> {
         session.require_admin()?;
-        let origin = self.check_delete(name)?;
-        let write = (self.write)(&self.kind.key(name), expected, None).map_err(CatalogError::from)?;
+        let change = self.change(session, name, self.check_delete(name)?, None, expected)?;
+        self.gateway.catalog().commit(&change).await?;
+        Ok(())
+    }
+
+    /// Returns the operation that stores a valid document, or deletes it for `None`, together with its audit record.
+    /// The caller checks that no file has the name, and the number of definitions. `expected` is as for [`Self::put`].
+    pub fn change(
+        &self,
+        session: &Session,
+        name: &str,
+        origin: Origin,
+        document: Option<&Value>,
+        expected: Option<u64>,
+    ) -> Result<Operation, ManagementError> {
+        session.require_admin()?;
+        document.map_or(Ok(()), Kind::check_size)?;
+
+        let write = (self.write)(&self.kind.key(name), expected, document).map_err(CatalogError::from)?;
         let mut steps = vec![Step::Run(write)];
-        if !origin.is_in_file {
+        if document.is_none() && !origin.is_in_file {
             steps.extend(self.kind.forget(name).map_err(CatalogError::from)?);
         }
-        audit::commit(session, steps, self.kind.event("delete", name)).await?;
-        Ok(())
+
+        let event = match document {
+            Some(document) => {
+                let action = if origin.stored_revision == 0 { "create" } else { "update" };
+                (self.kind.audit)(self.kind.event(action, name), document)
+            }
+            None => self.kind.event("delete", name),
+        };
+        Ok(audit::chain(session, steps, event))
     }
 }
 

@@ -107,6 +107,12 @@ impl Definitions {
         Self { kind, gateway: gateway.clone(), summarize_file: Arc::new(summarize_file), write: put_operation::<Value> }
     }
 
+    /// Returns their kind.
+    #[must_use]
+    pub fn kind(&self) -> &'static Kind {
+        self.kind
+    }
+
     /// Uses another operation than a plain `Put`, for definitions that the state machine acts on.
     pub(crate) fn written_by(self, write: Write) -> Self {
         Self { write, ..self }

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use kubemq_broker::{Documents, Feature, Kind};
 use kubemq_node::catalog::HOLD;
+use kubemq_node::policy::rules::RuleSet;
 use kubemq_node::session::{Error, Gateway, Session, validate};
 use kubemq_runtime::sync::watch;
 use parking_lot::Mutex;
@@ -170,7 +171,22 @@ impl Schedules {
         schedule: Schedule,
         origin: Origin,
     ) -> Result<ScheduleView, ManagementError> {
-        check_policy(session, &schedule)?;
+        self.preview_under(&self.gateway.state().rules().current(), session, schedule, origin)
+    }
+
+    /// Like [`Self::preview`], under rules that need not be in force yet.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::preview`].
+    pub fn preview_under(
+        &self,
+        rules: &RuleSet,
+        session: &Session,
+        schedule: Schedule,
+        origin: Origin,
+    ) -> Result<ScheduleView, ManagementError> {
+        check_policy(rules, session, &schedule)?;
         let documents = applied_documents(&self.gateway);
         if !documents.supports(Feature::AnyScheduleName) && !definition::is_plain_name(schedule.name()) {
             let advice = "until all nodes are upgraded, use up to 64 ASCII letters, digits, `.`, `_` and `-`";
@@ -238,11 +254,11 @@ fn warning(schedule: &Schedule, progress: &Progress, now: i64) -> Option<String>
     recent.map(describe).or_else(|| schedule.cron_warning())
 }
 
-fn check_policy(session: &Session, schedule: &Schedule) -> Result<(), ManagementError> {
+fn check_policy(rules: &RuleSet, session: &Session, schedule: &Schedule) -> Result<(), ManagementError> {
     if schedule.kind() != Kind::Queue {
         return Ok(());
     }
-    let limits = session.settler().limits_of_queue(&schedule.spec().channel);
+    let limits = session.settler().limits_by_rules(rules, &schedule.spec().channel);
     validate::queue_message(&schedule.message(0), limits.as_ref().unwrap_or(session.limits())).map_err(|error| {
         let field = match error {
             Error::Expiration => "/spec/message/policy/expirationSeconds",

@@ -23,6 +23,7 @@ mod channels;
 mod clients;
 mod cluster;
 pub(super) mod conditions;
+pub(crate) mod definition_sets;
 mod definitions;
 mod delayed;
 mod extract;
@@ -92,6 +93,7 @@ fn described_routes() -> Routes {
         .merge(channels::routes())
         .merge(clients::routes())
         .merge(cluster::routes())
+        .merge(definition_sets::routes())
         .merge(delayed::routes())
         .merge(groups::routes())
         .merge(import_file::routes())

@@ -60,6 +60,14 @@ impl Problem {
         }
     }
 
+    /// Returns the invalid fields, unless the request is not to blame. A conflict is an error of the whole body.
+    pub(super) fn into_fields(self) -> Result<Vec<FieldError>, Self> {
+        if self.status == StatusCode::CONFLICT {
+            return Ok(vec![FieldError { pointer: String::new(), detail: self.detail }]);
+        }
+        if self.errors.is_empty() { Err(self) } else { Ok(self.errors) }
+    }
+
     pub(super) fn not_found(detail: impl Into<String>) -> Self {
         Self::new(StatusCode::NOT_FOUND, detail)
     }

@@ -140,22 +140,27 @@ impl Resource for Rule {
     }
 
     async fn validate(call: &Call, name: &str, spec: Self::Spec, origin: Origin) -> Result<(Value, Self), Problem> {
-        let (kind, pattern) = name.split_once('/').unwrap_or_default();
-        let rule = rules::Rule::new(kind, pattern, spec.clone().into_iter().collect());
-        let rule = rule.map_err(|RuleError { key, problem }| {
-            if spec.contains_key(&key) {
-                Problem::invalid(format!("/spec/{}", key.replace('~', "~0").replace('/', "~1")), problem)
-            } else if spec.is_empty() && key != "kind" {
-                Problem::invalid("/spec", problem)
-            } else {
-                Problem::invalid(key, problem)
-            }
-        })?;
+        let rule = parse(name, &spec)?;
         require_feature(&call.session, rule.feature()).await?;
 
         let all = call.gateway.state().rules().current().with_stored_rule(&rule);
         Ok((json!(rule.spec()), describe(call, &RuleView { rule, origin, differs: false }, &all)))
     }
+}
+
+/// Checks the rule with the name `KIND/PATTERN`.
+pub(super) fn parse(name: &str, spec: &BTreeMap<String, Value>) -> Result<rules::Rule, Problem> {
+    let (kind, pattern) = name.split_once('/').unwrap_or_default();
+    let rule = rules::Rule::new(kind, pattern, spec.clone().into_iter().collect());
+    rule.map_err(|RuleError { key, problem }| {
+        if spec.contains_key(&key) {
+            Problem::invalid(format!("/spec/{}", key.replace('~', "~0").replace('/', "~1")), problem)
+        } else if spec.is_empty() && key != "kind" {
+            Problem::invalid("/spec", problem)
+        } else {
+            Problem::invalid(key, problem)
+        }
+    })
 }
 
 /// Returns whether the caller may see both rules of an exemption.

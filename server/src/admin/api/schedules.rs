@@ -194,7 +194,7 @@ impl Resource for Schedule {
     }
 }
 
-fn parse(name: &str, spec: ScheduleSpec) -> Result<node::Schedule, Problem> {
+pub(super) fn parse(name: &str, spec: ScheduleSpec) -> Result<node::Schedule, Problem> {
     let ScheduleSpec { cron, zone, kind, channel, message, paused } = spec;
     let NewMessage { id, metadata, tags, body, body_base64, policy, partition_hints } = message;
     if partition_hints.is_some() {

@@ -185,24 +185,42 @@ impl Resource for User {
     }
 
     async fn validate(call: &Call, name: &str, request: NewUser, origin: Origin) -> Result<(Value, Self), Problem> {
-        check_name(name)?;
-        let groups = request.spec.groups;
-        check_groups(&groups)?;
-        let grants = parse_grants(&request.spec.grants)?;
-
-        let stored: Option<StoredUser> = decode(&call.management.users.view().documents, &USERS.key(name));
-        let user = match request.password {
-            Some(password) => with_password(call, stored, &password, request.keep_previous).await?,
-            None => stored.ok_or_else(|| Problem::invalid("/password", "is required for a new user"))?,
-        };
-
-        if !is_admin(call, name, &groups) {
+        let stored = decode(&call.management.users.view().documents, &USERS.key(name));
+        let user = change(call, name, stored, request).await?;
+        if !is_admin(call, name, &user.groups) {
             check_keeps_an_admin(call, name).await?;
         }
 
-        let user = StoredUser { groups, grants, ..user };
         Ok((json!(user), describe(call, name, user, origin.revision())))
     }
+}
+
+/// Checks a request, and returns what it makes of the stored user.
+pub(super) async fn change(
+    call: &Call,
+    name: &str,
+    stored: Option<StoredUser>,
+    request: NewUser,
+) -> Result<StoredUser, Problem> {
+    check_name(name)?;
+    let groups = request.spec.groups;
+    check_groups(&groups)?;
+    let grants = parse_grants(&request.spec.grants)?;
+
+    let user = match request.password {
+        Some(password) => with_password(call, stored, &password, request.keep_previous).await?,
+        None => stored.ok_or_else(|| Problem::invalid("/password", "is required for a new user"))?,
+    };
+    Ok(StoredUser { groups, grants, ..user })
+}
+
+/// Returns a user who cannot log in until it gets a password.
+pub(super) fn without_password(call: &Call) -> Result<StoredUser, Problem> {
+    let verifiers = Verifiers::without_password();
+    let verifiers = verifiers.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
+    let password_changed_at = time::format(call.now());
+
+    Ok(StoredUser { groups: Vec::new(), grants: Vec::new(), verifiers, password_changed_at, previous: None })
 }
 
 /// Returns a user that has this password. If it is the current one, nothing changes, and so no connection ends.
@@ -231,7 +249,7 @@ fn change_password(
 ) -> Result<StoredUser, Problem> {
     let with_new_salt =
         || Verifiers::new(password).map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()));
-    let Some(user) = stored else {
+    let Some(user) = stored.filter(|user| user.verifiers.has_password()) else {
         let verifiers = with_new_salt()?;
         return Ok(StoredUser {
             groups: Vec::new(),

@@ -15,20 +15,24 @@ use crate::bindings::text::{list, to_json};
 use crate::config::bindings::unapplied_sections;
 use crate::config::unquoted;
 
+/// Reads a file, or standard input for `-`.
+pub(in crate::commands) fn read_text(path: &Path) -> Result<String, String> {
+    if path != Path::new("-") {
+        return file::read(path);
+    }
+
+    let mut bytes = Vec::new();
+    match std::io::stdin().take(file::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes) {
+        Ok(length) if length > file::MAX_FILE_BYTES => Err("it is too large".into()),
+        Ok(_) => file::decode_exactly(bytes),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
 /// Reads the definitions in a bindings file, with their names. References are left for the broker to judge.
 pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
     let invalid = |text: String| Failure::Failed(format!("{}: {text}", path.display()));
-    let text = if path == Path::new("-") {
-        let mut bytes = Vec::new();
-        match std::io::stdin().take(file::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes) {
-            Ok(length) if length > file::MAX_FILE_BYTES => Err("it is too large".into()),
-            Ok(_) => file::decode_exactly(bytes),
-            Err(error) => Err(error.to_string()),
-        }
-    } else {
-        file::read(path)
-    };
-    let text = text.map_err(invalid)?;
+    let text = read_text(path).map_err(invalid)?;
     let tree = file::parse(&text, path).map_err(invalid)?;
     for warning in [unapplied_sections(&tree), unquoted::warnings(&path.display().to_string(), &text)].concat() {
         output::note(format_args!("warning: {warning}"));

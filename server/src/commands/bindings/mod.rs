@@ -17,7 +17,7 @@ use super::help;
 use crate::config::bindings::Bindings as Configured;
 use crate::config::flags;
 
-mod define;
+pub(super) mod define;
 mod transform;
 
 /// The position of the column that `list` adds for a cluster. It follows the columns that scripts may count.

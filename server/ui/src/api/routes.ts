@@ -39,6 +39,8 @@ export const api = {
 
   channels: (query: ChannelQuery) => list<T.Channel>("channels", query),
   channel: (channel: T.ChannelId) => get<T.ChannelDetails>(channelPath(channel)),
+  team: (prefix: string) => get<T.Team>(`teams/${encode(prefix)}`),
+  removeTeam: ({ prefix, plan }: T.Team) => remove<T.Team>(`teams/${encode(prefix)}`, { plan }),
   createChannel: (channel: T.ChannelId) => put(channelPath(channel)),
   deleteChannel: (channel: T.SeenChannel) => remove<T.Count>(channelPath(channel), { asOf: channel.asOf }),
   purge: (channel: T.SeenChannel) => post<T.Count>(`${channelPath(channel)}/purge`, undefined, { asOf: channel.asOf }),

@@ -26,6 +26,7 @@ export type ExportPage = Schemas["ExportPage"];
 export type FilePart = Schemas["FilePart"];
 export type FilePartResult = Schemas["FilePartResult"];
 export type NewBinding = Schemas["BindingInput"];
+export type Team = Schemas["Team"];
 export type TailEvent = Schemas["TailEvent"];
 export type TailUpdate = Schemas["TailUpdate"];
 export type FieldError = Schemas["FieldError"];

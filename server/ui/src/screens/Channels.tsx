@@ -16,6 +16,7 @@ import { channelLink, navigate, setParameters, useRoute } from "../lib/router";
 import { channelKey, useChannelColumns } from "./channelColumns";
 import { FirstMessage } from "./FirstMessage";
 import { TailDialog } from "./messages/Tail";
+import { RemoveTeamDialog } from "./RemoveTeam";
 
 const ORDERS: [string, string][] = [
   ["oldest", "Longest wait first"],
@@ -26,8 +27,9 @@ const ORDERS: [string, string][] = [
 
 export function ChannelsScreen() {
   const { query } = useRoute();
-  const { viewOnly } = useSession();
+  const { viewOnly, admin } = useSession();
   const [isCreating, setCreating] = useState(false);
+  const [isRemovingTeam, setRemovingTeam] = useState(false);
   const [isChoosingTail, setChoosingTail] = useState(false);
   const [kind, typed, sort] = [asKind(query.get("kind")), query.get("search") ?? "", query.get("sort") ?? "oldest"];
   const search = useDebounced(typed.trim());
@@ -37,6 +39,7 @@ export function ChannelsScreen() {
   const actions = (
     <>
       <Button onClick={() => setChoosingTail(true)}>Live tail</Button>
+      {admin && <Button onClick={() => setRemovingTeam(true)}>Remove a team</Button>}
       <Button icon="plus" onClick={() => setCreating(true)}>
         New channel
       </Button>
@@ -80,6 +83,7 @@ export function ChannelsScreen() {
           )
         }
       </Loaded>
+      {isRemovingTeam && <RemoveTeamDialog onClose={() => setRemovingTeam(false)} />}
       {isCreating && <CreateDialog onClose={() => setCreating(false)} />}
     </Screen>
   );

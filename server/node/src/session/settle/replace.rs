@@ -4,6 +4,7 @@ use kubemq_broker::{Feature, Kind};
 use kubemq_proto::validate::QueueLimits;
 
 use super::Settler;
+use crate::policy::rules::RuleSet;
 use crate::session::send::arrival::limits_under;
 use crate::session::{Enqueue, Error, Held, Published};
 
@@ -18,6 +19,12 @@ impl Settler<'_> {
     #[must_use]
     pub fn limits_of_queue(self, queue: &str) -> Option<QueueLimits> {
         limits_under(&*self.session.gateway.replica().rules().resolve(Kind::Queue, queue)?, self.session.limits())
+    }
+
+    /// Like [`Self::limits_of_queue`], under rules that need not be in force yet.
+    #[must_use]
+    pub fn limits_by_rules(self, rules: &RuleSet, queue: &str) -> Option<QueueLimits> {
+        limits_under(&*rules.resolve(Kind::Queue, queue)?, self.session.limits())
     }
 
     /// Stores `message` and acknowledges the held message `sequence`, both or neither.

@@ -177,6 +177,21 @@ impl Verifiers {
         Self { salt: Base64(salt.to_vec()), iterations: ITERATIONS, sha256: Keys::default(), sha512: Keys::default() }
     }
 
+    /// Returns the verifiers of a user who has no password yet, and so cannot log in.
+    ///
+    /// # Errors
+    ///
+    /// If no salt can be generated.
+    pub fn without_password() -> Result<Self, NoRandomness> {
+        Ok(Self::decoy(&random_bytes::<SALT_BYTES>()?))
+    }
+
+    /// Returns whether any password matches them.
+    #[must_use]
+    pub fn has_password(&self) -> bool {
+        self.sha256 != Keys::default()
+    }
+
     /// Derives the verifiers of a second password. They have the same salt, because SCRAM states the salt before it
     /// learns which password the client has. This takes a few milliseconds.
     #[must_use]
