@@ -90,19 +90,21 @@ async fn an_export_makes_another_broker_equal_and_a_second_apply_writes_nothing(
     let third = edited.replace("second", "third");
     assert_has(
         &definitions(&server, "apply -", &third, 1).await,
-        &["line 24: user orders: the user has two passwords"],
+        &["line 23: user orders: the user has two passwords"],
     );
 }
 
 #[tokio::test]
 async fn a_file_is_checked_as_a_whole_before_anything_changes() {
-    let server = Server::start_with(with_users()).await;
+    let mut options = with_users();
+    options.environment.insert("QUEUE_MAX_DELAY_SECONDS".into(), "60".into());
+    let server = Server::start_with(options).await;
     let binding = |name: &str, from: &str, to: &str| {
         let queue = |channel: &str| json!({"kind": "kubemq.queue", "properties": {"channel": channel}});
         format!("- {}\n", json!({"name": name, "source": queue(from), "target": queue(to)}))
     };
     let schedule =
-        "schedules:\n- {name: s, cron: 0 0 1 1 *, channel: a,\n  message: {body: x, policy: {delaySeconds: 999999}}}\n";
+        "schedules:\n- {name: s, cron: 0 0 1 1 *, channel: a,\n  message: {body: x, policy: {delaySeconds: 61}}}\n";
     let quotas: String = (0..101).map(|number| format!("- {{name: q{number}, channels: [a]}}\n")).collect();
 
     let rows = [
@@ -126,7 +128,7 @@ async fn a_file_is_checked_as_a_whole_before_anything_changes() {
     assert_eq!(api_as(&server, ADMIN).get("/definitions").await["items"], json!([]));
 
     // Each is valid only together with another change of the same file.
-    let rule = "rules: [{kind: queues, pattern: a, maxDelay: 30d}]\n";
+    let rule = "rules: [{kind: queues, pattern: a, maxDelay: 2m}]\n";
     definitions(&server, "apply -", &format!("{schedule}{rule}bindings:\n{}", binding("x", "a", "b")), 0).await;
     definitions(&server, "apply - --prune --yes", &format!("bindings:\n{}", binding("y", "b", "a")), 0).await;
 }

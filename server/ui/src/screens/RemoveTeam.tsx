@@ -76,7 +76,9 @@ function Preview({ team, onBack, onClose }: { team: Team; onBack: () => void; on
       onSubmit={remove}
       onClose={onClose}
     >
-      <p>{isEmpty ? "Nothing belongs to this prefix." : `This deletes or changes ${totals(team)}. It cannot be undone.`}</p>
+      <p>
+        {isEmpty ? "Nothing belongs to this prefix." : `This deletes or changes ${totals(team)}. It cannot be undone.`}
+      </p>
       <Sentences tone="error" title="These prevent the removal:" sentences={obstacles} />
       {channels.length > 0 && (
         <Table

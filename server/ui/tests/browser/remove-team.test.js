@@ -40,5 +40,8 @@ test("removing a team deletes only what its preview showed", async (t) => {
   await see(page, "Removed 2 channels with 2 messages");
 
   const { items } = await node.api("GET", "channels");
-  assert.deepEqual(items.map(({ name }) => name), ["shopping.carts"]);
+  assert.deepEqual(
+    items.map(({ name }) => name),
+    ["shopping.carts"],
+  );
 });

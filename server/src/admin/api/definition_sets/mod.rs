@@ -74,7 +74,7 @@ async fn export_definitions(
     path = "/definitions/apply",
     tag = "definitions",
     params(DryRunQuery),
-    request_body(content = DefinitionSet, example = serde_json::json!({"prefix": "shop.", "items": [
+    request_body(content = DefinitionSet, example = json!({"prefix": "shop.", "items": [
         {"type": "rule", "name": "queues/shop.>", "spec": {"maxReceiveCount": 5}},
     ]})),
     security(("token" = ["admin"])),
