@@ -776,6 +776,44 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/definitions": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns all rules, schedules, bindings, quotas, groups and users that were defined through the API, without secrets. */
+        get: operations["export_definitions"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/definitions/apply": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Creates, replaces and, with `prune`, deletes definitions. If any is invalid, nothing is changed: 422.
+         * @description Definitions that are already as they should be are not written. If another caller changes one during the request,
+         *     that one is left alone, and the response names it: 409.
+         */
+        post: operations["apply_definitions"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/groups": {
         parameters: {
             query?: never;
@@ -1086,6 +1124,28 @@ export interface paths {
         put?: never;
         post?: never;
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/teams/{prefix}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Returns everything that belongs to a prefix, and what removing it would do. */
+        get: operations["get_team"];
+        put?: never;
+        post?: never;
+        /**
+         * Deletes a team's schedules and bindings, its grants, its channels with their messages, and then its rules and quotas.
+         * @description If they are not those of `plan` any more, nothing is done: 412. If the team has obstacles, or if channels exist under
+         *     its prefix afterward: 409.
+         */
+        delete: operations["remove_team"];
         options?: never;
         head?: never;
         patch?: never;
@@ -1981,6 +2041,79 @@ export interface components {
             channel: string;
             kind?: components["schemas"]["ChannelKind"] | null;
         };
+        /** @description A definition of any type, without its revision and status. */
+        Definition: {
+            /** @description Its name. That of a rule is `KIND/PATTERN`. */
+            name: string;
+            /** @description A user's password, which no response has. If it replaces another, that one stays valid until it is retired. */
+            password?: string | null;
+            /** @description The `spec` that the `PUT` of its type takes. */
+            spec: {
+                [key: string]: unknown;
+            };
+            /** @description What it defines. */
+            type: components["schemas"]["DefinitionType"];
+        };
+        /**
+         * @description What happens to a definition.
+         * @enum {string}
+         */
+        DefinitionAction: "create" | "update" | "delete";
+        /** @description The change of one definition. */
+        DefinitionChange: {
+            /** @description What happens to it. */
+            action: components["schemas"]["DefinitionAction"];
+            /** @description The fields that change. */
+            fields: components["schemas"]["FieldChange"][];
+            /** @description Its name. */
+            name: string;
+            /** @description What it defines. */
+            type: components["schemas"]["DefinitionType"];
+            /** @description What the operator should know or do after the change. */
+            warning?: string | null;
+        };
+        /** @description The changes that were made, or that a dry run would make. */
+        DefinitionChanges: {
+            /** @description The changes, by type and name. */
+            changes: components["schemas"]["DefinitionChange"][];
+            /** @description One sentence for each definition that `prune` does not delete. */
+            kept: string[];
+            /** @description Identifies these changes, and the revisions that they replace. */
+            plan: string;
+            /**
+             * Format: int64
+             * @description The number of items that the cluster has already.
+             */
+            unchanged: number;
+        };
+        /** @description The definitions that were made through the API. */
+        DefinitionExport: {
+            /**
+             * Format: int64
+             * @description How many others are left out, because they are in a node's configuration.
+             */
+            inFiles: number;
+            /** @description The definitions, by type and name. */
+            items: components["schemas"]["Definition"][];
+            /** @description The prefix with its final dot, if the request had one. */
+            prefix?: string | null;
+        };
+        /** @description The definitions that the cluster should have. */
+        DefinitionSet: {
+            /** @description The definitions, in any order. */
+            items: components["schemas"]["Definition"][];
+            /** @description The `plan` of a dry run. If the changes would now be others, nothing is done: 412. */
+            plan?: string | null;
+            /** @description Limits the request to what belongs to this prefix, such as `shop.`. */
+            prefix?: string | null;
+            /** @description Whether to delete the definitions that `items` lacks. */
+            prune?: boolean;
+        };
+        /**
+         * @description What a definition defines.
+         * @enum {string}
+         */
+        DefinitionType: "rule" | "schedule" | "binding" | "quota" | "group" | "user";
         /** @description The next matches of an export. A page may be empty although `next` is set. */
         ExportPage: {
             /**
@@ -2112,6 +2245,15 @@ export interface components {
              * @description The first sequence after its events.
              */
             nextSequence: number;
+        };
+        /** @description The change of one field. A password is shown as `(old)` or `(new)`. */
+        FieldChange: {
+            /** @description Its value afterward, or null if it is removed. */
+            after?: string | null;
+            /** @description Its value before, as text, or null if it is new. */
+            before?: string | null;
+            /** @description The field, such as `backoff.first`. */
+            path: string;
         };
         /** @description An invalid field of a request. */
         FieldError: {
@@ -3763,6 +3905,43 @@ export interface components {
              * @description How many events are left out, because they arrived faster than the tail or its client can show them.
              */
             skipped: number;
+        };
+        /** @description Everything that belongs to a prefix, and what its removal does. */
+        Team: {
+            /** @description The definitions that are deleted, and the users and groups that only lose their rights under the prefix. */
+            changes: components["schemas"]["DefinitionChange"][];
+            /** @description The channels, which are deleted with their messages. */
+            channels: components["schemas"]["TeamChannel"][];
+            /** @description One sentence for each related thing that stays. */
+            kept: string[];
+            /** @description One sentence for each definition that prevents the removal, because it would use a deleted channel again. */
+            obstacles: string[];
+            /** @description Identifies these channels and changes. New messages do not change it. */
+            plan: string;
+            /** @description The prefix, with its final dot. */
+            prefix: string;
+        };
+        /** @description A channel of a team. */
+        TeamChannel: {
+            /**
+             * Format: int64
+             * @description Their size before compression.
+             */
+            bytes: number;
+            /**
+             * Format: int64
+             * @description Connected consumers or subscribers.
+             */
+            consumers: number;
+            /** @description The kind. */
+            kind: components["schemas"]["ChannelKind"];
+            /**
+             * Format: int64
+             * @description Its messages, including delayed ones and those in flight.
+             */
+            messages: number;
+            /** @description The name. */
+            name: string;
         };
         /** @description The partitions of a channel of stored events, and its Kafka consumer groups. */
         Topic: {
@@ -5910,6 +6089,88 @@ export interface operations {
             };
         };
     };
+    export_definitions: {
+        parameters: {
+            query?: {
+                /** @description Only what belongs to this prefix, such as `shop.`. */
+                prefix?: string;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DefinitionExport"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    apply_definitions: {
+        parameters: {
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+            };
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                /**
+                 * @example {
+                 *       "items": [
+                 *         {
+                 *           "name": "queues/shop.>",
+                 *           "spec": {
+                 *             "maxReceiveCount": 5
+                 *           },
+                 *           "type": "rule"
+                 *         }
+                 *       ],
+                 *       "prefix": "shop."
+                 *     }
+                 */
+                "application/json": components["schemas"]["DefinitionSet"];
+            };
+        };
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DefinitionChanges"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     list_groups: {
         parameters: {
             query?: {
@@ -6947,6 +7208,73 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["SessionInfo"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    get_team: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The first segments of the names of the team's channels, such as `shop.`. */
+                prefix: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Team"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    remove_team: {
+        parameters: {
+            query: {
+                /** @description The `plan` of the team, as it was shown. */
+                plan: string;
+            };
+            header?: never;
+            path: {
+                /** @description The first segments of the names of the team's channels, such as `shop.`. */
+                prefix: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The team as it was. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Team"];
                 };
             };
             /** @description The request failed. */
