@@ -407,7 +407,8 @@ fn on_error(configured: &str, kind: &SourceType) -> Result<OnError, String> {
 }
 
 /// Returns a binding's default dead-letter queue.
-fn default_dead_letter_queue(name: &str) -> String {
+#[must_use]
+pub fn default_dead_letter_queue(name: &str) -> String {
     let letter = |letter: char| if letter.is_alphanumeric() || "._-/".contains(letter) { letter } else { '-' };
     format!("{}.dead-letters", name.chars().map(letter).collect::<String>())
 }

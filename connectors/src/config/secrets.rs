@@ -20,13 +20,15 @@ pub(super) struct Secrets<'a> {
     directory: Option<&'a Path>,
     /// Whether any value referred to a secret.
     pub(super) is_used: Cell<bool>,
+    /// Whether a secret field has a URL with a path, which older versions reject.
+    pub(super) has_url_path: Cell<bool>,
     /// One sentence for each secret that could not be read. A placeholder stands in for its value.
     pub(super) missing: RefCell<Vec<String>>,
 }
 
 impl<'a> Secrets<'a> {
     pub(super) fn new(directory: Option<&'a Path>) -> Self {
-        Self { directory, is_used: Cell::default(), missing: RefCell::default() }
+        Self { directory, is_used: Cell::default(), has_url_path: Cell::default(), missing: RefCell::default() }
     }
 
     /// Returns a field's value as text, like [`kubemq_schema::Resolver::resolve`]. An error follows the field's name.
@@ -62,9 +64,25 @@ impl<'a> Secrets<'a> {
         }
         // Many addresses are secret fields because they may hold a login. One that only names a server hides nothing.
         if field.secret && !text.is_empty() && !text.split(',').all(secret::is_server_only) {
-            return Err(format!("is secret, so its value cannot be stored in the cluster: {ADVICE}"));
+            self.check_url_path(text, literal.is_some())?;
         }
         Ok(text.to_owned())
+    }
+
+    /// Accepts the value of a secret field if it is a URL whose path has no token, or is declared to have none.
+    fn check_url_path(&self, text: &str, is_literal: bool) -> Result<(), String> {
+        let Some(path) = secret::url_path(text).filter(|path| !secret::has_credentials(path)) else {
+            return Err(format!("is secret, so its value cannot be stored in the cluster: {ADVICE}"));
+        };
+        if !is_literal && !secret::is_plain_path(path) {
+            return Err(format!(
+                "has a path or a query that may contain a token. If it has none, write `{LITERAL_PREFIX}` before the URL. \
+                 Otherwise {ADVICE}"
+            ));
+        }
+
+        self.has_url_path.set(true);
+        Ok(())
     }
 
     fn read(&self, field: &Field, name: &str) -> Result<String, String> {

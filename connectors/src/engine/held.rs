@@ -3,7 +3,8 @@
 //! The target may accept other messages meanwhile, so its last response does not show that these are stuck.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::hash::{BuildHasher as _, RandomState};
+use std::sync::{Arc, LazyLock};
 
 use parking_lot::Mutex;
 
@@ -11,6 +12,8 @@ use crate::Failure;
 
 /// How the reason of a binding starts while it holds a message.
 pub const HELD_MESSAGE: &str = "retrying a message";
+/// How much of a failed message's body is kept for operators to see.
+pub const MAX_PREVIEW_BYTES: usize = 1024;
 /// A held message is logged once, after this many failures. A shorter fault needs no operator.
 const FAILURES_BEFORE_WARNING: u32 = 5;
 
@@ -21,7 +24,21 @@ pub struct Blocker {
     pub id: String,
     /// Its last failure.
     pub failure: Failure,
+    /// The start of its body.
+    pub preview: Vec<u8>,
+    /// The size of its whole body.
+    pub size: usize,
     pub(super) fingerprint: u64,
+}
+
+impl Blocker {
+    /// Returns the name by which an operator skips exactly this message. It is salted, so that it does not reveal the body.
+    #[must_use]
+    pub fn token(&self) -> String {
+        static SALT: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+
+        format!("{:016x}", SALT.hash_one(self.fingerprint))
+    }
 }
 
 /// The held messages of one binding. Clones share state.
@@ -48,6 +65,20 @@ impl HeldMessages {
         inner.next_key += 1;
 
         Hold { messages: self.clone(), key: inner.next_key, failures: 0 }
+    }
+
+    /// Returns the oldest message that is wanted.
+    pub(super) fn find(&self, is_wanted: impl Fn(&Blocker) -> bool) -> Option<Blocker> {
+        self.0.lock().blockers.values().find(|blocker| is_wanted(blocker)).cloned()
+    }
+
+    /// Removes the oldest message that has this fingerprint.
+    pub(super) fn remove(&self, fingerprint: u64) {
+        let mut inner = self.0.lock();
+        let key = inner.blockers.iter().find(|(_, blocker)| blocker.fingerprint == fingerprint).map(|(key, _)| *key);
+        if let Some(key) = key {
+            inner.blockers.remove(&key);
+        }
     }
 
     /// Removes up to `count` messages, starting with the one that [`reason`](Self::reason) names.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
-use super::held::{Blocker, Hold};
+use super::held::{Blocker, Hold, MAX_PREVIEW_BYTES};
 use crate::binding::Order;
 use crate::broker::QueueRule;
 use crate::runtime::Instant;
@@ -109,7 +109,14 @@ impl<P: Payload> Job<P> {
     }
 
     pub(super) fn to_blocker(&self, failure: &Failure) -> Blocker {
-        Blocker { id: self.payload.message().id.clone(), failure: failure.clone(), fingerprint: self.fingerprint() }
+        let Message { id, body, .. } = &**self.payload.message();
+        Blocker {
+            id: id.clone(),
+            failure: failure.clone(),
+            preview: body[..body.len().min(MAX_PREVIEW_BYTES)].to_vec(),
+            size: body.len(),
+            fingerprint: self.fingerprint(),
+        }
     }
 
     /// Returns the value by which waiting messages are sorted.

@@ -49,11 +49,12 @@ use crate::{Binding, Field, channel_target, runtime};
 pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::copier::MAX_STUCK_TOPICS;
 pub use self::events::{MAX_BUFFERED_EVENT_BYTES, MAX_BUFFERED_EVENTS};
-pub use self::held::{Blocker, HELD_MESSAGE};
+pub use self::held::{Blocker, HELD_MESSAGE, MAX_PREVIEW_BYTES};
 pub use self::lease::Lease;
 pub(crate) use self::placeholders::{colliding_placeholder, unfilled_placeholders};
 pub use self::rejections::REJECTIONS_OF_A_FAULT;
 pub use self::report::{Status, error_response};
+pub use self::skip::{Skip, SkipOutcome};
 pub use self::state::{DROPPED_EVENT, Phase};
 pub use self::stored::MAX_PENDING_MESSAGES;
 pub(crate) use self::worker::{EndpointProblem, Role, dry_run};
@@ -220,12 +221,19 @@ impl Engine {
         *paused = names;
     }
 
-    /// Has up to `count` messages that block a binding dead-lettered, and returns the first. A message that is in flight,
-    /// back with its source or not tried yet becomes a dead letter only if it fails. Returns `None` if no failed message
-    /// waits for a retry here.
+    /// Returns the message that [`skip`](Self::skip) would start with.
     #[must_use]
-    pub fn skip(&self, name: &str, count: NonZeroU32) -> Option<Blocker> {
-        self.find(name)?.state.skip(count)
+    pub fn blocker(&self, name: &str, token: Option<&str>) -> Option<Blocker> {
+        let state = &self.find(name)?.state;
+        state.skips.show(token, &state.held)
+    }
+
+    /// Has up to `count` messages that block a binding dead-lettered, starting with the one that `token` names. A message
+    /// that is in flight, back with its source or not tried yet becomes a dead letter only if it fails. Returns `None` if
+    /// no such message waits for a retry here.
+    #[must_use]
+    pub fn skip(&self, name: &str, token: Option<&str>, count: NonZeroU32) -> Option<Skip> {
+        self.find(name)?.state.skip(token, count)
     }
 
     fn find(&self, name: &str) -> Option<Arc<Worker>> {

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::held::{Blocker, HeldMessages};
+use super::held::HeldMessages;
 use super::rejections::{Rejection, Rejections};
-use super::skip::Skips;
+use super::skip::{Skip, Skips};
 use crate::runtime::Instant;
 use crate::{Failure, FailureClass, Response};
 
@@ -202,8 +202,8 @@ impl State {
         self.skips.record_acceptance();
     }
 
-    pub(super) fn skip(&self, count: NonZeroU32) -> Option<Blocker> {
-        self.skips.skip(count, &self.held)
+    pub(super) fn skip(&self, token: Option<&str>, count: NonZeroU32) -> Option<Skip> {
+        self.skips.skip(token, count, &self.held)
     }
 
     /// Returns whether the target has rejected so many other messages in a row that this one may not be at fault.

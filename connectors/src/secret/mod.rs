@@ -27,6 +27,10 @@ const SECRET_NAME_PARTS: &[&str] = &[
     "connection_string",
 ];
 
+/// A word in a URL's path that has more letters than this, or ends with more digits, may be a token.
+const MAX_WORD_LETTERS: usize = 15;
+const MAX_WORD_DIGITS: usize = 2;
+
 /// Returns values for display: see [`for_display`].
 #[must_use]
 pub fn masked(values: &BTreeMap<String, String>) -> BTreeMap<String, String> {
@@ -58,6 +62,29 @@ pub(crate) fn has_credentials(value: &str) -> bool {
 /// Returns whether a value is a URL with nothing but a scheme, a host and a port.
 pub(crate) fn is_server_only(value: &str) -> bool {
     url_server(value).is_some_and(|server| server == value.trim_end_matches('/') && !server.contains('@'))
+}
+
+/// Returns what follows the server in a URL without a login, if anything does.
+pub(crate) fn url_path(value: &str) -> Option<&str> {
+    let (scheme, rest) = value.split_once("://")?;
+    let (server, path) = rest.split_at(rest.find(['/', '?', '#'])?);
+
+    is_server_only(&format!("{scheme}://{server}")).then_some(path)
+}
+
+/// Returns whether a URL's path has only lowercase words, versions and placeholders, as `/v2/orders/{body.id}` does.
+/// Anything else may be a token, as in the URL of a webhook.
+pub(crate) fn is_plain_path(path: &str) -> bool {
+    let is_word = |word: &str| {
+        let letters = word.trim_end_matches(|it: char| it.is_ascii_digit());
+        let digits = word.len() - letters.len();
+        letters.len() <= MAX_WORD_LETTERS
+            && digits <= MAX_WORD_DIGITS
+            && letters.bytes().all(|it| it.is_ascii_lowercase())
+    };
+    let outside_placeholders = path.split(['{', '}']).step_by(2);
+
+    outside_placeholders.flat_map(|text| text.split(['/', '-', '_', '.'])).all(is_word)
 }
 
 /// The colon may be that of a scheme, as in `nats://token@host`.
@@ -105,5 +132,24 @@ mod tests {
             assert_eq!(for_display("key", value), value);
         }
         assert_eq!(for_display("SASL_Password", "hidden"), MASK);
+    }
+
+    #[test]
+    fn only_words_and_placeholders_make_a_plain_path() {
+        let is_plain = |url| url_path(url).is_some_and(is_plain_path);
+        for url in ["http://host/shipments", "https://host:8443/api/v2/sales-orders/{body.Id}.json", "redis://cache/0"]
+        {
+            assert!(is_plain(url), "{url}");
+        }
+        for url in [
+            "https://hooks.example/services/T024/B01/x7Yq",
+            "https://hooks.example/catch/123456/abc",
+            "https://ping.example/5bf66975-d4c7-4bf5-bcc8-b8d8a82ea278",
+            "https://host/qwertyuiopasdfghjkl",
+            "https://host/orders?key=abc",
+            "https://ann@host/orders",
+        ] {
+            assert!(!is_plain(url), "{url}");
+        }
     }
 }

@@ -35,6 +35,9 @@ pub struct Binding {
     pub revision: Option<u64>,
     /// Whether a definition by the API exists and is ignored, because a file has a binding of this name.
     pub shadowed: bool,
+    /// Whether the caller may pause it, try it and skip its messages.
+    #[serde(default)]
+    pub can_control: bool,
     /// What it is doing.
     pub status: BindingStatus,
 }
@@ -48,18 +51,27 @@ pub struct BindingStatus {
     pub state: String,
     /// Why it is not running, or its last error.
     pub error: Option<String>,
+    /// Whether a failed message waits for its retry, and so can be skipped.
+    #[serde(default)]
+    pub blocked: bool,
     /// The names of the nodes that run it.
     pub nodes: Vec<String>,
     /// The kind of its source.
     pub source_kind: String,
     /// The kind of its target.
     pub target_kind: String,
-    /// Messages received from the source since the binding started on those nodes.
+    /// Calls of the target since the binding started on those nodes. A message counts once for each attempt.
     pub requests: u64,
-    /// Failed calls of the target.
+    /// Messages that the target has accepted since then.
+    #[serde(default)]
+    pub delivered: u64,
+    /// Failed calls of the target since then.
     pub errors: u64,
-    /// Messages that became dead letters.
+    /// Its dead letters that wait in its dead-letter queues.
     pub dead_letters: u64,
+    /// Whether `deadLetters` may be too low, because the node has not read all of those queues yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dead_letters_partial: bool,
     /// Messages for which its transform had no output.
     #[serde(default)]
     pub dropped: u64,
@@ -163,7 +175,7 @@ pub struct BindingRows {
     pub stats: Vec<Value>,
 }
 
-/// How many messages to skip.
+/// Which messages to skip.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
@@ -171,9 +183,13 @@ pub struct SkipQuery {
     /// The max number of messages; 1 by default. A message is skipped only if it has failed, and the rest of the count
     /// is discarded once the target accepts one.
     pub count: Option<u32>,
+    /// The `token` of a dry run. If that message no longer blocks the binding, nothing is skipped.
+    pub token: Option<String>,
+    /// Returns the message, but does not skip it.
+    pub dry_run: bool,
 }
 
-/// The first message that blocked a binding, and that becomes a dead letter.
+/// The first message of a skip.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -182,4 +198,32 @@ pub struct SkippedMessage {
     pub message_id: String,
     /// Why its last attempt failed.
     pub error: String,
+    /// Names this message in a later request.
+    #[serde(default)]
+    pub token: String,
+    /// The size of its body.
+    #[serde(default)]
+    pub size: u64,
+    /// In a dry run, the first 1 KiB of its body as text, if the caller may read the binding's source.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preview: Option<String>,
+    /// What became of it.
+    #[serde(default)]
+    pub outcome: SkipOutcome,
+}
+
+/// What became of a message that was to be skipped.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "snake_case")]
+pub enum SkipOutcome {
+    /// It goes to the dead-letter queue.
+    Skipped,
+    /// An attempt was in progress, and the target accepted it.
+    Delivered,
+    /// The binding or its queue was paused or stopped first, so it stays in its source.
+    Canceled,
+    /// Nothing yet. Unless this is a dry run, it is skipped if its current or next attempt fails.
+    #[default]
+    Pending,
 }

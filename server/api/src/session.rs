@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::ChannelKind;
+
 /// The caller, as the broker sees it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -23,6 +25,19 @@ pub struct SessionInfo {
     pub grpc_port: Option<u16>,
     /// The port of the REST API. Null if it is disabled, and until the caller is authenticated.
     pub rest_port: Option<u16>,
+    /// For a user, a channel that its grants let it send to. It need not exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub example_channel: Option<ExampleChannel>,
+}
+
+/// A channel for a first message.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ExampleChannel {
+    /// The kind: `queues` or `events_store`.
+    pub kind: ChannelKind,
+    /// The name.
+    pub name: String,
 }
 
 /// The ways to sign in.

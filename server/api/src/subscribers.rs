@@ -14,6 +14,19 @@ pub enum SubscriberType {
     Group,
 }
 
+/// Selects subscribers.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct SubscriberQuery {
+    /// Text that the name must contain, in any case.
+    pub search: Option<String>,
+    /// The max number of items: 100 by default, at most 1000.
+    pub limit: Option<usize>,
+    /// The `next` of the previous page.
+    pub cursor: Option<String>,
+}
+
 /// A client or consumer group with a saved offset.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]

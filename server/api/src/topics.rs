@@ -81,3 +81,12 @@ pub struct KafkaOffset {
     /// removed ones.
     pub lag: u64,
 }
+
+/// Selects the groups of a topic.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+pub struct TopicQuery {
+    /// A group to return even if it is not among the first 100.
+    pub group: Option<String>,
+}

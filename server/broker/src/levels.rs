@@ -99,6 +99,10 @@ pub enum Feature {
     BindingHandover,
     /// The settings of bindings that name allowed hosts and ignored fields.
     BindingLists,
+    /// A skip that names its message, and a dry run of one.
+    NamedSkips,
+    /// A binding from the API has a URL with a path in a secret property.
+    UrlPaths,
     /// A topic that is created again gets a new leader epoch.
     TopicEpochs,
     /// Each Kafka transaction ends with a new producer epoch.
@@ -161,6 +165,8 @@ impl Feature {
             | Self::KeptSequences
             | Self::BindingHandover
             | Self::BindingLists
+            | Self::NamedSkips
+            | Self::UrlPaths
             | Self::TopicEpochs
             | Self::TransactionEpochs
             | Self::SourceStarts

@@ -88,7 +88,10 @@ async fn disconnect(client_id: String, broker: &Management) -> Result<(), Failur
     let request = ClientDisconnect { client_id };
     let result: ClientDisconnected = broker.send(Method::POST, "/api/v1/clients/disconnect", &request).await?;
 
-    let text = format!("Closed {} of '{}'.", units::count(result.connections, "connection"), request.client_id);
+    let text = match result.connections {
+        0 => format!("Nothing was closed: no connection of '{}' was found.", request.client_id),
+        count => format!("Closed {} of '{}'.", units::count(count, "connection"), request.client_id),
+    };
     output::result(broker.output(), &result, text)?;
     if result.unreachable_nodes.is_empty() {
         return Ok(());

@@ -182,14 +182,26 @@ pub(super) fn require_cluster_right(shared: &Shared, parts: &Parts) -> Result<()
 /// Requires an admin, or a client that may send commands to `bindings.NAME`. A local caller whose credentials name no
 /// client could claim any name, so it is allowed too.
 pub(super) fn require_binding_right(shared: &Shared, parts: &Parts, binding: &str) -> Result<(), Denied> {
+    let alternative = format!(", or permission to send commands to the channel `bindings.{binding}`");
+    require(shared, parts, &alternative, |caller| has_binding_right(shared, parts, caller, binding))
+}
+
+/// Returns a function that tells whether [`require_binding_right`] would accept the caller, and logs no denial.
+pub(super) fn binding_rights<'a>(shared: &'a Shared, parts: &'a Parts) -> impl Fn(&str) -> bool + 'a {
+    let caller = authenticate(shared, parts).ok();
+    move |binding| {
+        caller.as_ref().is_some_and(|it| is_admin(shared, parts, it) || has_binding_right(shared, parts, it, binding))
+    }
+}
+
+fn has_binding_right(shared: &Shared, parts: &Parts, caller: &Authenticated, binding: &str) -> bool {
     let security = &shared.admission.security;
     let channel = format!("bindings.{binding}");
-    let alternative = format!(", or permission to send commands to the channel `{channel}`");
-    require(shared, parts, &alternative, |caller| match &caller.client {
+    match &caller.client {
         Some(_) if caller.is_signed_in && !security.access().is_limited() => false,
         Some(client) => security.access_of(caller).allows(client, Kind::Commands, &channel, Action::Write),
         None => is_local(shared, parts),
-    })
+    }
 }
 
 /// Requires an admin, or a caller that `is_allowed` accepts and that `alternative` describes.

@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::access::{require_cluster_right, session};
 use super::{Shared, error_response, json_response};
-use crate::cluster::control::ControlRequest;
+use crate::cluster::control::{Added, ControlRequest};
 use crate::cluster::members::Members;
 
 /// Why a standalone node has no members to show or change.
@@ -65,8 +65,11 @@ pub(super) async fn change(
     let change =
         if operation == "snapshot" { Value::from(operation) } else { Map::from_iter([(operation, details)]).into() };
     match serde_json::from_value::<ControlRequest>(change) {
-        // Pausing needs the permission for the binding, not the one for the cluster.
+        // Pausing and skipping need the permission for the binding, not the one for the cluster.
         Ok(ControlRequest::Pause(_)) => error_response(StatusCode::BAD_REQUEST, "use /bindings to pause a binding"),
+        Ok(ControlRequest::Skip(_)) => {
+            error_response(StatusCode::BAD_REQUEST, "use /api/v1/bindings to skip a message")
+        }
         Ok(change) => to_response(execute_audited(&session, members, change).await),
         Err(error) => error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
     }
@@ -100,7 +103,7 @@ pub(super) async fn execute_audited(
         audit::record(session, event).await;
     }
     let response = Box::pin(members.execute(request)).await?;
-    if let Some(event) = event {
+    if let Some(event) = event.filter(|_| !Added::is_nothing(&response)) {
         audit::record(session, event).await;
     }
     Ok(response)

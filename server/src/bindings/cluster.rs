@@ -1,6 +1,5 @@
 //! Requests about bindings that go to the other members, and this node's responses to theirs.
 
-use std::num::NonZeroU32;
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -35,8 +34,8 @@ impl BindingHost for LocalBindings {
         self.pause_in_memory(&request.binding, request.is_paused)
     }
 
-    fn skip_message(&self, request: &SkipMessage) -> Option<SkippedMessage> {
-        self.skip_here(&request.binding, request.count.unwrap_or(NonZeroU32::MIN))
+    async fn skip_message(&self, request: &SkipMessage) -> Option<SkippedMessage> {
+        self.skip_here(request).await
     }
 
     async fn execute(&self, request: &TryBinding) -> Value {

@@ -119,7 +119,7 @@ impl Loaded {
         let read = |(name, revision): (String, u64)| {
             let Document { spec } = Document::decode(documents.get(&BINDINGS.key(&name))?);
             let definition = match api::read(&name, &spec, &kubemq_drivers::REGISTRY, secrets) {
-                Ok(ApiBinding { binding, missing_secrets, has_secrets, warnings }) => {
+                Ok(ApiBinding { binding, missing_secrets, has_secrets, warnings, .. }) => {
                     let conflict = check::route_conflict(&binding, &from_files).map(|text| (Phase::Invalid, text));
                     let missing = (!missing_secrets.is_empty()).then(|| (Phase::Waiting, missing_secrets.join("; ")));
                     Definition {

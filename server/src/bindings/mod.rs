@@ -16,7 +16,7 @@ mod moves;
 mod reconcile;
 mod redact;
 pub(crate) mod sample;
-mod skip;
+pub(crate) mod skip;
 mod standby;
 mod starts;
 mod summary;

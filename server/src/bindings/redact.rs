@@ -40,7 +40,8 @@ impl LocalBindings {
         dropped.into_iter().chain(cause).chain([HIDDEN]).collect::<Vec<_>>().join(": ")
     }
 
-    fn is_readable(&self, name: &str, viewer: &Viewer) -> bool {
+    /// Returns whether a viewer may read the messages of a binding.
+    pub(crate) fn is_readable(&self, name: &str, viewer: &Viewer) -> bool {
         let may_read = |source: &BindingEndpoint<SourceType>| {
             let SourceType::Channel(kind) = source.kind else { return false };
             let channel = source.values.text("channel");

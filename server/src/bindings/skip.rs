@@ -1,9 +1,11 @@
 //! Dead-letters the messages that block a binding, on whichever node holds them.
 
 use std::num::NonZeroU32;
+use std::time::Duration;
 
-use kubemq_api::SkippedMessage;
+use kubemq_api::{SkipOutcome, SkippedMessage};
 use kubemq_broker::Feature;
+use kubemq_connectors::engine::{self, Blocker};
 use kubemq_management::audit;
 use kubemq_node::links::request::Transport as _;
 use kubemq_node::session::Session;
@@ -13,6 +15,9 @@ use super::definitions::BINDINGS;
 use crate::cluster::control::SkipMessage;
 use crate::cluster::members::Members;
 
+/// How long a skip waits for an attempt that is in progress. Requests between nodes and from the command line last longer.
+pub(crate) const OUTCOME_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// Why no message was skipped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SkipError {
@@ -20,6 +25,8 @@ pub(crate) enum SkipError {
     NotFound(String),
     #[error("no message blocks the binding {name}, which is {state}")]
     NotBlocked { name: String, state: String },
+    #[error("the message that was shown before no longer blocks the binding {0}, so nothing was skipped")]
+    OtherMessage(String),
     #[error("the binding runs on the node {0}: until all nodes are upgraded, send the request to that node")]
     NotForwarded(String),
     #[error("the binding runs on the node {0}, which did not respond ({1}); a message may have been skipped")]
@@ -27,38 +34,56 @@ pub(crate) enum SkipError {
 }
 
 impl LocalBindings {
-    /// Skips up to `count` messages that block a binding, and records that in the audit trail.
+    /// Skips messages that block a binding, and records that in the audit trail. A dry run only returns the first.
     pub(crate) async fn skip(
         &self,
         session: &Session,
-        name: &str,
-        count: NonZeroU32,
+        request: &SkipMessage,
         members: Option<&Members>,
     ) -> Result<SkippedMessage, SkipError> {
-        let skipped = match self.skip_here(name, count) {
+        let skipped = match self.skip_here(request).await {
             Some(skipped) => Ok(skipped),
-            None => self.skip_elsewhere(name, count, members).await,
+            None => self.skip_elsewhere(request, members).await,
         };
-        if matches!(skipped, Ok(_) | Err(SkipError::NoResponse(..))) {
-            audit::record(session, BINDINGS.event("skip", name).with("count", count.get())).await;
+
+        if !request.is_dry_run && matches!(skipped, Ok(_) | Err(SkipError::NoResponse(..))) {
+            let event = BINDINGS.event("skip", &request.binding).with("count", request.count);
+            audit::record(session, event.with("outcome", skipped.as_ref().ok().map(|it| it.outcome))).await;
         }
         skipped
     }
 
-    pub(super) fn skip_here(&self, name: &str, count: NonZeroU32) -> Option<SkippedMessage> {
-        let blocker = self.engine().skip(name, count)?;
-        Some(SkippedMessage { message_id: blocker.id, error: blocker.failure.to_string() })
+    pub(super) async fn skip_here(&self, request: &SkipMessage) -> Option<SkippedMessage> {
+        let token = request.token.as_deref();
+        if request.is_dry_run {
+            let blocker = self.engine().blocker(&request.binding, token)?;
+            let preview = Some(String::from_utf8_lossy(&blocker.preview).into_owned());
+            return Some(SkippedMessage { preview, ..describe(&blocker) });
+        }
+
+        let mut skip = self.engine().skip(&request.binding, token, request.count.unwrap_or(NonZeroU32::MIN))?;
+        let outcome = match skip.outcome(OUTCOME_TIMEOUT).await {
+            engine::SkipOutcome::Skipped => SkipOutcome::Skipped,
+            engine::SkipOutcome::Delivered => SkipOutcome::Delivered,
+            engine::SkipOutcome::Canceled => SkipOutcome::Canceled,
+            engine::SkipOutcome::Pending => SkipOutcome::Pending,
+        };
+        Some(SkippedMessage { outcome, ..describe(&skip.blocker) })
     }
 
     async fn skip_elsewhere(
         &self,
-        name: &str,
-        count: NonZeroU32,
+        request: &SkipMessage,
         members: Option<&Members>,
     ) -> Result<SkippedMessage, SkipError> {
+        let name = request.binding.clone();
         let found = self.summarize(&self.report_of_all(members).await).into_iter().find(|binding| binding.name == name);
-        let status = found.ok_or_else(|| SkipError::NotFound(name.to_owned()))?.status;
-        let feature = if count == NonZeroU32::MIN { Feature::WorkControl } else { Feature::WaitingBindings };
+        let status = found.ok_or_else(|| SkipError::NotFound(name.clone()))?.status;
+        let feature = match request.count {
+            _ if request.is_dry_run || request.token.is_some() => Feature::NamedSkips,
+            None | Some(NonZeroU32::MIN) => Feature::WorkControl,
+            Some(_) => Feature::WaitingBindings,
+        };
 
         for node in status.nodes {
             let Some(members) = members.filter(|members| !members.is_own_name(&node)) else { continue };
@@ -67,11 +92,24 @@ impl LocalBindings {
             }
             let failed = |cause: String| SkipError::NoResponse(node.clone(), cause);
             let control = members.control_by_name(&node).await.map_err(failed)?;
-            let response = control.call(SkipMessage { binding: name.to_owned(), count: Some(count) }).await;
-            if let Some(skipped) = response.map_err(|error| failed(error.to_string()))? {
+            if let Some(skipped) = control.call(request.clone()).await.map_err(|error| failed(error.to_string()))? {
                 return Ok(skipped);
             }
         }
-        Err(SkipError::NotBlocked { name: name.to_owned(), state: status.state })
+
+        Err(match request.token {
+            Some(_) => SkipError::OtherMessage(name),
+            None => SkipError::NotBlocked { name, state: status.state },
+        })
+    }
+}
+
+fn describe(blocker: &Blocker) -> SkippedMessage {
+    SkippedMessage {
+        message_id: blocker.id.clone(),
+        error: blocker.failure.to_string(),
+        token: blocker.token(),
+        size: blocker.size as u64,
+        ..SkippedMessage::default()
     }
 }

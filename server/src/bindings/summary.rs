@@ -55,6 +55,7 @@ impl LocalBindings {
                 source: if effective.is_some() { BindingOrigin::Api } else { BindingOrigin::File },
                 revision: origin.revision(),
                 shadowed: origin.is_shadowed(),
+                can_control: false,
                 status,
             }
         };
@@ -91,18 +92,20 @@ impl Rows<'_> {
         BindingStatus {
             state: worst.map_or(Phase::Starting.name(), |row| text(row, "state")).to_owned(),
             error,
+            blocked: rows.iter().any(|row| row["blocked"] == true),
             nodes,
             source_kind: kind(binding.and_then(|it| it.sources.first()).map(|it| it.kind.about().name), "source_type"),
             target_kind: kind(binding.and_then(|it| it.targets.first()).map(|it| it.kind.about().name), "target_type"),
             requests: sum("request_count"),
+            delivered: sum("response_count"),
             errors: sum("errors_count"),
-            dead_letters: sum("dead_letters_count"),
             dropped: sum("dropped_count"),
             in_flight: sum("in_flight"),
             lag: max("lag"),
             stuck_topics: topics("stuck_topics"),
             pending_topics: topics("pending_topics"),
             missed_offsets: max("missed_offsets"),
+            ..BindingStatus::default()
         }
     }
 
@@ -115,7 +118,12 @@ impl Rows<'_> {
             let key = if config.is_array() { "connections" } else { "properties" };
             Some((role.to_owned(), json!({"kind": kind, key: config})))
         };
-        ["source", "target"].into_iter().filter_map(endpoint).chain([("name".to_owned(), name.into())]).collect()
+        let queue = self.list.iter().find_map(|row| row.get("dead_letter_queue"));
+
+        let mut spec: Spec = ["source", "target"].into_iter().filter_map(endpoint).collect();
+        spec.insert("name".to_owned(), name.into());
+        spec.extend(queue.map(|queue| ("dead_letter_queue".to_owned(), queue.clone())));
+        spec
     }
 }
 

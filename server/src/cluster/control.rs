@@ -88,7 +88,7 @@ macro_rules! request {
 
 request!(GetStatus => ClusterStatus, |_| ControlRequest::Status);
 request!(TransferLeadership => Completed, ControlRequest::Transfer);
-request!(AddMember => Completed, ControlRequest::Add);
+request!(AddMember => Added, ControlRequest::Add);
 request!(RemoveMember => Completed, ControlRequest::Remove);
 request!(TakeSnapshot => Completed, |_| ControlRequest::Snapshot);
 request!(Heartbeat => Option<BTreeSet<u64>>, ControlRequest::Heartbeat);
@@ -167,6 +167,11 @@ pub struct SkipMessage {
     pub binding: String,
     /// The max number of messages; 1 by default. Nodes before protocol version 8 ignore it.
     pub count: Option<std::num::NonZeroU32>,
+    /// The token of the message to start with. Needs protocol version 9, because older nodes ignore it.
+    pub token: Option<String>,
+    /// Whether only to return the message. Needs protocol version 9 too.
+    #[serde(default)]
+    pub is_dry_run: bool,
 }
 
 /// Tells a node that a binding with a pub/sub source moves to it. Needs protocol version 9.
@@ -206,6 +211,22 @@ pub struct NodeBindings {
     /// In a report on the cluster, the names of the nodes that did not respond.
     #[serde(skip)]
     pub missing: Vec<String>,
+}
+
+/// The response to [`AddMember`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Added {
+    /// Whether the node was a member already, so that nothing changed. Version 0.7.0 does not say so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub was_member: bool,
+}
+
+impl Added {
+    /// Returns whether a response says that the node to add was a member already.
+    #[must_use]
+    pub fn is_nothing(response: &Value) -> bool {
+        Self::deserialize(response).is_ok_and(|added| added.was_member)
+    }
 }
 
 /// The response to a request that returns no data.
@@ -293,7 +314,7 @@ mod tests {
         check(TransferLeadership { to: None }, r#"{"transfer":{"to":null}}"#, done, "{}");
         check(TransferLeadership { to: Some(text("b")) }, r#"{"transfer":{"to":"b"}}"#, done, "{}");
         let add = AddMember { address: text("d:1"), replaces: Some(text("c")) };
-        check(add, r#"{"add":{"address":"d:1","replaces":"c"}}"#, done, "{}");
+        check(add, r#"{"add":{"address":"d:1","replaces":"c"}}"#, Added::default(), "{}");
         check(RemoveMember { member: text("c") }, r#"{"remove":{"member":"c"}}"#, done, "{}");
         check(TakeSnapshot, r#""snapshot""#, done, "{}");
         check(Heartbeat { node: 7 }, r#"{"attend":{"node":7}}"#, Some([7, 9].into()), "[7,9]");

@@ -10,7 +10,7 @@ use kubemq_node::status::resync::Resync;
 use serde_json::{Value, json};
 
 use super::{help, local_cluster};
-use crate::cluster::control::ClusterStatus;
+use crate::cluster::control::{Added, ClusterStatus};
 use crate::offline::recover::Recover;
 
 /// Manage a cluster through any of its nodes
@@ -148,8 +148,14 @@ impl ClusterCommand {
             ),
             Self::Snapshot => ("snapshot", json!({}), "snapshot written".to_owned()),
         };
-        management.send::<Value>(Method::POST, &format!("/cluster/{operation}"), &details).await?;
-        output::result(management.output(), &json!({"done": operation, "details": details}), message)?;
+        let response: Value = management.send(Method::POST, &format!("/cluster/{operation}"), &details).await?;
+        let mut result = json!({"done": operation, "details": details});
+        if Added::is_nothing(&response) {
+            result["was_member"] = true.into();
+            output::result(management.output(), &result, "the node is a member already, so nothing was changed")?;
+        } else {
+            output::result(management.output(), &result, message)?;
+        }
         Ok(CommandOutcome::Done)
     }
 }

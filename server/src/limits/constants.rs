@@ -166,6 +166,8 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     // Bindings and transforms
     ("bytes of queue messages that a binding fetches at once", Bytes(wire::MAX_FETCH_BYTES)),
     ("failed messages that a binding holds for a retry", Count(kubemq_connectors::engine::MAX_PENDING_MESSAGES as u64)),
+    ("part of a failed message's body that a skip shows", Bytes(kubemq_connectors::engine::MAX_PREVIEW_BYTES as u64)),
+    ("time that a skip waits for an attempt in progress", Time(crate::bindings::skip::OUTCOME_TIMEOUT)),
     ("number of events that wait in a binding", Count(kubemq_connectors::engine::MAX_BUFFERED_EVENTS as u64)),
     ("size of the events that wait in a binding", Bytes(kubemq_connectors::engine::MAX_BUFFERED_EVENT_BYTES as u64)),
     ("size of a binding's `transform`", Bytes(transform::MAX_PROGRAM_BYTES as u64)),

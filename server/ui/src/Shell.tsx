@@ -6,6 +6,7 @@ import { POLL_INTERVAL_MS, type Resource, SLOW_POLL_INTERVAL_MS, useResource } f
 import { api } from "./api/routes";
 import type { Overview } from "./api/types";
 import { useSession } from "./auth/session";
+import { Outcomes } from "./components/Outcomes";
 import { Screen } from "./components/Screen";
 import { Empty, Failure, Notice } from "./components/States";
 import { Prose } from "./components/Text";
@@ -126,6 +127,7 @@ export function Shell() {
     <div class="shell">
       <Sidebar path={path} section={segments[0]} overview={overview} onSkip={() => main.current?.focus()} />
       <main ref={main} tabIndex={-1} class="stack">
+        <Outcomes />
         {viewOnly && (
           <Notice tone="info" icon="lock">
             <Prose text={sentence(viewOnly)} />

@@ -13,7 +13,7 @@ import { useStore } from "./lib/store";
 import { theme, toggleTheme } from "./lib/theme";
 import { chooseUtc, isUtc } from "./lib/zone";
 
-const SECTIONS: { section?: string; title: string; icon: IconName }[] = [
+const SECTIONS: { section?: string; title: string; icon: IconName; needsAdmin?: boolean }[] = [
   { title: "Overview", icon: "overview" },
   { section: "channels", title: "Channels", icon: "channels" },
   { section: "groups", title: "Consumer groups", icon: "groups" },
@@ -23,11 +23,11 @@ const SECTIONS: { section?: string; title: string; icon: IconName }[] = [
   { section: "schedules", title: "Schedules", icon: "schedules" },
   { section: "bindings", title: "Bindings", icon: "bindings" },
   { section: "cluster", title: "Cluster", icon: "cluster" },
-  { section: "clients", title: "Clients", icon: "clients" },
-  { section: "users", title: "Users", icon: "users" },
+  { section: "clients", title: "Clients", icon: "clients", needsAdmin: true },
+  { section: "users", title: "Users", icon: "users", needsAdmin: true },
   { section: "quotas", title: "Quotas", icon: "quotas" },
-  { section: "audit", title: "Audit trail", icon: "audit" },
-  { section: "config", title: "Configuration", icon: "config" },
+  { section: "audit", title: "Audit trail", icon: "audit", needsAdmin: true },
+  { section: "config", title: "Configuration", icon: "config", needsAdmin: true },
 ];
 
 function badgeOf(section: string | undefined, overview: Overview | undefined) {
@@ -91,7 +91,7 @@ export function Sidebar({ path, section: current, overview, onSkip }: Props) {
         </button>
       </div>
       <nav aria-label="Main">
-        {SECTIONS.map(({ section, title, icon }) => (
+        {SECTIONS.filter(({ needsAdmin }) => session.admin || !needsAdmin).map(({ section, title, icon }) => (
           <a key={title} href={link(section ? [section] : [])} aria-current={section === current && "page"}>
             <Icon name={icon} />
             {title} {badgeOf(section, overview.data)}

@@ -4,7 +4,7 @@ use kubemq_tests::api::Api;
 use kubemq_tests::cluster::{Cluster, NAMES};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::stored::{from_first, stored};
-use kubemq_tests::{Client, connected};
+use kubemq_tests::{Client, Server, connected};
 use serde_json::{Value, json};
 
 use super::browse::column;
@@ -56,6 +56,32 @@ async fn changes_and_reads_are_recorded_and_survive_a_restart() {
     assert_eq!(api.get("/channels").await["items"], json!([]));
 }
 
+#[tokio::test]
+async fn the_record_of_an_edit_says_what_changed_but_no_secret() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let schedule = |body| json!({"spec": {"cron": "@yearly", "channel": "q", "message": {"body": body}}});
+    let changes = async |path: &str, before: Value, after: Value| {
+        api.ok("PUT", path, &before).await;
+        api.ok("PUT", path, &after).await;
+        api.get("/audit").await["items"][0]["details"]["changes"].clone()
+    };
+
+    let before = json!({"spec": {"maxMessages": 1, "maxReceiveCount": 3}});
+    let after = json!({"spec": {"maxMessages": 2, "maxReceiveCount": 3, "backoff": {"first": "1s"}}});
+    let expected = json!({"maxMessages": {"from": 1, "to": 2}, "backoff.first": {"from": null, "to": "1s"}});
+    assert_eq!(changes("/rules/queues/q", before, after).await, expected);
+    assert_eq!(changes("/schedules/s", schedule("hush"), schedule("hush!")).await, json!({"message": "changed"}));
+
+    let user = |password| json!({"spec": {}, "password": password});
+    assert_eq!(changes("/users/ann", user("hush-hush-hush-1"), user("hush-hush-hush-2")).await["password"], "changed");
+    let trail = api.get("/audit").await;
+    assert!(!["hush", "verifiers", "salt"].iter().any(|secret| trail.to_string().contains(secret)), "{trail}");
+
+    assert!(server.manage(&["clients", "disconnect", "gone"]).await.starts_with("Nothing was closed"));
+    assert_eq!(api.get("/audit").await, trail);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_of_the_cluster_are_recorded_on_both_routes() {
     let cluster = Cluster::start().await;
@@ -66,6 +92,12 @@ async fn changes_of_the_cluster_are_recorded_on_both_routes() {
         Rest::new(cluster.nodes[follower].http()).call("POST", "/cluster/snapshot", &json, "{}").await.status,
         200
     );
+
+    // Adding a member changes nothing, says so, and has no record.
+    let address = cluster.peers[follower].split_once('=').unwrap().1;
+    assert_eq!(api.problem("POST", "/cluster/add", &json!({"address": address})).await.0, 409);
+    assert!(cluster.nodes[follower].manage(&["cluster", "add", address]).await.contains("nothing was changed"));
+
     assert_eq!(api.call("POST", "/cluster/transfer", &json!({"to": NAMES[follower]})).await.status, 204);
     api.get_when("/audit", |page| column(page, "action") == json!(["cluster.transfer", "cluster.snapshot"])).await;
 }

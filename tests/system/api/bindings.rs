@@ -172,7 +172,10 @@ async fn a_blocking_message_is_skipped_through_any_node() {
     for (count, node) in (1..).zip(&cluster.nodes) {
         let id = api.ok("POST", "/channels/queues/in/messages", &json!({"body": "a"})).await["id"].clone();
         in_state(&api, "b", "waiting").await;
-        assert_eq!(Api::of(node).ok("POST", "/bindings/b/skip", NO_BODY).await["messageId"], id);
+        let shown = Api::of(node).ok("POST", "/bindings/b/skip?dryRun", NO_BODY).await;
+        assert_eq!(Api::of(node).problem("POST", "/bindings/b/skip?token=other", NO_BODY).await.0, 409);
+        let skip = format!("/bindings/b/skip?token={}", shown["token"].as_str().unwrap());
+        assert_eq!(Api::of(node).ok("POST", &skip, NO_BODY).await["messageId"], id);
         api.get_when("/channels/queues/b.dead-letters/backlog", |dead| dead["backlog"] == count).await;
     }
 }

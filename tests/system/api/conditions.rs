@@ -28,6 +28,30 @@ async fn rejected_sends_are_listed_and_a_cut_list_says_so() {
 }
 
 #[tokio::test]
+#[cfg(target_os = "linux")]
+async fn an_old_queue_without_a_consumer_stays_listed_among_larger_new_ones() {
+    let clock = kubemq_tests::shim::wall_clock(-3600);
+    let mut server = Server::start_with(Options { environment: clock.environment(), ..Options::default() }).await;
+    for number in 0..6 {
+        server.fill(&format!("old.{number}"), &["a"]).await;
+    }
+    server.terminate();
+    server.wait_exit(WAIT_TIMEOUT).await;
+    clock.set(0);
+    server.restart().await;
+    for number in 0..5 {
+        server.fill(&format!("new.{number}"), &["a", "b"]).await;
+    }
+
+    let overview = Api::of(&server).get("/overview").await;
+    let found: Vec<&Value> =
+        overview["problems"].as_array().unwrap().iter().filter(|it| it["code"] == "no_consumers").collect();
+    let subjects: Value = found.iter().map(|it| it["subject"].clone()).collect();
+    assert_eq!(subjects, json!(["old.0", "old.1", "old.2", "old.3", "old.4", null]));
+    assert_eq!(found[5]["summary"], "Not listed: 1 more problem of this kind.");
+}
+
+#[tokio::test]
 async fn only_acknowledged_messages_count_as_delivered_also_after_a_restart() {
     let mut server = Server::start().await;
     let api = Api::of(&server);

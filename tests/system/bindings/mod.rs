@@ -17,6 +17,7 @@ mod remote_queues;
 mod saved_state;
 mod shared_offsets;
 mod single_node;
+mod skips;
 mod starts;
 mod strict;
 mod transform;

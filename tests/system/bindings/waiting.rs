@@ -62,6 +62,10 @@ async fn a_message_waits_through_a_pause_and_a_failover_until_it_is_skipped() {
 
     owner_waiting_for(&api, "cat").await;
     wait_for_bodies(&api, "b.dead-letters", &["ann", "bob"]).await;
+
+    cluster.nodes[second].kill();
+    let api = Api::of(&cluster.nodes[other]);
+    assert_eq!(api.get("/bindings/b").await["status"]["deadLetters"], 2, "they do not belong to a node");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -84,6 +88,8 @@ async fn an_older_node_gets_no_setting_function_or_count_that_it_lacks() {
     send(&api, &["ann"]).await;
     let owner = owner_waiting_for(&api, "ann").await;
     let other = Api::of(&cluster.nodes[(owner + 1) % 3]);
-    assert_eq!(other.problem("POST", "/bindings/b/skip?count=2", &Value::Null).await.0, 409);
+    for unknown in ["count=2", "dryRun", "token=other"] {
+        assert_eq!(other.problem("POST", &format!("/bindings/b/skip?{unknown}"), &Value::Null).await.0, 409);
+    }
     assert_eq!(other.ok("POST", "/bindings/b/skip", &Value::Null).await["messageId"], "ann");
 }

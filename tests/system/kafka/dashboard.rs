@@ -1,4 +1,5 @@
-//! Guarantee: operators see each record's partition and offset, and the lag of all groups on their channels.
+//! Guarantee: operators see each record's partition and offset, the lag of all groups on their channels, and why a request
+//! failed.
 
 use kubemq_tests::Server;
 use kubemq_tests::api::Api;
@@ -75,4 +76,39 @@ async fn groups_are_listed_for_the_channels_that_the_caller_may_see() {
     let seen = api("neighbor").get("/groups").await;
     assert_eq!(fields(&seen, &["channel"]), json!([["orders"], ["orders"]]));
     assert_eq!(seen["total"], 2);
+}
+
+#[tokio::test]
+async fn any_of_many_groups_is_found_in_its_topic_also_after_a_reset() {
+    let server = start(&[]).await;
+    let api = Api::of(&server);
+    let mut kafka = Connection::open(&address(&server)).await;
+    kafka.create("t", 1).await;
+    for number in 100..=200 {
+        assert_eq!(kafka.commit(&Member::outside(&format!("g{number}")), "t", 0, 0).await, 0);
+    }
+
+    kafka.produce("t", 0, batch_of(&["a", "b"])).await.unwrap();
+    api.ok("PUT", "/channels/events_store/t/subscribers/group/g200", &json!({"to": 2})).await;
+
+    let group = &api.get("/channels/events_store/t/partitions?group=g200").await["groups"][100];
+    assert_eq!(json!([group["name"], group["offsets"][0]["offset"]]), json!(["g200", 1]));
+    let found = api.get("/channels/events_store/t/subscribers?search=G2").await;
+    assert_eq!(fields(&found, &["name"]), json!([["g200"]]));
+}
+
+#[tokio::test]
+async fn errors_name_the_missing_right_and_what_a_field_must_be() {
+    let policy = r#"[{"ClientID": "reader", "Channel": "orders", "Queues": true, "Read": true}]"#;
+    let server = Server::start_with(with_policy(policy, &[])).await;
+    let api = Api::of(&server).with_header("Authorization", &format!("Bearer {}", token("reader", 600)));
+
+    for (path, body, detail) in [
+        ("orders/purge", json!({}), "the right `write` on `orders`"),
+        ("hidden/messages", json!({"body": "a"}), "the right `send` on a channel of this request"),
+        ("orders/messages", json!({"policy": {"delaySeconds": -1}}), "delaySeconds`: must be a whole number"),
+    ] {
+        let problem = api.call("POST", &format!("/channels/queues/{path}"), &body).await.json();
+        assert!(problem["detail"].as_str().unwrap().contains(detail), "{problem}");
+    }
 }

@@ -137,7 +137,8 @@ async fn every_revocation_returns_the_messages_from_every_node() {
         assert_breaks(&mut uncounted).await;
         socket.assert_breaks().await;
     }
-    assert_eq!(admin.get("/audit?search=client.disconnect").await["items"][0]["target"], "clients/C");
+    let record = &admin.get("/audit?search=client.disconnect").await["items"][0];
+    assert_eq!(json!([record["target"], record["details"]["messages"]]), json!(["clients/C", 3]));
 
     cluster.nodes[2].kill();
     let response = admin.ok("POST", "/clients/disconnect", &disconnect).await;

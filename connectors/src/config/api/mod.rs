@@ -34,6 +34,8 @@ pub struct ApiBinding {
     pub missing_secrets: Vec<String>,
     /// Whether it refers to any secret.
     pub has_secrets: bool,
+    /// Whether a secret property has a URL with a path, which version 0.7.0 rejects.
+    pub has_url_path: bool,
     /// What is valid, but probably not what was meant.
     pub warnings: Vec<String>,
 }
@@ -72,7 +74,13 @@ pub fn read(
     };
 
     let warnings = [reader.warnings, check::warnings(&binding)].concat();
-    Ok(ApiBinding { binding, missing_secrets: secrets.missing.take(), has_secrets: secrets.is_used.get(), warnings })
+    Ok(ApiBinding {
+        binding,
+        missing_secrets: secrets.missing.take(),
+        has_secrets: secrets.is_used.get(),
+        has_url_path: secrets.has_url_path.get(),
+        warnings,
+    })
 }
 
 impl ApiBinding {

@@ -20,7 +20,7 @@ use super::backlog::Backlog;
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
 use super::job::{Job, Payload, RetryRule};
 use super::outputs;
-use super::skip::SKIPPED;
+use super::skip::{SKIPPED, SkipOutcome};
 use super::state::State;
 use super::turns::Turns;
 use crate::binding::Order;
@@ -217,7 +217,7 @@ impl<P: Payload> Scheduler<P> {
     pub(super) fn give_up_oldest(&mut self, reason: &str) -> bool {
         let Some(job) = self.backlog.take_one(|_| true) else { return false };
         if job.has_failed() {
-            self.state.skips.forget(job.fingerprint());
+            self.state.skips.forget(job.fingerprint(), SkipOutcome::Skipped);
         }
 
         self.verdicts.push((job, Verdict::GivenUp(Failure::unavailable(reason))));
@@ -232,7 +232,7 @@ impl<P: Payload> Scheduler<P> {
     /// Stops reporting the failed ones among messages that went back to their queue, because they may never return.
     pub(super) fn forget_released(&self, jobs: &[Job<P>]) {
         for job in jobs.iter().filter(|job| job.has_failed()) {
-            self.state.skips.forget(job.fingerprint());
+            self.state.skips.forget(job.fingerprint(), SkipOutcome::Canceled);
         }
         if let Some(job) = jobs.iter().rfind(|job| job.failures > 0)
             && self.breaker.is_closed()
@@ -296,7 +296,7 @@ impl<P: Payload> Scheduler<P> {
         }
         for mark in self.state.skips.marks() {
             if let Some(job) = self.backlog.take_one(|job| job.has_failed() && job.fingerprint() == mark) {
-                let failure = self.state.skips.forget(mark);
+                let failure = self.state.skips.forget(mark, SkipOutcome::Skipped);
                 self.give_up_skipped(job, failure.unwrap_or_else(|| Failure::retryable(SKIPPED)));
             }
         }
@@ -318,7 +318,7 @@ impl<P: Payload> Scheduler<P> {
 
         if !self.state.skips.is_empty() {
             for job in jobs.iter().take(outcome.confirmed.len()) {
-                self.state.skips.forget(job.fingerprint());
+                self.state.skips.forget(job.fingerprint(), SkipOutcome::Delivered);
             }
         }
         let mut jobs = jobs.into_iter();

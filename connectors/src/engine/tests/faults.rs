@@ -49,7 +49,7 @@ async fn skip_dead_letters_only_the_blocking_message() {
         let harness = start(&numbers(3), &[("on_error", on_error)], script);
         tokio::time::sleep(600 * SECOND).await;
         assert_eq!(phase(&harness), Phase::Waiting, "{on_error}");
-        assert!(harness.worker.state.skip(NonZeroU32::MIN).is_some(), "{on_error}");
+        assert!(harness.worker.state.skip(None, NonZeroU32::MIN).is_some(), "{on_error}");
         tokio::time::sleep(600 * SECOND).await;
         assert_eq!(
             (harness.memory.stored("in").len(), harness.dead_letters()),
@@ -58,7 +58,7 @@ async fn skip_dead_letters_only_the_blocking_message() {
         );
         assert!(harness.memory.stored("b.dead-letters")[0].tags[REASON_TAG].starts_with("skipped by an operator"));
         assert_eq!(phase(&harness), Phase::Running, "{on_error}");
-        assert!(harness.worker.state.skip(NonZeroU32::MIN).is_none(), "{on_error}");
+        assert!(harness.worker.state.skip(None, NonZeroU32::MIN).is_none(), "{on_error}");
     }
 }
 
@@ -68,7 +68,7 @@ async fn message_that_has_recovered_cannot_be_skipped() {
         |_, attempt| if attempt == 1 { Err(Failure::unavailable("gone")) } else { always_ok("", 0) };
     let harness = start(&numbers(1), &[], script);
     tokio::time::sleep(600 * SECOND).await;
-    assert!(harness.worker.state.skip(NonZeroU32::MIN).is_none());
+    assert!(harness.worker.state.skip(None, NonZeroU32::MIN).is_none());
 }
 
 #[tokio::test(start_paused = true)]

@@ -76,9 +76,9 @@ fn assert_waits(harness: &Harness, text: &str) {
 
 /// Returns the id of the first skipped message, after one backoff of the circuit breaker.
 async fn skip(harness: &Harness, count: u32) -> String {
-    let first = harness.worker.state.skip(NonZeroU32::new(count).unwrap()).unwrap();
+    let first = harness.worker.state.skip(None, NonZeroU32::new(count).unwrap()).unwrap();
     tokio::time::sleep(20 * SECOND).await;
-    first.id
+    first.blocker.id
 }
 
 #[tokio::test(start_paused = true)]
@@ -300,5 +300,5 @@ async fn nothing_is_skipped_while_a_batch_is_halved() {
 
     tokio::time::sleep(15 * SECOND).await;
     assert_waits(&harness, "a locked row");
-    assert!(harness.worker.state.skip(NonZeroU32::MIN).is_none());
+    assert!(harness.worker.state.skip(None, NonZeroU32::MIN).is_none());
 }

@@ -131,7 +131,9 @@ impl Definitions {
         let event = match document {
             Some(document) => {
                 let action = if origin.stored_revision == 0 { "create" } else { "update" };
-                (self.kind.audit)(self.kind.event(action, name), document)
+                let before = decode::<Value>(&self.view().documents, &self.kind.key(name));
+                let changes = before.map(|before| self.kind.changes(&before, document));
+                (self.kind.audit)(self.kind.event(action, name), document).with("changes", changes)
             }
             None => self.kind.event("delete", name),
         };

@@ -13,6 +13,7 @@
 //! (`server/src/admin/api/definitions.rs`).
 
 mod change;
+mod difference;
 mod view;
 
 use std::collections::BTreeMap;

@@ -248,6 +248,32 @@ impl Inventory {
         }
     }
 
+    /// Keeps the items whose message was stored before `time`, the oldest first. It reads the times of few messages,
+    /// because log entries are in the order of their times.
+    pub async fn stored_before<T: Send + Sync>(&self, time: u64, mut items: Vec<(Oldest, T)>) -> Vec<T> {
+        let others: Vec<_> = items.extract_if(.., |(oldest, _)| !matches!(oldest.since, Since::Entry(_))).collect();
+        items.sort_by_key(|(oldest, _)| self.age_rank(*oldest));
+
+        let mut known_old = 0;
+        while known_old < items.len() {
+            let middle = known_old.midpoint(items.len());
+            match self.stored_at(items[middle].0).await {
+                Some(stored_at) if stored_at <= time => known_old = middle + 1,
+                Some(_) => items.truncate(middle),
+                // The message has left its queue meanwhile, and says nothing about the others.
+                None => drop(items.remove(middle)),
+            }
+        }
+
+        for item in others {
+            if self.stored_at(item.0).await.is_some_and(|stored_at| stored_at <= time) {
+                items.push(item);
+            }
+        }
+        items.sort_by_cached_key(|(oldest, _)| self.age_rank(*oldest));
+        items.into_iter().map(|(_, item)| item).collect()
+    }
+
     /// Returns when a message was stored in its channel, in nanoseconds since the Unix epoch. This may read the disk.
     pub async fn stored_at(&self, oldest: Oldest) -> Option<u64> {
         let gateway = self.session.gateway();

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kubemq_broker::{
-    Channel, ChannelId, Kind, Name, Operation, OperationError, Outcome, Start, State, Step, SubscriberKey,
+    Channel, ChannelId, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, SetCursor, Start, State, Step,
+    SubscriberKey,
 };
 use kubemq_node::catalog::CatalogError;
 use kubemq_node::policy::access::Action;
@@ -120,8 +121,8 @@ impl Saved {
     }
 }
 
-/// Returns up to `limit` subscribers of a channel that sort after `after`. One-time subscribers are left out. A
-/// group that reads a topic by partition is listed once.
+/// Returns up to `limit` subscribers of a channel that sort after `after`, and whose names contain `search` in any case.
+/// One-time subscribers are left out. A group that reads a topic by partition is listed once.
 ///
 /// # Errors
 ///
@@ -129,6 +130,7 @@ impl Saved {
 pub async fn list(
     session: &Session,
     name: &str,
+    search: &str,
     after: Option<&SubscriberName>,
     limit: usize,
 ) -> Result<SubscriberPage, ManagementError> {
@@ -146,6 +148,7 @@ pub async fn list(
         *members.entry(subscriber).or_default() += count;
     }
 
+    let search = search.to_lowercase();
     let after = after.map(|after| (after.is_group, after.name.as_str()));
     let (mut items, total): (Vec<_>, _) = gateway.state().read_local(|state| {
         let Some(channel) = state.channel_by_id(id) else { return (Vec::new(), 0) };
@@ -153,7 +156,7 @@ pub async fn list(
         let mut names = BTreeSet::<(bool, &str)>::new();
         names.extend(channel.cursor_infos().map(|cursor| (cursor.is_group, cursor.name)));
         names.extend(partitioned::group_names(state, channel).map(|group| (true, group)));
-        names.retain(|(_, name)| !name.starts_with(ONE_OFF_CLIENT_PREFIX));
+        names.retain(|(_, name)| !name.starts_with(ONE_OFF_CLIENT_PREFIX) && name.to_lowercase().contains(&search));
 
         let total = names.len();
         let items = names.into_iter().filter(|it| Some(*it) > after).take(limit + 1).filter_map(|(is_group, name)| {
@@ -221,8 +224,9 @@ pub async fn reset(
             Start::First => event.with("to", "first"),
             Start::New | Start::Last => event.with("to", "last"),
         };
-        let reset = Operation::ResetCursor { channel, subscriber: key, to: Some(start) };
-        if let Outcome::Advanced { after } = commit_reset(session, name, subscriber, vec![reset], event).await? {
+        let chain = gateway.state().read_local(|state| kafka_reset(state, name, &key, start));
+        let chain = chain.unwrap_or_else(|| vec![Operation::ResetCursor { channel, subscriber: key, to: Some(start) }]);
+        if let Outcome::Advanced { after } = commit_reset(session, name, subscriber, chain, event).await? {
             committed = Some(after);
         }
     }
@@ -231,6 +235,21 @@ pub async fn reset(
     let after = gateway.state().read_local(|state| state.channel_by_id(channel).map(offset));
 
     Ok((before, after.unwrap_or(Offset { sequence: committed.unwrap_or(0), lag: 0, partitions: None })))
+}
+
+/// Returns the reset of a Kafka group in a topic with one partition. A reset alone would remove its commit, after which it
+/// would be listed as a native group.
+fn kafka_reset(state: &State, name: &str, key: &SubscriberKey, start: Start) -> Option<Vec<Operation>> {
+    let topic = state.topic(name).filter(|it| it.partition_count() == 1)?;
+    let group = Name::new(key.name()).ok().filter(|_| key.is_group() && topic.has_kafka_commit(key.name()))?;
+    let offset = topic.initial_cursor(start);
+
+    let reset =
+        Operation::ResetCursor { channel: topic.id(), subscriber: key.clone(), to: Some(Start::At(offset + 1)) };
+    let epoch = state.groups().epoch();
+    let commit =
+        SetCursor { epoch, topic: topic.id(), partition: 0, group, offset, metadata: String::new(), sender: None };
+    Some(vec![reset, KafkaOperation::SetCursor(commit).into()])
 }
 
 async fn reset_partitions(

@@ -2,6 +2,7 @@
 //!
 //! One call does a bounded amount of work and returns where to continue, so "not found yet" differs from "not there".
 
+pub mod census;
 mod home;
 mod message;
 pub mod reason;

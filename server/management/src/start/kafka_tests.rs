@@ -75,7 +75,7 @@ async fn an_operator_browses_a_topic_but_resets_a_kafka_group_only_without_membe
         let page = management.browser.search(&session, Kind::EventsStore, channel, &Browse::default()).await.unwrap();
         assert_eq!(page.items.len(), expected, "{channel}");
     }
-    let (group, offset, members) = offsets::list(&session, "t~1", None, 10).await.unwrap().items.remove(0);
+    let (group, offset, members) = offsets::list(&session, "t~1", "", None, 10).await.unwrap().items.remove(0);
     assert_eq!((&group, offset.lag, members), (&SubscriberName { is_group: true, name: "g".to_owned() }, 1, 1));
     let conflict = Some(ManagementError::from(CatalogError::Rejected(OperationError::HasKafkaMembers)));
     for is_dry_run in [true, false] {

@@ -16,6 +16,7 @@ use crate::definitions::Definitions;
 use crate::inventory::ReportCache;
 use crate::jobs::run_jobs;
 use crate::scan::Scanner;
+use crate::scan::census::Census;
 use crate::schedules::{Schedule, Schedules};
 use crate::{hold, quotas, rules, users};
 
@@ -39,6 +40,8 @@ pub struct Options {
 pub struct Management {
     /// Limits the searches and job previews that run at the same time.
     pub scanner: Scanner,
+    /// Counts the dead letters of bindings.
+    pub census: Census,
     /// Reads messages and audit records.
     pub browser: Browser,
     /// Collects what the nodes report about their channels and clients.
@@ -95,6 +98,7 @@ impl Management {
         let management = Self {
             scanner,
             browser,
+            census: Census::default(),
             reports: ReportCache::default(),
             rules,
             quotas,

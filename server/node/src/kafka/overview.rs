@@ -23,11 +23,20 @@ impl Session {
     ///
     /// If the caller may not see the channel, or there is no leader.
     pub async fn topic_overview(&self, topic: &str) -> Result<Option<TopicOverview>, Error> {
+        self.topic_overview_with(topic, None).await
+    }
+
+    /// Like [`Self::topic_overview`], and `group` is among the groups if it reads the topic.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::topic_overview`].
+    pub async fn topic_overview_with(&self, topic: &str, group: Option<&str>) -> Result<Option<TopicOverview>, Error> {
         if !self.may_see(Kind::EventsStore, topic) {
             return Err(Error::AccessDenied);
         }
         let replica = self.gateway().replica();
-        let Some(names) = replica.read(|state| Some(group_names(state, state.topic(topic)?))).await? else {
+        let Some(names) = replica.read(|state| Some(group_names(state, state.topic(topic)?, group))).await? else {
             return Ok(None);
         };
         let mut groups = Vec::new();
@@ -169,11 +178,14 @@ impl TopicSettings<'_> {
     }
 }
 
-fn group_names(state: &State, topic: &Channel) -> Vec<String> {
+fn group_names(state: &State, topic: &Channel, wanted: Option<&str>) -> Vec<String> {
     let mut names = groups_with_commits(state, topic);
     let consuming = state.groups().iter().filter(|(_, group)| group.consumes(topic.name()));
     names.extend(consuming.map(|(name, _)| name.to_owned()));
-    names.into_iter().take(MAX_REPORTED_SUBSCRIBERS).collect()
+
+    let is_listed =
+        |(index, name): &(usize, String)| *index < MAX_REPORTED_SUBSCRIBERS || Some(name.as_str()) == wanted;
+    names.into_iter().enumerate().filter(is_listed).map(|(_, name)| name).collect()
 }
 
 fn extent(partition: &Partition<'_>) -> PartitionOverview {

@@ -34,7 +34,7 @@ impl From<Error> for Rejection {
             Error::StartSequence => Self::StartSequence,
             Error::StartTime => Self::StartTime,
             Error::StartAge => Self::StartTimeDelta,
-            Error::AccessDenied | Error::ViewOnly | Error::NotAdmin => Self::AccessDenied,
+            Error::AccessDenied | Error::MissingRight(..) | Error::ViewOnly | Error::NotAdmin => Self::AccessDenied,
             Error::CredentialsExpired => Self::AuthenticationFailed("token is expired".to_owned()),
             Error::AlreadySubscribed => Self::StoreClientRegistered,
             Error::GroupHasKafkaMembers => Self::GroupHasKafkaMembers,

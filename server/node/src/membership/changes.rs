@@ -94,12 +94,12 @@ impl Membership {
     }
 
     /// Adds the node at an address for an operator, optionally replacing a member. The node must be empty or have been
-    /// a member of this cluster.
+    /// a member of this cluster. Returns false if it is one already, so that nothing changes.
     ///
     /// # Errors
     ///
     /// [`ChangeError`] if the node must not join, or the change was not completed.
-    pub fn add(&self, address: String, replaces: Option<u64>) -> BoxFuture<'_, Result<(), ChangeError>> {
+    pub fn add(&self, address: String, replaces: Option<u64>) -> BoxFuture<'_, Result<bool, ChangeError>> {
         Box::pin(async move {
             let report = self.0.discovery.probe(&address).await?;
             let is_former_member = report.cluster_id.is_some() && report.cluster_id == self.0.identity.cluster_id();
@@ -108,7 +108,12 @@ impl Membership {
                 return Err(ChangeError::NotEmpty(address));
             }
             let _guard = self.lock().await?;
-            self.add_member(address, &report, replaces).await
+            let status = self.status();
+            let same_role = if report.is_replica { &status.learners } else { &status.voters };
+            let was_member = same_role.get(&report.node).is_some_and(|member| member.address == address);
+
+            self.add_member(address, &report, replaces).await?;
+            Ok(!was_member || replaces.is_some())
         })
     }
 

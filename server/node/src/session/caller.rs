@@ -108,6 +108,8 @@ pub struct Caller {
     pub role: Role,
     /// Whether lists also show the channels that the policy hides from the caller, as they do for an admin.
     pub lists_all_channels: bool,
+    /// Whether a denial names the missing right. The client ports have KubeMQ's fixed text instead.
+    pub explains_denials: bool,
     /// The IP address, unless the caller is in this process.
     pub address: Option<IpAddr>,
     /// The caller's connection.
@@ -202,6 +204,12 @@ impl Session {
         self.check_credentials()?;
         self.authorize(client_id, kind, channel, action)
             .inspect_err(|error| self.log_denial(client_id, kind, channel, action, error))
+            .map_err(|error| match error {
+                Error::AccessDenied if self.caller.explains_denials => {
+                    Error::MissingRight(action, self.may_see(kind, channel).then(|| channel.into()))
+                }
+                other => other,
+            })
     }
 
     fn authorize(&self, client_id: &str, kind: Kind, channel: &str, action: Action) -> Result<(), Error> {

@@ -3,6 +3,7 @@
 use kubemq_broker::{self as broker, Outcome};
 
 use super::Unavailable;
+use crate::policy::access::Action;
 use crate::policy::routing::RouteError;
 
 /// An error of a [`Session`](super::Session).
@@ -86,6 +87,9 @@ pub enum Error {
     /// Neither a grant nor the access policy allows this.
     #[error("the client has no permission to do this")]
     AccessDenied,
+    /// As [`Self::AccessDenied`], for a caller that gets the details. It has the channel if the caller may see that.
+    #[error("the client lacks the right `{}`", .0.name())]
+    MissingRight(Action, Option<Box<str>>),
     /// The caller has the role `ViewOnly`.
     #[error("the caller may only view")]
     ViewOnly,

@@ -52,7 +52,7 @@ impl Notices {
     pub(crate) fn rejected_send(&self, kind: Kind, message: &Rejected<'_>, error: &Error) {
         let setting = match error {
             // Denials have their own log line, and these messages may have been stored.
-            Error::AccessDenied | Error::Unconfirmed => return,
+            Error::AccessDenied | Error::MissingRight(..) | Error::Unconfirmed => return,
             Error::Expiration => Some("queue.maxExpirationSeconds"),
             Error::Delay => Some("queue.maxDelaySeconds"),
             Error::ReceiveCount => Some("queue.maxReceiveCount"),

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kubemq_api::{Binding, BindingChannel, BindingChannelRole, BindingChannels};
 use kubemq_broker::Kind;
 use kubemq_connectors::binding::{SourceType, TargetType};
+use kubemq_connectors::config::default_dead_letter_queue;
 use kubemq_connectors::engine::{DROPPED_EVENT, Phase, default_client_id, shared_offsets};
 use kubemq_management::offsets::{self, SubscriberName};
 use kubemq_management::state::catch_up;
@@ -36,6 +37,13 @@ struct Endpoint {
     properties: Value,
 }
 
+/// The channels of this broker in a binding's definition.
+struct Definition {
+    endpoints: Vec<Endpoint>,
+    /// Where it puts the messages that name no dead-letter queue of their own.
+    dead_letter_queues: BTreeSet<String>,
+}
+
 /// Lists the channels of this broker that a binding reads and writes, with its backlog and its dead letters.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     get,
@@ -52,21 +60,40 @@ async fn list_binding_channels(
     let local = local(&call)?;
     let viewer = access::viewer(&call.shared, &call.parts);
     let binding = local.find(&name).filter(|_| local.is_visible(&name, &viewer));
-    let endpoints = match &binding {
-        Some(binding) => endpoints(binding),
-        None => reported_endpoints(&Binding::find(&call, &name).await?),
+    let definition = match binding {
+        Some(binding) => Definition::of(&call, local, &binding),
+        None => Definition::reported(&call, local, &Binding::find(&call, &name).await?),
     };
     let stale = !catch_up(&call.gateway).await;
-    let is_local = |endpoint: &&Endpoint| local.engine().is_local_address(endpoint.text("address"));
-    let mut items: Vec<_> = endpoints.iter().filter(is_local).map(|it| it.describe(&call, &name)).collect();
-    if let Some(binding) = &binding {
-        let queues = dead_letter_queues(&call, binding, &items);
-        items.extend(queues.into_iter().map(|name| queue(&call, BindingChannelRole::DeadLetters, name)));
-    }
+
+    let mut items: Vec<_> = definition.endpoints.iter().map(|it| it.describe(&call, &name)).collect();
+    let queues = definition.dead_letter_queues.into_iter();
+    items.extend(queues.map(|name| queue(&call, BindingChannelRole::DeadLetters, name)));
     items.retain(|item| call.session.may_see(broker_kind(item.kind), &item.name));
     let redriven = queue(&call, BindingChannelRole::Redriven, return_queue(&name));
     items.extend((redriven.messages > Some(0)).then_some(redriven));
     Ok(Json(BindingChannels { items, stale }))
+}
+
+/// Sets how many dead letters of each binding wait in its dead-letter queues.
+pub(super) async fn count_dead_letters(call: &Call, bindings: &mut [Binding]) -> Result<(), Problem> {
+    let local = local(call)?;
+    let definition = |binding: &Binding| match local.find(&binding.name) {
+        Some(own) => Definition::of(call, local, &own),
+        None => Definition::reported(call, local, binding),
+    };
+    let definitions: Vec<Definition> = bindings.iter().map(definition).collect();
+
+    let queues = definitions.iter().flat_map(|it| &it.dead_letter_queues).map(String::as_str).collect();
+    let counts = call.management.census.count(&call.gateway, &call.management.scanner, queues).await;
+
+    for (binding, definition) in bindings.iter_mut().zip(&definitions) {
+        for queue in definition.dead_letter_queues.iter().filter_map(|name| counts.get(name)) {
+            binding.status.dead_letters += queue.by_binding.get(&binding.name).unwrap_or(&0);
+            binding.status.dead_letters_partial |= queue.is_partial;
+        }
+    }
+    Ok(())
 }
 
 /// Marks the rows of the running bindings that wait behind a transaction. The engine cannot tell that from a channel
@@ -137,26 +164,42 @@ fn reported_endpoints(binding: &Binding) -> Vec<Endpoint> {
     all.map(|properties| Endpoint { role: BindingChannelRole::Source, kind, properties: properties.clone() }).collect()
 }
 
-/// Returns where a binding puts the messages that name no dead-letter queue of their own.
-fn dead_letter_queues(call: &Call, binding: &kubemq_connectors::Binding, channels: &[BindingChannel]) -> Vec<String> {
-    if binding.sources.iter().all(|source| source.kind.on_error().is_empty()) {
-        return Vec::new();
+impl Definition {
+    fn of(call: &Call, local: &LocalBindings, binding: &kubemq_connectors::Binding) -> Self {
+        let mut definition = Self::new(local, endpoints(binding));
+        if binding.sources.iter().any(|source| !source.kind.on_error().is_empty()) {
+            definition.add_dead_letter_queues(call, &binding.dead_letter_queue, binding.has_own_dead_letter_queue);
+        }
+        definition
     }
-    let is_source_queue =
-        |it: &&BindingChannel| it.role == BindingChannelRole::Source && it.kind == api_kind(Kind::Queue);
-    let queue_for = |source: &BindingChannel| {
-        let settings = call.gateway.state().rules().resolve(Kind::Queue, &source.name);
-        let by_rule =
-            settings.and_then(|it| it.dead_letter_queue.clone()).filter(|_| !binding.has_own_dead_letter_queue);
-        by_rule.map_or_else(|| binding.dead_letter_queue.clone(), |queue| queue.to_string())
-    };
-    let mut queues: Vec<String> = channels.iter().filter(is_source_queue).map(queue_for).collect();
-    if queues.is_empty() {
-        queues.push(binding.dead_letter_queue.clone());
+
+    /// Returns what the rows show of a binding that only other nodes have in their files.
+    fn reported(call: &Call, local: &LocalBindings, binding: &Binding) -> Self {
+        let mut definition = Self::new(local, reported_endpoints(binding));
+        if let Some(queue) = binding.spec.get("dead_letter_queue").and_then(Value::as_str) {
+            definition.add_dead_letter_queues(call, queue, queue != default_dead_letter_queue(&binding.name));
+        }
+        definition
     }
-    queues.sort();
-    queues.dedup();
-    queues
+
+    fn new(local: &LocalBindings, mut endpoints: Vec<Endpoint>) -> Self {
+        endpoints.retain(|endpoint| local.engine().is_local_address(endpoint.text("address")));
+        Self { endpoints, dead_letter_queues: BTreeSet::new() }
+    }
+
+    /// Adds the binding's queue. Unless the binding names that itself, the rule of a source queue has precedence.
+    fn add_dead_letter_queues(&mut self, call: &Call, queue: &str, is_named: bool) {
+        for source in self.endpoints.iter().filter(|it| it.role == BindingChannelRole::Source && it.kind == Kind::Queue)
+        {
+            let settings = call.gateway.state().rules().resolve(Kind::Queue, source.text("channel"));
+            let by_rule = settings.and_then(|it| it.dead_letter_queue.clone()).filter(|_| !is_named);
+            self.dead_letter_queues.insert(by_rule.as_deref().unwrap_or(queue).to_owned());
+        }
+
+        if self.dead_letter_queues.is_empty() {
+            self.dead_letter_queues.insert(queue.to_owned());
+        }
+    }
 }
 
 fn queue(call: &Call, role: BindingChannelRole, name: String) -> BindingChannel {

@@ -18,13 +18,14 @@ use kubemq_connectors::binding::ON_UNCLEAR_ERROR;
 use kubemq_connectors::config::api::{InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_connectors::{Message, Request};
+use kubemq_management::audit::{self, AuditEvent};
 use kubemq_management::definitions::{Definitions, Kind, Origin};
 use kubemq_management::state::{catch_up, require_feature};
 use kubemq_schema::file;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::binding_channels::mark_blocked;
+use super::binding_channels::{count_dead_letters, mark_blocked};
 use super::definitions::{self, Resource};
 use super::extract::{Json, Path, Query};
 use super::page::Pager;
@@ -33,6 +34,7 @@ use super::{Call, Problem};
 use crate::admin::access;
 use crate::bindings::definitions::{BINDINGS, Document};
 use crate::bindings::{LocalBindings, PauseError, SkipError, TryError, text};
+use crate::cluster::control::SkipMessage;
 use crate::config::bindings::unapplied_sections;
 use crate::config::unquoted;
 
@@ -70,7 +72,10 @@ async fn list_bindings(call: Call, Query(query): Query<PageQuery>) -> Result<Jso
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let Page { items, stale, missing, .. } = visible(&call).await?;
     items.into_iter().for_each(|binding| pager.offer(binding.name.clone(), binding));
-    Ok(Json(Page { stale, missing, ..pager.finish() }))
+
+    let mut page = Page { stale, missing, ..pager.finish() };
+    count_dead_letters(&call, &mut page.items).await?;
+    Ok(Json(page))
 }
 
 /// Lists each binding once for every node that has it, with its state and counters there.
@@ -213,7 +218,8 @@ async fn resume_binding(call: Call, Path(BindingPath { name }): Path<BindingPath
     set_paused(&call, &name, false).await.map(Json)
 }
 
-/// Dead-letters the messages that block a binding, whatever its `on_error` says. If there is none: 409.
+/// Dead-letters the messages that block a binding, whatever its `on_error` says, and waits for the outcome of the first.
+/// If there is none, or not the one that `token` names: 409.
 #[cfg_attr(all(test, feature = "openapi"), utoipa::path(
     post,
     path = "/bindings/{name}/skip",
@@ -225,16 +231,22 @@ async fn resume_binding(call: Call, Path(BindingPath { name }): Path<BindingPath
 async fn skip_binding_message(
     call: Call,
     Path(BindingPath { name }): Path<BindingPath>,
-    Query(SkipQuery { count }): Query<SkipQuery>,
+    Query(SkipQuery { count, token, dry_run }): Query<SkipQuery>,
 ) -> Result<Json<SkippedMessage>, Problem> {
     access::require_binding_right(&call.shared, &call.parts, &name)?;
     let count = NonZeroU32::new(count.unwrap_or(1)).ok_or_else(|| Problem::invalid("count", "must be at least 1"))?;
 
     let local = local(&call)?;
-    let skipped = local.skip(&call.session, &name, count, call.shared.handles.members.get()).await?;
+    let request = SkipMessage { binding: name.clone(), count: Some(count), token, is_dry_run: dry_run };
+    let mut skipped = local.skip(&call.session, &request, call.shared.handles.members.get()).await?;
 
-    let error = local.redact(&name, &skipped.error, &access::viewer(&call.shared, &call.parts));
-    Ok(Json(SkippedMessage { error, ..skipped }))
+    let viewer = access::viewer(&call.shared, &call.parts);
+    skipped.error = local.redact(&name, &skipped.error, &viewer);
+    skipped.preview.take_if(|_| !local.is_readable(&name, &viewer));
+    if skipped.preview.is_some() {
+        audit::record(&call.session, AuditEvent::new("message.read", BINDINGS.key(&name))).await;
+    }
+    Ok(Json(skipped))
 }
 
 /// Executes one request on a binding's target. This is no dry run. If no node runs the binding: 409.
@@ -297,6 +309,8 @@ pub(super) async fn visible(call: &Call) -> Result<Page<Binding>, Problem> {
 
     let mut items = local.summarize(&report);
     items.retain(|binding| local.is_visible(&binding.name, &viewer));
+    let may_control = access::binding_rights(&call.shared, &call.parts);
+    items.iter_mut().for_each(|binding| binding.can_control = may_control(&binding.name));
     if members.is_none() {
         let node = call.node_names().of(call.gateway.node_id());
         items.iter_mut().for_each(|binding| binding.status.nodes.fill(node.clone()));
@@ -314,7 +328,10 @@ impl Resource for Binding {
 
     async fn find(call: &Call, name: &str) -> Result<Self, Problem> {
         let found = visible(call).await?.items.into_iter().find(|binding| binding.name == name);
-        Ok(found.ok_or_else(|| BINDINGS.not_found(name))?)
+        let mut binding = found.ok_or_else(|| BINDINGS.not_found(name))?;
+
+        count_dead_letters(call, std::slice::from_mut(&mut binding)).await?;
+        Ok(binding)
     }
 
     async fn validate(call: &Call, name: &str, submitted: Submitted, origin: Origin) -> Result<(Value, Self), Problem> {
@@ -325,7 +342,15 @@ impl Resource for Binding {
         let revision = origin.revision();
         Ok((
             document,
-            Self { name: name.to_owned(), spec, source: BindingOrigin::Api, revision, shadowed: false, status },
+            Self {
+                name: name.to_owned(),
+                spec,
+                source: BindingOrigin::Api,
+                revision,
+                shadowed: false,
+                can_control: true,
+                status,
+            },
         ))
     }
 
@@ -348,6 +373,9 @@ async fn check(call: &Call, name: String, spec: Spec, warnings: Vec<String>) -> 
     let has_list = |name: &str| read.binding.targets.iter().any(|end| end.values.has(name));
     if has_list("ignore_fields") || has_list("allowed_hosts") {
         require_feature(&call.session, Feature::BindingLists).await?;
+    }
+    if read.has_url_path {
+        require_feature(&call.session, Feature::UrlPaths).await?;
     }
     if sets_on_unclear_error || calls_debezium {
         require_feature(&call.session, Feature::WaitingBindings).await?;
@@ -378,7 +406,9 @@ impl From<SkipError> for Problem {
     fn from(error: SkipError) -> Self {
         let status = match error {
             SkipError::NotFound(_) => StatusCode::NOT_FOUND,
-            SkipError::NotBlocked { .. } | SkipError::NotForwarded(_) => StatusCode::CONFLICT,
+            SkipError::NotBlocked { .. } | SkipError::OtherMessage(_) | SkipError::NotForwarded(_) => {
+                StatusCode::CONFLICT
+            }
             SkipError::NoResponse(..) => StatusCode::GATEWAY_TIMEOUT,
         };
         Self::new(status, error.to_string())

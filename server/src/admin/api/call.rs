@@ -6,7 +6,7 @@ use axum::extract::FromRequestParts;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use kubemq_management::Management;
-use kubemq_node::session::{Gateway, Role, Session};
+use kubemq_node::session::{Caller, Gateway, Role, Session};
 
 use super::Problem;
 use crate::admin::{Shared, access};
@@ -27,7 +27,7 @@ impl FromRequestParts<Shared> for Call {
 
     async fn from_request_parts(parts: &mut Parts, shared: &Shared) -> Result<Self, Problem> {
         access::require_json(parts)?;
-        let caller = access::caller(shared, parts)?;
+        let caller = Caller { explains_denials: true, ..access::caller(shared, parts)? };
         let serving = shared.gateway().zip(shared.handles.management.get().cloned());
         let (gateway, management) = serving.ok_or_else(|| Problem::unavailable("the node is starting or stopping"))?;
         Ok(Self { shared: shared.clone(), session: gateway.session(caller), gateway, management, parts: parts.clone() })

@@ -14,7 +14,7 @@ use super::{Call, Problem};
 use crate::admin::access;
 use crate::admin::cluster::{STANDALONE, execute_audited};
 use crate::cluster::control::{
-    AddMember, ClusterStatus, ControlRequest, MemberStatus, RemoveMember, TransferLeadership,
+    AddMember, Added, ClusterStatus, ControlRequest, MemberStatus, RemoveMember, TransferLeadership,
 };
 
 /// The `health` of a member without a problem.
@@ -170,6 +170,9 @@ async fn change_cluster(
         Change::Remove => ControlRequest::Remove(RemoveMember { member: required("/member", member)? }),
     };
     let members = call.shared.handles.members.get().ok_or_else(|| Problem::conflict(STANDALONE))?;
-    execute_audited(&call.session, members, request).await.map_err(Problem::conflict)?;
+    let response = execute_audited(&call.session, members, request).await.map_err(Problem::conflict)?;
+    if Added::is_nothing(&response) {
+        return Err(Problem::conflict("the node at this address is a member already, so nothing was changed"));
+    }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -98,9 +98,7 @@ pub(super) fn expected_revision(call: &Call, noun: &str, current: u64) -> Result
     let detail = match (matches(header::IF_MATCH, "If-Match")?, matches(header::IF_NONE_MATCH, "If-None-Match")?) {
         (None, None) => return Ok(None),
         (Some(false), _) if current == 0 => format!("the {noun} does not exist any more"),
-        (Some(false), _) => {
-            format!("the {noun} was changed in the meantime and has revision {current}; read it again")
-        }
+        (Some(false), _) => format!("the {noun} was changed in the meantime, so nothing was done"),
         (_, Some(true)) => format!("a {noun} of this name already exists"),
         _ => return Ok(Some(current)),
     };

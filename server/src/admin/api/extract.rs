@@ -38,7 +38,7 @@ pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem>
     let value = serde_path_to_error::deserialize(&mut reader).map_err(|error| {
         let pointer = pointer(error.path());
         match error.into_inner() {
-            error if error.is_data() => Problem::invalid(pointer, error.to_string()),
+            error if error.is_data() => Problem::invalid(pointer, in_plain_words(&error.to_string())),
             error => not_json(error),
         }
     })?;
@@ -95,8 +95,31 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequestParts<S> for Path<T> {
 
 fn parameters<T: DeserializeOwned>(encoded: &str) -> Result<T, Problem> {
     let pairs = serde_urlencoded::Deserializer::new(form_urlencoded::parse(encoded.as_bytes()));
-    serde_path_to_error::deserialize(pairs)
-        .map_err(|error| Problem::invalid(pointer(error.path()).trim_start_matches('/'), error.inner().to_string()))
+    serde_path_to_error::deserialize(pairs).map_err(|error| {
+        Problem::invalid(pointer(error.path()).trim_start_matches('/'), in_plain_words(&error.inner().to_string()))
+    })
+}
+
+/// Rewords an error of serde, which names Rust's types and a position that the field's pointer makes redundant.
+fn in_plain_words(error: &str) -> String {
+    let error = error.rsplit_once(" at line ").map_or(error, |(text, _)| text);
+    let expected = error.rsplit_once(", expected ").map_or(error, |(_, expected)| expected);
+
+    match expected {
+        "u16" => "must be a whole number from 0 to 65,535",
+        "u32" => "must be a whole number from 0 to 4,294,967,295",
+        "u64" | "usize" | "invalid digit found in string" | "cannot parse integer from empty string" => {
+            "must be a whole number, and not negative"
+        }
+        "i32" | "i64" => "must be a whole number",
+        "number too large to fit in target type" => "is too large",
+        "a boolean" => "must be `true` or `false`",
+        "a string" => "must be text",
+        "a sequence" => "must be a list",
+        _ if expected == "a map" || expected.starts_with("struct ") => "must be an object",
+        _ => error,
+    }
+    .to_owned()
 }
 
 /// The channel in the path of a route.

@@ -1,12 +1,13 @@
 //! Finds what needs an operator's attention, and says it in plain words.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_api::{BindingStatus, ChannelKind, Cluster, Finding, FindingCode, Severity};
 use kubemq_broker::Kind;
 use kubemq_connectors::engine::{DROPPED_EVENT, HELD_MESSAGE};
-use kubemq_management::inventory::{ChannelFigures, Reports};
+use kubemq_management::inventory::{ChannelFigures, Oldest, Reports};
 use kubemq_management::schedules::ScheduleState;
 use kubemq_node::coordinator::{GroupUsage, Usage};
 use kubemq_node::policy::rules::Exemption;
@@ -374,14 +375,20 @@ fn of_binding(name: &str, status: &BindingStatus) -> Option<Finding> {
     Some(Finding { subject: Some(name.to_owned()), ..finding(code, Severity::Warning, summary, advice) })
 }
 
-/// The longest of the queues that are paused, of those that hold dead letters, and of those that have no consumer.
+/// The longest of the queues that are paused and of those that hold dead letters, and all that have no consumer.
 #[derive(Default)]
 pub(super) struct Suspects {
     paused: Vec<ChannelFigures>,
     dead_letters: Vec<ChannelFigures>,
-    unattended: Vec<ChannelFigures>,
+    unattended: Vec<(Oldest, Unattended)>,
     /// How many others are left out.
     pub(super) omitted: BTreeMap<FindingCode, u64>,
+}
+
+/// A queue that has messages and no consumer.
+struct Unattended {
+    name: Arc<str>,
+    waiting: u64,
 }
 
 impl Suspects {
@@ -390,7 +397,8 @@ impl Suspects {
             Kind::Queue if channel.is_paused => (FindingCode::QueuePaused, &mut self.paused),
             Kind::Queue if channel.dead_letters > 0 => (FindingCode::DeadLetters, &mut self.dead_letters),
             Kind::Queue if channel.waiting > 0 && channel.activity.consumers == 0 => {
-                (FindingCode::NoConsumers, &mut self.unattended)
+                let queue = Unattended { name: channel.name, waiting: channel.waiting };
+                return self.unattended.extend(channel.oldest.map(|oldest| (oldest, queue)));
             }
             _ => return,
         };
@@ -402,34 +410,40 @@ impl Suspects {
     }
 
     /// `now` is in nanoseconds since the Unix epoch.
-    pub(super) async fn findings(&self, view: &ChannelsView, now: u64) -> Vec<Finding> {
-        let about = |queue: &ChannelFigures, code, summary, advice| Finding {
-            subject: Some(queue.name.as_ref().to_owned()),
+    pub(super) async fn findings(&mut self, view: &ChannelsView, now: u64) -> Vec<Finding> {
+        let about = |queue: &str, code, summary, advice| Finding {
+            subject: Some(queue.to_owned()),
             kind: Some(ChannelKind::Queues),
             ..finding(code, Severity::Warning, summary, advice)
         };
         let mut findings = Vec::new();
         for queue in &self.paused {
             let summary = format!("Queue {} is paused and holds {}.", queue.name, counted(queue.waiting, "message"));
-            findings.push(about(queue, FindingCode::QueuePaused, summary, "Resume it when its consumers may go on."));
+            findings.push(about(
+                &queue.name,
+                FindingCode::QueuePaused,
+                summary,
+                "Resume it when its consumers may go on.",
+            ));
         }
         for queue in &self.dead_letters {
             let summary = format!("Queue {} holds {}.", queue.name, counted(queue.dead_letters, "dead letter"));
             findings.push(about(
-                queue,
+                &queue.name,
                 FindingCode::DeadLetters,
                 summary,
                 "See why they failed, then redrive or delete them.",
             ));
         }
         let scope = if view.inventory.reports.missing.is_empty() { "" } else { " on the nodes that respond" };
-        for queue in &self.unattended {
-            let age = view.oldest_at(queue).await.map(|time| Duration::from_nanos(now.saturating_sub(time)));
-            if age.is_some_and(|age| age >= MAX_UNATTENDED_AGE) {
-                let summary =
-                    format!("Queue {} has {} and no consumer{scope}.", queue.name, counted(queue.waiting, "message"));
-                findings.push(about(queue, FindingCode::NoConsumers, summary, "Check that its consumers are running."));
-            }
+        let limit = now.saturating_sub(MAX_UNATTENDED_AGE.as_nanos() as u64);
+        let old = view.inventory.stored_before(limit, std::mem::take(&mut self.unattended)).await;
+        for Unattended { name, waiting } in old.iter().take(MAX_SUBJECTS) {
+            let summary = format!("Queue {name} has {} and no consumer{scope}.", counted(*waiting, "message"));
+            findings.push(about(name, FindingCode::NoConsumers, summary, "Check that its consumers are running."));
+        }
+        if old.len() > MAX_SUBJECTS {
+            self.omitted.insert(FindingCode::NoConsumers, (old.len() - MAX_SUBJECTS) as u64);
         }
         findings
     }

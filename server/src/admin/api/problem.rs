@@ -162,7 +162,14 @@ impl From<Error> for Problem {
             Error::ViewOnly => Self::new(StatusCode::FORBIDDEN, format!("{text}: {VIEW_ONLY_ADVICE}")),
             Error::NotAdmin => Self::new(StatusCode::FORBIDDEN, format!("{text}: {ADMIN_ADVICE}")),
             Error::AccessDenied => {
-                Self::new(StatusCode::FORBIDDEN, format!("{text}; the broker's log names the channel and the right"))
+                let detail = "you have no right on this channel: ask an admin for `read`, `send` or `write`";
+                Self::new(StatusCode::FORBIDDEN, detail)
+            }
+            Error::MissingRight(action, channel) => {
+                let channel =
+                    channel.map_or_else(|| "a channel of this request".to_owned(), |name| format!("`{name}`"));
+                let detail = format!("you lack the right `{}` on {channel}: ask an admin to grant it", action.name());
+                Self::new(StatusCode::FORBIDDEN, detail)
             }
             Error::IsMirror | Error::ChannelReplaced => Self::new(StatusCode::CONFLICT, text),
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),

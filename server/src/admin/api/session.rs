@@ -2,10 +2,12 @@
 
 use axum::extract::State;
 use axum::http::request::Parts;
-use kubemq_api::{Login, OidcLogin, Page, SessionInfo, Setting};
-use kubemq_node::session::Role;
+use kubemq_api::{ExampleChannel, Login, OidcLogin, Page, SessionInfo, Setting};
+use kubemq_broker::Kind;
+use kubemq_node::policy::access::Action;
+use kubemq_node::session::{Caller, Role};
 
-use super::extract::Json;
+use super::extract::{Json, api_kind};
 use super::routes::{Routes, routes};
 use super::{Call, Problem};
 use crate::admin::Shared;
@@ -44,6 +46,15 @@ async fn get_session(State(shared): State<Shared>, parts: Parts) -> Json<Session
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         grpc_port: Some(shared.setup.grpc_port),
         rest_port: shared.setup.rest_port,
+        example_channel: example_channel(&caller),
+    })
+}
+
+/// Returns a channel that one of a user's grants lets it send to, and prefers a queue.
+fn example_channel(caller: &Caller) -> Option<ExampleChannel> {
+    [Kind::Queue, Kind::EventsStore].into_iter().find_map(|kind| {
+        let pattern = caller.access.granted_pattern(kind, Action::Send)?;
+        Some(ExampleChannel { kind: api_kind(kind), name: pattern.replace(['*', '>'], "orders") })
     })
 }
 

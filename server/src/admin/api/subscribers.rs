@@ -1,7 +1,8 @@
 //! The subscribers of stored events, and resets of their offsets.
 
 use kubemq_api::{
-    ChannelKind, DryRunQuery, Offset, Page, PageQuery, Reset, ResetResult, ResetTarget, Subscriber, SubscriberType,
+    ChannelKind, DryRunQuery, Offset, Page, Reset, ResetResult, ResetTarget, Subscriber, SubscriberQuery,
+    SubscriberType,
 };
 use kubemq_management::offsets::{self, ResetTo, SubscriberName};
 use serde::Deserialize;
@@ -23,18 +24,19 @@ pub(super) fn routes() -> Routes {
     get,
     path = "/channels/{kind}/{name}/subscribers",
     tag = "subscribers",
-    params(ChannelPath, PageQuery),
+    params(ChannelPath, SubscriberQuery),
     security(("token" = ["view"])),
     responses((status = OK, body = Page<Subscriber>)),
 ))]
 async fn list_subscribers(
     call: Call,
     Path(path): Path<ChannelPath>,
-    Query(query): Query<PageQuery>,
+    Query(query): Query<SubscriberQuery>,
 ) -> Result<Json<Page<Subscriber>>, Problem> {
     require_stored_events(path.kind)?;
     let after = page::decode_cursor(query.cursor.as_deref())?.map(|(is_group, name)| SubscriberName { is_group, name });
-    let found = offsets::list(&call.session, &path.name, after.as_ref(), page::limit(query.limit)?).await?;
+    let search = query.search.unwrap_or_default();
+    let found = offsets::list(&call.session, &path.name, &search, after.as_ref(), page::limit(query.limit)?).await?;
     let last = found.items.last().filter(|_| found.has_more);
     let next = last.map(|(last, ..)| page::encode_cursor(&(last.is_group, &last.name)));
     let items = found.items.into_iter().map(|(SubscriberName { is_group, name }, offset, members)| Subscriber {

@@ -1,9 +1,9 @@
 //! The partitions and Kafka groups of a channel of stored events.
 
-use kubemq_api::{ChannelKind, KafkaGroup, KafkaMember, KafkaOffset, Topic, TopicPartition};
+use kubemq_api::{ChannelKind, KafkaGroup, KafkaMember, KafkaOffset, Topic, TopicPartition, TopicQuery};
 use kubemq_node::types::kafka::{GroupOverview, MemberDescription};
 
-use super::extract::{ChannelPath, Json, Path};
+use super::extract::{ChannelPath, Json, Path, Query};
 use super::routes::{Routes, routes};
 use super::{Call, Problem};
 
@@ -18,15 +18,19 @@ pub(super) fn routes() -> Routes {
     get,
     path = "/channels/{kind}/{name}/partitions",
     tag = "subscribers",
-    params(ChannelPath),
+    params(ChannelPath, TopicQuery),
     security(("token" = ["view"])),
     responses((status = OK, body = Topic)),
 ))]
-async fn get_partitions(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<Topic>, Problem> {
+async fn get_partitions(
+    call: Call,
+    Path(path): Path<ChannelPath>,
+    Query(query): Query<TopicQuery>,
+) -> Result<Json<Topic>, Problem> {
     if path.kind != ChannelKind::EventsStore {
         return Err(Problem::invalid("kind", "only channels of `events_store` have partitions"));
     }
-    let overview = call.session.topic_overview(&path.name).await?;
+    let overview = call.session.topic_overview_with(&path.name, query.group.as_deref()).await?;
     let overview = overview.ok_or_else(|| Problem::not_found("there is no such channel"))?;
 
     let records_from = |partition: i32, offset: i64| count_records(&call, &path.name, partition, offset).unwrap_or(0);

@@ -13,8 +13,8 @@ use serde_json::Value;
 
 use super::Members;
 use crate::cluster::control::{
-    AddMember, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, ListBindings, MoveBinding,
-    NodeBindings, PauseBinding, RemoveMember, SkipMessage, TakeSnapshot, TransferLeadership, TryBinding,
+    AddMember, Added, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, ListBindings,
+    MoveBinding, NodeBindings, PauseBinding, RemoveMember, SkipMessage, TakeSnapshot, TransferLeadership, TryBinding,
 };
 
 /// How often a leader attempts a membership change.
@@ -36,7 +36,7 @@ pub trait BindingHost: Send + Sync {
     fn set_paused(&self, request: &PauseBinding) -> bool;
 
     /// Dead-letters the message that blocks a binding, if there is one.
-    fn skip_message(&self, request: &SkipMessage) -> Option<SkippedMessage>;
+    async fn skip_message(&self, request: &SkipMessage) -> Option<SkippedMessage>;
 
     /// Executes a test request on a binding's target.
     async fn execute(&self, request: &TryBinding) -> Value;
@@ -93,15 +93,16 @@ impl Members {
 
     /// Makes a membership change. A leader rejects changes while its lease has lapsed, so it tries again once a quorum
     /// has confirmed it.
-    async fn change<F>(&self, change: impl Fn() -> F) -> Result<Completed, String>
+    async fn change<T, F>(&self, change: impl Fn() -> F) -> Result<T, String>
     where
-        F: Future<Output = Result<(), ChangeError>>,
+        F: Future<Output = Result<T, ChangeError>>,
     {
         for _ in 0..MAX_CHANGE_ATTEMPTS {
             match change().await {
-                Err(ChangeError::Raft(Error::NotLeader { .. })) => self.wait_for_leader().await,
-                result => return completed(result),
+                Err(ChangeError::Raft(Error::NotLeader { .. })) => {}
+                result => return result.map_err(|error| kubemq_runtime::chain(&error).to_string()),
             }
+            self.wait_for_leader().await;
             self.status_as_leader()?;
         }
         Err("the leader cannot reach a majority of the voters: start those that `kubemq cluster status` shows as down"
@@ -148,9 +149,10 @@ impl Handler<TransferLeadership> for Members {
 }
 
 impl Handler<AddMember> for Members {
-    async fn handle(&self, request: AddMember) -> Result<Completed, String> {
+    async fn handle(&self, request: AddMember) -> Result<Added, String> {
         let replaces = self.find_optional(&self.status_as_leader()?, request.replaces).await?;
-        self.change(|| self.membership.add(request.address.clone(), replaces)).await
+        let has_changed = self.change(|| self.membership.add(request.address.clone(), replaces)).await?;
+        Ok(Added { was_member: !has_changed })
     }
 }
 
@@ -159,7 +161,7 @@ impl Handler<RemoveMember> for Members {
         let status = self.status_as_leader()?;
         let member = self.find(&status, &request.member).await?;
         if member != status.node {
-            return self.change(|| self.membership.remove(member)).await;
+            return self.change(|| self.membership.remove(member)).await.map(|()| Completed {});
         }
         // A leader that removed itself would leave the others to hold an election after a timeout.
         completed(self.membership.voters_without(member).await.map(drop))?;
@@ -211,7 +213,8 @@ impl Handler<MoveBinding> for Members {
 
 impl Handler<SkipMessage> for Members {
     async fn handle(&self, request: SkipMessage) -> Result<Option<SkippedMessage>, String> {
-        Ok(self.bindings.get().and_then(|bindings| bindings.skip_message(&request)))
+        let Some(bindings) = self.bindings.get() else { return Ok(None) };
+        Ok(bindings.skip_message(&request).await)
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use kubemq_api::{BindingRows, BindingTest};
+use kubemq_api::{BindingRows, BindingTest, SkipOutcome, SkipQuery, SkippedMessage};
 use kubemq_cli::client::Connection;
 use kubemq_cli::definitions::Definition;
 use kubemq_cli::management::{self, Management, RequestError};
@@ -106,6 +106,12 @@ enum BindingsCommand {
         /// Skip up to this many messages that fail in a row; it ends at the first that the target accepts
         #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
         count: u32,
+        /// Show the message and its token, but do not skip it
+        #[arg(long, conflicts_with = "count")]
+        dry_run: bool,
+        /// Skip only the message that has this token in the output of `--dry-run`
+        #[arg(long, value_name = "TOKEN")]
+        message: Option<String>,
     },
     /// List the available sources and targets, or describe one of them
     #[command(visible_alias = "k", args = help::hidden_connection_flags())]
@@ -158,7 +164,9 @@ impl BindingsCommand {
             Self::Try { name, request } => try_request(name, request, broker).await,
             Self::Pause { name } => control(name, "pause", broker).await,
             Self::Resume { name } => control(name, "resume", broker).await,
-            Self::Skip { name, count } => skip(name, *count, broker).await,
+            Self::Skip { name, count, dry_run, message } => {
+                skip(name, &SkipQuery { count: Some(*count), token: message.clone(), dry_run: *dry_run }, broker).await
+            }
             Self::List | Self::Check { .. } | Self::Transform(_) | Self::Kinds { .. } => {
                 Ok(list(&rows(broker).await?, broker.output())?)
             }
@@ -194,18 +202,40 @@ async fn control(name: &str, action: &str, broker: &Management) -> Result<(), Fa
     Ok(output::result(broker.output(), &view, format_args!("{name} is {action}d"))?)
 }
 
-async fn skip(name: &str, count: u32, broker: &Management) -> Result<(), Failure> {
-    // Version 0.6.0 rejects the parameter.
-    let action = if count == 1 { "skip".to_owned() } else { format!("skip?count={count}") };
-    let skipped: kubemq_api::SkippedMessage = named(name, broker).post(&action, &json!({})).await?;
+async fn skip(name: &str, query: &SkipQuery, broker: &Management) -> Result<(), Failure> {
+    // Older versions reject the parameters, so defaults are left out.
+    let count = query.count.filter(|count| *count > 1);
+    let parameters = form_urlencoded::Serializer::new(String::new())
+        .extend_pairs(count.map(|count| ("count", count.to_string())))
+        .extend_pairs(query.token.as_ref().map(|token| ("token", token)))
+        .extend_pairs(query.dry_run.then_some(("dryRun", "true")))
+        .finish();
+    let skipped: SkippedMessage = named(name, broker).post(&format!("skip?{parameters}"), &json!({})).await?;
 
-    let mut text =
-        format!("the message {:?} becomes a dead letter; it failed with: {:?}", skipped.message_id, skipped.error);
-    if count > 1 {
-        text.push_str(&format!("\nup to {} more are skipped if they fail too", count - 1));
+    let outcome = match skipped.outcome {
+        _ if query.dry_run => "would be skipped",
+        SkipOutcome::Skipped => "becomes a dead letter",
+        SkipOutcome::Delivered => "was not skipped, because the target has now accepted it",
+        SkipOutcome::Canceled => "was not skipped, because the binding or its queue was paused or stopped",
+        SkipOutcome::Pending => "becomes a dead letter if its current or next attempt fails",
+    };
+    let mut lines =
+        vec![format!("the message {:?} {outcome}; it failed with: {:?}", skipped.message_id, skipped.error)];
+    if query.dry_run {
+        lines.extend(skipped.preview.as_ref().map(|body| format!("body: {body:?}")));
+        lines.push(format!("to skip only this message, add `--message {}`", skipped.token));
+    }
+    if let (Some(count), SkipOutcome::Skipped | SkipOutcome::Pending) = (count, skipped.outcome) {
+        lines.push(format!("up to {} more are skipped if they fail too", count - 1));
     }
 
-    Ok(output::result(broker.output(), &skipped, format_args!("{text}"))?)
+    output::result(broker.output(), &skipped, format_args!("{}", lines.join("\n")))?;
+    match skipped.outcome {
+        SkipOutcome::Canceled => {
+            Err(Failure::Failed("nothing was skipped; repeat this when the binding runs".to_owned()))
+        }
+        _ => Ok(()),
+    }
 }
 
 async fn rows(broker: &Management) -> Result<BindingRows, RequestError> {

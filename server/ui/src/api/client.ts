@@ -1,5 +1,6 @@
 import { renewIfDue } from "../auth/renewal";
 import { currentToken, rejectToken } from "../auth/token";
+import { fieldName } from "../lib/format";
 import type { FieldError, Problem } from "./types";
 
 const READ_TIMEOUT_MS = 15_000;
@@ -36,6 +37,9 @@ export function statusOf(error: Error | undefined): number | undefined {
   return error instanceof ApiError ? error.status : undefined;
 }
 
+/** Whether a change that failed with this error may have been made. */
+export const isUncertain = (error: Error | undefined) => statusOf(error) === 0 || statusOf(error) === 504;
+
 /** The address is relative, so that the page works under any path of a proxy. */
 function addressOf({ path, query = {} }: Call<unknown>): string {
   const given = Object.entries(query).filter(([, value]) => (value ?? "") !== "");
@@ -46,10 +50,17 @@ function addressOf({ path, query = {} }: Call<unknown>): string {
 function errorOf(response: Response, text: string): ApiError {
   if (response.headers.get("content-type")?.includes("problem+json")) {
     const problem: Problem = JSON.parse(text);
-    return new ApiError(response.status, problem.detail, problem.errors);
+    const pointer = problem.errors?.[0]?.pointer ?? "";
+    const detail = problem.detail.replace(`\`${pointer.replace(/^\//, "")}\`:`, () => `${fieldName(pointer)}:`);
+    return new ApiError(response.status, detail, problem.errors);
   }
   if (response.status >= 502) return new ApiError(0, `The broker is unreachable (HTTP ${response.status}).`);
   return new ApiError(response.status, `The request failed with HTTP ${response.status}.`);
+}
+
+/** A browser resolves these segments, even if they are encoded, and so would call another route. */
+function checkPath({ path }: Call<unknown>) {
+  if (/\/\.\.?(\/|$)/.test(path)) throw new ApiError(422, "A name cannot be `.` or `..`.");
 }
 
 async function request(call: Call<unknown>, signal: AbortSignal): Promise<Response> {
@@ -71,6 +82,7 @@ async function request(call: Call<unknown>, signal: AbortSignal): Promise<Respon
 
 /** Yields each line of a response that does not end by itself. */
 export async function* stream<T>(call: Call<T>, signal: AbortSignal): AsyncGenerator<T> {
+  checkPath(call);
   await renewIfDue();
   const silence = new AbortController();
   /** The broker sends a line every few seconds, so a longer silence is a dead connection. */
@@ -97,6 +109,7 @@ export async function* stream<T>(call: Call<T>, signal: AbortSignal): AsyncGener
 }
 
 export async function send<T>(call: Call<T>, signal?: AbortSignal): Promise<T> {
+  checkPath(call);
   await renewIfDue();
   const timeout = AbortSignal.timeout(call.method === "GET" ? READ_TIMEOUT_MS : CHANGE_TIMEOUT_MS);
   let response: Response;
@@ -105,6 +118,7 @@ export async function send<T>(call: Call<T>, signal?: AbortSignal): Promise<T> {
     response = await request(call, signal ? AbortSignal.any([signal, timeout]) : timeout);
     text = await response.text();
   } catch {
+    if (signal?.aborted) throw new ApiError(0, "The request was canceled.");
     throw new ApiError(0, timeout.aborted ? "The broker did not respond in time." : "The broker is unreachable.");
   }
   if (!response.ok) throw errorOf(response, text);

@@ -1,14 +1,18 @@
 // Keeps the response to a request up to date.
 import { useEffect, useRef, useState } from "preact/hooks";
+import { sessionNumber } from "../auth/token";
 import { createStore, useStore } from "../lib/store";
 import { asError, type Call, send, statusOf } from "./client";
 import type { Page } from "./types";
 
 export const POLL_INTERVAL_MS = 2000;
 export const SLOW_POLL_INTERVAL_MS = 6000;
+/** The broker logs each denial, so a denied request is repeated rarely. */
+const DENIED_POLL_INTERVAL_MS = 15_000;
 
 /** Whether the user has paused live updates. */
 export const paused = createStore(false);
+sessionNumber.subscribe(() => paused.set(false));
 
 const visible = createStore(!document.hidden);
 document.addEventListener("visibilitychange", () => visible.set(!document.hidden));
@@ -38,7 +42,11 @@ interface Loaded<T> extends Pick<Resource<T>, "data" | "updatedAt" | "error"> {
 }
 
 /** Sends `call`, and again `interval` ms after each response while the page is visible. 0 sends it once. */
-export function useResource<T>(call: Call<T> | undefined, interval = POLL_INTERVAL_MS): Resource<T> {
+export function useResource<T>(
+  call: Call<T> | undefined,
+  interval = POLL_INTERVAL_MS,
+  load: (call: Call<T>, signal: AbortSignal) => Promise<T> = send,
+): Resource<T> {
   const key = JSON.stringify(call);
   const [loaded, setLoaded] = useState<Loaded<T>>({});
   const [reloads, setReloads] = useState(0);
@@ -54,7 +62,7 @@ export function useResource<T>(call: Call<T> | undefined, interval = POLL_INTERV
     const controller = new AbortController();
     let timer: number | undefined;
     async function poll() {
-      const outcome: Loaded<T> = await send(request, controller.signal).then(
+      const outcome: Loaded<T> = await load(request, controller.signal).then(
         (data) => ({ data, updatedAt: Date.now() }),
         (thrown) => ({ error: asError(thrown) }),
       );
@@ -69,15 +77,14 @@ export function useResource<T>(call: Call<T> | undefined, interval = POLL_INTERV
         key,
         path: request.path,
       }));
-      // The broker logs each denial, so a denied request is not repeated.
-      if (isLive && status !== 403) timer = setTimeout(poll, interval);
+      if (isLive) timer = setTimeout(poll, status === 403 ? DENIED_POLL_INTERVAL_MS : interval);
     }
     poll();
     return () => {
       controller.abort();
       clearTimeout(timer);
     };
-  }, [key, trigger, isLive, interval]);
+  }, [key, trigger, isLive, interval, load]);
 
   const reload = () => setReloads((count) => count + 1);
   if (key && loaded.key === key) return { ...loaded, loading: false, reload };
@@ -92,20 +99,44 @@ export interface Pages<T> extends Resource<Page<T>> {
   next?: () => void;
 }
 
+/** A search can return a short or empty page that has a `next`. This follows it until the page is full. */
+async function loadPage<T>(call: Call<Page<T>>, signal: AbortSignal): Promise<Page<T>> {
+  const limit = Number(call.query?.limit);
+  let page = await send(call, signal);
+
+  while (page.next && page.items.length < limit) {
+    const query = { ...call.query, cursor: page.next, limit: limit - page.items.length };
+    const more = await send({ ...call, query }, signal);
+    page = { ...more, items: [...page.items, ...more.items] };
+  }
+  return page;
+}
+
+/** The start of a page after the first. */
+interface Step {
+  cursor: string;
+  offset: number;
+}
+
 /** Polls one page of a list. Another `call` starts again at the first page. */
-export function usePages<T>(call: Call<Page<T>>): Pages<T> {
+export function usePages<T>(call: Call<Page<T>>, interval = POLL_INTERVAL_MS): Pages<T> {
   const key = JSON.stringify(call);
-  const [visited, setVisited] = useState({ key, steps: [] as { cursor: string; offset: number }[] });
-  if (visited.key !== key) setVisited({ key, steps: [] });
-  const steps = visited.key === key ? visited.steps : [];
+  // The way to the page is kept in the browser's history, so that Back returns to it.
+  const steps: Step[] = history.state?.[key] ?? [];
+  const [, setTurns] = useState(0);
+  function turn(to: Step[]) {
+    history.replaceState({ ...history.state, [key]: to }, "");
+    setTurns((count) => count + 1);
+  }
+
   const { cursor, offset = 0 } = steps.at(-1) ?? {};
-  const resource = useResource({ ...call, query: { ...call.query, cursor } });
+  const resource = useResource<Page<T>>({ ...call, query: { ...call.query, cursor } }, interval, loadPage);
   const page = resource.data;
   const following = page?.next && { cursor: page.next, offset: offset + page.items.length };
   return {
     ...resource,
     offset,
-    previous: steps.length > 0 ? () => setVisited({ key, steps: steps.slice(0, -1) }) : undefined,
-    next: following ? () => resource.loading || setVisited({ key, steps: [...steps, following] }) : undefined,
+    previous: steps.length > 0 ? () => turn(steps.slice(0, -1)) : undefined,
+    next: following ? () => resource.loading || turn([...steps, following]) : undefined,
   };
 }

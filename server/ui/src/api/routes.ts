@@ -8,7 +8,7 @@ const encode = encodeURIComponent;
 const channelPath = ({ kind, name }: T.ChannelId) => `channels/${kind}/${encode(name)}`;
 const messagePath = (channel: T.ChannelId, { sequence, delayedId }: T.MessageId) =>
   `${channelPath(channel)}/${delayedId ? `delayed/${encode(delayedId)}` : `messages/${sequence}`}`;
-const subscriberPath = (channel: T.ChannelId, { type, name }: T.Subscriber) =>
+const subscriberPath = (channel: T.ChannelId, { type, name }: T.SubscriberId) =>
   `${channelPath(channel)}/subscribers/${type}/${encode(name)}`;
 const rulePath = ({ kind, pattern }: T.RuleId) => `rules/${kind}/${encode(pattern)}`;
 const schedulePath = (name: string) => `schedules/${encode(name)}`;
@@ -64,9 +64,11 @@ export const api = {
     remove<T.Cancellation>(`${channelPath(channel)}/delayed`, { key, asOf: channel.asOf }),
 
   groups: (search: string, sort: string) => list<T.Group>("groups", { search, sort }),
-  partitions: (channel: T.ChannelId) => get<T.Topic>(`${channelPath(channel)}/partitions`),
-  subscribers: (channel: T.ChannelId) => list<T.Subscriber>(`${channelPath(channel)}/subscribers`),
-  resetSubscriber: (channel: T.ChannelId, subscriber: T.Subscriber, to: T.ResetTarget, dryRun: boolean) =>
+  partitions: (channel: T.ChannelId, group: string | null) =>
+    get<T.Topic>(`${channelPath(channel)}/partitions`, { group }),
+  subscribers: (channel: T.ChannelId, search: string) =>
+    list<T.Subscriber>(`${channelPath(channel)}/subscribers`, { search }),
+  resetSubscriber: (channel: T.ChannelId, subscriber: T.SubscriberId, to: T.ResetTarget, dryRun: boolean) =>
     put<T.ResetResult>(subscriberPath(channel, subscriber), { to, dryRun }),
   deleteSubscriber: (channel: T.ChannelId, subscriber: T.Subscriber) => remove(subscriberPath(channel, subscriber)),
 
@@ -92,8 +94,9 @@ export const api = {
     headers: precondition(revision),
   }),
   controlBinding: (name: string, action: "pause" | "resume") => post(`bindings/${encode(name)}/${action}`),
-  skipBindingMessage: (name: string, count: number) =>
-    post(`bindings/${encode(name)}/skip`, undefined, count === 1 ? {} : { count }),
+  previewSkip: (name: string) => post<T.SkippedMessage>(`bindings/${encode(name)}/skip`, undefined, { dryRun: true }),
+  skipBindingMessage: (name: string, token: string, count: number) =>
+    post<T.SkippedMessage>(`bindings/${encode(name)}/skip`, undefined, { token, count }),
   tryBinding: (name: string, metadata: Record<string, string>, text: string) =>
     post(`bindings/${encode(name)}/try`, { metadata, text }),
   transformSample: (name: string, message: T.TransformMessage, transform?: string) =>
@@ -121,6 +124,7 @@ export const api = {
   fireSchedule: (name: string) => post<T.SentMessage>(`${schedulePath(name)}/fire`),
 
   users: (search: string) => list<T.User>("users", { search }),
+  user: (name: string) => get<T.User>(`users/${encode(name)}`),
   saveUser: (name: string, user: T.NewUser, revision?: number | null) => ({
     ...put<T.User>(`users/${encode(name)}`, user),
     headers: precondition(revision),
@@ -130,6 +134,7 @@ export const api = {
     headers: precondition(revision),
   }),
   userGroups: (search: string) => list<T.UserGroup>("user-groups", { search }),
+  userGroup: (name: string) => get<T.UserGroup>(`user-groups/${encode(name)}`),
   saveUserGroup: ({ name, spec, revision }: T.UserGroup) => ({
     ...put<T.UserGroup>(`user-groups/${encode(name)}`, { spec }),
     headers: precondition(revision),
@@ -141,6 +146,7 @@ export const api = {
   deleteUser: ({ name, revision }: T.User) => ({ ...remove(`users/${encode(name)}`), headers: precondition(revision) }),
 
   quotas: () => list<T.Quota>("quotas"),
+  quota: (name: string) => get<T.Quota>(`quotas/${encode(name)}`),
   saveQuota: (name: string, spec: T.Quota["spec"], revision?: number | null) => ({
     ...put<T.Quota>(`quotas/${encode(name)}`, { spec }),
     headers: precondition(revision),

@@ -215,7 +215,10 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Dead-letters the messages that block a binding, whatever its `on_error` says. If there is none: 409. */
+        /**
+         * Dead-letters the messages that block a binding, whatever its `on_error` says, and waits for the outcome of the first.
+         *     If there is none, or not the one that `token` names: 409.
+         */
         post: operations["skip_binding_message"];
         delete?: never;
         options?: never;
@@ -1366,6 +1369,8 @@ export interface components {
         };
         /** @description A binding and its state in the whole cluster. */
         Binding: {
+            /** @description Whether the caller may pause it, try it and skip its messages. */
+            canControl?: boolean;
             /** @description The name. */
             name: string;
             /**
@@ -1434,11 +1439,20 @@ export interface components {
         };
         /** @description What a binding is doing. */
         BindingStatus: {
+            /** @description Whether a failed message waits for its retry, and so can be skipped. */
+            blocked?: boolean;
             /**
              * Format: int64
-             * @description Messages that became dead letters.
+             * @description Its dead letters that wait in its dead-letter queues.
              */
             deadLetters: number;
+            /** @description Whether `deadLetters` may be too low, because the node has not read all of those queues yet. */
+            deadLettersPartial?: boolean;
+            /**
+             * Format: int64
+             * @description Messages that the target has accepted since then.
+             */
+            delivered?: number;
             /**
              * Format: int64
              * @description Messages for which its transform had no output.
@@ -1448,7 +1462,7 @@ export interface components {
             error?: string | null;
             /**
              * Format: int64
-             * @description Failed calls of the target.
+             * @description Failed calls of the target since then.
              */
             errors: number;
             /**
@@ -1475,7 +1489,7 @@ export interface components {
             pendingTopics?: string[];
             /**
              * Format: int64
-             * @description Messages received from the source since the binding started on those nodes.
+             * @description Calls of the target since the binding started on those nodes. A message counts once for each attempt.
              */
             requests: number;
             /** @description The kind of its source. */
@@ -2114,6 +2128,13 @@ export interface components {
          * @enum {string}
          */
         DefinitionType: "rule" | "schedule" | "binding" | "quota" | "group" | "user";
+        /** @description A channel for a first message. */
+        ExampleChannel: {
+            /** @description The kind: `queues` or `events_store`. */
+            kind: components["schemas"]["ChannelKind"];
+            /** @description The name. */
+            name: string;
+        };
         /** @description The next matches of an export. A page may be empty although `next` is set. */
         ExportPage: {
             /**
@@ -2992,6 +3013,8 @@ export interface components {
         Page_Binding: {
             /** @description The items of this page. */
             items: {
+                /** @description Whether the caller may pause it, try it and skip its messages. */
+                canControl?: boolean;
                 /** @description The name. */
                 name: string;
                 /**
@@ -3801,6 +3824,7 @@ export interface components {
             admin: boolean;
             /** @description Whether the caller may use the API. If not, it must sign in as `login` says. */
             authenticated: boolean;
+            exampleChannel?: components["schemas"]["ExampleChannel"] | null;
             /**
              * Format: int32
              * @description The port of the gRPC API. Null until the caller is authenticated.
@@ -3834,12 +3858,28 @@ export interface components {
          * @enum {string}
          */
         Severity: "error" | "warning";
-        /** @description The first message that blocked a binding, and that becomes a dead letter. */
+        /**
+         * @description What became of a message that was to be skipped.
+         * @enum {string}
+         */
+        SkipOutcome: "skipped" | "delivered" | "canceled" | "pending";
+        /** @description The first message of a skip. */
         SkippedMessage: {
             /** @description Why its last attempt failed. */
             error: string;
             /** @description The id of the message. */
             messageId: string;
+            /** @description What became of it. */
+            outcome?: components["schemas"]["SkipOutcome"];
+            /** @description In a dry run, the first 1 KiB of its body as text, if the caller may read the binding's source. */
+            preview?: string | null;
+            /**
+             * Format: int64
+             * @description The size of its body.
+             */
+            size?: number;
+            /** @description Names this message in a later request. */
+            token?: string;
         };
         /** @description A client or consumer group with a saved offset. */
         Subscriber: {
@@ -4683,6 +4723,10 @@ export interface operations {
                  *     is discarded once the target accepts one.
                  */
                 count?: number;
+                /** @description The `token` of a dry run. If that message no longer blocks the binding, nothing is skipped. */
+                token?: string;
+                /** @description Returns the message, but does not skip it. */
+                dryRun?: boolean;
             };
             header?: never;
             path: {
@@ -5575,7 +5619,10 @@ export interface operations {
     };
     get_partitions: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description A group to return even if it is not among the first 100. */
+                group?: string;
+            };
             header?: never;
             path: {
                 /** @description The kind of the channel. */
@@ -5752,6 +5799,8 @@ export interface operations {
     list_subscribers: {
         parameters: {
             query?: {
+                /** @description Text that the name must contain, in any case. */
+                search?: string;
                 /** @description The max number of items: 100 by default, at most 1000. */
                 limit?: number;
                 /** @description The `next` of the previous page. */

@@ -57,6 +57,7 @@ export type ScheduleSpec = Schemas["ScheduleSpec"];
 export type SentMessage = Schemas["SentMessage"];
 export type SessionInfo = Schemas["SessionInfo"];
 export type Setting = Schemas["Setting"];
+export type SkippedMessage = Schemas["SkippedMessage"];
 export type Subscriber = Schemas["Subscriber"];
 export type Transaction = Schemas["Transaction"];
 export type TransformMessage = Schemas["TransformMessage"];
@@ -73,4 +74,5 @@ export type ChannelId = Pick<Channel, "kind" | "name">;
 /** A channel as the user saw it. The broker rejects a change if it was deleted or created again since. */
 export type SeenChannel = ChannelId & Pick<ChannelDetails, "asOf">;
 export type MessageId = Pick<Message, "sequence" | "delayedId">;
+export type SubscriberId = Pick<Subscriber, "type" | "name">;
 export type RuleId = Pick<Rule, "kind" | "pattern">;

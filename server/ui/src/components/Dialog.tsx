@@ -1,9 +1,11 @@
 import type { ComponentChildren } from "preact";
 import { useId, useLayoutEffect, useRef, useState } from "preact/hooks";
 import { useAction } from "../api/action";
-import { statusOf } from "../api/client";
+import { isUncertain, statusOf } from "../api/client";
 import { Button } from "./Button";
+import { Conflict, type DefinitionCall, type Revision } from "./Conflict";
 import { Field } from "./Fields";
+import { reportOutcome } from "./Outcomes";
 import { ErrorNotice } from "./States";
 
 interface DialogProps {
@@ -53,19 +55,50 @@ export function Dialog({ title, onClose, shape, tools, children }: DialogProps) 
 interface FormProps extends Omit<DialogProps, "tools"> {
   submitLabel: string;
   /** Makes the change. The dialog closes when it succeeds, unless `staysOpen` is set. */
-  onSubmit: () => Promise<unknown>;
+  onSubmit: (revision: Revision) => Promise<unknown>;
   /** Adds a button for a dry run. Returns what to show if that succeeds. */
-  onCheck?: () => Promise<ComponentChildren>;
+  onCheck?: (revision: Revision) => Promise<ComponentChildren>;
+  /** For the edit of a definition: the revision that the form shows, and how to read the current one after a conflict. */
+  edits?: { revision?: Revision; current: DefinitionCall };
   staysOpen?: boolean;
   disabled?: boolean;
   /** Marks the change as destructive: the user must type this name first. */
   confirmName?: string;
 }
 
+/** Returns a function that runs a change, and then says whether the dialog is still open. If not, the page has the outcome. */
+function useChange(title: string): (change: Promise<unknown>) => Promise<boolean> {
+  const [state] = useState<{ isOpen: boolean; title: string; pending?: Promise<unknown> }>({ isOpen: true, title });
+  useLayoutEffect(
+    () => () => {
+      state.isOpen = false;
+      // A change that closes its own dialog ends in this task.
+      setTimeout(() => state.pending && reportOutcome(state.title, state.pending));
+    },
+    [state],
+  );
+
+  return async (change) => {
+    Object.assign(state, { title, pending: change });
+    try {
+      await change;
+      return state.isOpen;
+    } finally {
+      state.pending = undefined;
+    }
+  };
+}
+
+/** The browser cannot point at an invalid field that is folded away. */
+function unfold({ target }: Event) {
+  if (target instanceof Element) target.closest("details")?.setAttribute("open", "");
+}
+
 export function FormDialog({
   submitLabel,
   onSubmit,
   onCheck,
+  edits,
   staysOpen,
   disabled,
   confirmName,
@@ -73,12 +106,17 @@ export function FormDialog({
   ...dialog
 }: FormProps) {
   const action = useAction();
+  const change = useChange(dialog.title);
+  // Later polls must not replace it, or the broker would accept an edit that overwrites what the user has not seen.
+  const [revision, setRevision] = useState(edits?.revision);
   const [typed, setTyped] = useState("");
   const [isCheck, setIsCheck] = useState(false);
   const [verdict, setVerdict] = useState<ComponentChildren>();
   const [isEdited, setEdited] = useState(false);
-  // An error about the fields ends with their next edit. Others stay, because the change may have been made.
-  const error = isEdited && (isCheck || statusOf(action.error) === 422) ? undefined : action.error;
+  const hasConflict = edits !== undefined && statusOf(action.error) === 412;
+  // An error ends with the next edit, unless the change may have been made or the user must resolve it.
+  const isLasting = hasConflict || (!isCheck && isUncertain(action.error));
+  const error = isEdited && !isLasting ? undefined : action.error;
   const isBlocked = disabled || action.busy || (confirmName !== undefined && typed.trim() !== confirmName.trim());
   const body = useRef<HTMLDivElement>(null);
   useLayoutEffect(() => {
@@ -91,17 +129,21 @@ export function FormDialog({
     setEdited(false);
     action.run(request);
   }
+  function save(required: Revision) {
+    if (isBlocked) return;
+    setRevision(required);
+    start(false, async () => {
+      const isOpen = await change(onSubmit(required));
+      if (isOpen && !staysOpen) dialog.onClose();
+    });
+  }
   function submit(event: Event) {
     event.preventDefault();
-    if (isBlocked) return;
-    start(false, async () => {
-      await onSubmit();
-      if (!staysOpen) dialog.onClose();
-    });
+    save(revision);
   }
   return (
     <Dialog {...dialog}>
-      <form onSubmit={submit} onInput={() => setEdited(true)}>
+      <form onSubmit={submit} onInput={() => setEdited(true)} onInvalidCapture={unfold}>
         <div class="dialog-body" ref={body}>
           {children}
           {confirmName !== undefined && (
@@ -117,13 +159,14 @@ export function FormDialog({
           )}
           {onCheck && (
             <div>
-              <Button disabled={isBlocked} onClick={() => start(true, async () => setVerdict(await onCheck()))}>
+              <Button disabled={isBlocked} onClick={() => start(true, async () => setVerdict(await onCheck(revision)))}>
                 Check without saving
               </Button>
             </div>
           )}
           {!isEdited && verdict}
           <ErrorNotice error={error} isChange={!isCheck} />
+          {hasConflict && <Conflict current={edits.current} onReplace={save} />}
         </div>
         <footer>
           <Button onClick={dialog.onClose}>Cancel</Button>

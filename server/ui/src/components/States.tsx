@@ -1,8 +1,8 @@
 // What a screen shows while its data is loading, empty, denied, failed or stale.
 import type { ComponentChildren } from "preact";
-import { ApiError, statusOf } from "../api/client";
+import { ApiError, isUncertain, statusOf } from "../api/client";
 import type { Resource } from "../api/resource";
-import { sentence, timeOfDay } from "../lib/format";
+import { fieldName, sentence, timeOfDay } from "../lib/format";
 import { Button } from "./Button";
 import { Icon, type IconName } from "./Icon";
 import { Prose, type Tone } from "./Text";
@@ -53,16 +53,15 @@ export function Loading() {
 /** Why a request failed. After a change that got no response, the user must not assume that nothing happened. */
 export function ErrorNotice({ error, isChange = true }: { error?: Error; isChange?: boolean }) {
   if (!error) return null;
-  const status = statusOf(error);
   const fields = error instanceof ApiError ? error.fields : [];
   const unmentioned = fields.filter((field) => !error.message.includes(field.detail));
   return (
     <Notice tone="error">
       <Prose text={sentence(error.message)} />
-      {isChange && (status === 0 || status === 504) && " The change may have been made. Check before you repeat it."}
+      {isChange && isUncertain(error) && " The change may have been made. Check before you repeat it."}
       {unmentioned.map((field) => (
         <p key={field.pointer + field.detail}>
-          <code>{field.pointer}</code> <Prose text={field.detail} />
+          <Prose text={field.pointer ? `${fieldName(field.pointer)}: ${field.detail}` : field.detail} />
         </p>
       ))}
     </Notice>

@@ -14,6 +14,8 @@ export function toast(text: string) {
   timer = setTimeout(() => message.set(""), TOAST_DURATION_MS);
 }
 
+export const currentToast = () => message.get();
+
 export function Toast() {
   const text = useStore(message);
   const element = useRef<HTMLDivElement>(null);

@@ -43,6 +43,9 @@ export function parsePosition(text: string): number | string | undefined {
   const trimmed = text.trim();
   if (/^\d{1,15}$/.test(trimmed)) return Number(trimmed);
   if (!/^\d{4}-\d\d-\d\d/.test(trimmed)) return undefined;
+  // `Date` takes February 30 for a day in March.
+  const day = trimmed.slice(0, 10);
+  if (!new Date(day).toJSON()?.startsWith(day)) return undefined;
   // The page's own form of a zone, such as UTC+5:30, can be pasted.
   const offset = (_: string, sign = "+", hours = "0", minutes = "00") => `${sign}${hours.padStart(2, "0")}:${minutes}`;
   const written = trimmed.replace(/ ?UTC(?:([+-])(\d\d?)(?::(\d\d))?)?$/i, offset).replace(" ", "T");

@@ -58,3 +58,19 @@ export const commaSeparated = (text: string) =>
     .split(",")
     .map((item) => item.trim())
     .filter(Boolean);
+
+/** Names the field at a JSON pointer as a form does: `/spec/grants/1` is "Grant 2". Backticks mark a setting. */
+export function fieldName(pointer: string): string {
+  const keys = pointer.replace(/^\/(spec\/)?/, "").split("/");
+  const index = keys.findLastIndex((key) => /^\d+$/.test(key));
+  const setting = (path: string[]) => `\`${path.join(".").replaceAll("~1", "/").replaceAll("~0", "~")}\``;
+
+  const list = keys[index - 1];
+  if (!list?.endsWith("s") || list === "tags") return /^(spec|yaml)$/.test(keys.join()) ? "Definition" : setting(keys);
+
+  const item = `${capitalize(list.slice(0, -1))} ${Number(keys[index]) + 1}`;
+  return index + 1 < keys.length ? `${item}, ${setting(keys.slice(index + 1))}` : item;
+}
+
+/** Quotes text for a shell, if it needs that. */
+export const shellWord = (text: string) => (/^\w[\w./@-]*$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`);

@@ -66,9 +66,7 @@ export function ChannelsScreen() {
       </div>
       <Loaded resource={pages}>
         {() =>
-          isEmptyBroker ? (
-            <FirstMessage />
-          ) : (
+          !isEmptyBroker && (
             <PagedTable
               label="Channels"
               pages={pages}
@@ -83,6 +81,7 @@ export function ChannelsScreen() {
           )
         }
       </Loaded>
+      <FirstMessage isShown={isEmptyBroker} />
       {isRemovingTeam && <RemoveTeamDialog onClose={() => setRemovingTeam(false)} />}
       {isCreating && <CreateDialog onClose={() => setCreating(false)} />}
     </Screen>

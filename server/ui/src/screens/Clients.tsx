@@ -21,11 +21,15 @@ function ChannelLinks({ channels }: { channels: Client["channels"] }) {
   if (channels.length === 0) return <None />;
   return (
     <div class="links">
-      {channels.slice(0, MAX_CHANNELS_SHOWN).map((channel) => (
-        <a key={channelLink(channel)} href={channelLink(channel)}>
-          {channel.name}
-        </a>
-      ))}
+      {channels.slice(0, MAX_CHANNELS_SHOWN).map((channel) =>
+        /[*>]/.test(channel.name) ? (
+          <bdi key={channelLink(channel)}>{channel.name}</bdi>
+        ) : (
+          <a key={channelLink(channel)} href={channelLink(channel)}>
+            {channel.name}
+          </a>
+        ),
+      )}
       {channels.length > MAX_CHANNELS_SHOWN && (
         <span class="muted">and {count(channels.length - MAX_CHANNELS_SHOWN)} more</span>
       )}
@@ -41,6 +45,7 @@ function DisconnectDialog({ clientId, onClose }: { clientId: string; onClose: ()
     if (unreachableNodes.length > 0) {
       throw new Error(`${closed} It may still be connected to ${unreachableNodes.join(", ")}, which did not respond.`);
     }
+    if (connections === 0) throw new Error(`Nothing was done: ${clientId} is no longer connected.`);
     toast(closed);
   }
 

@@ -134,7 +134,7 @@ function Members({ members, onChange }: { members: Member[]; onChange?: (change:
           },
           { title: "Entries behind", type: "number", cell: (member) => <Figure value={member.lag} /> },
           { title: "Free disk", type: "number", cell: (member) => <Figure value={member.diskFree} format={bytes} /> },
-          { title: "Version", type: "number", cell: (member) => member.version ?? <None /> },
+          { title: "Version", type: "number", minor: true, cell: (member) => member.version ?? <None /> },
           onChange !== undefined && { title: "Actions", type: "actions", cell: actions },
         ]}
       />

@@ -1,4 +1,4 @@
-import { useResource } from "../api/resource";
+import { SLOW_POLL_INTERVAL_MS, useResource } from "../api/resource";
 import { api } from "../api/routes";
 import type { Setting } from "../api/types";
 import { SearchBox, Segments } from "../components/Fields";
@@ -11,7 +11,7 @@ import { setParameters, useRoute } from "../lib/router";
 export function ConfigScreen() {
   const { query } = useRoute();
   const [search, show] = [query.get("search") ?? "", query.get("show") ?? ""];
-  const resource = useResource(api.config(), 0);
+  const resource = useResource(api.config(), SLOW_POLL_INTERVAL_MS);
   const matches = ({ key, value, origin }: Setting) =>
     `${key} ${value}`.toLowerCase().includes(search.trim().toLowerCase()) &&
     (show !== "changed" || origin !== "default");

@@ -1,16 +1,27 @@
 // What rules and schedules share: each is defined in a configuration file or through the API.
-import type { Rule } from "../api/types";
+import type { Rule, Schedule } from "../api/types";
 import { Button } from "../components/Button";
 import { Notice } from "../components/States";
 import { Badge, Prose, type Tone } from "../components/Text";
-import { sentence } from "../lib/format";
+import { plural, sentence } from "../lib/format";
 
-type Definition = Pick<Rule, "source" | "shadowed" | "status">;
+type Definition = Rule | Schedule;
 
 const TONES: Record<string, Tone> = { active: "ok", waiting: "warning", differs: "warning" };
 
+function warningsOf(status: Definition["status"]): string[] {
+  if ("warnings" in status) return status.warnings ?? [];
+  return "warning" in status && status.warning ? [status.warning] : [];
+}
+
 export function StateBadge({ status }: Pick<Definition, "status">) {
-  return <Badge tone={TONES[status.state]}>{status.state}</Badge>;
+  const warnings = warningsOf(status).length;
+  return (
+    <>
+      <Badge tone={TONES[status.state]}>{status.state}</Badge>{" "}
+      {warnings > 0 && <Badge tone="warning">{plural(warnings, "warning")}</Badge>}
+    </>
+  );
 }
 
 export const sourceText = ({ source }: Definition) => (source === "file" ? "File (read-only)" : "API");
@@ -19,10 +30,13 @@ export function DefinitionNotices({ definition, noun }: { definition: Definition
   const { status, source, shadowed } = definition;
   return (
     <>
-      {status.error && (
-        <Notice tone="warning">
-          <Prose text={sentence(status.error)} />
-        </Notice>
+      {[status.error, ...warningsOf(status)].map(
+        (text) =>
+          text && (
+            <Notice key={text} tone="warning">
+              <Prose text={sentence(text)} />
+            </Notice>
+          ),
       )}
       {source === "file" && (
         <Notice tone="info" icon="lock">

@@ -33,7 +33,7 @@ const COLUMNS: Column<Group>[] = [
 ];
 
 function Name({ group: { name, channel, kafka, uncommittedPartitions } }: { group: Group }) {
-  const details = kafka ? { tab: "partitions", group: name } : { tab: "offsets" };
+  const details = kafka ? { tab: "partitions", group: name } : { tab: "offsets", subscriber: name };
 
   return (
     <>

@@ -57,7 +57,8 @@ export function OverviewScreen({ overview }: { overview: Resource<Overview> }) {
             ) : (
               <Health overview={data} />
             )}
-            {data.totals.channels === 0 ? <FirstMessage /> : <Activity overview={data} />}
+            <FirstMessage isShown={data.totals.channels === 0} />
+            {data.totals.channels > 0 && <Activity overview={data} />}
           </>
         )}
       </Loaded>
@@ -101,6 +102,7 @@ function LastBackup({ backups: { last, running, inherited } }: { backups: Backup
 }
 
 function Health({ overview: { problems, nodes, leader, backups } }: { overview: Overview }) {
+  const { admin } = useSession();
   const cluster = nodes === 1 ? "One node." : `${nodes} nodes, ${leader ? `led by ${leader}` : "without a leader"}.`;
   const detail = (
     <>
@@ -127,9 +129,11 @@ function Health({ overview: { problems, nodes, leader, backups } }: { overview: 
                   <Prose text={finding.advice} />
                 </span>
               </p>
-              <a class="button" href={href} aria-label={finding.subject ? `${action} ${finding.subject}` : undefined}>
-                {action}
-              </a>
+              {(admin || !href.startsWith(link(["config"]))) && (
+                <a class="button" href={href} aria-label={finding.subject ? `${action} ${finding.subject}` : undefined}>
+                  {action}
+                </a>
+              )}
             </li>
           );
         })}

@@ -44,8 +44,13 @@ describe("without authentication", () => {
     await see(page, "You may not read these messages");
     assert.equal(await page.getByRole("button", { name: /Send|Purge|Delete/ }).count(), 0);
     await inspect(page, "view-only");
-    for (const screen of ["Clients", "Audit trail", "Configuration"]) {
-      await link(page.getByRole("banner"), screen).click();
+    for (const [route, screen] of Object.entries({
+      clients: "Clients",
+      audit: "Audit trail",
+      config: "Configuration",
+    })) {
+      assert.equal(await link(page.getByRole("banner"), screen).count(), 0);
+      await page.goto(`${url}#/${route}`);
       await page.getByRole("heading", { name: screen }).waitFor();
       await see(page, "You do not have access");
     }

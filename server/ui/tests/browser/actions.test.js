@@ -166,8 +166,8 @@ describe("actions", () => {
   test("reset a consumer group, and delete its offset", async (t) => {
     const page = await open(t, `${node.url}#/channels/events_store/orders.history?tab=offsets`);
     await button(page, "Reset analytics").click();
-    await page.getByLabel("Continue").selectOption("From a sequence or time");
-    await page.getByLabel("Sequence or time", { exact: true }).fill("141");
+    await page.getByLabel("Continue").selectOption("From a sequence");
+    await page.getByLabel("Sequence", { exact: true }).fill("141");
     await see(page, /lag goes from \d+ to 10\./);
     await confirm(page, "analytics");
     await button(page, "Reset").click();

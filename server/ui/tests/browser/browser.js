@@ -10,7 +10,7 @@ import { WAIT_TIMEOUT_MS } from "./broker.js";
 export const DESKTOP = { width: 1360, height: 900 };
 export const PHONE = { width: 375, height: 740 };
 
-function launch() {
+function launch(fontSize) {
   const installed = process.env.PATH.split(delimiter)
     .map((directory) => join(directory, "chromium"))
     .find(existsSync);
@@ -18,6 +18,7 @@ function launch() {
   assert.ok(executablePath, "Chromium is missing: install it, or set CHROMIUM to its path");
   // Chromium's own services must not look up any host.
   const args = ["--disable-gpu", "--disable-quic", "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1"];
+  if (fontSize) args.push(`--blink-settings=defaultFontSize=${fontSize}`);
   return chromium.launch({ executablePath, args });
 }
 
@@ -25,8 +26,8 @@ function launch() {
 const serveDist = (route) => route.fulfill({ path: join(root, "dist", basename(route.request().url())) });
 
 /** Opens `url` in a new browser. The test fails on a script error, a violation of the CSP or an `alert`. */
-export async function open(t, url, options = {}) {
-  const browser = await launch();
+export async function open(t, url, { fontSize, ...options } = {}) {
+  const browser = await launch(fontSize);
   const context = await browser.newContext({ viewport: DESKTOP, ...options });
   context.setDefaultTimeout(Number(process.env.BROWSER_TIMEOUT_MS ?? WAIT_TIMEOUT_MS));
   if (process.env.SERVE_DIST) await context.route("**/app.{js,css}", serveDist);

@@ -72,6 +72,8 @@ test("links lead from a topic to the offsets in a partition, and back", async (t
   await link(rows(page, "Offsets").first(), "in 1 partition").click();
   await link(rows(page, "Partitions"), "0").click();
   await page.getByRole("heading", { name: "orders~0" }).waitFor();
+  await link(page, "Messages").waitFor();
+  assert.equal(await button(page, "Delete channel").count(), 0);
   await link(page, "Offsets").click();
   await button(page, "Reset billing").waitFor();
   await link(page, "Partitions").click();
@@ -184,18 +186,32 @@ test("a mirror is marked, and offers no way to send until its cutover", async (t
   await button(page, "Send a message").waitFor();
 });
 
-test("a topic with more groups than its tab shows says so, and links to all", async (t) => {
+test("a topic with more groups than its tab shows says so, resets any of them, and links to all", async (t) => {
   const [node] = broker.nodes;
-  await node.cli("events_store", "send", "popular", "hello");
-  const offsets = array([string("popular"), array([int(4, 0), int(8, 1), string("")])]);
+  await node.cli("events_store", "send", "popular", "hello", "--messages", "9");
+  const offsets = array([string("popular"), array([int(4, 0), int(8, 9), string("")])]);
   for (let number = 100; number <= 200; number++) {
     await call(8, 2, string(`team-${number}`), int(4, 0xffffffff), string(""), int(8, 0), offsets);
   }
 
-  const page = await open(t, `${node.url}#/channels/events_store/popular?tab=partitions&group=team-200`);
+  const page = await open(t, `${node.url}#/groups?search=team-200`);
+  await link(page, "team-200").click();
   await see(page, "only the first 100 groups");
-  assert.equal(await rows(page, "Kafka groups").count(), 100);
-  assert.equal(await page.getByText("with the offsets of").count(), 0);
+  assert.equal(await rows(page, "Kafka groups").count(), 101);
+
+  await button(page, "Reset team-200").click();
+  const dialog = page.getByRole("dialog");
+  await dialog.getByLabel("Continue").selectOption("From a time");
+  await dialog.getByLabel("Time", { exact: true }).fill("2026-02-30");
+  await see(dialog, "This is not a valid time.");
+
+  await dialog.getByLabel("Continue").selectOption("From an offset");
+  await dialog.getByLabel("Offset", { exact: true }).fill("4");
+  await see(dialog, "Its offset goes from 9 to 4.");
+  await dialog.getByLabel("to confirm").fill("team-200");
+  await inspect(page, "reset-offset");
+  await button(dialog, "Reset").click();
+  await see(rows(page, "Partitions").locator("[data-title=Committed]"), "4");
 
   await link(page, "See all groups").click();
   await see(rows(page, "Consumer groups").first(), "popular");

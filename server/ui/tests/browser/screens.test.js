@@ -1,4 +1,4 @@
-// Every screen and dialog passes axe and fits the window, in both themes and on a phone.
+// Every screen and dialog passes axe and fits the window, in both themes, on a phone and with large text.
 import assert from "node:assert/strict";
 import { after, before, describe, test } from "node:test";
 import { startBroker } from "./broker.js";
@@ -51,6 +51,7 @@ describe("screens", () => {
     light: { colorScheme: "light", viewport: DESKTOP },
     dark: { colorScheme: "dark", viewport: DESKTOP },
     phone: { colorScheme: "light", viewport: PHONE, hasTouch: true },
+    "large-text": { colorScheme: "light", viewport: { width: 1920, height: 1080 }, fontSize: 32 },
   };
 
   for (const [look, options] of Object.entries(LOOKS)) {

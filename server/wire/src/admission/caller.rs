@@ -112,6 +112,7 @@ impl Admission {
             identity: client.map(Identity::of).unwrap_or_default(),
             access,
             role: Role::Client,
+            explains_denials: false,
             lists_all_channels: is_admin,
             address: peer.address,
             credentials_expire_at: until,

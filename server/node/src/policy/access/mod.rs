@@ -129,6 +129,12 @@ impl Access {
         }
     }
 
+    /// Returns the pattern of a grant that allows `action`, if the caller is a user that has one.
+    #[must_use]
+    pub fn granted_pattern(&self, kind: Kind, action: Action) -> Option<String> {
+        self.known_user()?.rights.patterns(kind, action).next().map(str::to_owned)
+    }
+
     /// Returns whether the caller is a user that still exists, and is a member of all these groups.
     #[must_use]
     pub fn is_user_in(&self, groups: &[String]) -> bool {

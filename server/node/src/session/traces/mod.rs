@@ -193,7 +193,7 @@ fn bounded(text: &str) -> String {
 /// Returns the class of an error. There are few classes, so that a backend can group spans by them.
 fn error_class(error: &Error) -> &'static str {
     match error {
-        Error::AccessDenied | Error::CredentialsExpired => "access_denied",
+        Error::AccessDenied | Error::MissingRight(..) | Error::CredentialsExpired => "access_denied",
         Error::MessageTooLarge | Error::RequestTooLarge | Error::LargerThanQueue(_) => "too_large",
         Error::NoSpace | Error::IndexFull | Error::TooManyKeys => "no_space",
         Error::QueueFull => "queue_full",

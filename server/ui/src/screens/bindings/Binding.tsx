@@ -8,7 +8,6 @@ import { useSession } from "../../auth/session";
 import { Button } from "../../components/Button";
 import { CopyButton } from "../../components/Code";
 import { FormDialog } from "../../components/Dialog";
-import { Field } from "../../components/Fields";
 import { Card, Screen, Stats } from "../../components/Screen";
 import { ErrorNotice, Loaded, Notice } from "../../components/States";
 import { Prose } from "../../components/Text";
@@ -17,29 +16,29 @@ import { count, sentence } from "../../lib/format";
 import { link, navigate } from "../../lib/router";
 import { toYaml } from "../../lib/yaml";
 import { BindingChannels, backlogOf, hrefOf } from "./BindingChannels";
-import { BindingState } from "./Bindings";
+import { BindingState, COUNTERS_NOTE, deadLetterCount } from "./Bindings";
 import { EditDialog } from "./EditDialog";
+import { SkipDialog } from "./SkipDialog";
 import { TransformDialog } from "./TransformDialog";
 import { TryDialog } from "./TryDialog";
 
 export function BindingScreen({ name }: { name: string }) {
   const resource = useResource(api.binding(name));
-  const { admin, viewOnly } = useSession();
+  const { admin } = useSession();
   const [dialog, setDialog] = useState<"edit" | "skip" | "try" | "transform" | "delete">();
   const action = useAction();
   const binding = resource.data;
   const status = binding?.status;
   const close = () => setDialog(undefined);
   const toggle = status?.state === "paused" ? "resume" : "pause";
-  const actions = binding && !viewOnly && (
+  const canTry = status && status.nodes.length > 0 && status.state !== "paused" && !binding?.spec.keep_offsets;
+  const actions = binding?.canControl && (
     <>
       <Button disabled={action.busy} onClick={() => action.run(() => send(api.controlBinding(name, toggle)))}>
         {toggle === "pause" ? "Pause" : "Resume"}
       </Button>
-      {(status?.state === "waiting" || status?.state === "failing") && (
-        <Button onClick={() => setDialog("skip")}>Skip message</Button>
-      )}
-      <Button onClick={() => setDialog("try")}>Send a test request</Button>
+      {status?.blocked && <Button onClick={() => setDialog("skip")}>Skip message</Button>}
+      {canTry && <Button onClick={() => setDialog("try")}>Send a test request</Button>}
       <Button onClick={() => setDialog("transform")}>Try a transform</Button>
       {admin && binding.source === "api" && (
         <>
@@ -85,13 +84,14 @@ function Contents({ binding: { name, status, spec, source, shadowed } }: { bindi
       <Stats
         stats={[
           status.lag == null ? backlogOf(channels) : { label: "Lag", value: count(status.lag) },
-          { label: "Messages", value: count(status.requests) },
+          { label: "Delivered", value: count(status.delivered ?? 0) },
           ...(spec.transform ? [{ label: "Dropped", value: count(status.dropped ?? 0) }] : []),
           { label: "In flight", value: count(status.inFlight) },
           { label: "Errors", value: count(status.errors) },
-          { label: "Dead letters", value: count(status.deadLetters), href: deadLetters },
+          { label: "Dead letters", value: deadLetterCount(status), href: deadLetters },
         ]}
       />
+      <small>{COUNTERS_NOTE}</small>
       <BindingChannels channels={channels} />
       <Card title="Definition" actions={<CopyButton text={definition} what="definition" />}>
         <div class="card-body stack tight">
@@ -105,30 +105,9 @@ function Contents({ binding: { name, status, spec, source, shadowed } }: { bindi
   );
 }
 
-function SkipDialog({ name, onClose }: { name: string; onClose: () => void }) {
-  const [typed, setTyped] = useState("1");
-  async function skip() {
-    const max = Number(typed);
-    await send(api.skipBindingMessage(name, max));
-    toast(max === 1 ? "The message becomes a dead letter." : `Up to ${count(max)} messages become dead letters.`);
-    onClose();
-  }
-  return (
-    <FormDialog title="Skip the blocking message" submitLabel="Skip" onSubmit={skip} onClose={onClose}>
-      <p>The message moves to the dead-letter queue, from where you can redrive it.</p>
-      <Field
-        label="Number of messages"
-        type="number"
-        required
-        value={typed}
-        onInput={setTyped}
-        hint="Further messages are skipped only if they fail too, and only until the target accepts one."
-      />
-    </FormDialog>
-  );
-}
-
-function DeleteDialog({ binding, onClose }: { binding: Binding; onClose: () => void }) {
+function DeleteDialog({ binding: shown, onClose }: { binding: Binding; onClose: () => void }) {
+  // The broker rejects the revision that the dialog was opened with after a concurrent change.
+  const [binding] = useState(shown);
   async function remove() {
     await send(api.deleteBinding(binding));
     toast(`Deleted ${binding.name}.`);

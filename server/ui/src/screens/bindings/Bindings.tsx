@@ -8,6 +8,7 @@ import { Screen } from "../../components/Screen";
 import { Empty, Loaded } from "../../components/States";
 import { PagedTable } from "../../components/Table";
 import { Badge, Figure, None, type Tone } from "../../components/Text";
+import { count } from "../../lib/format";
 import { link } from "../../lib/router";
 import { EditDialog } from "./EditDialog";
 
@@ -18,6 +19,12 @@ const TONES: Record<string, Tone> = {
   failing: "error",
   invalid: "error",
 };
+
+export const COUNTERS_NOTE =
+  "Deliveries and errors count from the binding's last start. Its dead letters are those that wait now.";
+
+export const deadLetterCount = ({ deadLetters, deadLettersPartial }: Binding["status"]) =>
+  `${deadLettersPartial ? "≥ " : ""}${count(deadLetters)}`;
 
 export function BindingState({ binding: { status } }: { binding: Binding }) {
   return <Badge tone={TONES[status.state]}>{status.state}</Badge>;
@@ -33,7 +40,11 @@ export function BindingsScreen() {
     </Button>
   );
   return (
-    <Screen title="Bindings" summary="Connectors that run inside the broker." actions={admin && create}>
+    <Screen
+      title="Bindings"
+      summary={`Connectors that run inside the broker. ${COUNTERS_NOTE}`}
+      actions={admin && create}
+    >
       <Loaded resource={pages}>
         {() => (
           <PagedTable
@@ -64,13 +75,13 @@ export function BindingsScreen() {
                 cell: ({ status }) =>
                   status.nodes.length > 0 ? <span class="clipped">{status.nodes.join(", ")}</span> : <None />,
               },
-              { title: "Messages", type: "number", cell: ({ status }) => <Figure value={status.requests} /> },
+              { title: "Delivered", type: "number", cell: ({ status }) => <Figure value={status.delivered} /> },
               { title: "Errors", type: "number", cell: ({ status }) => <Figure value={status.errors} /> },
               {
                 title: "Dead letters",
                 type: "number",
                 minor: true,
-                cell: ({ status }) => <Figure value={status.deadLetters} />,
+                cell: ({ status }) => <Figure value={status.deadLetters} format={() => deadLetterCount(status)} />,
               },
             ]}
           />

@@ -2,6 +2,7 @@ import { useState } from "preact/hooks";
 import { send } from "../../api/client";
 import { api } from "../../api/routes";
 import type { Binding, NewBinding } from "../../api/types";
+import type { Revision } from "../../components/Conflict";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
 import { Notice } from "../../components/States";
@@ -25,35 +26,34 @@ function definitionOf(text: string): NewBinding {
 
 /** Edits `binding`, or creates one. */
 export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: () => void }) {
-  // The revision that the edit started from, so that the broker rejects it if another edit was saved meanwhile.
-  const [revision] = useState(binding?.revision);
   const [name, setName] = useState(binding?.name ?? "");
   const [text, setText] = useState(toYaml(binding?.spec ?? EXAMPLE));
   const [warning, setWarning] = useState("");
-  const submit = (dryRun: boolean) => send(api.saveBinding(name.trim(), definitionOf(text), revision, dryRun));
+  const submit = (revision: Revision, dryRun: boolean) =>
+    send(api.saveBinding(name.trim(), definitionOf(text), revision, dryRun));
   function type(typed: string) {
     setText(typed);
     setWarning("");
     if (!binding && name === (nameIn(text) ?? "")) setName(nameIn(typed) ?? "");
   }
-  async function validate() {
-    const { status } = (await submit(true)) as Binding;
+  async function validate(revision: Revision) {
+    const { status } = (await submit(revision, true)) as Binding;
     return <Notice tone={status.error ? "warning" : "ok"}>The definition is valid. {status.error}</Notice>;
   }
-  async function save() {
+  async function save(revision: Revision) {
     // Only a dry run returns the warnings.
     if (!warning) {
-      const { status } = (await submit(true)) as Binding;
+      const { status } = (await submit(revision, true)) as Binding;
       if (status.error) {
         setWarning(status.error);
         return;
       }
     }
 
-    await submit(false);
+    await submit(revision, false);
     toast(`Saved ${name.trim()}.`);
-    navigate(link(["bindings", name.trim()]));
     onClose();
+    navigate(link(["bindings", name.trim()]));
   }
   return (
     <FormDialog
@@ -62,6 +62,7 @@ export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: (
       submitLabel={warning ? "Save anyway" : "Save"}
       staysOpen
       disabled={!name.trim()}
+      edits={binding && { revision: binding.revision, current: api.binding(binding.name) }}
       onSubmit={save}
       onCheck={validate}
       onClose={onClose}

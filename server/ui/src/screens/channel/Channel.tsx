@@ -4,6 +4,7 @@ import { send } from "../../api/client";
 import { useResource } from "../../api/resource";
 import { api } from "../../api/routes";
 import type { ChannelDetails, ChannelId } from "../../api/types";
+import { useSession } from "../../auth/session";
 import { Button } from "../../components/Button";
 import { Screen, type Stat, Stats, Tabs } from "../../components/Screen";
 import { ErrorNotice, Loaded, Notice } from "../../components/States";
@@ -161,10 +162,11 @@ function Activity({ channel }: { channel: ChannelDetails }) {
 
 function Sections({ channel, changes }: { channel: ChannelDetails; changes: number }) {
   const { query } = useRoute();
+  const { admin } = useSession();
   const sections = [
     ...(KINDS[channel.kind].isStored ? ["messages"] : []),
     ...(channel.kind === "events_store" ? ["offsets", "partitions"] : []),
-    "clients",
+    ...(admin ? ["clients"] : []),
     "details",
     ...(channel.canRead && (channel.kind === "events" || channel.kind === "events_store") ? ["tail"] : []),
   ];

@@ -13,14 +13,9 @@ import { RULE_KINDS } from "../../lib/rules";
 import { RuleDialog } from "../rules/RuleDialog";
 
 export function Consumers({ channel }: { channel: ChannelDetails }) {
-  const { admin } = useSession();
   return (
     <div class="card">
-      {!admin ? (
-        <Empty icon="lock" title="Only admins see clients">
-          The setting <code>api.admins</code> lists the admins.
-        </Empty>
-      ) : channel.clients.length === 0 ? (
+      {channel.clients.length === 0 ? (
         <Empty icon="clients" title={`No ${KINDS[channel.kind].receiver} is connected`} />
       ) : (
         <Table

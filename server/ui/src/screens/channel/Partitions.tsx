@@ -1,48 +1,54 @@
-import { statusOf } from "../../api/client";
+import { useState } from "preact/hooks";
 import { useResource } from "../../api/resource";
 import { api } from "../../api/routes";
-import type { ChannelId, KafkaGroup, Topic } from "../../api/types";
+import type { ChannelDetails, KafkaGroup, Topic } from "../../api/types";
+import { Button } from "../../components/Button";
 import { Card } from "../../components/Screen";
 import { Empty, Loaded, Notice } from "../../components/States";
 import { Table } from "../../components/Table";
 import { Badge, Figure } from "../../components/Text";
 import { bytes, plural } from "../../lib/format";
-import { channelLink, link, useRoute } from "../../lib/router";
+import { channelLink, link, linkWith, useRoute } from "../../lib/router";
+import { ResetDialog } from "./ResetDialog";
 import { Transactions } from "./Transactions";
 
 /** How many groups the API returns with a topic. */
 const MAX_GROUPS = 100;
 
 /** The channel as Kafka clients see it. Choosing a group adds its members, and its offset in each partition. */
-export function Partitions({ channel }: { channel: ChannelId }) {
-  const resource = useResource(api.partitions(channel));
-  const { query } = useRoute();
-  const parent = /^(.+)~\d+$/.exec(channel.name)?.[1];
-  if (parent && statusOf(resource.error) === 404) {
+export function Partitions({ channel }: { channel: ChannelDetails }) {
+  const chosen = useRoute().query.get("group");
+  const { kind, partitionOf } = channel;
+  const resource = useResource(partitionOf ? undefined : api.partitions(channel, chosen));
+  if (partitionOf) {
     return (
       <Empty title="This channel is one partition">
         Its groups are shown with the topic{" "}
-        <a href={channelLink({ kind: channel.kind, name: parent }, { tab: "partitions" })}>{parent}</a>.
+        <a href={channelLink({ kind, name: partitionOf }, { tab: "partitions" })}>{partitionOf}</a>.
       </Empty>
     );
   }
   return (
     <Loaded resource={resource}>
       {(topic) => {
-        const chosen = query.get("group");
         const group = chosen ? topic.groups.find(({ name }) => name === chosen) : topic.groups[0];
         return (
           <>
             <Transactions topic={channel.name} />
             {topic.groups.length >= MAX_GROUPS && (
               <Notice tone="info">
-                This tab shows only the first {MAX_GROUPS} groups.{" "}
+                This tab lists only the first {MAX_GROUPS} groups.{" "}
                 <a href={link(["groups"], { search: channel.name })}>See all groups</a> with their lag.
               </Notice>
             )}
-            <Groups channel={channel} topic={topic} />
+            {chosen && !group && !resource.loading && (
+              <Notice tone="warning">
+                The group <bdi>{chosen}</bdi> has neither members nor offsets in this topic.
+              </Notice>
+            )}
             {group && group.members.length > 0 && <Members group={group} />}
             <Extents channel={channel} topic={topic} group={group} />
+            <Groups topic={topic} />
           </>
         );
       }}
@@ -56,7 +62,7 @@ function countUncommitted({ partitions }: Topic, { offsets }: KafkaGroup): numbe
   return partitions.filter((it) => it.records && !committed.has(it.partition)).length;
 }
 
-function Groups({ channel, topic }: { channel: ChannelId; topic: Topic }) {
+function Groups({ topic }: { topic: Topic }) {
   const { groups } = topic;
   if (groups.length === 0)
     return <Empty title="No Kafka groups">A group appears here once a Kafka consumer joins it or commits.</Empty>;
@@ -74,7 +80,10 @@ function Groups({ channel, topic }: { channel: ChannelId; topic: Topic }) {
               const uncommitted = countUncommitted(topic, group);
               return (
                 <>
-                  <a href={channelLink(channel, { tab: "partitions", group: group.name })}>
+                  <a
+                    href={linkWith({ group: group.name })}
+                    onClick={() => document.querySelector(".tabs")?.scrollIntoView({ block: "nearest" })}
+                  >
                     <bdi>{group.name}</bdi>
                   </a>{" "}
                   {uncommitted > 0 && <Badge tone="warning">no offset in {plural(uncommitted, "partition")}</Badge>}
@@ -114,7 +123,8 @@ function Members({ group }: { group: KafkaGroup }) {
   );
 }
 
-function Extents({ channel, topic, group }: { channel: ChannelId; topic: Topic; group?: KafkaGroup }) {
+function Extents({ channel, topic, group }: { channel: ChannelDetails; topic: Topic; group?: KafkaGroup }) {
+  const [resetting, setResetting] = useState<string>();
   // Only with several partitions does each have a channel of its own.
   const nameOf = (partition: number) =>
     topic.partitions.length > 1 ? (
@@ -123,8 +133,28 @@ function Extents({ channel, topic, group }: { channel: ChannelId; topic: Topic; 
       partition
     );
   const offsets = new Map(group?.offsets.map((offset) => [offset.partition, offset]));
+  const reset =
+    group &&
+    offsets.size > 0 &&
+    channel.canRead &&
+    channel.canWrite &&
+    (group.members.length > 0 ? (
+      <span class="muted">To reset the group, stop its members.</span>
+    ) : (
+      <Button label={`Reset ${group.name}`} onClick={() => setResetting(group.name)}>
+        Reset
+      </Button>
+    ));
   return (
-    <Card title={group ? `Partitions, with the offsets of ${group.name}` : "Partitions"}>
+    <Card title={group ? `Partitions, with the offsets of ${group.name}` : "Partitions"} actions={reset}>
+      {resetting && (
+        <ResetDialog
+          channel={channel}
+          subscriber={{ type: "group", name: resetting }}
+          isPartitioned={topic.partitions.length > 1}
+          onClose={() => setResetting(undefined)}
+        />
+      )}
       <Table
         label="Partitions"
         rows={topic.partitions}

@@ -1,22 +1,24 @@
 import { useState } from "preact/hooks";
 import { send } from "../../api/client";
-import { usePages, useResource } from "../../api/resource";
+import { usePages } from "../../api/resource";
 import { api } from "../../api/routes";
-import type { ChannelDetails, ResetResult, Subscriber } from "../../api/types";
+import type { ChannelDetails, Subscriber } from "../../api/types";
 import { Button } from "../../components/Button";
 import { FormDialog } from "../../components/Dialog";
-import { Field, Select } from "../../components/Fields";
-import { Empty, ErrorNotice, Loaded, Notice } from "../../components/States";
+import { SearchBox } from "../../components/Fields";
+import { Empty, Loaded } from "../../components/States";
 import { PagedTable } from "../../components/Table";
 import { Badge, Figure } from "../../components/Text";
 import { toast } from "../../components/Toast";
 import { useDebounced } from "../../lib/debounce";
-import { parsePosition, positionHint, timeHint } from "../../lib/filter";
-import { count, plural } from "../../lib/format";
-import { channelLink } from "../../lib/router";
+import { plural } from "../../lib/format";
+import { channelLink, setParameters, useRoute } from "../../lib/router";
+import { ResetDialog } from "./ResetDialog";
 
 export function Subscribers({ channel }: { channel: ChannelDetails }) {
-  const pages = usePages(api.subscribers(channel));
+  const typed = useRoute().query.get("subscriber") ?? "";
+  const search = useDebounced(typed.trim());
+  const pages = usePages(api.subscribers(channel, search));
   const [resetting, setResetting] = useState<Subscriber>();
   const [deleting, setDeleting] = useState<Subscriber>();
   const actions = (subscriber: Subscriber) => (
@@ -39,6 +41,9 @@ export function Subscribers({ channel }: { channel: ChannelDetails }) {
 
   return (
     <>
+      <div class="toolbar">
+        <SearchBox label="Search by name" value={typed} onInput={(subscriber) => setParameters({ subscriber })} />
+      </div>
       <Loaded resource={pages}>
         {() => (
           <PagedTable
@@ -46,7 +51,7 @@ export function Subscribers({ channel }: { channel: ChannelDetails }) {
             pages={pages}
             rowKey={({ type, name }) => `${type}/${name}`}
             empty={
-              <Empty title="No saved offsets">
+              <Empty title={search ? "No subscriber matches" : "No saved offsets"}>
                 A subscriber or consumer group appears here once it has received an event.
               </Empty>
             }
@@ -68,7 +73,14 @@ export function Subscribers({ channel }: { channel: ChannelDetails }) {
           />
         )}
       </Loaded>
-      {resetting && <ResetDialog channel={channel} subscriber={resetting} onClose={() => setResetting(undefined)} />}
+      {resetting && (
+        <ResetDialog
+          channel={channel}
+          subscriber={resetting}
+          isPartitioned={Boolean(resetting.partitions)}
+          onClose={() => setResetting(undefined)}
+        />
+      )}
       {deleting && <ForgetDialog channel={channel} subscriber={deleting} onClose={() => setDeleting(undefined)} />}
     </>
   );
@@ -78,62 +90,6 @@ interface DialogProps {
   channel: ChannelDetails;
   subscriber: Subscriber;
   onClose: () => void;
-}
-
-function effectOf({ before, after }: ResetResult): string {
-  const lag = `Its lag goes from ${count(before.lag)} to ${count(after.lag)}.`;
-  if (after.partitions) return `This sets its offset in ${plural(after.partitions, "partition")}. ${lag}`;
-  if (after.lag === before.lag) return "This does not change what it receives next.";
-
-  const events = plural(Math.abs(after.lag - before.lag), "event");
-  const effect = after.lag > before.lag ? `It receives ${events} again.` : `It skips ${events}.`;
-
-  return `${effect} ${lag}`;
-}
-
-function ResetDialog({ channel, subscriber, onClose }: DialogProps) {
-  const [choice, setChoice] = useState("first");
-  const [position, setPosition] = useState("");
-  const settled = useDebounced(position);
-  const to = choice === "position" ? parsePosition(settled) : choice;
-  const preview = useResource(to === undefined ? undefined : api.resetSubscriber(channel, subscriber, to, true), 0);
-  const result = preview.loading || settled !== position ? undefined : preview.data;
-  async function reset() {
-    if (to === undefined) return;
-    const { after } = await send(api.resetSubscriber(channel, subscriber, to, false));
-    toast(`Reset ${subscriber.name}. Its lag is ${count(after.lag)}.`);
-  }
-  return (
-    <FormDialog
-      title={`Reset ${subscriber.name}`}
-      submitLabel="Reset"
-      confirmName={subscriber.name}
-      disabled={!result}
-      onSubmit={reset}
-      onClose={onClose}
-    >
-      <Select
-        label="Continue"
-        value={choice}
-        onChange={setChoice}
-        options={[
-          ["first", "From the oldest event"],
-          ["last", "With new events only"],
-          ["position", subscriber.partitions ? "From a time" : "From a sequence or time"],
-        ]}
-      />
-      {choice === "position" && (
-        <Field
-          label={subscriber.partitions ? "Time" : "Sequence or time"}
-          value={position}
-          onInput={setPosition}
-          hint={subscriber.partitions ? timeHint() : positionHint()}
-        />
-      )}
-      {result && <Notice tone="info">{effectOf(result)} Its open subscriptions end and resume there.</Notice>}
-      <ErrorNotice error={preview.error} isChange={false} />
-    </FormDialog>
-  );
 }
 
 function ForgetDialog({ channel, subscriber, onClose }: DialogProps) {

@@ -2,6 +2,7 @@ import { useState } from "preact/hooks";
 import { send } from "../../api/client";
 import { api } from "../../api/routes";
 import type { Quota } from "../../api/types";
+import type { Revision } from "../../components/Conflict";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
 import { Prose } from "../../components/Text";
@@ -31,14 +32,14 @@ export function QuotaDialog({ quota, onClose }: { quota?: Quota; onClose: () => 
   const [name, setName] = useState(quota?.name ?? "");
   const [edits, setEdits] = useState<Record<string, string>>({});
 
-  async function save() {
+  async function save(revision: Revision) {
     const spec = { ...quota?.spec };
     for (const [setting, text] of Object.entries(edits)) {
       if (text.trim()) spec[setting] = LISTS.includes(setting) ? commaSeparated(text) : text.trim();
       else delete spec[setting];
     }
 
-    await send(api.saveQuota(name.trim(), spec, quota?.revision));
+    await send(api.saveQuota(name.trim(), spec, revision));
     toast(`Saved the quota ${name.trim()}.`);
   }
 
@@ -48,6 +49,7 @@ export function QuotaDialog({ quota, onClose }: { quota?: Quota; onClose: () => 
       shape="wide"
       submitLabel="Save"
       disabled={!name.trim()}
+      edits={quota && { revision: quota.revision, current: api.quota(quota.name) }}
       onSubmit={save}
       onClose={onClose}
     >

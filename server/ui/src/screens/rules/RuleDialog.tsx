@@ -2,10 +2,12 @@ import { useState } from "preact/hooks";
 import { send } from "../../api/client";
 import { api } from "../../api/routes";
 import type { Rule, RuleId } from "../../api/types";
+import type { Revision } from "../../components/Conflict";
 import { FormDialog } from "../../components/Dialog";
 import { Field, Select } from "../../components/Fields";
 import { Prose } from "../../components/Text";
 import { toast } from "../../components/Toast";
+import { plural } from "../../lib/format";
 import { KINDS } from "../../lib/kinds";
 import { navigate, ruleLink } from "../../lib/router";
 import { fieldsOf, RULE_KINDS, ruleForm, type SettingField, specOf } from "../../lib/rules";
@@ -23,10 +25,10 @@ export function RuleDialog({ initial, onClose }: Props) {
   const [form, setForm] = useState(ruleForm(edited?.spec ?? {}));
   const fields = fieldsOf(kind);
   const groups = [...new Set(fields.map((field) => field.group))];
-  async function save() {
+  async function save(revision: Revision) {
     const id = { kind, pattern: pattern.trim() };
-    await send(api.saveRule(id, specOf(kind, form), edited?.revision));
-    toast(`Saved the rule ${id.pattern}.`);
+    const { warnings = [] } = (await send(api.saveRule(id, specOf(kind, form), revision))).status;
+    toast(`Saved the rule ${id.pattern}${warnings.length > 0 ? `, with ${plural(warnings.length, "warning")}` : ""}.`);
     navigate(ruleLink(id));
   }
   return (
@@ -35,6 +37,7 @@ export function RuleDialog({ initial, onClose }: Props) {
       shape="wide"
       submitLabel="Save"
       disabled={!pattern.trim()}
+      edits={edited && { revision: edited.revision, current: api.rule(edited) }}
       onSubmit={save}
       onClose={onClose}
     >

@@ -10,9 +10,9 @@ import { Json } from "../../components/Code";
 import { FormDialog } from "../../components/Dialog";
 import { Card, Screen } from "../../components/Screen";
 import { ErrorNotice, Loaded, Notice } from "../../components/States";
-import { Age, Facts, None, Prose } from "../../components/Text";
+import { Age, Facts, None } from "../../components/Text";
 import { toast } from "../../components/Toast";
-import { count, dateTime, duration, sentence } from "../../lib/format";
+import { count, dateTime, duration } from "../../lib/format";
 import { KINDS } from "../../lib/kinds";
 import { link, navigate } from "../../lib/router";
 import { DefinitionButtons, DefinitionNotices, StateBadge } from "../Definition";
@@ -69,11 +69,6 @@ function Contents({ schedule }: { schedule: Schedule }) {
   return (
     <>
       <DefinitionNotices definition={schedule} noun="schedule" />
-      {status.warning && (
-        <Notice tone="warning">
-          <Prose text={sentence(status.warning)} />
-        </Notice>
-      )}
       {spec.paused && (
         <Notice tone="info">
           The definition says <code>paused: true</code>. To resume the schedule, change its definition.

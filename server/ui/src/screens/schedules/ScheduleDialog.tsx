@@ -2,12 +2,13 @@ import { useState } from "preact/hooks";
 import { send } from "../../api/client";
 import { api } from "../../api/routes";
 import type { ChannelKind, Schedule, ScheduleSpec } from "../../api/types";
+import type { Revision } from "../../components/Conflict";
 import { FormDialog } from "../../components/Dialog";
 import { Field, Select } from "../../components/Fields";
 import { Notice } from "../../components/States";
 import { Prose } from "../../components/Text";
 import { toast } from "../../components/Toast";
-import { dateTime } from "../../lib/format";
+import { dateTime, sentence } from "../../lib/format";
 import { ALL_KINDS, KINDS } from "../../lib/kinds";
 import { messageForm, messageOf } from "../../lib/message";
 import { link, navigate } from "../../lib/router";
@@ -33,7 +34,7 @@ export function ScheduleDialog({ schedule, onClose }: { schedule?: Schedule; onC
   });
   const name = form.name.trim();
 
-  function submit(dryRun: boolean) {
+  function submit(revision: Revision, dryRun: boolean) {
     const spec: ScheduleSpec = {
       cron: form.cron.trim(),
       zone: form.zone.trim() || undefined,
@@ -42,20 +43,21 @@ export function ScheduleDialog({ schedule, onClose }: { schedule?: Schedule; onC
       message: messageOf(message, template, kind === "queues"),
       paused,
     };
-    return send(api.saveSchedule(name, spec, schedule?.revision, dryRun));
+    return send(api.saveSchedule(name, spec, revision, dryRun));
   }
-  async function validate() {
-    const { nextTick } = (await submit(true)).status;
+  async function validate(revision: Revision) {
+    const { nextTick, warning } = (await submit(revision, true)).status;
     return (
-      <Notice tone="ok">
+      <Notice tone={warning ? "warning" : "ok"}>
         The definition is valid.
         {nextTick && ` The next tick is at ${dateTime(nextTick)}.`}
+        {warning && <Prose text={` ${sentence(warning)}`} />}
       </Notice>
     );
   }
-  async function save() {
-    await submit(false);
-    toast(`Saved the schedule ${name}.`);
+  async function save(revision: Revision) {
+    const { warning } = (await submit(revision, false)).status;
+    toast(`Saved the schedule ${name}${warning ? ", with a warning" : ""}.`);
     navigate(link(["schedules", name]));
   }
 
@@ -65,6 +67,7 @@ export function ScheduleDialog({ schedule, onClose }: { schedule?: Schedule; onC
       shape="wide"
       submitLabel="Save"
       disabled={!name}
+      edits={schedule && { revision: schedule.revision, current: api.schedule(schedule.name) }}
       onSubmit={save}
       onCheck={validate}
       onClose={onClose}

@@ -2,6 +2,7 @@ import { useState } from "preact/hooks";
 import { send } from "../../api/client";
 import { api } from "../../api/routes";
 import type { User } from "../../api/types";
+import type { Revision } from "../../components/Conflict";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
 import { Prose } from "../../components/Text";
@@ -17,12 +18,12 @@ export function UserDialog({ user, onClose }: { user?: User; onClose: () => void
   const [groups, setGroups] = useState(user?.spec.groups?.join(", ") ?? "");
   const [grants, setGrants] = useState(user?.spec.grants ?? []);
 
-  async function save() {
+  async function save(revision: Revision) {
     const spec = {
       groups: commaSeparated(groups),
       grants: trimmed(grants),
     };
-    await send(api.saveUser(name.trim(), user ? { spec } : { spec, password }, user?.revision));
+    await send(api.saveUser(name.trim(), user ? { spec } : { spec, password }, revision));
     toast(`Saved the user ${name.trim()}.`);
   }
 
@@ -32,6 +33,7 @@ export function UserDialog({ user, onClose }: { user?: User; onClose: () => void
       shape="wide"
       submitLabel="Save"
       disabled={!name.trim()}
+      edits={user && { revision: user.revision, current: api.user(user.name) }}
       onSubmit={save}
       onClose={onClose}
     >

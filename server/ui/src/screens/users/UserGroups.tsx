@@ -4,6 +4,7 @@ import { usePages } from "../../api/resource";
 import { api } from "../../api/routes";
 import type { UserGroup } from "../../api/types";
 import { Button } from "../../components/Button";
+import type { Revision } from "../../components/Conflict";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
 import { Empty, Loaded } from "../../components/States";
@@ -68,8 +69,8 @@ function GroupDialog({ group, onClose }: { group?: UserGroup; onClose: () => voi
   const [grants, setGrants] = useState(group?.spec.grants ?? []);
   const name = group?.name ?? typedName.trim();
 
-  async function save() {
-    await send(api.saveUserGroup({ name, spec: { grants: trimmed(grants) }, revision: group?.revision }));
+  async function save(revision: Revision) {
+    await send(api.saveUserGroup({ name, spec: { grants: trimmed(grants) }, revision }));
     toast(`Saved the group ${name}.`);
   }
 
@@ -79,6 +80,7 @@ function GroupDialog({ group, onClose }: { group?: UserGroup; onClose: () => voi
       shape="wide"
       submitLabel="Save"
       disabled={!name}
+      edits={group && { revision: group.revision, current: api.userGroup(group.name) }}
       onSubmit={save}
       onClose={onClose}
     >

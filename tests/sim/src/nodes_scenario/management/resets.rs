@@ -121,7 +121,7 @@ async fn reset_and_check(client: &Client, subscriber: SubscriberName, received: 
     for _ in 0..4 {
         client.sleep_up_to(700).await;
         let list = scenario
-            .manage(client.node(), |session, _| async move { offsets::list(&session, CHANNEL, None, 1000).await });
+            .manage(client.node(), |session, _| async move { offsets::list(&session, CHANNEL, "", None, 1000).await });
         let Some(page) = list.await.and_then(Result::ok).filter(|page| !page.is_stale) else { continue };
         let offset =
             page.items.iter().find(|(name, ..)| *name == round.subscriber).map(|(_, offset, _)| offset.sequence);
