@@ -16,6 +16,7 @@ mod policy;
 mod replicas;
 mod reporting;
 mod revocation;
+mod second_day;
 mod secret_rotation;
 pub(crate) mod users;
 mod webhooks;
