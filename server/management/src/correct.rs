@@ -40,8 +40,8 @@ pub struct Corrected {
     pub queue: String,
 }
 
-/// Replaces a message of `queue`. The new one keeps its id, its sender and its policy. A dead letter is returned to work.
-/// Any other message keeps its due time and its expiration, and stays ahead of the later messages of its key.
+/// Replaces a message of `queue`. The new one keeps its id and its policy, and its sender unless the caller is an
+/// authenticated client that is no admin. A dead letter is returned to work. Any other message keeps its due time and its expiration, and stays ahead of the later messages of its key.
 ///
 /// # Errors
 ///

@@ -24,10 +24,10 @@ const SHOP: &str = "shop:a-long-password";
 const EVE: &str = "eve:a-long-password";
 const SUBSCRIBERS: &str = "/channels/events_store/prices/subscribers";
 
-/// Creates the users `shop` and `eve`, who may read and send everywhere.
+/// Creates the users `shop` and `eve`, who may read and write everywhere.
 async fn create_users(server: &Server) {
     let grants = ["queues", "events_store", "commands"]
-        .map(|kind| json!({"kind": kind, "pattern": ">", "rights": ["read", "send"]}));
+        .map(|kind| json!({"kind": kind, "pattern": ">", "rights": ["read", "write"]}));
 
     for name in ["shop", "eve"] {
         let user = json!({"spec": {"grants": grants}, "password": "a-long-password"});
@@ -161,6 +161,12 @@ async fn a_made_up_client_id_works_and_never_appears_as_the_sender() {
     // The SDK for JavaScript repeats the sender's client id here.
     let resend = legacy_request(StreamRequestType::ResendMessage, "later");
     assert_eq!(stream.round_trip(StreamQueueMessagesRequest { client_id: sender, ..resend }).await.error, "");
+
+    // A correction can have any content, so it is from the user that makes it.
+    let correction =
+        api_as(&server, SHOP).call("POST", "/channels/queues/later/messages/1/correct", &json!({"body": "y"})).await;
+    assert_eq!(correction.status, 200, "{correction:?}");
+    assert_eq!(api_as(&server, ADMIN).get("/channels/queues/later/messages/2").await["clientId"], "shop");
 
     let responder = with_token(SHOP, subscribe(SubscribeType::Commands, "charge", ""));
     let mut commands = shop.api.subscribe_to_requests(responder).await.unwrap().into_inner();

@@ -86,7 +86,8 @@ async fn three_replicas_work_through_an_apply_a_rotation_and_a_failover() {
     for (name, text) in [("old.password", old), ("new.password", new), ("before.yaml", BEFORE), ("after.yaml", AFTER)] {
         std::fs::write(files.path(name), text).unwrap();
     }
-    let [ca, before, after] = ["ca.pem", "before.yaml", "after.yaml"].map(|name| files.path(name).display().to_string());
+    let [ca, before, after] =
+        ["ca.pem", "before.yaml", "after.yaml"].map(|name| files.path(name).display().to_string());
     let run = async |node: &Server, words: &[&str], input: &str| {
         printed(&shell::run(node, &[words, &["--ca", &ca, "--token", ADMIN]].concat(), input).await, 0)
     };

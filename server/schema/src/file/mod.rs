@@ -52,7 +52,10 @@ pub fn read_value(path: &Path) -> Result<String, String> {
 pub fn decode_exactly(bytes: Vec<u8>) -> Result<String, String> {
     match bytes[..] {
         [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => decode(&bytes),
-        _ => String::from_utf8(bytes).map_err(|_| "it is not text in UTF-8".to_owned()),
+        _ => String::from_utf8(bytes).map_err(|error| {
+            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
+            format!("line {} is not text in UTF-8; save the file as UTF-8", valid.split(|byte| *byte == b'\n').count())
+        }),
     }
 }
 

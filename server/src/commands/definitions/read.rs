@@ -54,7 +54,8 @@ impl File {
     pub(super) fn read(path: &Path, prefix: Option<&str>) -> Result<Self, Failure> {
         let name = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
         let unreadable = |text: String| Failure::Failed(format!("{name}: {text}"));
-        let text = read_text(path).map_err(unreadable)?;
+        let text = if path == Path::new("-") { read_text(path) } else { file::read_value(path) };
+        let text = text.map_err(unreadable)?;
         let tree = file::parse(&text, path).map_err(unreadable)?;
         for warning in unquoted::warnings(&name, &text) {
             output::note(format_args!("warning: {warning}"));
@@ -64,7 +65,7 @@ impl File {
             std::env::vars_os().filter_map(|(name, text)| name.into_string().ok().zip(text.into_string().ok()));
         let resolver = Resolver::new(environment.collect(), path.parent().unwrap_or(Path::new("")).to_owned());
         let mut file = Self { name, prefix: prefix.map(str::to_owned), items: Vec::new() };
-        let mut mistakes = Vec::from_iter(undecodable_line(path, &text, &tree));
+        let mut mistakes = Vec::new();
 
         for (index, entry) in tree.entries().iter().enumerate() {
             let is_repeated = tree.entries()[..index].iter().any(|it| it.name.eq_ignore_ascii_case(&entry.name));
@@ -196,17 +197,6 @@ fn unknown_key(entry: &Entry) -> Mistake {
         entry,
         &format!("is not a key of a definitions file{hint} (allowed: {PREFIX_KEY}, {})", lists.join(", ")),
     )
-}
-
-/// Finds bytes that were not UTF-8. They are harmless in a comment.
-fn undecodable_line(path: &Path, text: &str, tree: &Tree) -> Option<Mistake> {
-    let is_undecodable = |line: &str| line.contains(char::REPLACEMENT_CHARACTER);
-    let index = text.lines().position(|line| is_undecodable(line) && !line.trim_start().starts_with('#'))?;
-
-    // A value in valid UTF-8 may have the replacement character too.
-    let is_valid = path == Path::new("-") || file::read_value(path).is_ok();
-    let is_in_value = to_json(tree).is_ok_and(|values| is_undecodable(&values.to_string()));
-    (is_in_value && !is_valid).then(|| Mistake { line: index + 1, text: "save the file as UTF-8".to_owned() })
 }
 
 fn parse_item(kind: DefinitionType, tree: &Tree, resolver: &Resolver) -> Result<Definition, InvalidKey> {

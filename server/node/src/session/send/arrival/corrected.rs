@@ -7,7 +7,7 @@ use kubemq_broker::{ChannelId, Delayed, Kind, MoveItem, MoveMode, Name, Operatio
 
 use super::{PublishPlan, key_hash};
 use crate::session::send::Sender;
-use crate::session::{Enqueue, Error, Published};
+use crate::session::{Enqueue, Error, Published, Role};
 
 /// The message that a correction replaces.
 #[derive(Clone, Debug)]
@@ -30,8 +30,13 @@ pub enum Original {
 impl Sender<'_> {
     /// Stores `corrected` and removes `original`, both or neither. The management layer checks the permissions and the
     /// name of the queue before it calls this, and that all members support it.
-    pub async fn store_correction(self, original: Original, corrected: Enqueue) -> Published {
+    pub async fn store_correction(self, original: Original, mut corrected: Enqueue) -> Published {
         let gateway = &self.session.gateway;
+        if self.session.caller.role != Role::Admin {
+            // Otherwise a user could send any content under the name of a client that has once sent to its queue.
+            self.session.set_sender(&mut corrected.message.client);
+        }
+
         let (plan, name) = match self.plan_correction(&original, &corrected) {
             Ok(planned) => planned,
             Err(error) => return Published { id: corrected.message.id, result: Err(error) },
