@@ -405,6 +405,7 @@ tests:
       - {series: 'kubemq_quota_limit_bytes{job="k", quota="large"}', values: 100x70}
       - {series: 'kubemq_quota_bytes{job="k", quota="fine"}', values: 80x70}
       - {series: 'kubemq_quota_limit_bytes{job="k", quota="fine"}', values: 100x70}
+      - {series: 'kubemq_quota_throttled{job="k", quota="shop", client="c", limit="maxSendRate"}', values: 1x70}
       - {series: 'kubemq_quota_channels{job="k", quota="many"}', values: 9x70}
       - {series: 'kubemq_quota_limit_channels{job="k", quota="many"}', values: 10x70}
       - {series: 'kubemq_schedule_waiting{job="k", schedule="x"}', values: 1x70}
@@ -423,6 +424,7 @@ tests:
           - {value: 1, labels: '{alertname="KubeMQJobWaiting", job="k", channel="x"}'}
           - {value: 1, labels: '{alertname="KubeMQPackingBehind", job="k", channel="x"}'}
           - {value: 1, labels: '{alertname="KubeMQQueuePaused", job="k", channel="x"}'}
+          - {value: 1, labels: '{alertname="KubeMQClientThrottled", job="k", quota="shop", client="c", limit="maxSendRate"}'}
           - {value: 1, labels: '{alertname="KubeMQQuotaNearlyFull", job="k", quota="large"}'}
           - {value: 1, labels: '{alertname="KubeMQQuotaNearlyFull", job="k", quota="many"}'}
           - {value: 1, labels: '{alertname="KubeMQScheduleWaiting", job="k", schedule="x"}'}

@@ -166,7 +166,9 @@ class Cluster(Test):
         for selector in set(re.findall(r'\w*\{job=~"\.\+"[^}]*\}', RULES.read_text())):
             # This cluster has no certificates. `security/certificate_expiry.rs` checks that name.
             # A condition has a series only while it holds. The browser's `conditions.test.js` checks each of them.
-            is_checked_elsewhere = "certificate_expiry" in selector or selector.startswith("kubemq_condition")
+            # So has a throttled client, which `api/throttling.rs` checks.
+            is_temporary = selector.startswith(("kubemq_condition", "kubemq_quota_throttled"))
+            is_checked_elsewhere = "certificate_expiry" in selector or is_temporary
             self.assertTrue(is_checked_elsewhere or self.values(selector), selector)
 
     def check_alerts(self):

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::ChannelKind;
+use crate::{ChannelKind, Throttling};
 
 /// Selects and pages clients.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -40,6 +40,9 @@ pub struct Client {
     pub channels: Vec<ClientChannel>,
     /// The queue messages that it has received and not settled.
     pub in_flight: u64,
+    /// The limits that have throttled it on this node in the last minute, on any connection. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub throttled: Vec<Throttling>,
 }
 
 /// A client's use of a channel.

@@ -161,6 +161,8 @@ pub enum FindingCode {
     TooManyGroups,
     /// A quota is above 80% of its `maxBytes` or `maxChannels`. The subject is the quota.
     QuotaNearlyFull,
+    /// A quota has delayed or rejected clients in the last minute. The subject is the quota.
+    ClientsThrottled,
     /// The packing, compaction or offloading of stored events fails or lags. The subject is the channel.
     PackingBehind,
     /// Requests to the bucket fail, or a node has no bucket although events are offloaded.

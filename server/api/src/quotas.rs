@@ -39,7 +39,7 @@ pub struct QuotaLimits {
     pub max_send_byte_rate: Option<u64>,
 }
 
-/// What the queues and stored-event channels of a quota hold.
+/// What the queues and stored-event channels of a quota hold, and which clients it throttles.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
@@ -48,6 +48,26 @@ pub struct QuotaStatus {
     pub bytes: u64,
     /// Their number, including partitions.
     pub channels: u64,
+    /// The clients that it has delayed or rejected in the last minute. Absent if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub throttled: Vec<Throttling>,
+}
+
+/// A limit that has delayed or rejected a client on one node in the last minute.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[serde(rename_all = "camelCase")]
+pub struct Throttling {
+    /// The client's identity, or its client id if it has none.
+    pub client: String,
+    /// The name of the node.
+    pub node: String,
+    /// The name of the quota.
+    pub quota: String,
+    /// The setting: `maxSendRate`, `maxSendByteRate` or `maxConnections`.
+    pub limit: String,
+    /// Whether a send or a connection was rejected, and not only delayed.
+    pub rejected: bool,
 }
 
 /// Creates or replaces a quota.

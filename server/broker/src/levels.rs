@@ -91,7 +91,7 @@ pub enum Feature {
     WholeBatches,
     /// A delayed message can be corrected, and jobs search Kafka records and pasted text as operators see them.
     Corrections,
-    /// The rule `onReceiveLimit`.
+    /// The rule `onReceiveLimit`, and a default dead-letter queue counts in the quotas of its queue.
     DefaultDeadLetters,
     /// A channel that is deleted for being idle keeps its next sequence.
     KeptSequences,

@@ -79,7 +79,9 @@ pub use operation::{
 pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};
 pub use origins::BatchView;
 pub use pack::{CleanPoint, Pack, PackSummary, PackedRange, Size};
-pub use quota::{ChannelLimits, QUOTA_PREFIX, Quota, QuotaExceeded, QuotaLimit, QuotaName, QuotaUsage};
+pub use quota::{
+    ChannelLimits, DEAD_LETTER_SUFFIX, QUOTA_PREFIX, Quota, QuotaExceeded, QuotaLimit, QuotaName, QuotaUsage,
+};
 pub use reference::{Reference, Stored};
 pub use runs::{Run, decode_run_block};
 pub use sequences::Sequences;

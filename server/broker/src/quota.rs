@@ -13,6 +13,8 @@ use crate::wildcard;
 
 /// The prefix of the documents that define quotas.
 pub const QUOTA_PREFIX: &str = "quotas/";
+/// What the name of a queue's default dead-letter queue adds to it.
+pub const DEAD_LETTER_SUFFIX: &str = ".dead";
 
 /// The name of a quota. It is stored inline, padded with zeros, so that an outcome can carry it and stay `Copy`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -65,6 +67,10 @@ pub enum QuotaLimit {
     Channels = 2,
     /// The connections of one client. Each node enforces it, not the state.
     Connections = 3,
+    /// The messages per second of one client. Each node enforces it.
+    SendRate = 4,
+    /// The bytes per second of one client. Each node enforces it.
+    SendByteRate = 5,
 }
 
 impl QuotaLimit {
@@ -75,6 +81,8 @@ impl QuotaLimit {
             Self::Bytes => "maxBytes",
             Self::Channels => "maxChannels",
             Self::Connections => "maxConnections",
+            Self::SendRate => "maxSendRate",
+            Self::SendByteRate => "maxSendByteRate",
         }
     }
 }

@@ -63,7 +63,7 @@ async fn list(search: Option<&str>, broker: &Management) -> Result<(), Failure> 
     let query = search.map(|text| format!("?search={}", encode(text))).unwrap_or_default();
     let all: Vec<Client> = broker.list(&format!("/api/v1/clients{query}"), usize::MAX).await?;
 
-    let header = ["CLIENT ID", "NODE", "ADDRESS", "IN FLIGHT", "SENDS TO", "RECEIVES FROM"];
+    let header = ["CLIENT ID", "NODE", "ADDRESS", "IN FLIGHT", "SENDS TO", "RECEIVES FROM", "THROTTLED BY"];
     Ok(output::items(broker.output(), &all, &header, "no clients were found", row)?)
 }
 
@@ -73,6 +73,7 @@ fn row(client: &Client) -> Vec<String> {
         let names: Vec<&str> = listed.map(|channel| channel.name.as_str()).collect();
         units::shorten(&names.join(" "), MAX_LIST_CHARACTERS)
     };
+    let limits: Vec<String> = client.throttled.iter().map(|it| format!("{} ({})", it.quota, it.limit)).collect();
 
     vec![
         client.client_id.clone(),
@@ -81,6 +82,7 @@ fn row(client: &Client) -> Vec<String> {
         client.in_flight.to_string(),
         channels(|channel| channel.sends),
         channels(|channel| channel.receives),
+        limits.join(", "),
     ]
 }
 

@@ -1,8 +1,9 @@
 //! `kubemq quotas`: shows and changes quotas.
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 
-use kubemq_api::{NewQuota, Quota};
+use kubemq_api::{NewQuota, Quota, Throttling};
 use serde_json::{Value, json};
 
 use crate::client::Connection;
@@ -12,6 +13,8 @@ use crate::output::{self, CommandOutcome, Failure, units};
 
 /// The settings whose values are lists.
 const LIST_SETTINGS: [&str; 2] = ["channels", "clients"];
+/// How much of a list of throttled clients a table shows, in characters.
+const MAX_LIST_CHARACTERS: usize = 40;
 
 /// Show and change the limits on a team's channels and clients
 #[derive(Debug, clap::Args)]
@@ -36,7 +39,7 @@ pub struct Quotas {
 
 #[derive(Debug, clap::Subcommand)]
 enum QuotasCommand {
-    /// List the quotas with their usage
+    /// List the quotas with their usage and throttled clients
     #[command(visible_alias = "l")]
     List,
     /// Show one quota
@@ -100,14 +103,20 @@ impl Quotas {
 
 async fn list(broker: &Management) -> Result<(), Failure> {
     let all: Vec<Quota> = broker.list("/api/v1/quotas", usize::MAX).await?;
-    let header = ["NAME", "SIZE", "CHANNELS", "SETTINGS"];
+    let header = ["NAME", "SIZE", "CHANNELS", "THROTTLED", "SETTINGS"];
 
     Ok(output::items(broker.output(), &all, &header, "there are no quotas; see `kubemq quotas set --help`", |quota| {
         let Quota { name, spec, limits, status, .. } = quota;
         let size = format!("{}{}", units::size(status.bytes), share(status.bytes, limits.max_bytes));
         let channels = format!("{}{}", status.channels, share(status.channels, limits.max_channels));
-        vec![name.clone(), size, channels, format_spec(spec)]
+        vec![name.clone(), size, channels, throttled_clients(&status.throttled), format_spec(spec)]
     })?)
+}
+
+fn throttled_clients(throttled: &[Throttling]) -> String {
+    let clients: BTreeSet<&str> = throttled.iter().map(|it| it.client.as_str()).collect();
+
+    units::shorten(&Vec::from_iter(clients).join(" "), MAX_LIST_CHARACTERS)
 }
 
 fn share(used: u64, max: Option<u64>) -> String {

@@ -10,6 +10,7 @@ use kubemq_node::policy::access::Access;
 use kubemq_node::policy::quotas::QuotaSpec;
 use kubemq_node::policy::rules::Spec;
 use kubemq_node::session::Gateway;
+use kubemq_node::status::report::ThrottledClient;
 use serde_json::Value;
 
 use crate::definitions::{Definitions, Kind};
@@ -56,6 +57,12 @@ impl QuotaView {
             || (!patterns.is_empty() && patterns.iter().all(|pattern| may_see(pattern.as_str())))
             || self.spec.names_client(client, &access.groups())
     }
+}
+
+/// Returns whether `viewer` may know that a quota throttles a client. One with limited rights learns that only of itself.
+#[must_use]
+pub fn may_see_throttling(throttled: &ThrottledClient, viewer: &str, access: &Access) -> bool {
+    !access.is_limited() || throttled.client == viewer
 }
 
 pub(crate) fn definitions(gateway: &Gateway) -> Definitions {

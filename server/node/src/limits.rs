@@ -141,6 +141,8 @@ pub mod routing {
 pub mod quotas {
     pub use crate::policy::quotas::MAX_QUOTA_CLIENTS;
     pub use crate::session::client_limits::rates::{MAX_DELAYED_BYTES, MAX_METERED_CLIENTS, SEND_BURST};
+    pub use crate::session::client_limits::streams::MAX_STREAM_WAIT;
+    pub use crate::session::client_limits::throttled::MAX_THROTTLED_CLIENTS;
 }
 
 pub mod rules {

@@ -148,7 +148,9 @@ pub(super) const EVERY_BUILD: &[(&str, Quantity)] = &[
     ("patterns in a quota's `channels`", Count(broker::MAX_QUOTA_PATTERNS as u64)),
     ("entries in a quota's `clients`", Count(node::quotas::MAX_QUOTA_CLIENTS as u64)),
     ("time by which a client may be ahead of its send rate", Time(node::quotas::SEND_BURST)),
-    ("size of one client's unary calls that wait for its send rate", Bytes(node::quotas::MAX_DELAYED_BYTES as u64)),
+    ("wait of a send on a stream for its send rate", Time(node::quotas::MAX_STREAM_WAIT)),
+    ("throttled clients that a node reports", Count(node::quotas::MAX_THROTTLED_CLIENTS as u64)),
+    ("size of one client's requests that wait for its send rate", Bytes(node::quotas::MAX_DELAYED_BYTES as u64)),
     ("clients whose send rates a node measures at once", Count(node::quotas::MAX_METERED_CLIENTS as u64)),
     // Rules and schedules
     ("channel rules that are created through the API", Count(management::rules::MAX_STORED_RULES as u64)),

@@ -17,4 +17,5 @@ mod rules;
 mod schedules;
 mod stuck_work;
 mod subscribers;
+mod throttling;
 mod transfer;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, select_all};
+use kubemq_proto::kubemq::QueueMessage;
 use kubemq_proto::kubemq::QueuesDownstreamRequestType::{AckAll, NAckAll};
-use kubemq_proto::kubemq::{QueueMessage, QueuesUpstreamRequest};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{CLIENT_ID, bodies};
 use kubemq_tests::cluster::Cluster;
@@ -62,6 +62,26 @@ async fn a_full_quota_rejects_only_its_own_sends_and_is_reported() {
     server.manage(&["quotas", "delete", "shop", "--yes"]).await;
     assert_eq!(send(&client, "shop.c").await, "");
     assert_eq!(api.get("/audit?search=quotas/shop").await["items"].as_array().unwrap().len(), 4);
+}
+
+#[tokio::test]
+async fn default_dead_letters_pass_a_full_quota_and_stay_in_it() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+    // The pattern does not match `shop.a.dead`.
+    set(&api, json!({"channels": ["shop.*"], "maxBytes": 15_000, "maxChannels": 1})).await;
+    server.manage(&["rules", "set", "queues", "shop.a", "maxReceiveCount=1"]).await;
+    assert_eq!(send(&client, "shop.a").await, "");
+
+    let mut worker = client.downstream().await;
+    let (transaction, _) = worker.hold("shop.a", 1).await;
+    worker.send(settle(NAckAll, &transaction)).await;
+    api.get_when(SHOP, |quota| quota["status"]["channels"] == 2).await;
+    assert_eq!(send(&client, "shop.a").await, NO_BYTES);
+
+    api.ok("POST", "/jobs", &json!({"action": "redrive", "channel": "shop.a.dead"})).await;
+    assert_eq!(client.take("shop.a", 1).await[0].body, BODY.as_slice());
 }
 
 #[tokio::test]
@@ -153,13 +173,10 @@ async fn sends_beyond_a_rate_wait_while_acks_and_other_clients_go_on() {
     let server = Server::start().await;
     let api = Api::of(&server);
     let client = Client::connect(&server.grpc()).await;
-    let request =
-        || QueuesUpstreamRequest { request_id: "r".to_owned(), messages: vec![message("q", BODY.as_slice())] };
 
     // The first message uses up the next hours.
     set(&api, json!({"clients": [CLIENT_ID], "maxSendByteRate": 1})).await;
-    let mut stream = client.upstream().await;
-    stream.round_trip(request()).await;
+    assert_eq!(send(&client, "q").await, "");
 
     let meanwhile = async {
         let other = QueueMessage { client_id: "other".to_owned(), ..message("other", "x") };
@@ -173,13 +190,13 @@ async fn sends_beyond_a_rate_wait_while_acks_and_other_clients_go_on() {
         // One of these fits beside the waiting send, and the other would hold too much memory.
         let large = || Box::pin(client.send(message("large", vec![b'x'; 9 << 20])));
         let (rejected, ..) = select_all([large(), large()]).await;
-        assert_eq!(rejected.error, "too many requests wait for an answer");
+        assert_eq!(rejected.error, "quota exceeded: shop (maxSendByteRate)");
 
         api.ok("DELETE", SHOP, &Value::Null).await;
     };
-    let (streamed, unary, ()) = tokio::join!(stream.round_trip(request()), send(&client, "q"), meanwhile);
-    assert!(!streamed.is_error && unary.is_empty());
-    assert_eq!(client.take("q", 2).await.len(), 2);
+    let (error, ()) = tokio::join!(send(&client, "q"), meanwhile);
+    assert_eq!(error, "");
+    assert_eq!(client.take("q", 1).await.len(), 1);
 
     set(&api, json!({"clients": ["*"], "maxSendRate": 100})).await;
     let started = now();

@@ -31,13 +31,47 @@ async fn a_producer_retries_at_a_full_quota_and_is_throttled_at_its_rate() {
     assert_eq!(produced(&response), Ok(0));
     assert!((2_900_000..3_200_000).contains(&response.throttle_time_ms), "{response:?}");
 
+    let too_late = kafka.call(9, &produce_request("orders", 1, numbered(1, "small"))).await;
+    assert_eq!(produced(&too_late), Err(KAFKA_STORAGE_ERROR));
+    let error = too_late.responses[0].partition_responses[0].error_message.as_deref();
+    assert_eq!(error, Some("quota exceeded: shop (maxSendByteRate)"));
+
     let meanwhile = async {
         assert_eq!(Connection::open(&address(&server)).await.offset("orders", 1, -1).await, Ok(1));
         server.manage(&["quotas", "unset", "shop", "maxSendByteRate"]).await;
     };
-    let next = produce_request("orders", 1, numbered(1, "small"));
+    let next = produce_request("orders", 1, numbered(1, "small")).with_timeout_ms(i32::MAX);
     let (response, ()) = tokio::join!(kafka.call(9, &next), meanwhile);
     assert_eq!((produced(&response), response.throttle_time_ms), (Ok(1), 0));
+}
+
+#[tokio::test]
+async fn a_new_connection_does_not_escape_the_send_rate() {
+    let server = start(&[]).await;
+    let connect = async || Connection::open(&address(&server)).await;
+    connect().await.create("clicks", 1).await;
+    server.manage(&["quotas", "set", "job", "clients=*", "maxSendRate=1"]).await;
+    assert_eq!(connect().await.produce("clicks", 0, batch_of(&["click"; 1000])).await, Ok(0));
+
+    let mut kafka = connect().await;
+    let producer = kafka.producer_id().await;
+    let numbered = |sequence: i32| idempotent_batch(producer, 0, sequence, &["numbered"]);
+    assert_eq!(kafka.produce("clicks", 0, numbered(0)).await, Err(KAFKA_STORAGE_ERROR));
+
+    let request = || produce_request("clicks", 0, batch_of(&["click"]));
+    let mut abandoned = connect().await;
+    for _ in 0..2 {
+        abandoned.send(9, &request().with_timeout_ms(i32::MAX)).await;
+    }
+    drop(abandoned);
+    connect().await.send(9, &request().with_acks(0)).await;
+    assert_eq!(kafka.offset("clicks", 0, -1).await, Ok(1000));
+
+    server.manage(&["quotas", "set", "job", "maxSendRate=1000000"]).await;
+    let is_stored = async || kafka.offset("clicks", 0, -1).await.ok().filter(|end| *end > 1000);
+    wait_until("the record without an ack", WAIT_TIMEOUT, is_stored).await;
+    assert!(kafka.produce("clicks", 0, numbered(1)).await.is_err(), "it must not overtake");
+    assert_eq!(kafka.produce("clicks", 0, numbered(0)).await, Ok(1001));
 }
 
 #[tokio::test]
@@ -64,6 +98,9 @@ async fn connections_to_all_ports_count_together() {
     let client = Client::connect(&server.grpc()).await;
     let send = async || client.api.clone().send_queue_message(with_token(&own, message("q", "x"))).await;
     assert_eq!(send().await.unwrap_err().code(), tonic::Code::ResourceExhausted);
+
+    let quota = Rest::new(server.http()).call("GET", "/api/v1/quotas/shop", &headers, "").await.json();
+    assert_eq!(quota["status"]["throttled"][0]["limit"], "maxConnections");
 
     drop(older);
     wait_until("the closed connection to stop counting", WAIT_TIMEOUT, async || send().await.ok()).await;

@@ -300,6 +300,14 @@ groups:
           summary: A quota is nearly full
           description: "{{ $labels.quota }} is above 80% of a limit. `kubemq quotas list` shows its usage."
 
+      - alert: KubeMQClientThrottled
+        expr: max by (namespace, job, quota, client, limit) (kubemq_quota_throttled{job=~".+"}) == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A quota keeps throttling a client
+          description: "{{ $labels.client }} is at the {{ $labels.limit }} of the quota {{ $labels.quota }}."
+
       - alert: KubeMQScheduleWaiting
         expr: max by (namespace, job, schedule) (kubemq_schedule_waiting{job=~".+"}) == 1
         for: 5m

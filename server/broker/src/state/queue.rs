@@ -409,6 +409,7 @@ impl State {
     pub(crate) fn raise(&mut self, level: u32) -> Outcome {
         self.documents.raise(level);
         self.forget_deleted_delays();
+        self.count_quotas();
         Outcome::Recorded
     }
 }

@@ -14,7 +14,7 @@ use crate::effect::{OperationError, Outcome};
 use crate::levels::Feature;
 use crate::name::{AUDIT_CHANNEL, ChannelId, Kind};
 use crate::operation::{MoveItem, MoveMode, SetQuota};
-use crate::quota::{ChannelLimits, QUOTA_PREFIX, Quota, QuotaName, QuotaUsage};
+use crate::quota::{ChannelLimits, DEAD_LETTER_SUFFIX, QUOTA_PREFIX, Quota, QuotaName, QuotaUsage};
 use crate::quota_table::{Growth, QuotaSet};
 
 /// The tag of a quota's snapshot record.
@@ -48,7 +48,7 @@ impl State {
         Ok(outcome)
     }
 
-    /// Counts the usage of the quotas that were read from a snapshot.
+    /// Counts the usage of all quotas again: after a snapshot was read, or when a new level changes what they cover.
     pub(super) fn count_quotas(&mut self) {
         let slots: Vec<usize> = self.quotas.iter().map(|(slot, _)| slot).collect();
 
@@ -57,15 +57,18 @@ impl State {
         }
     }
 
-    /// Gives a slot to exactly the channels of its quota, and adds them to its usage, which must be zero.
+    /// Gives a slot to exactly the channels of its quota, and counts their usage.
     fn count_quota(&mut self, slot: usize) {
         let own = QuotaSet::of(slot);
+        let includes_dead_letters = self.documents.supports(Feature::DefaultDeadLetters);
+        let counted = self.quotas.get(slot).map(|quota| quota.usage).unwrap_or_default();
+        self.quotas.replace(own, counted, QuotaUsage::default());
 
         for channel in self.channels.values_mut() {
             let name: &str = channel.name();
             let name = if channel.is_partition() { self.documents.topic_of(name) } else { name };
-            let is_covered = is_counted(channel.kind(), name)
-                && self.quotas.get(slot).is_some_and(|quota| quota.limits.covers(name));
+            let is_covered = counted_names(channel.kind(), name, includes_dead_letters)
+                .any(|name| self.quotas.get(slot).is_some_and(|quota| quota.limits.covers(name)));
 
             let quotas = if is_covered { channel.quotas().with(own) } else { channel.quotas().without(own) };
             if quotas != channel.quotas() {
@@ -89,7 +92,9 @@ impl State {
 
     /// Returns the quotas that a new channel of this name gets.
     pub(super) fn quotas_for(&self, kind: Kind, name: &str) -> QuotaSet {
-        if is_counted(kind, name) { self.quotas.matching(name) } else { QuotaSet::default() }
+        let names = counted_names(kind, name, self.documents.supports(Feature::DefaultDeadLetters));
+
+        names.map(|name| self.quotas.matching(name)).fold(QuotaSet::default(), QuotaSet::with)
     }
 
     /// Returns the growth from storing `bytes` in a channel, which is created unless it has an `id`.
@@ -130,9 +135,13 @@ impl State {
     }
 }
 
-/// The audit trail is exempt, so that the change of a full quota can be recorded.
-fn is_counted(kind: Kind, name: &str) -> bool {
-    kind.is_stored() && name != AUDIT_CHANNEL
+/// Returns the names under which a channel counts in quotas. The audit trail has none, so that the change of a full
+/// quota can be recorded. A default dead-letter queue also has those of its queue, because no quota rejects a dead letter.
+fn counted_names(kind: Kind, name: &str, includes_dead_letters: bool) -> impl Iterator<Item = &str> {
+    let own = Some(name).filter(|_| kind.is_stored() && name != AUDIT_CHANNEL);
+    let may_hold_dead_letters = includes_dead_letters && kind == Kind::Queue;
+
+    std::iter::successors(own, move |&name| name.strip_suffix(DEAD_LETTER_SUFFIX).filter(|_| may_hold_dead_letters))
 }
 
 pub(crate) fn records(state: &State) -> Records {

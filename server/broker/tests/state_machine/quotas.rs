@@ -81,6 +81,21 @@ fn a_small_message_does_not_overtake_a_rejected_one_of_its_ordered_batch() {
 }
 
 #[test]
+fn a_default_dead_letter_queue_counts_with_its_queue_once_all_nodes_agree() {
+    let mut broker = Broker::new();
+    set(&mut broker, change("shop", "q", 9, 9));
+    broker.publish("q", &[1]);
+    broker.publish("q.dead", &[2]);
+    assert_eq!(usage(&mut broker), QuotaUsage { bytes: 1, channels: 1 });
+
+    broker.apply(Operation::Raise { level: Feature::DefaultDeadLetters.level() });
+    broker.publish("q.dead.dead", &[4]);
+    broker.publish("other.dead", &[8]);
+    broker.apply(event("q.dead", None));
+    assert_eq!(usage(&mut broker), QuotaUsage { bytes: 7, channels: 3 });
+}
+
+#[test]
 fn the_audit_trail_is_exempt() {
     let mut broker = Broker::new();
     set(&mut broker, change("shop", ">", 1, 1));

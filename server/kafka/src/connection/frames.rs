@@ -78,6 +78,16 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
+    /// Completes when the client has closed the connection, also behind a few unread requests. Cancel safe.
+    pub(super) async fn abandoned(&mut self) {
+        while self.buffer.len() < MAX_UNRESERVED_BYTES {
+            if self.fill().await.is_err() {
+                return;
+            }
+        }
+        std::future::pending().await
+    }
+
     async fn fill(&mut self) -> Result<(), End> {
         if self.buffer.capacity() - self.buffer.len() < BUFFER_BYTES / 2 {
             self.buffer.reserve(BUFFER_BYTES);

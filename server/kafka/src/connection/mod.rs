@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use kubemq_listener::accept::Peer;
 use kubemq_listener::{Stream, socket_of};
-use kubemq_node::kafka::KafkaSession;
 use kubemq_node::session::{Gateway, OpenSocket};
 use kubemq_node::types::kafka::Address;
 use kubemq_runtime::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
@@ -165,15 +164,15 @@ impl<'a> Requests<'a> {
                 let items: usize = request.topic_data.iter().map(|topic| 1 + topic.partition_data.len()).sum();
                 let permit = self.acquire((1 + items / ITEMS_PER_PERMIT) as u32).await?;
                 let context = self.login.context(&header)?;
-                let producing = produce::submit(context, header, request, &mut memory).await;
-                let throttled = if producing.is_throttled() { Some(context.kafka.clone()) } else { None };
-                self.respond(Outcome::Producing(producing), permit).await?;
+                let rate_error = tokio::select! {
+                    biased;
+                    paced = produce::pace(context, &request, memory.has_overdraft()) => paced.err(),
+                    // The client has given up. With `acks=0` it may leave as soon as it has sent.
+                    () = self.frames.abandoned(), if request.acks != 0 => return Err(End::Closed),
+                };
 
-                drop(memory);
-                if let Some(kafka) = throttled {
-                    Box::pin(self.throttle(&kafka)).await;
-                }
-                Ok(())
+                let producing = produce::submit(context, header, request, &mut memory, rate_error).await;
+                self.respond(Outcome::Producing(producing), permit).await
             }
             Ok((header, request)) => {
                 // The request may wait for a long time, so it must not keep the right to exceed the budget.
@@ -188,15 +187,6 @@ impl<'a> Requests<'a> {
                 self.respond(Outcome::Ready(response), permit).await
             }
             Err(error) => Err(error.into()),
-        }
-    }
-
-    /// Reads no request until the client is within its rates again, because not every client obeys `throttle_time_ms`.
-    async fn throttle(&mut self, kafka: &KafkaSession) {
-        tokio::select! {
-            biased;
-            () = kafka.producer().wait_for_rates() => {}
-            () = self.frames.closed() => {}
         }
     }
 

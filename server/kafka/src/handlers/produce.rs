@@ -1,5 +1,7 @@
 //! Produce.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_BATCH_PART_BYTES;
 use kubemq_broker::{BatchCodec, Kind};
@@ -7,6 +9,7 @@ use kubemq_listener::ingest::Reservation;
 use kubemq_node::batches::compression::{DecompressError, decompress};
 use kubemq_node::batches::{BatchError, CheckedBatch, MAX_DECOMPRESSED_BYTES, MIN_WHOLE_BATCH_BYTES, NewBatch};
 use kubemq_node::kafka::PendingProduce;
+use kubemq_node::session::{Error, Sent};
 use kubemq_node::status::traffic::Side;
 use kubemq_node::types::kafka::{ProduceBatch, TopicPartition};
 
@@ -36,13 +39,33 @@ pub(crate) struct Producing {
     submitted: Vec<PendingProduce>,
 }
 
-/// Decodes the batches of a request and queues them. `memory` is the request's own reservation: a second one could wait
-/// forever for memory that the first one holds.
+/// Waits until the client's rates allow a request, and counts it. Cancel safe.
+pub(crate) async fn pace(context: &Context<'_>, request: &ProduceRequest, has_overdraft: bool) -> Result<(), Error> {
+    let partitions = request.topic_data.iter().flat_map(|topic| &topic.partition_data);
+    let mut sent = Sent::default();
+    for batch in partitions.filter_map(|partition| partition.records.as_ref()) {
+        sent.messages += CheckedBatch::stated_count(batch);
+        sent.bytes += batch.len();
+    }
+
+    let timeout = if has_overdraft {
+        // It exceeds the memory budget, so the large requests of all clients wait for it.
+        Some(Duration::ZERO)
+    } else {
+        // Without a response, the client could not send it again.
+        (request.acks != 0).then(|| Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0)))
+    };
+    context.kafka.producer().pace(sent, timeout).await
+}
+
+/// Decodes the batches of a request and queues them, or rejects them with `rate_error`. `memory` is the request's own
+/// reservation: a second one could wait forever for memory that the first one holds.
 pub(crate) async fn submit(
     context: &Context<'_>,
     header: Header,
     request: ProduceRequest,
     memory: &mut Reservation,
+    rate_error: Option<Error>,
 ) -> Producing {
     let request_error = match request.acks {
         -1..=1 => None,
@@ -95,14 +118,14 @@ pub(crate) async fn submit(
             }
             partition_responses.push(result);
             if decoder.used >= SUBMIT_BYTES {
-                submitted.push(context.kafka.producer().produce(std::mem::take(&mut batches)).await);
+                submitted.push(queue(context, std::mem::take(&mut batches), rate_error.as_ref()).await);
                 decoder.used = 0;
             }
         }
         response.responses.push(ProducedTopic { name: topic.name, partition_responses });
     }
     if !batches.is_empty() {
-        submitted.push(context.kafka.producer().produce(batches).await);
+        submitted.push(queue(context, batches, rate_error.as_ref()).await);
     }
 
     let throttle_ms = context.kafka.producer().throttle_time().as_micros().div_ceil(1000);
@@ -110,12 +133,14 @@ pub(crate) async fn submit(
     Producing { header, wants_response: request.acks != 0, response, submitted }
 }
 
-impl Producing {
-    /// Returns whether the request has taken its client beyond the rate of a quota.
-    pub(crate) fn is_throttled(&self) -> bool {
-        self.response.throttle_time_ms > 0
+async fn queue(context: &Context<'_>, batches: Vec<ProduceBatch>, rate_error: Option<&Error>) -> PendingProduce {
+    match rate_error {
+        Some(error) => context.kafka.producer().reject(&batches, error),
+        None => context.kafka.producer().produce(batches).await,
     }
+}
 
+impl Producing {
     /// Waits for the commits. With `acks=0` there is no response, and the first failure is returned as the error.
     pub(crate) async fn finish(mut self) -> Result<Option<Response>, String> {
         let mut results = Vec::new();

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use kubemq_broker::{Channel, ChannelId, Kind, Lookup, Name, Reference, SubscriberKey, Totals};
 use kubemq_node::View;
 use kubemq_node::session::inspect::lag;
-use kubemq_node::session::{AsOf, Error, Session};
+use kubemq_node::session::{AsOf, Error, Gateway, Session};
 use kubemq_node::status::report::ChannelActivity;
 use kubemq_node::status::sizes::Sizes;
 
@@ -129,6 +129,11 @@ impl ReportCache {
         }
         let packed_times = self.packed_times.clone();
         Inventory { session: session.clone(), is_stale: !is_current, reports, activity, packed_times }
+    }
+
+    /// Returns the reports of all nodes, without their clients.
+    pub async fn nodes(&self, gateway: &Gateway) -> Reports {
+        self.collect(gateway, false).await
     }
 
     /// Returns the reports of all nodes, with their clients.

@@ -79,6 +79,14 @@ pub struct CheckedBatch {
 }
 
 impl CheckedBatch {
+    /// Returns the number of records that a batch claims to have, without checking it. An impossible number gives 0.
+    #[must_use]
+    pub fn stated_count(bytes: &[u8]) -> usize {
+        let count = bytes.get(super::COUNT_AT..RECORDS_AT).map_or(0, |mut field| field.get_u32() as usize);
+
+        if count <= MAX_BATCH_RECORDS { count } else { 0 }
+    }
+
     /// Parses the records of one partition in a produce request, which must be exactly one batch.
     ///
     /// # Errors

@@ -159,15 +159,34 @@ impl KafkaProducer<'_> {
         PendingProduce { gateway: self.kafka.gateway().clone(), batches: batches.into_iter(), results }
     }
 
+    /// Waits until the client's rates allow a request, and counts it. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// If too much waits already, or the wait would outlast `timeout`. Pass the error to [`Self::reject`].
+    pub async fn pace(self, sent: Sent, timeout: Option<Duration>) -> Result<(), Error> {
+        self.kafka.session.pace(&self.kafka.client, sent, timeout).await.map(drop)
+    }
+
+    /// Fails batches with a retriable error, in such a way that no later batch overtakes them.
+    pub fn reject(self, batches: &[ProduceBatch], error: &Error) -> PendingProduce {
+        let KafkaSession { session, client, .. } = self.kafka;
+        let gateway = self.kafka.gateway();
+        let reject = |batch: &ProduceBatch| {
+            session.record_send(client, Kind::EventsStore, &batch.to.topic);
+            count_rejected(gateway, batch.count());
+            self.check_sequence(batch)?;
+            Err(no_space(gateway, &batch.to.topic, client, error))
+        };
+
+        let batches: Vec<_> = batches.iter().map(reject).collect();
+        PendingProduce { gateway: gateway.clone(), batches: batches.into_iter(), results: Vec::new() }
+    }
+
     /// Returns how long the rates of the client's quotas require it to pause.
     #[must_use]
     pub fn throttle_time(self) -> Duration {
-        self.kafka.session.count_sends(&self.kafka.client, Sent::default())
-    }
-
-    /// Waits until that time has passed, or the quotas have changed.
-    pub async fn wait_for_rates(self) {
-        self.kafka.session.wait_for_rates(&self.kafka.client).await;
+        self.kafka.session.throttle_time(&self.kafka.client)
     }
 
     /// Rejects a batch that could overtake an earlier one. Call it before anything else can fail that one. Returns the
@@ -252,7 +271,6 @@ impl KafkaProducer<'_> {
             operations.insert(0, begin);
         }
 
-        self.kafka.session.count_sends(&self.kafka.client, Sent { messages: batch.count(), bytes: batch.wire_bytes });
         self.warn_of_dedup(name);
         Ok(SubmittedBatch {
             submitted: self.kafka.replica().outbox().submit(operations, self.kafka.lane, LeaderScope::Any),

@@ -11,13 +11,14 @@ use kubemq_proto::kubemq::{Event, Result as EventResult, Subscribe};
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::latency::Latency;
 use kubemq_runtime::sync::mpsc;
+use prost::Message as _;
 
 use super::queues::require_leader;
 use super::{Api, Sent, error_text, validate};
 use crate::session::events::subscription::StoredSubscription;
 use crate::session::send::publishing::{self, Publishing};
 use crate::session::stream::Ended;
-use crate::session::{Message, Producer, Published, Session, Subscription};
+use crate::session::{Message, Producer, Published, RequestSummary, Session, Subscription};
 use crate::status::traffic::Side;
 
 impl Api<'_> {
@@ -119,6 +120,10 @@ impl Publishing for EventStream {
 
     fn stores(event: &Event) -> bool {
         event.store
+    }
+
+    fn summarize(event: &Event) -> RequestSummary {
+        RequestSummary { client: event.client_id.clone(), bytes: event.encoded_len(), awaits_result: event.store }
     }
 
     fn stage(event: Event, producer: &mut Producer<'_>, pending: &mut PendingEvents) -> Result<bool, Infallible> {

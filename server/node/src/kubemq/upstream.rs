@@ -19,7 +19,7 @@ use prost::{DecodeError, Message as _};
 use super::queues::send_result;
 use crate::session::send::publishing::{self, Publishing};
 use crate::session::stream::Ended;
-use crate::session::{Enqueue, Producer, Published, Session};
+use crate::session::{Enqueue, Producer, Published, RequestSummary, Session};
 use crate::status::traffic::Side;
 
 /// The usual size of a response and of a result, without their ids.
@@ -73,6 +73,13 @@ impl Publishing for Upstream {
     type Pending = PendingRequests;
 
     const REQUESTS_PER_YIELD: usize = 1024;
+
+    fn summarize(bytes: &Bytes) -> RequestSummary {
+        let request = QueuesUpstreamRequest::decode(bytes.clone()).unwrap_or_default();
+        let client = request.messages.into_iter().next().map(|first| first.client_id).unwrap_or_default();
+
+        RequestSummary { client, bytes: bytes.len(), awaits_result: true }
+    }
 
     fn stage(bytes: Bytes, producer: &mut Producer<'_>, pending: &mut PendingRequests) -> Result<bool, DecodeError> {
         if let Some(request) = &RequestView::parse(&bytes) {

@@ -124,6 +124,8 @@ pub struct Caller {
     pub deadline: Deadline,
     /// How long after the wait of a poll the caller still accepts its response, if the transport knows that.
     pub max_lateness: Option<Duration>,
+    /// How long the caller waits for the result of a send on a stream, if the transport knows that.
+    pub send_timeout: Option<Duration>,
     /// The caller's response size limit.
     pub response_limit: ResponseLimit,
     /// Whether the transport reports when a response is written. If so, a receive acknowledges its messages only then.

@@ -81,6 +81,8 @@ pub use caller::{Caller, Identity, Role, SETTLEMENT_GRACE_PERIOD, Session};
 pub use channels::ChannelAdmin;
 pub(crate) use channels::Obstacles;
 pub use channels::{ChannelView, Channels, PubSubChannel};
+pub use client_limits::Sent;
+pub use client_limits::streams::RequestSummary;
 pub use counters::GatewayCounters;
 pub use deadline::Deadline;
 pub use error::Error;
@@ -124,6 +126,7 @@ struct GatewayInner {
     denials: LogLimiter,
     previous_passwords: LogLimiter,
     limited_clients: LogLimiter,
+    throttled: client_limits::throttled::ThrottledClients,
     meters: parking_lot::Mutex<client_limits::rates::Meters>,
     clients: Clients,
     sockets: sockets::Sockets,
@@ -174,6 +177,7 @@ impl Gateway {
             denials: LogLimiter::default(),
             previous_passwords: LogLimiter::default(),
             limited_clients: LogLimiter::default(),
+            throttled: client_limits::throttled::ThrottledClients::default(),
             meters: parking_lot::Mutex::default(),
             clients: Clients::default(),
             sockets: sockets::Sockets::default(),

@@ -68,13 +68,17 @@ impl Requests<'_> {
             self.session.set_sender(&mut message.client);
         }
         message.id = id::or_nuid(std::mem::take(&mut message.id), &self.session.runtime().random);
-        let record = RequestRecord::from(request);
+        let mut record = RequestRecord::from(request);
         let bytes = record.encoded_len();
         if !self.session.events().is_deliverable(bytes) {
             return Err(rejected(Error::RequestTooLarge));
         }
 
-        self.session.pace(&record.client_id, Sent::one(bytes)).await.map_err(rejected)?;
+        let timeout = Some(timeout_of(&record));
+        let waited = self.session.pace(&record.client_id, Sent::one(bytes), timeout).await.map_err(rejected)?;
+        // The responder is told how much time is left.
+        record.timeout = record.timeout.saturating_sub(i32::try_from(waited.as_millis()).unwrap_or(i32::MAX)).max(1);
+
         permit.guard(pin!(self.send_request(pattern, record))).await?.map(Response::from)
     }
 
@@ -119,7 +123,7 @@ impl Requests<'_> {
 
     async fn send_and_wait(self, pattern: Pattern, request: RequestRecord) -> Result<ResponseRecord, Error> {
         let clock = &self.session.gateway.runtime().clock;
-        let timeout = Duration::from_millis(u64::try_from(request.timeout).unwrap_or(0));
+        let timeout = timeout_of(&request);
         let now = clock.now();
         let until = now + timeout;
 
@@ -186,6 +190,10 @@ impl Gateway {
     pub async fn drain_responders(&self, max_wait: Duration) {
         self.pubsub().drain_responders(self.replica().links(), max_wait).await;
     }
+}
+
+fn timeout_of(request: &RequestRecord) -> Duration {
+    Duration::from_millis(u64::try_from(request.timeout).unwrap_or(0))
 }
 
 fn pattern(kind: RequestKind) -> Pattern {

@@ -45,6 +45,9 @@ pub struct NodeReport {
     pub channels: Vec<ChannelReport>,
     /// The recent rejections and losses of messages.
     pub incidents: Vec<Incident>,
+    /// The clients that a quota has delayed or rejected in the last minute.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub throttled: Vec<ThrottledClient>,
     /// The oldest overdue message of each queue that has one.
     pub overdue: Vec<OverdueMessage>,
     /// The overdue jobs on packs, the oldest first. Only the leader has any.
@@ -89,6 +92,19 @@ pub struct Incident {
     pub cause: String,
     /// For how much longer it is reported, unless it happens again.
     pub remaining: Duration,
+}
+
+/// A client that a limit of a quota has delayed or rejected in the last minute.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ThrottledClient {
+    /// Its identity, or its client id if it has none.
+    pub client: String,
+    /// The name of the quota.
+    pub quota: String,
+    /// The setting that holds the limit.
+    pub limit: String,
+    /// Whether a send or a connection was rejected, and not only delayed.
+    pub is_rejected: bool,
 }
 
 /// A message that a consumer has held much longer than its others.

@@ -2,6 +2,7 @@
 
 use std::fmt::Write as _;
 
+use kubemq_broker::DEAD_LETTER_SUFFIX;
 use kubemq_broker::limits::MAX_NAME_BYTES;
 use ring::digest::{SHA256, digest};
 
@@ -27,9 +28,6 @@ pub fn return_queue(binding: &str) -> String {
 pub fn is_return_queue(queue: &str) -> bool {
     queue.ends_with(RETURN_QUEUE_SUFFIX)
 }
-
-/// What the name of a queue's default dead-letter queue adds to it.
-pub(crate) const DEAD_LETTER_SUFFIX: &str = ".dead";
 
 /// Returns the queue that keeps the dead letters of `queue`, unless their sender or a rule names another.
 pub(crate) fn default_dead_letter_queue(queue: &str) -> String {

@@ -2,13 +2,13 @@
 
 use kubemq_api::{Client, ClientChannel, ClientDisconnect, ClientDisconnected, ClientQuery, Page};
 use kubemq_management::clients;
-use kubemq_node::status::report::ClientReport;
+use kubemq_node::status::report::{ClientReport, ThrottledClient};
 use kubemq_node::types::names::full_client_name;
 
 use super::extract::{Json, Query, api_kind};
 use super::page::Pager;
 use super::routes::{Routes, routes};
-use super::{Call, Problem};
+use super::{Call, Problem, throttling};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -38,7 +38,7 @@ async fn list_clients(call: Call, Query(query): Query<ClientQuery>) -> Result<Js
                 continue;
             }
 
-            let client = describe(client, names.of(*node));
+            let client = describe(client, &report.throttled, names.of(*node));
             let channels = client.channels.iter().map(|channel| &channel.name);
             if [&client.client_id, &client.address]
                 .into_iter()
@@ -73,7 +73,7 @@ async fn disconnect_client(
     }))
 }
 
-fn describe(client: &ClientReport, node: String) -> Client {
+fn describe(client: &ClientReport, throttled: &[ThrottledClient], node: String) -> Client {
     let mut channels: Vec<ClientChannel> = (client.channels.iter())
         .map(|used| ClientChannel {
             kind: api_kind(used.kind),
@@ -83,10 +83,12 @@ fn describe(client: &ClientReport, node: String) -> Client {
         })
         .collect();
     channels.sort_by(|one, other| (&one.name, one.kind).cmp(&(&other.name, other.kind)));
+    let throttled = throttled.iter().filter(|throttled| throttled.client == client.client);
     Client {
         client_id: full_client_name(&client.client, &client.client_id),
         name: client.client.clone(),
         uses_previous_password: client.uses_previous_password,
+        throttled: throttled.map(|throttled| throttling::describe(throttled, node.clone())).collect(),
         node,
         address: client.address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
         channels,

@@ -49,6 +49,7 @@ mod subscribers;
 mod tail;
 #[cfg(test)]
 mod tests;
+mod throttling;
 pub(super) mod time;
 mod topics;
 mod transactions;

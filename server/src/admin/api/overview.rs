@@ -8,7 +8,7 @@ use super::channel_list::ChannelsView;
 use super::extract::Json;
 use super::findings::{self, Suspects};
 use super::routes::{Routes, routes};
-use super::{Call, backup_status, bucket, cluster, protections, quotas, time, transactions};
+use super::{Call, backup_status, bucket, cluster, protections, quotas, throttling, time, transactions};
 
 pub(super) fn routes() -> Routes {
     routes! {
@@ -50,6 +50,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(findings::of_files(&call, &names));
     problems.extend(findings::of_rules(&call));
     problems.extend(quotas::findings(&call));
+    problems.extend(throttling::findings(&call, reports));
     problems.extend(findings::of_schedules(&call));
     problems.extend(backups.as_ref().and_then(backup_status::problem));
     problems.extend(backup_status.iter().flat_map(backup_status::gaps));

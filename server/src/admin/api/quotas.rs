@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use axum::response::Response;
 use kubemq_api::{
-    DryRunQuery, Finding, FindingCode, NewQuota, Page, PageQuery, Quota, QuotaLimits, QuotaStatus, Severity,
+    DryRunQuery, Finding, FindingCode, NewQuota, Page, PageQuery, Quota, QuotaLimits, QuotaStatus, Severity, Throttling,
 };
 use kubemq_management::definitions::{Definitions, Kind, Origin};
 use kubemq_management::quotas::{self, QUOTAS, QuotaView};
@@ -19,7 +19,7 @@ use super::extract::{Json, Path, Query};
 use super::findings::finding;
 use super::page::Pager;
 use super::routes::{Routes, routes};
-use super::{Call, Problem};
+use super::{Call, Problem, throttling};
 
 /// A quota that uses more of a limit is reported.
 const WARNING_PERCENT: u128 = 80;
@@ -57,8 +57,10 @@ async fn list_quotas(call: Call, Query(query): Query<PageQuery>) -> Result<Json<
     let mut pager = Pager::new(query.limit, query.cursor.as_deref())?;
     let stale = !catch_up(&call.gateway).await;
 
-    for view in visible(&call) {
-        pager.offer(view.name.to_string(), describe(view));
+    let views = visible(&call);
+    let throttled = throttled_clients(&call, &views).await;
+    for view in views {
+        pager.offer(view.name.to_string(), describe(view, &throttled));
     }
     Ok(Json(Page { stale, ..pager.finish() }))
 }
@@ -136,7 +138,9 @@ impl Resource for Quota {
         catch_up(&call.gateway).await;
 
         let view = visible(call).into_iter().find(|view| view.name.as_str() == name);
-        Ok(describe(view.ok_or_else(|| QUOTAS.not_found(name))?))
+        let view = view.ok_or_else(|| QUOTAS.not_found(name))?;
+        let throttled = throttled_clients(call, std::slice::from_ref(&view)).await;
+        Ok(describe(view, &throttled))
     }
 
     async fn validate(call: &Call, name: &str, spec: Self::Spec, origin: Origin) -> Result<(Value, Self), Problem> {
@@ -147,7 +151,7 @@ impl Resource for Quota {
         })?;
 
         let usage = visible(call).iter().find(|view| view.name == name).map(|view| view.usage).unwrap_or_default();
-        Ok((json!(written), describe(QuotaView { name, revision: origin.stored_revision, written, spec, usage })))
+        Ok((json!(written), describe(QuotaView { name, revision: origin.stored_revision, written, spec, usage }, &[])))
     }
 }
 
@@ -181,7 +185,18 @@ fn visible(call: &Call) -> Vec<QuotaView> {
     quotas::all(&call.gateway).into_iter().filter(|view| view.is_visible_to(client, &caller.access)).collect()
 }
 
-fn describe(QuotaView { name, revision, written, spec, usage }: QuotaView) -> Quota {
+/// Asks the other nodes only if one of these quotas limits clients.
+async fn throttled_clients(call: &Call, views: &[QuotaView]) -> Vec<Throttling> {
+    if views.iter().all(|view| view.spec.clients.is_empty()) {
+        return Vec::new();
+    }
+
+    throttling::visible(call, &call.management.reports.nodes(&call.gateway).await)
+}
+
+fn describe(QuotaView { name, revision, written, spec, usage }: QuotaView, throttled: &[Throttling]) -> Quota {
+    let throttled = throttled.iter().filter(|it| it.quota == name.as_str()).cloned().collect();
+
     Quota {
         name: name.to_string(),
         spec: written.into_iter().collect(),
@@ -193,6 +208,6 @@ fn describe(QuotaView { name, revision, written, spec, usage }: QuotaView) -> Qu
             max_send_byte_rate: spec.max_send_byte_rate,
         },
         revision: (revision > 0).then_some(revision),
-        status: QuotaStatus { bytes: usage.bytes, channels: usage.channels },
+        status: QuotaStatus { bytes: usage.bytes, channels: usage.channels, throttled },
     }
 }

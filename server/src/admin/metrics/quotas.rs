@@ -1,4 +1,4 @@
-//! The metrics of quotas. They come from the replicated state, so every node reports the same.
+//! The metrics of quotas. Every node reports the same usage, and the clients that it throttles itself.
 
 use kubemq_management::quotas::{self, QuotaView};
 use kubemq_node::session::Gateway;
@@ -23,7 +23,18 @@ pub(super) fn families(gateway: &Gateway, viewer: &Viewer) -> Vec<MetricFamily> 
         gauges("kubemq_quota_limit_bytes", "a quota's maxBytes", |view| view.spec.channels.max_bytes),
         gauges("kubemq_quota_channels", "the number of a quota's channels", |view| Some(view.usage.channels)),
         gauges("kubemq_quota_limit_channels", "a quota's maxChannels", |view| view.spec.channels.max_channels),
+        throttled(gateway, viewer),
     ];
     families.retain(|family| !family.get_metric().is_empty());
     families
+}
+
+fn throttled(gateway: &Gateway, viewer: &Viewer) -> MetricFamily {
+    let clients = gateway.throttled_clients();
+    let visible = clients.iter().filter(|it| quotas::may_see_throttling(it, &viewer.client, &viewer.access));
+    let metrics = visible
+        .map(|it| metric(MetricType::GAUGE, &[("client", &it.client), ("limit", &it.limit), ("quota", &it.quota)], 1));
+
+    let help = "1 if a limit of a quota has delayed or rejected the client on this node in the last minute";
+    family("kubemq_quota_throttled", help, MetricType::GAUGE, metrics.collect())
 }

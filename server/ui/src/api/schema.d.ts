@@ -1895,6 +1895,8 @@ export interface components {
             name?: string;
             /** @description The name of the node that it is connected to. */
             node: string;
+            /** @description The limits that have throttled it on this node in the last minute, on any connection. Absent if there are none. */
+            throttled?: components["schemas"]["Throttling"][];
             /** @description Whether the connection uses a user's previous password. Retiring that password closes it. */
             usesPreviousPassword?: boolean;
         };
@@ -2359,7 +2361,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "backup_incomplete" | "objects_missing" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "expires_before_offload" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "workers_saturated" | "retention_held";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "backup_incomplete" | "objects_missing" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "clients_throttled" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "expires_before_offload" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "workers_saturated" | "retention_held";
         /** @description A Kafka or native consumer group on one channel of stored events. */
         Group: {
             /** @description The channel, which is a topic to Kafka clients. */
@@ -3150,6 +3152,8 @@ export interface components {
                 name?: string;
                 /** @description The name of the node that it is connected to. */
                 node: string;
+                /** @description The limits that have throttled it on this node in the last minute, on any connection. Absent if there are none. */
+                throttled?: components["schemas"]["Throttling"][];
                 /** @description Whether the connection uses a user's previous password. Retiring that password closes it. */
                 usesPreviousPassword?: boolean;
             }[];
@@ -3621,7 +3625,7 @@ export interface components {
              */
             maxSendRate?: number | null;
         };
-        /** @description What the queues and stored-event channels of a quota hold. */
+        /** @description What the queues and stored-event channels of a quota hold, and which clients it throttles. */
         QuotaStatus: {
             /**
              * Format: int64
@@ -3633,6 +3637,8 @@ export interface components {
              * @description Their number, including partitions.
              */
             channels: number;
+            /** @description The clients that it has delayed or rejected in the last minute. Absent if there are none. */
+            throttled?: components["schemas"]["Throttling"][];
         };
         /** @description The partition of a Kafka record. */
         RecordPartition: {
@@ -3982,6 +3988,19 @@ export interface components {
             messages: number;
             /** @description The name. */
             name: string;
+        };
+        /** @description A limit that has delayed or rejected a client on one node in the last minute. */
+        Throttling: {
+            /** @description The client's identity, or its client id if it has none. */
+            client: string;
+            /** @description The setting: `maxSendRate`, `maxSendByteRate` or `maxConnections`. */
+            limit: string;
+            /** @description The name of the node. */
+            node: string;
+            /** @description The name of the quota. */
+            quota: string;
+            /** @description Whether a send or a connection was rejected, and not only delayed. */
+            rejected: boolean;
         };
         /** @description The partitions of a channel of stored events, and its Kafka consumer groups. */
         Topic: {

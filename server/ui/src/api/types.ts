@@ -48,6 +48,7 @@ export type OidcLogin = Schemas["OidcLogin"];
 export type Overview = Schemas["Overview"];
 export type Problem = Schemas["Problem"];
 export type Quota = Schemas["Quota"];
+export type Throttling = Schemas["Throttling"];
 export type ResetResult = Schemas["ResetResult"];
 export type ResetTarget = Schemas["ResetTarget"];
 export type Rule = Schemas["Rule"];

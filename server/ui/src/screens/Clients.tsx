@@ -14,6 +14,7 @@ import { toast } from "../components/Toast";
 import { useDebounced } from "../lib/debounce";
 import { count, plural } from "../lib/format";
 import { channelLink, setParameters, useRoute } from "../lib/router";
+import { Throttled } from "./quotas/Throttled";
 
 const MAX_CHANNELS_SHOWN = 5;
 
@@ -104,7 +105,12 @@ export function ClientsScreen() {
               {
                 title: "Sends to",
                 type: "text",
-                cell: ({ channels }) => <ChannelLinks channels={channels.filter((channel) => channel.sends)} />,
+                cell: ({ channels, throttled }) => (
+                  <>
+                    <ChannelLinks channels={channels.filter((channel) => channel.sends)} />
+                    <Throttled all={throttled} describe={({ quota, limit }) => `by the quota ${quota} (${limit})`} />
+                  </>
+                ),
               },
               {
                 title: "Receives from",

@@ -75,7 +75,8 @@ function remedyOf({ code, subject, kind }: Finding): [title: string, href: strin
   if (code === "messages_dropped" && subject && !kind) return ["Open binding", within("bindings")];
   if (code === "schedule_warning" || code === "schedule_waiting")
     return [subject ? "Open schedule" : "Open schedules", within("schedules")];
-  if (code === "quota_nearly_full") return [subject ? "Open quota" : "Open quotas", link(["quotas"])];
+  if (code === "quota_nearly_full" || code === "clients_throttled")
+    return [subject ? "Open quota" : "Open quotas", link(["quotas"])];
   if (code === "backup_failing" || code === "backup_late")
     return ["Open backup settings", link(["config"], { search: "backup." })];
   if (["bucket_failing", "bucket_not_owned", "backup_incomplete", "objects_missing"].includes(code))

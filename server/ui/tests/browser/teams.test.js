@@ -181,3 +181,23 @@ test("disconnecting a client returns its messages", async (t) => {
   await see(page, "Closed 1 connection of worker.");
   await until("the message to return", async () => (await node.queue("orders")).ready === 1);
 });
+
+test("the overview, the quota and the clients name who is throttled", async (t) => {
+  const { nodes, stop } = await startBroker({ names: ["a"] });
+  t.after(stop);
+  const [node] = nodes;
+  await node.cli("quotas", "set", "shop", "clients=checkout", "maxSendRate=1");
+  await node.send(Array.from({ length: 500 }, () => ({ channel: "imports", body: "row" })));
+  // This send waits until the broker stops.
+  node.send([{ channel: "orders", body: "one" }]).catch(() => {});
+
+  const page = await open(t, `${node.url}#/`);
+  await see(page, "The maxSendRate of the quota shop throttles checkout.");
+  await link(page, "Open quota shop").click();
+  await see(rows(page, "Quotas"), "Delayed checkout on");
+  await inspectBothSizes(page, "throttled-quota");
+
+  await page.goto(`${node.url}#/clients`);
+  await see(rows(page, "Clients"), "Delayed by the quota shop (maxSendRate)");
+  await inspectBothSizes(page, "throttled-clients");
+});

@@ -121,6 +121,7 @@ impl Admission {
             socket: peer.socket.clone(),
             deadline,
             max_lateness: None,
+            send_timeout: None,
             response_limit: ResponseLimit::default(),
             reports_writes: false,
             needs_completions: false,

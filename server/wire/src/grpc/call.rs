@@ -1,6 +1,7 @@
 //! An admitted call of the API, as its method's handler sees it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -30,6 +31,14 @@ impl Call {
     /// Tells the session the largest response that the client accepts.
     pub(super) fn limit_responses(&mut self) {
         self.session.caller.response_limit = response_limit(&self.headers, &self.connection.info.seen);
+    }
+
+    /// Tells the session how long the client waits for the result of a send, given the timeouts by user agent.
+    pub(super) fn set_send_timeout(&mut self, timeouts: &[(&str, Duration)]) {
+        let agent = header(&self.headers, "user-agent");
+        let known = timeouts.iter().find(|(library, _)| agent.contains(library));
+
+        self.session.caller.send_timeout = known.map(|(_, timeout)| *timeout);
     }
 
     /// Reads the request of a call that has only one.

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU64;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kubemq_node::kubemq::{events, wants_stored_events};
 use kubemq_node::session::Session;
@@ -19,6 +20,8 @@ use super::{Call, Reply, duplicates, framed};
 
 /// The max number of results buffered for the connection.
 pub const MAX_BUFFERED_RESULTS: usize = 1024;
+/// After these times the SDKs report a stored event as failed, without telling the broker.
+const SEND_TIMEOUTS: [(&str, Duration); 1] = [("grpc-node", Duration::from_secs(2))];
 
 pub(super) async fn send(mut call: Box<Call>) -> Reply {
     let event = call.request().await?;
@@ -26,7 +29,8 @@ pub(super) async fn send(mut call: Box<Call>) -> Reply {
     Ok(duplicates::respond(&call, sent))
 }
 
-pub(super) fn open(call: Call) -> Response<Body> {
+pub(super) fn open(mut call: Call) -> Response<Body> {
+    call.set_send_timeout(&SEND_TIMEOUTS);
     let Call { connection, session, reader, .. } = call;
     let durations = Arc::clone(&connection.admission.durations.events);
     let requests = decoded(reader.messages());

@@ -1,6 +1,7 @@
 //! `QueuesUpstream`: the stream on which clients send queue messages.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use kubemq_node::kubemq::upstream;
 use tonic::body::Body;
@@ -11,8 +12,15 @@ use super::{Call, framed, incoming};
 
 /// The max number of groups of responses that are buffered for the connection. A group answers up to 1,024 requests.
 pub const MAX_BUFFERED_GROUPS: usize = 4;
+/// After these times the SDKs report a send as failed, without telling the broker.
+const SEND_TIMEOUTS: [(&str, Duration); 3] = [
+    ("grpc-python", Duration::from_secs(2)),
+    ("grpc-node", Duration::from_secs(2)),
+    ("grpc-java", Duration::from_secs(30)),
+];
 
-pub(super) fn open(call: Call) -> Response<Body> {
+pub(super) fn open(mut call: Call) -> Response<Body> {
+    call.set_send_timeout(&SEND_TIMEOUTS);
     let Call { connection, session, reader, .. } = call;
     let durations = Arc::clone(&connection.admission.durations.upstream);
     let requests = reader.messages();

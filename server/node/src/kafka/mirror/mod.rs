@@ -104,7 +104,6 @@ impl KafkaMirror<'_> {
         self.kafka.check(&batch.to.topic, Action::Send)?;
         check_offsets(batch)?;
 
-        self.kafka.producer().wait_for_rates().await;
         self.kafka.gateway().wait_for_capacity().await;
 
         // This node may not have applied the creation of the mirror yet.
@@ -133,7 +132,6 @@ impl KafkaMirror<'_> {
         }
 
         let sent = Sent { messages: records.len(), bytes: encoded.event_bytes };
-        session.count_sends(client, sent);
         Ok(SubmittedCopy {
             gateway: gateway.clone(),
             submitted: gateway.replica().outbox().submit(encoded.operations, *lane, LeaderScope::Any),

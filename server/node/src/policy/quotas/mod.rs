@@ -14,13 +14,12 @@ use self::spec::{EVERY_CLIENT, GROUP_PREFIX};
 pub use self::spec::{MAX_QUOTA_CLIENTS, QuotaSpec};
 use super::rules::Spec;
 
-/// The strictest limits of all quotas that name a client.
+/// The strictest limits of all quotas that name a client, each with the quota that sets it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClientLimits {
-    /// With the quota that sets it.
     pub(crate) connections: Option<(u64, QuotaName)>,
-    pub(crate) message_rate: Option<u64>,
-    pub(crate) byte_rate: Option<u64>,
+    pub(crate) message_rate: Option<(u64, QuotaName)>,
+    pub(crate) byte_rate: Option<(u64, QuotaName)>,
 }
 
 impl ClientLimits {
@@ -98,8 +97,8 @@ impl Table {
         let spec = QuotaSpec::parse(&serde_json::from_slice::<Spec>(document).ok()?).ok()?;
         let limits = ClientLimits {
             connections: spec.max_connections.map(|max| (max, name)),
-            message_rate: spec.max_send_rate,
-            byte_rate: spec.max_send_byte_rate,
+            message_rate: spec.max_send_rate.map(|max| (max, name)),
+            byte_rate: spec.max_send_byte_rate.map(|max| (max, name)),
         };
 
         for client in &spec.clients {
@@ -125,12 +124,12 @@ mod tests {
         add("shop", r#"{"clients": ["group:shop"], "maxConnections": 2, "maxSendRate": 500}"#);
         add("orders", r#"{"clients": ["orders"], "maxSendByteRate": "1KiB"}"#);
 
-        let connections = Some((2, QuotaName::new("shop").unwrap()));
-        let expected = ClientLimits { connections, message_rate: Some(100), byte_rate: Some(1024) };
+        let limit = |max: u64, quota: &str| Some((max, QuotaName::new(quota).unwrap()));
+        let message_rate = limit(100, "all");
+        let expected = ClientLimits { connections: limit(2, "shop"), message_rate, byte_rate: limit(1024, "orders") };
         assert_eq!(quotas.limits_of("orders", &["shop".to_owned()]), expected);
 
-        let connections = Some((9, QuotaName::new("all").unwrap()));
-        let expected = ClientLimits { connections, message_rate: Some(100), byte_rate: None };
+        let expected = ClientLimits { connections: limit(9, "all"), message_rate, byte_rate: None };
         assert_eq!(quotas.limits_of("group:shop", &["orders".to_owned()]), expected);
     }
 }

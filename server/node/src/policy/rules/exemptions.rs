@@ -5,11 +5,10 @@
 
 use std::fmt;
 
-use kubemq_broker::Kind;
+use kubemq_broker::{DEAD_LETTER_SUFFIX, Kind};
 
 use super::settings::{CHANNEL_PLACEHOLDER, WITHOUT};
 use super::{Rule, RuleSet};
-use crate::types::names::DEAD_LETTER_SUFFIX;
 
 /// The settings of a queue that also apply to its dead letters.
 const NOT_EXEMPT: [&str; 4] = ["backoff", "processingTimeout", "batchWait", WITHOUT];

@@ -1,25 +1,31 @@
 //! Enforces the limits that quotas set on a client's connections and send rates. They count per client and node.
 //!
-//! A unary call waits for its turn and is counted then, so one that its client gives up costs nothing. A stream or a
-//! Kafka connection is counted after each request, and is not read while its client is ahead.
+//! A unary call or a Kafka request waits for its turn and is counted then, so one that times out or that its client gives
+//! up costs nothing. The requests of a stream wait in [`streams`], and are counted when they are staged.
 
 pub(crate) mod rates;
+pub(crate) mod streams;
+pub(crate) mod throttled;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{QuotaExceeded, QuotaLimit};
 use kubemq_proto::validate::MAX_NAME_BYTES;
+use kubemq_runtime::Instant;
 
-pub(crate) use self::rates::Sent;
-use self::rates::{MAX_DELAYED_BYTES, Meter};
-use super::{Error, Session};
+pub use self::rates::Sent;
+use self::rates::{Delay, Meter};
+use self::throttled::Effect;
+use super::{Deadline, Error, Session};
 use crate::policy::quotas::ClientLimits;
 
 /// Shorter waits would break a fast stream into tiny batches.
 const MIN_WAIT: Duration = Duration::from_millis(10);
 /// How often a waiting send checks whether its quota has changed.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// A send stops waiting up to this long before its timeout, so that its result or its error still reaches the client.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
 
 impl Session {
     /// Counts the caller's connection for its identity, or for `client_id` if it has none.
@@ -35,7 +41,7 @@ impl Session {
         match limit {
             Some((_, quota)) if !is_counted => {
                 let exceeded = QuotaExceeded { quota, limit: QuotaLimit::Connections };
-                self.log_limit(client_id, &format!("rejected a connection: {exceeded}"));
+                self.record_throttling(client_id, exceeded, Effect::Rejected);
                 Err(exceeded.into())
             }
             _ => Ok(()),
@@ -48,59 +54,92 @@ impl Session {
         if self.may_be_limited() { self.admit_connection(client_id) } else { Ok(()) }
     }
 
-    /// Waits until the client is within its rates, and then counts `sent`. Fails if too much waits already. Cancel safe.
-    pub(super) async fn pace(&self, client_id: &str, sent: Sent) -> Result<(), Error> {
+    /// Waits until the client is within its rates, and then counts `sent`. Returns how long it waited. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// If too much waits already, or the wait would outlast `timeout` or the caller's deadline. Nothing is counted then.
+    pub(crate) async fn pace(&self, client_id: &str, sent: Sent, timeout: Option<Duration>) -> Result<Duration, Error> {
         if !self.client_limits(client_id).has_rate() {
-            return Ok(());
+            return Ok(Duration::ZERO);
         }
 
-        let meter = self.meter(client_id);
-        let reserved = meter.delayed_bytes.try_acquire_many(sent.bytes.min(MAX_DELAYED_BYTES) as u32);
-        if reserved.is_err() && !self.count_sends(client_id, Sent::default()).is_zero() {
-            self.log_limit(client_id, "rejected a send, because too many wait for maxSendRate or maxSendByteRate");
-            return Err(Error::TooManyRequests);
-        }
+        let now = self.runtime().clock.now();
+        let timeout = timeout.map(|timeout| Deadline::after(timeout, now)).unwrap_or_default();
+        let reserved = self.meter(client_id).reserve(sent.bytes);
+        let until = if reserved.is_some() { self.latest_turn(timeout) } else { Some(now) };
 
-        Box::pin(self.wait_for_turn(client_id, sent)).await;
-        Ok(())
+        Box::pin(self.wait_for_turn(client_id, sent, until)).await
     }
 
-    /// Waits until the client is within its rates. Cancel safe.
-    pub(crate) async fn wait_for_rates(&self, client_id: &str) {
-        if self.client_limits(client_id).has_rate() {
-            Box::pin(self.wait_for_turn(client_id, Sent::default())).await;
-        }
+    /// Returns how long the client has to pause before its next send, and records that it was told to.
+    pub(crate) fn throttle_time(&self, client_id: &str) -> Duration {
+        let Some(delay) = self.count_sends(client_id, Sent::default()) else { return Duration::ZERO };
+
+        self.record_throttling(client_id, delay.cause, Effect::Delayed);
+        delay.duration
     }
 
-    /// Counts sends without waiting. Returns how long the client's next send has to wait.
-    pub(crate) fn count_sends(&self, client_id: &str, sent: Sent) -> Duration {
+    /// Returns until when a send with this timeout may wait.
+    fn latest_turn(&self, timeout: Deadline) -> Option<Instant> {
+        let latest = |deadline: Deadline| Some(deadline.limit_wait(deadline.expires_at()?, RESPONSE_MARGIN));
+
+        [timeout, self.caller.deadline].into_iter().filter_map(latest).min()
+    }
+
+    /// Counts sends without waiting. Returns the delay of the client's next send, if it has to wait.
+    fn count_sends(&self, client_id: &str, sent: Sent) -> Option<Delay> {
+        self.measure(client_id, sent).filter(|delay| !delay.duration.is_zero())
+    }
+
+    /// Like [`Self::count_sends`], but also returns a delay of zero.
+    fn measure(&self, client_id: &str, sent: Sent) -> Option<Delay> {
         let limits = self.client_limits(client_id);
         if !limits.has_rate() {
-            return Duration::ZERO;
+            return None;
         }
 
         self.meter(client_id).add(sent, &limits, self.runtime().clock.now())
     }
 
-    async fn wait_for_turn(&self, client_id: &str, sent: Sent) {
+    /// Waits behind the client's earlier sends until it is within its rates, and then counts `sent`. Returns how long it
+    /// waited. Fails as soon as it is clear that the turn does not come by `until`. Cancel safe.
+    async fn wait_for_turn(&self, client_id: &str, sent: Sent, until: Option<Instant>) -> Result<Duration, Error> {
+        let clock = &self.runtime().clock;
         let meter = self.meter(client_id);
-        let _turn = meter.turn.acquire().await;
+        let started = clock.now();
+        let mut turn = meter.turn.try_acquire().ok();
+        let mut queued = std::pin::pin!(meter.turn.acquire());
+        let mut is_delayed = false;
 
-        loop {
-            let delay = self.count_sends(client_id, Sent::default());
-            if delay.is_zero() {
+        while let Some(Delay { duration, cause }) = self.measure(client_id, Sent::default()) {
+            let now = clock.now();
+            is_delayed |= !duration.is_zero();
+            if is_delayed && until.is_some_and(|until| now + duration > until) {
+                self.record_throttling(client_id, cause, Effect::Rejected);
+                return Err(cause.into());
+            }
+            if !duration.is_zero() {
+                self.record_throttling(client_id, cause, Effect::Delayed);
+            } else if turn.is_some() {
                 break;
             }
 
-            self.log_limit(client_id, "delays its sends (maxSendRate or maxSendByteRate)");
+            let left = until.map_or(RECHECK_INTERVAL, |until| until.since(now));
+            let pause = if turn.is_some() { duration } else { left };
             tokio::select! {
                 biased;
                 () = self.caller.stop.raised() => break,
-                () = self.runtime().clock.sleep(delay.clamp(MIN_WAIT, RECHECK_INTERVAL)) => {}
+                acquired = &mut queued, if turn.is_none() => match acquired {
+                    Ok(permit) => turn = Some(permit),
+                    Err(_) => break,
+                },
+                () = clock.sleep(pause.clamp(MIN_WAIT, RECHECK_INTERVAL)) => is_delayed = true,
             }
         }
 
         self.count_sends(client_id, sent);
+        Ok(clock.now().since(started))
     }
 
     #[inline]
@@ -124,12 +163,17 @@ impl Session {
         self.gateway.0.meters.lock().of(self.limited_client(client_id), self.runtime().clock.now())
     }
 
-    fn log_limit(&self, client_id: &str, effect: &str) {
+    /// Logs that a limit has affected a client, and remembers it for operators.
+    fn record_throttling(&self, client_id: &str, cause: QuotaExceeded, effect: Effect) {
         let client = self.limited_client(client_id);
         let client = &client[..client.floor_char_boundary(MAX_NAME_BYTES)];
+        let now = self.runtime().clock.now();
+        self.gateway.0.throttled.record(client, cause, effect, now);
 
-        if let Some(count) = self.gateway.0.limited_clients.admit(self.runtime().clock.now(), &(client, effect)) {
-            tracing::warn!(client, effect, count, "a client has reached a limit of its quota");
+        let quota = cause.quota.as_str();
+        let limit = cause.limit.setting();
+        if let Some(count) = self.gateway.0.limited_clients.admit(now, &(client, limit, effect)) {
+            tracing::warn!(client, quota, limit, ?effect, count, "a client has reached a limit of its quota");
         }
     }
 }
@@ -161,7 +205,7 @@ impl UncountedSends {
             return Ok(());
         }
 
-        session.pace(&self.client, std::mem::take(&mut self.sent)).await
+        session.pace(&self.client, std::mem::take(&mut self.sent), None).await.map(drop)
     }
 
     /// Counts them at once. Returns their client if it now has to wait.
@@ -171,7 +215,6 @@ impl UncountedSends {
             return None;
         }
 
-        let delay = session.count_sends(&self.client, std::mem::take(&mut self.sent));
-        if delay.is_zero() { None } else { Some(self.client.clone()) }
+        session.count_sends(&self.client, std::mem::take(&mut self.sent)).map(|_| self.client.clone())
     }
 }

@@ -5,9 +5,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_broker::{QuotaExceeded, QuotaLimit, QuotaName};
 use kubemq_proto::validate::MAX_NAME_BYTES;
 use kubemq_runtime::Instant;
-use kubemq_runtime::sync::Semaphore;
+use kubemq_runtime::sync::{OwnedSemaphorePermit, Semaphore};
 use parking_lot::Mutex;
 
 use crate::policy::quotas::ClientLimits;
@@ -25,15 +26,24 @@ const NANOS_PER_SECOND: u128 = 1_000_000_000;
 
 /// What counts against a client's rates.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Sent {
-    pub(crate) messages: usize,
-    pub(crate) bytes: usize,
+pub struct Sent {
+    /// The number of messages.
+    pub messages: usize,
+    /// Their size.
+    pub bytes: usize,
 }
 
 impl Sent {
     pub(crate) fn one(bytes: usize) -> Self {
         Self { messages: 1, bytes }
     }
+}
+
+/// How long a client's next send has to wait, and the limit that it waits for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Delay {
+    pub(super) duration: Duration,
+    pub(super) cause: QuotaExceeded,
 }
 
 /// The meters of a node's clients.
@@ -62,7 +72,7 @@ impl Meters {
         let meter = Arc::new(Meter {
             levels: Mutex::new(levels),
             turn: Semaphore::new(1),
-            delayed_bytes: Semaphore::new(MAX_DELAYED_BYTES),
+            delayed_bytes: Arc::new(Semaphore::new(MAX_DELAYED_BYTES)),
         });
         self.by_client.insert(client.into(), Arc::clone(&meter));
         meter
@@ -75,7 +85,7 @@ pub(super) struct Meter {
     /// Makes the client's calls pass one at a time, in the order of their arrival.
     pub(super) turn: Semaphore,
     /// Has a permit for each byte that may wait for a turn.
-    pub(super) delayed_bytes: Semaphore,
+    delayed_bytes: Arc<Semaphore>,
 }
 
 struct Levels {
@@ -86,8 +96,13 @@ struct Levels {
 }
 
 impl Meter {
-    /// Counts sends, and returns how long the next one has to wait.
-    pub(super) fn add(&self, sent: Sent, limits: &ClientLimits, now: Instant) -> Duration {
+    /// Reserves memory for a request that waits, unless too much waits already.
+    pub(super) fn reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+        Arc::clone(&self.delayed_bytes).try_acquire_many_owned(bytes.min(MAX_DELAYED_BYTES) as u32).ok()
+    }
+
+    /// Counts sends, and returns the delay of the next one, which may be zero. `None` means that there is no rate.
+    pub(super) fn add(&self, sent: Sent, limits: &ClientLimits, now: Instant) -> Option<Delay> {
         let mut levels = self.levels.lock();
         let elapsed = now.since(levels.measured_at);
 
@@ -97,7 +112,14 @@ impl Meter {
 
         levels.measured_at = levels.measured_at.max(now);
         levels.empty_at = now + until_empty;
-        until_empty.saturating_sub(SEND_BURST)
+
+        let (rate, limit) = if for_bytes > for_messages || limits.message_rate.is_none() {
+            (limits.byte_rate, QuotaLimit::SendByteRate)
+        } else {
+            (limits.message_rate, QuotaLimit::SendRate)
+        };
+        let (_, quota) = rate?;
+        Some(Delay { duration: until_empty.saturating_sub(SEND_BURST), cause: QuotaExceeded { quota, limit } })
     }
 }
 
@@ -106,8 +128,8 @@ struct Level(u128);
 
 impl Level {
     /// Drains the bucket for `elapsed`, and then adds to it. Returns how long it now takes to drain.
-    fn advance(&mut self, elapsed: Duration, added: usize, rate: Option<u64>) -> Duration {
-        let Some(rate) = rate.map(u128::from) else {
+    fn advance(&mut self, elapsed: Duration, added: usize, rate: Option<(u64, QuotaName)>) -> Duration {
+        let Some(rate) = rate.map(|(max, _)| u128::from(max)) else {
             self.0 = 0;
             return Duration::ZERO;
         };
@@ -121,7 +143,11 @@ impl Level {
 mod tests {
     use super::*;
 
-    const LIMITS: ClientLimits = ClientLimits { connections: None, message_rate: Some(10), byte_rate: Some(1000) };
+    fn limits(byte_rate: u64) -> ClientLimits {
+        let limit = |max: u64, quota: &str| Some((max, QuotaName::new(quota).unwrap()));
+
+        ClientLimits { connections: None, message_rate: limit(10, "count"), byte_rate: limit(byte_rate, "size") }
+    }
 
     fn second(number: u64) -> Instant {
         Instant::from_nanos(number * 1_000_000_000)
@@ -130,22 +156,24 @@ mod tests {
     #[test]
     fn the_excess_over_the_burst_delays_the_next_send() {
         let meter = Meters::default().of("a", second(0));
-        let delay = |messages, bytes, at| meter.add(Sent { messages, bytes }, &LIMITS, second(at)).as_millis();
+        let delay = |messages, bytes, byte_rate, at| {
+            let Delay { duration, cause } =
+                meter.add(Sent { messages, bytes }, &limits(byte_rate), second(at)).unwrap();
+            format!("{duration:?} {} {}", cause.quota, cause.limit.setting())
+        };
 
-        assert_eq!(delay(10, 10, 0), 0);
-        assert_eq!(delay(25, 10, 0), 2500);
-        assert_eq!(delay(0, 0, 2), 500);
-        assert_eq!(delay(1, 6000, 100), 5000, "idle time is not saved up");
-
-        let raised = ClientLimits { byte_rate: Some(3000), ..LIMITS };
-        assert_eq!(meter.add(Sent::default(), &raised, second(100)), Duration::from_secs(1));
+        assert_eq!(delay(10, 10, 1000, 0), "0ns count maxSendRate");
+        assert_eq!(delay(25, 10, 1000, 0), "2.5s count maxSendRate");
+        assert_eq!(delay(0, 0, 1000, 2), "500ms count maxSendRate");
+        assert_eq!(delay(1, 6000, 1000, 100), "5s size maxSendByteRate", "idle time is not saved up");
+        assert_eq!(delay(0, 0, 3000, 100), "1s size maxSendByteRate");
     }
 
     #[test]
     fn only_clients_whose_sends_have_drained_are_forgotten() {
         let mut meters = Meters::default();
-        meters.of("idle", second(0)).add(Sent::one(1), &LIMITS, second(0));
-        meters.of("ahead", second(0)).add(Sent::one(100_000), &LIMITS, second(0));
+        meters.of("idle", second(0)).add(Sent::one(1), &limits(1000), second(0));
+        meters.of("ahead", second(0)).add(Sent::one(100_000), &limits(1000), second(0));
 
         meters.of("new", second(60));
         assert_eq!(meters.by_client.keys().map(|client| &**client).collect::<Vec<&str>>(), ["ahead", "new"]);

@@ -57,7 +57,7 @@ impl Events<'_> {
             return Ok(Published { id: record.event_id, result: Err(Error::MessageTooLarge) });
         }
 
-        self.session.pace(&record.client_id, Sent::one(bytes)).await?;
+        self.session.pace(&record.client_id, Sent::one(bytes), None).await?;
         self.wait_for_remote_subscriptions().await;
 
         let published = Published { id: record.event_id.clone(), result: Ok(Receipt::default()) };

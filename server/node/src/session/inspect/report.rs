@@ -63,6 +63,7 @@ impl Inspector<'_> {
             quarantines: replica.quarantines().all(),
             channels: if with_clients { Vec::new() } else { self.channel_reports() },
             incidents: if with_clients { Vec::new() } else { self.incidents() },
+            throttled: self.gateway.throttled_clients(),
             overdue: if with_clients { Vec::new() } else { self.overdue_messages(self.gateway.runtime().clock.now()) },
             pack_jobs: if with_clients { Vec::new() } else { self.overdue_pack_jobs() },
             spared_events: if with_clients { Vec::new() } else { replica.spared_events().lock().clone() },

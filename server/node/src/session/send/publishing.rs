@@ -11,7 +11,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use futures_util::Stream;
 use kubemq_broker::Outcome;
 use kubemq_runtime::Instant;
 use kubemq_runtime::latency::Latency;
@@ -19,8 +19,9 @@ use kubemq_runtime::sync::mpsc;
 
 use super::producer::PendingResults;
 use crate::replication::outbox::LeaderScope;
+use crate::session::client_limits::streams::{Item, PacedRequests};
 use crate::session::stream::{Ended, ResponseSender};
-use crate::session::{Gateway, Producer, Published, Session, Submitted, Unavailable};
+use crate::session::{Gateway, Producer, Published, RequestSummary, Session, Submitted, Unavailable};
 
 /// The maximum number of requests on one stream that wait for a response.
 pub const MAX_PENDING_REQUESTS: usize = 16 * 1024;
@@ -51,6 +52,9 @@ pub trait Publishing {
     fn stores(_request: &Self::Request) -> bool {
         true
     }
+
+    /// Describes a request. It is called only while a quota limits some client.
+    fn summarize(request: &Self::Request) -> RequestSummary;
 
     /// Passes the messages of a request to `producer`. Returns whether the request will get a response.
     ///
@@ -106,7 +110,7 @@ where
     // If the stream was canceled or stopped during that wait, the requests that have arrived are read first.
     let mut is_draining = responses.is_closed() || session.caller.stop.is_raised();
     let gateway = &session.gateway;
-    let mut requests = requests.fuse();
+    let mut requests = PacedRequests::new(session, requests, P::summarize);
     let mut response_sender = ResponseSender::new(responses, session.caller.stop.clone());
     let mut pipeline = Pipeline::<P>::new(session, latencies);
     let mut end = None;
@@ -121,7 +125,6 @@ where
         }
 
         let may_read = end.is_none() && pipeline.may_read();
-        let throttled_client = pipeline.throttled.as_deref().unwrap_or_default();
         let responses = tokio::select! {
             biased;
             ended = response_sender.ended(), if !is_draining => match ended {
@@ -142,11 +145,8 @@ where
                 pipeline.submit();
                 continue;
             }
-            () = session.wait_for_rates(throttled_client), if pipeline.throttled.is_some() => {
-                pipeline.throttled = None;
-                continue;
-            }
-            request = requests.next(), if may_read => {
+            (request, rate_error) = requests.next(), if may_read => {
+                pipeline.producer.rate_error = rate_error;
                 let stores = matches!(&request, Some(Ok(request)) if P::stores(request));
                 if stores && gateway.arrivals().require_rules().is_err() {
                     tokio::select! {
@@ -193,8 +193,6 @@ struct Pipeline<'a, P: Publishing> {
     groups: VecDeque<InFlight<P::Pending>>,
     pending_requests: usize,
     pending_bytes: usize,
-    /// The client that must be within its rates before the next request is read.
-    throttled: Option<String>,
 }
 
 /// A group whose operations wait for their commit.
@@ -222,8 +220,6 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
             groups: VecDeque::new(),
             pending_requests: 0,
             pending_bytes: 0,
-            // Otherwise a client could open a new stream instead of waiting.
-            throttled: session.caller.identity.client().map(str::to_owned),
         }
     }
 
@@ -232,7 +228,7 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
     }
 
     fn may_read(&self) -> bool {
-        self.staged.is_empty() && !self.is_full() && !self.producer.is_blocked() && self.throttled.is_none()
+        self.staged.is_empty() && !self.is_full() && !self.producer.is_blocked()
     }
 
     fn is_full(&self) -> bool {
@@ -248,8 +244,8 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
     /// whether it must yield although more requests may be available.
     fn stage_available<S, E>(
         &mut self,
-        first: Option<Result<P::Request, E>>,
-        requests: &mut S,
+        first: Item<P::Request, E>,
+        requests: &mut PacedRequests<'_, S, P::Request, E>,
         on_malformed: fn(P::Malformed) -> E,
     ) -> (Option<Result<Ended, E>>, bool)
     where
@@ -273,12 +269,15 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
             }
 
             taken += 1;
-            self.throttled = self.producer.uncounted.count(self.session);
-            let is_full = self.is_batch_full() || self.is_full() || self.producer.has_full_event_batch();
-            if end.is_some() || taken == P::REQUESTS_PER_YIELD || is_full || self.throttled.is_some() {
+            if let Some(client) = self.producer.uncounted.count(self.session) {
+                requests.throttle(client);
                 break;
             }
-            next = requests.next().now_or_never();
+            let is_full = self.is_batch_full() || self.is_full() || self.producer.has_full_event_batch();
+            if end.is_some() || taken == P::REQUESTS_PER_YIELD || is_full || self.producer.rate_error.is_some() {
+                break;
+            }
+            next = requests.next_available();
         }
 
         self.producer.flush_events();
@@ -350,6 +349,7 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
+    use futures_util::StreamExt as _;
     use kubemq_broker::{Channel, Kind};
     use kubemq_storage::fs::MemoryDisk;
     use tokio_stream::wrappers::ReceiverStream;
@@ -371,6 +371,10 @@ mod tests {
         type Pending = ();
 
         const REQUESTS_PER_YIELD: usize = 256;
+
+        fn summarize(_: &Self::Request) -> RequestSummary {
+            RequestSummary::default()
+        }
 
         fn stage(request: Self::Request, producer: &mut Producer<'_>, _: &mut ()) -> Result<bool, Infallible> {
             match request {

@@ -13,6 +13,7 @@ import { Badge, None } from "../../components/Text";
 import { toast } from "../../components/Toast";
 import { bytes, count, plural } from "../../lib/format";
 import { fieldText, QuotaDialog } from "./QuotaDialog";
+import { Throttled } from "./Throttled";
 
 /** The overview reports a quota above this. */
 const WARNING_PERCENT = 80;
@@ -104,7 +105,7 @@ function Usage({ used, limit, format }: { used: number; limit?: number | null; f
   );
 }
 
-function ClientLimits({ quota: { spec, limits } }: { quota: Quota }) {
+function ClientLimits({ quota: { spec, limits, status } }: { quota: Quota }) {
   const texts = [
     limits.maxConnections != null && plural(limits.maxConnections, "connection"),
     limits.maxSendRate != null && `${plural(limits.maxSendRate, "message")}/s`,
@@ -116,6 +117,7 @@ function ClientLimits({ quota: { spec, limits } }: { quota: Quota }) {
     <>
       {texts.join(", ")}
       <small>{fieldText(spec.clients)}</small>
+      <Throttled all={status.throttled} describe={({ client, node, limit }) => `${client} on ${node} (${limit})`} />
     </>
   );
 }

@@ -84,6 +84,8 @@ pub struct Producer<'a> {
     largest_in_order: Option<u64>,
     /// What has yet to count against the client's rates.
     pub(super) uncounted: UncountedSends,
+    /// While it is set, messages to store are rejected with it, because the client's rates do not allow them in time.
+    pub(super) rate_error: Option<Error>,
 }
 
 /// The results of messages that are submitted together.
@@ -125,17 +127,24 @@ impl<'a> Producer<'a> {
             copy_memory: Vec::new(),
             largest_in_order: None,
             uncounted: UncountedSends::default(),
+            rate_error: None,
         }
+    }
+
+    /// Returns the error for a valid message, if none can be stored now.
+    #[inline]
+    fn storage_error(&self) -> Option<Error> {
+        self.rate_error.clone().or_else(|| self.session.gateway.no_space_error())
     }
 
     /// Adds queue messages to the batch. Each gets a result.
     pub fn enqueue(&mut self, messages: impl IntoIterator<Item = Enqueue>) {
-        let no_space = self.session.gateway.no_space_error();
+        let unstorable = self.storage_error();
         for mut message in messages {
             self.trace(Kind::Queue, &message.message);
             let plan = self.session.sender().may_send(&message).and_then(|()| self.plan_enqueue(&mut message));
             self.session.set_sender(&mut message.message.client);
-            self.add(message, plan, no_space.as_ref());
+            self.add(message, plan, unstorable.as_ref());
         }
     }
 
@@ -146,8 +155,8 @@ impl<'a> Producer<'a> {
     }
 
     #[inline]
-    fn add(&mut self, message: Enqueue, plan: Result<PublishPlan, Error>, no_space: Option<&Error>) {
-        if let Err((id, error)) = self.try_add(message, plan, no_space) {
+    fn add(&mut self, message: Enqueue, plan: Result<PublishPlan, Error>, unstorable: Option<&Error>) {
+        if let Err((id, error)) = self.try_add(message, plan, unstorable) {
             self.batch.rejected += 1;
             self.reject(id, error);
         }
@@ -158,7 +167,7 @@ impl<'a> Producer<'a> {
         &mut self,
         mut message: Enqueue,
         plan: Result<PublishPlan, Error>,
-        no_space: Option<&Error>,
+        unstorable: Option<&Error>,
     ) -> Result<(), (String, Error)> {
         let session = self.session;
         let limits = session.limits();
@@ -183,7 +192,7 @@ impl<'a> Producer<'a> {
         } else {
             validate::storable_message(&record.channel, size, limits)
         };
-        if let Some(error) = storable.and_then(|()| self.check_fits(size)).err().or_else(|| no_space.cloned()) {
+        if let Some(error) = storable.and_then(|()| self.check_fits(size)).err().or_else(|| unstorable.cloned()) {
             let rejected = Rejected { channel: &record.channel, client: &record.client_id, id: &record.message_id };
             session.gateway.0.notices.rejected_send(Kind::Queue, &rejected, &error);
             return Err((record.message_id, error));
@@ -287,7 +296,7 @@ impl<'a> Producer<'a> {
         let bytes = record.encoded_len();
         let name = validate::storable_event(&record.channel, bytes, gateway.limits())
             .and_then(|()| gateway.arrivals().require_rules())
-            .and_then(|()| gateway.no_space_error().map_or(Ok(()), Err))
+            .and_then(|()| self.storage_error().map_or(Ok(()), Err))
             .and_then(|()| self.check_fits(bytes))
             .and_then(|()| Name::new(&record.channel).map_err(|_| Error::Destination));
         let (name, plan) = match name.and_then(|name| Ok((name, plan?))) {
@@ -388,7 +397,7 @@ impl<'a> Producer<'a> {
         self.bytes
     }
 
-    /// Waits until the client's rates allow the batch of a unary call. If too much waits already, rejects the batch.
+    /// Waits until the client's rates allow the batch of a unary call. If it cannot wait, rejects the batch.
     pub(in crate::session) async fn pace(&mut self) {
         let Err(error) = self.uncounted.pace(self.session).await else { return };
         let (_, PendingResults { mut results, waiting, rejected, spans, .. }) = self.take_batch();

@@ -60,7 +60,7 @@ impl Producer<'_> {
         let is_usual = !self.is_route(sent.channel)
             && !may_be_traced
             && gateway.arrivals().require_rules().is_ok()
-            && gateway.no_space_error().is_none();
+            && self.storage_error().is_none();
         if !is_usual {
             return false;
         }

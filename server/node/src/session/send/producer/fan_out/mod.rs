@@ -83,7 +83,7 @@ impl<'a> Sender<'a> {
         self.session.gateway.arrivals().wait_for_rules().await;
         self.session.events().wait_for_remote_subscriptions().await;
         // Copies that are not stored leave at once, so the event waits and is counted first.
-        self.session.pace(&event.client, Sent::one(content_bytes(&event))).await?;
+        self.session.pace(&event.client, Sent::one(content_bytes(&event)), None).await?;
 
         let mut producer = Producer::new(self.session);
         producer.fan_out(kind, event.into());
@@ -125,6 +125,10 @@ impl Producer<'_> {
     pub fn fan_out(&mut self, kind: Kind, message: Enqueue) {
         let session = self.session;
         let id = id::or_nuid(message.message.id.clone(), &session.runtime().random);
+        if let Some(error) = self.rate_error.clone() {
+            session.count_rejected(kind, Side::Send);
+            return self.reject(id, error);
+        }
         self.uncounted.add(session, &message.message.client, content_bytes(&message.message));
 
         let Accepted { operations, copies, events, memory } =
