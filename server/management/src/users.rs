@@ -38,7 +38,7 @@ pub const USERS: Kind = Kind {
 
 /// A group needs a document only for its grants. Its members are the users that list it.
 pub const USER_GROUPS: Kind = Kind {
-    noun: "group",
+    noun: "user-group",
     prefix: USER_GROUP_PREFIX,
     pauses: None,
     progress: None,

@@ -121,7 +121,7 @@ async fn a_group_gives_its_grants_to_its_users() {
     assert!(groups.contains("shop.>") && !groups.contains("billing"), "{groups}");
 
     let admin = api_as(&server, ADMIN);
-    assert_eq!(admin.get("/audit?search=group.delete").await["items"][0]["target"], "user-groups/billing");
+    assert_eq!(admin.get("/audit?search=user-group.delete").await["items"][0]["target"], "user-groups/billing");
     assert_eq!(admin.get("/users?search=BILL").await["items"][0]["name"], "orders");
     assert_eq!(admin.get("/user-groups?search=billing").await["items"], json!([]));
     assert_eq!(admin.problem("PUT", "/user-groups/group:a", &json!({"spec": {}})).await, (422, "name".to_owned()));
