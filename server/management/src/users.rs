@@ -32,7 +32,7 @@ pub const USERS: Kind = Kind {
         let spec = json!({"groups": user["groups"], "grants": user["grants"]});
         let event = event.with("spec", &spec).with("passwordChangedAt", &user["passwordChangedAt"]);
 
-        event.with("hasPreviousPassword", &user.get("previous").is_some())
+        event.with("hasPreviousPassword", user.get("previous").is_some())
     },
 };
 

@@ -90,7 +90,7 @@ impl RunningBinding {
     pub async fn drained(&self) {
         self.wait_for("an empty queue", |binding| {
             if binding.status().error.contains("messages in a row were rejected") {
-                drop(binding.engine.skip("test", NonZeroU32::MIN));
+                drop(binding.engine.skip("test", None, NonZeroU32::MIN));
             }
             binding.memory.stored("in").is_empty()
         })
