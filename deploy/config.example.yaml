@@ -409,8 +409,8 @@ security:
   # displayed. Environment: SECURITY_CA_DATA. Since 0.3.
   # ca.data:
 
-  # Whether a client must use the name in its certificate as its ClientID. If false, the certificate only allows
-  # the client to connect. Values: true or false. Environment: SECURITY_CERTIFICATES_NAME_CLIENTS. Since 0.3.
+  # Whether the name in a client's certificate is its identity. If false, the certificate only allows the client
+  # to connect. Values: true or false. Environment: SECURITY_CERTIFICATES_NAME_CLIENTS. Since 0.3.
   certificatesNameClients: true
 
   # The field of a client certificate that names the client: the common name, or the first subject alternative
@@ -489,15 +489,15 @@ authentication:
   # displayed. Environment: AUTHENTICATION_LOCAL_TOKENS_KEY. Since 0.6.
   # localTokens.key:
 
-  # Whether a token must have the claim ClientID, which is then the only ClientID that the caller may use. With a
-  # policy the default is true, unless certificates or `authentication.identityClaim` name the clients. If false,
-  # a token without the claim is valid for any ClientID, and so for anything that the policy allows any client to
-  # do. Values: true or false. Environment: AUTHENTICATION_REQUIRE_CLIENT_ID. Since 0.3.
+  # Whether a token must have the claim ClientID, which is then the caller's identity. With a policy the default
+  # is true, unless certificates or `authentication.identityClaim` name the clients. If false, a token without the
+  # claim is valid for any ClientID, and so for anything that the policy allows any client to do. Values: true or
+  # false. Environment: AUTHENTICATION_REQUIRE_CLIENT_ID. Since 0.3.
   # requireClientId: false
 
   # The claim that names the client, such as sub, azp or preferred_username; dots select a nested claim. Every
-  # token must then have it, and its value is the only ClientID that the caller may use. If empty, the claim is
-  # ClientID. Values: text. Environment: AUTHENTICATION_IDENTITY_CLAIM. Since 0.3.
+  # token must then have it, and its value is the caller's identity. If empty, the claim is ClientID. Values:
+  # text. Environment: AUTHENTICATION_IDENTITY_CLAIM. Since 0.3.
   # identityClaim:
 
   # The claim that lists the caller's groups for the policy and `api.admins`, such as roles or realm_access.roles.

@@ -64,14 +64,15 @@ impl<'a> Secrets<'a> {
         }
         // Many addresses are secret fields because they may hold a login. One that only names a server hides nothing.
         if field.secret && !text.is_empty() && !text.split(',').all(secret::is_server_only) {
-            self.check_url_path(text, literal.is_some())?;
+            self.check_url_path(field, text, literal.is_some())?;
         }
         Ok(text.to_owned())
     }
 
-    /// Accepts the value of a secret field if it is a URL whose path has no token, or is declared to have none.
-    fn check_url_path(&self, text: &str, is_literal: bool) -> Result<(), String> {
-        let Some(path) = secret::url_path(text).filter(|path| !secret::has_credentials(path)) else {
+    /// Accepts the value of a secret field if that is for a URL, and the path has no token or is declared to have none.
+    fn check_url_path(&self, field: &Field, text: &str, is_literal: bool) -> Result<(), String> {
+        let path = secret::url_path(text).filter(|_| field.name.contains("url"));
+        let Some(path) = path.filter(|path| !secret::has_credentials(path)) else {
             return Err(format!("is secret, so its value cannot be stored in the cluster: {ADVICE}"));
         };
         if !is_literal && !secret::is_plain_path(path) {

@@ -102,6 +102,9 @@ pub struct Finding {
     pub subject: Option<String>,
     /// The kind of the channel, if the subject is one.
     pub kind: Option<ChannelKind>,
+    /// Set if it stands for this many problems that are not listed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub omitted: Option<u64>,
 }
 
 /// The kinds of problem.

@@ -23,6 +23,9 @@ pub struct User {
     /// Whether its previous password is still valid too.
     #[serde(default)]
     pub has_previous_password: bool,
+    /// Whether it has no password yet, and so cannot log in. Only a definitions file creates such a user.
+    #[serde(default)]
+    pub needs_password: bool,
 }
 
 /// What a user may do.

@@ -63,7 +63,7 @@ async fn list(search: Option<&str>, broker: &Management) -> Result<(), Failure> 
     let query = search.map(|text| format!("?search={}", encode(text))).unwrap_or_default();
     let all: Vec<Client> = broker.list(&format!("/api/v1/clients{query}"), usize::MAX).await?;
 
-    let header = ["CLIENT ID", "NODE", "ADDRESS", "IN FLIGHT", "SENDS TO", "RECEIVES FROM", "THROTTLED BY"];
+    let header = ["CLIENT ID", "NODE", "ADDRESS", "IN FLIGHT", "SENDS TO", "RECEIVES FROM", "THROTTLED BY", "PASSWORD"];
     Ok(output::items(broker.output(), &all, &header, "no clients were found", row)?)
 }
 
@@ -83,6 +83,7 @@ fn row(client: &Client) -> Vec<String> {
         channels(|channel| channel.sends),
         channels(|channel| channel.receives),
         limits.join(", "),
+        if client.uses_previous_password { "previous" } else { "" }.to_owned(),
     ]
 }
 

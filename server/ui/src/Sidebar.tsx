@@ -8,6 +8,7 @@ import { Segments } from "./components/Fields";
 import { Icon, type IconName } from "./components/Icon";
 import { Badge } from "./components/Text";
 import { compact } from "./lib/format";
+import { countProblems } from "./lib/problems";
 import { link } from "./lib/router";
 import { useStore } from "./lib/store";
 import { theme, toggleTheme } from "./lib/theme";
@@ -34,7 +35,7 @@ function badgeOf(section: string | undefined, overview: Overview | undefined) {
   const problems = overview?.problems ?? [];
   const deadLetters = overview?.totals.deadLetters ?? 0;
   if (section === undefined && problems.length > 0)
-    return <Badge tone={problems[0]?.severity}>{problems.length}</Badge>;
+    return <Badge tone={problems[0]?.severity}>{countProblems(problems)}</Badge>;
   if (section === "dead-letters" && deadLetters > 0) return <Badge>{compact(deadLetters)}</Badge>;
   return null;
 }

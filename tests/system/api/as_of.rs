@@ -84,3 +84,24 @@ async fn nothing_reaches_a_queue_that_was_created_again() {
     assert_eq!(api.problem("POST", &format!("{QUEUE}/purge?asOf="), &Value::Null).await, (422, "asOf".to_owned()));
     server.wait_for_queue("q", &["a", "b", "c"]).await;
 }
+
+#[tokio::test]
+async fn no_offset_changes_in_a_stream_that_was_created_again() {
+    let (server, _client) = connected().await;
+    let api = Api::of(&server);
+    let stream = "/channels/events_store/s";
+    let create = async || {
+        api.ok("POST", &format!("{stream}/messages"), &json!({"body": "x"})).await;
+        api.get(stream).await["asOf"].as_str().unwrap().to_owned()
+    };
+    let seen = create().await;
+    api.ok("DELETE", stream, &Value::Null).await;
+    let current = create().await;
+
+    // The group has no offset, which only a request for the current stream finds out.
+    for (as_of, status) in [(seen, 409), (current, 404)] {
+        let offset = format!("{stream}/subscribers/group/g?asOf={as_of}");
+        assert_eq!(api.problem("PUT", &offset, &json!({"to": "last"})).await.0, status);
+        assert_eq!(api.problem("DELETE", &offset, &Value::Null).await.0, status);
+    }
+}

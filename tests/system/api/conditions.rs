@@ -49,6 +49,7 @@ async fn an_old_queue_without_a_consumer_stays_listed_among_larger_new_ones() {
     let subjects: Value = found.iter().map(|it| it["subject"].clone()).collect();
     assert_eq!(subjects, json!(["old.0", "old.1", "old.2", "old.3", "old.4", null]));
     assert_eq!(found[5]["summary"], "Not listed: 1 more problem of this kind.");
+    assert_eq!(found[5]["omitted"], 1);
 }
 
 #[tokio::test]

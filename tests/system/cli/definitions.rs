@@ -173,11 +173,37 @@ async fn pruning_through_the_admin_socket_keeps_the_last_admin() {
     options.environment.insert("KUBEMQ_API_SOCKET".into(), socket.clone());
     let server = Server::start_with(options).await;
     let prune = format!("apply - --prune --yes --management unix:{socket}");
+    let admin = |name: &str| format!("users: [{{name: {name}, groups: [ops], password: env:ORDERS_PASSWORD}}]");
 
-    definitions(&server, &prune, "users: [{name: first, groups: [ops]}]", 0).await;
+    definitions(&server, &prune, &admin("first"), 0).await;
     assert_has(&definitions(&server, &prune, "users: [{name: a}]", 0).await, &["kept: the user first"]);
     assert_has(&definitions(&server, &prune, "users: [{name: first}]", 1).await, &["would leave no admin"]);
-    assert_has(&definitions(&server, &prune, "users: [{name: next, groups: [ops]}]", 0).await, &["- user first"]);
+    let cannot_log_in = "users: [{name: next, groups: [ops]}]";
+    assert_has(&definitions(&server, &prune, cannot_log_in, 0).await, &["kept: the user first"]);
+    assert_has(&definitions(&server, &prune, &admin("next"), 0).await, &["- user first"]);
+}
+
+#[tokio::test]
+async fn an_outdated_file_brings_back_no_password() {
+    let server = Server::start_with(with_users()).await;
+    let users = async |line: &str| printed(&run_as(&server, ADMIN, &format!("users {line}"), "").await, 0);
+    let file = |password: &str| format!("users: [{{name: u, password: the-{password}-password}}]");
+    let assert_outdated = async |password: &str| {
+        assert_has(&definitions(&server, "apply -", &file(password), 1).await, &["was replaced by a newer one"]);
+    };
+    assert_has(&definitions(&server, "apply - --dry-run", "users: [{name: u}]", 0).await, &["it cannot log in"]);
+    definitions(&server, "apply -", &file("leaked"), 0).await;
+
+    users("password u --password the-second-password").await;
+    assert_outdated("leaked").await;
+    users("rotate-password u --password the-third-password").await;
+    assert_outdated("second").await;
+    users("retire-password u --yes").await;
+    assert_outdated("second").await;
+    assert_outdated("leaked").await;
+
+    assert_has(&definitions(&server, "apply -", &file("third"), 0).await, &["1 unchanged"]);
+    assert_eq!(api_as(&server, "u:the-leaked-password").call("GET", "/session", NO_BODY).await.status, 401);
 }
 
 #[tokio::test]

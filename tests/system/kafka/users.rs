@@ -4,10 +4,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kafka_protocol::messages::*;
 use kubemq_tests::Server;
+use kubemq_tests::operator::{kubemq, printed};
 use ring::{digest, hmac, pbkdf2};
 use serde_json::{Value, json};
 
-use super::connection::{Connection, text};
+use super::connection::{CLIENT_ID, Connection, text};
 use super::error_codes::*;
 use super::raw::batch_of;
 use super::security::{logged_in, plain, token, with_policy};
@@ -147,10 +148,14 @@ async fn scram_accepts_both_passwords_during_a_rotation() {
     let listed = admin.get("/clients").await;
     assert_eq!(listed["items"].as_array().unwrap().len(), 1, "an idle connection is listed for its password");
     assert_eq!(listed["items"][0]["usesPreviousPassword"], true);
+    let table = kubemq(&["clients", "list", "--address", &server.grpc(), "--token", ADMIN]).await;
+    assert!(printed(&table, 0).contains(" previous"));
 
     admin.ok("DELETE", "/users/orders/previous-password", &Value::Null).await;
     outdated.assert_closed().await;
     current.create("shop.a", 1).await;
+    current.produce("shop.a", 0, batch_of(&["x"])).await.unwrap();
+    admin.get_when("/clients", |page| page["items"][0]["clientId"] == format!("{CLIENT_ID} (orders)")).await;
     assert!(log_in(SHA_256, PASSWORD).await.is_err());
 }
 

@@ -98,6 +98,14 @@ async fn each_client_id_has_its_own_offset_within_its_identity() {
         wait_for_offset(&server, &format!("{client_id} (eve)"), 0, 1).await;
     }
 
+    let reset = async |token: &str, name: &str| {
+        let path = format!("{SUBSCRIBERS}/client/{}", name.replace(' ', "%20"));
+        api_as(&server, token).call("PUT", &path, &json!({"to": "last", "dryRun": true})).await.status
+    };
+    for (_, _, name) in clients {
+        assert_eq!([reset(EVE, name).await, reset(SHOP, name).await, reset(ADMIN, name).await], [403, 200, 200]);
+    }
+
     for (token, client_id, _) in clients {
         Replica::start(&mut client, token, client_id).await.expect(3..=3).await;
     }

@@ -175,6 +175,27 @@ async fn the_loss_of_a_grant_returns_only_the_messages_of_its_queues() {
 }
 
 #[tokio::test]
+async fn a_grant_that_moves_to_another_group_in_a_large_apply_returns_no_message() {
+    let (cluster, admin) = start_with_users().await;
+    let reads = json!({"grants": [{"kind": "queues", "pattern": "jobs", "rights": ["read"]}]});
+    let item = |kind: &str, name: &str, spec: &Value| json!({"type": kind, "name": name, "spec": spec});
+    admin.ok("PUT", "/user-groups/a", &json!({"spec": reads})).await;
+    admin.ok("PUT", USER_PATH, &json!({"spec": {"groups": ["a"]}, "password": PASSWORD})).await;
+    fill_as_admin(&cluster.nodes[0], "jobs", 2).await;
+    let (mut stream, transaction) = hold(&cluster.nodes[1], "jobs", false).await;
+
+    let mut items =
+        vec![item("group", "a", &json!({})), item("group", "z", &reads), item("user", "C", &json!({"groups": ["z"]}))];
+    for number in 0..900 {
+        items.extend([item("group", &format!("m{number}"), &reads), item("user", &format!("B{number}"), &json!({}))]);
+    }
+    admin.ok("POST", "/definitions/apply", &json!({"items": items})).await;
+
+    assert_eq!(sequences(&take_as_admin(&cluster.nodes[0], "jobs", 1).await), [2]);
+    assert_eq!(stream.active_offsets(&transaction).await, [1]);
+}
+
+#[tokio::test]
 async fn retiring_a_password_ends_only_the_connections_that_the_list_shows_with_it() {
     let (cluster, admin) = start_with_users().await;
     let nodes = &cluster.nodes;

@@ -170,6 +170,11 @@ async fn the_last_admin_cannot_remove_itself() {
     assert_eq!(admin.problem("DELETE", "/users/orders", &Value::Null).await.0, 409);
     assert_eq!(admin.problem("PUT", "/users/orders", &in_group("shop")).await.0, 409);
 
+    let without_password = json!({"items": [{"type": "user", "name": "successor", "spec": {"groups": ["ops"]}}]});
+    admin.ok("POST", "/definitions/apply", &without_password).await;
+    assert_eq!(admin.get("/users/successor").await["needsPassword"], true);
+    assert_eq!(admin.problem("DELETE", "/users/orders", &Value::Null).await.0, 409);
+
     admin.ok("PUT", "/users/successor", &in_group("ops")).await;
     admin.ok("DELETE", "/users/orders", &Value::Null).await;
 }

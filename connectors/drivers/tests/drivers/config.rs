@@ -64,7 +64,13 @@ fn no_property_of_any_kind_accepts_a_password_or_reads_the_server() {
         let names = fields.iter().map(|field| (field.name, field.secret));
         for (name, is_secret) in names.chain(ignored.iter().map(|name| (*name, true))) {
             let values = ["env:A", "file:a", "${A}", "amqp://a:hidden@b", "nats://hidden@b", "http://b/?token=hidden"];
-            let opaque = ["hidden", "secret:a, hidden", "https://hooks.example/hidden", r#"{"a": "hidden"}"#];
+            // Only a property for a URL takes a path, and only one of plain words.
+            let url = if name.contains("url") {
+                "https://hooks.example/T04Xq/hidden"
+            } else {
+                "https://hooks.example/hidden"
+            };
+            let opaque = ["hidden", "secret:a, hidden", url, r#"{"a": "hidden"}"#];
             for value in values.into_iter().chain(opaque.into_iter().filter(|_| is_secret)) {
                 let mut spec = with_source(&queue(json!({"channel": "a"})));
                 spec.insert(role.to_owned(), json!({"kind": kind, "properties": {name: value}}));

@@ -148,10 +148,10 @@ async fn list(broker: &Management) -> Result<(), Failure> {
     let header = ["NAME", "ADMIN", "PASSWORDS", "GROUPS", "GRANTS"];
     Ok(output::items(broker.output(), &all, &header, "there are no users; see `kubemq users --help`", |user| {
         let admin = if user.status.admin { "yes" } else { "no" };
-        let passwords = if user.has_previous_password { "2" } else { "1" };
+        let passwords = u8::from(!user.needs_password) + u8::from(user.has_previous_password);
         let grants = format_grants(&user.spec.grants);
 
-        vec![user.name.clone(), admin.to_owned(), passwords.to_owned(), user.spec.groups.join(","), grants]
+        vec![user.name.clone(), admin.to_owned(), passwords.to_string(), user.spec.groups.join(","), grants]
     })?)
 }
 

@@ -32,7 +32,7 @@ pub(super) struct Login<'a> {
     library: Library,
     /// `None` until the client has authenticated.
     caller: Option<Caller>,
-    /// The user of SASL PLAIN or SCRAM, which replaces the client id of the requests.
+    /// The user of SASL PLAIN or SCRAM, which replaces the client id of a caller without an identity.
     user: Option<String>,
     /// The exchange that a handshake has begun.
     exchange: Option<Exchange>,
@@ -136,7 +136,8 @@ impl<'a> Login<'a> {
         let is_new = self.context.is_none();
         let context = self.context.get_or_insert_with(|| {
             let session = self.gateway.session(caller.clone());
-            let client_id = self.user.as_ref().unwrap_or(&header.client_id).clone();
+            let user = self.user.as_ref().filter(|_| caller.identity.client().is_none());
+            let client_id = user.unwrap_or(&header.client_id).clone();
             let kafka = session.kafka(&client_id).on_port(self.port.options.listener, self.port.options.topic_defaults);
             Context {
                 port: self.port,

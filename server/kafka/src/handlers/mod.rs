@@ -57,7 +57,7 @@ impl Context<'_> {
     fn warn(&self, reason: &str, topic: Option<&str>) {
         if let Some(requests) = self.port.admit_warning(reason) {
             let cut = |text: &str| text[..text.floor_char_boundary(MAX_LOGGED_BYTES)].to_owned();
-            let client = cut(&self.client_id);
+            let client = cut(self.session.caller.identity.client().unwrap_or(&self.client_id));
             tracing::warn!(
                 client,
                 channel = topic.map(cut),

@@ -12,13 +12,13 @@ use kubemq_broker::{
 };
 use kubemq_node::catalog::CatalogError;
 use kubemq_node::policy::access::Action;
-use kubemq_node::session::{Error, Session};
+use kubemq_node::session::{AsOf, Error, Session};
 use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
 
 use self::partitioned::PartitionedGroup;
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;
-use crate::state::{catch_up, channel_id};
+use crate::state::{catch_up, channel_as_of, channel_id};
 
 /// How long a list waits for the other nodes to count their subscriptions.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -82,6 +82,11 @@ impl SubscriberName {
     #[must_use]
     pub fn type_name(&self) -> &'static str {
         if self.is_group { "group" } else { "client" }
+    }
+
+    /// Returns whether it is a client of another identity. A group is shared by the channel's readers.
+    fn belongs_to_another(&self, identity: &str) -> bool {
+        !self.is_group && self.name != identity && !self.name.ends_with(&format!(" ({identity})"))
     }
 
     fn not_found(&self, channel: &str) -> ManagementError {
@@ -191,7 +196,8 @@ pub fn get(session: &Session, name: &str, subscriber: &SubscriberName) -> Option
 ///
 /// # Errors
 ///
-/// If the caller may not both read and write the channel, the subscriber has no offset, or the change fails.
+/// If the caller may not both read and write the channel, the offset is another identity's and the caller is no admin, the
+/// subscriber has no offset, or the change fails.
 pub async fn reset(
     session: &Session,
     name: &str,
@@ -311,6 +317,20 @@ pub async fn delete(
     Ok(before)
 }
 
+/// Checks that a channel is still the one that the caller saw, if it names one.
+///
+/// # Errors
+///
+/// If the caller may not read the channel, or the channel was deleted or created again.
+pub async fn check_channel(session: &Session, name: &str, seen: Option<AsOf>) -> Result<(), ManagementError> {
+    if seen.is_some() {
+        session.check("", Kind::EventsStore, name, Action::Read)?;
+        catch_up(session.gateway()).await;
+        channel_as_of(session, Kind::EventsStore, name, seen)?;
+    }
+    Ok(())
+}
+
 /// Returns an offset that the caller may change.
 async fn find(
     session: &Session,
@@ -319,6 +339,9 @@ async fn find(
 ) -> Result<(ChannelId, SubscriberKey, Saved), ManagementError> {
     session.check("", Kind::EventsStore, name, Action::Read)?;
     session.check("", Kind::EventsStore, name, Action::Write)?;
+    if session.caller.identity.client().is_some_and(|identity| subscriber.belongs_to_another(identity)) {
+        session.require_admin()?;
+    }
 
     let gateway = session.gateway();
     gateway.leadership().barrier().await?;

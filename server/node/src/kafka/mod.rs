@@ -88,8 +88,10 @@ const MAX_CLIENT_ID_BYTES: usize = 256;
 #[derive(Clone)]
 pub struct KafkaSession {
     session: Session,
-    /// The client id that is authorized and reported.
+    /// The name that is authorized and counted: the caller's identity, or else its client id.
     client: Arc<str>,
+    /// The client id that it states, which tells the connections of one identity apart.
+    client_id: Arc<str>,
     /// The outbox lane, which keeps the connection's batches in order.
     lane: u64,
     connection: KafkaConnection,
@@ -100,7 +102,7 @@ pub struct KafkaSession {
 }
 
 impl Session {
-    /// Returns the Kafka calls of this caller for one connection. An authenticated caller keeps its own client id.
+    /// Returns the Kafka calls of this caller for one connection.
     #[must_use]
     pub fn kafka(&self, client_id: &str) -> KafkaSession {
         let stated = Some(&client_id[..client_id.floor_char_boundary(MAX_CLIENT_ID_BYTES)]).filter(|id| !id.is_empty());
@@ -110,6 +112,7 @@ impl Session {
         KafkaSession {
             session: self.clone(),
             client: client.into(),
+            client_id: stated.unwrap_or(client).into(),
             lane: self.gateway().replica().outbox().lane(),
             connection: KafkaConnection::default(),
             listener: Listener::Main,

@@ -231,7 +231,7 @@ impl KafkaProducer<'_> {
         let (topic, partition, log_start_offset) = self.kafka.read(|state| {
             locate(state, &batch.to).map(|at| (at.topic.id(), at.number, signed(at.partition.offsets().start)))
         })?;
-        self.kafka.session.record_send(&self.kafka.client, Kind::EventsStore, name);
+        self.kafka.session.record_send(&self.kafka.client_id, Kind::EventsStore, name);
         let config = self.kafka.config(name);
         self.check_batch(batch, config.max_batch_bytes(self.kafka.defaults.max_batch_bytes))?;
         if config.is_compacted() && batch.has_keyless() {

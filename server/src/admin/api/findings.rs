@@ -36,7 +36,7 @@ const LOW_DISK_BYTES: u64 = 1 << 30;
 const BINDINGS_TIMEOUT: Duration = Duration::from_secs(4);
 
 pub(super) fn finding(code: FindingCode, severity: Severity, summary: String, advice: &str) -> Finding {
-    Finding { code, severity, summary, advice: advice.to_owned(), subject: None, kind: None }
+    Finding { code, severity, summary, advice: advice.to_owned(), subject: None, kind: None, omitted: None }
 }
 
 /// Reports Kafka groups at 80% of a limit, or of the half of it that one topic can get.
@@ -310,7 +310,7 @@ pub(super) fn shorten(findings: Vec<Finding>, mut omitted: BTreeMap<FindingCode,
         let Some(last) = kept.iter().rposition(|found| found.code == code) else { continue };
         let summary = format!("Not listed: {} of this kind.", counted(count, "more problem"));
         let rest = finding(code, kept[last].severity, summary, "They appear here as the others are resolved.");
-        kept.insert(last + 1, Finding { kind: kept[last].kind, ..rest });
+        kept.insert(last + 1, Finding { kind: kept[last].kind, omitted: Some(count), ..rest });
     }
     kept
 }

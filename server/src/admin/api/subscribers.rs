@@ -1,13 +1,12 @@
 //! The subscribers of stored events, and resets of their offsets.
 
 use kubemq_api::{
-    ChannelKind, DryRunQuery, Offset, Page, Reset, ResetResult, ResetTarget, Subscriber, SubscriberQuery,
-    SubscriberType,
+    ChannelKind, Offset, Page, Reset, ResetResult, ResetTarget, Subscriber, SubscriberQuery, SubscriberType,
 };
 use kubemq_management::offsets::{self, ResetTo, SubscriberName};
 use serde::Deserialize;
 
-use super::extract::{ChannelPath, Json, Path, Query};
+use super::extract::{ChannelPath, Json, Path, Query, as_of};
 use super::routes::{Routes, routes};
 use super::{Call, Problem, page, time};
 
@@ -72,6 +71,16 @@ struct SubscriberPath {
     subscriber: String,
 }
 
+#[derive(Default, Deserialize)]
+#[serde(rename_all = "camelCase", default, deny_unknown_fields)]
+#[cfg_attr(all(test, feature = "openapi"), derive(utoipa::IntoParams), into_params(parameter_in = Query))]
+struct ChangeQuery {
+    /// Checks the request and reports its result, but changes nothing.
+    dry_run: bool,
+    /// The `asOf` of the channel. The request fails with 409 if the channel was deleted or created again since.
+    as_of: Option<String>,
+}
+
 impl SubscriberPath {
     /// Returns the channel and the subscriber.
     fn split(self) -> Result<(String, SubscriberName), Problem> {
@@ -88,7 +97,7 @@ impl SubscriberPath {
     put,
     path = "/channels/{kind}/{name}/subscribers/{type}/{subscriber}",
     tag = "subscribers",
-    params(SubscriberPath),
+    params(SubscriberPath, ChangeQuery),
     request_body(content = Reset, example = json!({"to": "first", "dryRun": true})),
     security(("token" = ["read", "write"])),
     responses((status = OK, body = ResetResult)),
@@ -96,10 +105,12 @@ impl SubscriberPath {
 async fn reset_subscriber(
     call: Call,
     Path(path): Path<SubscriberPath>,
-    Query(query): Query<DryRunQuery>,
+    Query(query): Query<ChangeQuery>,
     Json(reset): Json<Reset>,
 ) -> Result<Json<ResetResult>, Problem> {
     let (channel, subscriber) = path.split()?;
+    offsets::check_channel(&call.session, &channel, as_of(query.as_of, "asOf")?).await?;
+
     let to = match reset.to {
         ResetTarget::Sequence(sequence) => ResetTo::Sequence(sequence),
         ResetTarget::Named(name) if name == "first" => ResetTo::First,
@@ -119,16 +130,18 @@ async fn reset_subscriber(
     delete,
     path = "/channels/{kind}/{name}/subscribers/{type}/{subscriber}",
     tag = "subscribers",
-    params(SubscriberPath, DryRunQuery),
+    params(SubscriberPath, ChangeQuery),
     security(("token" = ["read", "write"])),
     responses((status = OK, body = Offset)),
 ))]
 async fn delete_subscriber(
     call: Call,
     Path(path): Path<SubscriberPath>,
-    Query(query): Query<DryRunQuery>,
+    Query(query): Query<ChangeQuery>,
 ) -> Result<Json<Offset>, Problem> {
     let (channel, subscriber) = path.split()?;
+    offsets::check_channel(&call.session, &channel, as_of(query.as_of, "asOf")?).await?;
+
     Ok(Json(describe(offsets::delete(&call.session, &channel, &subscriber, query.dry_run).await?)))
 }
 

@@ -160,9 +160,10 @@ async fn retire_previous_password(call: Call, Path(UserPath { name }): Path<User
     let revision = documents.revision(&USERS.key(&name));
     let mut user: StoredUser = decode(&documents, &USERS.key(&name)).ok_or_else(|| USERS.not_found(&name))?;
     definitions::expected_revision(&call, USERS.noun, revision)?;
-    if user.previous.take().is_none() {
+    let Some(previous) = user.previous.take() else {
         return Err(Problem::conflict(format!("the user `{name}` has only one password, so nothing was done")));
-    }
+    };
+    user.retire(previous);
 
     call.management.users.put(&call.session, &name, &json!(user), Some(revision)).await?;
     Ok(Json(User::find(&call, &name).await?))
@@ -218,9 +219,19 @@ pub(super) async fn change(
 pub(super) fn without_password(call: &Call) -> Result<StoredUser, Problem> {
     let verifiers = Verifiers::without_password();
     let verifiers = verifiers.map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()))?;
-    let password_changed_at = time::format(call.now());
 
-    Ok(StoredUser { groups: Vec::new(), grants: Vec::new(), verifiers, password_changed_at, previous: None })
+    Ok(new_user(verifiers, time::format(call.now())))
+}
+
+fn new_user(verifiers: Verifiers, password_changed_at: String) -> StoredUser {
+    StoredUser {
+        groups: Vec::new(),
+        grants: Vec::new(),
+        verifiers,
+        password_changed_at,
+        previous: None,
+        retired: Vec::new(),
+    }
 }
 
 /// Returns a user that has this password. If it is the current one, nothing changes, and so no connection ends.
@@ -249,21 +260,14 @@ fn change_password(
 ) -> Result<StoredUser, Problem> {
     let with_new_salt =
         || Verifiers::new(password).map_err(|error| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()));
-    let Some(user) = stored.filter(|user| user.verifiers.has_password()) else {
-        let verifiers = with_new_salt()?;
-        return Ok(StoredUser {
-            groups: Vec::new(),
-            grants: Vec::new(),
-            verifiers,
-            password_changed_at,
-            previous: None,
-        });
+    let Some(mut user) = stored.filter(|user| user.verifiers.has_password()) else {
+        return Ok(new_user(with_new_salt()?, password_changed_at));
     };
     if user.verifiers.matches(password) {
         return Ok(user);
     }
 
-    let verifiers = match user.previous {
+    let verifiers = match user.previous.take() {
         // Going back to the previous password keeps the connections that use it.
         Some(previous) if previous.matches(password) => previous,
         Some(_) if keeps_previous => {
@@ -271,11 +275,32 @@ fn change_password(
                 retire-password`";
             return Err(Problem::conflict(advice));
         }
+        Some(previous) => {
+            user.retire(previous);
+            with_new_salt()?
+        }
         None if keeps_previous => user.verifiers.beside(password),
-        _ => with_new_salt()?,
+        None => with_new_salt()?,
     };
-    let previous = keeps_previous.then_some(user.verifiers);
-    Ok(StoredUser { verifiers, password_changed_at, previous, ..user })
+
+    let replaced = std::mem::replace(&mut user.verifiers, verifiers);
+    if keeps_previous {
+        user.previous = Some(replaced);
+    } else {
+        user.retire(replaced);
+    }
+    Ok(StoredUser { password_changed_at, ..user })
+}
+
+/// Rejects a password that a newer one has replaced, so that an outdated file does not bring back one that has leaked.
+pub(super) async fn check_is_not_replaced(call: &Call, user: StoredUser, password: &str) -> Result<(), Problem> {
+    let password = Password::new(password).map_err(|rule| Problem::invalid("/password", rule))?;
+
+    if call.blocking("key derivation", move || user.has_replaced(&password)).await? {
+        let detail = "was replaced by a newer one: give the file the current password, or leave the password out";
+        return Err(Problem::invalid("/password", detail));
+    }
+    Ok(())
 }
 
 /// Rejects a change that takes the admin role from the user `name`, if that is the caller and no other admin is known.
@@ -289,12 +314,13 @@ async fn check_keeps_an_admin(call: &Call, name: &str) -> Result<(), Problem> {
     USERS.begin_change(&call.session).await?;
     let documents = call.management.users.view().documents;
     let others = documents.list(USERS.prefix).filter(|(other, _)| *other != name);
-    if others.filter_map(|(other, _)| read(call, &documents, other)).any(|other| other.status.admin) {
+    if others.filter_map(|(other, _)| read(call, &documents, other)).any(|it| it.status.admin && !it.needs_password) {
         return Ok(());
     }
 
     Err(Problem::conflict(format!(
-        "`{name}` is the last admin among the users, and cannot remove itself; first make another user an admin"
+        "`{name}` is the last admin among the users that can log in, and cannot remove itself; first make another user \
+         an admin"
     )))
 }
 
@@ -380,6 +406,7 @@ fn describe(call: &Call, name: &str, user: StoredUser, revision: Option<u64>) ->
         revision,
         password_changed_at: user.password_changed_at,
         has_previous_password: user.previous.is_some(),
+        needs_password: !user.verifiers.has_password(),
     }
 }
 

@@ -119,6 +119,14 @@ async fn export(broker: &Management, prefix: Option<&str>) -> Result<(), Failure
     Ok(output::bytes(text.as_bytes())?)
 }
 
+fn print_warnings(changes: &[DefinitionChange]) {
+    for DefinitionChange { kind, name, warning, .. } in changes {
+        if let Some(warning) = warning {
+            output::note(format_args!("warning: {} {name}: {warning}", kind.name()));
+        }
+    }
+}
+
 async fn diff(broker: &Management, file: &File, differs: &Cell<bool>) -> Result<(), Failure> {
     let found = send(broker, file, &file.request(true), true).await?;
     differs.set(!found.changes.is_empty() || !found.kept.is_empty());
@@ -143,6 +151,7 @@ impl Apply {
             let planned = send(broker, file, &request, true).await?;
             let text = list(&planned) + &summarize(&planned, ["to create", "to change", "to delete"]);
             if self.dry_run {
+                print_warnings(&planned.changes);
                 return Ok(output::result(broker.output(), &planned, text)?);
             }
             if !planned.changes.is_empty() {
@@ -153,11 +162,7 @@ impl Apply {
         }
 
         let mut made = send(broker, file, &request, false).await?;
-        for DefinitionChange { kind, name, warning, .. } in &made.changes {
-            if let Some(warning) = warning {
-                output::note(format_args!("warning: {} {name}: {warning}", kind.name()));
-            }
-        }
+        print_warnings(&made.changes);
         if broker.output() == Format::Json {
             return Ok(output::json(&made)?);
         }

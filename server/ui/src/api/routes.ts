@@ -68,9 +68,10 @@ export const api = {
     get<T.Topic>(`${channelPath(channel)}/partitions`, { group }),
   subscribers: (channel: T.ChannelId, search: string) =>
     list<T.Subscriber>(`${channelPath(channel)}/subscribers`, { search }),
-  resetSubscriber: (channel: T.ChannelId, subscriber: T.SubscriberId, to: T.ResetTarget, dryRun: boolean) =>
-    put<T.ResetResult>(subscriberPath(channel, subscriber), { to, dryRun }),
-  deleteSubscriber: (channel: T.ChannelId, subscriber: T.Subscriber) => remove(subscriberPath(channel, subscriber)),
+  resetSubscriber: (channel: T.SeenChannel, subscriber: T.SubscriberId, to: T.ResetTarget, dryRun: boolean) =>
+    put<T.ResetResult>(subscriberPath(channel, subscriber), { to, dryRun }, { asOf: channel.asOf }),
+  deleteSubscriber: (channel: T.SeenChannel, subscriber: T.Subscriber) =>
+    remove(subscriberPath(channel, subscriber), { asOf: channel.asOf }),
 
   transactions: (topic: string) => list<T.Transaction>("transactions", { topic }),
   abortTransaction: ({ transactionalId, firstEntry }: T.Transaction) =>

@@ -2350,6 +2350,11 @@ export interface components {
             /** @description What kind of problem it is. */
             code: components["schemas"]["FindingCode"];
             kind?: components["schemas"]["ChannelKind"] | null;
+            /**
+             * Format: int64
+             * @description Set if it stands for this many problems that are not listed.
+             */
+            omitted?: number | null;
             /** @description How urgent it is. */
             severity: components["schemas"]["Severity"];
             /** @description The name of the channel, binding or node that it concerns. */
@@ -3503,6 +3508,8 @@ export interface components {
                 hasPreviousPassword?: boolean;
                 /** @description Its name. */
                 name: string;
+                /** @description Whether it has no password yet, and so cannot log in. Only a definitions file creates such a user. */
+                needsPassword?: boolean;
                 /** @description When its password was set, in RFC 3339. */
                 passwordChangedAt: string;
                 /**
@@ -4161,6 +4168,8 @@ export interface components {
             hasPreviousPassword?: boolean;
             /** @description Its name. */
             name: string;
+            /** @description Whether it has no password yet, and so cannot log in. Only a definitions file creates such a user. */
+            needsPassword?: boolean;
             /** @description When its password was set, in RFC 3339. */
             passwordChangedAt: string;
             /**
@@ -5858,7 +5867,12 @@ export interface operations {
     };
     reset_subscriber: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Checks the request and reports its result, but changes nothing. */
+                dryRun?: boolean;
+                /** @description The `asOf` of the channel. The request fails with 409 if the channel was deleted or created again since. */
+                asOf?: string;
+            };
             header?: never;
             path: {
                 /** @description The kind of the channel, which must be `events_store`. */
@@ -5909,6 +5923,8 @@ export interface operations {
             query?: {
                 /** @description Checks the request and reports its result, but changes nothing. */
                 dryRun?: boolean;
+                /** @description The `asOf` of the channel. The request fails with 409 if the channel was deleted or created again since. */
+                asOf?: string;
             };
             header?: never;
             path: {

@@ -60,6 +60,8 @@ interface FormProps extends Omit<DialogProps, "tools"> {
   onCheck?: (revision: Revision) => Promise<ComponentChildren>;
   /** For the edit of a definition: the revision that the form shows, and how to read the current one after a conflict. */
   edits?: { revision?: Revision; current: DefinitionCall };
+  /** What the page must keep showing if the dialog is closed during the change, such as a new password. */
+  keeps?: ComponentChildren;
   staysOpen?: boolean;
   disabled?: boolean;
   /** Marks the change as destructive: the user must type this name first. */
@@ -67,24 +69,24 @@ interface FormProps extends Omit<DialogProps, "tools"> {
 }
 
 /** Returns a function that runs a change, and then says whether the dialog is still open. If not, the page has the outcome. */
-function useChange(title: string): (change: Promise<unknown>) => Promise<boolean> {
-  const [state] = useState<{ isOpen: boolean; title: string; pending?: Promise<unknown> }>({ isOpen: true, title });
+function useChange(title: string, keeps: ComponentChildren): (change: Promise<unknown>) => Promise<boolean> {
+  const [state] = useState<{ isOpen: boolean; reportPending?: () => void }>({ isOpen: true });
   useLayoutEffect(
     () => () => {
       state.isOpen = false;
       // A change that closes its own dialog ends in this task.
-      setTimeout(() => state.pending && reportOutcome(state.title, state.pending));
+      setTimeout(() => state.reportPending?.());
     },
     [state],
   );
 
   return async (change) => {
-    Object.assign(state, { title, pending: change });
+    state.reportPending = () => reportOutcome(title, change, keeps);
     try {
       await change;
       return state.isOpen;
     } finally {
-      state.pending = undefined;
+      state.reportPending = undefined;
     }
   };
 }
@@ -99,6 +101,7 @@ export function FormDialog({
   onSubmit,
   onCheck,
   edits,
+  keeps,
   staysOpen,
   disabled,
   confirmName,
@@ -106,7 +109,7 @@ export function FormDialog({
   ...dialog
 }: FormProps) {
   const action = useAction();
-  const change = useChange(dialog.title);
+  const change = useChange(dialog.title, keeps);
   // Later polls must not replace it, or the broker would accept an edit that overwrites what the user has not seen.
   const [revision, setRevision] = useState(edits?.revision);
   const [typed, setTyped] = useState("");

@@ -1,4 +1,5 @@
 // The outcomes of changes whose dialog was closed before the broker responded. Closing does not withdraw a request.
+import type { ComponentChildren } from "preact";
 import { asError, isUncertain } from "../api/client";
 import { sessionNumber } from "../auth/token";
 import { sentence } from "../lib/format";
@@ -8,27 +9,40 @@ import { Notice } from "./States";
 import { Prose, type Tone } from "./Text";
 import { currentToast } from "./Toast";
 
-interface Outcome {
-  title: string;
+/** What a change returns if neither its toast nor an error says how it ended. */
+export class Outcome {
   tone: Tone;
   text: string;
+
+  constructor(tone: Tone, text: string) {
+    this.tone = tone;
+    this.text = text;
+  }
 }
 
-const outcomes = createStore(new Map<Promise<unknown>, Outcome>());
+interface Shown extends Outcome {
+  title: string;
+  keeps?: ComponentChildren;
+}
+
+const outcomes = createStore(new Map<Promise<unknown>, Shown>());
 sessionNumber.subscribe(() => outcomes.set(new Map()));
 
 /** Shows that a change is in progress, and then how it ended, until the user dismisses that. */
-export async function reportOutcome(title: string, change: Promise<unknown>) {
-  const show = (tone: Tone, text: string) => outcomes.set(new Map(outcomes.get()).set(change, { title, tone, text }));
+export async function reportOutcome(title: string, change: Promise<unknown>, keeps?: ComponentChildren) {
+  const show = (outcome: Outcome, mayApply = true) =>
+    outcomes.set(new Map(outcomes.get()).set(change, { ...outcome, title, keeps: mayApply && keeps }));
   const earlierToast = currentToast();
-  show("info", "The request was already sent, and may still take effect.");
+  show(new Outcome("info", "The request was already sent, and may still take effect."));
 
   try {
-    await change;
-    show("ok", (currentToast() !== earlierToast && currentToast()) || "The request was completed.");
+    const result = await change;
+    const text = (currentToast() !== earlierToast && currentToast()) || "The request was completed.";
+    show(result instanceof Outcome ? result : new Outcome("ok", text));
   } catch (thrown) {
     const error = asError(thrown);
-    show("error", sentence(error.message) + (isUncertain(error) ? " The change may have been made." : ""));
+    const text = sentence(error.message) + (isUncertain(error) ? " The change may have been made." : "");
+    show(new Outcome("error", text), isUncertain(error));
   }
 }
 
@@ -38,7 +52,7 @@ export function Outcomes() {
 
   return (
     <div class="outcomes stack tight">
-      {all.map(([change, { title, tone, text }]) => (
+      {all.map(([change, { title, tone, text, keeps }]) => (
         <Notice key={change} tone={tone}>
           <p>
             <b>
@@ -46,6 +60,7 @@ export function Outcomes() {
             </b>{" "}
             <Prose text={text} />
           </p>
+          {keeps}
           <Button onClick={() => outcomes.set(new Map(all.filter(([other]) => other !== change)))}>Dismiss</Button>
         </Notice>
       ))}

@@ -101,7 +101,7 @@ export function messageOf(form: MessageForm, template: Template, isQueue: boolea
   };
   return {
     id: form.id || undefined,
-    metadata: form.metadata,
+    metadata: restoreLineEndings(form.metadata, template.metadata ?? ""),
     tags: form.tags === tagsText(template.tags) ? template.tags : parseTags(form.tags),
     ...contentOf(form),
     ...(template.partitionHints && { partitionHints: template.partitionHints }),

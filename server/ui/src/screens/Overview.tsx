@@ -13,6 +13,7 @@ import { Age, Prose } from "../components/Text";
 import { toast } from "../components/Toast";
 import { Traffic } from "../components/Traffic";
 import { bytes, count, plural } from "../lib/format";
+import { countProblems } from "../lib/problems";
 import { useSeries } from "../lib/rates";
 import { channelLink, link } from "../lib/router";
 import { backlogOf } from "./channel/diagnose";
@@ -112,7 +113,8 @@ function Health({ overview: { problems, nodes, leader, backups } }: { overview: 
   );
   const worst = problems[0];
   if (!worst) return <Verdict tone="ok" title="Nothing needs attention" detail={detail} />;
-  const title = `${plural(problems.length, "thing")} ${problems.length === 1 ? "needs" : "need"} attention`;
+  const total = countProblems(problems);
+  const title = `${plural(total, "thing")} ${total === 1 ? "needs" : "need"} attention`;
   return (
     <Verdict tone={worst.severity} title={title} detail={detail}>
       <ul class="findings">

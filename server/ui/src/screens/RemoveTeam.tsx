@@ -1,4 +1,5 @@
 // Shows everything under a prefix, and removes exactly that.
+
 import { useState } from "preact/hooks";
 import { send } from "../api/client";
 import { api } from "../api/routes";
@@ -6,6 +7,7 @@ import type { Team } from "../api/types";
 import { Button } from "../components/Button";
 import { FormDialog } from "../components/Dialog";
 import { Field } from "../components/Fields";
+import { Outcome } from "../components/Outcomes";
 import { Notice } from "../components/States";
 import { type Column, Table } from "../components/Table";
 import { toast } from "../components/Toast";
@@ -36,13 +38,18 @@ export function RemoveTeamDialog({ onClose }: { onClose: () => void }) {
   const [team, setTeam] = useState<Team>();
   if (team) return <Preview team={team} onBack={() => setTeam(undefined)} onClose={onClose} />;
 
+  async function preview() {
+    setTeam(await send(api.team(prefix.trim())));
+    return new Outcome("info", "Nothing was removed.");
+  }
+
   return (
     <FormDialog
       title="Remove a team"
       submitLabel="Preview"
       staysOpen
       disabled={prefix.trim() === ""}
-      onSubmit={async () => setTeam(await send(api.team(prefix.trim())))}
+      onSubmit={preview}
       onClose={onClose}
     >
       <Field

@@ -171,7 +171,7 @@ describe("actions", () => {
     await see(page, /lag goes from \d+ to 10\./);
     await confirm(page, "analytics");
     await button(page, "Reset").click();
-    await see(page, "Its lag is 10.");
+    await see(page, "Its lag is 10, and was");
     assert.equal((await node.api("GET", "channels/events_store/orders.history/backlog?group=analytics")).backlog, 10);
     await button(page, "Delete analytics").click();
     await confirm(page, "analytics");

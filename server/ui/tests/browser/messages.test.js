@@ -34,6 +34,21 @@ describe("messages", () => {
     return page;
   }
 
+  test("a move leaves the messages that arrive before its target is typed", async (t) => {
+    await fill("moving", "old");
+    const page = await open(t, `${node.url}#/channels/queues/moving`);
+    await button(page, "Move all").click();
+    await button(page, "Move 1 message").waitFor();
+    await fill("moving", "new");
+    const secondPreview = page.waitForResponse((response) => response.request().postData()?.includes("moved"));
+    await page.getByLabel("Target queue").fill("moved");
+    await secondPreview;
+
+    await button(page, "Move 1 message").click();
+    await button(page, "Done").click();
+    assert.deepEqual([await bodies("moved"), await bodies("moving")], [["old"], ["new"]]);
+  });
+
   test("a deletion and a purge leave the messages that arrive before they are confirmed", async (t) => {
     await fill("drafts", ...times(10, () => "old"));
     const page = await open(t, `${node.url}#/channels/queues/drafts`);
@@ -44,6 +59,7 @@ describe("messages", () => {
     await confirm(page, "drafts");
     await button(page, "Delete 10 messages").click();
     await see(page, "4 messages deleted");
+    await see(page, "missed 6 messages");
     await button(page, "Done").click();
     await see(page, "8 messages are waiting");
 

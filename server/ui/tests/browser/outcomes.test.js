@@ -110,19 +110,24 @@ test("the outcome of a change is shown after its dialog was closed", async (t) =
   await putUser("late");
   const page = await openAs(t, "admin", "users");
   const held = [];
-  await page.route("**/api/v1/users/late", (route) => held.push(route));
+  await page.route("**/api/v1/users/late", (route) =>
+    route.request().method() === "PUT" ? held.push(route) : route.continue(),
+  );
 
   for (const [meanwhile, outcome] of [
     [() => putUser("late", { kind: "queues", pattern: "late", rights: ["read"] }), "changed in the meantime"],
     [() => see(rows(page, "Users"), "late read"), "password of late"],
   ]) {
     await button(page, "Password of late").click();
+    const password = await field(page, "Password").inputValue();
     await button(page, "Save").click();
     await button(page, "Cancel").click();
     await see(page.locator(".outcomes"), "may still take effect");
+    const request = await until("the request", () => held.shift());
     await meanwhile();
-    await (await until("the request", () => held.shift())).continue();
+    await request.continue();
     await see(page.locator(".outcomes"), outcome);
+    assert.equal((await page.locator(".outcomes").innerText()).includes(password), outcome.includes("password"));
     await inspect(page, "outcome");
     await button(page, "Dismiss").click();
     await see(rows(page, "Users"), "late read");

@@ -144,7 +144,7 @@ impl<'a> KafkaReader<'a> {
         let mut permits = Permits::new();
         for wanted in &request.partitions {
             permits.entry(&wanted.from.topic).or_insert_with_key(|topic| {
-                let permit = self.kafka.session.permit(&self.kafka.client, Kind::EventsStore, topic, Action::Read);
+                let permit = self.kafka.session.permit(&self.kafka.client_id, Kind::EventsStore, topic, Action::Read);
                 permit.map_err(|error| topic_denied(&error))
             });
         }

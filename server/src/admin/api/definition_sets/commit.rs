@@ -10,7 +10,7 @@ use kubemq_broker::{OperationError, Outcome};
 
 use super::plan::{Change, Plan};
 use super::snapshot::{Snapshot, definitions};
-use super::{Call, Problem};
+use super::{Call, Problem, specs};
 use crate::admin::api::bindings::local;
 
 /// How long a response waits for schedules and bindings to start. They also start without it.
@@ -22,19 +22,34 @@ const REPEAT_ADVICE: &str = "Other changes may have been made: look at a new pre
 
 /// Applies a plan.
 pub(super) async fn apply(call: &Call, snapshot: &Snapshot, plan: &Plan) -> Result<(), Problem> {
-    // Rights and rules are deleted only once what replaces them is in force.
-    let (last, mut first): (Vec<&Change>, Vec<&Change>) = plan.changes.iter().partition(|change| {
-        change.spec.is_none()
-            && matches!(change.key.kind, DefinitionType::Rule | DefinitionType::Group | DefinitionType::User)
+    // Users and groups change in one entry of the log, if they fit. If not, their order keeps a moved grant in force.
+    let (mut rights, others): (Vec<&Change>, Vec<&Change>) =
+        plan.changes.iter().partition(|change| matches!(change.key.kind, DefinitionType::Group | DefinitionType::User));
+    rights.sort_by_cached_key(|change| {
+        (change.spec.is_none(), takes_a_groups_grant(snapshot, change), change.key.kind == DefinitionType::User)
     });
+
+    // Rules are deleted only once what replaces them is in force.
+    let (last, mut first): (Vec<&Change>, Vec<&Change>) =
+        others.into_iter().partition(|change| change.spec.is_none() && change.key.kind == DefinitionType::Rule);
     // Deletions make room, and a schedule or a binding finds its rules, quotas and grants in place.
     first.sort_by_key(|change| (change.spec.is_some(), sends_messages(change)));
 
+    write(call, snapshot, &rights).await?;
     write(call, snapshot, &first).await?;
     write(call, snapshot, &last).await?;
 
     call.gateway.runtime().clock.timeout(EFFECT_TIMEOUT, wait_for_effects(call, plan)).await.ok();
     Ok(())
+}
+
+fn takes_a_groups_grant(snapshot: &Snapshot, change: &Change) -> bool {
+    let Some((stored, spec)) = snapshot.stored.get(&change.key).zip(change.spec.as_ref()) else { return false };
+    let mut both = specs::rights(spec);
+    let after = specs::of_rights(&both);
+    both.grants.extend(specs::rights(&stored.spec).grants);
+
+    change.key.kind == DefinitionType::Group && specs::of_rights(&both) != after
 }
 
 pub(super) fn sends_messages(change: &Change) -> bool {

@@ -6,7 +6,9 @@ use axum::http::StatusCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kubemq_api::{Definition, DefinitionAction, DefinitionChange, DefinitionType, FieldChange, ScheduleSpec, UserSpec};
+use kubemq_wire::auth::users::StoredUser;
 use ring::digest::{SHA256, digest};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::prefix::Share;
@@ -74,6 +76,12 @@ impl Change {
 
 fn is_admin(snapshot: &Snapshot, key: &Key, spec: &Spec) -> bool {
     key.kind == DefinitionType::User && snapshot.admins.is_admin(&key.name, &specs::rights(spec).groups)
+}
+
+fn has_password(snapshot: &Snapshot, key: &Key) -> bool {
+    let user = snapshot.stored.get(key).and_then(|stored| StoredUser::deserialize(&stored.document).ok());
+
+    user.is_some_and(|user| user.verifiers.has_password())
 }
 
 impl Plan {
@@ -161,7 +169,7 @@ impl Plan {
             let reason = if snapshot.admins.is_caller(&change.key.name) {
                 "would take the caller's own admin rights away: keep the group, or apply this as another admin"
             } else if is_none_left {
-                "would leave no admin: keep the group, or make another user an admin"
+                "would leave no admin: keep the group, or make another user with a password an admin"
             } else {
                 continue;
             };
@@ -170,12 +178,14 @@ impl Plan {
         Ok(())
     }
 
+    /// Returns whether an admin can log in after the changes.
     fn leaves_an_admin(&self, snapshot: &Snapshot) -> bool {
         let changed: BTreeSet<&Key> = self.changes.iter().map(|change| &change.key).collect();
         let mut unchanged = snapshot.stored.iter().filter(|(key, _)| !changed.contains(key));
+        let can_log_in = |change: &Change| change.password.is_some() || has_password(snapshot, &change.key);
 
-        unchanged.any(|(key, stored)| is_admin(snapshot, key, &stored.spec))
-            || self.changes.iter().any(|change| change.leaves_admin(snapshot))
+        unchanged.any(|(key, stored)| is_admin(snapshot, key, &stored.spec) && has_password(snapshot, key))
+            || self.changes.iter().any(|change| change.leaves_admin(snapshot) && can_log_in(change))
     }
 
     async fn finish(&mut self, call: &Call, snapshot: &Snapshot, mut errors: Errors) -> Result<(), Problem> {

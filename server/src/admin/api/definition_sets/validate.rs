@@ -227,6 +227,10 @@ async fn check_user(call: &Call, snapshot: &Snapshot, change: &mut Change, spec:
         None => users::without_password(call)?,
     };
 
+    if let Some(password) = &change.password {
+        users::check_is_not_replaced(call, before.clone(), password).await?;
+    }
+
     let request = NewUser { spec: specs::rights(spec), password: change.password.clone(), keep_previous: true };
     let user = users::change(call, name, Some(before.clone()), request).await?;
     change.has_new_password = user.verifiers != before.verifiers;

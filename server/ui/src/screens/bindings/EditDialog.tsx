@@ -5,6 +5,7 @@ import type { Binding, NewBinding } from "../../api/types";
 import type { Revision } from "../../components/Conflict";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
+import { Outcome } from "../../components/Outcomes";
 import { Notice } from "../../components/States";
 import { toast } from "../../components/Toast";
 import { link, navigate } from "../../lib/router";
@@ -46,7 +47,7 @@ export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: (
       const { status } = (await submit(revision, true)) as Binding;
       if (status.error) {
         setWarning(status.error);
-        return;
+        return new Outcome("warning", `Not saved: ${status.error}`);
       }
     }
 
@@ -54,6 +55,7 @@ export function EditDialog({ binding, onClose }: { binding?: Binding; onClose: (
     toast(`Saved ${name.trim()}.`);
     onClose();
     navigate(link(["bindings", name.trim()]));
+    return undefined;
   }
   return (
     <FormDialog

@@ -4,6 +4,7 @@ import { api } from "../../api/routes";
 import { Json } from "../../components/Code";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
+import { Outcome } from "../../components/Outcomes";
 import { Notice } from "../../components/States";
 import { parseTags } from "../../lib/message";
 
@@ -14,7 +15,10 @@ export function TryDialog({ name, onClose }: { name: string; onClose: () => void
 
   async function execute() {
     setResponse(undefined);
-    setResponse(JSON.stringify(await send(api.tryBinding(name, parseTags(metadata), data))));
+    const text = JSON.stringify(await send(api.tryBinding(name, parseTags(metadata), data)));
+    setResponse(text);
+
+    return new Outcome("info", `The response was ${text}`);
   }
 
   return (

@@ -2,7 +2,7 @@ import { useState } from "preact/hooks";
 import { send } from "../../api/client";
 import { useResource } from "../../api/resource";
 import { api } from "../../api/routes";
-import type { ChannelId, ResetResult, ResetTarget, SubscriberId } from "../../api/types";
+import type { ResetResult, ResetTarget, SeenChannel, SubscriberId } from "../../api/types";
 import { FormDialog } from "../../components/Dialog";
 import { Field, Select } from "../../components/Fields";
 import { ErrorNotice, Notice } from "../../components/States";
@@ -49,14 +49,15 @@ function effectOf({ before, after }: ResetResult): string {
 }
 
 interface Props {
-  channel: ChannelId;
+  channel: SeenChannel;
   subscriber: SubscriberId;
   /** Whether it has an offset in each partition, so that no single number fits. */
   isPartitioned: boolean;
   onClose: () => void;
 }
 
-export function ResetDialog({ channel, subscriber, isPartitioned, onClose }: Props) {
+export function ResetDialog({ subscriber, isPartitioned, onClose, ...props }: Props) {
+  const [channel] = useState(props.channel);
   const [choice, setChoice] = useState<Choice>("first");
   const [typed, setTyped] = useState("");
   const settled = useDebounced(typed);
@@ -66,9 +67,12 @@ export function ResetDialog({ channel, subscriber, isPartitioned, onClose }: Pro
   const result = isCurrent && !preview.loading && !preview.error ? preview.data : undefined;
 
   async function reset() {
-    if (to === undefined) return;
-    const { after } = await send(api.resetSubscriber(channel, subscriber, to, false));
-    toast(`Reset ${subscriber.name}. Its lag is ${count(after.lag)}.`);
+    if (to === undefined || !result) return;
+
+    // Events that arrived after the preview are not skipped.
+    const shown = to === "last" && !isPartitioned ? result.after.sequence + 1 : to;
+    const { before, after } = await send(api.resetSubscriber(channel, subscriber, shown, false));
+    toast(`Reset ${subscriber.name}. Its lag is ${count(after.lag)}, and was ${count(before.lag)}.`);
   }
 
   const field = fieldOf(choice);

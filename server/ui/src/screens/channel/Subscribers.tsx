@@ -92,7 +92,9 @@ interface DialogProps {
   onClose: () => void;
 }
 
-function ForgetDialog({ channel, subscriber, onClose }: DialogProps) {
+function ForgetDialog({ subscriber, onClose, ...props }: DialogProps) {
+  const [channel] = useState(props.channel);
+
   async function remove() {
     await send(api.deleteSubscriber(channel, subscriber));
     toast(`Deleted the offset of ${subscriber.name}.`);

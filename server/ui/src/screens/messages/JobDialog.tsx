@@ -1,5 +1,6 @@
 // Starts a job: first its count, then its progress.
-import { useEffect, useState } from "preact/hooks";
+
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { send, statusOf } from "../../api/client";
 import { refreshAll, useResource } from "../../api/resource";
 import { api } from "../../api/routes";
@@ -7,6 +8,7 @@ import type { Job, JobAction, JobPreview, NewJob } from "../../api/types";
 import { Button } from "../../components/Button";
 import { Dialog, FormDialog } from "../../components/Dialog";
 import { Field, MoreOptions } from "../../components/Fields";
+import { Outcome } from "../../components/Outcomes";
 import { ErrorNotice, Notice } from "../../components/States";
 import { useDebounced } from "../../lib/debounce";
 import { count, plural } from "../../lib/format";
@@ -49,10 +51,16 @@ interface Props {
   onClose: () => void;
 }
 
+interface Started {
+  job: Job;
+  /** The least number of messages that the preview promised. */
+  expected: number;
+}
+
 export function JobDialog({ scope, onChanged, onClose }: Props) {
-  const [job, setJob] = useState<Job>();
-  if (job) return <Watch started={job} onChanged={onChanged} onClose={onClose} />;
-  return <Confirm scope={scope} onStarted={setJob} onChanged={onChanged} onClose={onClose} />;
+  const [started, setStarted] = useState<Started>();
+  if (started) return <Watch started={started} onChanged={onChanged} onClose={onClose} />;
+  return <Confirm scope={scope} onStarted={setStarted} onChanged={onChanged} onClose={onClose} />;
 }
 
 function Summary({ scope, preview }: { scope: NewJob; preview: JobPreview }) {
@@ -78,21 +86,29 @@ const EFFECTS: Record<JobAction, string> = {
   deliver: "Each message joins the end of the queue now, instead of when it is due.",
 };
 
-function Confirm({ scope, onStarted, onChanged, onClose }: Props & { onStarted: (job: Job) => void }) {
+/** A move cannot be checked before it has a target, but it matches the same messages as a deletion. */
+function previewOf(scope: NewJob, target: string) {
+  if (target) return api.previewJob({ ...scope, to: target });
+
+  return api.previewJob({ ...scope, action: scope.action === "move" ? "delete" : scope.action });
+}
+
+function Confirm({ scope, onStarted, onChanged, onClose }: Props & { onStarted: (started: Started) => void }) {
   const { action } = scope;
   const [to, setTo] = useState("");
   const [limit, setLimit] = useState("");
   const [rate, setRate] = useState("");
   const target = useDebounced(to.trim());
-  // A move cannot be checked before it has a target, but it matches the same messages as a deletion.
-  const preview = useResource(
-    api.previewJob(target ? { ...scope, to: target } : { ...scope, action: action === "move" ? "delete" : action }),
-    0,
-  );
+  // A new target needs a new preview, which must cover the same messages as the first.
+  const asOf = useRef(scope.asOf);
+  const call = useMemo(() => previewOf({ ...scope, asOf: asOf.current }, target), [scope, target]);
+  const preview = useResource(call, 0);
   const matches = preview.data;
+  asOf.current ??= matches?.asOf;
   const inFlight = matches?.inFlight ?? 0;
   const reachable = Math.max((matches?.count ?? 0) - inFlight, 0);
-  const affected = matches?.exact ? plural(Math.min(reachable, Number(limit) || reachable), "message") : "the matches";
+  const expected = Math.min(reachable, Number(limit) || reachable);
+  const affected = matches?.exact ? plural(expected, "message") : "the matches";
 
   const isReplaced = statusOf(preview.error) === 409;
   // biome-ignore lint/correctness/useExhaustiveDependencies: runs once, when the queue turns out to be another one
@@ -103,7 +119,8 @@ function Confirm({ scope, onStarted, onChanged, onClose }: Props & { onStarted: 
   async function start() {
     const options = { to: to.trim() || undefined, limit: Number(limit) || undefined, rate: Number(rate) || undefined };
     try {
-      onStarted(await send(api.startJob({ ...scope, ...options, asOf: matches?.asOf })));
+      onStarted({ job: await send(api.startJob({ ...scope, ...options, asOf: asOf.current })), expected });
+      return new Outcome("ok", "The job has started. Jobs shows its progress.");
     } catch (thrown) {
       onChanged();
       throw thrown;
@@ -152,8 +169,9 @@ function Confirm({ scope, onStarted, onChanged, onClose }: Props & { onStarted: 
   );
 }
 
-function Watch({ started, onChanged, onClose }: Omit<Props, "scope"> & { started: Job }) {
-  const [job, setJob] = useState(started);
+function Watch({ started, onChanged, onClose }: Omit<Props, "scope"> & { started: Started }) {
+  const [job, setJob] = useState(started.job);
+  const missed = job.state === "done" ? started.expected - job.done - job.skipped : 0;
   const isRunning = isActive(job);
   const progress = useResource(isRunning ? api.job(job.id) : undefined, PROGRESS_INTERVAL_MS);
   if (progress.data && progress.data !== job) setJob(progress.data);
@@ -173,6 +191,12 @@ function Watch({ started, onChanged, onClose }: Omit<Props, "scope"> & { started
         <div role="status">
           <JobProgress job={job} />
         </div>
+        {missed > 0 && (
+          <Notice tone="warning">
+            The job missed {plural(missed, "message")} that a consumer took meanwhile, and may have returned to the end
+            of the queue. To reach such messages, pause the queue and repeat the job.
+          </Notice>
+        )}
         <ErrorNotice error={progress.error} isChange={false} />
         {isRunning && (
           <p class="muted">

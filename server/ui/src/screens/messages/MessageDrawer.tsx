@@ -81,8 +81,10 @@ export function MessageDrawer(props: Props) {
           {!message && (error ? <Failure error={error} retry={reload} /> : <Loading />)}
           {message && hasLeft && (
             <Notice tone="info">
-              {id.sequence ? "This message has left the channel" : "This message is no longer delayed"}. Here is how it
-              was.
+              {id.sequence
+                ? "This message has left the channel, or has returned to its end"
+                : "This message is no longer delayed"}
+              . Here is how it was.
             </Notice>
           )}
           {message && !hasLeft && <ErrorNotice error={error} isChange={false} />}

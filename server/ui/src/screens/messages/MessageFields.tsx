@@ -46,7 +46,7 @@ export function MessageFields({ form, onChange, isQueue, hasId, bodyRows }: Prop
           ]}
         />
         {hasId && <Field label="Message id" placeholder="Generated" {...bind("id")} />}
-        <Field label="Metadata" {...bind("metadata")} />
+        <Field label="Metadata" rows={1} {...bind("metadata")} />
         {isQueue && (
           <>
             <Field label="Delay in seconds" type="number" placeholder="None" {...bind("delay")} />

@@ -31,6 +31,14 @@ export function PasswordField({ value, onInput }: { value: string; onInput: (val
   );
 }
 
+export function SavedPassword({ value }: { value: string }) {
+  return (
+    <p>
+      Password: <code>{value}</code> <CopyButton text={value} what="password" />
+    </p>
+  );
+}
+
 const OLD_PASSWORD: [choice: "end" | "keep", title: string][] = [
   ["end", "Stops working at once"],
   ["keep", "Works until it is retired"],
@@ -43,14 +51,22 @@ export function PasswordDialog({ user, onClose }: { user: User; onClose: () => v
 
   async function save() {
     const isOwn = currentToken()?.startsWith(`${user.name}:`);
-    await send(api.saveUser(user.name, { spec: user.spec, password, keepPrevious }, user.revision));
+    // The request replaces the groups and grants too, which another admin may have changed meanwhile.
+    const { spec, revision } = await send(api.user(user.name));
+    await send(api.saveUser(user.name, { spec, password, keepPrevious }, revision));
 
     if (isOwn) setToken(`${user.name}:${password}`);
     toast(`Changed the password of ${user.name}.`);
   }
 
   return (
-    <FormDialog title={`New password for ${user.name}`} submitLabel="Save" onSubmit={save} onClose={onClose}>
+    <FormDialog
+      title={`New password for ${user.name}`}
+      submitLabel="Save"
+      keeps={<SavedPassword value={password} />}
+      onSubmit={save}
+      onClose={onClose}
+    >
       <PasswordField value={password} onInput={setPassword} />
       {user.hasPreviousPassword ? (
         <p>Both of its passwords stop working. To keep the current one, first retire the previous one.</p>

@@ -5,11 +5,12 @@ import type { User } from "../../api/types";
 import type { Revision } from "../../components/Conflict";
 import { FormDialog } from "../../components/Dialog";
 import { Field } from "../../components/Fields";
+import { Notice } from "../../components/States";
 import { Prose } from "../../components/Text";
 import { toast } from "../../components/Toast";
 import { commaSeparated } from "../../lib/format";
 import { GrantsField, trimmed } from "./Grants";
-import { PasswordField, randomPassword } from "./Password";
+import { PasswordField, randomPassword, SavedPassword } from "./Password";
 
 /** Edits a user, or creates one. */
 export function UserDialog({ user, onClose }: { user?: User; onClose: () => void }) {
@@ -17,6 +18,7 @@ export function UserDialog({ user, onClose }: { user?: User; onClose: () => void
   const [password, setPassword] = useState(randomPassword);
   const [groups, setGroups] = useState(user?.spec.groups?.join(", ") ?? "");
   const [grants, setGrants] = useState(user?.spec.grants ?? []);
+  const spacedGroup = commaSeparated(groups).find((group) => group.includes(" "));
 
   async function save(revision: Revision) {
     const spec = {
@@ -34,6 +36,7 @@ export function UserDialog({ user, onClose }: { user?: User; onClose: () => void
       submitLabel="Save"
       disabled={!name.trim()}
       edits={user && { revision: user.revision, current: api.user(user.name) }}
+      keeps={!user && <SavedPassword value={password} />}
       onSubmit={save}
       onClose={onClose}
     >
@@ -53,6 +56,7 @@ export function UserDialog({ user, onClose }: { user?: User; onClose: () => void
           <Prose text="Separated by commas. The user has their grants. Quotas, the policy and `api.admins` can name them." />
         }
       />
+      {spacedGroup && <Notice tone="warning">“{spacedGroup}” is one group. Separate groups with commas.</Notice>}
       <GrantsField grants={grants} onChange={setGrants} />
     </FormDialog>
   );

@@ -25,15 +25,20 @@ const COLUMNS: Column<User>[] = [
   {
     title: "Name",
     type: "name",
-    cell: ({ name, status, hasPreviousPassword }) => (
+    cell: ({ name, status, hasPreviousPassword, needsPassword }) => (
       <>
         {name} {status.admin && <Badge>admin</Badge>} {hasPreviousPassword && <Badge tone="info">two passwords</Badge>}
+        {needsPassword && <Badge tone="info">no password</Badge>}
       </>
     ),
   },
   { title: "Groups", type: "text", cell: ({ spec }) => spec.groups?.join(", ") || <None /> },
   { title: "Grants", type: "text", cell: ({ spec }) => <Grants grants={spec.grants} /> },
-  { title: "Password set", minor: true, cell: (user) => <Age time={user.passwordChangedAt} /> },
+  {
+    title: "Password set",
+    minor: true,
+    cell: (user) => (user.needsPassword ? <None /> : <Age time={user.passwordChangedAt} />),
+  },
 ];
 
 export function UsersScreen() {

@@ -13,10 +13,13 @@ use parking_lot::RwLock;
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-use super::password::Verifiers;
+use super::password::{Password, Verifiers};
 
 /// The user whose password is in the configuration. It is never stored.
 pub const ADMIN: &str = "admin";
+
+/// How many of its former passwords a user's document keeps.
+const MAX_RETIRED_PASSWORDS: usize = 4;
 
 /// A user's document in the catalog.
 #[derive(Clone, Serialize, Deserialize)]
@@ -33,6 +36,23 @@ pub struct StoredUser {
     /// What is stored of its previous password, until that is retired. It has the same salt.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<Verifiers>,
+    /// The last passwords that it has lost, oldest first. They allow no login, and show that a file is outdated.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub retired: Vec<Verifiers>,
+}
+
+impl StoredUser {
+    /// Records a password that is not valid any more.
+    pub fn retire(&mut self, verifiers: Verifiers) {
+        self.retired.push(verifiers);
+        self.retired.drain(..self.retired.len().saturating_sub(MAX_RETIRED_PASSWORDS));
+    }
+
+    /// Returns whether a newer password has replaced this one. This takes a few milliseconds.
+    #[must_use]
+    pub fn has_replaced(&self, password: &Password) -> bool {
+        self.previous.iter().chain(&self.retired).any(|it| it.matches(password)) && !self.verifiers.matches(password)
+    }
 }
 
 /// A user group's document in the catalog. Its members are the users that list it.
