@@ -236,15 +236,15 @@ async fn a_stream_replaces_none_of_another_client_name_or_queue() {
         client_id: client.to_owned(),
         ..named_get(queue, name)
     };
-    for (queue, body) in [("q", "1"), ("q", "2"), ("q", "3"), ("other", "1")] {
+    for (queue, body) in [("q", "1"), ("q", "2"), ("q", "3"), ("q", "4"), ("other", "1")] {
         assert!(!ada.send(QueueMessage { client_id: "ada".to_owned(), ..message(queue, body) }).await.is_error);
     }
 
     let _first = hold(&ada, poll("ada", "q", "b"), "1").await;
-    assert!(bob.downstream().await.get(poll("ada", "q", "b")).await.is_error);
+    let _other_identity = hold(&bob, poll("ada", "q", "b"), "2").await;
     let _other_queue = hold(&ada, poll("ada", "other", "b"), "1").await;
-    let _other_client = hold(&bob, poll("bob", "q", "b"), "2").await;
-    let _other_name = hold(&ada, poll("ada", "q", "c"), "3").await;
+    let _other_client = hold(&bob, poll("bob", "q", "b"), "3").await;
+    let _other_name = hold(&ada, poll("ada", "q", "c"), "4").await;
 
     hold(&ada, poll("ada", "q", "b"), "1").await;
 }

@@ -169,7 +169,9 @@ async fn every_configuration_in_the_manual_passes_its_check() {
     std::fs::write(directory.path().join("admin.password"), "a-password-of-the-reader").unwrap();
 
     let mut checked = 0;
-    for block in pages.iter().flat_map(|page| examples(page, "yaml")) {
+    let blocks = pages.iter().flat_map(|page| examples(page, "yaml"));
+    // That example is a definitions file, which other tests apply.
+    for block in blocks.filter(|block| *block != super::definitions::example()) {
         std::fs::write(&file, block).unwrap();
         let mut command = Command::new(binary());
         command.args(["config", "check"]).arg(&file).env("DATABASE_URL", "postgres://shop@127.0.0.1:1/shop");
