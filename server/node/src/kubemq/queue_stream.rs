@@ -322,6 +322,12 @@ impl QueueStream {
 
     /// Releases the held message without counting its delivery, and ends the stream.
     async fn on_revocation(&mut self, error: Error) -> Step {
+        // An expired token may still settle its message, and the node itself disconnects a removed login.
+        if error == Error::CredentialsExpired {
+            self.permit = None;
+            return Ok(());
+        }
+
         self.state = StreamState::Finished;
         self.end(self.last.clone(), Some(&error.into())).await
     }
