@@ -6,6 +6,9 @@
 //!
 //! Replicas with one id cannot be told apart. So each starts at the earliest departure, and the latest is forgotten. A
 //! departure expires because its replica may never return, as when a new one has replaced it.
+//!
+//! A node may miss that a departure was resumed. So one counts only while another subscription with its id is open, and a
+//! client without replicas never gets events again that it has confirmed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -14,6 +17,7 @@ use kubemq_broker::{ChannelId, SubscriberKey};
 use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
 use kubemq_runtime::Instant;
 
+use crate::dispatch::SubscriptionKey;
 use crate::dispatch::subscriptions::OpenedCursor;
 use crate::links::message::{Departure, Notification};
 use crate::session::Gateway;
@@ -23,6 +27,8 @@ use crate::types::connection::Connection;
 pub const DEPARTURE_TTL: Duration = Duration::from_secs(300);
 /// How many departures a node remembers. Beyond this the oldest are forgotten.
 pub const MAX_DEPARTURES: usize = 16 * 1024;
+/// How long the other nodes may take to count their subscriptions.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An offset's channel, client and generation. A reset starts a new generation, so that earlier departures do not count.
 type OffsetKey = (ChannelId, String, u64);
@@ -100,6 +106,13 @@ impl Gateway {
 
         self.replica().links().notify_all(&Notification::Departure(resumed));
         Some(after)
+    }
+
+    /// Returns whether a node that responds has an open subscription with this offset.
+    pub(super) async fn has_connected_replica(&self, key: &SubscriptionKey) -> bool {
+        let counts = self.inspector().subscription_counts(&key.channel, COUNT_TIMEOUT).await;
+
+        counts.received.into_values().flatten().any(|(subscriber, count)| subscriber == key.subscriber && count > 0)
     }
 
     /// Records a departure, or that one was resumed. In that case it returns the earliest position.

@@ -262,6 +262,8 @@ impl StoredEvents<'_> {
         let cursor = OpenedCursor { channel, after, generation };
         if let Some(departed_at) = gateway.resume_departure(&key.subscriber, cursor, &connection)
             && policy != StartPolicy::Requested
+            && departed_at < after
+            && Box::pin(gateway.has_connected_replica(&key)).await
         {
             announced.from = Some(announced.from.map_or(departed_at, |from| from.min(departed_at)));
         }
