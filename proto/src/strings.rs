@@ -249,9 +249,6 @@ pub enum Rejection {
     /// The memory for keys is used up, and the message would add one.
     #[error("no memory left for messages with a key or a priority; consume the backlog or raise limits.keys")]
     TooManyKeys,
-    /// The channel's rules need a protocol level that the cluster has not reached.
-    #[error("the channel's rules cannot be applied until all nodes are upgraded")]
-    RulesNotSupported,
     /// A tag to which a rule gives a meaning has a malformed value.
     #[error("{0}")]
     InvalidTag(String),

@@ -15,7 +15,7 @@ use crate::core::Engine;
 use crate::elections::contact::SentAt;
 use crate::error::PeerError;
 use crate::leader_check::Mismatch;
-use crate::network::heartbeat::{self, HeartbeatResponse, LeaseRequest};
+use crate::network::heartbeat::{self, HeartbeatResponse};
 use crate::network::{Call, Peer};
 use crate::types::{self, LogId, Types, Vote};
 
@@ -87,12 +87,12 @@ impl ClientContext {
     ) -> Result<AppendResult<Types<R>>, PeerError> {
         let matched = request.prev_log_id;
         match self.exchange_heartbeat(peer, request).await? {
-            HeartbeatResponse::Leased(_) | HeartbeatResponse::Plain(Ok(_)) => Ok(Ok(matched)),
-            HeartbeatResponse::Plain(Err(AppendError::HigherVote(vote))) => {
+            HeartbeatResponse::Leased(_) => Ok(Ok(matched)),
+            HeartbeatResponse::Rejected(AppendError::HigherVote(vote)) => {
                 Ok(Err(AppendError::HigherVote(types::vote_to_adopt(vote, self.options.node))))
             }
             // openraft assumes that this never happens.
-            HeartbeatResponse::Plain(Err(AppendError::Conflict { .. })) => {
+            HeartbeatResponse::Rejected(AppendError::Conflict { .. }) => {
                 Err(PeerError::Rejected(Mismatch::LostEntries.to_string()))
             }
         }
@@ -108,9 +108,7 @@ impl ClientContext {
 
         let sent = SentAt { term: request.vote.leader_id.term, at: self.clock.now() };
         let lease = self.round_trips.lock().lease(peer.id, &self.options);
-        let protocol = self.peers.protocol(peer);
-        let lease_request = LeaseRequest { lease, wants_disk_report: protocol >= heartbeat::DISK_PROTOCOL };
-        let request = heartbeat::encode_request(request, (protocol >= heartbeat::PROTOCOL).then_some(lease_request));
+        let request = heartbeat::encode_request(request, lease);
 
         let reply = self.peers.call(peer, Call::Heartbeat, request, self.options.call_timeout()).await;
         let now = self.clock.now();
@@ -119,17 +117,11 @@ impl ClientContext {
         }
 
         let response = heartbeat::decode_response::<R>(reply?)?;
-        let granted = match &response {
-            HeartbeatResponse::Leased(report) => {
-                self.contact.record_report(peer.id, report.log_ends(), report.is_receiving.then_some(now));
-                self.admission.record(peer.id, report.disk.unwrap_or_default());
-                lease
-            }
-            HeartbeatResponse::Plain(Ok(_)) => self.options.implied_lease(),
-            HeartbeatResponse::Plain(Err(_)) => return Ok(response),
-        };
+        let HeartbeatResponse::Leased(report) = &response else { return Ok(response) };
 
-        self.contact.record_response(peer.id, sent, granted);
+        self.contact.record_report(peer.id, report.log_ends(), report.is_receiving.then_some(now));
+        self.admission.record(peer.id, report.disk);
+        self.contact.record_response(peer.id, sent, lease);
         self.contact.record_reached(peer.id, now);
         self.round_trips.lock().record(peer.id, sent.at, now);
         Ok(response)

@@ -21,16 +21,14 @@ impl<R: AsyncRuntime> Core<R> {
         self.check_running()?;
         let (request, lease) = heartbeat::decode_request::<R>(request)?;
         check_history(&self.machine.shared, &request)?;
-        match self.elections.accept_leader(request.vote, lease.map(|request| request.lease)) {
+        match self.elections.accept_leader(request.vote, Some(lease)) {
             Ok(()) => {}
             Err(NotAccepted::Electing) => return Err(electing()),
             Err(NotAccepted::Deposed(vote)) => {
                 return Ok(frame::encode_append_response::<R>(&Err(AppendError::HigherVote(vote))));
             }
         }
-        let matched = request.prev_log_id;
         self.forward_heartbeat(request);
-        let Some(lease) = lease else { return Ok(frame::encode_append_response::<R>(&Ok(matched))) };
 
         let shared = &self.machine.shared;
         let log = shared.log.state();
@@ -39,7 +37,7 @@ impl<R: AsyncRuntime> Core<R> {
             is_receiving: self.append_streams.are_open(),
             last: log.last.map(types::raft_id),
             committed: log.committed.map(types::raft_id),
-            disk: lease.wants_disk_report.then_some(disk),
+            disk,
         }))
     }
 

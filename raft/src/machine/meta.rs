@@ -38,7 +38,6 @@ impl Meta {
             bytes.put_u64_le(id.index);
         }
         bytes.put_slice(&types::encode_membership(membership.membership()));
-        // Version 0.2.0 ignores whatever follows the membership.
         self.history.encode(&mut bytes);
         bytes.freeze()
     }

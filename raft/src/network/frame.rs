@@ -29,13 +29,12 @@ pub(crate) enum Kind {
     ReadIndexResponse = 8,
     SnapshotBegin = 9,
     SnapshotState = 10,
-    SnapshotReferenced = 11,
     SnapshotMissing = 12,
     SnapshotBodies = 13,
     SnapshotEnd = 14,
     SnapshotKeepalive = 15,
-    /// Like `SnapshotReferenced`, but in log order throughout the transfer, and with sizes.
-    SnapshotReferencedInOrder = 32,
+    /// The ranges that a snapshot references, with their sizes, in log order throughout the transfer.
+    SnapshotReferenced = 32,
     Heartbeat = 16,
     FollowerReport = 17,
 }

@@ -64,13 +64,13 @@ pub struct Channel {
     pub delayed: u64,
     /// The size of the stored messages before compression.
     pub bytes: u64,
-    /// Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
-    pub stored_bytes: Option<u64>,
+    /// Their size in the log of each node.
+    pub stored_bytes: u64,
     /// The size of the stored events that are in the bucket instead.
     #[serde(default)]
     pub offloaded_bytes: u64,
     /// The size of those that are not compressed yet.
-    pub unpacked_bytes: Option<u64>,
+    pub unpacked_bytes: u64,
     /// When the oldest message was stored, in RFC 3339.
     pub oldest_at: Option<String>,
     /// Connected consumers or subscribers.

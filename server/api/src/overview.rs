@@ -57,8 +57,8 @@ pub struct OverviewTotals {
     pub dead_letters: u64,
     /// The size of the stored messages before compression.
     pub bytes: u64,
-    /// Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
-    pub stored_bytes: Option<u64>,
+    /// Their size in the log of each node.
+    pub stored_bytes: u64,
     /// The size of the stored events that are in the bucket instead.
     #[serde(default)]
     pub offloaded_bytes: u64,

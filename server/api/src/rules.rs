@@ -33,7 +33,7 @@ pub struct Rule {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct RuleStatus {
-    /// `active`; `waiting` until all nodes are upgraded; or `differs` if the nodes' files disagree about it.
+    /// `active`, or `differs` if the nodes' files disagree about it.
     pub state: String,
     /// Why it is not `active`.
     pub error: Option<String>,

@@ -1,8 +1,13 @@
 //! The protocol levels, and the features that each added. A cluster uses a feature only once it has reached that level,
-//! because until then a node of an older release may be a member.
+//! because until then a node of the previous release may be a member.
+//!
+//! Features up to [`MIN_LEVEL`] concern only the state machine: an old log must replay to the same state, with the same
+//! rejections.
 
-/// The level of a state that was never raised. Every release can apply its operations.
+/// The level of a state that was never raised, at which every log starts.
 pub const FIRST_LEVEL: u32 = 2;
+/// The lowest level at which a cluster serves, and the lowest that a peer must support: that of the previous release.
+pub const MIN_LEVEL: u32 = 8;
 /// The highest level whose operations this program can apply.
 pub const NEWEST_LEVEL: u32 = 9;
 
@@ -21,26 +26,18 @@ pub enum Feature {
     Redrives,
     /// What channel rules need: bounds, backoff, de-duplication, delivery order and cancellation.
     Rules,
-    /// Operators' control over stuck and delayed work: pauses, holders, skips, processing timeouts and searches.
+    /// Delivering or canceling delayed messages.
     WorkControl,
     /// Messages that keep their cause and their queue's rules when they are dead-lettered or returned.
     Arrivals,
-    /// The state and the owner of each binding, in documents.
-    BindingState,
-    /// A step without a range in a cron expression, as in `5/15`.
-    CronSteps,
     /// Deleting a queue frees the keys of its delayed messages.
     DelayKeyCleanup,
-    /// Nodes request the health of their peers.
-    HealthReports,
     /// Kafka's topics, producers and groups.
     Kafka,
     /// A queue counts the messages that left it without an ack.
     UnprocessedCounts,
     /// An offset remembers where its subscriber asked to start.
     StartPositions,
-    /// The rule `batchWait`.
-    BatchWait,
     /// A Kafka batch keeps its codec and may have several parts.
     KafkaBatches,
     /// More Kafka groups are stored, and resets of their offsets are audited.
@@ -49,44 +46,20 @@ pub enum Feature {
     KafkaSplitTrims,
     /// Kafka's transactions.
     KafkaTransactions,
-    /// Kafka clients see a leader epoch.
-    LeaderEpochs,
     /// Compressed and compacted events.
     Packs,
-    /// The instances of a binding share its commands and queries.
-    SharedRequests,
     /// The history of clock offsets, which keeps the timestamps of stored messages from changing.
     ClockHistory,
-    /// The client id of a group's member may have any character.
-    AnySubscriberId,
-    /// A Kafka group remembers which topics its clients may read.
-    KafkaReaders,
-    /// Kafka's broker ids survive changes of the membership.
-    SavedBrokerIds,
-    /// A consumer's new stream ends its earlier ones on other nodes.
-    StreamReplacement,
     /// The leader decides whether a send fits on the disks.
     Admission,
-    /// A schedule's name may have any character except `/`.
-    AnyScheduleName,
-    /// A bucket, for offloaded events and scheduled backups.
-    Buckets,
     /// A trim can end among aborted records, and a channel remembers the time of its last abort.
     GapTrims,
-    /// A link announces each member of a pub/sub group, and reports the requests that were dropped.
-    GroupMembers,
-    /// The epoch that Kafka clients see counts the changes of the leader.
-    LeaderChanges,
     /// Topics that keep the offsets of another cluster.
     Mirrors,
     /// Packs whose blocks are in a bucket, and the rule `offloadAfter`.
     Offloading,
-    /// Quotas on channels and clients.
+    /// Quotas, and sends that are stored in order.
     Quotas,
-    /// Users with passwords and grants.
-    Users,
-    /// The setting `on_unclear_error`, the function `debezium`, and skips with a count.
-    WaitingBindings,
     /// A Kafka batch is stored as one part, as its producer sent it.
     WholeBatches,
     /// A delayed message can be corrected, and jobs search Kafka records and pasted text as operators see them.
@@ -126,40 +99,17 @@ impl Feature {
         match self {
             Self::Catalog | Self::AuditTrail | Self::Chains | Self::OffsetResets | Self::Redrives => 3,
             Self::Rules => 4,
-            Self::WorkControl
-            | Self::Arrivals
-            | Self::BindingState
-            | Self::CronSteps
-            | Self::DelayKeyCleanup
-            | Self::HealthReports
-            | Self::Kafka
-            | Self::UnprocessedCounts => 5,
+            Self::WorkControl | Self::Arrivals | Self::DelayKeyCleanup | Self::Kafka | Self::UnprocessedCounts => 5,
             Self::StartPositions
-            | Self::BatchWait
             | Self::KafkaBatches
             | Self::KafkaGroupHistory
             | Self::KafkaSplitTrims
             | Self::KafkaTransactions
-            | Self::LeaderEpochs
-            | Self::Packs
-            | Self::SharedRequests => 6,
-            Self::ClockHistory
-            | Self::AnySubscriberId
-            | Self::KafkaReaders
-            | Self::SavedBrokerIds
-            | Self::StreamReplacement => 7,
-            Self::Admission
-            | Self::AnyScheduleName
-            | Self::Buckets
-            | Self::GapTrims
-            | Self::GroupMembers
-            | Self::LeaderChanges
-            | Self::Mirrors
-            | Self::Offloading
-            | Self::Quotas
-            | Self::Users
-            | Self::WaitingBindings
-            | Self::WholeBatches => 8,
+            | Self::Packs => 6,
+            Self::ClockHistory => 7,
+            Self::Admission | Self::GapTrims | Self::Mirrors | Self::Offloading | Self::Quotas | Self::WholeBatches => {
+                8
+            }
             Self::DefaultDeadLetters
             | Self::Corrections
             | Self::KeptSequences

@@ -67,7 +67,7 @@ pub use copies::MessageCopy;
 pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
-pub use levels::{FIRST_LEVEL, Feature, NEWEST_LEVEL};
+pub use levels::{FIRST_LEVEL, Feature, MIN_LEVEL, NEWEST_LEVEL};
 pub use limits::Limits;
 pub use name::{AUDIT_CHANNEL, ChannelId, Kind, Name, NameError};
 pub use objects::{OBJECT_FOLDER, ObjectId, PackObject, RetiredObject, UnusedObjects};

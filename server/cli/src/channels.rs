@@ -108,7 +108,7 @@ struct ListedChannel {
     behind_key: i64,
     #[serde(default)]
     paused: bool,
-    /// Those that consumers hold. Version 0.4.0 does not report them.
+    /// Those that consumers hold. KubeMQ does not report them.
     in_flight: Option<u64>,
     /// The size of the stored messages before compression, and in the log. This broker reports them on request.
     bytes: Option<u64>,

@@ -21,8 +21,6 @@ use tokio::net::TcpListener;
 use crate::connection;
 use crate::port::{KafkaOptions, MAX_CONCURRENT_COMPRESSIONS, Port};
 
-/// How long a node waits for the cluster to support Kafka clients before it logs that an upgrade is needed.
-const UPGRADE_WAIT: Duration = Duration::from_secs(10);
 /// How long a node waits for its broker id to be saved. After that, it serves with an id that may still change.
 const BROKER_ID_WAIT: Duration = Duration::from_secs(3);
 /// How long a connection waits for a starting node. Clients give up on a silent connection after ten seconds.
@@ -114,11 +112,6 @@ async fn announce_start(port: Arc<Port>, announce: &watch::Sender<Availability>)
     }
     gateway.leadership().wait_until_serving().await;
     let clock = &admission.runtime.clock;
-    if clock.timeout(UPGRADE_WAIT, gateway.wait_for_kafka_support()).await.is_err() {
-        tracing::warn!("the Kafka port stays closed until all nodes are upgraded");
-        announce.send(Availability::Unready);
-        gateway.wait_for_kafka_support().await;
-    }
 
     if let Some(host) = port.options.advertised_host.clone() {
         let address = Address { host, port: port.options.advertised_port };

@@ -47,7 +47,7 @@ pub(crate) fn chain(session: &Session, mut steps: Vec<Step>, event: AuditEvent) 
 pub(crate) async fn store(session: &Session, record: AuditRecord) {
     let gateway = session.gateway();
     let runtime = session.runtime();
-    let can_store = gateway.catalog().is_enabled() && gateway.full_index_error().is_none();
+    let can_store = gateway.full_index_error().is_none();
     if can_store && let Some(publish) = record.to_operation(&runtime.random) {
         let outcomes = runtime.clock.timeout(COMMIT_TIMEOUT, gateway.proposer().submit(vec![publish.to_bytes()])).await;
         if matches!(&outcomes, Ok(Ok(outcomes)) if matches!(outcomes[..], [Outcome::Stored { .. }])) {
@@ -59,32 +59,12 @@ pub(crate) async fn store(session: &Session, record: AuditRecord) {
 
 #[cfg(test)]
 mod tests {
-    use kubemq_broker::{AUDIT_CHANNEL, FIRST_LEVEL, Kind};
-    use kubemq_node::node::Options;
-    use kubemq_node::session::{Caller, Error, Message, Position, Subscriber};
+    use kubemq_broker::{AUDIT_CHANNEL, Kind};
+    use kubemq_node::session::{Caller, Error, Position, Subscriber};
     use kubemq_storage::fs::MemoryDisk;
 
     use super::*;
-    use crate::jobs::{self, JobAction, JobSpec};
-    use crate::start::tests::{options, start, start_with};
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn before_the_upgrade_purges_and_deletions_work_without_records() {
-        let (node, _) =
-            start_with(Options { protocol: FIRST_LEVEL, ..options() }, Default::default(), &MemoryDisk::default())
-                .await;
-        let session = node.session();
-        let message = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
-        session.sender().send(message.into()).await.result.unwrap();
-        let job = JobSpec { action: JobAction::Delete, channel: "q".into(), ..JobSpec::default() };
-        assert_eq!(jobs::start(&session, job).await, Err(CatalogError::NotUpgraded.into()));
-        record(&session, AuditEvent::new("backup.save", "cluster")).await;
-        assert_eq!(session.receiver().purge("c", "q").await, Ok(1));
-        session.channel_admin().delete_channel("c", Kind::Queue, "q").await.unwrap();
-        let channels = |state: &kubemq_broker::State| (state.channel_count(), state.audit_trail().is_some());
-        assert_eq!(node.replica().shared_state().read(channels), (0, false));
-        node.stop().await;
-    }
+    use crate::start::tests::start;
 
     #[tokio::test(flavor = "multi_thread")]
     async fn only_admins_and_bindings_subscribe_to_the_trail() {

@@ -6,7 +6,6 @@ use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
 use kubemq_broker::{Channel, ChannelId, DeliveryOrder, Feature, Kind, MessageCopy, MoveItem};
 use kubemq_node::Reserved;
-use kubemq_node::catalog::CatalogError;
 use kubemq_node::policy::access::Action;
 use kubemq_node::session::{AsOf, DeadLetter, Delivery, Enqueue, Error, Message, Original, Session, validate};
 use kubemq_proto::kafka::is_record;
@@ -58,9 +57,6 @@ pub async fn correct(
     session.check("", Kind::Queue, queue, Action::Write)?;
     let gateway = session.gateway();
     gateway.state().read(|_| ()).await?;
-    if !session.settler().can_replace() {
-        return Err(CatalogError::NotUpgraded.into());
-    }
 
     let gone = || position.gone(&format!("queues/{queue}"));
     let channel = channel_as_of(session, Kind::Queue, queue, correction.as_of)?.channel;

@@ -1,6 +1,6 @@
 //! Pausing and resuming the deliveries of a queue. The node's dispatcher follows the documents that are written here.
 
-use kubemq_broker::{ChannelId, Feature, Kind, OperationError, Sequences, Step};
+use kubemq_broker::{ChannelId, Kind, OperationError, Sequences, Step};
 use kubemq_node::catalog::{CatalogError, put_operation};
 use kubemq_node::policy::access::Action;
 use kubemq_node::session::Session;
@@ -8,7 +8,7 @@ use kubemq_node::{PAUSE_PREFIX, paused_queues};
 
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;
-use crate::state::{channel_id, require_feature};
+use crate::state::channel_id;
 
 /// The max number of queues that are paused at the same time.
 pub const MAX_PAUSED_QUEUES: usize = 1000;
@@ -23,7 +23,7 @@ const MAX_REMOVALS: usize = 16;
 /// its outcome is unknown.
 pub async fn set_paused(session: &Session, name: &str, is_paused: bool) -> Result<(), ManagementError> {
     session.check("", Kind::Queue, name, Action::Write)?;
-    require_feature(session, Feature::WorkControl).await?;
+    session.gateway().leadership().barrier().await?;
     let queue = channel_id(session, Kind::Queue, name)?;
     let (paused, deleted): (Vec<ChannelId>, Vec<ChannelId>) = session
         .gateway()
@@ -53,12 +53,10 @@ fn write_pause(queue: ChannelId, is_paused: bool) -> Result<Step, CatalogError> 
 #[cfg(test)]
 mod tests {
     use futures_util::future::try_join_all;
-    use kubemq_broker::Feature;
-    use kubemq_node::node::Options;
     use kubemq_storage::fs::MemoryDisk;
 
     use super::*;
-    use crate::start::tests::{options, start, start_with};
+    use crate::start::tests::start;
     use crate::state::applied_documents;
 
     #[tokio::test(flavor = "multi_thread")]
@@ -75,19 +73,6 @@ mod tests {
         session.channel_admin().delete_channel("", Kind::Queue, "1").await.unwrap();
         set_paused(&session, "0", true).await.unwrap();
         assert_eq!(paused_queues(&applied_documents(node.gateway())).count(), MAX_PAUSED_QUEUES);
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn a_queue_cannot_be_paused_while_a_leader_might_ignore_that() {
-        let options = Options { protocol: Feature::Rules.level(), ..options() };
-        let (node, _) = start_with(options, Default::default(), &MemoryDisk::default()).await;
-        let session = node.session();
-        session.channel_admin().create_channel("", Kind::Queue, "q").await.unwrap();
-        assert_eq!(
-            set_paused(&session, "q", true).await,
-            Err(ManagementError::NeedsLevel(Feature::WorkControl.level()))
-        );
         node.stop().await;
     }
 }

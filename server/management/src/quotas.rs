@@ -2,8 +2,7 @@
 
 use kubemq_broker::limits::{MAX_QUOTA_NAME_BYTES, MAX_QUOTAS};
 use kubemq_broker::{
-    ChannelLimits, Feature, Kind as ChannelKind, Operation, OperationError, QUOTA_PREFIX, QuotaName, QuotaUsage,
-    SetQuota,
+    ChannelLimits, Kind as ChannelKind, Operation, OperationError, QUOTA_PREFIX, QuotaName, QuotaUsage, SetQuota,
 };
 use kubemq_node::catalog::decode;
 use kubemq_node::policy::access::Access;
@@ -22,7 +21,7 @@ pub const QUOTAS: Kind = Kind {
     prefix: QUOTA_PREFIX,
     pauses: None,
     progress: None,
-    feature: Feature::Quotas,
+    feature: None,
     max_stored: MAX_QUOTAS,
     advice_at_limit: "give one quota several patterns or clients",
     read_summary: |_| None,

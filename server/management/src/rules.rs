@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kubemq_broker::Feature;
 use kubemq_node::policy::rules::{DOCUMENT_PREFIX, Rule};
 use kubemq_node::session::{Gateway, Session};
 use serde::Deserialize as _;
@@ -25,7 +24,7 @@ pub const RULES: Kind = Kind {
     prefix: DOCUMENT_PREFIX,
     pauses: None,
     progress: None,
-    feature: Feature::Rules,
+    feature: None,
     max_stored: MAX_STORED_RULES,
     advice_at_limit: "cover several channels with a pattern",
     read_summary: |summary| {
@@ -106,16 +105,15 @@ pub(crate) async fn publish_and_compare(rules: Definitions, gateway: Gateway) {
 #[cfg(test)]
 mod tests {
     use futures_util::future::try_join_all;
-    use kubemq_broker::Feature;
     use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
-    use kubemq_node::node::{Node, Options};
-    use kubemq_node::session::{Caller, Error, Role};
+    use kubemq_node::node::Node;
+    use kubemq_node::session::{Caller, Role};
     use kubemq_storage::fs::MemoryDisk;
     use serde_json::Value;
 
     use super::*;
     use crate::ManagementError;
-    use crate::start::tests::{options, start, start_with};
+    use crate::start::tests::start;
 
     fn admin(node: &Node) -> Session {
         node.gateway().session(Caller { role: Role::Admin, ..Caller::default() })
@@ -139,19 +137,6 @@ mod tests {
         assert!(matches!(put("queues/more", "k").await, Err(ManagementError::Conflict(_))));
         let large = put("queues/0", &"k".repeat(MAX_DOCUMENT_BYTES)).await;
         assert!(matches!(large, Err(ManagementError::Invalid { field: "/spec", .. })));
-        node.stop().await;
-    }
-
-    #[tokio::test(flavor = "multi_thread")]
-    async fn rules_cannot_be_stored_before_the_upgrade() {
-        let (node, _) = start_with(
-            Options { protocol: Feature::Catalog.level(), ..options() },
-            Default::default(),
-            &MemoryDisk::default(),
-        )
-        .await;
-        let error = RULES.begin_change(&admin(&node)).await.err();
-        assert_eq!(error, Some(Error::RulesNotSupported.into()));
         node.stop().await;
     }
 }

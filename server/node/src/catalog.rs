@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Documents, Feature, Name, Operation, OperationError, Outcome, State};
+use kubemq_broker::{Documents, Name, Operation, OperationError, Outcome, State};
 use kubemq_runtime::sync::watch;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -65,9 +65,6 @@ pub(crate) const RETRY_BACKOFF: Duration = Duration::from_secs(1);
 /// Why a document was not written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CatalogError {
-    /// The cluster does not have a catalog yet.
-    #[error("this needs protocol version {}, which is enabled once all nodes are upgraded", Feature::Catalog.level())]
-    NotUpgraded,
     /// The state machine rejected the write.
     #[error(transparent)]
     Rejected(#[from] OperationError),
@@ -119,12 +116,6 @@ impl Catalog {
         self.0.documents().clone()
     }
 
-    /// Returns whether documents can be written, which needs all members to be upgraded.
-    #[must_use]
-    pub fn is_enabled(&self) -> bool {
-        self.documents().supports(Feature::Catalog)
-    }
-
     /// Writes a document, or removes it for `None`. With a `revision`, the document must have that revision, where 0
     /// means that it must not exist. Returns once all reachable nodes have applied the change.
     ///
@@ -140,7 +131,7 @@ impl Catalog {
         self.commit(&put_operation(name, revision, value)?).await.map(drop)
     }
 
-    /// Commits an operation that needs the catalog's protocol level. Returns once all reachable nodes have applied it.
+    /// Commits an operation. Returns once all reachable nodes have applied it.
     ///
     /// # Errors
     ///
@@ -159,9 +150,6 @@ impl Catalog {
     /// [`CatalogError`] if nothing was written or the outcomes are unknown.
     pub async fn commit_all(&self, operations: &[Operation]) -> Result<Vec<Outcome>, CatalogError> {
         self.0.leadership().available().await?;
-        if !self.is_enabled() {
-            return Err(CatalogError::NotUpgraded);
-        }
 
         let outcomes = self.0.submit(operations.iter().map(Operation::to_bytes).collect()).await?;
         if outcomes.iter().any(|outcome| !matches!(outcome, Outcome::Rejected(_))) {
@@ -172,7 +160,7 @@ impl Catalog {
         Ok(outcomes)
     }
 
-    /// Returns the cluster's id. It has none until all members are upgraded.
+    /// Returns the cluster's id. A new node knows it once it serves.
     #[must_use]
     pub fn cluster_id(&self) -> Option<String> {
         decode(&self.documents(), CLUSTER_ID)
@@ -235,10 +223,7 @@ impl Catalog {
         let mut value = Some(value);
         loop {
             let json = serde_json::to_vec(&value).unwrap_or_default();
-            self.wait_for(|documents| {
-                documents.supports(Feature::Catalog) && documents.get(&name).is_none_or(|current| current.value != json)
-            })
-            .await;
+            self.wait_for(|documents| documents.get(&name).is_none_or(|current| current.value != json)).await;
             self.0.leadership().wait_until_serving().await;
             // The document may have arrived while this node caught up.
             if self.documents().get(&name).is_some_and(|current| current.value == json) {

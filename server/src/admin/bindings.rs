@@ -1,9 +1,9 @@
-//! `/bindings`: the routes for bindings from before `/api/v1`. KubeMQ's connectors have the same ones, except for pauses.
+//! `/bindings`: the routes that KubeMQ's connectors have.
 //!
 //! A caller sees the bindings that the policy lets it see, without their secrets. Calling a target needs a permission.
 
 use axum::body::Bytes;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::Response;
@@ -11,13 +11,13 @@ use kubemq_api::BindingRows;
 use kubemq_connectors::engine;
 use kubemq_schema::file::bytes_without_bom;
 use serde::Deserialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 
 use super::access::{self, Denied};
 use super::api::mark_blocked;
 use super::{Shared, error_response, json_response};
-use crate::bindings::{LocalBindings, PauseError};
+use crate::bindings::LocalBindings;
 
 fn local(shared: &Shared) -> Result<&LocalBindings, Denied> {
     let message = "the node is not serving yet".to_owned();
@@ -73,23 +73,4 @@ pub(super) async fn request(State(shared): State<Shared>, parts: Parts, body: By
     let session = access::session(&shared, &parts)?;
     let result = local(&shared)?.try_request(&session, &binding, payload.get(), shared.handles.members.get()).await;
     Ok(json_response(StatusCode::OK, &result.unwrap_or_else(|error| engine::error_response(&error.to_string()))))
-}
-
-/// Pauses or resumes a binding in the whole cluster.
-pub(super) async fn pause(
-    State(shared): State<Shared>,
-    parts: Parts,
-    Path((name, action)): Path<(String, String)>,
-) -> Result<Response, Denied> {
-    access::require_binding_right(&shared, &parts, &name)?;
-    let session = access::session(&shared, &parts)?;
-    let is_paused = action == "pause";
-    if !is_paused && action != "resume" {
-        return Ok(error_response(StatusCode::NOT_FOUND, "unknown action: use `pause` or `resume`"));
-    }
-    Ok(match local(&shared)?.pause(&session, &name, is_paused, shared.handles.members.get()).await {
-        Ok(()) => json_response(StatusCode::OK, &json!({"binding": name, "paused": is_paused})),
-        Err(error @ PauseError::Catalog(_)) => error_response(StatusCode::SERVICE_UNAVAILABLE, &error.to_string()),
-        Err(error) => error_response(StatusCode::NOT_FOUND, &error.to_string()),
-    })
 }

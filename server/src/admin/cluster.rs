@@ -1,4 +1,6 @@
-//! `/cluster`: cluster status and membership changes. Any node accepts a request and forwards it to the leader.
+//! `/cluster`: the routes of the `kubemq cluster` commands. Any node accepts a request and forwards it to the leader.
+//!
+//! Unlike the API, they need no serving node, and the status has the details of Raft.
 
 use axum::body::Bytes;
 use axum::extract::{Path, State};
@@ -65,12 +67,13 @@ pub(super) async fn change(
     let change =
         if operation == "snapshot" { Value::from(operation) } else { Map::from_iter([(operation, details)]).into() };
     match serde_json::from_value::<ControlRequest>(change) {
-        // Pausing and skipping need the permission for the binding, not the one for the cluster.
-        Ok(ControlRequest::Pause(_)) => error_response(StatusCode::BAD_REQUEST, "use /bindings to pause a binding"),
-        Ok(ControlRequest::Skip(_)) => {
-            error_response(StatusCode::BAD_REQUEST, "use /api/v1/bindings to skip a message")
-        }
-        Ok(change) => to_response(execute_audited(&session, members, change).await),
+        Ok(
+            change @ (ControlRequest::Snapshot
+            | ControlRequest::Transfer(_)
+            | ControlRequest::Add(_)
+            | ControlRequest::Remove(_)),
+        ) => to_response(execute_audited(&session, members, change).await),
+        Ok(_) => error_response(StatusCode::BAD_REQUEST, "only nodes send this request to each other"),
         Err(error) => error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
     }
 }
@@ -91,7 +94,6 @@ pub(super) async fn execute_audited(
         ControlRequest::Remove(remove) => Some(event("cluster.remove").with("member", &remove.member)),
         ControlRequest::Status
         | ControlRequest::Heartbeat(_)
-        | ControlRequest::Pause(_)
         | ControlRequest::Bindings
         | ControlRequest::Skip(_)
         | ControlRequest::Move(_)

@@ -1,5 +1,5 @@
-//! The management port: health probes, metrics, the API and the dashboard, and the older routes
-//! for bindings and the cluster.
+//! The management port: health probes, metrics, the API and the dashboard, KubeMQ's routes for bindings, and
+//! those of the `cluster` commands.
 //!
 //! It starts first and stops last, so that monitoring can see why a node is not serving.
 
@@ -129,7 +129,7 @@ fn socket_handler(shared: Shared) -> Handler {
 }
 
 /// Returns the path and handler of every endpoint outside the API and the dashboard.
-pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 14] {
+pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 13] {
     [
         ("/health", get(health::health)),
         ("/ready", get(health::ready)),
@@ -137,7 +137,6 @@ pub(crate) fn endpoints() -> [(&'static str, MethodRouter<Shared>); 14] {
         ("/bindings", get(bindings::list)),
         ("/bindings/stats", get(bindings::stats)),
         ("/bindings/request", post(bindings::request)),
-        ("/bindings/{name}/{what}", post(bindings::pause)),
         ("/cluster", get(cluster::status)),
         ("/cluster/{what}", post(cluster::change)),
         ("/config", get(stats::config)),

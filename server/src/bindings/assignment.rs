@@ -37,8 +37,6 @@ pub(super) struct Assignment {
     pub(super) names: BTreeMap<u64, BTreeSet<String>>,
     /// Whether the broker is on hold.
     pub(super) is_on_hold: bool,
-    /// Whether all members subscribe to commands and queries in the same group, so that only one executes each.
-    pub(super) shares_requests: bool,
     /// The bindings that a member has passed to this node when it shut down.
     pub(super) inherited: BTreeSet<String>,
 }
@@ -71,8 +69,7 @@ impl Assignment {
 
     /// Returns whether only one node at a time may run a binding.
     pub(super) fn has_one_owner(&self, binding: &Binding) -> bool {
-        let is_shared = self.shares_requests && binding.shares_requests();
-        !is_shared && !binding.runs_on_every_node()
+        !binding.shares_requests() && !binding.runs_on_every_node()
     }
 
     fn place_on_one_node(&self, name: &str) -> Place {

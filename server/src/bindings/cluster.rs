@@ -6,13 +6,11 @@ use async_trait::async_trait;
 use kubemq_api::SkippedMessage;
 use kubemq_node::links::request::Transport as _;
 use kubemq_wire::limits::MAX_HANDSHAKE_BYTES;
-use kubemq_wire::peers::versions::PAUSES_BINDINGS;
-use kubemq_wire::peers::{CHANGE_TIMEOUT, HANDSHAKE_TIMEOUT};
 use serde_json::{Value, json};
 
 use super::assignment::published_names;
 use super::{LocalBindings, TryError, standby};
-use crate::cluster::control::{ListBindings, MoveBinding, NodeBindings, PauseBinding, SkipMessage, TryBinding};
+use crate::cluster::control::{ListBindings, MoveBinding, NodeBindings, SkipMessage, TryBinding};
 use crate::cluster::members::{BindingHost, Members};
 
 /// How long the other nodes may take to list their bindings.
@@ -30,10 +28,6 @@ impl BindingHost for LocalBindings {
         NodeBindings { claims, ..self.report() }
     }
 
-    fn set_paused(&self, request: &PauseBinding) -> bool {
-        self.pause_in_memory(&request.binding, request.is_paused)
-    }
-
     async fn skip_message(&self, request: &SkipMessage) -> Option<SkippedMessage> {
         self.skip_here(request).await
     }
@@ -46,25 +40,6 @@ impl BindingHost for LocalBindings {
         let binding = self.find(&request.binding).ok_or("the node does not have this binding")?;
         self.moves().accept(binding, &request).await
     }
-}
-
-/// Pauses or resumes a binding in the memory of the other members. Returns whether any that respond run it.
-///
-/// # Errors
-///
-/// If not all members are known to support this request.
-pub(super) async fn pause_on_peers(members: &Members, binding: &str, is_paused: bool) -> Result<bool, &'static str> {
-    if members.version() < PAUSES_BINDINGS {
-        return Err("the request is forwarded only once all nodes are known to be upgraded: until then, send it to \
-             the node that runs the binding");
-    }
-    let request = PauseBinding { binding: binding.to_owned(), is_paused };
-    let responses = members.call_others(&request, HANDSHAKE_TIMEOUT + CHANGE_TIMEOUT).await;
-    for (node, error) in responses.missing {
-        let node = members.name_of(node);
-        tracing::warn!(binding, is_paused, node, %error, "a node did not confirm pausing or resuming a binding; repeat the command when it is back");
-    }
-    Ok(responses.received.into_values().any(|runs_there| runs_there))
 }
 
 /// Returns the bindings of all members, sorted by name. Each row names its node. A binding that only unreachable

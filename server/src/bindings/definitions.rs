@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kubemq_broker::{Documents, Feature};
+use kubemq_broker::Documents;
 use kubemq_connectors::config::api::{self, ApiBinding, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_connectors::engine::shared_offsets::{self, StoredReader};
@@ -36,7 +36,7 @@ pub(crate) const BINDINGS: Kind = Kind {
     prefix: "bindings/",
     pauses: Some(PAUSED),
     progress: None,
-    feature: Feature::Catalog,
+    feature: None,
     max_stored: MAX_API_BINDINGS,
     advice_at_limit: "define this one in a file",
     read_summary: |names| names.as_array()?.iter().map(|name| Some((name.as_str()?.to_owned(), Value::Null))).collect(),

@@ -1,7 +1,6 @@
 //! One node's bindings as operators see them: which run, which are idle and why, and which are paused.
 //!
-//! A pause is a catalog document, so it survives restarts and moves. While a cluster still has nodes without a catalog,
-//! each node keeps it in memory instead.
+//! A pause is a catalog document, so it survives restarts and moves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -52,8 +51,8 @@ struct Inner {
     moves: Moves,
     /// The bindings that do not run because they would close a circle, each with the reason.
     conflicts: Mutex<BTreeMap<String, String>>,
-    /// The pauses that are not in the catalog yet.
-    paused_in_memory: Mutex<BTreeSet<String>>,
+    /// Keeps an older list of pauses from overwriting a newer one in the engine.
+    pause_lock: Mutex<()>,
 }
 
 /// A binding that this node has but does not run.
@@ -71,9 +70,6 @@ pub enum PauseError {
     /// No node has such a binding.
     #[error("no such binding, {0}")]
     NotFound(String),
-    /// This node does not run it, and cannot ask the others.
-    #[error("no such binding, {0}, on this node; {1}")]
-    NotForwarded(String, &'static str),
     /// The change could not be stored.
     #[error(transparent)]
     Catalog(#[from] CatalogError),
@@ -127,7 +123,7 @@ impl LocalBindings {
             idle: Mutex::default(),
             claims: Mutex::default(),
             conflicts: Mutex::default(),
-            paused_in_memory: Mutex::default(),
+            pause_lock: Mutex::default(),
         }))
     }
 
@@ -394,73 +390,30 @@ impl LocalBindings {
     /// # Errors
     ///
     /// [`PauseError`] if there is no such binding, or no leader.
-    pub async fn pause(
-        &self,
-        session: &Session,
-        name: &str,
-        is_paused: bool,
-        members: Option<&Members>,
-    ) -> Result<(), PauseError> {
-        let catalog = &self.0.catalog;
-        let not_found = || PauseError::NotFound(name.to_owned());
-        if let Some(members) = members.filter(|_| !catalog.is_enabled()) {
-            return match (
-                self.pause_in_memory(name, is_paused),
-                cluster::pause_on_peers(members, name, is_paused).await,
-            ) {
-                (true, _) | (_, Ok(true)) => {
-                    audit::record(session, BINDINGS.event(if is_paused { "pause" } else { "resume" }, name)).await;
-                    Ok(())
-                }
-                (false, Ok(false)) => Err(not_found()),
-                (false, Err(reason)) => Err(PauseError::NotForwarded(name.to_owned(), reason)),
-            };
-        }
+    pub async fn pause(&self, session: &Session, name: &str, is_paused: bool) -> Result<(), PauseError> {
         if !self.0.definitions.view().exists(name) && !self.is_paused(name) {
-            return Err(not_found());
+            return Err(PauseError::NotFound(name.to_owned()));
         }
         BINDINGS.set_paused(session, name, is_paused).await?;
         self.apply_pauses();
         Ok(())
     }
 
-    /// Pauses or resumes a binding on this node, in a cluster without a catalog. Returns whether it runs here.
-    pub fn pause_in_memory(&self, name: &str, is_paused: bool) -> bool {
-        let runs_here = self.0.engine.status().iter().any(|binding| binding.name == name);
-        if is_paused && runs_here {
-            self.0.paused_in_memory.lock().insert(name.to_owned());
-        } else {
-            self.0.paused_in_memory.lock().remove(name);
-        }
-        self.apply_pauses();
-        runs_here
-    }
-
     /// Tells the engine which bindings are paused.
     pub(super) fn apply_pauses(&self) {
-        // The lock also keeps an older list from overwriting a newer one.
-        let in_memory = self.0.paused_in_memory.lock();
+        let _lock = self.0.pause_lock.lock();
         let view = self.0.definitions.view();
         let stored = view.documents.list(PAUSED).map(|(name, _)| name.to_owned());
         // A deleted binding loses its pause before this node has stopped it.
         let running = self.0.engine.status().into_iter().map(|status| status.name);
         let deleted = running.filter(|name| !view.exists(name));
-        self.0.engine.set_paused(stored.chain(in_memory.iter().cloned()).chain(deleted).collect());
+        self.0.engine.set_paused(stored.chain(deleted).collect());
     }
 
-    /// Applies each change of the pauses, and moves those in memory to the catalog once there is one. Runs until the
-    /// node stops.
+    /// Applies each change of the pauses, until the node stops.
     pub(super) async fn follow_pauses(self) {
-        let catalog = &self.0.catalog;
-        let mut changes = Changes::new(catalog);
+        let mut changes = Changes::new(&self.0.catalog);
         while changes.next().await {
-            let unsaved = if catalog.is_enabled() { self.0.paused_in_memory.lock().clone() } else { BTreeSet::new() };
-            for name in unsaved {
-                if let Err(error) = catalog.put(&format!("{PAUSED}{name}"), None, Some(&true)).await {
-                    tracing::warn!(binding = name, %error, "could not store a pause, so the binding resumes; pause it again");
-                }
-                self.0.paused_in_memory.lock().remove(&name);
-            }
             self.apply_pauses();
         }
     }

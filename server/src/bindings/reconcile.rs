@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use kubemq_broker::Feature;
 use kubemq_connectors::Binding;
 use kubemq_connectors::engine::Lease;
 use kubemq_management::hold::ON_HOLD;
@@ -24,8 +23,6 @@ use super::{LocalBindings, starts};
 use crate::cluster::control::MoveStep;
 use crate::cluster::members::Members;
 
-/// How long the bindings of a new cluster wait for its id. It gets none while a founding member is unreachable.
-const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a binding keeps running here after it was assigned to a node that does not subscribe for it. That node starts
 /// it much later even if it cannot reach this one.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,10 +58,6 @@ pub(super) async fn run(
         return;
     }
     catalog.wait_for_stored_hold().await;
-
-    // A binding marks its database sessions with the cluster's id, which a new cluster gets with its first level.
-    let has_id = catalog.wait_for(|documents| documents.supports(Feature::Catalog));
-    runtime.clock.timeout(CLUSTER_ID_TIMEOUT, has_id).await.ok();
 
     let live = BTreeSet::from_iter(members.is_none().then(|| gateway.node_id()));
     let (heartbeats, mut grants) = watch::channel(Grant { live, lease: None });
@@ -147,7 +140,6 @@ impl Reconciler {
             live,
             names: if self.members.is_some() { published_names(catalog) } else { [].into() },
             is_on_hold: catalog.is_on_hold(),
-            shares_requests: catalog.documents().supports(Feature::SharedRequests) && catalog.cluster_id().is_some(),
             inherited: self.local.moves().inherited(),
         };
 

@@ -79,15 +79,11 @@ impl LocalBindings {
         let name = request.binding.clone();
         let found = self.summarize(&self.report_of_all(members).await).into_iter().find(|binding| binding.name == name);
         let status = found.ok_or_else(|| SkipError::NotFound(name.clone()))?.status;
-        let feature = match request.count {
-            _ if request.is_dry_run || request.token.is_some() => Feature::NamedSkips,
-            None | Some(NonZeroU32::MIN) => Feature::WorkControl,
-            Some(_) => Feature::WaitingBindings,
-        };
+        let is_named = request.is_dry_run || request.token.is_some();
 
         for node in status.nodes {
             let Some(members) = members.filter(|members| !members.is_own_name(&node)) else { continue };
-            if members.version() < feature.level() {
+            if is_named && members.version() < Feature::NamedSkips.level() {
                 return Err(SkipError::NotForwarded(node));
             }
             let failed = |cause: String| SkipError::NoResponse(node.clone(), cause);

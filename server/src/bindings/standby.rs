@@ -27,7 +27,6 @@ fn port_owner<'a>(row: &Value, rows: &'a [Value], peers: &BTreeMap<String, Strin
         let is_same_source = other["binding"] == row["binding"] && other["source_config"] == row["source_config"];
         let has_port = match other["state"].as_str() {
             Some("running" | "failing") => true,
-            // Nodes up to 0.6.0 do not report this field.
             Some("waiting") => other["port_in_use"] == false,
             _ => false,
         };

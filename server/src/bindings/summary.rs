@@ -28,10 +28,7 @@ impl LocalBindings {
         let view = self.definitions().view();
         let mut all: BTreeMap<&str, Rows<'_>> = view.names().into_iter().map(|name| (name, Rows::default())).collect();
         for row in &report.list {
-            // A node that has not published its names may still run bindings from files.
-            if all.contains_key(text(row, "binding")) || !self.catalog().is_enabled() {
-                all.entry(text(row, "binding")).or_default().list.push(row);
-            }
+            all.entry(text(row, "binding")).and_modify(|rows| rows.list.push(row));
         }
         for row in &report.stats {
             all.entry(text(row, "binding")).and_modify(|rows| rows.stats.push(row));

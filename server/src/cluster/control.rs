@@ -50,8 +50,6 @@ pub enum ControlRequest {
     /// See [`Heartbeat`].
     #[serde(rename = "attend")]
     Heartbeat(Heartbeat),
-    /// See [`PauseBinding`].
-    Pause(PauseBinding),
     /// See [`ListBindings`].
     Bindings,
     /// See [`TryBinding`].
@@ -92,7 +90,6 @@ request!(AddMember => Added, ControlRequest::Add);
 request!(RemoveMember => Completed, ControlRequest::Remove);
 request!(TakeSnapshot => Completed, |_| ControlRequest::Snapshot);
 request!(Heartbeat => Option<BTreeSet<u64>>, ControlRequest::Heartbeat);
-request!(PauseBinding => bool, ControlRequest::Pause);
 request!(ListBindings => NodeBindings, |_| ControlRequest::Bindings);
 request!(TryBinding => Value, ControlRequest::Try);
 request!(SkipMessage => Option<kubemq_api::SkippedMessage>, ControlRequest::Skip);
@@ -141,16 +138,6 @@ pub struct Heartbeat {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ListBindings;
 
-/// Pauses or resumes a binding on any node of a cluster that has no catalog yet. The response tells whether the
-/// binding runs there.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PauseBinding {
-    /// The binding's name.
-    pub binding: String,
-    /// True to pause, false to resume.
-    pub is_paused: bool,
-}
-
 /// Executes a test request on the target of a binding that runs on the receiving node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TryBinding {
@@ -160,12 +147,12 @@ pub struct TryBinding {
     pub payload: String,
 }
 
-/// Dead-letters the message that blocks a binding on the receiving node. Needs protocol version 5.
+/// Dead-letters the message that blocks a binding on the receiving node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkipMessage {
     /// The binding's name.
     pub binding: String,
-    /// The max number of messages; 1 by default. Nodes before protocol version 8 ignore it.
+    /// The max number of messages; 1 by default.
     pub count: Option<std::num::NonZeroU32>,
     /// The token of the message to start with. Needs protocol version 9, because older nodes ignore it.
     pub token: Option<String>,
@@ -202,7 +189,7 @@ pub struct NodeBindings {
     pub list: Vec<Value>,
     /// The counters of each running binding.
     pub stats: Vec<Value>,
-    /// In a response to another node, the bindings that it must not start. Version 0.4.0 ignores this and sends none.
+    /// In a response to another node, the bindings that it must not start.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub claims: BTreeSet<String>,
     /// The bindings that were removed or changed, and still finish their in-flight work.
@@ -237,7 +224,7 @@ pub struct Completed {}
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ClusterStatus {
-    /// The cluster's id. It has none until all members are upgraded.
+    /// The cluster's id. A new cluster has none until it has a leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<ClusterId>,
     /// The Raft term.
@@ -250,7 +237,7 @@ pub struct ClusterStatus {
     pub committed: u64,
     /// False if the node leads but has lost contact with its quorum.
     pub quorum: bool,
-    /// How many more voters may fail before writes stop. A leader of version 0.2.0 does not say.
+    /// How many more voters may fail before writes stop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tolerated_failures: Option<usize>,
     /// Whether the cluster is on hold.
@@ -294,7 +281,7 @@ mod tests {
 
     use super::*;
 
-    /// Checks both directions of a request and its response against the JSON of version 0.2.0.
+    /// Checks both directions of a request and its response against the JSON of the previous release.
     fn check<R>(request: R, request_json: &str, response: R::Response, response_json: &str)
     where
         R: Request<Transport = Control, Response: PartialEq + Debug + Clone>,
@@ -319,8 +306,6 @@ mod tests {
         check(TakeSnapshot, r#""snapshot""#, done, "{}");
         check(Heartbeat { node: 7 }, r#"{"attend":{"node":7}}"#, Some([7, 9].into()), "[7,9]");
         check(Heartbeat { node: 7 }, r#"{"attend":{"node":7}}"#, None, "null");
-        let pause = PauseBinding { binding: text("orders"), is_paused: true };
-        check(pause, r#"{"pause":{"binding":"orders","is_paused":true}}"#, true, "true");
 
         let name = text("a");
         let address = text("a:1");

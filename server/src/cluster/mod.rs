@@ -37,8 +37,6 @@ pub struct Cluster {
     pub election_timeout: Duration,
     /// How the nodes authenticate each other.
     pub protection: PeerAuth,
-    /// The secret as written, if it refers to a variable or a file. Version 0.2.0 used that text itself as the secret.
-    pub unresolved_secret: Option<crate::auth::Source>,
     /// Whether membership was configured explicitly, rather than implied by the environment that the node runs in. A
     /// node that has run standalone stays standalone until it is.
     pub is_explicit: bool,

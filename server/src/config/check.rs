@@ -62,10 +62,7 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
                 if let Some(warning) = given.and_then(|given| mistakes::of_value(key, &given.tree, &value)) {
                     warnings.push(format!("`{}` ({origin}): {warning}", key.name));
                 }
-                let written = given.filter(|_| key::takes_references(key)).map(|it| it.tree.text().trim().to_owned());
-                let reference =
-                    written.filter(|text| *text != value.to_string() && !text.starts_with(reference::LITERAL_PREFIX));
-                settings.push(Setting { key, value, origin, reference });
+                settings.push(Setting { key, value, origin });
             }
             Err(text) => {
                 let line = given.and_then(|given| given.line).map(|line| format!(" (line {line})")).unwrap_or_default();
@@ -346,11 +343,6 @@ impl Checked {
 
     pub(super) fn size(&self, key: &Key) -> usize {
         usize::try_from(self.number(key)).unwrap_or(usize::MAX)
-    }
-
-    /// Returns a key's text as written, if it is a reference to a variable or a file.
-    pub(super) fn reference(&self, key: &Key) -> Option<String> {
-        self.settings.iter().find(|setting| setting.key.name == key.name)?.reference.clone()
     }
 
     /// Returns the origin of a key's value.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
-use kubemq_wire::peers::versions;
+use kubemq_broker::MIN_LEVEL;
 
 use super::check::{Checked, node_name};
 use super::key::Key;
@@ -63,9 +63,8 @@ fn read(checked: &Checked) -> Result<Option<Cluster>, (&'static Key, String)> {
     Ok(Some(Cluster {
         name: checked.text(&keys::CLUSTER),
         protection: protection(checked, is_local && interface.to_canonical().is_loopback())?,
-        unresolved_secret: checked.reference(&keys::SECRET).map(Source::Text),
         plan,
-        version: u32::try_from(checked.number(&keys::PROTOCOL)).unwrap_or(versions::FIRST),
+        version: u32::try_from(checked.number(&keys::PROTOCOL)).unwrap_or(MIN_LEVEL),
         address: SocketAddr::new(interface, port),
         election_timeout: Duration::from_millis(checked.number(&keys::ELECTION_TIMEOUT)),
         is_explicit,

@@ -212,8 +212,6 @@ struct Setting {
     key: &'static Key,
     value: Value,
     origin: Origin,
-    /// The text as written, if it is a reference to a variable or a file.
-    reference: Option<String>,
 }
 
 impl fmt::Debug for Setting {

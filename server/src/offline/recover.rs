@@ -10,7 +10,7 @@ use kubemq_node::membership::{Discovery as _, Identity, Topology};
 use kubemq_node::status::certificates::CertificateExpiries;
 use kubemq_node::status::protections::ProtectionStatus;
 use kubemq_runtime::Runtime;
-use kubemq_wire::peers::{Sockets, versions};
+use kubemq_wire::peers::Sockets;
 
 use super::doctor::recovery::removals_of_released;
 use crate::cluster::{Cluster, PeerAuth, secret};
@@ -137,11 +137,10 @@ async fn check_peers(config: &Config, directory: &Directory, survivor: &Survivor
 fn unconfigured(name: String) -> Cluster {
     Cluster {
         election_timeout: kubemq_raft::ELECTION_TIMEOUT,
-        unresolved_secret: None,
         name,
         plan: Topology { name: String::new(), nodes: [].into(), is_replica: false, founds_alone: false },
         address: ([0, 0, 0, 0], 0).into(),
-        version: versions::NEWEST,
+        version: kubemq_broker::NEWEST_LEVEL,
         protection: PeerAuth::None,
         is_explicit: false,
     }

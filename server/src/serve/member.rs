@@ -61,10 +61,9 @@ pub(super) async fn start(
     let identity = identity.map_err(ServerError::Log)?;
     let topology = cluster.plan.clone();
     let protocol = cluster.version;
-    let has_id = identity.cluster_id().is_some();
-    let credentials = super::old_secret::credentials(&cluster, has_id, &*environment.disk, &environment.data).await;
     let secret =
-        secret::load(&credentials, &cluster.name, &environment.certificates, &options.protections, runtime).await?;
+        secret::load(&cluster.protection, &cluster.name, &environment.certificates, &options.protections, runtime)
+            .await?;
     let sockets = Arc::new(cluster.into_sockets(identity.clone(), secret, runtime));
     environment.startup.set_transport(Arc::clone(&sockets), topology.clone());
     // Keep the old marker until the node has recovered, so that the next start detects the loss too.

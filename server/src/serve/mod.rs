@@ -11,7 +11,6 @@ mod grpc_services;
 mod kafka;
 mod member;
 mod node;
-mod old_secret;
 mod preflight;
 mod process;
 mod profile;

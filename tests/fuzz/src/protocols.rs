@@ -131,10 +131,10 @@ pub(crate) fn read_memcached(bytes: &[u8]) -> Verdict {
 /// Returns both handshake messages of a peer connection, followed by messages of Raft and of links.
 pub(crate) fn peer(random: &Random) -> Vec<u8> {
     const REQUESTS: [&str; 4] = [
-        r#"{"version":2,"cluster":"a","expects":7,"purpose":"append"}"#,
-        r#"{"version":2,"cluster":"a","expects":0,"purpose":"greet","newcomer":{"node":1,"address":"b:1"}}"#,
-        r#"{"version":1,"cluster":"a","expects":0,"purpose":"change","change":{"add":{"address":"b:1"}}}"#,
-        r#"{"version":1,"cluster":"a","expects":0,"purpose":"change","change":"status"}"#,
+        r#"{"version":8,"cluster":"a","address":"a:1","expects":7,"purpose":"append"}"#,
+        r#"{"version":8,"cluster":"a","address":"a:1","expects":0,"purpose":"greet","newcomer":{"node":1,"address":"b:1"}}"#,
+        r#"{"version":8,"cluster":"a","address":"a:1","expects":0,"purpose":"change","change":{"add":{"address":"b:1"}}}"#,
+        r#"{"version":8,"cluster":"a","address":"a:1","expects":0,"purpose":"change","change":"status"}"#,
     ];
     const RESPONSE: &str = r#"{"version":2,"node":7,"is_member":true,"compares":[1,2,3],"leader":"b:1"}"#;
     let mut bytes = Vec::new();

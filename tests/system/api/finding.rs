@@ -6,7 +6,7 @@ use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::texts;
 use kubemq_tests::rest::Rest;
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
-use kubemq_tests::{Client, Options, Server, connected, message, shell};
+use kubemq_tests::{Client, Server, connected, message, shell};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt as _, BufReader};
 
@@ -45,19 +45,6 @@ async fn dead_letters_are_counted_and_selected_by_cause_and_by_any_text() {
     assert_eq!(removed(&server, &["--cause", "404 Not Found: no order *"]).await["done"], 150);
     assert_eq!(removed(&server, &["--text", "region=europe"]).await["done"], 1);
     server.wait_for_queue("dead", &["plain"]).await;
-}
-
-#[tokio::test]
-async fn below_protocol_5_a_job_selects_what_an_older_leader_would() {
-    let arguments = vec!["--set".to_owned(), "cluster.protocol=4".to_owned()];
-    let cluster = Cluster::start_with(&Options { arguments, ..Options::default() }).await;
-    let api = Api::of(&cluster.nodes[0]);
-    cluster.nodes[0].fill("dead", &["Order", "order"]).await;
-    let by_text = json!({"action": "delete", "channel": "dead", "text": "order"});
-    let count = async || api.call("POST", "/jobs?dryRun", &by_text).await.json()["count"].as_u64();
-    assert_eq!(kubemq_tests::wait_until("jobs to be enabled", WAIT_TIMEOUT, count).await, 1);
-    let by_cause = json!({"action": "delete", "channel": "dead", "filter": {"cause": "expired"}});
-    assert_eq!(api.problem("POST", "/jobs", &by_cause).await.0, 503);
 }
 
 /// The response of a live tail.

@@ -153,17 +153,13 @@ async fn without_takes_a_queue_out_of_a_pattern() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_an_older_member_would_ignore_waits_for_the_upgrade() {
-    let environment = [("CLUSTER_PROTOCOL".to_owned(), "4".to_owned())].into();
+    let environment = [("CLUSTER_PROTOCOL".to_owned(), "8".to_owned())].into();
     let cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
-    api.ok("PUT", QUEUE, NO_BODY).await;
     api.ok("PUT", "/rules/queues/q", &json!({"spec": {"maxAge": "1h"}})).await;
     for (method, path, body) in [
-        ("PUT", "/rules/queues/q", json!({"spec": {"processingTimeout": "1m"}})),
-        ("PUT", "/rules/queues/q", json!({"spec": {"without": ["maxAge"]}})),
-        ("POST", "/channels/queues/q/pause", Value::Null),
-        ("POST", "/jobs", json!({"action": "deliver", "channel": "q"})),
+        ("PUT", "/rules/queues/q", json!({"spec": {"onReceiveLimit": "drop"}})),
+        ("PUT", "/rules/queues/q", json!({"spec": {"without": ["onReceiveLimit"]}})),
     ] {
         assert_eq!(api.problem(method, path, &body).await.0, 503, "{path} {body}");
     }

@@ -115,9 +115,9 @@ async fn each_binding_runs_on_one_node_and_fails_over() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn any_node_pauses_a_binding_once_all_are_upgraded() {
+async fn bindings_keep_their_nodes_through_an_upgrade_and_any_node_pauses_one() {
     let list = bindings().replacen("bindings:\n  -", "-", 1).replace("\n  ", "\n");
-    let environment = [("KUBEMQ_BINDINGS".to_owned(), list), ("CLUSTER_PROTOCOL".to_owned(), "1".to_owned())].into();
+    let environment = [("KUBEMQ_BINDINGS".to_owned(), list), ("CLUSTER_PROTOCOL".to_owned(), "8".to_owned())].into();
     let mut cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
     let spread = |cluster: &Cluster| running(cluster).filter(|all| all.values().collect::<BTreeSet<_>>().len() == 3);
     let all = wait_until("all bindings", WAIT_TIMEOUT, async || spread(&cluster)).await;
@@ -128,9 +128,7 @@ async fn any_node_pauses_a_binding_once_all_are_upgraded() {
         command.args(["bindings", "--management", &first, action, binding]).output().expect("to run the program")
     };
     for node in 0..3 {
-        assert_eq!(cluster.status(0).expect("a status")["protocol"], 1);
-        let rejected = run_on_first("pause");
-        assert!(String::from_utf8_lossy(&rejected.stderr).contains("upgraded"), "{rejected:?}");
+        assert_eq!(cluster.status(0).expect("a status")["protocol"], 8);
         let client = Client::connect(&cluster.nodes[(node + 1) % 3].grpc()).await;
         let upgraded = &mut cluster.nodes[node];
         let upgrade = async {
@@ -143,8 +141,8 @@ async fn any_node_pauses_a_binding_once_all_are_upgraded() {
         take_sent(&client, count).await;
         wait_until("all bindings", WAIT_TIMEOUT, async || spread(&cluster).filter(|now| *now == all)).await;
     }
-    cluster.id().await;
-    assert_eq!(cluster.status(0).expect("a status")["protocol"], 9);
+    wait_until("the new protocol version", WAIT_TIMEOUT, async || cluster.status(0).filter(|it| it["protocol"] == 9))
+        .await;
     wait_until("the pause command to succeed", WAIT_TIMEOUT, async || {
         run_on_first("pause").status.success().then_some(())
     })

@@ -1,11 +1,10 @@
 //! Guarantee: what a binding remembers survives upgrades, failovers and backups, and no rule reaches it.
 
 use kubemq_tests::api::Api;
-use kubemq_tests::cluster::Cluster;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, Server, wait_until};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{bind, endpoint, redrive, redrive_one, wait_for_bodies};
 use crate::durability::older_formats::unpack;
@@ -73,35 +72,6 @@ async fn redrive_dead_letters_of_0_3_0(api: &Api) {
     }
     assert_eq!(redrive(api, "gone.dead-letters").await, json!({"done": 0, "skipped": 1}));
     wait_for_bodies(api, "orders", &["unrelated"]).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn offset_moves_once_all_nodes_are_upgraded() {
-    let remote = Server::start().await;
-    let environment = [("CLUSTER_PROTOCOL".to_owned(), "4".to_owned())].into();
-    let mut cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
-    cluster.id().await;
-    let api = Api::of(&cluster.nodes[0]);
-    let sales = ["1", "2", "3", "4", "5"];
-    sell(&remote, &sales[..1]).await;
-    bridge(&api, "shop", &remote).await;
-    wait_for_bodies(&api, "shop.copies", &sales[..1]).await;
-    for node in 0..3 {
-        assert!(has_state_queue(&api).await, "an older node may still take over the binding");
-        // The pause shows that the migration does not depend on a running binding.
-        api.ok("POST", "/bindings/shop/pause", &Value::Null).await;
-        cluster.nodes[node].stop().await;
-        sell(&remote, &sales[node + 1..node + 2]).await;
-        cluster.nodes[node].options().environment.remove("CLUSTER_PROTOCOL");
-        cluster.nodes[node].restart().await;
-        cluster.wait_until_healthy().await;
-        if node == 2 {
-            wait_for_migration(&api).await;
-        }
-        api.ok("POST", "/bindings/shop/resume", &Value::Null).await;
-        wait_for_bodies(&api, "shop.copies", &sales[..node + 2]).await;
-    }
-    assert!(!has_state_queue(&api).await);
 }
 
 #[tokio::test]

@@ -2,7 +2,6 @@
 //! letter as it was.
 
 use kubemq_tests::api::Api;
-use kubemq_tests::cluster::Cluster;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::process::free_port;
 use kubemq_tests::rest::Rest;
@@ -90,17 +89,6 @@ async fn sample_is_transformed_and_not_sent() {
     let shown = server.manage(&["bindings", "transform", "--binding", "b", "--tag", "a=1", "MS4xMA=="]).await;
     assert_eq!(shown.trim(), r#"{"id":"sample","channel":"in","metadata":"","tags":{"a":"1"},"body":1.10}"#);
     assert_eq!(api.get("/bindings/b").await["status"]["requests"], 0);
-}
-
-#[tokio::test]
-async fn api_takes_a_transform_only_once_all_nodes_know_it() {
-    let environment = [("CLUSTER_PROTOCOL".to_owned(), "4".to_owned())].into();
-    let cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
-    cluster.id().await;
-    let api = Api::of(&cluster.nodes[0]);
-    api.ok("PUT", "/bindings/b?dryRun=true", &json!({"spec": spec("", "out")})).await;
-    let response = api.call("PUT", "/bindings/b", &json!({"spec": spec(".", "out")})).await;
-    assert!(response.status >= 400 && response.json().to_string().contains("upgraded"), "{response:?}");
 }
 
 #[tokio::test]

@@ -69,26 +69,19 @@ async fn a_message_waits_through_a_pause_and_a_failover_until_it_is_skipped() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_older_node_gets_no_setting_function_or_count_that_it_lacks() {
-    let environment = [("CLUSTER_PROTOCOL".to_owned(), "7".to_owned())].into();
+async fn an_older_node_gets_no_skip_that_it_would_misread() {
+    let environment = [("CLUSTER_PROTOCOL".to_owned(), "8".to_owned())].into();
     let cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
     cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     let mut spec = unanswered();
     spec["on_error"] = "block".into();
-    spec["transform"] = "def debezium: .; debezium".into();
-    bind(&api, "b", spec.clone()).await;
-
-    for (key, value) in [("on_unclear_error", "wait"), ("transform", "debezium")] {
-        let mut spec = spec.clone();
-        spec[key] = value.into();
-        assert_eq!(api.problem("PUT", "/bindings/b", &json!({"spec": spec})).await.0, 503, "{key}");
-    }
+    bind(&api, "b", spec).await;
 
     send(&api, &["ann"]).await;
     let owner = owner_waiting_for(&api, "ann").await;
     let other = Api::of(&cluster.nodes[(owner + 1) % 3]);
-    for unknown in ["count=2", "dryRun", "token=other"] {
+    for unknown in ["dryRun", "token=other"] {
         assert_eq!(other.problem("POST", &format!("/bindings/b/skip?{unknown}"), &Value::Null).await.0, 409);
     }
     assert_eq!(other.ok("POST", "/bindings/b/skip", &Value::Null).await["messageId"], "ann");

@@ -1,8 +1,10 @@
-//! Guarantee: a cluster of the previous release is upgraded node by node under load, and loses nothing.
+//! Guarantee: a cluster of the previous release is upgraded node by node under load, and loses nothing. An older
+//! one is upgraded by a stop.
 
 use std::path::PathBuf;
 
 use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_sent};
+use kubemq_tests::http::http_get;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, wait_until};
 
@@ -77,4 +79,39 @@ async fn either_version_leads_a_mixed_cluster_and_is_replaced() {
         let (count, _) = send_until(&client, failovers).await;
         take_sent(&client, count).await;
     }
+}
+
+/// With this setting, the previous release acts like the one before it.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a build of the previous release in KUBEMQ_PREVIOUS"]
+async fn an_older_cluster_names_the_remedy_and_is_upgraded_by_a_stop() {
+    const REMEDY: &str = "stop all nodes and start the new program";
+    let environment = [("CLUSTER_PROTOCOL".to_owned(), "7".to_owned())].into();
+    let mut cluster = Cluster::start_with(&Options { environment, ..previous_release() }).await;
+    cluster.nodes[0].fill("kept", &["from before"]).await;
+    let upgrade = |cluster: &mut Cluster, node: usize| {
+        cluster.nodes[node].options().program = None;
+        cluster.nodes[node].options().environment.remove("CLUSTER_PROTOCOL");
+        cluster.nodes[node].launch();
+    };
+
+    cluster.nodes[2].stop().await;
+    upgrade(&mut cluster, 2);
+    wait_until("the remedy on both sides", WAIT_TIMEOUT, async || {
+        let (status, reason) = http_get(&cluster.nodes[2].http(), "/ready").ok()?;
+        let seen = cluster.member(0, 2)?.to_string();
+        (status == 503 && reason.contains(REMEDY) && seen.contains(REMEDY)).then_some(())
+    })
+    .await;
+    cluster.nodes[0].fill("kept", &["meanwhile"]).await;
+
+    cluster.nodes[0].stop().await;
+    cluster.nodes[1].stop().await;
+    for node in 0..2 {
+        upgrade(&mut cluster, node);
+        cluster.nodes[node].wait_ready().await;
+        cluster.nodes[node].wait_for_queue("kept", &["from before", "meanwhile"]).await;
+    }
+    wait_until("the new protocol version", WAIT_TIMEOUT, async || cluster.status(0).filter(|it| it["protocol"] == 9))
+        .await;
 }

@@ -4,10 +4,8 @@ use kubemq_proto::kubemq::Subscribe;
 use kubemq_proto::kubemq::subscribe::EventsStoreType;
 use kubemq_tests::api::Api;
 use kubemq_tests::cluster::Cluster;
-use kubemq_tests::process::Options;
 use kubemq_tests::stored::{from, from_first};
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, connected, wait_until};
+use kubemq_tests::{Client, Server, connected};
 use serde_json::json;
 
 fn at(sequence: i64) -> Subscribe {
@@ -84,37 +82,4 @@ async fn a_rule_lets_the_position_or_the_offset_always_win() {
         client.store("e", [6]).await;
         assert_eq!(resumed.next().await.sequence, expected, "{policy}");
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_subscriber_that_runs_through_the_upgrade_gets_its_buffered_events_again() {
-    let environment = [("CLUSTER_PROTOCOL".to_owned(), "5".to_owned())].into();
-    let mut cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
-    cluster.id().await;
-    upgrade(&mut cluster, 0).await;
-    upgrade(&mut cluster, 1).await;
-
-    let client = Client::connect(&cluster.nodes[0].grpc()).await;
-    let buffer = client.read(at(1)).await;
-    upgrade(&mut cluster, 2).await;
-
-    // This rule is rejected until version 6 is active.
-    let api = Api::of(&cluster.nodes[0]);
-    let rule = json!({"spec": {"startPosition": "saved"}});
-    let is_active = async || (api.call("PUT", "/rules/events_store/other", &rule).await.status < 300).then_some(());
-    wait_until("protocol version 6", WAIT_TIMEOUT, is_active).await;
-
-    client.store("e", 1..=5).await;
-    wait_for_offsets(&cluster.nodes[0], 1, 5).await;
-    drop(buffer);
-
-    assert_eq!(client.read(at(3)).await.sequences(3).await, [3, 4, 5]);
-}
-
-async fn upgrade(cluster: &mut Cluster, node: usize) {
-    cluster.nodes[node].stop().await;
-    cluster.nodes[node].options().environment.remove("CLUSTER_PROTOCOL");
-
-    cluster.nodes[node].restart().await;
-    cluster.wait_until_healthy().await;
 }

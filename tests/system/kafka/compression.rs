@@ -87,21 +87,10 @@ pub(super) async fn open_as(software: &str, address: &str) -> Connection {
     kafka
 }
 
-/// Waits until the cluster uses the protocol version with which partitions remember codecs.
-async fn wait_for_codecs(kafka: &mut Connection) {
-    kafka.create("probe", 1).await;
-    wait_until("protocol version 6", WAIT_TIMEOUT, async || {
-        let metadata = kafka.call(12, &metadata_request("probe")).await;
-        (metadata.topics[0].partitions.first()?.leader_epoch >= 0).then_some(())
-    })
-    .await;
-}
-
 #[tokio::test]
 async fn a_fetch_has_the_codec_of_the_producers_unless_the_topic_or_the_client_needs_another() {
     let server = start(&[]).await;
     let kafka = &mut open_as("apache-kafka-java", &address(&server)).await;
-    wait_for_codecs(kafka).await;
 
     for (name, codec) in CODECS {
         kafka.create(name, 1).await;
@@ -140,7 +129,6 @@ async fn a_consumer_gets_a_codec_only_if_its_software_has_it_or_the_topic_sets_i
     let server = start(&[]).await;
     // Like KafkaJS, this client does not name its software.
     let unnamed = &mut Connection::open(&address(&server)).await;
-    wait_for_codecs(unnamed).await;
 
     for (topic, codec) in CODECS {
         unnamed.create(topic, 1).await;
@@ -178,7 +166,6 @@ async fn a_follower_without_producers_knows_the_codec_also_after_a_restart() {
     let follower = (leader + 1) % 3;
 
     let producer = &mut Connection::open(&addresses[leader]).await;
-    wait_for_codecs(producer).await;
     producer.create("orders", 2).await;
     produce(producer, "orders", Compression::Zstd).await;
 

@@ -115,31 +115,6 @@ async fn batches_and_single_records_survive_a_crash_a_backup_and_packing() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn batches_are_stored_whole_only_once_an_upgrade_is_finalized() {
-    let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&["cluster.protocol=7"]).await;
-    let saved_bytes =
-        |node: &Server| node.metric("kubemq_events_original_bytes") - node.metric("kubemq_events_stored_bytes");
-    wait_for_protocol(&cluster.nodes[0], 7).await;
-    Connection::open(&addresses[0]).await.create("t", 1).await;
-    produce(&cluster.nodes[0], "t", 0..BATCH, Compression::Zstd).await;
-    assert_eq!(saved_bytes(&cluster.nodes[0]), 0.0);
-
-    cluster.stop_all().await;
-    for node in &mut cluster.nodes {
-        node.options().arguments.extend(["--set".to_owned(), "cluster.protocol=8".to_owned()]);
-    }
-    cluster.start_all().await;
-    let leader = &cluster.nodes[cluster.leader().await];
-    wait_for_protocol(leader, 8).await;
-    produce(leader, "t", BATCH..2 * BATCH, Compression::Zstd).await;
-
-    for node in &cluster.nodes {
-        assert_records(node, "t", 0..2 * BATCH).await;
-        assert!(saved_bytes(node) > (BATCH * 900) as f64);
-    }
-}
-
 /// Version 0.5.0 wrote and packed the records 10 to 199 of this partition.
 #[tokio::test]
 async fn a_batch_continues_the_records_of_an_older_format() {

@@ -97,7 +97,7 @@ pub(super) fn write_ranges(kind: Kind, ranges: &[PartRange]) -> PeerFrame {
     writer.u32(types::length(ranges.len()));
     for range in ranges {
         writer.u64(range.entry).u16(range.first).u16(range.count);
-        if kind == Kind::SnapshotReferencedInOrder {
+        if kind == Kind::SnapshotReferenced {
             writer.u32(range.bytes);
         }
     }

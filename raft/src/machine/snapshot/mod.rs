@@ -86,8 +86,6 @@ pub(crate) struct Sender {
 struct Transfer {
     requests: mpsc::Sender<PeerFrame>,
     replies: Replies,
-    /// The kind of frame in which the receiver expects the referenced ranges.
-    listing: Kind,
     clock: Clock,
     stall_timeout: Duration,
 }
@@ -135,16 +133,14 @@ impl Transfer {
         reply.unwrap_or_else(|| Err(PeerError::Network("the peer ended the transfer".to_owned())))
     }
 
-    /// Waits for the keepalive that accepts the transfer. A receiver of 0.4.0 or older sends it without a flag.
+    /// Waits for the keepalive that accepts the transfer.
     async fn first_reply(&mut self) -> Result<(), PeerError> {
         let mut frame = self.next_frame().await?;
         while frame.is_progress() {
             frame = self.next_frame().await?;
         }
 
-        if Reader::expect_kind(frame, Kind::SnapshotKeepalive)?.flag() == Ok(true) {
-            self.listing = Kind::SnapshotReferencedInOrder;
-        }
+        Reader::expect_kind(frame, Kind::SnapshotKeepalive)?;
         Ok(())
     }
 
@@ -221,13 +217,7 @@ impl Sender {
 
         let opened = self.peers.open(&self.peer, StreamKind::Snapshot, frames.boxed());
         let replies = self.clock.timeout(self.stall_timeout, opened).await??;
-        Ok(Transfer {
-            requests,
-            replies,
-            listing: Kind::SnapshotReferenced,
-            clock: self.clock.clone(),
-            stall_timeout: self.stall_timeout,
-        })
+        Ok(Transfer { requests, replies, clock: self.clock.clone(), stall_timeout: self.stall_timeout })
     }
 
     async fn send_state(transfer: &mut Transfer, mut chunks: BackgroundWalk<Bytes>) -> Result<(), PeerError> {
@@ -249,7 +239,7 @@ impl Sender {
         let parts = |ranges: &[PartRange]| ranges.iter().map(|range| u64::from(range.count)).sum::<u64>();
 
         for listed in ranges.chunks(MAX_FRAME_RANGES) {
-            transfer.send(write_ranges(transfer.listing, listed)).await?;
+            transfer.send(write_ranges(Kind::SnapshotReferenced, listed)).await?;
             let mut missing = read_ranges(Reader::expect_kind(transfer.reply().await?, Kind::SnapshotMissing)?, false)?;
             self.resync.advance(parts(listed).saturating_sub(parts(&missing)));
 

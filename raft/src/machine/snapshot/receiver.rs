@@ -98,11 +98,10 @@ impl Receiver {
 
     /// Receives the state and the bodies.
     async fn fill(&self, incoming: &Incoming, requests: &mut Replies) -> Result<(), PeerError> {
-        // The sender waits for this first response. Its flag, which older releases ignore, asks for ranges in order.
+        // The sender waits for this first response. Its flag asks for ranges in order.
         self.reply(Writer::new(Kind::SnapshotKeepalive).u8(1).finish()).await?;
         let mut last_keepalive = self.clock.now();
         let mut reclaim = EarlyReclaim::new(&self.shared, incoming.meta.index());
-        let mut is_in_order = true;
 
         loop {
             let frame = self.next(requests).await?;
@@ -122,9 +121,6 @@ impl Receiver {
                 }
                 reader.end()?;
             } else if kind == Kind::SnapshotReferenced as u8 {
-                is_in_order = false;
-                self.request_missing(&read_ranges(reader, false)?).await?;
-            } else if kind == Kind::SnapshotReferencedInOrder as u8 {
                 let ranges = read_ranges(reader, true)?;
                 let locations = self.request_missing(&ranges).await?;
                 reclaim.add(&ranges, &locations).map_err(|_| Malformed)?;
@@ -135,7 +131,7 @@ impl Receiver {
             } else if kind == Kind::SnapshotEnd as u8 {
                 reader.end()?;
                 self.flush(incoming).await?;
-                return if is_in_order { self.require_space(reclaim).await } else { Ok(()) };
+                return self.require_space(reclaim).await;
             } else {
                 return Err(PeerError::Malformed);
             }

@@ -37,7 +37,7 @@ pub(crate) fn digest(state: &State) -> u64 {
             }
         }
     }
-    // Below this level the digest must equal that of version 0.2.0.
+    // Below this level the digest stays as release 0.2.0 computed it.
     if state.documents.supports(Feature::Catalog) {
         sum.word(u64::from(state.documents.level()));
         for (name, document) in state.documents.list("") {

@@ -11,6 +11,7 @@ mod events_store;
 pub(crate) mod expiries;
 mod first_sequences;
 pub(crate) mod kafka;
+mod legacy;
 pub(crate) mod memory;
 pub(crate) mod packs;
 mod publish;

@@ -27,7 +27,6 @@ use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
 use crate::cursors::{Cursor, put_cursor, put_key};
 use crate::effect::{BlockKey, OperationError, Outcome};
-use crate::levels::Feature;
 use crate::limits::{MAX_SNAPSHOT_CHUNK_BYTES, MAX_SNAPSHOT_RECORD_BYTES};
 use crate::name::ChannelId;
 use crate::objects::PackObject;
@@ -35,25 +34,11 @@ use crate::options::Arrival;
 use crate::origins::Origin;
 use crate::reference::Reference;
 use crate::runs::Run;
+use crate::state::legacy;
 use crate::timer::{BUCKET_NANOS, Timer};
 
 pub(crate) const MAGIC: &[u8; 4] = b"KMQB";
 pub(crate) const VERSION: u8 = 8;
-/// The last version without keys, priorities and backoffs. It is written while the level is 3.
-pub(crate) const WITHOUT_KEYS: u8 = 7;
-/// The last version without a protocol level and a catalog. It is written until the level is raised, because members of
-/// version 0.2.0 must be able to read it.
-pub(crate) const WITHOUT_CATALOG: u8 = 6;
-/// The last version without expiry lists and failed-delivery counts.
-pub(crate) const WITHOUT_EXPIRIES: u8 = 5;
-/// The last version that stores delayed messages individually instead of in blocks.
-pub(crate) const WITHOUT_TIMER_BLOCKS: u8 = 4;
-/// The last version that has an index size limit in the header and no sizes for sealed blocks.
-pub(crate) const WITHOUT_SIZES: u8 = 3;
-/// The last version whose cursors have no last-used time.
-pub(crate) const WITHOUT_LAST_USED: u8 = 2;
-/// Version 1 had no cursors and is otherwise the same as version 2.
-pub(crate) const OLDEST_VERSION: u8 = 1;
 
 pub(crate) const HEADER: u8 = 1;
 pub(crate) const CHANNEL: u8 = 2;
@@ -360,14 +345,13 @@ impl SnapshotChunks {
         let limits = self.state.limits;
         let entry = self.state.entry;
         let time = self.state.time;
-        let level = Some(self.state.documents.level()).filter(|level| *level >= Feature::Catalog.level());
+        let level = self.state.documents.level();
+        let version = legacy::snapshot_version(level).unwrap_or(VERSION);
+        let level = (version > legacy::WITHOUT_CATALOG).then_some(level);
+
         self.record(HEADER, |out| {
             out.put_slice(MAGIC);
-            out.put_u8(match level {
-                None => WITHOUT_CATALOG,
-                Some(level) if level < Feature::Rules.level() => WITHOUT_KEYS,
-                Some(_) => VERSION,
-            });
+            out.put_u8(version);
             for number in [limits.channels, limits.origins, entry, time].into_iter().chain(level.map(u64::from)) {
                 put_number(out, number);
             }

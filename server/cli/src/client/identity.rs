@@ -1,8 +1,6 @@
 //! Which client id a command uses.
 
-use std::time::Duration;
-
-use kubemq_api::{IDENTITY_HEADER, SessionInfo};
+use kubemq_api::IDENTITY_HEADER;
 use kubemq_proto::id;
 use kubemq_proto::kubemq::Empty;
 use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
@@ -10,15 +8,11 @@ use kubemq_runtime::{Random, Runtime};
 use tonic::Request;
 use tonic::metadata::MetadataValue;
 
-use super::management::Management;
 use super::{CALL_TIMEOUT, Client, Connection};
 use crate::output::Failure;
 
 /// The client id if neither a flag, a context nor the credentials name one.
 const DEFAULT_CLIENT_ID: &str = "kubemq-cli";
-
-/// Timeout for asking the management port which client a token names.
-const MANAGEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns a new client id under which a subscription to stored events affects no other subscriber's offset.
 #[must_use]
@@ -64,27 +58,11 @@ impl Connection {
         // If the credentials are rejected, the command's own call reports that.
         let response = runtime.clock.timeout(CALL_TIMEOUT, client.ping(request)).await.ok().and_then(Result::ok);
         let reported = response.as_ref().and_then(|it| it.metadata().get_bin(IDENTITY_HEADER)?.to_bytes().ok());
-        let is_older_broker = response.is_some() && reported.is_none();
 
         let reported = reported.filter(|name| !name.is_empty()).map(|name| String::from_utf8_lossy(&name).into_owned());
-        let mut identity = reported.or_else(|| credentials.client());
-        if identity.is_none() && is_older_broker {
-            identity = self.ask_management_port(runtime).await;
-        }
+        let identity = reported.or_else(|| credentials.client());
 
         self.identity.get_or_init(|| identity);
         Ok(())
-    }
-
-    /// Brokers before 0.6.0 name the caller only on their management port.
-    async fn ask_management_port(&self, runtime: &Runtime) -> Option<String> {
-        let mut context = self.context().ok()?.clone();
-        context.addresses = vec![self.address()];
-        // A variable may name the management port of another broker, which must not get this token.
-        context.management.clear();
-
-        let broker = Management::new(Self { resolved: context.into(), ..self.clone() }, runtime.clone());
-        let session = runtime.clock.timeout(MANAGEMENT_TIMEOUT, broker.get::<SessionInfo>("/api/v1/session")).await;
-        session.ok()?.ok()?.name
     }
 }

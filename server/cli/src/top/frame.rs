@@ -176,9 +176,9 @@ impl<'a> Snapshot<'a> {
         let backing_off = if *backing_off > 0 { format!(" {backing_off} backing off,") } else { String::new() };
         let behind_key = if *behind_key > 0 { format!(" {behind_key} behind their key,") } else { String::new() };
         let dead_letters = units::count(*dead_letters, "dead letter");
-        let bytes = match totals.stored_bytes.filter(|stored| stored != bytes) {
+        let bytes = match Some(totals.stored_bytes).filter(|stored| stored != bytes) {
             _ if totals.offloaded_bytes > 0 => {
-                let local = units::size(totals.stored_bytes.unwrap_or_default());
+                let local = units::size(totals.stored_bytes);
                 format!("{local} local, {} offloaded", units::size(totals.offloaded_bytes))
             }
             Some(stored) => format!("{} stored as {}", units::size(*bytes), units::size(stored)),
@@ -259,7 +259,7 @@ impl<'a> Snapshot<'a> {
             units::size(channel.bytes),
             channel.backing_off.to_string(),
             channel.behind_key.to_string(),
-            units::size(channel.stored_bytes.unwrap_or(channel.bytes)),
+            units::size(channel.stored_bytes),
         ]
     }
 }

@@ -92,8 +92,8 @@ async fn look_up(
     found
 }
 
-fn describe(topic: Topic, cluster: &Cluster, cluster_epoch: Option<i32>) -> MetadataTopic {
-    let leader_epoch = cluster_epoch.map_or(-1, |epoch| epoch.saturating_add(topic.generation));
+fn describe(topic: Topic, cluster: &Cluster, cluster_epoch: i32) -> MetadataTopic {
+    let leader_epoch = cluster_epoch.saturating_add(topic.generation);
     let partitions = (0..topic.partitions).map(|partition_index| MetadataPartition {
         partition_index,
         leader_id: cluster.leader.id,

@@ -10,7 +10,7 @@ use kubemq_storage::bucket::ObjectInfo;
 use serde::Serialize;
 
 use super::format::{Decoder, FormatError, Header, Record};
-use super::seen::{SeenBodies, SortedBodies, position};
+use super::legacy::{SeenBodies, SortedBodies, position};
 use super::spool::{Scratch, Spool};
 use super::{BackupError, Input, OffloadedTotals, offloaded};
 

@@ -9,13 +9,13 @@ mod check;
 mod download;
 mod format;
 mod input;
+mod legacy;
 mod manifest;
 mod offline;
 mod offloaded;
 mod retry;
 mod save;
 mod scheduled;
-mod seen;
 mod spool;
 
 pub use kubemq_node::backups::{BackupId, list};

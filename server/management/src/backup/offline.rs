@@ -18,12 +18,12 @@ use kubemq_raft::{Member, StoppedNode};
 use kubemq_runtime::Runtime;
 use kubemq_storage::LogId;
 use kubemq_storage::fs::Disk;
-use kubemq_storage::log::{self, Body, Holder, Log, PartSpan};
+use kubemq_storage::log::{self, Log};
 use kubemq_storage::snapshot::Snapshots;
 
 use super::check::CheckingReader;
 use super::format::{FormatError, Record};
-use super::{BackupError, Input, Scratch, Summary};
+use super::{BackupError, Input, Scratch, Summary, legacy};
 
 /// A data directory on which no node runs.
 pub struct Directory {
@@ -122,7 +122,7 @@ async fn copy(mut reader: CheckingReader<'_>, node: &StoppedNode) -> Result<Summ
             (Record::Meta(meta), _) => snapshot = Some(node.snapshots.begin(meta).await?),
             (Record::State(chunk), Some(snapshot)) => snapshot.push(chunk).await?,
             (Record::Bodies(mut bodies), _) => {
-                drop_stored(&mut bodies, &node.log).await?;
+                legacy::drop_stored(&mut bodies, &node.log).await?;
                 node.log.insert_bodies(bodies).await?;
             }
             (Record::Header(_) | Record::State(_), _) => {}
@@ -194,13 +194,4 @@ pub fn recover<'a>(
         node.log.close().await?;
         founded.map(|()| id)
     })
-}
-
-/// Drops the bodies that the log already has. A backup of an older release may list a body twice.
-async fn drop_stored(bodies: &mut Vec<Body>, log: &Log) -> Result<(), BackupError> {
-    let span = |body: &Body| PartSpan { entry: body.entry, parts: body.part..body.part.saturating_add(1) };
-    let mut locations = log.locate(bodies.iter().map(span).collect()).await?.into_iter();
-
-    bodies.retain(|_| locations.next().is_none_or(|location| location.holder == Holder::None));
-    Ok(())
 }

@@ -1,27 +1,24 @@
 //! Creating, replacing, deleting and pausing definitions through the API.
 
 use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
-use kubemq_broker::{Feature, Operation, OperationError, Step};
+use kubemq_broker::{Operation, OperationError, Step};
 use kubemq_node::catalog::{CatalogError, decode, put_operation};
-use kubemq_node::session::{Error, Session};
+use kubemq_node::session::Session;
 use serde_json::Value;
 
 use super::{Definitions, Kind, Origin};
 use crate::audit;
 use crate::error::ManagementError;
+use crate::state::require_feature;
 
 impl Kind {
     /// Waits until this node knows the current definitions. Fails unless the caller is an admin, there is a leader, and
-    /// all members are upgraded.
+    /// all members support this kind.
     pub async fn begin_change(&self, session: &Session) -> Result<(), ManagementError> {
         session.require_admin()?;
-        match session.gateway().state().read(|state| state.documents().level()).await? {
-            level if level >= self.feature.level() => Ok(()),
-            _ if self.feature == Feature::Rules => Err(Error::RulesNotSupported.into()),
-            _ if self.feature.level() > Feature::Catalog.level() => {
-                Err(ManagementError::NeedsLevel(self.feature.level()))
-            }
-            _ => Err(CatalogError::NotUpgraded.into()),
+        match self.feature {
+            Some(feature) => require_feature(session, feature).await,
+            None => Ok(session.gateway().leadership().barrier().await?),
         }
     }
 

@@ -45,8 +45,8 @@ pub struct Kind {
     pub pauses: Option<&'static str>,
     /// The prefix of the documents in which a definition keeps its progress, if it has any.
     pub progress: Option<&'static str>,
-    /// What the cluster must support before a document is written.
-    pub feature: Feature,
+    /// What the cluster must support before a document is written, if the previous release lacks it.
+    pub feature: Option<Feature>,
     /// The max number of documents.
     pub max_stored: usize,
     /// What to do at that limit, apart from deleting one.

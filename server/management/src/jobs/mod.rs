@@ -24,7 +24,7 @@ pub(crate) use self::runner::run_jobs;
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;
 use crate::scan::{BATCH_SIZE, SCAN_TIMEOUT, Scanner};
-use crate::state::{applied_documents, catch_up, channel_as_of, require_feature};
+use crate::state::{applied_documents, catch_up, channel_as_of};
 
 /// The max number of jobs that have not ended.
 pub const MAX_RUNNING_JOBS: usize = 32;
@@ -199,9 +199,6 @@ async fn draft(session: &Session, mut spec: JobSpec) -> Result<Draft, Management
         session.check("", Kind::Queue, to, Action::Send)?;
     }
     check_spec(&spec)?;
-    if spec.is_delayed || spec.filter.tests_cause() {
-        require_feature(session, Feature::WorkControl).await?;
-    }
     if let Some(sequences) = &mut spec.sequences {
         sequences.sort_unstable();
         sequences.dedup();
@@ -224,7 +221,7 @@ async fn draft(session: &Session, mut spec: JobSpec) -> Result<Draft, Management
 
     let last = if spec.is_delayed { as_of.entry } else { as_of.sequence };
     let documents = applied_documents(session.gateway());
-    let searches_everywhere = spec.text.is_some() && documents.supports(Feature::WorkControl);
+    let searches_everywhere = spec.text.is_some();
     let searches_as_shown = spec.text.is_some() && documents.supports(Feature::Corrections);
     let job = Job {
         id: format!("{:012x}", session.runtime().random.below(1 << 48)),

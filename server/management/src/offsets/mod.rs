@@ -346,9 +346,6 @@ async fn find(
     let gateway = session.gateway();
     gateway.leadership().barrier().await?;
     let id = channel_id(session, Kind::EventsStore, name)?;
-    if !gateway.catalog().is_enabled() {
-        return Err(CatalogError::NotUpgraded.into());
-    }
 
     let found = gateway.state().read_local(|state| {
         let channel = state.channel_by_id(id)?;

@@ -1,6 +1,6 @@
 //! Where a dead letter goes when it is redriven or corrected.
 
-use kubemq_broker::{Feature, Kind};
+use kubemq_broker::Kind;
 use kubemq_node::session::{Gateway, Origin, validate};
 use kubemq_node::types::names;
 
@@ -11,9 +11,7 @@ pub(crate) fn home_queue(gateway: &Gateway, origin: &Origin) -> Option<String> {
     if is_queue(gateway, origin) {
         return validate::queue_destination(&origin.channel).is_ok().then(|| origin.channel.clone());
     }
-    // A node of an older version may run the binding, and would not read its return queue.
-    let is_upgraded = gateway.catalog().documents().supports(Feature::Arrivals);
-    let binding = origin.binding.as_ref().filter(|_| is_upgraded && has_return_queue(gateway, origin) == Some(true))?;
+    let binding = origin.binding.as_ref().filter(|_| has_return_queue(gateway, origin) == Some(true))?;
     Some(names::return_queue(binding))
 }
 

@@ -68,11 +68,6 @@ pub(super) fn describe_long_step(expression: &str) -> Option<String> {
     })
 }
 
-/// Returns whether version 0.3.0 can parse the expression. It has no step with a single start, such as `5/15`.
-pub(super) fn is_known_to_older_versions(expression: &str) -> bool {
-    CronParser::new().parse(expression).is_ok()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -18,8 +18,6 @@ pub const MAX_SCHEDULES: usize = 500;
 pub const MAX_SCHEDULE_BYTES: usize = 16 << 10;
 /// The max length of a name in JSON. All names of a file must fit into one catalog document.
 const MAX_NAME_BYTES: usize = 100;
-/// The max length of a name up to version 0.6.0.
-const MAX_PLAIN_NAME_BYTES: usize = 64;
 const CHANNEL_ADVICE: &str =
     "must be a channel's name: at most 256 bytes, without white space, `*`, `>` or empty segments";
 
@@ -202,14 +200,6 @@ fn check_name(name: &str) -> Result<(), ScheduleError> {
         return Ok(());
     };
     Err(ScheduleError::new("name", problem))
-}
-
-/// Returns whether versions up to 0.6.0 accept a name. They ignore a stored schedule that has another.
-pub(super) fn is_plain_name(name: &str) -> bool {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
-    let starts_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
-
-    starts_well && name.len() <= MAX_PLAIN_NAME_BYTES && name.bytes().all(is_allowed)
 }
 
 /// Checks a message and returns its body.

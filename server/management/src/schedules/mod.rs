@@ -17,7 +17,7 @@ mod timing;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{Documents, Feature, Kind};
+use kubemq_broker::{Documents, Kind};
 use kubemq_node::catalog::HOLD;
 use kubemq_node::policy::rules::RuleSet;
 use kubemq_node::session::{Error, Gateway, Session, validate};
@@ -110,8 +110,6 @@ impl Schedules {
             let waiting = |reason: &str| ScheduleState::Waiting(reason.to_owned());
             let state = if documents::is_paused(documents, &schedule) {
                 ScheduleState::Paused
-            } else if !documents.supports(Feature::Catalog) {
-                waiting("schedules start once all nodes are upgraded")
             } else if is_on_hold {
                 waiting(ON_HOLD)
             } else if leader.is_some_and(|leader| view.members_that_differ_on(&name).contains(&leader)) {
@@ -188,10 +186,6 @@ impl Schedules {
     ) -> Result<ScheduleView, ManagementError> {
         check_policy(rules, session, &schedule)?;
         let documents = applied_documents(&self.gateway);
-        if !documents.supports(Feature::AnyScheduleName) && !definition::is_plain_name(schedule.name()) {
-            let advice = "until all nodes are upgraded, use up to 64 ASCII letters, digits, `.`, `_` and `-`";
-            return Err(ManagementError::invalid("name", advice));
-        }
         self.check_cron(&documents, &schedule).map_err(|problem| ManagementError::invalid("/spec/cron", problem))?;
         let is_paused = documents::is_paused(&documents, &schedule);
         let progress = Progress::read(&documents, schedule.name()).unwrap_or_default();
@@ -204,9 +198,6 @@ impl Schedules {
 
     fn check_cron(&self, documents: &Documents, schedule: &Schedule) -> Result<(), String> {
         let expression = &schedule.spec().cron;
-        if !documents.supports(Feature::CronSteps) && !cron::is_known_to_older_versions(expression) {
-            return Err("until all nodes are upgraded, a step needs a range: write 5-59/15 for 5/15".to_owned());
-        }
         let is_in_use =
             || self.in_force(documents).get(schedule.name()).is_some_and(|it| it.spec().cron == *expression);
         schedule.cron_warning().filter(|_| !is_in_use()).map_or(Ok(()), Err)

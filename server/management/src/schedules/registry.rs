@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_broker::{Documents, Feature};
+use kubemq_broker::Documents;
 use serde_json::{Value, json};
 
 use super::documents::{DEFINITIONS, PAUSES, PROGRESS};
@@ -18,7 +18,7 @@ pub const SCHEDULES: Kind = Kind {
     prefix: DEFINITIONS,
     pauses: Some(PAUSES),
     progress: Some(PROGRESS),
-    feature: Feature::Catalog,
+    feature: None,
     max_stored: MAX_SCHEDULES,
     advice_at_limit: "define this one in a file",
     read_summary: |summary| serde_json::from_value(summary).ok(),

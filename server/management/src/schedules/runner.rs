@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kubemq_broker::{Documents, Feature, Operation, OperationError, Outcome, Step};
+use kubemq_broker::{Documents, Operation, OperationError, Outcome, Step};
 use kubemq_node::session::{Caller, Error, PendingSend, Session};
 use kubemq_runtime::Instant;
 
@@ -103,9 +103,6 @@ impl Runner {
         let documents = applied_documents(gateway);
         let now = source.now();
         let mut round = Round::default();
-        if !documents.supports(Feature::Catalog) {
-            return round;
-        }
         let instant = gateway.runtime().clock.now();
         self.rejected.retain(|_, rejection| instant < rejection.retry_at || rejection.unsaved.is_some());
         let schedules = source.in_force(&documents);

@@ -19,7 +19,7 @@
 //! 2. No batch is divided between packs. Its events share a position in the log, and packs are ordered by those.
 //! 3. Every consumer that has the codec can read a stored batch, and finds in it what its events say.
 //!
-//! Any other batch is stored as one publish for each record, as all are below protocol level 8: one that exceeds a pack,
+//! Any other batch is stored as one publish for each record: one that exceeds a pack,
 //! has an unusual encoding, or gets its timestamps from the log. So is a small one, because decoding it would cost more
 //! than it saves.
 

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use kubemq_broker::Feature;
 use kubemq_runtime::sync::{mpsc, oneshot};
 use parking_lot::Mutex;
 
@@ -116,9 +115,6 @@ impl GroupCoordinator {
     async fn ask_once(&self, request: GroupRequest) -> KafkaResult<GroupResponse> {
         let leadership = self.0.replica.leadership();
         leadership.available().await.map_err(|_| unavailable())?;
-        if !self.0.replica.supports(Feature::Kafka) {
-            return Err(unavailable());
-        }
 
         let losses = leadership.losses();
         let Some(link) = leadership.link_to_leader() else { return self.enqueue(request).await };

@@ -96,13 +96,9 @@ impl Monitor {
 
         self.warnings.log_changes(&health, &status);
         self.replica.set_health(health.clone());
-        // A single voter checks its own disk with each send, and a report of it would only be older.
-        let voters: Vec<u64> = status.voters.keys().copied().collect();
-        let majority_lacks_space = voters != [status.node] && health.majority_lacks_space(&voters);
-        self.replica.disk_space().set_majority_lacks_space(majority_lacks_space);
 
         // The only voter has no node to leave its work to.
-        let must_withdraw = self.replica.is_disk_stalled() && voters.len() > 1;
+        let must_withdraw = self.replica.is_disk_stalled() && status.voters.len() > 1;
         self.replica.raft().suspend(must_withdraw);
         self.update_service(&health, &status);
         self.consider_handover(&health, &status, must_withdraw);
@@ -119,7 +115,6 @@ impl Monitor {
             is_disk_stalled: self.overdue_writes >= DISK_CHECKS,
             are_reads_stalled: self.overdue_reads >= DISK_CHECKS,
             is_corrupt: self.replica.corruption().repairs().is_corrupt,
-            is_disk_nearly_full: log.is_nearly_full() && !self.replica.disk_space().leader_admits(),
             is_disk_full: self.replica.raft().is_disk_full(),
             lacks_keys_or_policy: self.replica.protections().report().is_incomplete,
             lacks_quorum: status.is_leader() && !status.quorum_contact,

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use kubemq_broker::Feature;
 use kubemq_runtime::Instant;
 
 use crate::links::request::Transport as _;
@@ -118,9 +117,6 @@ impl Checker {
     }
 
     async fn request_report(&self, member: u64) -> Option<Response> {
-        if !self.replica.supports(Feature::HealthReports) {
-            return None;
-        }
         let link = self.replica.links().get(member)?;
         let clock = &self.replica.runtime().clock;
         let sent = clock.wall().0;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_PARTITIONS;
 use kubemq_broker::{
-    Channel, ChannelId, Feature, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, SetTopic, Step,
+    Channel, ChannelId, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, SetTopic, Step,
 };
 
 use super::cluster::{new_topic_name, topic_id};
@@ -268,12 +268,6 @@ impl KafkaAdmin<'_> {
     fn mirror_change(self, was_mirror: bool, config: &TopicConfig) -> KafkaResult<Option<bool>> {
         if config.is_mirror() == was_mirror {
             return Ok(None);
-        }
-
-        // A new cluster raises its level just after its first election, so the client should retry.
-        self.kafka.require_support(UNAVAILABLE)?;
-        if !self.kafka.replica().supports(Feature::Mirrors) {
-            return Err(ErrorCode::InvalidConfig.because("kubemq.mirror cannot be set until all nodes are upgraded"));
         }
 
         Ok(Some(config.is_mirror()))

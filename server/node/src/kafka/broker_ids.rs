@@ -2,7 +2,7 @@
 //!
 //! An id must not pass to another address while clients remember it: librdkafka would keep connecting to its coordinator's
 //! old address. So the nodes save the ids in the catalog. Addresses without a saved id get the lowest free ones in sorted
-//! order, on which all nodes agree, including those of older versions.
+//! order, on which all nodes agree.
 //!
 //! Such an id still changes if another address appears before it is saved. So a node opens its port once its own id is
 //! saved, and then lists only brokers with saved ids.
@@ -10,7 +10,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kubemq_broker::{Documents, Feature, OperationError};
+use kubemq_broker::{Documents, OperationError};
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::{self, CLUSTER_ID, Catalog, CatalogError, KAFKA_BROKERS, RETRY_BACKOFF};
@@ -87,8 +87,6 @@ impl Entry {
 /// Saves each change of the ids. Every node does, because the leader may have no Kafka port.
 pub(super) async fn keep_saved(replica: &Replica, listener: Listener) {
     let catalog = Catalog::new(replica);
-    catalog.wait_for(|documents| documents.supports(Feature::SavedBrokerIds)).await;
-
     let mut documents = catalog.watch();
     loop {
         replica.leadership().wait_until_serving().await;

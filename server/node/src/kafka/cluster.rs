@@ -1,11 +1,11 @@
 //! Metadata: the addresses of the nodes, and which topics exist.
 
 use futures_util::future::join;
-use kubemq_broker::{Channel, ChannelId, Feature, Kind, Name, Operation, OperationError, Outcome, SetTopic, State};
+use kubemq_broker::{Channel, ChannelId, Kind, Name, Operation, OperationError, Outcome, SetTopic, State};
 
 use super::broker_ids::{self, BrokerIds};
 use super::{KafkaSession, accepted, unknown_partition};
-use crate::catalog::{CLUSTER_ID, Catalog};
+use crate::catalog::Catalog;
 use crate::policy::access::Action;
 use crate::session::{Gateway, validate};
 use crate::types::kafka::epochs::LeaderEpochs;
@@ -17,16 +17,10 @@ const TOPIC_ID_PREFIX: u128 = (u64::from_be_bytes(*b"kubemq\0\0") as u128) << 64
 const MAX_TOPIC_NAME_BYTES: usize = 249;
 
 impl Gateway {
-    /// Waits until all members can apply the operations behind Kafka's calls, and the cluster has its id.
-    pub async fn wait_for_kafka_support(&self) {
-        let catalog = Catalog::new(self.replica());
-        catalog.wait_for(|documents| documents.supports(Feature::Kafka) && documents.get(CLUSTER_ID).is_some()).await;
-    }
-
-    /// Waits until the broker id of this address is saved, if the cluster saves such ids.
+    /// Waits until the broker id of this address is saved. A standalone node saves none.
     pub async fn wait_for_broker_id(&self, listener: Listener, address: &Address) {
         let catalog = Catalog::new(self.replica());
-        if self.pubsub().is_clustered() && catalog.documents().supports(Feature::SavedBrokerIds) {
+        if self.pubsub().is_clustered() {
             catalog.wait_for(|documents| BrokerIds::load(documents, listener).contains(address)).await;
         }
     }
@@ -94,8 +88,7 @@ impl KafkaMetadata<'_> {
             ids.current().partition(|broker| addresses.values().any(|it| *it == broker.address));
         let removed = ids.removed().collect();
 
-        let for_sends = |leader| replica.health().member_for_sends(leader, addresses.keys().copied());
-        let of_leader = status.leader.map(for_sends).and_then(|node| addresses.get(&node));
+        let of_leader = status.leader.and_then(|node| addresses.get(&node));
         let leader = brokers.iter().find(|broker| Some(&broker.address) == of_leader).or(brokers.first());
         let leader = leader.cloned().unwrap_or(Broker { id: 1, address: own });
         let replicas = Replicas::new(leader.id, voters);

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_COMMIT_METADATA_BYTES;
-use kubemq_broker::{Feature, State, SubscriberKey};
+use kubemq_broker::{State, SubscriberKey};
 
 use super::admin::event;
 use super::locate;
@@ -195,10 +195,6 @@ impl KafkaOffsets<'_> {
         let event = event("subscriber.reset", &commit.at.topic).with("group", committer.group.name());
         let event =
             event.with("partition", commit.at.partition).with("offsetBefore", before).with("offset", commit.offset);
-        if !self.kafka.replica().supports(Feature::KafkaGroupHistory) {
-            self.kafka.session.audit_record(&self.kafka.client, event).log();
-            return Ok(Bytes::new());
-        }
 
         Ok(self.kafka.admin().audit_operation(event).map(|record| record.to_bytes()).unwrap_or_default())
     }

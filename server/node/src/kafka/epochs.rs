@@ -9,8 +9,7 @@ use crate::types::kafka::epochs::{EpochEnd, LeaderChanges, LeaderEpochs};
 use crate::types::kafka::{CommittedOffset, ErrorCode, KafkaResult, TopicPartition};
 
 impl KafkaReader<'_> {
-    /// Returns the leader epoch of a topic's records. It is -1 for an unknown topic, and during an upgrade from a version
-    /// without epochs.
+    /// Returns the leader epoch of a topic's records. It is -1 for an unknown topic.
     #[must_use]
     pub fn leader_epoch(self, topic: &str) -> i32 {
         self.kafka.read(|state| {
@@ -21,10 +20,8 @@ impl KafkaReader<'_> {
     /// Returns the cluster's leader epoch for Metadata, which also rises when clients may have to move to another broker.
     /// Each topic adds its generation.
     #[must_use]
-    pub fn announced_epoch(self) -> Option<i32> {
-        let epochs = self.epochs();
-
-        epochs.current.map(|_| self.leader_changes(&epochs).announced())
+    pub fn announced_epoch(self) -> i32 {
+        self.leader_changes(&self.epochs()).announced()
     }
 
     /// Returns the epoch with which a consumer that starts at a committed offset notices that offsets are reused later.

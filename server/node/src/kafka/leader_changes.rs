@@ -5,8 +5,6 @@
 
 use std::time::Duration;
 
-use kubemq_broker::Feature;
-
 use crate::catalog::{Catalog, CatalogError};
 use crate::replication::replica::Replica;
 use crate::types::kafka::epochs::{LEADER_CHANGES, LeaderChanges, LeaderEpochs};
@@ -28,7 +26,6 @@ pub(crate) async fn count_leader_changes(replica: Replica) {
     let catalog = Catalog::new(&replica);
     let mut counted = None;
     loop {
-        catalog.wait_for(|documents| documents.supports(Feature::LeaderChanges)).await;
         replica.leadership().wait_until_leader().await;
 
         let mut documents = catalog.watch();

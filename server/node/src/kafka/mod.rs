@@ -161,14 +161,8 @@ impl KafkaSession {
         self.replica().leadership().barrier().await.map_err(|_| code.because("the cluster has no leader"))
     }
 
-    /// Fails with `code` while a member could not apply a Kafka operation.
-    fn require_support(&self, code: ErrorCode) -> KafkaResult<()> {
-        if self.gateway().supports_kafka() { Ok(()) } else { Err(code.because("not all nodes are upgraded yet")) }
-    }
-
     /// Commits operations, and returns the outcome of the first. If there is none, it fails with `code`.
     async fn commit(&self, operations: Vec<Bytes>, code: ErrorCode) -> KafkaResult<Outcome> {
-        self.require_support(code)?;
         let outcomes = self.replica().submit(operations).await.map_err(|error| code.because(error.to_string()))?;
         outcomes.first().copied().ok_or_else(|| code.because(Unavailable::Unknown.to_string()))
     }

@@ -9,8 +9,8 @@ use std::time::Duration;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kubemq_broker::limits::{MAX_APPEND_RECORDS, MAX_BATCH_RECORDS};
 use kubemq_broker::{
-    Append, BatchId, Feature, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, ProducerEpoch,
-    RequestOrigin, TransactionOperation, put_publish_header,
+    Append, BatchId, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, ProducerEpoch, RequestOrigin,
+    TransactionOperation, put_publish_header,
 };
 use kubemq_proto::kafka::encode_event;
 use kubemq_runtime::UnixNanos;
@@ -64,8 +64,6 @@ struct SubmittedBatch {
 struct Encoded {
     operations: Vec<Bytes>,
     event_bytes: usize,
-    /// About how much of the disk the records take.
-    stored_bytes: usize,
 }
 
 /// The calls that store records.
@@ -134,17 +132,17 @@ impl KafkaProducer<'_> {
     /// Returns whether a topic takes [`ProduceBatch::whole`] as it is. Otherwise that has to be decoded again.
     #[must_use]
     pub fn stores_whole_batches(self, topic: &str) -> bool {
-        self.kafka.replica().supports(Feature::WholeBatches) && !self.kafka.config(topic).is_log_append_time()
+        !self.kafka.config(topic).is_log_append_time()
     }
 
     /// Queues batches after those of earlier calls, once the outbox has capacity. The result completes when they are
     /// committed.
     pub async fn produce(self, batches: Vec<ProduceBatch>) -> PendingProduce {
         let is_known = self.kafka.read(|state| batches.iter().all(|batch| locate(state, &batch.to).is_ok()));
-        let knows_transactions = batches.iter().all(|batch| !batch.is_transactional)
-            || (self.kafka.transactions().supports_transactions() && self.kafka.replica().leadership().is_leader());
-        // This node may not have applied the creation of a topic yet, or of its configuration, or the latest level, or the
-        // producer's last abort.
+        let knows_transactions =
+            batches.iter().all(|batch| !batch.is_transactional) || self.kafka.replica().leadership().is_leader();
+        // This node may not have applied the creation of a topic yet, or of its configuration, or the producer's last
+        // abort.
         let is_current = is_known && knows_transactions && self.kafka.gateway().arrivals().require_rules().is_ok();
         let barrier = if is_current { Ok(()) } else { self.kafka.barrier(ErrorCode::NotLeaderOrFollower).await };
         self.kafka.gateway().wait_for_capacity().await;
@@ -227,7 +225,6 @@ impl KafkaProducer<'_> {
     fn submit(self, batch: &ProduceBatch, applied: u64) -> KafkaResult<SubmittedBatch> {
         let name = batch.to.topic.as_str();
         self.kafka.check(name, Action::Send)?;
-        self.kafka.require_support(ErrorCode::NotLeaderOrFollower)?;
         let (topic, partition, log_start_offset) = self.kafka.read(|state| {
             locate(state, &batch.to).map(|at| (at.topic.id(), at.number, signed(at.partition.offsets().start)))
         })?;
@@ -243,12 +240,10 @@ impl KafkaProducer<'_> {
         let is_transactional = batch.is_transactional;
         if is_transactional {
             let id = id.ok_or_else(|| ErrorCode::InvalidRecord.because("a transactional batch needs a producer id"))?;
-            self.kafka.transactions().require_transactions()?;
             self.kafka.transactions().check_id(|state| state.transactions().of_producer(id.producer))?;
         }
 
         let key = id.map(|id| BatchKey::new(topic, partition, id));
-        let codec = batch.codec.filter(|_| self.kafka.replica().supports(Feature::KafkaBatches));
         let head = Append {
             topic,
             partition,
@@ -256,14 +251,11 @@ impl KafkaProducer<'_> {
             whole_bytes: None,
             timestamp_ms: None,
             id,
-            codec,
+            codec: batch.codec,
             is_transactional,
             applied,
         };
-        let Encoded { mut operations, event_bytes, stored_bytes } = self.encode(batch, head, !is_log_append_time)?;
-        if !self.kafka.replica().may_submit(stored_bytes) {
-            return Err(no_space(self.kafka.gateway(), &batch.to.topic, &self.kafka.client, &Error::NoSpace));
-        }
+        let Encoded { mut operations, event_bytes } = self.encode(batch, head, !is_log_append_time)?;
 
         let begin = self.begin_operation(batch, id);
         let has_begin = begin.is_some();
@@ -302,13 +294,10 @@ impl KafkaProducer<'_> {
             return Err(no_space(self.kafka.gateway(), &batch.to.topic, &self.kafka.client, &error));
         }
 
-        // Below this level, the state does not remember enough parts to recognize every retry.
-        let allows_parts = self.kafka.replica().supports(Feature::KafkaBatches);
-        let max_records = if allows_parts { MAX_BATCH_RECORDS } else { MAX_APPEND_RECORDS };
         match batch.count() {
             0 => Err(ErrorCode::InvalidRecord.because("the batch has no records")),
-            count if count <= max_records => Ok(()),
-            _ => Err(self.too_large(batch, format!("the batch has more than {max_records} records"))),
+            count if count <= MAX_BATCH_RECORDS => Ok(()),
+            _ => Err(self.too_large(batch, format!("the batch has more than {MAX_BATCH_RECORDS} records"))),
         }
     }
 
@@ -316,7 +305,7 @@ impl KafkaProducer<'_> {
         let Some(whole) = &batch.whole else {
             return self.encode_records(batch, head, &batch.records, with_timestamps);
         };
-        if with_timestamps && self.kafka.replica().supports(Feature::WholeBatches) {
+        if with_timestamps {
             return self.encode_whole(batch, head, whole);
         }
 
@@ -336,7 +325,6 @@ impl KafkaProducer<'_> {
         Ok(Encoded {
             operations: vec![Operation::from(KafkaOperation::Append(append)).to_bytes(), whole.batch.part().clone()],
             event_bytes: whole.batch.event_bytes() as usize,
-            stored_bytes: whole.batch.part().len(),
         })
     }
 
@@ -371,7 +359,7 @@ impl KafkaProducer<'_> {
         }
 
         parts::insert_heads(&mut operations, head, records, with_timestamps);
-        Ok(Encoded { operations, event_bytes: bytes, stored_bytes: bytes })
+        Ok(Encoded { operations, event_bytes: bytes })
     }
 
     /// Native subscribers must be able to receive each event.

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use kubemq_broker::{Feature, Kind};
+use kubemq_broker::Kind;
 
 use super::groups::KafkaGroups;
 use crate::coordinator::commits::topics_with_commits;
@@ -65,7 +65,7 @@ impl KafkaGroups<'_> {
     }
 
     fn records_readers(self) -> bool {
-        self.kafka.session.caller.access.limits_anyone() && self.kafka.replica().supports(Feature::KafkaReaders)
+        self.kafka.session.caller.access.limits_anyone()
     }
 
     fn would_record(self, group: &str, topics: &BTreeSet<u64>) -> bool {

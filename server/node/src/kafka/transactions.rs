@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kubemq_broker::limits::MAX_NAME_BYTES;
 use kubemq_broker::{
-    Feature, KeyHash, Name, Operation, OperationError, Outcome, ProducerEpoch, RequestOrigin, State,
-    TransactionOperation, TransactionalId,
+    KeyHash, Name, Operation, OperationError, Outcome, ProducerEpoch, RequestOrigin, State, TransactionOperation,
+    TransactionalId,
 };
 
 use super::{KafkaSession, accepted, locate, rejected, signed};
@@ -197,29 +197,14 @@ impl KafkaTransactions<'_> {
         if is_foreign { Err(unknown()) } else { Ok(producer) }
     }
 
-    /// Checks that transactions are supported, and that the caller may use an id.
+    /// Checks that the caller may use an id.
     async fn admit_id(self, name: &str) -> KafkaResult<()> {
         self.kafka.check_any_topic(Action::Send, DENIED)?;
-        if self.kafka.session.caller.access.is_limited() || !self.supports_transactions() {
+        if self.kafka.session.caller.access.is_limited() {
             self.kafka.barrier(UNAVAILABLE).await?;
         }
 
-        // A new cluster raises its level in a moment, and its clients must not give up.
-        self.kafka.require_support(UNAVAILABLE)?;
-        self.require_transactions()?;
         self.check_id(|state| state.transactions().get(name))
-    }
-
-    pub(super) fn supports_transactions(self) -> bool {
-        self.kafka.replica().supports(Feature::KafkaTransactions)
-    }
-
-    /// Fails while a member could not apply the operations of transactions.
-    pub(super) fn require_transactions(self) -> KafkaResult<()> {
-        match self.supports_transactions() {
-            true => Ok(()),
-            false => Err(DENIED.because("Kafka transactions need version 0.5.0 on every node; finish the upgrade")),
-        }
     }
 
     /// Checks that the caller may use an id, if that exists.

@@ -51,7 +51,6 @@ impl From<Error> for Rejection {
             }
             Error::LargerThanQueue(max) => Self::LargerThanQueue(max),
             Error::TooManyKeys => Self::TooManyKeys,
-            Error::RulesNotSupported => Self::RulesNotSupported,
             Error::InvalidTag(problem) => Self::InvalidTag(problem),
             Error::Route(error) => Self::Route(error.to_string()),
             Error::AlreadySettled | Error::ChannelReplaced => Self::NothingToAck,

@@ -387,9 +387,6 @@ impl QueueStream {
             return self.send_error(ids, &Rejection::NothingToAck).await;
         };
         let sequence = *sequence;
-        if !self.session.settler().can_replace() {
-            return self.send_then_ack(ids, modified, sequence).await;
-        }
 
         let failure =
             self.session.settler().replace(held, sequence, modified.into()).await.result.err().map(send_failure);
@@ -402,21 +399,6 @@ impl QueueStream {
 
         self.state = StreamState::Finished;
         self.end(ids, failure.as_ref()).await
-    }
-
-    /// Replaces the message in two commits, while some members do not support chains. A crash between them leaves both
-    /// messages.
-    async fn send_then_ack(&mut self, ids: RequestRef, modified: QueueMessage, sequence: u64) -> Step {
-        if self.session.sender().send(modified.into()).await.result.is_err() {
-            return self.send_error(ids, &Rejection::SendFailed).await;
-        }
-        match self.holding(sequence, Rejection::NothingToAck) {
-            Ok(held) => {
-                let acked = held.ack(&[sequence]);
-                self.settle(ids, acked, Rejection::AckFailed).await
-            }
-            Err(rejection) => self.send_error(ids, &rejection).await,
-        }
     }
 
     /// Responds to a settlement after its commit and ends the stream. If the state machine rejected the settlement, the
@@ -503,7 +485,6 @@ fn send_failure(error: Error) -> Rejection {
         | Error::Quota(_)
         | Error::LargerThanQueue(_)
         | Error::TooManyKeys
-        | Error::RulesNotSupported
         | Error::InvalidTag(_)
         | Error::AlreadySettled => error.into(),
         Error::Unconfirmed => Rejection::OutcomeUnknown,

@@ -9,7 +9,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use kubemq_broker::Feature;
 use kubemq_runtime::sync::{Notify, mpsc, oneshot, watch};
 use kubemq_runtime::{FixedHashMap, Instant};
 use parking_lot::Mutex;
@@ -29,7 +28,6 @@ pub(crate) struct Link(Arc<LinkInner>);
 
 struct LinkInner {
     peer: u64,
-    level: u32,
     outgoing: Outgoing<LinkMessage>,
     last_id: AtomicU64,
     /// The calls that wait for the peer. `None` once the link has ended.
@@ -60,10 +58,9 @@ pub(crate) struct PollInbox {
 }
 
 impl Link {
-    pub(crate) fn new(peer: u64, level: u32, outgoing: Outgoing<LinkMessage>) -> Self {
+    pub(crate) fn new(peer: u64, outgoing: Outgoing<LinkMessage>) -> Self {
         Self(Arc::new(LinkInner {
             peer,
-            level,
             outgoing,
             last_id: AtomicU64::new(0),
             waiting: Mutex::new(Some(WaitingCalls::default())),
@@ -77,11 +74,6 @@ impl Link {
     /// Returns the id of the other node.
     pub(crate) fn peer(&self) -> u64 {
         self.0.peer
-    }
-
-    /// Returns whether both nodes supported `feature` when they connected.
-    pub(crate) fn supports(&self, feature: Feature) -> bool {
-        self.0.level >= feature.level()
     }
 
     /// See [`Outgoing::offer`].
@@ -378,7 +370,7 @@ mod tests {
 
     #[tokio::test]
     async fn pending_calls_fail_when_the_link_ends() {
-        let link = Link::new(2, kubemq_broker::NEWEST_LEVEL, Outgoing::new());
+        let link = Link::new(2, Outgoing::new());
         let mut peek = link.call(PeekQueue { queue: "q".to_owned(), from: 1, max: 1 });
         let mut other = link.call(Flush);
         assert!((&mut peek).now_or_never().is_none());
@@ -397,7 +389,7 @@ mod tests {
 
     #[test]
     fn a_poll_waits_only_for_the_polls_that_were_canceled_before_it_opened() {
-        let link = Link::new(2, kubemq_broker::NEWEST_LEVEL, Outgoing::new());
+        let link = Link::new(2, Outgoing::new());
         let (earlier, _) = link.open_poll();
         link.flush_canceled_poll();
         let (later, inbox) = link.open_poll();
@@ -415,7 +407,7 @@ mod tests {
 
         let outgoing = Outgoing::new();
         let mut frames = outgoing.frames();
-        let link = Link::new(2, kubemq_broker::NEWEST_LEVEL, outgoing);
+        let link = Link::new(2, outgoing);
         let (poll_id, inbox) = link.open_poll();
         let found = |sequence| WireReserved { channel: 5, sequence, ..WireReserved::default() };
         let served = |sequence| PollResponse { poll_id, messages: vec![found(sequence)], ..PollResponse::default() };

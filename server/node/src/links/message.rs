@@ -580,7 +580,7 @@ pub(crate) struct MemberCredit {
     #[prost(bool, tag = "5")]
     pub(crate) leaves: bool,
     /// Set with `leaves` if the member stays in the group and will join again: how many events its connection has
-    /// taken, counted as in `arrived`. A leader of version 0.2.0 ignores it and delivers those events again.
+    /// taken, counted as in `arrived`.
     #[prost(uint64, tag = "6")]
     pub(crate) kept: u64,
 }
@@ -599,7 +599,7 @@ pub(crate) struct EventHeader {
     pub(crate) sequence: u64,
     #[prost(uint64, tag = "2")]
     pub(crate) time: u64,
-    /// The time that clients see. It is 0 from a leader of version 0.5.0 or earlier.
+    /// The time that clients see.
     #[prost(uint64, tag = "3")]
     pub(crate) wall_time: u64,
 }

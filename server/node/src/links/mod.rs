@@ -433,7 +433,7 @@ impl Links {
         };
         self.0.exited.lock().remove(&peer.id);
 
-        let link = Link::new(peer.id, peers.protocol(peer), sender);
+        let link = Link::new(peer.id, sender);
         link.record_received(runtime.clock.now());
         let observer = observer.as_ref();
         let _guard = LinkGuard { link: &link, observer, open };

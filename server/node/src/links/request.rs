@@ -174,7 +174,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_broadcast_names_the_nodes_that_did_not_respond() {
-        let links = [1, 2, 3, 4].map(|node| Link::new(node, kubemq_broker::NEWEST_LEVEL, Outgoing::new()));
+        let links = [1, 2, 3, 4].map(|node| Link::new(node, Outgoing::new()));
         let nodes = links.iter().map(|link| (link.peer(), Some(link.clone()))).chain([(5, None)]);
         let broadcast = Broadcast::send(nodes, &Flush);
         let [_silent, responding, rejecting, broken] = &links;

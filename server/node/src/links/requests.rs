@@ -210,7 +210,7 @@ impl Request for ReadHolders {
 impl JsonResponse for BTreeMap<u64, Option<Holder>> {}
 
 /// Asks a node to end the queue streams of a consumer that has opened a new one. The node rejects the request unless the
-/// leader has their messages back. Needs protocol level 7.
+/// leader has their messages back.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ReplaceStream {
     /// Identifies the consumer.
@@ -231,7 +231,7 @@ impl Request for ReplaceStream {
     }
 }
 
-/// Asks a node to close the connections of a client, and to respond with their number. Needs protocol level 8.
+/// Asks a node to close the connections of a client, and to respond with their number.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct DisconnectClient {
     pub(crate) client: String,
@@ -355,7 +355,7 @@ impl ResponseCodec<Vec<(Box<str>, ChannelCounters)>> for Link {
     }
 }
 
-/// Asks a node to respond once it has applied an entry. Needs protocol level 3.
+/// Asks a node to respond once it has applied an entry.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct AwaitEntry {
     pub(crate) entry: u64,
@@ -387,7 +387,7 @@ impl Request for ReadReport {
 
 impl JsonResponse for NodeReport {}
 
-/// Asks a node what it has observed about its own health and that of its peers. Needs protocol version 5.
+/// Asks a node what it has observed about its own health and that of its peers.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ReadHealth;
 
@@ -402,7 +402,7 @@ impl Request for ReadHealth {
 
 impl JsonResponse for HealthReport {}
 
-/// Forwards a request about a Kafka group to the coordinator on the leader. Needs protocol version 5.
+/// Forwards a request about a Kafka group to the coordinator on the leader.
 #[derive(Debug)]
 pub(crate) struct Coordinate(pub(crate) GroupRequest);
 

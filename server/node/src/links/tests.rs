@@ -1,4 +1,4 @@
-//! Pins the bytes on a link to those of version 0.2.0, so that a cluster can be upgraded one node at a time.
+//! Pins the bytes on a link to those of the previous release, so that a cluster can be upgraded one node at a time.
 //!
 //! The hex strings were produced by the encoder of that version. Never change one: add new messages under new tags.
 
@@ -179,7 +179,6 @@ fn messages_of_the_serving_node() {
         "0a291a27080112170803100418052006280730083a09080110021a01712001180120022a06080110021803",
     );
     check(ServerMessage::PubSub(pubsub), "0a0e2a0c080112017318012201672802");
-    // Without a wall time, these are the bytes of version 0.5.0.
     for (wall_time, hex) in [(0, "0a0a32080801120408021003"), (4, "0a0c320a08011206080210031804")] {
         let headers = vec![EventHeader { sequence: 2, time: 3, wall_time }];
         check(ServerMessage::Events(Events { member: 1, headers }), hex);

@@ -1,13 +1,12 @@
 //! Applies the configured limit on channels, and logs when it is reached.
 //!
 //! The limit is part of the replicated state, so that all nodes reject the same operations. The leader proposes its own
-//! setting once all members can apply that. Until then, the fixed limit of earlier versions stays in effect.
+//! setting.
 
 use std::time::Duration;
 
-use kubemq_broker::{Feature, Operation, State};
+use kubemq_broker::{Operation, State};
 
-use crate::catalog::Catalog;
 use crate::replication::replica::Replica;
 
 /// How often the limit and the number of channels are checked.
@@ -18,25 +17,22 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// While this node leads, keeps the limit at `configured` if there is one, and watches it. Runs until the node stops.
 pub(crate) async fn enforce_channel_limit(replica: Replica, configured: Option<u64>) {
     let clock = &replica.runtime().clock;
-    let catalog = Catalog::new(&replica);
     let mut logged_at = None;
     loop {
         replica.leadership().wait_until_leader().await;
-        // A new node reaches the level within moments, and its first clients should already get the configured limit.
-        clock.timeout(CHECK_INTERVAL, catalog.wait_for(|documents| documents.supports(Feature::Catalog))).await.ok();
         let usage = |state: &State| (state.channel_count(), state.limits().channels);
         let (channels, limit) = replica.shared_state().read(usage);
-        if let Some(channels) = configured.filter(|configured| *configured != limit && catalog.is_enabled()) {
+        if let Some(channels) = configured.filter(|configured| *configured != limit) {
             if let Err(error) = replica.propose(vec![Operation::LimitChannels { channels }.to_bytes()]).await {
                 tracing::debug!(%error, "could not set the limit on channels; will retry");
             }
         } else if channels >= limit && logged_at.is_none_or(|at| clock.now().since(at) >= LOG_INTERVAL) {
             logged_at = Some(clock.now());
-            let advice = match catalog.is_enabled() {
-                true => "raise store.maxQueues, or delete channels",
-                false => "store.maxQueues applies once all nodes are upgraded",
-            };
-            tracing::warn!(channels, limit, "reached the limit on channels; sends to new ones are rejected: {advice}");
+            tracing::warn!(
+                channels,
+                limit,
+                "reached the limit on channels; sends to new ones are rejected: raise store.maxQueues, or delete channels"
+            );
         }
         clock.sleep(CHECK_INTERVAL).await;
     }

@@ -42,7 +42,7 @@ pub(crate) async fn commit_offsets(replica: Replica, retention: Option<Duration>
         if commits.is_empty() {
             continue;
         }
-        let operations = commits.iter().map(|commit| commit.encode(&replica.documents().borrow())).collect();
+        let operations = commits.iter().map(|commit| commit.encode()).collect();
         if let Err(error) = replica.propose(operations).await {
             tracing::debug!(%error, "could not commit subscriber offsets; will retry");
             subscribers.retry_offsets(&commits);

@@ -1,6 +1,6 @@
 //! The cluster id and the protocol level, which are checked in every handshake.
 //!
-//! The id is created in the log, once all members support it. Each node copies it to the file `CLUSTER_ID` when it has
+//! The id is created in the log, by the first leader. Each node copies it to the file `CLUSTER_ID` when it has
 //! caught up, so that it knows its cluster even while its log is unreadable.
 
 use std::fmt;
@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use kubemq_broker::Feature;
+use kubemq_broker::MIN_LEVEL;
 use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::Error;
 use kubemq_storage::fs::{Disk, small};
@@ -70,6 +70,12 @@ pub enum Incompatible {
         /// The other node's cluster.
         other: ClusterId,
     },
+    /// The other node is older than the previous release, or its setting makes it act like that.
+    #[error(
+        "a node uses protocol version {0}, and this release needs at least {MIN_LEVEL}: finalize the upgrade to 0.7.0 \
+         on all nodes first, or stop all nodes and start the new program on each"
+    )]
+    TooOld(u32),
     /// The other node could not apply this cluster's log.
     #[error("the cluster uses protocol version {level}, but the node supports only version {version}: upgrade it")]
     Outdated {
@@ -126,8 +132,7 @@ impl Identity {
     /// Returns the lowest protocol version that a member must support.
     #[must_use]
     pub fn required_version(&self) -> u32 {
-        // The operations of lower levels are known to every release.
-        Some(self.0.level.load(Ordering::Relaxed)).filter(|level| *level >= Feature::Catalog.level()).unwrap_or(0)
+        self.0.level.load(Ordering::Relaxed).max(MIN_LEVEL)
     }
 
     /// Checks what another node said about itself in a handshake.

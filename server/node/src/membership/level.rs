@@ -1,9 +1,12 @@
 //! Raises the protocol level to the highest that all members support, and gives the cluster its id the first time.
+//!
+//! No node serves below [`MIN_LEVEL`]. A leader raises a new or an old cluster that far without waiting for the other
+//! members, because the handshake rejects any that support less.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{Documents, Feature, Operation};
+use kubemq_broker::{Documents, MIN_LEVEL, Operation};
 use kubemq_raft::Peers;
 use kubemq_raft::network::Peer;
 use kubemq_runtime::chain;
@@ -14,7 +17,7 @@ use crate::replication::replica::Replica;
 
 /// How often the leader checks whether all members are upgraded.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a starting node waits for the level to be raised before it is ready anyway.
+/// How long a standalone node waits for the level to be raised before it reports that it has started.
 pub(crate) const RAISE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns whether the level is at least `level`, and the cluster has an id.
@@ -25,21 +28,20 @@ pub(crate) fn is_raised_to(documents: &Documents, level: u32) -> bool {
 /// While this node leads, raises the level as the members are upgraded, up to `protocol`, which is the highest version
 /// that this node may use.
 pub(crate) async fn raise_level(replica: Replica, peers: Arc<dyn Peers>, protocol: u32) {
-    if protocol < Feature::Catalog.level() {
-        return;
-    }
     let catalog = Catalog::new(&replica);
     loop {
-        replica.leadership().wait_until_leader().await;
+        replica.leadership().wait_until_elected().await;
         if is_raised_to(&catalog.documents(), protocol) {
             return;
         }
+
         let status = replica.raft().status();
         let others = status.members().filter(|(id, _)| *id != status.node);
         let supported =
             others.map(|(id, member)| peers.protocol(&Peer { id, address: member.address.as_str().into() }));
-        let level = supported.fold(protocol, u32::min);
-        if level >= Feature::Catalog.level() && !is_raised_to(&catalog.documents(), level) {
+        let level = supported.fold(protocol, u32::min).max(MIN_LEVEL);
+
+        if !is_raised_to(&catalog.documents(), level) {
             // The write is rejected if the cluster already has an id.
             let create_id = catalog::put_operation(CLUSTER_ID, Some(0), Some(&ClusterId::random(replica.runtime())));
             let operations = [Operation::Raise { level }].into_iter().chain(create_id);
@@ -48,25 +50,6 @@ pub(crate) async fn raise_level(replica: Replica, peers: Arc<dyn Peers>, protoco
             }
         }
         replica.runtime().clock.sleep(CHECK_INTERVAL).await;
-    }
-}
-
-/// Waits until a new cluster has left the first level, at which it rejects users, rules and most other definitions.
-pub(super) async fn wait_for_first_raise(replica: &Replica, protocol: u32) {
-    if protocol < Feature::Catalog.level() {
-        return;
-    }
-
-    let catalog = Catalog::new(replica);
-    let timeout = async {
-        replica.leadership().wait_until_serving().await;
-        replica.runtime().clock.sleep(RAISE_TIMEOUT).await;
-    };
-
-    tokio::select! {
-        biased;
-        () = catalog.wait_for(|documents| is_raised_to(documents, Feature::Catalog.level())) => {}
-        () = timeout => {}
     }
 }
 

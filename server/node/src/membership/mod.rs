@@ -83,7 +83,7 @@ impl Topology {
 /// Reaches nodes by address, whatever cluster they belong to.
 #[async_trait]
 pub trait Discovery: Send + Sync + 'static {
-    /// Returns the report of the node at an address.
+    /// Returns the report of the node at an address. [`PeerError::Rejected`] means that it runs, but is too old.
     async fn probe(&self, address: &str) -> Result<Report, PeerError>;
 
     /// Asks the node at an address to [admit](Membership::admit) this node. Returns before that has happened.
@@ -121,8 +121,6 @@ pub(crate) struct Standing {
     is_joining: bool,
     /// Whether it was removed from its cluster, and so serves no clients.
     is_removed: bool,
-    /// Whether it still waits for the cluster's first protocol level, and so is not ready.
-    awaits_level: bool,
     /// Why it is not a working member, if there is a known reason.
     problem: Option<String>,
 }
@@ -130,7 +128,7 @@ pub(crate) struct Standing {
 impl Standing {
     /// Returns the standing of a node that has not checked its data directory yet.
     pub(crate) fn unchecked() -> Self {
-        Self { stage: Stage::Checking, awaits_level: true, ..Self::default() }
+        Self { stage: Stage::Checking, ..Self::default() }
     }
 
     fn may_serve(&self) -> bool {
@@ -202,16 +200,14 @@ impl Membership {
     }
 
     /// Returns whether this node has become a voter, unless it is a replica, and the member that it replaces no longer
-    /// is one. Until then, the cluster cannot tolerate losing another node. A new cluster must also have enabled its
-    /// features.
+    /// is one. Until then, the cluster cannot tolerate losing another node.
     #[must_use]
     pub fn is_admitted(&self) -> bool {
         let status = self.status();
         let has_unique_address = |own| status.voters.values().filter(|member| *member == own).count() == 1;
         let has_role = self.0.topology.is_replica || status.voters.get(&status.node).is_some_and(has_unique_address);
 
-        let standing = self.0.standing.borrow();
-        has_role && standing.may_serve() && !standing.awaits_level
+        has_role && self.0.standing.borrow().may_serve()
     }
 
     /// Waits until [`Self::is_admitted`] is true.
@@ -289,12 +285,6 @@ impl Membership {
             }
             leadership.depose();
         }
-    }
-
-    /// Lets this node be [admitted](Self::is_admitted) once a new cluster has raised its protocol level.
-    pub(crate) async fn admit_after_first_raise(self, protocol: u32) {
-        level::wait_for_first_raise(&self.0.replica, protocol).await;
-        self.update(|standing| standing.awaits_level = false);
     }
 
     /// Returns whether the node takes part in consensus and links, rather than only responding to probes.

@@ -11,7 +11,11 @@ const MAJORITY_RUNNING: &str = "this node has no leader yet, although a majority
      lasts, check their disks and that each can connect to the others";
 
 /// Returns the explanation for a node with the report `own`.
-pub(super) fn no_leader(own: &Report, survey: &Survey) -> &'static str {
+pub(super) fn no_leader<'a>(own: &Report, survey: &'a Survey) -> &'a str {
+    if let Some(reason) = survey.incompatibility() {
+        return reason;
+    }
+
     let reports = survey.reports().map(|(_, report)| report).chain([own]);
     // An empty node, or one on an old copy, does not know the members itself.
     let members = reports.clone().map(|report| &report.members).max_by_key(|members| members.len());

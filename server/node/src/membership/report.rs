@@ -1,5 +1,4 @@
-//! What a node says about itself in a handshake. The JSON is part of the peer protocol; fields that version 0.2.0 does
-//! not send have defaults.
+//! What a node says about itself in a handshake. The JSON is part of the peer protocol.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +32,7 @@ pub struct Report {
     /// Why the connection is rejected; empty if it is accepted. Set by the transport.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub refused: String,
-    /// Its wall clock, in nanoseconds since the Unix epoch. Set by the transport. Version 0.3.0 reports 0.
+    /// Its wall clock, in nanoseconds since the Unix epoch. Set by the transport.
     pub wall_time: u64,
     /// The node's id, or 0 if it cannot read its log.
     pub node: u64,
@@ -62,9 +61,9 @@ pub struct Report {
     pub cluster_id: Option<ClusterId>,
     /// Its configured name.
     pub name: String,
-    /// A random number that identifies its process. Version 0.2.0 reports 0.
+    /// A random number that identifies its process.
     pub process: u64,
-    /// The id and address of each member, according to its log. Version 0.2.0 reports none.
+    /// The id and address of each member, according to its log.
     pub members: Vec<(u64, String)>,
     /// Whether it has checked its data directory.
     pub stage: Stage,

@@ -51,7 +51,7 @@ impl Membership {
             if let Some(verdict) = supervisor.check_directory().await {
                 return verdict;
             }
-            self.update(|standing| *standing = Standing { awaits_level: standing.awaits_level, ..Standing::default() });
+            self.update(|standing| *standing = Standing::default());
             supervisor.stay_member().await
         })
     }

@@ -49,6 +49,14 @@ impl Survey {
         self.0.iter().filter_map(|(address, outcome)| Some((address.as_str(), outcome.as_ref().err()?)))
     }
 
+    /// Returns why this node cannot work with one that runs an old release, if there is one.
+    pub(super) fn incompatibility(&self) -> Option<&str> {
+        self.failures().find_map(|(_, error)| match error {
+            PeerError::Rejected(reason) => Some(reason.as_str()),
+            _ => None,
+        })
+    }
+
     /// Returns the report from an address.
     pub(super) fn at(&self, address: &str) -> Option<&Report> {
         self.0.get(address)?.as_ref().ok()

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kubemq_broker::{Documents, Feature, State};
+use kubemq_broker::{Documents, State};
 use kubemq_raft::network::Peers;
 use kubemq_raft::{Start as StartRaft, Store, TimeFile};
 use kubemq_runtime::sync::watch;
@@ -48,7 +48,6 @@ use crate::policy::quotas::ClientQuotas;
 use crate::policy::rules::Rules;
 use crate::pubsub::PubSub;
 use crate::replication::corruption::CorruptionTracker;
-use crate::replication::disk_space::{DiskSpace, LeaderAdmits};
 use crate::replication::index_feed::IndexFeed;
 use crate::replication::index_memory::IndexMemory;
 use crate::replication::leader::{LeaderConnection, Local};
@@ -211,9 +210,7 @@ impl GatewayParts {
         let rules = Rules::default();
         rules.set_file_rules(options.rules.clone());
         let (publisher, documents) = watch::channel(Documents::default());
-        let leader_admits = LeaderAdmits::default();
         let machine = Machine {
-            leader_admits: leader_admits.clone(),
             shared_state: shared_state.clone(),
             node: id,
             outbox: Arc::clone(&outbox_cell),
@@ -253,6 +250,7 @@ impl GatewayParts {
             shared_state.clone(),
             routing,
             Arc::clone(&outbox),
+            documents.clone(),
         );
 
         let bucket = options.bucket.clone().map(|bucket| BucketHandle::new(bucket, runtime.clock.clone()));
@@ -276,7 +274,6 @@ impl GatewayParts {
             rules,
             client_quotas,
             health: Mutex::default(),
-            disk_space: DiskSpace::new(leader_admits),
             certificates: options.certificates.clone(),
             protections: options.protections.clone(),
             quarantines: Quarantines::default(),
@@ -388,9 +385,6 @@ impl OpenedNode {
                 critical("leader-changes", Box::pin(count_leader_changes(replica()))),
             ]);
         }
-        if let Some(membership) = node.membership().cloned() {
-            tasks.push(critical("first-level", Box::pin(membership.admit_after_first_raise(options.protocol))));
-        }
         let monitor = health::monitor(replica(), node.membership().cloned(), options.stall_timeout);
         tasks.push(critical("health", Box::pin(monitor)));
         tasks.push(critical("timeouts", Box::pin(enforce_processing_timeouts(node.gateway().clone()))));
@@ -417,11 +411,10 @@ impl OpenedNode {
         match &self.options.formation {
             Formation::Standalone => {
                 raft.start_standalone(RECOVERY_TIMEOUT).await?;
-                if protocol >= Feature::Catalog.level() {
-                    let catalog = Catalog::new(replica);
-                    let raised = catalog.wait_for(|documents| level::is_raised_to(documents, protocol));
-                    replica.runtime().clock.timeout(level::RAISE_TIMEOUT, raised).await.ok();
-                }
+
+                let catalog = Catalog::new(replica);
+                let raised = catalog.wait_for(|documents| level::is_raised_to(documents, protocol));
+                replica.runtime().clock.timeout(level::RAISE_TIMEOUT, raised).await.ok();
                 Ok(())
             }
             Formation::Bootstrap(members) if raft.status().voters.is_empty() => {

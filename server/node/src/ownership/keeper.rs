@@ -3,13 +3,13 @@
 use std::mem::discriminant;
 use std::time::Duration;
 
-use kubemq_broker::{Documents, Feature};
+use kubemq_broker::Documents;
 use kubemq_runtime::{Backoff, Instant};
 use kubemq_storage::bucket::BucketError;
 
 use super::claim::{Claim, Marker, MemberAccess};
 use super::{ACCESS, BucketOwner, CLAIM, Observation};
-use crate::catalog::{CLUSTER_ID, HOLD, MEMBERS, member_document};
+use crate::catalog::{HOLD, MEMBERS, member_document};
 use crate::replication::replica::Replica;
 use crate::types::bucket::{BucketHandle, NotOwner};
 
@@ -49,7 +49,6 @@ impl Keeper {
         let interval = self.bucket.options().check_interval;
         let mut backoff = Backoff::new(RETRY_BACKOFF, interval.max(RETRY_BACKOFF));
 
-        catalog.wait_for(|documents| documents.supports(Feature::Buckets) && documents.get(CLUSTER_ID).is_some()).await;
         loop {
             self.replica.leadership().wait_until_serving().await;
             let seen = revisions(&catalog.documents());

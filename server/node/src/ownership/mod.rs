@@ -22,7 +22,7 @@ mod versions;
 
 use std::time::Duration;
 
-use kubemq_broker::{Documents, Feature, OBJECT_FOLDER, Operation, Step};
+use kubemq_broker::{Documents, OBJECT_FOLDER, Operation, Step};
 use kubemq_storage::bucket::Bucket as _;
 
 pub use self::claim::MARKER;
@@ -241,9 +241,6 @@ impl BucketOwner {
 
     fn new_claim(&self) -> Result<Claim, NotOwner> {
         let catalog = self.catalog();
-        if !catalog.documents().supports(Feature::Buckets) {
-            return Err(NotOwner::NotUpgraded);
-        }
 
         let cluster = catalog.cluster_id().ok_or(NotOwner::Unconfirmed)?;
         Ok(Claim { id: self.new_token(), cluster, ..Claim::default() })
@@ -269,9 +266,6 @@ impl BucketOwner {
         let documents = catalog.documents();
         if catalog.is_on_hold() {
             return Err(NotOwner::OnHold);
-        }
-        if !documents.supports(Feature::Buckets) {
-            return Err(NotOwner::NotUpgraded);
         }
 
         let Some(claim) = decode::<Claim>(&documents, CLAIM) else { return Ok(()) };

@@ -107,7 +107,7 @@ impl Filter {
         self.conditions.is_empty()
     }
 
-    /// Returns whether it has a condition on `cause`, which versions below protocol level 5 do not know.
+    /// Returns whether it has a condition on `cause`.
     #[must_use]
     pub fn tests_cause(&self) -> bool {
         self.conditions.iter().any(|(field, _)| *field == Field::Cause)

@@ -5,7 +5,6 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use futures_util::StreamExt as _;
 use futures_util::task::noop_waker_ref;
-use kubemq_broker::Feature;
 use kubemq_raft::network::Requests;
 use kubemq_runtime::{Clock, Random, Tasks};
 
@@ -37,10 +36,10 @@ struct Peer {
 }
 
 impl Peer {
-    fn new(sender: &PubSub, id: u64, level: u32) -> Self {
+    fn new(sender: &PubSub, id: u64) -> Self {
         let outgoing = Outgoing::new();
         let announcements = outgoing.frames();
-        let link = Link::new(1, level, outgoing);
+        let link = Link::new(1, outgoing);
         let node = node(id);
         node.opened(&link);
 
@@ -120,7 +119,7 @@ async fn query(node: &PubSub, bytes: usize, timeout: Duration) -> Result<Respons
 #[tokio::test]
 async fn members_get_equal_shares_of_one_batch_and_each_event_crosses_a_link_once() {
     let sender = node(1);
-    let mut peers = [2, 3].map(|id| Peer::new(&sender, id, Feature::GroupMembers.level()));
+    let mut peers = [2, 3].map(|id| Peer::new(&sender, id));
     let mut groups = ["g", "h"].map(|group| {
         let mut members = vec![subscribe(&sender, Pattern::Events, group)];
         members.extend([0, 0, 1, 1, 1].map(|peer| peers[peer].subscribe(Pattern::Events, group)));
@@ -144,26 +143,9 @@ async fn members_get_equal_shares_of_one_batch_and_each_event_crosses_a_link_onc
 }
 
 #[tokio::test]
-async fn the_members_at_an_older_node_count_as_one_until_the_last_has_left() {
-    let sender = node(1);
-    let mut peer = Peer::new(&sender, 2, Feature::GroupMembers.level() - 1);
-    let _local = subscribe(&sender, Pattern::Events, "g");
-    let mut members: Vec<_> = (0..3).map(|_| peer.subscribe(Pattern::Events, "g")).collect();
-
-    while !members.is_empty() {
-        publish(&sender, 1000, 1);
-        assert!((400..600).contains(&peer.exchange()));
-        members.pop();
-        peer.exchange();
-    }
-    publish(&sender, 1000, 1);
-    assert_eq!(peer.exchange(), 0);
-}
-
-#[tokio::test]
 async fn a_remote_member_is_skipped_while_it_is_behind_or_its_node_is_silent() {
     let sender = node(1);
-    let mut peer = Peer::new(&sender, 2, Feature::GroupMembers.level());
+    let mut peer = Peer::new(&sender, 2);
     let mut remote = peer.subscribe(Pattern::Events, "g");
     publish(&sender, 1, SUBSCRIBER_BYTES / 2);
     peer.exchange();
@@ -194,7 +176,7 @@ async fn a_remote_member_gets_no_share_of_a_channel_that_it_may_not_read() {
     sender.set_policy(&access);
     let mut local = subscribe(&sender, Pattern::Events, "g");
 
-    let mut peer = Peer::new(&sender, 2, Feature::GroupMembers.level());
+    let mut peer = Peer::new(&sender, 2);
     let wildcard = Subscribe { client_id: "c".into(), channel: ">".into(), group: "g".into(), ..Subscribe::default() };
     let _remote = peer.node.subscribe(Pattern::Events, &wildcard, &access);
     peer.exchange();
@@ -210,7 +192,7 @@ async fn a_remote_member_gets_no_share_of_a_channel_that_it_may_not_read() {
 #[tokio::test]
 async fn a_full_link_holds_back_its_sender_and_drops_nothing() {
     let sender = node(1);
-    let mut peer = Peer::new(&sender, 2, Feature::GroupMembers.level());
+    let mut peer = Peer::new(&sender, 2);
     let _subscription = peer.subscribe(Pattern::Events, "");
     assert!(!publish(&sender, 1, MAX_OFFERED_BYTES).is_blocked());
 
@@ -224,7 +206,7 @@ async fn a_full_link_holds_back_its_sender_and_drops_nothing() {
 async fn a_request_that_reaches_no_responder_fails_without_its_timeout() {
     let long = Duration::from_secs(3600);
     let sender = node(1);
-    let mut peer = Peer::new(&sender, 2, Feature::GroupMembers.level());
+    let mut peer = Peer::new(&sender, 2);
     let _responder = peer.subscribe(Pattern::Queries, "g");
     assert_eq!(query(&sender, MAX_OFFERED_BYTES, Duration::ZERO).await, Err(NoResponse::TimedOut));
 
@@ -244,18 +226,16 @@ async fn a_request_that_reaches_no_responder_fails_without_its_timeout() {
 
 #[tokio::test]
 async fn a_node_that_has_withdrawn_its_responders_gets_only_events() {
-    for level in [0, Feature::GroupMembers.level()] {
-        let sender = node(1);
-        let mut peer = Peer::new(&sender, 2, level);
-        let _responders = ["", "g"].map(|group| peer.subscribe(Pattern::Queries, group));
-        let mut events = peer.subscribe(Pattern::Events, "g");
+    let sender = node(1);
+    let mut peer = Peer::new(&sender, 2);
+    let _responders = ["", "g"].map(|group| peer.subscribe(Pattern::Queries, group));
+    let mut events = peer.subscribe(Pattern::Events, "g");
 
-        assert!(peer.node.0.interests.withdraw_responders());
-        assert!(!peer.node.0.interests.withdraw_responders());
-        peer.exchange();
+    assert!(peer.node.0.interests.withdraw_responders());
+    assert!(!peer.node.0.interests.withdraw_responders());
+    peer.exchange();
 
-        assert_eq!(query(&sender, 1, Duration::ZERO).await, Err(NoResponse::TimedOut));
-        publish(&sender, 1, 1);
-        assert_eq!((peer.exchange(), received(&mut events)), (1, vec![0]));
-    }
+    assert_eq!(query(&sender, 1, Duration::ZERO).await, Err(NoResponse::TimedOut));
+    publish(&sender, 1, 1);
+    assert_eq!((peer.exchange(), received(&mut events)), (1, vec![0]));
 }

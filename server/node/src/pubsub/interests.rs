@@ -1,15 +1,13 @@
 //! Announces this node's subscriptions to the other nodes.
 //!
 //! Subscribers without a group are announced once for each subject, however many there are. Each member of a group is
-//! announced by itself, so that a sender's node can give all members equal shares. A node of an earlier protocol level
-//! learns only that the group has members here.
+//! announced by itself, so that a sender's node can give all members equal shares.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use kubemq_broker::Feature;
 use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 
@@ -36,7 +34,7 @@ struct InterestsInner {
 
 #[derive(Default)]
 struct InterestState {
-    /// The number of subscribers with each interest, which names no member.
+    /// The number of subscribers with each interest that has no group.
     counts: BTreeMap<Interest, usize>,
     /// The interest of each member of a group, by its id.
     members: BTreeMap<u64, Interest>,
@@ -44,12 +42,8 @@ struct InterestState {
     links: BTreeMap<u64, Link>,
 }
 
-/// Tells the other node about `interest`, unless that node expects the other form of it.
 fn announce(link: &Link, interest: &Interest) {
-    let expects_member = !interest.group.is_empty() && link.supports(Feature::GroupMembers);
-    if interest.member.is_some() == expects_member {
-        link.notify(Notification::Interest(interest.clone()));
-    }
+    link.notify(Notification::Interest(interest.clone()));
 }
 
 impl InterestState {
@@ -74,15 +68,16 @@ impl Interests {
         self.node()?;
         let mut state = self.0.state.lock();
 
-        let count = state.counts.entry(interest.clone()).or_default();
-        *count += 1;
-        if *count == 1 {
-            state.announce(&interest);
-        }
-
         state.last_id += 1;
         let id = state.last_id;
-        if !interest.group.is_empty() {
+
+        if interest.group.is_empty() {
+            let count = state.counts.entry(interest.clone()).or_default();
+            *count += 1;
+            if *count == 1 {
+                state.announce(&interest);
+            }
+        } else {
             let own = Interest { member: Some(GroupMember { id, ..member }), ..interest.clone() };
             state.announce(&own);
             state.members.insert(id, own);

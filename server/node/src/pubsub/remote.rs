@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::Feature;
 use kubemq_proto::frame::Frame;
 use kubemq_proto::kubemq::Response;
 use prost::Message as _;
@@ -59,7 +58,7 @@ impl LinkObserver for PubSub {
 
         if let Some(ReplyTo { token, .. }) = request.filter(|_| outcome.taken == 0) {
             self.0.unanswered.remove(&token);
-            if outcome.dropped > 0 && link.supports(Feature::GroupMembers) {
+            if outcome.dropped > 0 {
                 link.notify(Notification::RequestDropped(ResponseToken { token }));
             }
         }

@@ -39,8 +39,7 @@ impl RemoteNode {
     }
 }
 
-/// The subscribers without a group that another node has for a subject, or one member of a group. All members at a node
-/// of an earlier protocol level count as one.
+/// The subscribers without a group that another node has for a subject, or one member of a group.
 pub(super) struct RemoteInterest {
     pub(super) node: Arc<RemoteNode>,
     pub(super) group: Box<str>,

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use kubemq_broker::{Documents, MIN_LEVEL};
 use kubemq_raft::{Node, Status};
 use kubemq_runtime::Clock;
 use kubemq_runtime::sync::{Notify, watch};
@@ -34,6 +35,9 @@ pub struct Leadership {
     shared_state: SharedState,
     routing: LeaderRouting,
     outbox: Arc<Outbox>,
+    documents: watch::Receiver<Documents>,
+    /// Whether this node was elected and can propose operations. That starts before `leading`.
+    elected: watch::Sender<bool>,
     /// Whether this node is the leader and delivers messages.
     leading: watch::Sender<bool>,
     /// Whether this node is connected to a leader, and can therefore serve calls.
@@ -72,6 +76,7 @@ impl Leadership {
         shared_state: SharedState,
         routing: LeaderRouting,
         outbox: Arc<Outbox>,
+        documents: watch::Receiver<Documents>,
     ) -> Self {
         Self {
             node,
@@ -80,6 +85,8 @@ impl Leadership {
             shared_state,
             routing,
             outbox,
+            documents,
+            elected: watch::channel(false).0,
             leading: watch::channel(false).0,
             serving: watch::channel(false).0,
             storing: watch::channel(false).0,
@@ -220,6 +227,12 @@ impl Leadership {
         leading.wait_for(|leading| *leading).await.ok();
     }
 
+    /// Waits until this node was elected, even if the protocol level does not let it serve yet.
+    pub(crate) async fn wait_until_elected(&self) {
+        // `self` owns the sender, so this cannot fail.
+        self.elected.subscribe().wait_for(|elected| *elected).await.ok();
+    }
+
     /// Returns whether this node is the leader.
     pub fn is_leader(&self) -> bool {
         *self.leading.borrow()
@@ -308,6 +321,9 @@ impl Leadership {
         }
         routing.followers.begin(term);
         self.open_outbox();
+        self.elected.send(true);
+        self.start_storing().await;
+
         // Do not redeliver messages that this node settled under earlier leaders, or that other nodes hold.
         if outbox.applied().await.is_err() {
             return;
@@ -351,6 +367,7 @@ impl Leadership {
         let following = async {
             self.catch_up().await;
             self.open_outbox();
+            self.start_storing().await;
             if outbox.applied().await.is_err() {
                 return;
             }
@@ -381,12 +398,28 @@ impl Leadership {
             tracing::debug!(%error, "no leader is confirmed yet");
             self.clock.sleep(LEADER_RETRY_BACKOFF).await;
         }
-        self.has_caught_up.store(true, Ordering::Release);
     }
 
     /// Lets the outbox send, continuing after this node's last applied batch.
     fn open_outbox(&self) {
         self.outbox.open(self.shared_state.read(|state| state.last_batch(self.node)));
+    }
+
+    /// Accepts sends as soon as the cluster has [`MIN_LEVEL`]. Nothing outside the state machine checks for a lower one.
+    async fn start_storing(&self) {
+        let is_raised = |documents: &Documents| documents.level() >= MIN_LEVEL;
+        if !is_raised(&self.documents.borrow()) {
+            let mut documents = self.documents.clone();
+            while !matches!(self.clock.timeout(LEADER_TIMEOUT, documents.wait_for(is_raised)).await, Ok(Ok(_))) {
+                tracing::warn!(
+                    "this node serves no clients until the cluster uses protocol version {MIN_LEVEL}: finalize the upgrade \
+                     to 0.7.0 on all nodes, or stop all nodes and start the new program on each"
+                );
+                self.clock.sleep(LEADER_RETRY_BACKOFF).await;
+            }
+        }
+
+        self.has_caught_up.store(true, Ordering::Release);
         self.storing.send(true);
     }
 
@@ -402,6 +435,8 @@ impl Leadership {
     #[cfg(test)]
     pub(crate) fn resume(&self) {
         self.open_outbox();
+        self.elected.send(true);
+        self.storing.send(true);
         self.start_leading();
     }
 
@@ -409,6 +444,7 @@ impl Leadership {
     pub(crate) fn depose(&self) {
         self.losses.fetch_add(1, Ordering::SeqCst);
         self.lost.notify_waiters();
+        self.elected.send(false);
         self.leading.send(false);
         self.serving.send(false);
         self.storing.send(false);

@@ -16,7 +16,6 @@ use kubemq_runtime::sync::watch;
 use crate::dispatch::SharedState;
 use crate::policy::quotas::ClientQuotas;
 use crate::policy::rules::Rules;
-use crate::replication::disk_space::LeaderAdmits;
 use crate::replication::index_feed::IndexFeed;
 use crate::replication::index_memory::IndexMemory;
 use crate::replication::outbox::Outbox;
@@ -32,7 +31,6 @@ pub(crate) struct Machine {
     pub(crate) memory: IndexMemory,
     pub(crate) rules: Rules,
     pub(crate) client_quotas: ClientQuotas,
-    pub(crate) leader_admits: LeaderAdmits,
     /// Publishes the catalog, so that it can be read and watched without the dispatcher's lock.
     pub(crate) documents: watch::Sender<Documents>,
 }
@@ -40,7 +38,6 @@ pub(crate) struct Machine {
 impl Machine {
     fn observe(&self, state: &State) {
         self.memory.update(state);
-        self.leader_admits.set_level(state.documents().level());
         if !state.documents().is_unchanged_since(&self.documents.borrow()) {
             self.rules.update(state.documents());
             self.client_quotas.update(state.documents());
@@ -145,7 +142,7 @@ impl StateMachine for Machine {
     }
 
     fn reject_sends(&self) -> RejectSends {
-        self.leader_admits.reject_sends()
+        Box::new(Operation::reject_sends)
     }
 
     fn digest(&self) -> u64 {

@@ -13,7 +13,6 @@ use kubemq_storage::log::{Log, PartRead};
 use parking_lot::Mutex;
 
 use super::corruption::CorruptionTracker;
-use super::disk_space::DiskSpace;
 use super::index_memory::IndexMemory;
 use super::leadership::Leadership;
 use super::outbox::{COMMON, LeaderScope, Outbox, Submitted};
@@ -128,7 +127,6 @@ pub(crate) struct ReplicaParts {
     pub(crate) rules: Rules,
     pub(crate) client_quotas: ClientQuotas,
     pub(crate) health: Mutex<ClusterHealth>,
-    pub(crate) disk_space: DiskSpace,
     pub(crate) certificates: CertificateExpiries,
     pub(crate) protections: ProtectionStatus,
     pub(crate) quarantines: Quarantines,
@@ -251,10 +249,6 @@ impl Replica {
 
     pub(crate) fn set_health(&self, health: ClusterHealth) {
         *self.0.health.lock() = health;
-    }
-
-    pub(crate) fn disk_space(&self) -> &DiskSpace {
-        &self.0.disk_space
     }
 
     /// Returns what this node tells the others about its health.

@@ -2,8 +2,8 @@
 //! management layer all others.
 //!
 //! Records are stored events of [`AUDIT_CHANNEL`], with a JSON body. The record of a change is the last step of that
-//! change's chain, so neither exists without the other. A record that cannot be stored, because there is no leader or
-//! the cluster is not upgraded yet, goes to the process log instead.
+//! change's chain, so neither exists without the other. A record that cannot be stored, as when there is no leader,
+//! goes to the process log instead.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{AsOf, Role, Session};
-use crate::catalog::Catalog;
 use crate::types::codec::EventRecord;
 
 /// The max length of an actor or a target. Clients choose both.
@@ -119,14 +118,12 @@ impl Session {
         }
     }
 
-    /// Encodes `change` together with its record. Before the cluster is upgraded it has no chains, so the record is
-    /// logged instead. The caller must have waited for a leader, so that this node knows the protocol level.
+    /// Encodes `change` together with its record.
     ///
     /// With `as_of`, the change is rejected as a conflict unless that channel still exists.
     pub(super) fn with_record(&self, client: &str, change: Operation, as_of: Option<AsOf>, event: AuditEvent) -> Bytes {
         let record = self.audit_record(client, event);
-        let publish = record.to_operation(&self.runtime().random);
-        let Some(publish) = publish.filter(|_| Catalog::new(self.gateway.replica()).is_enabled()) else {
+        let Some(publish) = record.to_operation(&self.runtime().random) else {
             record.log();
             return change.to_bytes();
         };

@@ -150,9 +150,6 @@ pub enum Error {
     /// The node has reached its memory limit for keys, and the message would add one.
     #[error("the node has reached its memory limit for keys")]
     TooManyKeys,
-    /// The channel's rules need operations that not all members support yet.
-    #[error("the channel's rules cannot be applied until all nodes are upgraded")]
-    RulesNotSupported,
     /// A tag to which a rule gives a meaning has a malformed value. The text names the tag and the rule.
     #[error("{0}")]
     InvalidTag(String),

@@ -53,24 +53,18 @@ impl Gateway {
         &self.0.kafka
     }
 
-    /// Returns whether all members can apply the operations behind Kafka's calls.
-    pub(crate) fn supports_kafka(&self) -> bool {
-        self.replica().supports(Feature::Kafka)
-    }
-
     /// Returns whether every member can serve Kafka's transaction version 2.
     #[must_use]
     pub fn supports_transaction_epochs(&self) -> bool {
         self.replica().supports(Feature::TransactionEpochs)
     }
 
-    /// Returns the partition and the timestamp that the tags of a native event give it, unless they are the defaults or
-    /// not all members could apply them.
+    /// Returns the partition and the timestamp that the tags of a native event give it, unless they are the defaults.
     #[inline]
     pub(super) fn record_options<'a>(&self, tag: impl Fn(&str) -> Option<&'a str>) -> Option<RecordOptions> {
         let Placement { partition, timestamp } = Some(placement(tag)).filter(|it| *it != Placement::default())?;
         let timestamp_ms = timestamp.map(|timestamp| timestamp.max(0).unsigned_abs());
-        self.supports_kafka().then_some(RecordOptions { partition, timestamp_ms })
+        Some(RecordOptions { partition, timestamp_ms })
     }
 
     /// Returns how many records of each channel this node has returned to consumers, and forgets deleted channels.

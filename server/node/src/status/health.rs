@@ -24,8 +24,6 @@ pub(crate) struct HealthReport {
     /// Such a node still stores entries and votes.
     pub(crate) are_reads_stalled: bool,
     pub(crate) is_corrupt: bool,
-    /// Whether it rejects sends because of its own disk. From protocol version 8 on, only the leader rejects sends.
-    pub(crate) is_disk_nearly_full: bool,
     /// Whether it stores no entries for lack of space.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_disk_full: bool,
@@ -237,24 +235,6 @@ impl ClusterHealth {
         self.reports.keys().filter(|id| self.cannot_connect(**id, leader) || self.cannot_connect(leader, **id)).count()
     }
 
-    /// Returns whether storing more would fill the disk of a voter without which there is no majority. No consumer could
-    /// free space afterward.
-    pub(crate) fn majority_lacks_space(&self, voters: &[u64]) -> bool {
-        let reports = || voters.iter().filter_map(|voter| self.reports.get(voter));
-        let with_space = reports().filter(|report| !report.is_disk_nearly_full).count();
-        with_space <= voters.len() / 2 && reports().any(|report| report.is_disk_nearly_full)
-    }
-
-    /// Returns the member that clients should send to: the leader, unless it rejects sends for lack of disk space and
-    /// one of the `others` does not.
-    pub(crate) fn member_for_sends(&self, leader: u64, mut others: impl Iterator<Item = u64>) -> u64 {
-        let is_full = |member: u64| self.reports.get(&member).map(|report| report.is_disk_nearly_full);
-        if is_full(leader) != Some(true) {
-            return leader;
-        }
-        others.find(|other| is_full(*other) == Some(false) && self.problem_of(*other).is_none()).unwrap_or(leader)
-    }
-
     /// Returns the largest difference between two members' clocks.
     #[must_use]
     pub fn clock_skew(&self) -> ClockSkew {
@@ -317,35 +297,6 @@ mod tests {
         assert_eq!(better_leader(&view(1, &[(1, &[]), (2, &[1, 3]), (3, &[])])), None, "2 can dial no node");
         assert_eq!(better_leader(&view(1, &[(1, &[3]), (2, &[])])), None, "3 is down, and 2 has not noticed yet");
         assert_eq!(better_leader(&view(1, &[(1, &[3]), (2, &[1, 3])])), None, "2 could not reach a quorum");
-    }
-
-    /// Returns the view of node 1, to which each listed member reports whether its disk is nearly full.
-    fn disks(members: &[(u64, bool)]) -> ClusterHealth {
-        let mut health = ClusterHealth { leader: Some(1), ..ClusterHealth::default() };
-        for (member, is_full) in members {
-            health.reports.insert(*member, HealthReport { is_disk_nearly_full: *is_full, ..HealthReport::default() });
-        }
-        health
-    }
-
-    #[test]
-    fn a_majority_of_the_voters_must_have_space() {
-        let lacks_space = |members: &[(u64, bool)]| disks(members).majority_lacks_space(&[1, 2, 3]);
-        assert!(!lacks_space(&[(1, false), (2, false), (3, true)]));
-        assert!(lacks_space(&[(1, false), (2, true), (3, true)]));
-        assert!(lacks_space(&[(1, false), (2, true)]), "3 is down");
-        assert!(lacks_space(&[(1, false), (2, true), (3, true), (4, false)]), "4 is a replica");
-        assert!(!lacks_space(&[(1, false), (4, true)]), "no voter is known to be full");
-    }
-
-    #[test]
-    fn clients_are_directed_away_from_a_leader_without_space() {
-        let member_for_sends = |members: &[(u64, bool)]| disks(members).member_for_sends(1, 1..=3);
-        assert_eq!(member_for_sends(&[(1, false), (2, false), (3, false)]), 1);
-        assert_eq!(member_for_sends(&[(1, true), (2, false), (3, false)]), 2);
-        assert_eq!(member_for_sends(&[(1, true), (3, false)]), 3, "2 is down");
-        assert_eq!(member_for_sends(&[(1, true), (2, true), (3, true)]), 1);
-        assert_eq!(member_for_sends(&[(2, false)]), 1, "the leader has not reported yet");
     }
 
     #[test]

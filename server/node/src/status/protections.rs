@@ -15,7 +15,7 @@ const MAX_CAUSE_CHARS: usize = 1000;
 pub struct ProtectionReport {
     /// What the node cannot load, by a description such as "the policy".
     pub load_failures: BTreeMap<String, LoadFailure>,
-    /// The checksum of the policy in force. Nodes of version 0.5.0 report none.
+    /// The checksum of the policy in force.
     pub policy_checksum: Option<u32>,
     /// The bindings that accept messages from anyone on the network, although the broker authenticates its clients.
     pub open_bindings: BTreeSet<String>,

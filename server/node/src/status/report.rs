@@ -21,8 +21,8 @@ pub struct NodeReport {
     pub disk_free: Option<u64>,
     /// Whether the disk has no space for sends.
     pub is_disk_full: bool,
-    /// Whether the disk will soon be that full. Nodes of version 0.4.0 do not say.
-    pub is_disk_low: Option<bool>,
+    /// Whether the disk will soon be that full.
+    pub is_disk_low: bool,
     /// Whether the disk has few inodes left, or none.
     pub lacks_inodes: bool,
     /// Whether the index is so large that sends are rejected.

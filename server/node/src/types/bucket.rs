@@ -72,9 +72,6 @@ pub enum NotOwner {
     /// This node has no bucket.
     #[error("this node has no bucket: set bucket.url")]
     NoBucket,
-    /// The cluster's protocol level is too low.
-    #[error("the bucket is not used until all nodes are upgraded")]
-    NotUpgraded,
     /// The marker has not been written or checked yet, or there is no leader.
     #[error("the cluster has not yet confirmed that it owns the bucket")]
     Unconfirmed,

@@ -1,6 +1,6 @@
 //! Keeps the late writes of a binding's previous owner out of the replicated state.
 
-use kubemq_broker::{Documents, Feature, Name, Operation, Step};
+use kubemq_broker::{Name, Operation, Step};
 
 /// A fencing token: the revision of a document that each new owner of a binding writes before it reads its source.
 #[derive(Clone, Debug)]
@@ -11,13 +11,8 @@ pub struct Fence {
 }
 
 impl Fence {
-    /// Returns an operation that runs `operation`, or is rejected as a conflict if a later owner has taken over. Below
-    /// [`Feature::BindingState`], no owner writes the document.
-    pub(crate) fn guard(&self, operation: Operation, documents: &Documents) -> Operation {
-        if !documents.supports(Feature::BindingState) {
-            return operation;
-        }
-
+    /// Returns an operation that runs `operation`, or is rejected as a conflict if a later owner has taken over.
+    pub(crate) fn guard(&self, operation: Operation) -> Operation {
         let is_owner = Step::Revision { name: self.document.clone(), revision: self.revision };
         Operation::Chain { steps: vec![is_owner, Step::Run(operation)] }
     }

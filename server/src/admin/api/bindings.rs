@@ -14,7 +14,6 @@ use kubemq_api::{
     SkipQuery, SkippedMessage,
 };
 use kubemq_broker::Feature;
-use kubemq_connectors::binding::ON_UNCLEAR_ERROR;
 use kubemq_connectors::config::api::{InvalidField, Spec};
 use kubemq_connectors::engine::Phase;
 use kubemq_connectors::{Message, Request};
@@ -289,7 +288,7 @@ fn test_body(BindingTest { payload, text, metadata }: BindingTest) -> Result<Str
 
 async fn set_paused(call: &Call, name: &str, is_paused: bool) -> Result<Binding, Problem> {
     access::require_binding_right(&call.shared, &call.parts, name)?;
-    local(call)?.pause(&call.session, name, is_paused, call.shared.handles.members.get()).await?;
+    local(call)?.pause(&call.session, name, is_paused).await?;
     // The change is made, even if the binding is gone and left only its pause, or if the caller may not see it.
     Ok(Binding::find(call, name).await.unwrap_or_else(|_| Binding { name: name.to_owned(), ..Binding::default() }))
 }
@@ -364,23 +363,16 @@ impl Resource for Binding {
 /// Checks a definition, and returns the status with which it would start on this node. Its error also has the warnings.
 async fn check(call: &Call, name: String, spec: Spec, warnings: Vec<String>) -> Result<BindingStatus, Problem> {
     let local = local(call)?.clone();
-    let sets_on_unclear_error = spec.keys().any(|key| ON_UNCLEAR_ERROR.has_name(key));
     let read = call.blocking("binding-check", move || local.validate(&name, &spec)).await?.map_err(|fields| {
         Problem::all_invalid(fields.into_iter().map(|InvalidField { pointer, text }| (format!("/spec{pointer}"), text)))
     })?;
     // A node of an older version could be assigned the binding, and would find it invalid.
-    let calls_debezium = read.binding.transform.as_ref().is_some_and(|transform| transform.calls_debezium());
     let has_list = |name: &str| read.binding.targets.iter().any(|end| end.values.has(name));
     if has_list("ignore_fields") || has_list("allowed_hosts") {
         require_feature(&call.session, Feature::BindingLists).await?;
     }
     if read.has_url_path {
         require_feature(&call.session, Feature::UrlPaths).await?;
-    }
-    if sets_on_unclear_error || calls_debezium {
-        require_feature(&call.session, Feature::WaitingBindings).await?;
-    } else if read.binding.transform.is_some() {
-        require_feature(&call.session, Feature::WorkControl).await?;
     }
     let phase = if read.missing_secrets.is_empty() { Phase::Starting } else { Phase::Waiting };
     let remarks = [read.missing_secrets, warnings, read.warnings].concat();
@@ -397,7 +389,7 @@ impl From<PauseError> for Problem {
     fn from(error: PauseError) -> Self {
         match error {
             PauseError::Catalog(error) => error.into(),
-            PauseError::NotFound(_) | PauseError::NotForwarded(..) => Self::not_found(error.to_string()),
+            PauseError::NotFound(_) => Self::not_found(error.to_string()),
         }
     }
 }

@@ -205,9 +205,7 @@ impl From<BucketOperationError> for Problem {
             BucketOperationError::Unavailable(error) => error.into(),
             BucketOperationError::Bucket(_)
             | BucketOperationError::Backup(_)
-            | BucketOperationError::NotOwner(NotOwner::Bucket(_) | NotOwner::Unconfirmed | NotOwner::NotUpgraded) => {
-                Self::unavailable(text)
-            }
+            | BucketOperationError::NotOwner(NotOwner::Bucket(_) | NotOwner::Unconfirmed) => Self::unavailable(text),
             BucketOperationError::NotOwner(_) => Self::conflict(text),
         }
     }

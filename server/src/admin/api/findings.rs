@@ -30,8 +30,6 @@ pub(super) const MAX_SUBJECTS: usize = 5;
 const MAX_UNATTENDED_AGE: Duration = Duration::from_secs(60);
 /// How long the worker threads may be fully busy before that is reported.
 const MAX_SATURATION: Duration = Duration::from_secs(10);
-/// Less free disk space than this is reported, for a node that does not say whether its disk is low.
-const LOW_DISK_BYTES: u64 = 1 << 30;
 /// How long the nodes may take to list their bindings. It outlasts the wait for a silent node, so that the others count.
 const BINDINGS_TIMEOUT: Duration = Duration::from_secs(4);
 
@@ -141,7 +139,7 @@ fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
             "rejects sends with a key or a priority: keys have reached their memory limit".to_owned(),
             "Raise `limits.keys`, shorten `dedupWindow`, or consume the queues that have such messages.",
         ),
-        Some(free) if report.is_disk_low.unwrap_or(free < LOW_DISK_BYTES) => {
+        Some(free) if report.is_disk_low => {
             (Severity::Warning, format!("has only {} of disk space left", format_size(free >> 20 << 20)), free_space)
         }
         _ if report.lacks_inodes => (Severity::Warning, "has few inodes left on its disk".to_owned(), free_inodes),

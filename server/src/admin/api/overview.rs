@@ -27,7 +27,7 @@ pub(super) fn routes() -> Routes {
 async fn get_overview(call: Call) -> Json<Overview> {
     let (view, status, bindings) =
         tokio::join!(ChannelsView::new(&call), cluster::probe(&call), findings::of_bindings(&call));
-    let mut totals = OverviewTotals { stored_bytes: Some(0), ..OverviewTotals::default() };
+    let mut totals = OverviewTotals::default();
     let mut suspects = Suspects::default();
     let count = |channel: ChannelFigures| {
         add(&mut totals, &channel);
@@ -80,7 +80,7 @@ fn add(totals: &mut OverviewTotals, channel: &ChannelFigures) {
     totals.channels += 1;
     totals.delayed += channel.totals.delayed;
     totals.bytes += channel.sizes.original;
-    *totals.stored_bytes.get_or_insert(0) += channel.sizes.stored;
+    totals.stored_bytes += channel.sizes.stored;
     totals.offloaded_bytes += channel.sizes.offloaded;
     totals.consumers += channel.activity.consumers;
     totals.sent += channel.sent();

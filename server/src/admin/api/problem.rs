@@ -131,7 +131,6 @@ impl From<CatalogError> for Problem {
     fn from(error: CatalogError) -> Self {
         match error {
             CatalogError::Unavailable(error) => error.into(),
-            CatalogError::NotUpgraded => Self::unavailable(error.to_string()),
             CatalogError::Rejected(OperationError::Conflict) => {
                 Self::new(StatusCode::PRECONDITION_FAILED, "it was changed in the meantime; read it again")
             }
@@ -174,7 +173,7 @@ impl From<Error> for Problem {
             Error::IsMirror | Error::ChannelReplaced => Self::new(StatusCode::CONFLICT, text),
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
-            Error::ShuttingDown | Error::RulesNotSupported => Self::unavailable(text),
+            Error::ShuttingDown => Self::unavailable(text),
             Error::NoSpace
             | Error::IndexFull
             | Error::TooManyChannels

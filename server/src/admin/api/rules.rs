@@ -141,7 +141,9 @@ impl Resource for Rule {
 
     async fn validate(call: &Call, name: &str, spec: Self::Spec, origin: Origin) -> Result<(Value, Self), Problem> {
         let rule = parse(name, &spec)?;
-        require_feature(&call.session, rule.feature()).await?;
+        if let Some(feature) = rule.feature() {
+            require_feature(&call.session, feature).await?;
+        }
 
         let all = call.gateway.state().rules().current().with_stored_rule(&rule);
         Ok((json!(rule.spec()), describe(call, &RuleView { rule, origin, differs: false }, &all)))
@@ -178,13 +180,8 @@ fn warnings(call: &Call, rule: &rules::Rule, all: &RuleSet) -> Vec<String> {
 
 fn describe(call: &Call, view: &RuleView, all: &RuleSet) -> Rule {
     let RuleView { rule, origin, differs } = view;
-    let (state, error) = if !call.gateway.state().rules().are_supported() {
-        ("waiting", Some("not all nodes are upgraded, so sends that need the rule are rejected"))
-    } else if *differs {
-        ("differs", Some("the nodes' configuration files disagree about it"))
-    } else {
-        ("active", None)
-    };
+    let (state, error) =
+        if *differs { ("differs", Some("the nodes' configuration files disagree about it")) } else { ("active", None) };
     Rule {
         kind: api_kind(rule.kind()),
         pattern: rule.pattern().to_owned(),

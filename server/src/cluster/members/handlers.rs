@@ -14,7 +14,7 @@ use serde_json::Value;
 use super::Members;
 use crate::cluster::control::{
     AddMember, Added, ClusterStatus, Completed, Control, ControlRequest, GetStatus, Heartbeat, ListBindings,
-    MoveBinding, NodeBindings, PauseBinding, RemoveMember, SkipMessage, TakeSnapshot, TransferLeadership, TryBinding,
+    MoveBinding, NodeBindings, RemoveMember, SkipMessage, TakeSnapshot, TransferLeadership, TryBinding,
 };
 
 /// How often a leader attempts a membership change.
@@ -31,9 +31,6 @@ pub(super) trait Handler<R: Request> {
 pub trait BindingHost: Send + Sync {
     /// Reports on the bindings.
     fn list(&self) -> NodeBindings;
-
-    /// Pauses or resumes a binding in memory, and returns whether it runs here.
-    fn set_paused(&self, request: &PauseBinding) -> bool;
 
     /// Dead-letters the message that blocks a binding, if there is one.
     async fn skip_message(&self, request: &SkipMessage) -> Option<SkippedMessage>;
@@ -69,7 +66,6 @@ impl Administration for Members {
             ControlRequest::Remove(request) => self.respond(request).await,
             ControlRequest::Snapshot => self.respond(TakeSnapshot).await,
             ControlRequest::Heartbeat(request) => self.respond(request).await,
-            ControlRequest::Pause(request) => self.respond(request).await,
             ControlRequest::Bindings => self.respond(ListBindings).await,
             ControlRequest::Skip(request) => self.respond(request).await,
             ControlRequest::Move(request) => self.respond(request).await,
@@ -188,12 +184,6 @@ impl Handler<Heartbeat> for Members {
         let now = self.sockets.clock().now();
         self.live_members.keep_holders(now, |member| is_silent_holder(&self.replica, member));
         Ok(self.live_members.on_heartbeat(request.node, status.term, now))
-    }
-}
-
-impl Handler<PauseBinding> for Members {
-    async fn handle(&self, request: PauseBinding) -> Result<bool, String> {
-        Ok(self.bindings.get().is_some_and(|bindings| bindings.set_paused(&request)))
     }
 }
 

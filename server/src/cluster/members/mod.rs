@@ -15,7 +15,6 @@ use kubemq_node::status::health::HealthProblem;
 use kubemq_raft::{Node, Status};
 use kubemq_wire::bindings::ownership::{LiveMembers, MEMBER_TIMEOUT};
 use kubemq_wire::peers::Sockets;
-use kubemq_wire::peers::versions::CATALOG;
 use serde_json::Value;
 
 pub use self::handlers::BindingHost;
@@ -125,13 +124,7 @@ impl Members {
 
     /// Returns the protocol version in use.
     pub(crate) fn version(&self) -> u32 {
-        if self.catalog.is_enabled() {
-            return self.catalog.documents().level();
-        }
-        let status = self.node.status();
-        let others = status.members().filter(|(id, _)| *id != status.node);
-        let negotiated = others.map(|(_, member)| self.sockets.version_of(&member.address));
-        negotiated.fold(self.sockets.own_version(), u32::min).min(CATALOG - 1)
+        self.catalog.documents().level()
     }
 
     /// Sends a heartbeat to the leader and returns the live members, or `None` if the leader does not know them yet.
@@ -181,11 +174,9 @@ impl Members {
             }
             ControlRequest::Snapshot => self.forward(TakeSnapshot).await,
             ControlRequest::Heartbeat(heartbeat) => self.forward(heartbeat).await,
-            ControlRequest::Pause(_)
-            | ControlRequest::Bindings
-            | ControlRequest::Try(_)
-            | ControlRequest::Skip(_)
-            | ControlRequest::Move(_) => Err("use /bindings for bindings".to_owned()),
+            ControlRequest::Bindings | ControlRequest::Try(_) | ControlRequest::Skip(_) | ControlRequest::Move(_) => {
+                Err("use /bindings for bindings".to_owned())
+            }
         }
     }
 
@@ -245,7 +236,7 @@ impl Members {
     }
 
     /// Waits until the member with this address or name leads a quorum. A leader that has accepted a transfer does not
-    /// know that, and one of version 0.3.0 accepts any successor.
+    /// know that.
     async fn confirm_leader(&self, name: &str) -> Result<(), String> {
         let member = self.find(&self.node.status(), name).await?;
         let clock = self.sockets.clock();

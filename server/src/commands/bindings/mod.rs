@@ -168,7 +168,7 @@ impl BindingsCommand {
                 skip(name, &SkipQuery { count: Some(*count), token: message.clone(), dry_run: *dry_run }, broker).await
             }
             Self::List | Self::Check { .. } | Self::Transform(_) | Self::Kinds { .. } => {
-                Ok(list(&rows(broker).await?, broker.output())?)
+                Ok(list(&broker.get("/api/v1/binding-rows").await?, broker.output())?)
             }
         }
     }
@@ -203,7 +203,7 @@ async fn control(name: &str, action: &str, broker: &Management) -> Result<(), Fa
 }
 
 async fn skip(name: &str, query: &SkipQuery, broker: &Management) -> Result<(), Failure> {
-    // Older versions reject the parameters, so defaults are left out.
+    // The previous release rejects `token` and `dryRun`, so defaults are left out.
     let count = query.count.filter(|count| *count > 1);
     let parameters = form_urlencoded::Serializer::new(String::new())
         .extend_pairs(count.map(|count| ("count", count.to_string())))
@@ -235,17 +235,6 @@ async fn skip(name: &str, query: &SkipQuery, broker: &Management) -> Result<(), 
             Err(Failure::Failed("nothing was skipped; repeat this when the binding runs".to_owned()))
         }
         _ => Ok(()),
-    }
-}
-
-async fn rows(broker: &Management) -> Result<BindingRows, RequestError> {
-    match broker.get("/api/v1/binding-rows").await {
-        // Version 0.3.0 has these rows only outside `/api/v1`.
-        Err(RequestError::Rejected(problem)) if problem.status == 404 => Ok(BindingRows {
-            list: broker.get("/bindings?scope=cluster").await?,
-            stats: broker.get("/bindings/stats?scope=cluster").await?,
-        }),
-        rows => rows,
     }
 }
 

@@ -1,6 +1,6 @@
 //! Cluster keys: the nodes, and how they authenticate each other.
 
-use kubemq_wire::peers::versions::{FIRST, NEWEST};
+use kubemq_broker::{MIN_LEVEL, NEWEST_LEVEL};
 
 use crate::config::key::Kind;
 
@@ -206,10 +206,11 @@ keys! {
         name: "cluster.protocol",
         aliases: &[],
         env: &["CLUSTER_PROTOCOL"],
-        kind: Kind::Number { min: FIRST as u64, max: NEWEST as u64, unit: "(a version)" },
+        kind: Kind::Number { min: MIN_LEVEL as u64, max: NEWEST_LEVEL as u64, unit: "(a version)" },
         default: "9",
         doc: "The highest version of the peer protocol that this node uses. A version's features are enabled only \
-             once all members support it, so a lower value on one node holds back the whole cluster.",
+             once all members support it, so a lower value on one node holds back the whole cluster. Remove a \
+             value below 8, which only older releases know.",
         since: "0.3",
     }
 }

@@ -97,7 +97,7 @@ mod tests {
 
     #[test]
     fn protocol_defaults_to_the_newest_version() {
-        assert_eq!(PROTOCOL.default, kubemq_wire::peers::versions::NEWEST.to_string());
+        assert_eq!(PROTOCOL.default, kubemq_broker::NEWEST_LEVEL.to_string());
     }
 
     #[test]

@@ -178,8 +178,8 @@ keys! {
         kind: Kind::Number { min: 0, max: I64_MAX, unit: "channels" },
         default: "0",
         doc: "The maximum number of queues and events store channels. 0 means one for every 2 KiB of `limits.index`, \
-             which follows the memory limit, and at least 100000. In a cluster the leader's value applies, once all \
-             nodes are upgraded. Lowering it removes no channel.",
+             which follows the memory limit, and at least 100000. In a cluster the leader's value applies. \
+             Lowering it removes no channel.",
         since: "0.3",
     }
 

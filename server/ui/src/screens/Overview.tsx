@@ -153,7 +153,7 @@ function Activity({ overview: { totals, history, now, missing } }: { overview: O
     backlog: backlogOf(totals),
     missing: missing.join(),
   });
-  const storedBytes = totals.storedBytes ?? totals.bytes;
+  const { storedBytes } = totals;
   return (
     <>
       <Stats

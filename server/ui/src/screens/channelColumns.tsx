@@ -21,7 +21,6 @@ export function useChannelColumns(list: Resource<Page<Channel>>, showsKind: bool
   });
   const ratesOf = useRates(new Map(data?.items.map((channel) => [channelKey(channel), readingOf(channel)])));
   const isQueue = (channel: Channel) => channel.kind === "queues";
-  const storedBytes = (channel: Channel) => channel.storedBytes ?? channel.bytes;
   const ifStored = (channel: Channel, value: number) => (KINDS[channel.kind].isStored ? value : undefined);
   return [
     {
@@ -70,11 +69,11 @@ export function useChannelColumns(list: Resource<Page<Channel>>, showsKind: bool
       minor: true,
       cell: (channel) => <Figure value={ifStored(channel, channel.bytes)} format={bytes} />,
     },
-    data?.items.some((channel) => storedBytes(channel) !== channel.bytes) === true && {
+    data?.items.some((channel) => channel.storedBytes !== channel.bytes) === true && {
       title: "On disk",
       type: "number",
       minor: true,
-      cell: (channel) => <Figure value={ifStored(channel, storedBytes(channel))} format={bytes} />,
+      cell: (channel) => <Figure value={ifStored(channel, channel.storedBytes)} format={bytes} />,
     },
     data?.items.some((channel) => channel.offloadedBytes) === true && {
       title: "Offloaded",

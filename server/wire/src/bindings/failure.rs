@@ -18,7 +18,6 @@ pub(super) fn classify(error: Error) -> Failure {
         | Error::IsMirror
         | Error::Quota(_)
         | Error::TooManyKeys
-        | Error::RulesNotSupported
         | Error::Unavailable(
             Unavailable::NotLeader
             | Unavailable::DiskStalled

@@ -10,7 +10,6 @@ mod progress;
 mod resolver;
 mod sockets;
 mod tls;
-pub mod versions;
 pub mod wire;
 
 use std::time::Duration;

@@ -9,9 +9,12 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _, stream};
+use kubemq_broker::MIN_LEVEL;
 use kubemq_node::links::request::RequestError;
 use kubemq_node::membership::startup::{self, Startup};
-use kubemq_node::membership::{Discovery, HEALTH_MAY_HAVE_LOST_WRITES, Identity, JoinRequest, Report, Topology};
+use kubemq_node::membership::{
+    Discovery, HEALTH_MAY_HAVE_LOST_WRITES, Identity, Incompatible, JoinRequest, Report, Topology,
+};
 use kubemq_raft::network::{Call, Peer, PeerFrame, Peers, Replies, Requests, StreamKind};
 use kubemq_raft::{LeftBehind, LogEnd, PeerError};
 use kubemq_runtime::sync::watch;
@@ -24,7 +27,6 @@ use tokio::net::TcpStream;
 use super::progress::Progress;
 use super::resolver::{OnLookupFailure, Resolver};
 use super::tls::Secret;
-use super::versions::Versions;
 use super::wire::{self, HandshakeRequest, Purpose, TAG_FRAME};
 use super::{HANDSHAKE_TIMEOUT, PeerConnection, Reader, TCP_USER_TIMEOUT, Writer, configure_socket};
 
@@ -55,7 +57,9 @@ pub struct Sockets {
     cluster: ClusterSettings,
     identity: Identity,
     secret: Secret,
-    versions: Versions,
+    /// The protocol version negotiated with each address: the lower of the two nodes'. It stays current because each
+    /// member has a link to every other one, and reopens it when that one restarts.
+    versions: Mutex<BTreeMap<String, u32>>,
     /// Each peer's wall clock in its last handshake, and when that was.
     wall_times: Mutex<BTreeMap<u64, (UnixNanos, Instant)>>,
     resolver: Resolver,
@@ -76,7 +80,7 @@ impl Sockets {
             cluster,
             identity,
             secret,
-            versions: Versions::default(),
+            versions: Mutex::default(),
             wall_times: Mutex::default(),
             resolver: Resolver::new(runtime.clone()),
             runtime,
@@ -138,11 +142,6 @@ impl Sockets {
         self.cluster.version.max(self.identity.required_version())
     }
 
-    /// Returns the protocol version negotiated with the node at an address, or the oldest one if it has never responded.
-    pub fn version_of(&self, address: &str) -> u32 {
-        self.versions.of(address)
-    }
-
     /// Returns the clock used for timeouts.
     pub fn clock(&self) -> &Clock {
         &self.runtime.clock
@@ -153,7 +152,8 @@ impl Sockets {
         &self.secret
     }
 
-    /// Checks a handshake request against this node's own response. Any node with the cluster's name may probe.
+    /// Checks a handshake request against this node's own response. Any node with the cluster's name may probe, unless
+    /// it is too old.
     ///
     /// # Errors
     ///
@@ -164,6 +164,9 @@ impl Sockets {
                 "this node belongs to the cluster `{}`, not to `{}`",
                 self.cluster.name, hello.cluster
             ));
+        }
+        if hello.version < MIN_LEVEL {
+            return Err(Incompatible::TooOld(hello.version).to_string());
         }
         if hello.purpose != Purpose::Probe {
             self.identity.check(hello.version, hello.cluster_id).map_err(|error| error.to_string())?;
@@ -211,9 +214,7 @@ impl Sockets {
 
     async fn connect_to_peer(&self, peer: &Peer, purpose: Purpose) -> Result<PeerConnection, PeerError> {
         let (connection, report) = self.connect(&peer.address, self.hello(peer.id, purpose)).await?;
-        if report.wall_time != 0 {
-            self.wall_times.lock().insert(peer.id, (UnixNanos(report.wall_time), self.clock().now()));
-        }
+        self.wall_times.lock().insert(peer.id, (UnixNanos(report.wall_time), self.clock().now()));
         Ok(connection)
     }
 
@@ -240,12 +241,18 @@ impl Sockets {
             }
             Err(error) => return Err(unreachable(error.to_string())),
         };
-        self.versions.record(address, response.version);
+        self.versions.lock().insert(address.to_owned(), response.version);
+        if response.version < MIN_LEVEL {
+            // For consensus, such a node is as good as down.
+            let reason = format!("{address}: {}", Incompatible::TooOld(response.version));
+            let error = if hello.purpose == Purpose::Probe { PeerError::Rejected } else { PeerError::Unreachable };
+            return Err(error(reason));
+        }
         if !response.refused.is_empty() {
             return Err(unreachable(response.refused));
         }
         if hello.purpose != Purpose::Probe {
-            // Version 0.2.0 accepts any node, so this side checks too.
+            // The other node may not have applied the latest level yet, so this side checks too.
             self.identity
                 .check(response.version, response.cluster_id)
                 .map_err(|error| unreachable(error.to_string()))?;
@@ -332,7 +339,7 @@ impl Peers for Sockets {
     }
 
     fn protocol(&self, peer: &Peer) -> u32 {
-        self.versions.of(&peer.address)
+        self.versions.lock().get(&*peer.address).copied().unwrap_or(MIN_LEVEL)
     }
 
     async fn is_cut_off(&self, peer: &Peer, timeout: Duration) -> bool {

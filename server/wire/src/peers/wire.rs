@@ -65,8 +65,7 @@ pub struct HandshakeRequest {
     /// The id of the sender's cluster, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) cluster_id: Option<ClusterId>,
-    /// The sender's configured address. Version 0.2.0 sends none.
-    #[serde(default)]
+    /// The sender's configured address.
     pub(super) address: String,
     /// The node id that the sender expects to reach, or 0 for any.
     pub(super) expects: u64,

@@ -343,8 +343,7 @@ impl Scenario {
         };
         let documents = running.node.replica().shared_state().read(|state| state.documents().clone());
         event_oracle.observe_clock(documents.clock());
-        // Timestamps can change until a new cluster has raised its protocol level.
-        let time = (documents.supports(kubemq_broker::Feature::ClockHistory)).then_some(event.timestamp.unsigned_abs());
+        let time = event.timestamp.unsigned_abs();
         let seen = ObservedEvent { id, sequence: event.sequence, time };
         world.trace(
             node,

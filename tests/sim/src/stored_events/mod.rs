@@ -35,8 +35,8 @@ pub struct ObservedEvent {
     pub id: Id,
     /// Its sequence.
     pub sequence: u64,
-    /// Its timestamp, unless that may still change.
-    pub time: Option<u64>,
+    /// Its timestamp.
+    pub time: u64,
 }
 
 struct Event {
@@ -55,7 +55,7 @@ struct Channel {
     /// How many events may have been stored.
     submitted: u64,
     /// The event and its timestamp, by sequence.
-    by_sequence: BTreeMap<u64, (Id, Option<u64>)>,
+    by_sequence: BTreeMap<u64, (Id, u64)>,
 }
 
 impl Channel {
@@ -201,8 +201,7 @@ impl EventOracle {
         }
         let channel = self.channels.entry(subscriber.channel).or_default();
         let (other, other_time) = channel.by_sequence.entry(sequence).or_insert((id, time));
-        *other_time = other_time.or(time);
-        if *other != id || (time.is_some() && time != *other_time) {
+        if *other != id || time != *other_time {
             return Err(format!(
                 "sequence {sequence} is both event {other:x} with time {other_time:?} and event {id:x} with time {time:?}"
             ));
@@ -337,7 +336,7 @@ impl EventOracle {
                 }
                 latest = latest.max(event.submitted);
             }
-            let times = channel.by_sequence.values().filter_map(|(_, time)| *time);
+            let times = channel.by_sequence.values().map(|(_, time)| *time);
             if !times.is_sorted_by(|earlier, later| *earlier <= later + self.clock_setback) {
                 return Err(format!("the events of channel {number} are not in timestamp order"));
             }
@@ -390,7 +389,7 @@ mod tests {
     }
 
     fn seen(sequence: u64) -> ObservedEvent {
-        ObservedEvent { id: sequence, sequence, time: Some(sequence) }
+        ObservedEvent { id: sequence, sequence, time: sequence }
     }
 
     fn read(oracle: &mut EventOracle, subscriber: Subscriber, sequence: u64) -> Result<(), String> {
@@ -444,10 +443,7 @@ mod tests {
         read(&mut oracle, SINGLE, 1).unwrap();
         assert!(oracle.sent(SINGLE, ObservedEvent { id: 1, ..seen(2) }).is_err());
         assert!(oracle.sent(SINGLE, ObservedEvent { id: 2, ..seen(1) }).is_err());
-        assert!(
-            oracle.sent(SINGLE, ObservedEvent { time: Some(2), ..seen(1) }).is_err(),
-            "an event has only one timestamp"
-        );
+        assert!(oracle.sent(SINGLE, ObservedEvent { time: 2, ..seen(1) }).is_err(), "an event has only one timestamp");
         assert!(oracle.sent(SINGLE, seen(9)).is_err(), "the event was never published");
         assert!(oracle.sent(Subscriber { channel: 1, ..SINGLE }, seen(2)).is_err());
     }
@@ -456,7 +452,7 @@ mod tests {
     fn confirmed_event_precedes_events_submitted_later() {
         let mut oracle = stored(2);
         for (id, sequence) in [(2, 1), (1, 2)] {
-            oracle.sent(SINGLE, ObservedEvent { id, sequence, time: Some(1) }).unwrap();
+            oracle.sent(SINGLE, ObservedEvent { id, sequence, time: 1 }).unwrap();
             oracle.arrived(SINGLE, sequence).unwrap();
         }
         assert!(oracle.check_read().is_err());

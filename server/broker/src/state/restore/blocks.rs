@@ -13,7 +13,7 @@ use crate::name::{ChannelId, Name};
 use crate::options::Arrival;
 use crate::reference::Reference;
 use crate::runs::{Run, Seal};
-use crate::state::snapshot::WITHOUT_SIZES;
+use crate::state::legacy::WITHOUT_SIZES;
 use crate::timer::{BUCKET_NANOS, Expiration, Scheduled, Timer};
 use crate::timers::RestoredTimers;
 

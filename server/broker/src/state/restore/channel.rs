@@ -12,7 +12,7 @@ use crate::name::{ChannelId, Kind, Name};
 use crate::settled::Bits;
 use crate::start_history::StartHistory;
 use crate::state::expiries::{Expiries, Expiring, ExpiryKey};
-use crate::state::snapshot::WITHOUT_LAST_USED;
+use crate::state::legacy::WITHOUT_LAST_USED;
 use crate::timer::BUCKET_NANOS;
 
 /// Sequences stay below this bound, so that incrementing them never overflows.

@@ -12,9 +12,8 @@ use bytes::{Buf, Bytes};
 pub(crate) use self::blocks::{EncodedRuns, read_timers};
 use self::partial_state::PartialState;
 use super::State;
-use super::snapshot::{
-    END, HEADER, MAGIC, OLDEST_VERSION, VERSION, WITHOUT_CATALOG, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS,
-};
+use super::legacy::{OLDEST_VERSION, WITHOUT_CATALOG, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS};
+use super::snapshot::{END, HEADER, MAGIC, VERSION};
 use super::snapshot_reader::Records;
 use crate::codec::{Checksum, take_byte, take_number, take_number_u32, take_word};
 use crate::levels::{Feature, NEWEST_LEVEL};

@@ -26,13 +26,13 @@ use crate::state::kafka::generations::{self, GENERATION_STARTS};
 use crate::state::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC};
 use crate::state::kafka::sources::{self, MIRROR_SOURCES};
 use crate::state::kafka::transactions::records::{self as transactions, ENDINGS, OFFSETS, OWN_START, PENDING_OFFSETS};
+use crate::state::legacy::{WITHOUT_EXPIRIES, WITHOUT_TIMER_BLOCKS};
 use crate::state::memory::ChannelMemory;
 use crate::state::packs::records::{self as packs, OFFLOADED_PACKS, PACKED, PACKS, RETIRED_OBJECTS, UPLOADS};
 use crate::state::quotas::{self, QUOTA};
 use crate::state::snapshot::{
     BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, EXPIRIES, FAILED_DELIVERIES, FULL,
-    GENERATIONS, ORIGIN, PARTIAL, RESULTS, RUNS, START_HISTORIES, TIMER_BLOCK, TIMERS, WITHOUT_EXPIRIES,
-    WITHOUT_TIMER_BLOCKS,
+    GENERATIONS, ORIGIN, PARTIAL, RESULTS, RUNS, START_HISTORIES, TIMER_BLOCK, TIMERS,
 };
 use crate::timer::{Scheduled, Timer};
 use crate::timers::{RestoredTimers, SEALED_TIMERS_BYTES};

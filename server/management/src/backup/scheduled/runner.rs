@@ -135,8 +135,8 @@ impl Runner {
         let mut draft = Draft::read(&self.gateway).await?;
         self.notice_triggers(&draft.documents);
 
-        // Neither a first start nor a rolling upgrade is a failure. If it lasts, the backup is reported as late.
-        if matches!(ownership, Err(NotOwner::Unconfirmed | NotOwner::NotUpgraded)) {
+        // A first start is no failure. If it lasts, the backup is reported as late.
+        if matches!(ownership, Err(NotOwner::Unconfirmed)) {
             return Ok(POLL_INTERVAL);
         }
         if self.now() >= self.next_check || (draft.record.needs_full_check && self.failed_checks == 0) {

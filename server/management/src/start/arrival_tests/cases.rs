@@ -1,6 +1,5 @@
 //! What the table does not show: replacements, the record of a dead letter, corrections, and older levels.
 
-use kubemq_broker::Feature;
 use kubemq_node::policy::access::{self, Access, Matching};
 use kubemq_node::session::{Caller, Identity};
 
@@ -122,25 +121,5 @@ async fn a_correction_needs_every_permission_and_happens_once() {
     assert_eq!((&corrected.message, &corrected.policy), (&Message { body: "y".into(), ..sent }, &policy.unwrap()));
     assert!(corrected.expires_at.is_some());
     assert_eq!(fixture.ids("dead").await, ["ordinary"]);
-    fixture.node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn every_way_works_until_all_members_are_upgraded() {
-    let fixture = Fixture::at_level(Feature::Rules.level()).await;
-    fixture.set_rule("q", json!({"dedupBy": "message_id", "maxMessages": 1, "orderBy": "tags.old"}));
-    fixture.send(message("q", "m", &[])).await;
-    let returns =
-        [Way::Requeue, Way::RequeuedDeadLetter, Way::Move, Way::Redrive, Way::RedrivenOfBinding, Way::Correction];
-    let deaths = [Way::ReceiveLimit, Way::Expiry, Way::Binding, Way::Parked];
-    for (before, way) in (1..).zip(returns.into_iter().chain(deaths)) {
-        fixture.arrive(way, message("q", "m", &[])).await.unwrap();
-        let stored = fixture.browse("q").await;
-        assert_eq!(
-            (stored.len(), stored[before].dead_letter.is_some()),
-            (before + 1, deaths.contains(&way)),
-            "{way:?}"
-        );
-    }
     fixture.node.stop().await;
 }

@@ -5,7 +5,7 @@ mod table;
 
 use std::time::Duration;
 
-use kubemq_broker::{Kind, NEWEST_LEVEL};
+use kubemq_broker::Kind;
 use kubemq_node::node::{self, Node};
 use kubemq_node::policy::routing::Routing;
 use kubemq_node::policy::rules::Rule;
@@ -59,15 +59,9 @@ fn record(kind: Option<Kind>, channel: &str) -> DeadLetter {
 
 impl Fixture {
     async fn start() -> Self {
-        Self::at_level(NEWEST_LEVEL).await
-    }
-
-    async fn at_level(protocol: u32) -> Self {
-        let options = node::Options { routing: Routing::enabled(None), protocol, ..options() };
+        let options = node::Options { routing: Routing::enabled(None), ..options() };
         let (node, management) = start_with(options, Default::default(), &MemoryDisk::default()).await;
-        let fixture = Self { session: node.session(), node, management };
-        fixture.wait_until(async || fixture.node.gateway().catalog().documents().level() == protocol).await;
-        fixture
+        Self { session: node.session(), node, management }
     }
 
     async fn wait_until(&self, condition: impl AsyncFn() -> bool) {

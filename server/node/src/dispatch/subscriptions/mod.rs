@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::task::Waker;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, Documents, Kind, MessageRange, Operation, PackedRange, SubscriberKey};
+use kubemq_broker::{Channel, ChannelId, Kind, MessageRange, Operation, PackedRange, SubscriberKey};
 use kubemq_runtime::sync::Notify;
 
 use self::member::Consumed;
@@ -165,9 +165,9 @@ pub(crate) struct OffsetCommit {
 
 impl OffsetCommit {
     /// Returns the encoded operation.
-    pub(crate) fn encode(&self, documents: &Documents) -> Bytes {
+    pub(crate) fn encode(&self) -> Bytes {
         match &self.fence {
-            Some(fence) => fence.guard(self.operation.clone(), documents).to_bytes(),
+            Some(fence) => fence.guard(self.operation.clone()).to_bytes(),
             None => self.operation.to_bytes(),
         }
     }

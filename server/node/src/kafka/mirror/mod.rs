@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
 use kubemq_broker::limits::{MAX_BATCH_RECORDS, MAX_COPIED_OFFSET};
 use kubemq_broker::{Channel, CopyRecords, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, State};
 
@@ -127,9 +126,6 @@ impl KafkaMirror<'_> {
         let encoder = Encoder::new(&name, head, self.kafka.producer().stores_whole_batches(topic));
         let encoded = encoder.encode(records, batch.next.unsigned_abs());
         self.check_size(batch, &encoded)?;
-        if !gateway.replica().may_submit(encoded.operations.iter().map(Bytes::len).sum()) {
-            return Err(no_space(gateway, topic, client, &Error::NoSpace));
-        }
 
         let sent = Sent { messages: records.len(), bytes: encoded.event_bytes };
         Ok(SubmittedCopy {

@@ -1,7 +1,7 @@
 //! Where Kafka clients meet the other features. Backups and offset resets are tested in `kubemq-management`.
 
 use futures_util::FutureExt as _;
-use kubemq_broker::{AUDIT_CHANNEL, Feature, Limits, Name, SubscriberKey};
+use kubemq_broker::{AUDIT_CHANNEL, Limits, Name, SubscriberKey};
 use serde_json::json;
 
 use super::*;
@@ -118,27 +118,6 @@ async fn deleting_the_channel_removes_all_of_the_topic() {
     fixture.produce(numbered()).await.unwrap();
     assert_eq!((fixture.contents(0).await.len(), fixture.committed("g", 0).await), (1, -1));
     assert_eq!(fixture.config("retention.ms").await, "604800000");
-    fixture.node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn before_the_upgrade_only_native_clients_are_served() {
-    let disk = MemoryDisk::default();
-    let fixture = Fixture::open(Options { protocol: Feature::Rules.level(), ..options() }, &disk).await;
-    fixture.store(event("t", "keyed", &[("kafka.key", "k"), ("kafka.timestamp_ms", "5")])).await.unwrap();
-    assert!(
-        fixture.node.gateway().wait_for_kafka_support().now_or_never().is_none() && fixture.node.replica().is_ready()
-    );
-    assert_eq!(code(fixture.produce(batch(0, &["a"])).await), Some(ErrorCode::NotLeaderOrFollower));
-    assert_eq!(
-        code(fixture.kafka.groups().join_group(join_request("g")).await),
-        Some(ErrorCode::CoordinatorNotAvailable)
-    );
-    assert!(fixture.kafka.producer().new_producer_id().await.is_err() && fixture.create("u", 2, &[]).await.is_err());
-    fixture.node.stop().await;
-    let fixture = Fixture::open(options(), &disk).await;
-    fixture.node.gateway().wait_for_kafka_support().await;
-    assert_eq!(fixture.fetch(0, 0).await.unwrap().records[0].timestamp, 5);
     fixture.node.stop().await;
 }
 

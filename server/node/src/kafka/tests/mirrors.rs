@@ -1,6 +1,6 @@
 //! Topics that keep the offsets of their source.
 
-use kubemq_broker::{Channel, Feature};
+use kubemq_broker::Channel;
 
 use super::retention::{MAX_AGE, MAX_AGE_NANOS, keyed};
 use super::*;
@@ -221,16 +221,6 @@ async fn producers_and_groups_continue_after_the_cutover() {
     assert_eq!(code(fixture.set_mirror("true").await), Some(ErrorCode::InvalidConfig));
     assert_eq!(fixture.produce(batch(0, &["new"])).await, Ok(8));
     assert_eq!(values(&fixture.fetch(0, fixture.committed("g", 0).await).await.unwrap()), ["new"]);
-    fixture.node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn there_is_no_mirror_during_a_rolling_upgrade() {
-    let fixture = Fixture::with(Options { protocol: Feature::Mirrors.level() - 1, ..options() }, 1, &[]).await;
-
-    assert_eq!(code(fixture.set_mirror("true").await), Some(ErrorCode::InvalidConfig));
-    assert_eq!(code(fixture.create("other", 1, &[MIRRORED]).await), Some(ErrorCode::InvalidConfig));
-    assert_eq!(code(fixture.copy(copies(0, &[], 9)).await), Some(ErrorCode::PolicyViolation));
     fixture.node.stop().await;
 }
 

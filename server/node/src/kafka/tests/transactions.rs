@@ -4,7 +4,7 @@ use std::task::Context;
 
 use futures_util::task::noop_waker_ref;
 use kubemq_broker::limits::MAX_NAME_BYTES;
-use kubemq_broker::{Channel, Feature, Name, SubscriberKey};
+use kubemq_broker::{Channel, Name, SubscriberKey};
 use serde_json::json;
 
 use super::tenants::{client, named_client};
@@ -543,29 +543,6 @@ async fn an_id_belongs_to_the_callers_that_may_write_to_its_topics() {
     let offsets_only = Producer::init(&fixture.kafka, "offsets").await;
     offsets_only.send_offset(&outside("g"), 1).await.unwrap();
     assert_eq!(code(other_tenant.transactions().init_transactions(&named("offsets"), 1, TIMEOUT).await), DENIED);
-    fixture.node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn transactions_are_rejected_until_every_node_is_upgraded() {
-    let disk = MemoryDisk::default();
-    let fixture = Fixture::open(Options { protocol: Feature::Kafka.level(), ..options() }, &disk).await;
-    fixture.node.gateway().wait_for_kafka_support().await;
-    fixture.create("t", 1, &[]).await.unwrap();
-    fixture.produce(batch(0, &["old"])).await.unwrap();
-
-    assert_eq!(code(fixture.kafka.transactions().init_transactions(&named("a"), 1, TIMEOUT).await), DENIED);
-    let producer = Some(ProducerSequence::default());
-    assert_eq!(
-        code(fixture.produce(ProduceBatch { producer, is_transactional: true, ..batch(0, &["x"]) }).await),
-        DENIED
-    );
-    fixture.node.stop().await;
-
-    let fixture = Fixture::open(options(), &disk).await;
-    until(&fixture.node, || fixture.kafka.transactions().supports_transactions()).await;
-    Producer::init(&fixture.kafka, "a").await.send(0, &["open"]).await;
-    assert_eq!(values(&fixture.fetch_committed(0, 0).await), ["old"]);
     fixture.node.stop().await;
 }
 

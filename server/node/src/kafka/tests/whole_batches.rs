@@ -1,6 +1,6 @@
 //! Batches that are stored whole, where they meet the other features.
 
-use kubemq_broker::{Channel, Feature, Operation};
+use kubemq_broker::{Channel, Operation};
 use serde_json::json;
 
 use super::retention::{Transaction, keyed};
@@ -140,13 +140,10 @@ async fn compaction_keeps_the_last_committed_record_of_each_key_within_a_batch()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_batch_is_taken_apart_below_its_level_and_for_the_time_of_the_log() {
-    let old = Fixture::with(Options { protocol: Feature::WholeBatches.level() - 1, ..options() }, 1, &[]).await;
-    let stamped = Fixture::with(options(), 1, &[("message.timestamp.type", "LogAppendTime")]).await;
+async fn a_batch_is_taken_apart_for_the_time_of_the_log() {
+    let fixture = Fixture::with(options(), 1, &[("message.timestamp.type", "LogAppendTime")]).await;
 
-    for fixture in [old, stamped] {
-        fixture.fill_whole(0, 10, Some(BatchCodec::Snappy)).await;
-        assert_eq!(fixture.fetch_forms(0, 1 << 20).await, (vec![], 10));
-        fixture.node.stop().await;
-    }
+    fixture.fill_whole(0, 10, Some(BatchCodec::Snappy)).await;
+    assert_eq!(fixture.fetch_forms(0, 1 << 20).await, (vec![], 10));
+    fixture.node.stop().await;
 }

@@ -30,7 +30,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join3;
-use kubemq_broker::{ChannelId, Feature};
+use kubemq_broker::ChannelId;
 use kubemq_runtime::OnFailure;
 use kubemq_runtime::sync::{Mutex, oneshot};
 
@@ -199,7 +199,6 @@ impl Packer {
         if !self.replica.leadership().is_leader() || catalog.is_on_hold() {
             jobs.iter().for_each(|job| self.replica.packing().retain(*job, |_| false));
         }
-        catalog.wait_for(|documents| documents.supports(Feature::Packs)).await;
         catalog.wait_until_active_leader().await;
     }
 

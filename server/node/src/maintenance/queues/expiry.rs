@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
-use kubemq_broker::{ChannelId, DropReason, ExpiryKey, Feature, Kind, MoveItem, MoveMode, Name, Operation, Sequences};
+use kubemq_broker::{ChannelId, DropReason, ExpiryKey, Kind, MoveItem, MoveMode, Name, Operation, Sequences};
 
 use crate::catalog::Catalog;
 use crate::maintenance::shared_rules::rules_of_members;
@@ -127,7 +127,7 @@ async fn dead_letter(replica: &Replica, channel: ChannelId, expired: &Sequences,
         {
             items.extend(replica.index().message(channel, sequence).await?.map(|message| message.to_dead_letter()));
         }
-        replica.propose(dead_letter_operations(replica, channel, to, &items)).await?;
+        replica.propose(move_operations(channel, to, MoveMode::Expired, &items)).await?;
     }
     Ok(())
 }
@@ -139,15 +139,6 @@ pub(crate) fn expiry_queue(replica: &Replica, queue: &str) -> Option<Arc<str>> {
 
 fn expiry_queue_under(members: &[Arc<RuleSet>], queue: &str) -> Option<Arc<str>> {
     members.iter().find_map(|rules| rules.resolve(Kind::Queue, queue)?.expiry_queue(queue))
-}
-
-/// Returns the operations that move expired messages to the queue `to`. Until all members are upgraded, the dead letters
-/// do not record that they expired, or their attempts.
-pub(crate) fn dead_letter_operations(replica: &Replica, from: ChannelId, to: &str, expired: &[MoveItem]) -> Vec<Bytes> {
-    let mode = if replica.rules().are_supported() { MoveMode::Expired } else { MoveMode::DeadLetter };
-    let is_recorded = replica.supports(Feature::Arrivals);
-    let item = |item: &MoveItem| MoveItem { arrival: item.arrival.filter(|_| is_recorded), ..*item };
-    move_operations(from, to, mode, &expired.iter().map(item).collect::<Vec<MoveItem>>())
 }
 
 /// Returns the operations that move messages to the queue `to`, each within the size limit.

@@ -60,9 +60,6 @@ pub(crate) async fn drop_overflow(replica: Replica) {
         }
         replica.runtime().clock.sleep(CHECK_INTERVAL).await;
         Catalog::new(&replica).wait_until_active_leader().await;
-        if !replica.rules().are_supported() {
-            continue;
-        }
         let members = rules_of_members(&replica);
         let mut known = std::mem::take(&mut queues);
         let mut next = Some(ChannelId::default());

@@ -19,7 +19,7 @@ use std::ops::Range;
 
 use kubemq_broker::{ChannelId, Piece, PieceKind};
 
-use super::view::{ChannelView, PartitionLimit, Room, TopicView};
+use super::view::{ChannelView, Room, TopicView};
 use crate::replication::reads::packs::Precision;
 
 /// The events of a channel from the sequence `first` up to the one before `end`.
@@ -223,27 +223,17 @@ impl Decider<'_> {
             let unsplit = if number == 0 { split.unwrap_or(0) } else { 0 };
             let pieces = [pieces_of(own, 0..unsplit), pieces_of(partition, 0..u64::MAX)].concat();
 
-            if let Some(cut) = self.cut_to_limit(&pieces, limit, 1) {
+            if let Some(cut) = self.cut_packed(&pieces, limit) {
                 self.cut(cut.channel, cut.upto);
             }
         }
 
         let later = pieces_of(own, split.unwrap_or(0)..u64::MAX);
-        let Some(Cut { upto, .. }) = self.cut_to_limit(&later, limit, partitions.len().max(1) as u64) else { return };
-        match (split, limit) {
-            (None, _) => self.cut(own.id, upto),
-            (Some(_), PartitionLimit::Packed(_)) => self.cuts.after_split = Some(upto.min(self.topic.max_gap_end)),
-            // The protocol level has no trim after the split either.
-            (Some(_), PartitionLimit::Original(_)) => {}
-        }
-    }
-
-    fn cut_to_limit(&mut self, pieces: &[Held], limit: PartitionLimit, partitions: u64) -> Option<Cut> {
-        match limit {
-            PartitionLimit::Packed(bytes) => self.cut_packed(pieces, bytes.saturating_mul(partitions)),
-            PartitionLimit::Original(bytes) => {
-                self.cut_to_fit(pieces, Room { events: u64::MAX, bytes: Some(bytes.saturating_mul(partitions)) })
-            }
+        let total = limit.saturating_mul(partitions.len().max(1) as u64);
+        let Some(Cut { upto, .. }) = self.cut_packed(&later, total) else { return };
+        match split {
+            None => self.cut(own.id, upto),
+            Some(_) => self.cuts.after_split = Some(upto.min(self.topic.max_gap_end)),
         }
     }
 
@@ -431,10 +421,7 @@ mod tests {
 
     #[test]
     fn a_span_goes_once_the_packed_events_after_it_reach_the_limit() {
-        let limited = |kind, limit| TopicView {
-            partition_limit: Some(PartitionLimit::Packed(limit)),
-            ..topic(kind, &[4, 3, 5, 2])
-        };
+        let limited = |kind, limit| TopicView { partition_limit: Some(limit), ..topic(kind, &[4, 3, 5, 2]) };
 
         assert_eq!(last_removed(&limited(PieceKind::Packed, 7), &[]), Some(200));
         assert_eq!(last_removed(&limited(PieceKind::Packed, 8), &[]), Some(100));
@@ -443,9 +430,9 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_without_packs_measures_events_and_keeps_a_block_that_it_cannot_measure() {
-        let limit = Some(PartitionLimit::Original(30_000));
-        let topic = TopicView { partition_limit: limit, ..topic(PieceKind::WholeBlock, &[1, 80_960, 5_000]) };
+    fn a_size_limit_keeps_a_block_that_it_cannot_measure() {
+        let room = Some(Room { events: u64::MAX, bytes: Some(30_000) });
+        let topic = TopicView { room, ..topic(PieceKind::WholeBlock, &[1, 80_960, 5_000]) };
 
         let events = Events { channel: ID, first: 101, end: 201 };
         let question = Question::CutBlock { events, room: Room { events: u64::MAX - 100, bytes: Some(25_000) } };

@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_broker::{Channel, ChannelId, Feature, KafkaOperation, Kind, Operation, State, wildcard};
+use kubemq_broker::{Channel, ChannelId, KafkaOperation, Kind, Operation, State, wildcard};
 use serde::{Deserialize, Serialize};
 
 use self::decision::{Answers, Decision, Question, decide};
@@ -234,9 +234,6 @@ fn describe_spared(state: &State, retention: &MemberSettings, known: &Known, now
 /// Returns the trims for channels in which only an expired gap is left. Kafka's tools would count its offsets as records.
 fn gap_trims(state: &State, retention: &MemberSettings, now: u64) -> Vec<Bytes> {
     let mut trims = Vec::new();
-    if !state.documents().supports(Feature::GapTrims) {
-        return trims;
-    }
 
     for topic in state.channels(Kind::EventsStore) {
         let channels = || state.partition_channels(topic).chain([topic]);

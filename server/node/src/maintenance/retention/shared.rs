@@ -42,8 +42,7 @@ impl SharedRetention {
         Catalog::new(&replica).keep_published(DOCUMENT, &*self.own).await;
     }
 
-    /// Returns the settings of all members, or `None` if nothing may be removed yet because some are unknown. Until all
-    /// members are upgraded, only this node's settings count.
+    /// Returns the settings of all members, or `None` if nothing may be removed yet because some are unknown.
     pub(in crate::maintenance) fn of_members(&mut self, replica: &Replica) -> Option<MemberSettings> {
         let catalog = Catalog::new(replica);
         let status = replica.raft().status();
@@ -51,7 +50,7 @@ impl SharedRetention {
         // A member whose settings are too large for a document publishes `null`.
         let others = catalog.of_members::<Option<Retention>>(DOCUMENT);
         let is_missing = |id: &u64| *id != status.node && !others.contains_key(id);
-        let are_complete = !catalog.is_enabled() || !status.voters.keys().any(is_missing);
+        let are_complete = !status.voters.keys().any(is_missing);
         self.missing_since = (!are_complete).then(|| self.missing_since.unwrap_or(now));
         self.missing_since.is_none_or(|since| now.since(since) >= PUBLISH_TIMEOUT).then(|| self.known(replica))
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use kubemq_broker::{Channel, ChannelId, Feature, Piece, State};
+use kubemq_broker::{Channel, ChannelId, Piece, State};
 
 use super::holders::Holders;
 use super::{RetentionLimits, time_before};
@@ -27,15 +27,6 @@ impl Room {
 
         Some(Self { events: self.events.checked_sub(events)?, bytes })
     }
-}
-
-/// A topic's `retention.bytes`.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum PartitionLimit {
-    /// It measures packs. Events do not count until they are packed, because their compressed size is unknown.
-    Packed(u64),
-    /// The cluster's protocol level has no packs, so it measures the events as they are.
-    Original(u64),
 }
 
 /// Changes whenever a topic's events or packs do.
@@ -81,8 +72,9 @@ pub(super) struct TopicView {
     pub(super) expired_before: Option<u64>,
     /// The limits of rules and of the store, if the topic's own channel may exceed them.
     pub(super) room: Option<Room>,
-    /// `retention.bytes`, if a partition may have reached it.
-    pub(super) partition_limit: Option<PartitionLimit>,
+    /// `retention.bytes`, if a partition may have reached it. It measures packs: events do not count until they are
+    /// packed, because their compressed size is unknown.
+    pub(super) partition_limit: Option<u64>,
     /// The last sequence that any limit may remove, for each channel with [copies](super::copies) that must stay.
     pub(super) copy_bounds: BTreeMap<ChannelId, u64>,
 }
@@ -105,16 +97,8 @@ impl TopicView {
         let room = may_exceed.then(|| Room { events: limits.events.unwrap_or(u64::MAX), bytes: limits.bytes });
 
         let pack_bytes = topic.pack_bytes() + topic.offloaded_bytes();
-        let partition_limit = match partition_bytes {
-            Some(limit) if !state.documents().supports(Feature::Packs) => Some(PartitionLimit::Original(limit)),
-            Some(limit) if pack_bytes >= limit => Some(PartitionLimit::Packed(limit)),
-            _ => None,
-        };
-        let detail = match partition_limit {
-            Some(PartitionLimit::Original(_)) => Detail::All,
-            Some(PartitionLimit::Packed(_)) => Detail::Packed,
-            None => Detail::None,
-        };
+        let partition_limit = partition_bytes.filter(|limit| pack_bytes >= *limit);
+        let detail = if partition_limit.is_some() { Detail::Packed } else { Detail::None };
 
         let starts_in_topic = state.partition(topic, 0).is_some_and(|partition| partition.extents().count() > 1);
         let split = if starts_in_topic { topic.split() } else { None };

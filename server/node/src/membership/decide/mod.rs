@@ -81,7 +81,7 @@ pub enum Refusal {
     StillRunning(String),
 }
 
-/// Shows a cluster id. A cluster of version 0.2.0 has none.
+/// Shows a cluster id. A directory has none until its node has caught up with a leader.
 fn describe(id: Option<ClusterId>) -> String {
     id.map_or_else(|| "(without an id)".to_owned(), |id| id.to_string())
 }
@@ -216,6 +216,10 @@ impl Situation<'_> {
     /// Decides whether a node that is the only member of its cluster may serve. One that ran standalone competes with
     /// others like it. If it holds data, it does not wait for silent peers once `is_grace_over`.
     pub(super) fn when_alone(&self, survey: &Survey, is_grace_over: bool) -> Decision {
+        // An old node does not say which cluster it belongs to.
+        if let Some(reason) = survey.incompatibility() {
+            return Decision::Wait(reason.to_owned());
+        }
         // If the cluster has grown since, this directory is an old copy, which may have been written to meanwhile.
         if self.leader(survey).is_some() {
             return resync(Resync::Diverged);
@@ -324,17 +328,14 @@ impl Situation<'_> {
         if self.mismatches.values().any(|mismatch| *mismatch == Mismatch::LostEntries) {
             return resync(Resync::Outdated);
         }
-        // A leader of version 0.2.0 does not list its members, and would take a removed node back if it asked.
-        let knows_members = !leader.members.is_empty();
-        let is_member = if knows_members { leader.lists(self.own.node) } else { self.own.lists(self.own.node) };
-        if self.was_admitted && !is_member {
+        if self.was_admitted && !leader.lists(self.own.node) {
             return if leader.lists_address(self.topology.address()) {
                 resync(Resync::Outdated)
             } else {
                 Decision::Removed
             };
         }
-        if knows_members || !self.has_joined { Decision::Join(address.to_owned()) } else { Decision::Proceed }
+        Decision::Join(address.to_owned())
     }
 }
 

@@ -86,6 +86,18 @@ fn recovery_is_suggested_only_without_a_majority() {
 }
 
 #[test]
+fn a_node_among_old_ones_names_the_remedy_and_founds_nothing() {
+    let topology = topology("c");
+    let too_old = || Err(PeerError::Rejected("finalize first".to_owned()));
+    let survey = Survey([("A".to_owned(), too_old()), ("B".to_owned(), too_old())].into());
+    let waiting = Decision::Wait("finalize first".to_owned());
+
+    assert_eq!(situation(&topology, member(3, "c")).when_member(&survey), waiting);
+    assert_eq!(situation(&topology, standalone(3, "c", Contents::Data)).when_alone(&survey, true), waiting);
+    assert!(waits(&situation(&topology, empty(3, "c")).when_empty(&survey)));
+}
+
+#[test]
 fn the_standalone_node_with_data_founds_the_cluster() {
     use Contents::{Channels, Data, Nothing};
     let topology = topology("c");

@@ -372,7 +372,7 @@ mod tests {
         let node = start(&MemoryDisk::default()).await;
         let sender = Outgoing::new();
         sender.send(LinkMessage::from(Notification::Hello(Hello { node: 2, incarnation: 1 })));
-        let link = Link::new(1, kubemq_broker::NEWEST_LEVEL, sender.clone());
+        let link = Link::new(1, sender.clone());
         let arrival = || link.call(AwaitArrival { queue: "q".to_owned() });
         let mut calls: Vec<_> = std::iter::repeat_with(arrival).take(MAX_WAITING + 1).collect();
         // Keep the request stream open, or the link would end.

@@ -279,7 +279,7 @@ fn take_principal(fields: &mut Map<String, Value>, matching: Matching) -> Result
     if group.is_none() {
         return Ok((PrincipalKind::Client, expression(client, "ClientID", matching)?));
     }
-    // Versions up to 0.5.0 ignore the group of such a record, and so would grant more.
+    // KubeMQ ignores the group of such a record, and so would grant more.
     if client.is_some() {
         return Err("has both ClientID and Group: remove one, or write two records".to_owned());
     }

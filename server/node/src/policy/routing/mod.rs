@@ -54,9 +54,6 @@ pub enum RouteError {
     /// The node has no memory left for the copies that wait to be submitted.
     #[error("too many routed messages are waiting to be stored; send smaller batches, or retry later")]
     Overloaded,
-    /// Some members cannot store several copies atomically.
-    #[error("a message cannot be routed to several stored channels until all nodes are upgraded")]
-    NotSupported,
 }
 
 fn pattern_name(kind: Kind) -> &'static str {

@@ -24,7 +24,7 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use kubemq_broker::{Documents, Feature, Kind};
+use kubemq_broker::{Documents, Kind};
 use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
@@ -48,7 +48,6 @@ pub struct Rules(Arc<Shared>);
 struct Shared {
     /// Lets a node without rules skip the lock.
     has_rules: AtomicBool,
-    is_supported: AtomicBool,
     current: RwLock<Arc<RuleSet>>,
     changed: Notify,
 }
@@ -66,12 +65,6 @@ impl Rules {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         !self.0.has_rules.load(Ordering::Relaxed)
-    }
-
-    /// Returns whether all members can apply the operations that rules need.
-    #[must_use]
-    pub fn are_supported(&self) -> bool {
-        self.0.is_supported.load(Ordering::Relaxed)
     }
 
     /// Returns the rules as they are now. A change replaces the whole set.
@@ -96,9 +89,8 @@ impl Rules {
         self.replace(|current| (current.file_rules() != rules).then(|| current.with_file_rules(rules)));
     }
 
-    /// Takes the stored rules and the protocol level from the catalog.
+    /// Takes the stored rules from the catalog.
     pub(crate) fn update(&self, documents: &Documents) {
-        self.0.is_supported.store(documents.supports(Feature::Rules), Ordering::Relaxed);
         self.replace(|current| current.with_documents(documents));
     }
 

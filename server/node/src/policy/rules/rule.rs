@@ -122,28 +122,12 @@ impl Rule {
         &self.spec
     }
 
-    /// Returns the newest feature that it needs. A member without that would ignore the whole rule.
+    /// Returns the feature that it needs, if the previous release lacks one. Such a member would ignore the whole rule.
     #[must_use]
-    pub fn feature(&self) -> Feature {
-        let names = |setting: &str| self.spec.contains_key(setting) || self.without().any(|name| name == setting);
-        if names("onReceiveLimit") {
-            return Feature::DefaultDeadLetters;
-        }
-        if names("offloadAfter") {
-            return Feature::Offloading;
-        }
-        if names("compactBy") {
-            return Feature::Packs;
-        }
-        if names("startPosition") {
-            return Feature::StartPositions;
-        }
-        if names("batchWait") {
-            return Feature::BatchWait;
-        }
+    pub fn feature(&self) -> Option<Feature> {
+        let mut settings = self.spec.keys().map(String::as_str).chain(self.without());
 
-        let is_recent = ["processingTimeout", WITHOUT].iter().any(|name| self.spec.contains_key(*name));
-        if is_recent { Feature::WorkControl } else { Feature::Rules }
+        settings.any(|name| name == "onReceiveLimit").then_some(Feature::DefaultDeadLetters)
     }
 
     /// Returns the settings that its channels do not take from less specific rules.

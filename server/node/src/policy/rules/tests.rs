@@ -15,23 +15,6 @@ fn queues(all: &[(&str, Value)]) -> Rules {
 }
 
 #[test]
-fn a_rule_that_names_compact_by_needs_the_protocol_level_of_packs() {
-    for spec in [json!({"compactBy": "tags.id"}), json!({"without": ["compactBy"]})] {
-        assert_eq!(rule("events_store", "a", spec).unwrap().feature().level(), kubemq_broker::Feature::Packs.level());
-    }
-}
-
-#[test]
-fn a_rule_that_names_batch_wait_needs_its_protocol_level() {
-    for spec in [json!({"batchWait": 0}), json!({"without": ["batchWait"]})] {
-        assert_eq!(
-            rule("queues", "a", spec).unwrap().feature().level(),
-            kubemq_broker::Feature::StartPositions.level()
-        );
-    }
-}
-
-#[test]
 fn rules_merge_setting_by_setting_and_the_most_specific_wins() {
     let rules = queues(&[
         (">", json!({"maxMessages": 1, "maxBytes": "1KiB", "maxReceiveCount": 9, "orderBy": "tags.k"})),

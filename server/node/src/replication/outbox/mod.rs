@@ -228,12 +228,6 @@ impl Outbox {
         [(inner.pending_operations, MAX_PENDING_OPERATIONS), (inner.pending_bytes, MAX_PENDING_BYTES)]
     }
 
-    /// Returns the size of the operations that are queued or in flight.
-    pub(crate) fn unconfirmed_bytes(&self) -> usize {
-        let inner = self.inner.lock();
-        inner.pending_bytes + inner.unconfirmed.iter().map(|batch| batch.bytes).sum::<usize>()
-    }
-
     /// Waits until a batch is rejected. Cancel safe.
     pub(crate) async fn broken(&self) {
         self.broken.notified().await;

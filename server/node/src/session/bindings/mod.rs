@@ -1,11 +1,10 @@
 //! What the broker keeps for its bindings, out of the reach of clients and rules.
 
 mod handover;
-mod migration;
+mod legacy;
 mod prefetched;
 mod sources;
 mod state;
-mod state_queue;
 mod takeover;
 #[cfg(test)]
 mod tests;

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 use kubemq_broker::limits::{MAX_MOVE_ITEMS, MAX_PRIORITY};
-use kubemq_broker::{Channel, ChannelId, Feature, Kind, Operation};
+use kubemq_broker::{Channel, ChannelId, Kind, Operation};
 
 use super::BindingStore;
 use crate::dispatch::queue::MAX_SKIPPED_PER_TURN;
@@ -76,10 +76,7 @@ impl<'a> BindingStore<'a> {
     pub fn prefetched(self, queue: ChannelId, sequences: &'a [u64]) -> BoxFuture<'a, BTreeSet<u64>> {
         async move {
             let mut prefetched = BTreeSet::new();
-            // Below this level, the count by which a binding notices a removal does not change.
-            if !self.gateway.replica().supports(Feature::UnprocessedCounts)
-                || self.binding_sources().is_some_and(|sources| sources.is_empty())
-            {
+            if self.binding_sources().is_some_and(|sources| sources.is_empty()) {
                 return prefetched;
             }
 

@@ -1,14 +1,13 @@
 //! Values that a binding needs after a restart, such as its offset in another broker.
 //!
 //! Each is a catalog document, so it is replicated and backed up, and no rule, purge or consumer reaches it. It outlives
-//! its binding until its space is needed. Without [`Feature::BindingState`], a node of an older version may take over the binding,
-//! so the value stays in the [queue](super::state_queue) in which that version looks for it.
+//! its binding until its space is needed.
 
 use bytes::Bytes;
-use kubemq_broker::{Documents, Feature, Operation, OperationError, Outcome};
+use kubemq_broker::{Documents, Operation, OperationError, Outcome};
 use serde::{Deserialize, Serialize};
 
-use super::{BindingStore, state_queue};
+use super::{BindingStore, legacy};
 use crate::catalog::{CatalogError, decode, put_operation};
 use crate::session::Gateway;
 use crate::types::fence::Fence;
@@ -16,6 +15,8 @@ use crate::types::names;
 
 /// The prefix of the documents.
 pub(super) const PREFIX: &str = "binding-state/";
+/// The second of the four segments of a value's key.
+pub(super) const MARKER: &str = "place";
 
 /// The max number of saved values. The rest of the catalog stays free for definitions and jobs.
 pub const MAX_STATE_DOCUMENTS: usize = 4096;
@@ -41,16 +42,16 @@ struct Document {
 pub struct BindingState {
     pub(super) gateway: Gateway,
     pub(super) binding: String,
-    /// The name of its queue, which also identifies its document.
-    pub(super) queue: String,
+    /// Identifies its document. Release 0.3.0 kept the value in a queue of this name.
+    pub(super) key: String,
 }
 
 impl BindingStore<'_> {
     /// Returns what `binding` remembers about the thing called `name` on the server at `address`.
     #[must_use]
     pub fn binding_state(self, binding: &str, address: &str, name: &str) -> BindingState {
-        let queue = state_queue::name(binding, address, name);
-        BindingState { gateway: self.gateway.clone(), binding: binding.to_owned(), queue }
+        let key = [binding, MARKER, address, name].map(escape).join(".");
+        BindingState { gateway: self.gateway.clone(), binding: binding.to_owned(), key }
     }
 }
 
@@ -63,7 +64,7 @@ impl BindingState {
     pub async fn load(&self) -> Result<Option<StateValue>, CatalogError> {
         self.gateway.replica().leadership().barrier().await?;
         // The queue comes first, so that a migration between the two reads does not hide the value from both.
-        let queued = state_queue::newest(&self.gateway, &self.queue).await;
+        let queued = legacy::newest(&self.gateway, &self.key).await;
         match decode::<Document>(&self.documents(), &self.document_name()) {
             Some(document) => Ok(Some(document.value)),
             None => Ok(queued?.map(|queued| queued.value)),
@@ -76,25 +77,11 @@ impl BindingState {
     ///
     /// If there is no space for it, the binding has a later owner than that of `fence`, or the outcome is unknown.
     pub async fn save(&self, value: StateValue, fence: Option<&Fence>) -> Result<(), CatalogError> {
-        // A node that has not caught up may not know the level.
         self.gateway.replica().leadership().available().await?;
-        if self.documents().supports(Feature::BindingState) {
-            return self.write_document(value, fence).await;
-        }
-        state_queue::replace(&self.gateway, &self.queue, &self.binding, &value).await?;
-        if self.documents().supports(Feature::BindingState) {
-            // The level has risen meanwhile, and the leader may already have migrated the previous value.
-            self.write_document(value, fence).await?;
-            self.migrate().await?;
-        }
-        Ok(())
-    }
 
-    async fn write_document(&self, value: StateValue, fence: Option<&Fence>) -> Result<(), CatalogError> {
         let mut operations = self.write_operations(value, None)?;
         if let Some(fence) = fence {
-            let documents = self.documents();
-            operations = operations.into_iter().map(|operation| fence.guard(operation, &documents)).collect();
+            operations = operations.into_iter().map(|operation| fence.guard(operation)).collect();
         }
 
         commit(&self.gateway, &operations).await
@@ -146,7 +133,7 @@ impl BindingState {
     }
 
     pub(super) fn document_name(&self) -> String {
-        names::shortened(PREFIX, &self.queue, "")
+        names::shortened(PREFIX, &self.key, "")
     }
 
     pub(super) fn documents(&self) -> Documents {
@@ -162,4 +149,13 @@ pub(super) async fn commit(gateway: &Gateway, operations: &[Operation]) -> Resul
         Some(Outcome::Rejected(error)) => Err(error.into()),
         _ => Ok(()),
     }
+}
+
+/// Escapes a string to the characters allowed in a queue name. Different strings never collide.
+pub(super) fn escape(text: &str) -> String {
+    let character = |character: char| {
+        let is_plain = character.is_ascii_alphanumeric() || character == '-';
+        if is_plain { character.to_string() } else { format!("_{:x}_", u32::from(character)) }
+    };
+    text.chars().map(character).collect()
 }

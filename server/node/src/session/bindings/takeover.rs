@@ -3,7 +3,7 @@
 //! A node that was frozen or cut off still sends the acknowledgements and offsets that wait in its outbox. By then the
 //! next owner may be repeating those messages. If it skipped the rest of them, the target would keep an older value.
 
-use kubemq_broker::{ChannelId, Feature, Name, Operation, OperationError, Outcome, Sequences};
+use kubemq_broker::{ChannelId, Name, Operation, OperationError, Outcome, Sequences};
 
 use super::{BindingStore, StateValue};
 use crate::catalog::{Catalog, CatalogError};
@@ -27,9 +27,6 @@ impl BindingStore<'_> {
         let documents = state.documents();
         let document = Name::new(&state.document_name()).map_err(|_| OperationError::Name)?;
         let previous = Fence { revision: documents.revision(document.as_str()), document };
-        if !documents.supports(Feature::BindingState) {
-            return Ok(previous);
-        }
 
         // This write can be late too. With the expected revision, it cannot displace a later owner.
         let value = StateValue { body: self.gateway.replica().node().to_string(), metadata: String::new() };
@@ -75,12 +72,11 @@ impl Held {
     ) -> impl Future<Output = Result<(), CatalogError>> + use<> {
         let settled = self.begin_ack(sequences);
         let gateway = self.gateway().clone();
-        let documents = Catalog::new(gateway.replica()).documents();
 
         let mut operations = Vec::new();
         if let Some(channel) = self.channel_id().filter(|_| !settled.is_empty()) {
             for sequences in settled.iter().copied().collect::<Sequences>().split() {
-                operations.push(fence.guard(Operation::Ack { channel, sequences }, &documents).to_bytes());
+                operations.push(fence.guard(Operation::Ack { channel, sequences }).to_bytes());
             }
         }
 

@@ -1,18 +1,13 @@
-use std::time::Duration;
-
-use kubemq_broker::{Feature, Kind, OperationError};
+use kubemq_broker::{Kind, OperationError};
 use kubemq_storage::fs::MemoryDisk;
 use serde_json::json;
 
 use super::state::{PREFIX, commit};
 use super::*;
 use crate::catalog::{Catalog, put_operation};
-use crate::node::tests::{options, start, start_with};
-use crate::node::{Node, Options};
-use crate::policy::rules::Rule;
-use crate::session::{Dequeued, Message, Take};
-
-const QUEUE: &str = "bridge.place.shop_3a_50000.prices";
+use crate::node::Node;
+use crate::node::tests::start;
+use crate::session::Message;
 
 fn value(body: &str) -> StateValue {
     StateValue { body: body.to_owned(), metadata: "fingerprint".to_owned() }
@@ -24,10 +19,6 @@ fn state_of(node: &Node, binding: &str) -> BindingState {
 
 fn queues(node: &Node) -> Vec<String> {
     node.replica().shared_state().read(|state| state.channels(Kind::Queue).map(|it| it.name().to_string()).collect())
-}
-
-async fn start_before_the_upgrade(disk: &MemoryDisk) -> Node {
-    start_with(Options { protocol: Feature::Rules.level(), ..options() }, disk).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -64,37 +55,22 @@ async fn each_value_is_separate_and_survives_a_restart_without_a_queue() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn before_the_upgrade_a_value_is_where_the_older_version_reads_it() {
-    let node = start_before_the_upgrade(&MemoryDisk::default()).await;
-    let spec = json!({"maxAge": "1s", "maxMessages": 1}).as_object().unwrap().clone();
-    node.replica().rules().set_file_rules(vec![Rule::new("queues", ">", spec).unwrap()]);
-    let state = state_of(&node, "bridge");
-    for body in ["7", "9", "2"] {
-        state.save(value(body), None).await.unwrap();
-    }
-    let session = node.session();
-    let mut held = session.receiver().take(Take::new(QUEUE, 16, session.after(Duration::ZERO))).await.unwrap();
-    let [Dequeued { message, expires_at, .. }] = &held.messages::<Dequeued>().unwrap()[..] else { panic!("one value") };
-    assert_eq!((&message.body[..], message.metadata.as_str(), *expires_at), (&b"2"[..], "fingerprint", 0));
-    assert_eq!(state.load().await, Ok(Some(value("2"))), "it is also read while it is in flight");
-    assert_eq!(Catalog::new(node.replica()).documents().list(PREFIX).count(), 0);
-    drop(held);
-    node.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn the_migration_keeps_newer_values_and_the_queues_of_applications() {
-    let disk = MemoryDisk::default();
-    let node = start_before_the_upgrade(&disk).await;
+    let node = start(&MemoryDisk::default()).await;
     for binding in ["bridge", "running"] {
-        state_of(&node, binding).save(value("old"), None).await.unwrap();
+        let saved = Message {
+            client: format!("bindings/{binding}"),
+            channel: format!("{binding}.place.shop_3a_50000.prices"),
+            body: "old".into(),
+            metadata: "fingerprint".to_owned(),
+            ..Message::default()
+        };
+        node.session().sender().send(saved.into()).await.result.unwrap();
     }
     let channel = "market.place.eu.orders".to_owned();
     let order = Message { client: "shop".to_owned(), channel, body: "order".into(), ..Message::default() };
     node.session().sender().send(order.into()).await.result.unwrap();
-    node.stop().await;
 
-    let node = start(&disk).await;
     assert_eq!(state_of(&node, "running").load().await, Ok(Some(value("old"))));
     state_of(&node, "running").save(value("new"), None).await.unwrap();
     node.gateway().clone().migrate_binding_state().await;

@@ -6,7 +6,6 @@
 
 pub(crate) mod departures;
 pub(crate) mod remote_events;
-mod start_recorder;
 pub mod subscription;
 
 use std::task::{Context, Poll};

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, Feature, Sequences};
+use kubemq_broker::{ChannelId, Sequences};
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
@@ -110,9 +110,6 @@ impl Inspector<'_> {
     pub async fn holders(self, queue: ChannelId, sequences: Vec<u64>) -> BTreeMap<u64, Option<Holder>> {
         let replica = self.gateway.replica();
         let mut all = self.local_holders(queue, &sequences);
-        if !replica.supports(Feature::WorkControl) {
-            return all;
-        }
         let broadcast = replica.links().broadcast(&ReadHolders { queue, sequences });
         let responses = broadcast.gather(&self.gateway.runtime().clock, REQUEST_TIMEOUT).await;
         for (sequence, holder) in responses.received.into_values().flatten() {

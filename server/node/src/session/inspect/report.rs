@@ -52,7 +52,7 @@ impl Inspector<'_> {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             disk_free: replica.log().free_bytes(),
             is_disk_full: replica.log().is_nearly_full() || replica.raft().is_disk_full(),
-            is_disk_low: Some(replica.log().is_disk_low()),
+            is_disk_low: replica.log().is_disk_low(),
             lacks_inodes: replica.log().inodes() != Inodes::Enough,
             is_index_full: replica.index_memory().is_full(),
             is_full_of_keys: replica.index_memory().is_full_of_keys(),

@@ -11,7 +11,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
-use kubemq_broker::Feature;
 use parking_lot::Mutex;
 use ring::digest::{SHA256, digest};
 
@@ -133,9 +132,6 @@ impl Gateway {
     /// unreachable node holds anything.
     async fn end_remote_streams(&self, key: &Bytes) -> bool {
         let replica = self.replica();
-        if !replica.supports(Feature::StreamReplacement) {
-            return true;
-        }
 
         let request = ReplaceStream { key: key.clone(), successor_node: replica.node(), is_for_leader: true };
         match replica.leadership().link_to_leader() {

@@ -42,9 +42,6 @@ impl Sender<'_> {
         validate::queue_name(queue)?;
         let replica = self.session.gateway.replica();
         replica.leadership().available().await?;
-        if !replica.rules().are_supported() {
-            return Err(Error::RulesNotSupported);
-        }
         Ok(Operation::Cancel { channel: Name::new(queue).map_err(|_| Error::QueueName)?, key: key_hash(key) })
     }
 

@@ -13,7 +13,7 @@ use kubemq_runtime::Instant;
 
 use super::unsettled::{Policies, Unsettled, UnsettledMessages};
 use super::{Settlements, Settler};
-use crate::maintenance::queues::expiry::{dead_letter_operations, expiry_queue, move_operations};
+use crate::maintenance::queues::expiry::{expiry_queue, move_operations};
 use crate::policy::access::Action;
 use crate::policy::rules::{Backoff, Settings};
 use crate::session::inspect::holders::HolderRegistration;
@@ -377,8 +377,7 @@ impl Held {
     }
 
     fn backoff(&self, settings: Option<&Settings>) -> Option<Backoff> {
-        let backoff = settings?.backoff?;
-        self.gateway.replica().rules().are_supported().then_some(backoff)
+        settings?.backoff
     }
 
     /// Returns the operations that count a failed delivery of `messages` and start their backoffs, each with its
@@ -454,7 +453,7 @@ impl Held {
         if !expired.is_empty()
             && let Some(queue) = &*expiry_queue
         {
-            operations.extend(dead_letter_operations(replica, channel, queue, &std::mem::take(&mut expired)));
+            operations.extend(move_operations(channel, queue, MoveMode::Expired, &std::mem::take(&mut expired)));
         }
 
         // Expired messages are left here only if no queue takes them as dead letters.

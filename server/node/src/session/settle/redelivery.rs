@@ -9,7 +9,7 @@ use kubemq_runtime::OnFailure;
 use super::Settlements;
 use crate::links::request::Transport as _;
 use crate::links::requests::AwaitEntry;
-use crate::maintenance::queues::expiry::{dead_letter_operations, expiry_queue};
+use crate::maintenance::queues::expiry::{expiry_queue, move_operations};
 use crate::session::{Error, Submitted};
 
 /// How long expired messages stay withheld after their move to a dead-letter queue was rejected. Without it, a waiting
@@ -60,9 +60,7 @@ impl Settlements<'_> {
     /// leader would then redeliver a message without knowing of its backoff.
     async fn release_when_applied(self, channel: ChannelId, sequences: &Sequences) {
         let replica = self.gateway.replica();
-        if let Some(link) = replica.leadership().link_to_leader()
-            && replica.rules().are_supported()
-        {
+        if let Some(link) = replica.leadership().link_to_leader() {
             // If the link fails, the leader waits for its own commit before it releases what was being settled here.
             link.call(AwaitEntry { entry: replica.shared_state().read(State::entry) }).await.ok();
         }
@@ -92,7 +90,7 @@ impl Settlements<'_> {
             return Some(replica.propose(pieces.map(drop).collect()));
         };
 
-        let moved = replica.propose(dead_letter_operations(replica, channel, &to, &expired));
+        let moved = replica.propose(move_operations(channel, &to, kubemq_broker::MoveMode::Expired, &expired));
         let gateway = self.gateway.clone();
         let (completion, submitted) = Submitted::pending();
         let release_if_rejected = async move {

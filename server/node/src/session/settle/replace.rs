@@ -1,6 +1,6 @@
 //! Ack and send: removing a held message and storing another one in a single step.
 
-use kubemq_broker::{Feature, Kind};
+use kubemq_broker::Kind;
 use kubemq_proto::validate::QueueLimits;
 
 use super::Settler;
@@ -9,12 +9,6 @@ use crate::session::send::arrival::limits_under;
 use crate::session::{Enqueue, Error, Held, Published};
 
 impl Settler<'_> {
-    /// Returns whether all members support [`Settler::replace`].
-    #[must_use]
-    pub fn can_replace(self) -> bool {
-        self.session.gateway.replica().supports(Feature::Chains)
-    }
-
     /// Returns the limits for the policies of a queue's messages, if its rules change them.
     #[must_use]
     pub fn limits_of_queue(self, queue: &str) -> Option<QueueLimits> {

@@ -26,11 +26,11 @@ pub(crate) enum GroupRequest {
     Commit {
         membership: Membership,
         offsets: Vec<OffsetToCommit>,
-        /// The producer whose transaction the commit joins. Needs protocol version 6.
+        /// The producer whose transaction the commit joins.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         sender: Option<Sender>,
     },
-    /// Adds to the group's [`Readers`]. Needs protocol version 7.
+    /// Adds to the group's [`Readers`].
     AddReader {
         group: String,
         client: String,
@@ -97,7 +97,7 @@ pub(crate) struct OffsetToCommit {
     pub(crate) partition: u16,
     pub(crate) offset: u64,
     pub(crate) metadata: String,
-    /// The operation that stores the audit record, if this resets a native group. Needs protocol version 6.
+    /// The operation that stores the audit record, if this resets a native group.
     #[serde(default, skip_serializing_if = "Bytes::is_empty", with = "base64_bytes")]
     pub(crate) audit: Bytes,
 }

@@ -10,7 +10,7 @@
 //! [generation](State::topic_generation) to all of these numbers. To a consumer of the earlier topic, its epoch then seems
 //! to have ended at the first record of the new one.
 
-use kubemq_broker::{ChannelId, Document, Documents, Feature, State};
+use kubemq_broker::{ChannelId, Document, Documents, State};
 use serde::{Deserialize, Serialize};
 
 use super::{ErrorCode, KafkaResult};
@@ -42,7 +42,7 @@ pub(crate) struct LeaderChanges {
 impl LeaderChanges {
     /// Returns the changes in the current epoch.
     pub(crate) fn read(documents: &Documents, epochs: &LeaderEpochs) -> Self {
-        let epoch = epochs.current.unwrap_or(0);
+        let epoch = epochs.current;
         let saved = documents.get(LEADER_CHANGES).and_then(|document| serde_json::from_slice(&document.value).ok());
 
         saved.filter(|saved: &Self| saved.epoch == epoch).unwrap_or(Self { epoch, count: 0 })
@@ -84,18 +84,17 @@ impl TopicEpoch {
 pub(crate) struct LeaderEpochs {
     /// The first entry and the number of each epoch after 0, in ascending order.
     starts: Vec<(u64, i32)>,
-    /// `None` while a member may be unable to serve `OffsetForLeaderEpoch`.
-    pub(crate) current: Option<i32>,
+    pub(crate) current: i32,
 }
 
 impl LeaderEpochs {
     pub(crate) fn read(documents: &Documents) -> Self {
         let starts = documents.list(EPOCH_PREFIX).map(|(_, document)| (document.revision, number_by_time(document)));
 
-        Self::new(starts.collect(), documents.level())
+        Self::new(starts.collect())
     }
 
-    fn new(mut starts: Vec<(u64, i32)>, level: u32) -> Self {
+    fn new(mut starts: Vec<(u64, i32)>) -> Self {
         starts.sort_unstable();
 
         // Epochs rise even if the clock does not.
@@ -105,8 +104,7 @@ impl LeaderEpochs {
             *epoch = last;
         }
 
-        // A node that was restored from an older backup must fence consumers before it has raised its level.
-        Self { starts, current: (last > 0 || level >= Feature::LeaderEpochs.level()).then_some(last) }
+        Self { starts, current: last }
     }
 
     /// Returns the epoch of a topic.
@@ -117,7 +115,7 @@ impl LeaderEpochs {
     }
 
     fn of_generation(&self, generation: i32, changes: impl FnOnce() -> LeaderChanges) -> TopicEpoch {
-        let current = self.current.map_or(-1, |epoch| epoch.saturating_add(generation));
+        let current = self.current.saturating_add(generation);
         // Any lower number may have been announced for an earlier topic of the same name.
         let min_known = if generation == 0 { current } else { changes().announced().saturating_add(generation) };
 
@@ -151,19 +149,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_upgrade_fences_no_client() {
-        for (level, current) in [(Feature::LeaderEpochs.level() - 1, None), (Feature::LeaderEpochs.level(), Some(0))] {
-            let epochs = LeaderEpochs::new(Vec::new(), level);
+    fn the_first_epoch_fences_no_client() {
+        let epochs = LeaderEpochs::new(Vec::new());
 
-            assert_eq!((epochs.current, epochs.find(0, LeaderChanges::default())), (current, Some((0, None))));
-            let topic = epochs.of_generation(0, LeaderChanges::default);
-            assert!([None, Some(0), Some(7)].into_iter().all(|known| topic.check(known).is_ok()));
-        }
+        assert_eq!((epochs.current, epochs.find(0, LeaderChanges::default())), (0, Some((0, None))));
+        let topic = epochs.of_generation(0, LeaderChanges::default);
+        assert!([None, Some(0), Some(7)].into_iter().all(|known| topic.check(known).is_ok()));
     }
 
     #[test]
     fn a_recreated_topic_fences_every_number_that_its_predecessor_had() {
-        let epochs = LeaderEpochs::new(Vec::new(), Feature::TopicEpochs.level());
+        let epochs = LeaderEpochs::new(Vec::new());
         let changes = || LeaderChanges { epoch: 0, count: 5 };
         assert!(epochs.of_generation(0, changes).check(Some(0)).is_ok());
 
@@ -174,9 +170,9 @@ mod tests {
 
     #[test]
     fn epochs_rise_and_a_lost_one_ends_with_its_predecessor() {
-        let epochs = LeaderEpochs::new(vec![(20, 50), (10, 100)], Feature::LeaderEpochs.level() - 1);
+        let epochs = LeaderEpochs::new(vec![(20, 50), (10, 100)]);
 
-        assert_eq!(epochs.current, Some(101));
+        assert_eq!(epochs.current, 101);
         assert_eq!([9, 10, 19, 20].map(|entry| epochs.of_entry(entry)), [0, 100, 100, 101]);
         assert!(epochs.of_generation(0, LeaderChanges::default).check(Some(100)).is_err());
         assert_eq!(

@@ -108,7 +108,7 @@ function statsOf(channel: ChannelDetails): Stat[] {
   const oldest = { label: "Oldest", value: <Age time={channel.oldestAt} bare /> };
   const size = { label: "Size", value: bytes(channel.bytes) };
   if (channel.kind === "events_store") {
-    const stored = { label: "On disk", value: bytes(channel.storedBytes ?? channel.bytes) };
+    const stored = { label: "On disk", value: bytes(channel.storedBytes) };
     const offloaded = channel.offloadedBytes ? [{ label: "Offloaded", value: bytes(channel.offloadedBytes) }] : [];
     return [{ label: "Events", value: count(channel.ready) }, oldest, receivers, size, stored, ...offloaded];
   }

@@ -59,7 +59,7 @@ export function Details({ channel }: { channel: ChannelDetails }) {
                 "Removed by compaction",
                 Boolean(channel.compactedBy || totals.compacted) && count(totals.compacted ?? 0),
               ],
-              ["Not compressed yet", kind === "events_store" && bytes(channel.unpackedBytes ?? channel.bytes)],
+              ["Not compressed yet", kind === "events_store" && bytes(channel.unpackedBytes)],
               ["Missed by slow subscribers", kind === "events" && count(totals.dropped)],
               ["Sequences", firstSequence != null && `${firstSequence} to ${lastSequence}`],
             ]}

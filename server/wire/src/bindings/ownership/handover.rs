@@ -11,7 +11,7 @@ use kubemq_runtime::Instant;
 use super::Transport;
 
 /// How long to wait before starting a binding that another member may still be running. By then, all members have the
-/// new list. One of version 0.4.0 cannot be asked.
+/// new list.
 pub const HANDOVER_DELAY: Duration = Duration::from_millis(1500);
 /// How often a handover is checked while it is in progress.
 pub const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(250);

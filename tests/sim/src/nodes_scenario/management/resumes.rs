@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kubemq_broker::Feature;
 use kubemq_node::session::{Position, Subscriber};
 
 use super::super::clients::Client;
@@ -27,10 +26,6 @@ pub(super) async fn resume_repeatedly(client: &Client, channel: &str) {
         let progress = client.rng.below(3);
 
         let reading = client.scenario.manage(client.node(), |session, _| async move {
-            if !session.gateway().catalog().documents().supports(Feature::StartPositions) {
-                return None;
-            }
-
             let handled = last_handled.load(Ordering::Relaxed);
             let position = if handled == 0 { Position::First } else { Position::Sequence(handled + 1) };
             let mut events =

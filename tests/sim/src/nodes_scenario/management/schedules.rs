@@ -45,8 +45,8 @@ async fn put(schedules: &Schedules, session: &Session, schedule: &Schedule) -> R
 /// Gives both schedules their normal definitions and resumes them. There must be no faults.
 pub(super) async fn define(scenario: &Scenario) -> Result<(), String> {
     let cluster = &scenario.cluster;
-    let has_catalog = |node| cluster.running(node).is_some_and(|it| it.node.gateway().catalog().is_enabled());
-    while !has_catalog(scenario.leader().await?) {
+    let is_serving = |node| cluster.running(node).is_some_and(|it| it.node.replica().leadership().is_serving());
+    while !is_serving(scenario.leader().await?) {
         cluster.world().sleep(Duration::from_millis(20)).await;
     }
     for channel in [STEADY, EDITED] {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kubemq_broker::NEWEST_LEVEL;
+use kubemq_broker::{MIN_LEVEL, NEWEST_LEVEL};
 use kubemq_node::membership::{Discovery, Identity, JoinRequest, Membership, Report};
 use kubemq_raft::PeerError;
 use kubemq_raft::network::{Call, Peer, PeerFrame, Peers, Replies, Requests, StreamKind};
@@ -157,6 +157,6 @@ impl Peers for Transport {
     }
 
     fn protocol(&self, peer: &Peer) -> u32 {
-        if self.negotiated.lock().contains(&*peer.address) { NEWEST_LEVEL } else { 1 }
+        if self.negotiated.lock().contains(&*peer.address) { NEWEST_LEVEL } else { MIN_LEVEL }
     }
 }

@@ -150,16 +150,16 @@ fn rules_of(workloads: &[Workload], planted_bug: PlantedBug) -> Result<Vec<Rule>
 async fn start(scenario: &Scenario, rules: Vec<Rule>) -> Result<(), String> {
     let cluster = &scenario.cluster;
     cluster.nodes().into_iter().for_each(|node| cluster.start(node));
-    wait_for_level(scenario).await;
+    wait_for_service(scenario).await;
     store_rules(scenario, scenario.leader().await?, &rules).await?;
     cluster.wait_until_converged().await
 }
 
-/// Waits until all nodes support rules.
-async fn wait_for_level(scenario: &Scenario) {
+/// Waits until all nodes serve.
+async fn wait_for_service(scenario: &Scenario) {
     let cluster = &scenario.cluster;
-    let supports_rules = |node| cluster.running(node).is_some_and(|it| it.node.replica().rules().are_supported());
-    while !cluster.nodes().into_iter().all(supports_rules) {
+    let is_serving = |node| cluster.running(node).is_some_and(|it| it.node.replica().leadership().is_serving());
+    while !cluster.nodes().into_iter().all(is_serving) {
         cluster.world().sleep(Duration::from_millis(20)).await;
     }
 }

@@ -17,7 +17,7 @@ fn a_restarted_node_stores_nothing_before_it_knows_the_stored_rules() {
         let failure = scripted(move |scenario, leader| {
             Box::pin(async move {
                 let (cluster, follower) = (&scenario.cluster, leader % 3 + 1);
-                super::wait_for_level(&scenario).await;
+                super::wait_for_service(&scenario).await;
                 cluster.kill(follower, None, KillMode::Crash, false);
                 let rule = json!({"kind": kind.name(), "pattern": "keyed", "dedupBy": "tags.key"});
                 super::store_rules(&scenario, leader, &[serde_json::from_value(rule).unwrap()]).await?;

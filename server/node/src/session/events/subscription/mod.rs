@@ -16,7 +16,6 @@ use std::task::{Context, Poll, Waker};
 use futures_util::future::BoxFuture;
 use kubemq_broker::{Channel, Feature, Kind};
 use kubemq_proto::frame::Frame;
-use kubemq_runtime::task::AbortOnDrop;
 
 use self::open::PendingSubscription;
 pub use self::open::StoredEvents;
@@ -83,7 +82,6 @@ pub struct StoredSubscription {
     tracer: Option<Box<SubscriptionTracer>>,
     permit: Permit,
     _exclusive: Option<PendingSubscription>,
-    _start_recorder: Option<Box<AbortOnDrop<()>>>,
 }
 
 impl StoredSubscription {
@@ -384,7 +382,7 @@ impl Drop for StoredSubscription {
         let leave = if self.connection.is_lost() { Leave::Lost } else { Leave::Clean };
         let left = self.gateway.replica().shared_state().subscribers().leave(&self.key, &self.member, leave);
         if let Some(commit) = left.as_ref().and_then(|left| left.commit.as_ref()) {
-            let operation = commit.encode(&self.gateway.replica().documents().borrow());
+            let operation = commit.encode();
             // This is ordered before the client's next request.
             self.gateway.replica().submit(vec![operation]).forget();
         }

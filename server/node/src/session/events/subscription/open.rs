@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    AUDIT_CHANNEL, Channel, ChannelId, Feature, Kind, Name, Operation, Outcome, Start, StartRequest, SubscriberKey,
+    AUDIT_CHANNEL, Channel, ChannelId, Kind, Name, Operation, Outcome, Start, StartRequest, SubscriberKey,
 };
 use kubemq_proto::subscribe::{self, CompatibilityMode, Position};
 
@@ -16,7 +16,6 @@ use crate::dispatch::{Member, SubscriptionKey};
 use crate::policy::access::Action;
 use crate::policy::rules::StartPolicy;
 use crate::session::events::remote_events::RemoteEvents;
-use crate::session::events::start_recorder;
 use crate::session::{Error, Gateway, Session, Subscriber, Unavailable, validate};
 use crate::status::traffic::Side;
 use crate::types::codec::{self, SubscriberRecord};
@@ -72,12 +71,6 @@ impl StoredEvents<'_> {
     fn record_for_leader(self, member: &Subscriber, position: Position) -> SubscriberRecord {
         let mut member = member.clone();
         self.session.set_sender(&mut member.client);
-
-        // During a rolling upgrade the leader may run a release that accepts only plain characters in a client id.
-        // Replacing the others is harmless, because the offset is saved under the group's name.
-        if !self.session.gateway.replica().supports(Feature::AnySubscriberId) {
-            member.client = member.client.replace(|character| !validate::is_plain_in_client_id(character), "-");
-        }
 
         codec::stored_subscriber(&member, position, self.session.subscription_mode())
     }
@@ -151,7 +144,7 @@ impl StoredEvents<'_> {
         })
     }
 
-    /// Moves the subscriber's saved offset, if it has one, before the first event. Without [`Feature::OffsetResets`] it stays.
+    /// Moves the subscriber's saved offset, if it has one, before the first event.
     ///
     /// # Errors
     ///
@@ -160,9 +153,6 @@ impl StoredEvents<'_> {
         self.session.check(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
         let (_, key) = subscription_key(subscriber, &self.offset_name(subscriber))?;
         let Some(channel) = self.channel_with_offset(subscriber) else { return Ok(()) };
-        if !self.session.gateway.replica().supports(Feature::OffsetResets) {
-            return Ok(());
-        }
 
         let reset = Operation::ResetCursor { channel, subscriber: key.subscriber, to: Some(Start::First) };
         self.submit_offset_change(&reset).await
@@ -209,7 +199,7 @@ impl StoredEvents<'_> {
 
         // A binding's offset is exact. For a member on another node, that node has applied the position already, and
         // repeats it to every new leader.
-        if !replica.supports(Feature::StartPositions) || self.session.caller.connection.confirms_explicitly() {
+        if self.session.caller.connection.confirms_explicitly() {
             return StartPolicy::Saved;
         }
 
@@ -220,13 +210,6 @@ impl StoredEvents<'_> {
             StartPolicy::Requested if key.subscriber.is_group() => StartPolicy::Auto,
             policy => policy,
         }
-    }
-
-    /// Returns whether only the protocol level keeps this subscription's start position from being recorded.
-    fn records_start_later(self, key: &SubscriptionKey) -> bool {
-        !self.session.gateway.replica().supports(Feature::StartPositions)
-            && !key.subscriber.is_group()
-            && !self.session.caller.connection.confirms_explicitly()
     }
 
     /// Subscribes at this node's dispatcher only. Group members get events from it only while this node leads.
@@ -241,7 +224,6 @@ impl StoredEvents<'_> {
         let exclusive = gateway.cursors().lock_client(&self.offset_name(subscriber)).await?;
         let mut announced = gateway.cursors().announce(&key).await.ok_or(Error::AlreadySubscribed)?;
 
-        let records_later = self.records_start_later(&key);
         let policy = self.start_policy(&key);
         if policy == StartPolicy::Requested {
             // The requested position also overrides the offset of the client's other subscription.
@@ -270,8 +252,6 @@ impl StoredEvents<'_> {
         let member = announced.join(cursor, connection.clone()).ok_or(Unavailable::OffsetReset)?;
 
         let row = gateway.traffic().row(Kind::EventsStore, Side::Receive, topic, client);
-        let recorder =
-            records_later.then(|| start_recorder::spawn(gateway.replica(), channel, key.subscriber.clone(), position));
 
         Ok(StoredSubscription {
             gateway: gateway.clone(),
@@ -293,7 +273,6 @@ impl StoredEvents<'_> {
             tracer: gateway.traces().trace_subscription(Kind::EventsStore, subscriber),
             permit,
             _exclusive: exclusive,
-            _start_recorder: recorder.map(Box::new),
         })
     }
 

@@ -20,7 +20,6 @@ const REASON_TAG: &str = "x-error";
 const ATTEMPTS_TAG: &str = "x-attempts";
 const CHANNEL_TAG: &str = "x-source";
 const BINDING_TAG: &str = "x-binding";
-/// It is written only if the state records the dead letter too.
 const KIND_TAG: &str = "x-source-kind";
 /// The value of [`KIND_TAG`] for a source outside this broker.
 const EXTERNAL: &str = "external";
@@ -81,7 +80,7 @@ pub(in crate::session) fn judge_failure(
         receive_count: 0,
         expires_at,
         stored: Some(message.stored),
-        arrival: gateway.arrivals().supports_arrivals().then_some(Arrival::DeadLetter(Death { cause, attempts })),
+        arrival: Some(Arrival::DeadLetter(Death { cause, attempts })),
     };
     if message.expires_at != 0 && message.expires_at < now {
         return Verdict::Expired(item(Cause::Expired, 0));
@@ -134,14 +133,14 @@ impl DeadLetter {
     /// The tags that hold the record of a binding's dead letter.
     pub const TAGS: [&str; 5] = [REASON_TAG, ATTEMPTS_TAG, CHANNEL_TAG, BINDING_TAG, KIND_TAG];
 
-    fn write_tags(&self, tags: &mut BTreeMap<String, String>, is_recorded: bool) {
+    fn write_tags(&self, tags: &mut BTreeMap<String, String>) {
         let Self { reason, attempts, origin } = self;
         let values = [
             (REASON_TAG, Some(reason.clone())),
             (ATTEMPTS_TAG, attempts.map(|attempts| attempts.to_string())),
             (CHANNEL_TAG, Some(origin.channel.clone())),
             (BINDING_TAG, origin.binding.clone()),
-            (KIND_TAG, is_recorded.then(|| origin.kind.map_or(EXTERNAL, Kind::name).to_owned())),
+            (KIND_TAG, Some(origin.kind.map_or(EXTERNAL, Kind::name).to_owned())),
         ];
         for (name, value) in values {
             tags.remove(name);
@@ -174,10 +173,9 @@ impl Sender<'_> {
         }
         self.session.record_send(client, Kind::Queue, channel);
         self.session.gateway.arrivals().wait_for_rules().await;
-        let is_recorded = self.session.gateway.arrivals().supports_arrivals();
-        record.write_tags(&mut message.message.tags, is_recorded);
+        record.write_tags(&mut message.message.tags);
         let death = Some(Death { cause: Cause::Binding, attempts: record.attempts.unwrap_or(0) });
-        let options = is_recorded.then(|| PublishOptions { death, ..PublishOptions::default() });
+        let options = Some(PublishOptions { death, ..PublishOptions::default() });
         let mut producer = Producer::new(self.session);
         producer.enqueue_planned(message, &PublishPlan { options, ..PublishPlan::default() });
         Published::only(producer.commit().await)

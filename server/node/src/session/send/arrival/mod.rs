@@ -15,7 +15,7 @@ mod sent;
 
 use std::time::Duration;
 
-use kubemq_broker::{Feature, PublishOptions};
+use kubemq_broker::PublishOptions;
 
 pub use self::corrected::Original;
 pub use self::dead_letter::{DeadLetter, Origin};
@@ -55,12 +55,5 @@ impl Gateway {
     #[must_use]
     pub fn arrivals(&self) -> Arrivals<'_> {
         Arrivals { gateway: self }
-    }
-}
-
-impl Arrivals<'_> {
-    /// Returns whether all members can apply operations that say what a message arrives as, and when it is due.
-    fn supports_arrivals(self) -> bool {
-        self.gateway.replica().supports(Feature::Arrivals)
     }
 }

@@ -16,10 +16,6 @@ pub struct WorkQueue {
     settings: Option<Arc<Settings>>,
     /// The cluster time from which TTLs count.
     now: u64,
-    /// Whether a move can give a message another key or priority.
-    supports_arrivals: bool,
-    /// Whether a move can restore the policy of a dead letter, and a publish can have a key.
-    supports_rules: bool,
 }
 
 impl Arrivals<'_> {
@@ -27,12 +23,7 @@ impl Arrivals<'_> {
     #[must_use]
     pub fn work_queue(self, name: &str) -> WorkQueue {
         let rules = self.gateway.replica().rules();
-        WorkQueue {
-            settings: rules.resolve(Kind::Queue, name),
-            now: self.gateway.replica().time().0,
-            supports_arrivals: self.supports_arrivals(),
-            supports_rules: rules.are_supported(),
-        }
+        WorkQueue { settings: rules.resolve(Kind::Queue, name), now: self.gateway.replica().time().0 }
     }
 }
 
@@ -60,17 +51,17 @@ impl WorkQueue {
         if self.has_rule() {
             return self.redrive(delivery, policy, tags);
         }
-        (MoveMode::Transfer, MoveItem { arrival: self.arrival(tags), ..delivery.unchanged() })
+        (MoveMode::Transfer, MoveItem { arrival: Some(Arrival::Work(self.order(tags))), ..delivery.unchanged() })
     }
 
     /// Returns whether a rule applies. Without one, a requeued dead letter stays without a policy, as in KubeMQ.
     pub(super) fn has_rule(&self) -> bool {
-        self.settings.is_some() && self.supports_rules
+        self.settings.is_some()
     }
 
     /// Returns whether the tags of a message decide how it is moved here.
     pub(super) fn needs_tags(&self) -> bool {
-        self.supports_arrivals && self.settings.as_ref().is_some_and(|settings| settings.order.is_some())
+        self.settings.as_ref().is_some_and(|settings| settings.order.is_some())
     }
 
     /// Returns the item that makes a message new work. `ttl_seconds` is the TTL that its sender asked for.
@@ -83,11 +74,13 @@ impl WorkQueue {
     ) -> MoveItem {
         let ttl = self.ttl(ttl_seconds);
         let expires_at = if ttl.is_zero() { 0 } else { self.now.saturating_add(millis(ttl) * 1_000_000) };
-        MoveItem { sequence, receive_count: 0, expires_at, stored: Some(stored), arrival: self.arrival(tags) }
-    }
-
-    fn arrival(&self, tags: &BTreeMap<String, String>) -> Option<Arrival> {
-        self.supports_arrivals.then(|| Arrival::Work(self.order(tags)))
+        MoveItem {
+            sequence,
+            receive_count: 0,
+            expires_at,
+            stored: Some(stored),
+            arrival: Some(Arrival::Work(self.order(tags))),
+        }
     }
 
     /// A malformed priority counts as the default, because a return is never rejected.
@@ -102,7 +95,7 @@ impl WorkQueue {
 
     pub(super) fn plan(&self, Enqueue { message, policy, .. }: &Enqueue) -> PublishPlan {
         let order = self.order(&message.tags);
-        let is_ordered = self.supports_rules && order != DeliveryOrder::Arrival;
+        let is_ordered = order != DeliveryOrder::Arrival;
 
         PublishPlan {
             expiration: self.ttl(policy.as_ref().map_or(0, |policy| policy.expiration_seconds)),

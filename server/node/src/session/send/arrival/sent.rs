@@ -38,7 +38,7 @@ pub(in crate::session) fn limits_under(settings: &Settings, limits: &QueueLimits
 }
 
 impl Arrivals<'_> {
-    /// Checks that this node knows the stored rules and the protocol level. A member that has restarted learns them only
+    /// Checks that this node knows the stored rules. A member that has restarted learns them only
     /// when it catches up with a leader, and would until then store messages without their guarantees.
     #[inline]
     pub(crate) fn require_rules(self) -> Result<(), Error> {
@@ -66,19 +66,13 @@ impl Arrivals<'_> {
     ) -> Result<PublishPlan, Error> {
         let mut options = PublishOptions { dedup: dedup(settings, message, call_key), ..PublishOptions::default() };
         if kind == Kind::Queue {
-            let due_at = self.due_at(settings, message)?;
-            match due_at {
-                Some(_) if self.supports_arrivals() => options.due_at = due_at,
-                Some(due_at) => plan.delay = plan.delay.max(self.time_until(due_at)),
-                None => {}
-            }
-
+            options.due_at = self.due_at(settings, message)?;
             plan.expiration = settings.cap_expiration(plan.expiration);
             plan.max_bytes = settings.max_bytes;
             options.order = order(settings, &message.tags)?;
 
             // A message that is rescheduled to a past time must still replace its predecessor.
-            let is_scheduled = due_at.is_some() || !plan.delay.is_zero();
+            let is_scheduled = options.due_at.is_some() || !plan.delay.is_zero();
             let delay_key = if is_scheduled { settings.delay_key.as_ref() } else { None };
             options.delay_key = delay_key.and_then(|tag| tag.value(&message.tags)).map(key_hash);
 
@@ -90,9 +84,6 @@ impl Arrivals<'_> {
 
         if options == PublishOptions::default() {
             return Ok(plan);
-        }
-        if !self.gateway.replica().rules().are_supported() {
-            return Err(Error::RulesNotSupported);
         }
         if options.adds_keys() && self.gateway.replica().index_memory().is_full_of_keys() {
             return Err(Error::TooManyKeys);

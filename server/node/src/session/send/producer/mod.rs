@@ -192,7 +192,7 @@ impl<'a> Producer<'a> {
         } else {
             validate::storable_message(&record.channel, size, limits)
         };
-        if let Some(error) = storable.and_then(|()| self.check_fits(size)).err().or_else(|| unstorable.cloned()) {
+        if let Some(error) = storable.err().or_else(|| unstorable.cloned()) {
             let rejected = Rejected { channel: &record.channel, client: &record.client_id, id: &record.message_id };
             session.gateway.0.notices.rejected_send(Kind::Queue, &rejected, &error);
             return Err((record.message_id, error));
@@ -215,11 +215,6 @@ impl<'a> Producer<'a> {
         let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| record.encode_raw(out));
         self.accept(record.message_id, operation, Kind::Queue, plan.expiration);
         Ok(())
-    }
-
-    /// Checks that this batch may be submitted with a further message of this size.
-    fn check_fits(&self, bytes: usize) -> Result<(), Error> {
-        if self.session.gateway.replica().may_submit(self.bytes + bytes) { Ok(()) } else { Err(Error::NoSpace) }
     }
 
     /// Validates a queue message, and applies its queue's rules.
@@ -297,7 +292,6 @@ impl<'a> Producer<'a> {
         let name = validate::storable_event(&record.channel, bytes, gateway.limits())
             .and_then(|()| gateway.arrivals().require_rules())
             .and_then(|()| self.storage_error().map_or(Ok(()), Err))
-            .and_then(|()| self.check_fits(bytes))
             .and_then(|()| Name::new(&record.channel).map_err(|_| Error::Destination));
         let (name, plan) = match name.and_then(|name| Ok((name, plan?))) {
             Ok(accepted) => accepted,

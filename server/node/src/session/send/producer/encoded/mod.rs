@@ -79,7 +79,7 @@ impl Producer<'_> {
 
         stored.prepare(limits);
         let bytes = stored.encoded_len(None);
-        if plan.max_bytes.is_some_and(|max| bytes as u64 > max) || self.check_fits(bytes).is_err() {
+        if plan.max_bytes.is_some_and(|max| bytes as u64 > max) {
             return false;
         }
         let Ok(name) = Name::from_bytes(request.slice_ref(sent.channel.as_bytes())) else { return false };

@@ -141,11 +141,6 @@ async fn node_with_rules_and_routes() -> Node {
         Rule::new("queues", &format!("ruled.{index}"), settings.as_object().unwrap().clone()).unwrap()
     };
     node.replica().rules().set_file_rules(rules().into_iter().enumerate().map(rule).collect());
-    // Rules and routes need the protocol level, which the node raises after its start.
-    let message = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
-    while !node.replica().rules().are_supported() {
-        node.session().sender().send(message.clone().into()).await.result.unwrap();
-    }
     node
 }
 

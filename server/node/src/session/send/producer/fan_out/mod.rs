@@ -194,10 +194,6 @@ impl Sender<'_> {
 
         let (mut operations, copies) = copies.take_batch();
         if let Ok(count @ 2..) = u16::try_from(operations.len()) {
-            // Checked last, because the copies have passed only if this node knows the current protocol level.
-            if !self.session.gateway.replica().rules().are_supported() {
-                return Err(reject(RouteError::NotSupported));
-            }
             operations.insert(0, Operation::AllOrNone { count }.to_bytes());
         }
 

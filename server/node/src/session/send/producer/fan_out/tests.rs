@@ -63,11 +63,3 @@ async fn the_memory_for_copies_is_bounded() {
     drop(others);
     node.stop().await;
 }
-
-#[tokio::test(flavor = "multi_thread")]
-async fn several_stored_copies_need_an_upgraded_cluster() {
-    let node = start(Options { protocol: kubemq_broker::Feature::Catalog.level(), ..options() }).await;
-    let messages = vec![message("a;b", 1), message("a;events:b", 1)];
-    assert_eq!(errors(&node.session(), messages).await, [Some(RouteError::NotSupported.into()), None]);
-    node.stop().await;
-}

@@ -12,7 +12,7 @@
 //!
 //! A later duplicate succeeds, but stores nothing.
 
-use kubemq_broker::{Feature, Kind, Operation, Outcome, PublishOptions};
+use kubemq_broker::{Kind, Operation, Outcome, PublishOptions};
 use kubemq_raft::batch::exceeds_limits;
 
 use super::{PendingResults, Producer, Published};
@@ -48,7 +48,7 @@ impl Producer<'_> {
     async fn submit_in_order(&mut self) -> Result<Vec<Outcome>, Unavailable> {
         let replica = self.session.gateway.replica();
         let count = u16::try_from(self.operations.len()).unwrap_or(u16::MAX);
-        let has_head = count > 1 && replica.supports(Feature::Quotas);
+        let has_head = count > 1;
         if has_head {
             self.operations.insert(0, Operation::InOrder { count }.to_bytes());
         }

@@ -34,10 +34,6 @@ async fn start_with_rule(settings: Value) -> Node {
     let rule = Rule::new("queues", "q", settings.as_object().unwrap().clone()).unwrap();
     node.replica().rules().set_file_rules(vec![rule]);
 
-    // Rules need the protocol level, which the node raises after its start.
-    while !node.replica().rules().are_supported() {
-        node.session().sender().send(message("other", 1)).await.result.unwrap();
-    }
     node
 }
 

@@ -1,6 +1,6 @@
-//! Remembers which bodies a backup holds, in bounded memory.
+//! Reads what only old releases saved: up to 0.4.0, a backup has its bodies out of log order, and some of them twice.
 //!
-//! Versions up to 0.4.0 saved bodies out of log order, and some of them twice. So this is an external sort: sorted batches
+//! The check of a backup must find each body in bounded memory. So this is an external sort: sorted batches
 //! of positions go to the [`Spool`], and are merged at the end.
 
 use std::cmp::Reverse;
@@ -8,6 +8,7 @@ use std::collections::BinaryHeap;
 use std::ops::Range;
 
 use bytes::{Buf, BufMut, Bytes};
+use kubemq_storage::log::{Body, Holder, Log, PartSpan};
 
 use super::BackupError;
 use super::spool::Spool;
@@ -124,6 +125,15 @@ impl SortedBodies {
         }
         Ok(None)
     }
+}
+
+/// Drops the bodies that the log already has.
+pub(super) async fn drop_stored(bodies: &mut Vec<Body>, log: &Log) -> Result<(), BackupError> {
+    let span = |body: &Body| PartSpan { entry: body.entry, parts: body.part..body.part.saturating_add(1) };
+    let mut locations = log.locate(bodies.iter().map(span).collect()).await?.into_iter();
+
+    bodies.retain(|_| locations.next().is_none_or(|location| location.holder == Holder::None));
+    Ok(())
 }
 
 #[cfg(test)]
