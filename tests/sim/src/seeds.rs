@@ -13,7 +13,7 @@ pub struct Seed {
     pub seed: u64,
 }
 
-/// Returns the seeds that CI repeats: those that have failed, and at least one of each scenario.
+/// Returns the seeds that CI repeats: at least one of each scenario.
 ///
 /// # Errors
 ///
