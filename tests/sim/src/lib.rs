@@ -5,6 +5,7 @@
 
 mod bucket;
 pub mod cluster;
+pub mod command;
 mod cuts;
 pub mod disk;
 pub mod excuses;
