@@ -1,4 +1,5 @@
-# The layers of `.ci/run` as parallel jobs, and also rustdoc, macOS and a weekly check of advisories.
+# The layers of `.ci/run` as parallel jobs, with `lints` in place of `warnings`, and also rustdoc, macOS and a weekly check
+# of advisories.
 name: CI
 
 on:
