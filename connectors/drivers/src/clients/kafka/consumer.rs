@@ -17,7 +17,7 @@ use tokio::sync::{Notify, mpsc, oneshot};
 use super::context::Context;
 use super::record::{self, Record};
 use super::selection::Topics;
-use super::{REQUEST_TIMEOUT, blocking, config, errors, gate, log, spawn_thread};
+use super::{REQUEST_TIMEOUT, blocking, config, errors, log, native, spawn_thread};
 use crate::messaging::DISCONNECT_TIMEOUT;
 
 /// How long the thread waits for an event before it checks whether the consumer is still in use.
@@ -123,7 +123,7 @@ impl Consumer {
         let (closing, closed) = oneshot::channel::<()>();
         let consumer = blocking(move || {
             let client: Arc<Client> = Arc::new(config.create_with_context(context).map_err(errors::of_creation)?);
-            gate::open(client.client());
+            native::connect_through_gate(client.client());
             let consumer = Self(Arc::clone(&client));
             spawn_thread(move || {
                 serve(client);

@@ -6,7 +6,7 @@
 //! advertises, a connection of our own therefore asks for that list.
 
 use std::collections::BTreeMap;
-use std::ffi::{CStr, CString, c_char, c_int, c_void};
+use std::ffi::{CString, c_int};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::time::{Duration, Instant};
@@ -14,8 +14,6 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use kubemq_connectors::Failure;
 use parking_lot::Mutex;
-use rdkafka::bindings;
-use rdkafka::client::Client;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::runtime::Handle;
 
@@ -52,7 +50,7 @@ enum Check {
 
 /// Decides which addresses one client may connect to.
 pub(super) struct Gate {
-    bootstrap_servers: CString,
+    pub(super) bootstrap_servers: CString,
     tls: Tls,
     runtime: Handle,
     /// The checks that outlasted their attempt, by address, with their start times.
@@ -107,44 +105,17 @@ impl Gate {
     }
 }
 
-/// Puts the gate in front of a new client's connections, and only then gives it the bootstrap addresses.
-#[expect(unsafe_code, reason = "the Rust wrapper does not offer the library's connect callback")]
-pub(super) fn open<R: Send + Sync>(client: &Client<Context<R>>) {
-    // SAFETY: the client is alive, and `rd_kafka_conf` returns the configuration inside it. Only the threads for
-    // brokers read the callback, and there are none before the first address is added. The library copies that string.
-    unsafe {
-        let config = bindings::rd_kafka_conf(client.native_ptr()).cast_mut();
-        bindings::rd_kafka_conf_set_connect_cb(config, Some(connect::<R>));
-        bindings::rd_kafka_brokers_add(client.native_ptr(), client.context().gate.bootstrap_servers.as_ptr());
-    }
-}
-
-/// Starts to connect the library's non-blocking socket. Returns 0 or an error number.
-#[expect(unsafe_code, reason = "the library calls this with raw pointers")]
-unsafe extern "C" fn connect<R>(
-    socket: c_int,
-    address: *const libc::sockaddr,
-    address_bytes: c_int,
-    name: *const c_char,
-    context: *mut c_void,
-) -> c_int {
-    // SAFETY: the wrapper registers the client's context as the opaque pointer, and drops it after the library's
-    // threads have ended. `name` is the broker's HOST:PORT, which is locked during this call.
-    let (context, name) = unsafe { (&*context.cast::<Context<R>>(), CStr::from_ptr(name)) };
-    match context.gate.result_for(&name.to_string_lossy()) {
-        None => return libc::ETIMEDOUT,
+/// Decides whether the library may connect to HOST:PORT. If not, returns the error number of that attempt.
+pub(super) fn admit<R>(context: &Context<R>, address: &str) -> Result<(), c_int> {
+    match context.gate.result_for(address) {
+        None => Err(libc::ETIMEDOUT),
         Some(Check::NotKafka(failure)) => {
             context.record_rejection(&failure);
-            return libc::EPROTO;
+            Err(libc::EPROTO)
         }
         // The library reports the cause itself. It may also accept a certificate that our TLS client does not.
-        Some(Check::Passed | Check::Unreachable(_)) => {}
+        Some(Check::Passed | Check::Unreachable(_)) => Ok(()),
     }
-    // SAFETY: these are the arguments with which the library would make the same call.
-    if unsafe { libc::connect(socket, address, address_bytes.unsigned_abs()) } == 0 {
-        return 0;
-    }
-    std::io::Error::last_os_error().raw_os_error().filter(|number| *number != libc::EINPROGRESS).unwrap_or(0)
 }
 
 async fn check(host: String, port: u16, tls: Tls) -> Check {

@@ -11,6 +11,7 @@ mod errors;
 mod gate;
 pub(crate) mod inspector;
 pub(crate) mod log;
+mod native;
 pub(crate) mod offsets;
 pub(crate) mod ordered;
 pub(crate) mod own_cluster;

@@ -1,7 +1,6 @@
 //! Produces records, and reports each one's outcome to its sender.
 
 use std::collections::HashSet;
-use std::ffi::c_int;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -16,7 +15,7 @@ use tokio::time::Instant;
 use super::context::Context;
 use super::record::Record;
 use super::rounds::{self, Held, TopicGuard};
-use super::{REQUEST_TIMEOUT, blocking, config, errors, gate, spawn_thread};
+use super::{REQUEST_TIMEOUT, blocking, config, errors, native, spawn_thread};
 use crate::chosen_by::ChosenBy;
 use crate::messaging::CONFIRM_TIMEOUT_FIELD;
 
@@ -26,7 +25,7 @@ const REPORT_GRACE: Duration = Duration::from_secs(5);
 /// How long the library keeps a record before it sends it without a flush. It must be enough to queue a whole round.
 const LINGER_MS: &str = "100";
 /// How long a flush waits for its reports. Only a topic that is slower than this delays the others, and by this much.
-const FLUSH_TIMEOUT_MS: c_int = 10;
+const FLUSH_TIMEOUT_MS: i32 = 10;
 
 /// The highest request timeout that the library accepts.
 const MAX_SOCKET_TIMEOUT: Duration = Duration::from_secs(300);
@@ -116,7 +115,7 @@ impl Producer {
         let context = Context::new(settings, gate, Reports).await?;
         let client = blocking(move || {
             let client: Client = Arc::new(config.create_with_context(context).map_err(errors::of_creation)?);
-            gate::open(client.client());
+            native::connect_through_gate(client.client());
             Ok(client)
         });
         let client = client.await?;
@@ -129,7 +128,10 @@ impl Producer {
             topics: Mutex::default(),
             timeout,
         };
-        spawn_thread(move || rounds::run(&arrivals, |held, guard| enqueue(&client, held, guard), || flush(&client)))?;
+        spawn_thread(move || {
+            let flush = || native::flush(client.client(), FLUSH_TIMEOUT_MS);
+            rounds::run(&arrivals, |held, guard| enqueue(&client, held, guard), flush);
+        })?;
         producer.client()?.context().first_contact(producer.fetch_metadata()).await?;
         Ok(producer)
     }
@@ -296,13 +298,6 @@ fn enqueue(client: &Client, Held { topic, partition, record, report, .. }: Held,
         // The sender may have stopped waiting.
         report.send(Err(code(&error))).ok();
     }
-}
-
-/// Makes the library send what it has queued, and waits a short time for the reports.
-#[expect(unsafe_code, reason = "the wrapper's flush ends the linger only for an instant, and then polls for 100 ms")]
-fn flush(client: &Client) {
-    // SAFETY: the client is alive, and the library allows this call from any thread.
-    unsafe { rdkafka::bindings::rd_kafka_flush(client.client().native_ptr(), FLUSH_TIMEOUT_MS) };
 }
 
 impl Drop for Producer {

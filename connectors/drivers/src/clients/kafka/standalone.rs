@@ -9,7 +9,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::KafkaResult;
 
 use super::context::Context;
-use super::{blocking, errors, gate, spawn_thread};
+use super::{blocking, errors, native, spawn_thread};
 
 /// How long the thread waits for an event before it checks whether the client is still in use.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -28,7 +28,7 @@ where
 {
     let creating = blocking(move || {
         let client: Client<R> = Arc::new(config.create_with_context(context).map_err(errors::of_creation)?);
-        gate::open(client.client());
+        native::connect_through_gate(client.client());
 
         let served = Arc::clone(&client);
         spawn_thread(move || {

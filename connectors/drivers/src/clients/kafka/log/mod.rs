@@ -2,10 +2,11 @@
 //!
 //! It joins no group. All partitions share one queue, so its memory does not grow with their number.
 
+mod batches;
 mod describe;
-mod queue;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::CString;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,8 +21,8 @@ use rdkafka::{Offset, TopicPartitionList};
 
 pub(super) use self::describe::identify;
 use self::describe::{Described, describe};
-use self::queue::Queue;
 use super::context::Context;
+use super::native::Queue;
 use super::selection::Topics;
 use super::{REQUEST_TIMEOUT, blocking, config, own_cluster, spawn_thread, standalone};
 
@@ -161,7 +162,10 @@ impl LogReader for KafkaLog {
     async fn assign(&self, offsets: Vec<(Partition, i64)>) -> Result<(), Failure> {
         let records = Arc::clone(&self.records);
         let assigning = self.call(move |client| {
-            offsets.iter().try_for_each(|(partition, _)| records.attach(partition))?;
+            for (Partition { topic, number }, _) in &offsets {
+                let attached = records.attach(&CString::new(topic.as_str()).map_err(Failure::unavailable)?, *number);
+                attached.ok_or_else(|| Failure::unavailable(format_args!("cannot open the topic `{topic}`")))?;
+            }
             client.incremental_assign(&offset_list(&offsets)?).map_err(Failure::unavailable)
         });
         assigning.await
@@ -177,7 +181,8 @@ impl LogReader for KafkaLog {
     async fn read(&self) -> Result<Vec<Batch>, Failure> {
         // Unlike the library's other calls, this one always returns soon.
         let records = Arc::clone(&self.records);
-        let batches = tokio::task::spawn_blocking(move || records.read()).await.map_err(Failure::unavailable)?;
+        let batches =
+            tokio::task::spawn_blocking(move || batches::read(&records)).await.map_err(Failure::unavailable)?;
 
         let context = self.client.context();
         if context.role.is_broken.load(Ordering::Relaxed) {

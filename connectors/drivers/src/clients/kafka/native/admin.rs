@@ -1,11 +1,12 @@
-//! Blocking calls of librdkafka's admin API.
+//! Blocking calls of librdkafka's admin API. `rdkafka` has only DescribeConfigs and the older calls for groups, and drops
+//! the errors of each topic or group from their results.
 //!
 //! The library copies the arguments of a request. Everything in a response belongs to its event, so it is copied before
 //! the event is dropped.
-#![expect(unsafe_code, reason = "the Rust wrapper lacks these calls, and drops the errors of DescribeConfigs")]
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ffi::{CStr, CString, c_char, c_int};
+use std::ffi::{CString, c_int};
+use std::marker::PhantomData;
 
 use kubemq_connectors::Failure;
 use rdkafka::bindings as sys;
@@ -14,48 +15,45 @@ use rdkafka::bindings::rd_kafka_IsolationLevel_t::RD_KAFKA_ISOLATION_LEVEL_READ_
 use rdkafka::bindings::rd_kafka_IsolationLevel_t::RD_KAFKA_ISOLATION_LEVEL_READ_UNCOMMITTED as READ_UNCOMMITTED;
 use rdkafka::bindings::rd_kafka_consumer_group_state_t as GroupState;
 use rdkafka::bindings::rd_kafka_consumer_group_type_t::RD_KAFKA_CONSUMER_GROUP_TYPE_CONSUMER as CONSUMER_PROTOCOL;
-use rdkafka::consumer::Consumer as _;
+use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::RDKafkaErrorCode as Code;
 use rdkafka::{Offset, TopicPartitionList};
 
-use super::Client;
+use super::{Owned, nullable_slice, text};
 use crate::inspector::{Commit, Commits, Group, TopicConfig};
 
-/// The library reports its own timeout before this.
-const RESPONSE_TIMEOUT_MS: c_int = 15_000;
+/// The library's own timeout comes first, and has the better message.
+const RESPONSE_TIMEOUT_MS: c_int = 20_000;
 
 /// Which offset of a partition to read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Position {
+pub(crate) enum Position {
     Start,
     Stable,
     End,
 }
 
-/// An object of the library, with the function that frees it.
-struct Owned<T> {
-    pointer: *mut T,
-    destroy: unsafe extern "C" fn(*mut T),
+/// What Kafka reports about a topic.
+pub(crate) struct TopicDescription {
+    pub(crate) name: String,
+    pub(crate) code: Code,
+    /// Before version 2.8, Kafka has no topic ids.
+    pub(crate) id: Option<String>,
+    pub(crate) partitions: usize,
+    /// The leader of each partition that has one.
+    pub(crate) leaders: BTreeMap<i32, i32>,
 }
 
-impl<T> Drop for Owned<T> {
-    fn drop(&mut self) {
-        if !self.pointer.is_null() {
-            // SAFETY: nothing else frees the object.
-            unsafe { (self.destroy)(self.pointer) }
-        }
-    }
-}
-
-/// The options of one request, and the queue for its response. It must not outlive its client.
-struct Request {
+/// The options of one request, and the queue for its response.
+struct Request<'a> {
     client: *mut sys::rd_kafka_t,
     options: Owned<sys::rd_kafka_AdminOptions_t>,
     queue: Owned<sys::rd_kafka_queue_t>,
+    borrowed_client: PhantomData<&'a ()>,
 }
 
-impl Request {
-    fn new(client: &Client) -> Self {
+impl<'a> Request<'a> {
+    fn new(client: &'a BaseConsumer<impl ConsumerContext>) -> Self {
         let client = client.client().native_ptr();
 
         // SAFETY: the client is alive, and neither call fails for these arguments.
@@ -63,8 +61,9 @@ impl Request {
             let options = sys::rd_kafka_AdminOptions_new(client, sys::rd_kafka_admin_op_t::RD_KAFKA_ADMIN_OP_ANY);
             Self {
                 client,
-                options: Owned { pointer: options, destroy: sys::rd_kafka_AdminOptions_destroy },
-                queue: Owned { pointer: sys::rd_kafka_queue_new(client), destroy: sys::rd_kafka_queue_destroy },
+                options: Owned::new(options, sys::rd_kafka_AdminOptions_destroy),
+                queue: Owned::new(sys::rd_kafka_queue_new(client), sys::rd_kafka_queue_destroy),
+                borrowed_client: PhantomData,
             }
         }
     }
@@ -73,19 +72,71 @@ impl Request {
     fn response(&self, subject: &str) -> Result<Owned<sys::rd_kafka_event_t>, Failure> {
         // SAFETY: the queue is alive, and the event is read only if there is one.
         unsafe {
-            let pointer = sys::rd_kafka_queue_poll(self.queue.pointer, RESPONSE_TIMEOUT_MS);
-            if pointer.is_null() {
-                return Err(unreadable(subject, Code::OperationTimedOut));
-            }
+            let event = sys::rd_kafka_queue_poll(self.queue.pointer, RESPONSE_TIMEOUT_MS);
+            let event = Owned::new(event, sys::rd_kafka_event_destroy).non_null();
+            let event = event.ok_or_else(|| unreadable(subject, Code::OperationTimedOut))?;
 
-            let event = Owned { pointer, destroy: sys::rd_kafka_event_destroy };
-            check(sys::rd_kafka_event_error(pointer), subject)?;
-            Ok(event)
+            let cause = text(sys::rd_kafka_event_error_string(event.pointer));
+            match Code::from(sys::rd_kafka_event_error(event.pointer)) {
+                Code::NoError => Ok(event),
+                code => Err(unreadable(subject, format_args!("{code}: {cause}"))),
+            }
         }
     }
 }
 
-pub(super) fn describe_config(client: &Client, topic: &str) -> Result<TopicConfig, Failure> {
+pub(crate) fn describe_topics(
+    client: &BaseConsumer<impl ConsumerContext>,
+    names: BTreeSet<String>,
+) -> Result<Vec<TopicDescription>, Failure> {
+    let names = names.into_iter().map(CString::new).collect::<Result<Vec<_>, _>>().map_err(Failure::unavailable)?;
+    if names.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut pointers: Vec<_> = names.iter().map(|name| name.as_ptr()).collect();
+    let request = Request::new(client);
+    let mut topics = Vec::new();
+
+    // SAFETY: the names are alive during the call, and the event while its parts are read. Only an error and a leader can
+    // be null, and a null error has the code 0.
+    unsafe {
+        let wanted = sys::rd_kafka_TopicCollection_of_topic_names(pointers.as_mut_ptr(), pointers.len());
+        let wanted = Owned::new(wanted, sys::rd_kafka_TopicCollection_destroy);
+        sys::rd_kafka_DescribeTopics(request.client, wanted.pointer, request.options.pointer, request.queue.pointer);
+        let event = request.response("the description of the topics")?;
+
+        for topic in items(event.pointer.cast_const(), sys::rd_kafka_DescribeTopics_result_topics) {
+            let id = sys::rd_kafka_TopicDescription_topic_id(topic);
+            let high = sys::rd_kafka_Uuid_most_significant_bits(id);
+            let low = sys::rd_kafka_Uuid_least_significant_bits(id);
+
+            let partitions = items(topic, sys::rd_kafka_TopicDescription_partitions);
+            let mut leaders = BTreeMap::new();
+            for &partition in &partitions {
+                let leader = sys::rd_kafka_TopicPartitionInfo_leader(partition);
+                if !leader.is_null() {
+                    leaders
+                        .insert(sys::rd_kafka_TopicPartitionInfo_partition(partition), sys::rd_kafka_Node_id(leader));
+                }
+            }
+
+            topics.push(TopicDescription {
+                name: text(sys::rd_kafka_TopicDescription_name(topic)),
+                code: sys::rd_kafka_error_code(sys::rd_kafka_TopicDescription_error(topic)).into(),
+                id: (high != 0 || low != 0).then(|| format!("{high:016x}{low:016x}")),
+                partitions: partitions.len(),
+                leaders,
+            });
+        }
+    }
+    Ok(topics)
+}
+
+pub(crate) fn describe_config(
+    client: &BaseConsumer<impl ConsumerContext>,
+    topic: &str,
+) -> Result<TopicConfig, Failure> {
     let subject = format!("the configuration of `{topic}`");
     let name = CString::new(topic).map_err(Failure::permanent)?;
     let request = Request::new(client);
@@ -94,11 +145,9 @@ pub(super) fn describe_config(client: &Client, topic: &str) -> Result<TopicConfi
     // SAFETY: the resource is not null, and the event is alive while its parts are read.
     unsafe {
         let kind = sys::rd_kafka_ResourceType_t::RD_KAFKA_RESOURCE_TOPIC;
-        let pointer = sys::rd_kafka_ConfigResource_new(kind, name.as_ptr());
-        if pointer.is_null() {
-            return Err(unreadable(&subject, Code::InvalidTopic));
-        }
-        let mut wanted = Owned { pointer, destroy: sys::rd_kafka_ConfigResource_destroy };
+        let wanted =
+            Owned::new(sys::rd_kafka_ConfigResource_new(kind, name.as_ptr()), sys::rd_kafka_ConfigResource_destroy);
+        let mut wanted = wanted.non_null().ok_or_else(|| unreadable(&subject, Code::InvalidTopic))?;
         sys::rd_kafka_DescribeConfigs(
             request.client,
             &mut wanted.pointer,
@@ -125,8 +174,8 @@ pub(super) fn describe_config(client: &Client, topic: &str) -> Result<TopicConfi
 }
 
 /// Returns an offset of each partition, given the number of partitions of each topic.
-pub(super) fn list_offsets(
-    client: &Client,
+pub(crate) fn list_offsets(
+    client: &BaseConsumer<impl ConsumerContext>,
     counts: &BTreeMap<String, i32>,
     position: Position,
 ) -> Result<BTreeMap<(String, i32), i64>, Failure> {
@@ -160,7 +209,7 @@ pub(super) fn list_offsets(
     Ok(offsets)
 }
 
-pub(super) fn list_groups(client: &Client) -> Result<Vec<Group>, Failure> {
+pub(crate) fn list_groups(client: &BaseConsumer<impl ConsumerContext>) -> Result<Vec<Group>, Failure> {
     let subject = "the list of groups";
     let request = Request::new(client);
     let mut groups = BTreeMap::new();
@@ -192,7 +241,7 @@ pub(super) fn list_groups(client: &Client) -> Result<Vec<Group>, Failure> {
     Ok(groups.into_values().collect())
 }
 
-fn has_members(client: &Client, group: &str) -> Result<bool, Failure> {
+fn has_members(client: &BaseConsumer<impl ConsumerContext>, group: &str) -> Result<bool, Failure> {
     let subject = format!("the members of the group `{group}`");
     let name = CString::new(group).map_err(Failure::permanent)?;
     let request = Request::new(client);
@@ -218,7 +267,11 @@ fn has_members(client: &Client, group: &str) -> Result<bool, Failure> {
     Ok(members > 0)
 }
 
-pub(super) fn list_commits(client: &Client, group: &Group, topics: &BTreeSet<String>) -> Result<Commits, Failure> {
+pub(crate) fn list_commits(
+    client: &BaseConsumer<impl ConsumerContext>,
+    group: &Group,
+    topics: &BTreeSet<String>,
+) -> Result<Commits, Failure> {
     let subject = format!("the offsets of the group `{}`", group.name);
     let name = CString::new(group.name.as_str()).map_err(Failure::permanent)?;
     let request = Request::new(client);
@@ -229,7 +282,7 @@ pub(super) fn list_commits(client: &Client, group: &Group, topics: &BTreeSet<Str
         let must_be_stable = c_int::from(!group.is_active);
         check_option(sys::rd_kafka_AdminOptions_set_require_stable_offsets(request.options.pointer, must_be_stable))?;
         let pointer = sys::rd_kafka_ListConsumerGroupOffsets_new(name.as_ptr(), std::ptr::null());
-        let mut wanted = Owned { pointer, destroy: sys::rd_kafka_ListConsumerGroupOffsets_destroy };
+        let mut wanted = Owned::new(pointer, sys::rd_kafka_ListConsumerGroupOffsets_destroy);
         sys::rd_kafka_ListConsumerGroupOffsets(
             request.client,
             &mut wanted.pointer,
@@ -243,7 +296,7 @@ pub(super) fn list_commits(client: &Client, group: &Group, topics: &BTreeSet<Str
             check(sys::rd_kafka_error_code(sys::rd_kafka_group_result_error(result)), &subject)?;
             let Some(list) = sys::rd_kafka_group_result_partitions(result).as_ref() else { continue };
 
-            for found in copy_array(list.elems, usize::try_from(list.cnt).unwrap_or(0)) {
+            for found in nullable_slice(list.elems, usize::try_from(list.cnt).unwrap_or(0)).unwrap_or_default() {
                 let topic = text(found.topic);
                 if !topics.contains(&topic) {
                     continue;
@@ -251,8 +304,8 @@ pub(super) fn list_commits(client: &Client, group: &Group, topics: &BTreeSet<Str
 
                 check(found.err, &subject)?;
                 if found.offset >= 0 {
-                    let metadata = copy_array(found.metadata.cast::<u8>(), found.metadata_size);
-                    let metadata = String::from_utf8_lossy(&metadata).into_owned();
+                    let metadata = nullable_slice(found.metadata.cast::<u8>(), found.metadata_size);
+                    let metadata = String::from_utf8_lossy(metadata.unwrap_or_default()).into_owned();
                     let commit = Commit { partition: found.partition, offset: found.offset, metadata };
                     commits.entry(topic).or_default().push(commit);
                 }
@@ -273,16 +326,17 @@ fn check(error: sys::rd_kafka_resp_err_t, subject: &str) -> Result<(), Failure> 
     }
 }
 
-fn unreadable(subject: &str, code: Code) -> Failure {
-    Failure::unavailable(format_args!("cannot read {subject}: {code}"))
+fn unreadable(subject: &str, cause: impl std::fmt::Display) -> Failure {
+    Failure::unavailable(format_args!("cannot read {subject}: {cause}"))
 }
 
 /// Checks and frees what setting an option has returned, which is null on success.
 unsafe fn check_option(pointer: *mut sys::rd_kafka_error_t) -> Result<(), Failure> {
-    let error = Owned { pointer, destroy: sys::rd_kafka_error_destroy };
-
-    // SAFETY: the function accepts null.
-    check(unsafe { sys::rd_kafka_error_code(error.pointer) }, "from Kafka with these options")
+    // SAFETY: the caller owns the error, and a null error has the code 0.
+    unsafe {
+        let error = Owned::new(pointer, sys::rd_kafka_error_destroy);
+        check(sys::rd_kafka_error_code(error.pointer), "from Kafka with these options")
+    }
 }
 
 /// Returns the items that a function lists of an object. The object must be alive, and of the function's type.
@@ -295,22 +349,6 @@ unsafe fn items<O, T>(
     // SAFETY: the function returns an array of the length that it reports.
     unsafe {
         let first = list(owner, &mut count);
-        copy_array(first, count)
+        nullable_slice(first, count).unwrap_or_default().to_vec()
     }
-}
-
-/// Copies an array, which must be null or have `count` items.
-unsafe fn copy_array<T: Copy>(first: *mut T, count: usize) -> Vec<T> {
-    if first.is_null() {
-        return Vec::new();
-    }
-
-    // SAFETY: the caller guarantees the length.
-    unsafe { std::slice::from_raw_parts(first, count) }.to_vec()
-}
-
-/// Copies a string of the library, which must not be null.
-unsafe fn text(pointer: *const c_char) -> String {
-    // SAFETY: the library's strings end with a null byte.
-    unsafe { CStr::from_ptr(pointer) }.to_string_lossy().into_owned()
 }

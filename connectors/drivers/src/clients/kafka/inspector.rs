@@ -1,7 +1,5 @@
 //! Reads a cluster's topics, offsets and groups, with a consumer that joins no group.
 
-mod admin;
-
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,8 +10,8 @@ use parking_lot::Mutex;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::KafkaResult;
 
-use self::admin::Position;
 use super::context::Context;
+use super::native::admin::{self, Position};
 use super::{REQUEST_TIMEOUT, blocking, config, standalone};
 use crate::inspector::{Commits, Extent, Group, Inspector, TopicConfig};
 
