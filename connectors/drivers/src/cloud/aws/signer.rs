@@ -2,62 +2,24 @@
 
 use std::time::Duration;
 
+use axum::http::request::Parts;
 use kubemq_connectors::Failure;
-use percent_encoding::percent_decode_str;
-use reqsign::aws::{Credential, EMPTY_STRING_SHA256};
+use reqsign::aws::{Credential, EMPTY_STRING_SHA256, PercentEncodingMode, RequestSigner};
 use reqsign::hash::{hex_hmac_sha256, hex_sha256, hmac_sha256};
 use reqsign::time::Timestamp;
-use reqwest::header::{AUTHORIZATION, CONTENT_LENGTH, HeaderMap};
+use reqsign::{Context, SignRequest as _};
+use reqwest::header::{CONTENT_LENGTH, HeaderMap};
 use reqwest::{Method, Request, Url};
 
 use super::{Credentials, partition};
-use crate::http::{self, percent_encode, percent_encode_path};
+use crate::cloud;
+use crate::http::{self, percent_encode};
 
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
-const SESSION_TOKEN_HEADER: &str = "x-amz-security-token";
-/// How long a login token is valid.
-const TOKEN_TTL: Duration = Duration::from_secs(900);
+/// How many seconds a login token is valid.
+const TOKEN_TTL: &str = "900";
 /// How long a presigned URL is valid.
 const URL_TTL: Duration = Duration::from_secs(300);
-
-/// The parts of a request that a signature covers.
-struct CanonicalRequest<'a> {
-    method: &'a str,
-    /// Percent-encoded.
-    path: &'a str,
-    /// Not encoded, in any order.
-    query: Vec<(String, String)>,
-    /// With lowercase names, in any order.
-    headers: Vec<(&'a str, &'a str)>,
-    payload_hash: &'a str,
-}
-
-impl CanonicalRequest<'_> {
-    fn query(&self) -> String {
-        let encode = |(name, value): &(String, String)| (percent_encode(name), percent_encode(value));
-        let mut pairs: Vec<_> = self.query.iter().map(encode).collect();
-        pairs.sort_unstable();
-        pairs.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&")
-    }
-
-    fn sorted_headers(&self) -> Vec<(&str, &str)> {
-        let mut headers = self.headers.clone();
-        headers.sort_unstable();
-        headers
-    }
-
-    fn header_names(&self) -> String {
-        self.sorted_headers().iter().map(|(name, _)| *name).collect::<Vec<_>>().join(";")
-    }
-
-    fn hash(&self) -> String {
-        let mut text = format!("{}\n{}\n{}\n", self.method, self.path, self.query());
-        for (name, value) in self.sorted_headers() {
-            text.push_str(&format!("{name}:{}\n", value.split_ascii_whitespace().collect::<Vec<_>>().join(" ")));
-        }
-        hex_sha256(format!("{text}\n{}\n{}", self.header_names(), self.payload_hash).as_bytes())
-    }
-}
 
 /// Signs for one service in one region.
 #[derive(Clone)]
@@ -94,172 +56,118 @@ impl Signer {
 
     /// Adds a signature of the URL, the headers and the body to a request's headers.
     pub(crate) async fn sign(&self, request: &mut Request) -> Result<(), Failure> {
-        self.sign_at(&self.credentials.get().await?, request, Timestamp::now())
-    }
-
-    fn sign_at(&self, credential: &Credential, request: &mut Request, now: Timestamp) -> Result<(), Failure> {
-        let host = authority(request.url());
-        let date = now.format_iso8601();
         let hash = hex_sha256(request.body().and_then(reqwest::Body::as_bytes).unwrap_or_default());
-        let added = [("host", host.as_str()), ("x-amz-date", &date), ("x-amz-content-sha256", &hash)];
-        let token = session_token(credential).map(|token| (SESSION_TOKEN_HEADER, token));
-        http::add(request.headers_mut(), added.into_iter().chain(token))?;
-        let canonical = CanonicalRequest {
-            method: request.method().as_str(),
-            // Every service but S3 encodes the path a second time.
-            path: &percent_encode_path(request.url().path()),
-            query: query_pairs(request.url()),
-            headers: signed_headers(request.headers()),
-            payload_hash: &hash,
-        };
-        let authorization = format!(
-            "{ALGORITHM} Credential={}, SignedHeaders={}, Signature={}",
-            self.key_with_scope(credential, now),
-            canonical.header_names(),
-            self.signature(credential, &canonical, now, &date)
-        );
-        http::add(request.headers_mut(), [(AUTHORIZATION.as_str(), authorization.as_str())])?;
-        for name in [AUTHORIZATION.as_str(), SESSION_TOKEN_HEADER] {
-            request.headers_mut().get_mut(name).into_iter().for_each(|value| value.set_sensitive(true));
-        }
+        let mut parts = cloud::parts(request)?;
+        http::add(&mut parts.headers, [("x-amz-content-sha256", hash.as_str())])?;
+        // OpenSearch Serverless rejects a signature that covers the length.
+        parts.headers.remove(CONTENT_LENGTH);
+
+        // Every service but S3 encodes the path a second time.
+        self.sign_parts(&mut parts, PercentEncodingMode::Double, None).await?;
+        request.headers_mut().extend(parts.headers);
         Ok(())
     }
 
     /// Adds a signature to the query of a URL for S3. It covers `headers`, but not the body.
     pub(crate) async fn presign(&self, method: &Method, url: Url, headers: &HeaderMap) -> Result<Url, Failure> {
-        let credential = self.credentials.get().await?;
-        Ok(self.presign_at(&credential, method, url, headers, Timestamp::now(), URL_TTL))
+        let mut parts = cloud::parts(&Request::new(method.clone(), url))?;
+        for (name, value) in headers {
+            // The library signs only ASCII, and does not collapse spaces as S3 does. A message's content type may be
+            // anything, and S3 accepts it unsigned.
+            if value.to_str().is_ok_and(|text| !text.contains("  ") && !text.contains('\t')) {
+                parts.headers.append(name, value.clone());
+            }
+        }
+
+        self.sign_parts(&mut parts, PercentEncodingMode::Single, Some(URL_TTL)).await?;
+        parts.uri.to_string().parse().map_err(Failure::permanent)
     }
 
-    fn presign_at(
+    async fn sign_parts(
         &self,
-        credential: &Credential,
-        method: &Method,
-        mut url: Url,
-        headers: &HeaderMap,
-        now: Timestamp,
-        ttl: Duration,
-    ) -> Url {
-        let host = authority(&url);
-        let mut canonical = CanonicalRequest {
-            method: method.as_str(),
-            path: url.path(),
-            query: query_pairs(&url),
-            headers: signed_headers(headers),
-            payload_hash: "UNSIGNED-PAYLOAD",
-        };
-        canonical.headers.push(("host", &host));
-        let query = self.signed_query(credential, canonical, now, ttl);
-        url.set_query(Some(&query));
-        url
+        parts: &mut Parts,
+        mode: PercentEncodingMode,
+        ttl: Option<Duration>,
+    ) -> Result<(), Failure> {
+        let signer = RequestSigner::new(&self.service, &self.region).with_percent_encoding_mode(mode);
+        let signed = signer.sign_request(&Context::new(), parts, Some(&self.credential().await?), ttl).await;
+
+        signed.map_err(|error| Failure::setup(format_args!("cannot sign the request for AWS: {error}")))
     }
 
+    async fn credential(&self) -> Result<Credential, Failure> {
+        let mut credential = self.credentials.get().await?;
+        // A service rejects an empty token.
+        credential.session_token.take_if(|token| token.is_empty());
+        // The library would reject a credential that expires before a presigned URL does, although that is used at once.
+        credential.expires_in = None;
+
+        Ok(credential)
+    }
+}
+
+/// Login tokens, which the library cannot sign. It puts a payload's hash into a presigned URL only with an additional
+/// signed header, which these services never receive, and Keyspaces has its own format of dates.
+impl Signer {
     /// Returns a presigned URL without its scheme, which RDS and MSK accept as a password.
     pub(crate) async fn token(&self, host: &str, parameters: &[(&str, &str)]) -> Result<String, Failure> {
-        Ok(self.token_at(&self.credentials.get().await?, host, parameters, Timestamp::now()))
+        Ok(self.token_at(&self.credential().await?, host, parameters, Timestamp::now()))
     }
 
     fn token_at(&self, credential: &Credential, host: &str, parameters: &[(&str, &str)], now: Timestamp) -> String {
-        let canonical = CanonicalRequest {
-            method: "GET",
-            path: "/",
-            query: parameters.iter().map(|(name, value)| pair(name, value)).collect(),
-            headers: vec![("host", host)],
-            payload_hash: EMPTY_STRING_SHA256,
-        };
-        format!("{host}/?{}", self.signed_query(credential, canonical, now, TOKEN_TTL))
+        let mut parameters = parameters.to_vec();
+        parameters.push(("X-Amz-SignedHeaders", "host"));
+        parameters.extend(credential.session_token.as_deref().map(|token| ("X-Amz-Security-Token", token)));
+
+        let date = now.format_iso8601();
+        let query = self.query(credential, &parameters, now, &date);
+        let request = format!("GET\n/\n{query}\nhost:{host}\n\nhost\n{EMPTY_STRING_SHA256}");
+        format!("{host}/?{query}&X-Amz-Signature={}", self.signature(credential, &request, now, &date))
     }
 
     /// Returns the response to the login challenge of Amazon Keyspaces.
     pub(crate) async fn keyspaces_login(&self, nonce: &str) -> Result<String, Failure> {
-        Ok(self.keyspaces_login_at(&self.credentials.get().await?, nonce, Timestamp::now()))
+        Ok(self.keyspaces_login_at(&self.credential().await?, nonce, Timestamp::now()))
     }
 
     fn keyspaces_login_at(&self, credential: &Credential, nonce: &str, now: Timestamp) -> String {
         let date = format!("{}.000Z", &now.format_rfc3339_zulu()[..19]);
-        let canonical = CanonicalRequest {
-            method: "PUT",
-            path: "/authenticate",
-            query: self.parameters(credential, now, &date, TOKEN_TTL),
-            headers: vec![("host", "cassandra")],
-            payload_hash: &hex_sha256(nonce.as_bytes()),
-        };
-        let signature = self.signature(credential, &canonical, now, &date);
-        let token = session_token(credential).map(|token| format!(",session_token={token}")).unwrap_or_default();
-        format!("signature={signature},access_key={},amzdate={date}{token}", credential.access_key_id)
+        let query = self.query(credential, &[], now, &date);
+        let request = format!("PUT\n/authenticate\n{query}\nhost:cassandra\n\nhost\n{}", hex_sha256(nonce.as_bytes()));
+
+        let signature = self.signature(credential, &request, now, &date);
+        let token = credential.session_token.as_ref().map(|token| format!(",session_token={token}"));
+        format!(
+            "signature={signature},access_key={},amzdate={date}{}",
+            credential.access_key_id,
+            token.unwrap_or_default()
+        )
     }
 
-    /// Returns the request's query with its signature.
-    fn signed_query(
-        &self,
-        credential: &Credential,
-        mut request: CanonicalRequest<'_>,
-        now: Timestamp,
-        ttl: Duration,
-    ) -> String {
-        let date = now.format_iso8601();
-        request.query.extend(self.parameters(credential, now, &date, ttl));
-        request.query.push(pair("X-Amz-SignedHeaders", &request.header_names()));
-        request.query.extend(session_token(credential).map(|token| pair("X-Amz-Security-Token", token)));
-        format!("{}&X-Amz-Signature={}", request.query(), self.signature(credential, &request, now, &date))
-    }
+    /// Returns the canonical query of a token.
+    fn query(&self, credential: &Credential, parameters: &[(&str, &str)], now: Timestamp, date: &str) -> String {
+        let key = format!("{}/{}", credential.access_key_id, self.scope(now).join("/"));
+        let mut pairs = vec![("X-Amz-Algorithm", ALGORITHM), ("X-Amz-Credential", &key)];
+        pairs.extend([("X-Amz-Date", date), ("X-Amz-Expires", TOKEN_TTL)]);
+        pairs.extend(parameters);
+        pairs.sort_unstable();
 
-    /// Returns the parameters that every signed query has.
-    fn parameters(&self, credential: &Credential, now: Timestamp, date: &str, ttl: Duration) -> Vec<(String, String)> {
-        vec![
-            pair("X-Amz-Algorithm", ALGORITHM),
-            pair("X-Amz-Credential", &self.key_with_scope(credential, now)),
-            pair("X-Amz-Date", date),
-            pair("X-Amz-Expires", &ttl.as_secs().to_string()),
-        ]
-    }
-
-    fn key_with_scope(&self, credential: &Credential, now: Timestamp) -> String {
-        format!("{}/{}", credential.access_key_id, self.scope(now).join("/"))
+        pairs.iter().map(|(name, value)| format!("{name}={}", percent_encode(value))).collect::<Vec<_>>().join("&")
     }
 
     fn scope(&self, now: Timestamp) -> [String; 4] {
         [now.format_date(), self.region.clone(), self.service.clone(), "aws4_request".to_owned()]
     }
 
-    /// `date` is `now` as the service wants it written.
-    fn signature(&self, credential: &Credential, request: &CanonicalRequest<'_>, now: Timestamp, date: &str) -> String {
+    /// Signs a canonical request. `date` is `now` as the service wants it written.
+    fn signature(&self, credential: &Credential, request: &str, now: Timestamp, date: &str) -> String {
         let scope = self.scope(now);
         let secret = format!("AWS4{}", credential.secret_access_key);
         let key = scope.iter().fold(secret.into_bytes(), |key, part| hmac_sha256(&key, part.as_bytes()));
-        hex_hmac_sha256(&key, format!("{ALGORITHM}\n{date}\n{}\n{}", scope.join("/"), request.hash()).as_bytes())
+
+        let text = format!("{ALGORITHM}\n{date}\n{}\n{}", scope.join("/"), hex_sha256(request.as_bytes()));
+        hex_hmac_sha256(&key, text.as_bytes())
     }
-}
-
-fn pair(name: &str, value: &str) -> (String, String) {
-    (name.to_owned(), value.to_owned())
-}
-
-/// A service rejects an empty token.
-fn session_token(credential: &Credential) -> Option<&str> {
-    credential.session_token.as_deref().filter(|token| !token.is_empty())
-}
-
-/// Returns the value of the `Host` header for a URL.
-fn authority(url: &Url) -> String {
-    let host = url.host_str().unwrap_or_default();
-    url.port().map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"))
-}
-
-/// Decodes a query. Unlike in a form, `+` is not a space.
-fn query_pairs(url: &Url) -> Vec<(String, String)> {
-    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
-    let pairs = url.query().unwrap_or_default().split('&').filter(|pair| !pair.is_empty());
-    pairs
-        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
-        .map(|(name, value)| (decode(name), decode(value)))
-        .collect()
-}
-
-/// Returns all headers but the length, because OpenSearch Serverless rejects a signature that covers it.
-fn signed_headers(headers: &HeaderMap) -> Vec<(&str, &str)> {
-    let signed = headers.iter().filter(|(name, _)| **name != CONTENT_LENGTH);
-    signed.map(|(name, value)| (name.as_str(), std::str::from_utf8(value.as_bytes()).unwrap_or_default())).collect()
 }
 
 #[cfg(test)]
@@ -296,66 +204,51 @@ mod tests {
         );
     }
 
-    /// The example in Amazon's documentation of query string authentication.
+    /// The library always signs at the current time, so its signatures are compared with ours of a literal request.
     #[tokio::test]
-    async fn presigned_url_matches_the_published_vector() {
-        let credentials = Credentials::fixed("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY", None);
-        let credential = credentials.get().await.unwrap();
-        let url = Signer::for_s3(credentials, "us-east-1").presign_at(
-            &credential,
-            &Method::GET,
-            "https://examplebucket.s3.amazonaws.com/test.txt".parse().unwrap(),
-            &HeaderMap::new(),
-            "2013-05-24T00:00:00Z".parse().unwrap(),
-            Duration::from_secs(86_400),
+    async fn a_presigned_url_has_its_path_encoded_once_and_may_outlast_its_credential() {
+        let mut credential = Credentials::fixed("akid", "secret", Some("t/=")).get().await.unwrap();
+        credential.expires_in = Some(Timestamp::now() + URL_TTL / 2);
+        let signer = Signer::for_s3(Credentials::Fixed(credential.clone()), "eu");
+        let mut headers = HeaderMap::new();
+        http::add(&mut headers, [("content-type", "a;  b"), ("content-encoding", "é"), ("if-none-match", "*")])
+            .unwrap();
+
+        let url = "http://[::1]:1/a%20%2B%C3%A9//b?prefix=c%20d".parse().unwrap();
+        let url = signer.presign(&Method::PUT, url, &headers).await.unwrap();
+
+        let date = url.query_pairs().find(|(name, _)| name == "X-Amz-Date").unwrap().1;
+        let query = format!(
+            "X-Amz-Algorithm=AWS4-HMAC-SHA256&X-Amz-Credential=akid%2F{}%2Feu%2Fs3%2Faws4_request&X-Amz-Date={date}&\
+             X-Amz-Expires=300&X-Amz-Security-Token=t%2F%3D&X-Amz-SignedHeaders=host%3Bif-none-match",
+            &date[..8]
         );
-        assert!(url.as_str().ends_with("=aeeed9bbccd4d02ee5c0109b86d86835f995330da4c265957d157751f604d404"), "{url}");
+        let request = format!(
+            "PUT\n/a%20%2B%C3%A9//b\n{query}&prefix=c%20d\nhost:[::1]:1\nif-none-match:*\n\n\
+             host;if-none-match\nUNSIGNED-PAYLOAD"
+        );
+        let signature = signer.signature(&credential, &request, date.parse().unwrap(), &date);
+        assert_eq!(url.query().unwrap(), format!("prefix=c%20d&{query}&X-Amz-Signature={signature}"));
     }
 
-    /// The case `post-vanilla` of Amazon's test suite.
     #[tokio::test]
-    async fn signature_matches_the_published_vector() {
-        let (signer, credential) = signer("wJalrXUtnFEMI/K7MDENG+bPxRfiCYEXAMPLEKEY", "service").await;
-        let date = "20150830T123600Z";
-        let request = CanonicalRequest {
-            method: "POST",
-            path: "/",
-            query: Vec::new(),
-            headers: vec![("x-amz-date", date), ("host", "example.amazonaws.com")],
-            payload_hash: EMPTY_STRING_SHA256,
-        };
-        assert_eq!(
-            signer.signature(&credential, &request, "2015-08-30T12:36:00Z".parse().unwrap(), date),
-            "5da7c1a2acd57cee7505fc6676e4e544621c30862966e37dddb68e92efbe5d6b"
+    async fn a_request_has_its_path_encoded_twice_and_its_body_signed_without_the_length() {
+        let credentials = Credentials::fixed("akid", "secret", Some(""));
+        let signer = Signer::new(credentials, "es", "us-east-1").unwrap();
+        let url = "https://example.com:443/a%3Ab,c?q=a+b&pretty&a=1&a=0".parse().unwrap();
+        let mut request = cloud::request(Method::POST, url, &[], "body".into()).unwrap();
+
+        signer.sign(&mut request).await.unwrap();
+
+        let header = |name: &str| request.headers()[name].to_str().unwrap();
+        let date = header("x-amz-date");
+        let hash = hex_sha256(b"body");
+        let canonical = format!(
+            "POST\n/a%253Ab%2Cc\na=0&a=1&pretty=&q=a%2Bb\nhost:example.com\nx-amz-content-sha256:{hash}\n\
+             x-amz-date:{date}\n\nhost;x-amz-content-sha256;x-amz-date\n{hash}"
         );
-    }
-
-    /// The library that provides the credentials also has a signer, which serves as an independent reference.
-    #[tokio::test]
-    async fn requests_are_signed_as_the_library_signs_them() {
-        use reqsign::SignRequest as _;
-        use reqsign::aws::{PercentEncodingMode, RequestSigner};
-
-        let reference = RequestSigner::new("es", "us-east-1").with_percent_encoding_mode(PercentEncodingMode::Double);
-        for (url, token) in [
-            ("http://127.0.0.1:1/a%3Ab?x=1%202", None),
-            ("https://example.com:443/_search/a,b*/?q=a+b&pretty&a-b=2&a=1&a=0", Some("session/token=")),
-            ("http://[::1]:1", None),
-        ] {
-            let credentials = Credentials::fixed("akid", "secret", token);
-            let credential = credentials.get().await.unwrap();
-            let headers = [("content-type", "application/json"), ("x-amz-target", "Service.Action")];
-            let mut request =
-                crate::cloud::request(Method::POST, url.parse().unwrap(), &headers, "body".into()).unwrap();
-            let mut expected = crate::cloud::parts(&request).unwrap();
-            expected.headers.remove(CONTENT_LENGTH);
-            http::add(&mut expected.headers, [("x-amz-content-sha256", hex_sha256(b"body").as_str())]).unwrap();
-            reference.sign_request(&reqsign::Context::new(), &mut expected, Some(&credential), None).await.unwrap();
-
-            let now = expected.headers["x-amz-date"].to_str().unwrap().parse().unwrap();
-            Signer::new(credentials, "es", "us-east-1").unwrap().sign_at(&credential, &mut request, now).unwrap();
-            assert_eq!(request.headers_mut().remove(CONTENT_LENGTH).unwrap(), "4");
-            assert_eq!(*request.headers(), expected.headers, "{url}");
-        }
+        let signature = signer.signature(&signer.credential().await.unwrap(), &canonical, date.parse().unwrap(), date);
+        assert!(header("authorization").ends_with(&format!(", Signature={signature}")));
+        assert_eq!(header("content-length"), "4");
     }
 }
