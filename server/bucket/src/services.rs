@@ -12,7 +12,7 @@ use object_store::client::HttpConnector as _;
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::{Certificate, ClientOptions, HeaderValue, RetryConfig};
 
-use crate::federation::{ExternalAccount, FederatedIdentity};
+use crate::federation::{FederatedIdentity, read_account};
 use crate::transport::{Connector, USER_AGENT};
 use crate::{CloudOptions, OpenError, Store};
 
@@ -178,7 +178,7 @@ impl Setup<'_> {
         }
 
         if let Some(path) = builder.get_config_value(&GoogleConfigKey::ApplicationCredentials)
-            && let Some(account) = ExternalAccount::read(&path)?
+            && let Some(account) = read_account(&path)?
         {
             // The file may name a token service on this machine, which has no TLS.
             let client = self.connector.connect(&self.client.clone().with_allow_http(true)).map_err(invalid)?;

@@ -180,3 +180,39 @@ async fn a_whole_object_is_accepted_only_for_a_range_that_covers_it() {
         assert_eq!(read.ok(), is_accepted.then(|| Bytes::from(object)));
     }
 }
+
+#[tokio::test]
+async fn a_federated_token_is_reused_and_a_failed_exchange_quotes_nothing() {
+    use object_store::CredentialProvider as _;
+    use object_store::client::{HttpConnector as _, ReqwestConnector};
+
+    let (listener, _) = start("gs", NO_STALL);
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    let account = serde_json::json!({
+        "type": "external_account", "audience": "a", "subject_token_type": "t", "token_url": url,
+        "credential_source": {"url": url},
+    });
+    let account = reqsign::google::StaticCredentialProvider::new(account.to_string());
+    let client = ReqwestConnector::default().connect(&object_store::ClientOptions::new().with_allow_http(true));
+    let identity = federation::FederatedIdentity::new(account, client.unwrap(), &Runtime::real());
+
+    let exchange = async |status: u16, body: &str| {
+        let server = async {
+            respond(accept(&listener).await.0, 200, "outside").await;
+            let (mut socket, head) = accept(&listener).await;
+            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
+            socket.read_exact(&mut vec![0; length.parse().unwrap()]).await.unwrap();
+            respond(socket, status, body).await;
+        };
+        tokio::join!(identity.get_credential(), server).0
+    };
+
+    for (status, cause) in [(403, "403"), (200, "parse")] {
+        let error = exchange(status, &format!("\"{SECRET}\"")).await.unwrap_err().to_string();
+        assert!(error.contains(cause) && !error.contains(SECRET), "{error}");
+    }
+    exchange(200, r#"{"access_token": "federated", "expires_in": 3600}"#).await.unwrap();
+
+    drop(listener);
+    assert_eq!(identity.get_credential().await.unwrap().bearer, "federated");
+}

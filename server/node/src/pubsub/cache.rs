@@ -4,13 +4,14 @@
 //! configuration. Responses are copied out of the connection's buffers, so that
 //! they use only the memory that they are charged for. Expired responses are removed on lookup or by eviction.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::hash::BuildHasherDefault;
 use std::time::Duration;
 
 use bytes::Bytes;
+use hashlink::LinkedHashMap;
 use kubemq_proto::kubemq::Response;
-use kubemq_runtime::{FixedHashMap, Instant};
+use kubemq_runtime::Instant;
+use kubemq_runtime::hash::FixedHasher;
 use parking_lot::Mutex;
 use prost::Message as _;
 
@@ -27,10 +28,8 @@ pub(super) struct Cache {
 
 #[derive(Debug, Default)]
 struct CacheEntries {
-    responses: FixedHashMap<Arc<str>, CachedResponse>,
-    /// The keys, least recently used first.
-    used: BTreeMap<u64, Arc<str>>,
-    uses: u64,
+    /// Least recently used first.
+    responses: LinkedHashMap<String, CachedResponse, BuildHasherDefault<FixedHasher>>,
     bytes: usize,
     hits: u64,
     misses: u64,
@@ -40,7 +39,6 @@ struct CacheEntries {
 struct CachedResponse {
     response: Response,
     expires_at: Instant,
-    used: u64,
     bytes: usize,
 }
 
@@ -75,10 +73,17 @@ impl Cache {
             span: Bytes::copy_from_slice(&response.span),
             ..response.clone()
         };
+
         let mut entries = self.entries.lock();
         entries.remove(&name);
-        while entries.bytes + bytes > self.max_bytes && entries.remove_oldest() {}
-        entries.insert(name.into(), CachedResponse { response, expires_at: now + ttl, used: 0, bytes });
+        while entries.bytes + bytes > self.max_bytes
+            && let Some((_, oldest)) = entries.responses.pop_front()
+        {
+            entries.bytes -= oldest.bytes;
+        }
+
+        entries.bytes += bytes;
+        entries.responses.insert(name, CachedResponse { response, expires_at: now + ttl, bytes });
     }
 
     /// Returns the number of hits and misses.
@@ -101,44 +106,19 @@ fn name(channel: &str, key: &str) -> String {
 
 impl CacheEntries {
     fn find(&mut self, key: &str, now: Instant) -> Option<Response> {
-        if self.responses.get(key)?.expires_at <= now {
-            self.remove(key);
-            return None;
+        let entry = self.responses.to_back(key)?;
+        if now < entry.expires_at {
+            return Some(entry.response.clone());
         }
-        Some(self.touch(key)?.response.clone())
-    }
 
-    fn insert(&mut self, key: Arc<str>, entry: CachedResponse) {
-        self.bytes += entry.bytes;
-        self.responses.insert(Arc::clone(&key), entry);
-        self.touch(&key);
-    }
-
-    /// Marks `key` as the most recently used.
-    fn touch(&mut self, key: &str) -> Option<&CachedResponse> {
-        let (shared_key, _) = self.responses.get_key_value(key)?;
-        let shared_key = Arc::clone(shared_key);
-        let entry = self.responses.get_mut(key)?;
-        self.used.remove(&entry.used);
-        self.uses += 1;
-        entry.used = self.uses;
-        self.used.insert(self.uses, shared_key);
-        Some(entry)
+        self.remove(key);
+        None
     }
 
     fn remove(&mut self, key: &str) {
         if let Some(entry) = self.responses.remove(key) {
-            self.used.remove(&entry.used);
             self.bytes -= entry.bytes;
         }
-    }
-
-    /// Evicts the least recently used response. Returns `false` if the cache is empty.
-    fn remove_oldest(&mut self) -> bool {
-        let Some((_, key)) = self.used.first_key_value() else { return false };
-        let key = Arc::clone(key);
-        self.remove(&key);
-        true
     }
 }
 

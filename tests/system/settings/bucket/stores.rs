@@ -148,11 +148,11 @@ async fn a_federated_identity_signs_in_to_google() {
         let body = String::from_utf8_lossy(&request.body);
         Some(match request.key.as_str() {
             "subject" if request.header("metadata") == Some("True") => Response::new(200, r#"{"token": "outside"}"#),
-            "exchange" if body.ends_with("&subject_token=outside") => {
+            "exchange" if body.split('&').any(|pair| pair == "subject_token=outside") => {
                 Response::new(200, r#"{"access_token": "federated", "expires_in": 3600}"#)
             }
             "impersonate" if request.header("authorization") == Some("Bearer federated") => {
-                Response::new(200, r#"{"accessToken": "impersonated"}"#)
+                Response::new(200, r#"{"accessToken": "impersonated", "expireTime": "2100-01-01T00:00:00Z"}"#)
             }
             _ => denied(),
         })

@@ -1,9 +1,12 @@
 //! The decoded directories, blocks and batches that were used last. A subscriber reads each in several steps.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::hash::BuildHasherDefault;
 use std::sync::Arc;
 
+use hashlink::LinkedHashMap;
 use kubemq_broker::Reference;
+use kubemq_runtime::hash::FixedHasher;
 use parking_lot::Mutex;
 
 use crate::batches::BatchEvents;
@@ -17,11 +20,11 @@ pub const MIN_PACK_CACHE_BYTES: u64 = 8 << 20;
 pub const MAX_PACK_CACHE_BYTES: u64 = 64 << 20;
 /// How much stays of the parts that were read to their end, for readers that follow closely.
 const MAX_FINISHED_BYTES: u64 = 4 << 20;
-/// The memory of an item in the cache's own maps.
+/// The memory of an item in the cache's own map.
 const ITEM_BYTES: u64 = 160;
 
 /// Identifies an item of the cache.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(in crate::replication::reads) struct Key {
     pub(super) part: Reference,
     /// An offloaded block has no part, so a block has the part of its directory and its index there.
@@ -63,7 +66,6 @@ impl Decoded {
 struct Item {
     decoded: Decoded,
     bytes: u64,
-    last_use: u64,
     is_finished: bool,
 }
 
@@ -75,9 +77,8 @@ pub(crate) struct PackCache {
 
 #[derive(Default)]
 struct Contents {
-    items: BTreeMap<Key, Item>,
-    by_last_use: BTreeMap<u64, Key>,
-    uses: u64,
+    /// Least recently used first.
+    items: LinkedHashMap<Key, Item, BuildHasherDefault<FixedHasher>>,
     bytes: u64,
     /// The parts that were read to their end, oldest first, with their sizes.
     finished: VecDeque<(Key, u64)>,
@@ -93,13 +94,7 @@ impl PackCache {
     }
 
     pub(in crate::replication::reads) fn get(&self, key: impl Into<Key>) -> Option<Decoded> {
-        let key = key.into();
-        let mut contents = self.contents.lock();
-        let item = contents.remove(key)?;
-        let decoded = item.decoded.clone();
-
-        contents.add(key, item);
-        Some(decoded)
+        Some(self.contents.lock().items.to_back(&key.into())?.decoded.clone())
     }
 
     pub(in crate::replication::reads) fn insert(&self, key: impl Into<Key>, decoded: Decoded) {
@@ -112,12 +107,13 @@ impl PackCache {
 
         let mut contents = self.contents.lock();
         contents.remove(key);
-        contents.add(key, Item { decoded, bytes, last_use: 0, is_finished: false });
+        contents.bytes += bytes;
+        contents.items.insert(key, Item { decoded, bytes, is_finished: false });
 
         while contents.bytes > self.capacity
-            && let Some((_, oldest)) = contents.by_last_use.pop_first()
+            && let Some((_, oldest)) = contents.items.pop_front()
         {
-            contents.remove(oldest);
+            contents.bytes -= oldest.bytes;
         }
     }
 
@@ -148,20 +144,10 @@ impl PackCache {
 }
 
 impl Contents {
-    fn add(&mut self, key: Key, item: Item) {
-        self.uses += 1;
-        self.bytes += item.bytes;
-
-        self.by_last_use.insert(self.uses, key);
-        self.items.insert(key, Item { last_use: self.uses, ..item });
-    }
-
-    fn remove(&mut self, key: Key) -> Option<Item> {
-        let item = self.items.remove(&key)?;
-
-        self.by_last_use.remove(&item.last_use);
-        self.bytes -= item.bytes;
-        Some(item)
+    fn remove(&mut self, key: Key) {
+        if let Some(item) = self.items.remove(&key) {
+            self.bytes -= item.bytes;
+        }
     }
 }
 
@@ -182,12 +168,12 @@ mod tests {
         }
 
         let kept: Vec<u64> = cache.contents.lock().items.keys().map(|key| key.part.entry()).collect();
-        assert_eq!(kept, [1, 15, 16, 17, 18, 19, 20]);
+        assert_eq!(kept, [15, 16, 17, 18, 19, 20, 1]);
         assert!(cache.contents.lock().bytes <= MIN_PACK_CACHE_BYTES);
 
         for entry in [15, 16, 17, 18, 19, 19] {
             cache.finish(Reference::new(entry, 0));
         }
-        assert!(cache.contents.lock().items.keys().map(|key| key.part.entry()).eq([1, 17, 18, 19, 20]));
+        assert!(cache.contents.lock().items.keys().map(|key| key.part.entry()).eq([17, 18, 19, 20, 1]));
     }
 }
