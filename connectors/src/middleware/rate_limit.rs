@@ -1,5 +1,8 @@
 //! Limits requests per second and spaces them evenly: the first passes immediately, and each later one a fixed interval
 //! after the previous one.
+//!
+//! `governor` cannot reserve a slot. It counts from when a waiter wakes up, so without a burst the timer's resolution of
+//! a millisecond would cap every rate at 1,000 per second.
 
 use std::time::Duration;
 
@@ -76,6 +79,12 @@ mod tests {
             hundred.acquire().await;
         }
         assert!(begin.elapsed() >= Duration::from_secs(1), "{:?}", begin.elapsed());
+
+        let begin = Instant::now();
+        let fast = limit("5000");
+        futures_util::future::join_all((0..=5000).map(|_| fast.acquire())).await;
+        assert!((1000..1010).contains(&begin.elapsed().as_millis()), "{:?}", begin.elapsed());
+
         let begin = Instant::now();
         let none = limit("0");
         for _ in 0..1000 {

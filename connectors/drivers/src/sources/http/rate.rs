@@ -1,4 +1,7 @@
 //! Token-bucket rate limiting of requests.
+//!
+//! Callers choose their keys, so the number of buckets needs a bound. `governor` has none, and cannot say whether a key has
+//! a bucket, so with it a flood of new keys would either exhaust the memory or lock out the known callers.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
