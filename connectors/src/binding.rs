@@ -11,7 +11,7 @@ use crate::secret::{self, MASK};
 use crate::transform::{self, Transform};
 use crate::{Field, OnError, SourceKind, TargetKind, Values, channels, loopback};
 
-/// A setting that earlier releases had. It is accepted with either value, and has no effect.
+/// Stored definitions and users' files have this setting. It is accepted with either value, and has no effect.
 pub const ON_UNCLEAR_ERROR: Field =
     Field::choice("on_unclear_error", &["look_ahead", "wait"], "has no effect: a binding always waits");
 
@@ -115,8 +115,8 @@ impl Binding {
         self.may_share_requests() && (self.placement == Some(Placement::EveryNode) || !depends_on_node())
     }
 
-    /// Returns whether another node may share the requests even if this one does not. It may run 0.5.0, or have another
-    /// address for the target.
+    /// Returns whether another node may share the requests even if this one does not. It may have another address for the
+    /// target.
     pub(crate) fn may_share_requests(&self) -> bool {
         let is_serial = self.order == Some(Order::Strict) || self.concurrency == Some(1);
         let is_allowed = self.placement.map_or(!is_serial, |placement| placement == Placement::EveryNode);

@@ -20,7 +20,7 @@ pub(super) struct Secrets<'a> {
     directory: Option<&'a Path>,
     /// Whether any value referred to a secret.
     pub(super) is_used: Cell<bool>,
-    /// Whether a secret field has a URL with a path, which older versions reject.
+    /// Whether a secret field has a URL with a path.
     pub(super) has_url_path: Cell<bool>,
     /// One sentence for each secret that could not be read. A placeholder stands in for its value.
     pub(super) missing: RefCell<Vec<String>>,

@@ -1,7 +1,7 @@
 //! Consumes a queue of a remote broker.
 //!
 //! Each poll asks the broker not to count what is only held, and names the binding, so that the broker ends the stream
-//! of its previous run. KubeMQ and versions up to 0.5.0 ignore both.
+//! of its previous run. KubeMQ ignores both.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -177,22 +177,15 @@ impl Queue {
 
         let transaction: Arc<str> = response.transaction_id.into();
         let mut new = Vec::new();
-        let mut acknowledged = Vec::new();
 
         for received in response.messages.into_iter().map(delivery) {
-            match self.held.lock().add(&received, &transaction) {
+            match self.held.lock().add(&received.message, &transaction) {
                 Arrival::New => new.push(received),
                 Arrival::Held => {}
-                Arrival::Acknowledged => acknowledged.push(received.message.sequence),
                 Arrival::Conflict => {
                     return Err(Failure::unavailable("the remote queue was deleted and created again"));
                 }
             }
-        }
-
-        // Waiting could cancel the call, and lose the new messages. If this fails, the others just return once more.
-        for settlement in self.settlements(Kind::AckRange, &acknowledged) {
-            self.requests.sender.try_send(settlement).ok();
         }
         Ok(new)
     }
@@ -202,7 +195,7 @@ impl Queue {
         let mut transactions: BTreeMap<Arc<str>, Vec<i64>> = BTreeMap::new();
         let mut held = self.held.lock();
         for sequence in sequences {
-            if let Some(transaction) = held.settle(*sequence, kind == Kind::AckRange) {
+            if let Some(transaction) = held.settle(*sequence) {
                 transactions.entry(transaction).or_default().push(sequence.cast_signed());
             }
         }

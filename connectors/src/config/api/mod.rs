@@ -34,7 +34,7 @@ pub struct ApiBinding {
     pub missing_secrets: Vec<String>,
     /// Whether it refers to any secret.
     pub has_secrets: bool,
-    /// Whether a secret property has a URL with a path, which version 0.7.0 rejects.
+    /// Whether a secret property has a URL with a path. The API accepts that only once every member does.
     pub has_url_path: bool,
     /// What is valid, but probably not what was meant.
     pub warnings: Vec<String>,

@@ -54,7 +54,7 @@ impl Interpreter {
             return self.update_paths(&found, update, scope, whole);
         }
 
-        // In `(.. | arrays) |= length`, the outer update removes the inner paths. Release 0.4.0 began with the inner ones.
+        // In `(.. | arrays) |= length`, the outer update removes the inner paths. If that fails, begin with the inner ones.
         match self.update_paths(&found, update, scope, whole.clone()) {
             Err(Stop::Error(_)) => {
                 found.reverse();

@@ -1,6 +1,6 @@
 //! Compiles a regular expression. Syntax that it does not know is an error, never a literal.
 //!
-//! It also reads the syntax of `regex`, which release 0.4.0 used, wherever that would otherwise be an error.
+//! It also reads the syntax of `regex`, such as `\pL`, wherever that would otherwise be an error.
 
 use bytes::Bytes;
 use regex_syntax::hir::ClassUnicode;
