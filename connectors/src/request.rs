@@ -67,7 +67,7 @@ impl Request {
     ///
     /// # Errors
     ///
-    /// A permanent failure if the body is a request whose `data` is a number or a boolean.
+    /// A permanent failure if the body is a request whose `data` is a number, a boolean or invalid Unicode.
     pub fn parse(message: impl Into<Arc<Message>>) -> Result<Self, Failure> {
         let message = message.into();
         let Some(body) = object(bytes_without_bom(&message.body)) else { return Ok(Self::raw(message)) };
@@ -82,7 +82,9 @@ impl Request {
         let data = match raw.as_bytes().first() {
             Some(b'n') => Bytes::new(),
             Some(b'"') => {
-                let text: String = serde_json::from_str(raw).unwrap_or_default();
+                let text: String = serde_json::from_str(raw).map_err(|error| {
+                    Failure::permanent(format_args!("invalid request format, `data` is not valid Unicode: {error}"))
+                })?;
                 STANDARD.decode(&text).unwrap_or_else(|_| text.into_bytes()).into()
             }
             // Keep the bytes as written: re-encoding could reorder keys or reformat numbers.
@@ -267,7 +269,9 @@ mod tests {
         {
             assert_eq!(read(payload).unwrap(), (BTreeMap::new(), Bytes::from_static(payload)));
         }
-        assert!(read(br#"{"data":5}"#).unwrap_err().starts_with("invalid request format"));
+        for invalid in [&br#"{"data":5}"#[..], br#"{"data":"half \ud83d"}"#] {
+            assert!(read(invalid).unwrap_err().starts_with("invalid request format"));
+        }
     }
 
     #[test]

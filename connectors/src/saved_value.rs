@@ -1,6 +1,8 @@
 //! A value that a binding needs after a restart. The local broker keeps it in its replicated state, so it is as durable
 //! as any message, and available on whichever node runs the binding.
 
+use std::str::FromStr;
+
 use async_trait::async_trait;
 
 use crate::Failure;
@@ -23,6 +25,21 @@ pub struct Content {
     pub body: String,
     /// Anything that belongs with it.
     pub metadata: String,
+}
+
+/// Parses saved text.
+///
+/// # Errors
+///
+/// [`corrupt`] if it does not decode.
+pub fn parse<T: FromStr>(text: &str) -> Result<T, Failure> {
+    text.parse().map_err(|_| corrupt())
+}
+
+/// Returns the failure for a value that does not decode. Starting without it could skip or repeat messages.
+#[must_use]
+pub fn corrupt() -> Failure {
+    Failure::setup("the binding's saved state is corrupt").with_advice("give the binding a new name to start afresh")
 }
 
 /// One value. Each save is a commit that every node reacts to, so a binding saves at most a few times per second.

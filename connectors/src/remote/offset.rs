@@ -7,14 +7,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::saved_value::{Content, SavedValue};
+use crate::saved_value::{self, Content, SavedValue};
 use crate::{Failure, Message};
 
 /// The minimum time between two saves of an advancing offset. After a crash, the events of that time are repeated.
 const SAVE_INTERVAL: Duration = Duration::from_millis(250);
 /// How much of an event's body goes into its fingerprint.
 const FINGERPRINT_BODY_BYTES: usize = 256;
-/// Marks a saved fingerprint as that of the next event. Earlier releases then ignore it.
+/// Marks a saved fingerprint as that of the next event.
 const NEXT_PREFIX: &str = "next:";
 
 /// The last processed event.
@@ -45,6 +45,17 @@ impl Offset {
         Self { sequence: event.sequence.saturating_sub(1), fingerprint: None, next_fingerprint }
     }
 
+    fn decode(content: &Content) -> Result<Self, Failure> {
+        let mut offset = Self { sequence: saved_value::parse(&content.body)?, ..Self::default() };
+
+        if let Some(next) = content.metadata.strip_prefix(NEXT_PREFIX) {
+            offset.next_fingerprint = Some(saved_value::parse(next)?);
+        } else if !content.metadata.is_empty() {
+            offset.fingerprint = Some(saved_value::parse(&content.metadata)?);
+        }
+        Ok(offset)
+    }
+
     /// Returns the sequence of the event that shows whether the channel is still the same.
     pub(super) fn known_sequence(self) -> u64 {
         self.sequence + u64::from(self.next_fingerprint.is_some())
@@ -64,10 +75,8 @@ pub(super) struct SavedOffset {
 
 impl SavedOffset {
     pub(super) async fn load(value: Box<dyn SavedValue>) -> Result<Self, Failure> {
-        let offset = value.load().await?.and_then(|Content { body, metadata }| {
-            let next_fingerprint = metadata.strip_prefix(NEXT_PREFIX).and_then(|it| it.parse().ok());
-            Some(Offset { sequence: body.parse().ok()?, fingerprint: metadata.parse().ok(), next_fingerprint })
-        });
+        let offset = value.load().await?.as_ref().map(Offset::decode).transpose()?;
+
         Ok(Self { value, current: Mutex::new(offset), saved: offset.into(), next_save: Instant::now().into() })
     }
 
@@ -140,6 +149,18 @@ mod tests {
         assert_eq!(offset.get(), Some(at(7)));
         offset.reset(Offset::default()).await.unwrap();
         assert_eq!(load(&memory).await.get(), Some(Offset::default()));
+    }
+
+    #[tokio::test]
+    async fn a_corrupt_offset_is_not_taken_for_a_new_subscriber() {
+        let memory = MemoryBroker::default();
+        let value = || memory.saved_value(ValueKey { binding: "b", address: "shop:1", name: "prices" });
+
+        for (body, metadata) in [("", ""), ("7x", "9"), ("7", "x"), ("7", "next:x")] {
+            value().save(Content { body: body.to_owned(), metadata: metadata.to_owned() }).await.unwrap();
+            let failure = SavedOffset::load(value()).await.err().unwrap();
+            assert!(failure.to_string().contains("saved state is corrupt"), "{failure}");
+        }
     }
 
     #[tokio::test(start_paused = true)]

@@ -73,7 +73,10 @@ pub(crate) fn parse(document: &[u8]) -> Result<Element, Failure> {
             Event::CData(text) => current.text.push_str(&text),
             Event::GeneralRef(reference) => match reference.resolve_char_ref().map_err(invalid_response)? {
                 Some(character) => current.text.push(character),
-                None => current.text.push_str(resolve_predefined_entity(&reference).unwrap_or_default()),
+                None => {
+                    let text = resolve_predefined_entity(&reference);
+                    current.text.push_str(text.ok_or_else(|| invalid_response("it has an unknown XML entity"))?);
+                }
             },
             Event::Eof => return Err(invalid_response("it is not a complete XML document")),
             _ => {}
@@ -95,7 +98,7 @@ mod tests {
         let expected =
             json!({"Failed": [{"Id": " a&\rb"}], "Tags": [{"Key": "k", "Value": ""}], "Topics": [], "Status": ""});
         assert_eq!(to_json(document.as_bytes()).unwrap(), expected);
-        for invalid in ["", "text", "<a>", &"<a>".repeat(100)] {
+        for invalid in ["", "text", "<a>", "<a>&nbsp;</a>", &"<a>".repeat(100)] {
             assert!(to_json(invalid.as_bytes()).is_err(), "{invalid}");
         }
     }

@@ -12,6 +12,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use kubemq_connectors::{
     Failure, Field, Item, ItemRules, KindInfo, OnError, Settings, Sink, Source, SourceKind, Values, field_list,
+    saved_value,
 };
 use parking_lot::Mutex;
 use reqsign::time::Timestamp;
@@ -115,7 +116,7 @@ struct Progress {
     /// When the hub was created. The offsets of one hub mean nothing in its successor.
     created_at: Json,
     offsets: Offsets,
-    saved: String,
+    saved: Option<String>,
 }
 
 impl Hub {
@@ -154,9 +155,9 @@ impl Hub {
 impl Progress {
     async fn save(&mut self) -> Result<(), Failure> {
         let text = json!({"created_at": self.created_at, "offsets": *self.offsets.lock()}).to_string();
-        if text != self.saved {
+        if Some(&text) != self.saved.as_ref() {
             self.checkpoint.save(&text).await.map_err(Failure::unavailable)?;
-            self.saved = text;
+            self.saved = Some(text);
         }
         Ok(())
     }
@@ -206,20 +207,21 @@ impl EventHub {
         if ids.is_empty() {
             return Err(cloud::invalid_response("it lists no partitions"));
         }
-        let saved = checkpoint.load().await?.unwrap_or_default();
+        let saved = checkpoint.load().await?;
         let created_at = description["created_at"].clone();
         let mut offsets = BTreeMap::<String, String>::new();
-        match saved.parse::<Json>() {
-            Ok(mut state) if state["created_at"] == created_at => {
-                offsets = serde_json::from_value(state["offsets"].take()).unwrap_or_default();
+        match saved.as_deref().map(saved_value::parse::<Json>).transpose()? {
+            Some(state) if !state["offsets"].is_object() => return Err(saved_value::corrupt()),
+            Some(mut state) if state["created_at"] == created_at => {
+                offsets = serde_json::from_value(state["offsets"].take()).map_err(|_| saved_value::corrupt())?;
             }
-            Ok(_) => {
+            Some(_) => {
                 tracing::warn!(binding = &*settings.binding, "the event hub was replaced; reading it from its start");
                 offsets.extend(ids.iter().map(|id| ((*id).to_owned(), START.to_owned())));
                 filter = after_offset(START);
             }
             // The end is fixed now, or a restart before the first event would skip those sent meanwhile.
-            Err(_) if values.text("receive_type") == "latest_offset" => {
+            None if values.text("receive_type") == "latest_offset" => {
                 for id in &ids {
                     let partition = hub.describe(&mut node, Some(id)).await?;
                     let last = partition["last_enqueued_offset"].as_str().filter(|offset| !offset.is_empty());
@@ -227,7 +229,7 @@ impl EventHub {
                     offsets.insert((*id).to_owned(), last.unwrap_or(START).to_owned());
                 }
             }
-            Err(_) => {}
+            None => {}
         }
         let mut progress = Progress { checkpoint, created_at, offsets: Arc::new(Mutex::new(offsets.clone())), saved };
         progress.save().await?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use futures_util::{FutureExt as _, StreamExt as _};
 use kubemq_connectors::{
-    Failure, FailureClass, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind, field_list,
+    Failure, FailureClass, Field, Item, KindInfo, OnError, Settings, Sink, Source, SourceKind, field_list, saved_value,
 };
 use kubemq_runtime::Clock;
 use lapin::message::Delivery;
@@ -150,10 +150,11 @@ impl RabbitMqSource {
         let checkpoint = Checkpoint::new(settings, &address, values.text("queue"));
         let saved = checkpoint.load().await?;
         let from_first = (values.text("stream_start") == "first").then(|| AMQPValue::LongString("first".into()));
-        let saved_offset = saved.as_ref().and_then(|offset| offset.parse().ok()).map(AMQPValue::LongLongInt);
-        let saved_time =
-            saved.as_ref().and_then(|it| it.strip_prefix(SAVED_TIME)?.parse().ok()).map(AMQPValue::Timestamp);
-        let start = saved_offset.or(from_first).or(saved_time);
+        let start = match saved.as_deref().map(|saved| (saved, saved.strip_prefix(SAVED_TIME))) {
+            Some((offset, None)) => Some(AMQPValue::LongLongInt(saved_value::parse(offset)?)),
+            Some((_, Some(time))) if from_first.is_none() => Some(AMQPValue::Timestamp(saved_value::parse(time)?)),
+            _ => from_first,
+        };
 
         let connection = rabbitmq::connect(settings).await?;
         let connected_at = Clock::real().wall().0 / 1_000_000_000;
@@ -167,7 +168,7 @@ impl RabbitMqSource {
         };
 
         // Otherwise a restart before the first message of a stream would skip those sent meanwhile.
-        if saved.is_none() && !has_start {
+        if !has_start {
             checkpoint.save(&format!("{SAVED_TIME}{connected_at}")).await?;
         }
 

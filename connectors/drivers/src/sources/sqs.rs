@@ -89,14 +89,14 @@ impl SqsQueue {
         Ok(())
     }
 
-    fn item(&self, message: &Value) -> Item {
+    fn item(&self, message: &Value) -> Result<Item, Failure> {
         let id = text(&message["MessageId"]);
         let mut tags = vec![(format!("{TAG_PREFIX}.message_id"), id.to_owned())];
         let group = message["Attributes"]["MessageGroupId"].as_str();
         tags.extend(group.map(|group| (format!("{TAG_PREFIX}.message_group_id"), group.to_owned())));
         for (name, attribute) in message["MessageAttributes"].as_object().into_iter().flatten() {
             let value = match attribute["BinaryValue"].as_str() {
-                Some(encoded) => STANDARD.decode(encoded).unwrap_or_default(),
+                Some(encoded) => STANDARD.decode(encoded).map_err(cloud::invalid_response)?,
                 None => text(&attribute["StringValue"]).into(),
             };
             tags::push_header(&mut tags, TAG_PREFIX, name, 0, &value);
@@ -112,13 +112,13 @@ impl SqsQueue {
         });
         let is_raw = self.values.text(lease::BODY_FORMAT.name) == "raw";
         let data = if is_raw { text(&message["Body"]).to_owned() } else { message.to_string() };
-        Item {
+        Ok(Item {
             metadata: metadata.to_string(),
             data: data.into(),
             tags,
             id: Some(format!("sqs:{id}")),
             ..Item::default()
-        }
+        })
     }
 }
 
@@ -134,7 +134,7 @@ impl LeasedQueue for SqsQueue {
         });
         let output = self.call("ReceiveMessage", input).await?;
         let messages = output["Messages"].as_array().into_iter().flatten();
-        Ok(messages.map(|message| (self.item(message), text(&message["ReceiptHandle"]).to_owned())).collect())
+        messages.map(|message| Ok((self.item(message)?, text(&message["ReceiptHandle"]).to_owned()))).collect()
     }
 
     fn ordering_key(&self) -> fn(&Item) -> Option<String> {

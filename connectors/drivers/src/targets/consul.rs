@@ -166,8 +166,9 @@ impl Service for Consul {
                 let entry = Value::Object(call.json("a JSON object with `Key` and `Value`")?);
                 let key = entry["Key"].as_str().or_else(|| call.given(KEY.name)).filter(|key| !key.is_empty());
                 let key = key.ok_or_else(|| Failure::permanent("`data` has no `Key`"))?;
-                let value = STANDARD.decode(entry["Value"].as_str().unwrap_or_default());
-                let value = value.map_err(|_| Failure::permanent("`Value` is not base64"))?;
+                let encoded = if entry["Value"].is_null() { Some("") } else { entry["Value"].as_str() };
+                let value = encoded.and_then(|encoded| STANDARD.decode(encoded).ok());
+                let value = value.ok_or_else(|| Failure::permanent("`Value` is not base64"))?;
                 let flags = entry["Flags"].as_u64().unwrap_or(0).to_string();
                 self.send(Method::PUT, self.key_url(key, &[("flags", &flags)])?, value.into()).await?
             }

@@ -94,6 +94,19 @@ async fn passes_the_binding_suite() {
     assert_eq!([read("id-1").await.is_some(), read("canary").await.is_some()], [false, true]);
 }
 
+#[cfg(feature = "cloud")]
+#[tokio::test]
+async fn the_success_of_another_service_confirms_nothing() {
+    for page in ["<html>Sign in</html>", "{}"] {
+        let port = crate::clouds::serve(move |_, _| axum::response::Response::new(page.into())).await;
+        let settings = extended(properties(port), &[("index", "orders"), ("key", "a")]);
+        let target = compliance::connect(&KIND, &settings).await.unwrap();
+
+        let failure = target.execute(message("m", b"{}")).await.unwrap_err();
+        assert!(failure.is_setup() && failure.to_string().contains("like Elasticsearch"), "{failure}");
+    }
+}
+
 #[tokio::test]
 async fn message_cannot_name_several_indexes_or_an_api() {
     let settings = extended(properties(servers::free_port()), &[("index", "{body}"), ("key", "a")]);

@@ -2,7 +2,7 @@
 
 use super::Worker;
 use crate::mirror::Baseline;
-use crate::saved_value::{Content, SavedValue, ValueKey};
+use crate::saved_value::{self, Content, SavedValue, ValueKey};
 use crate::{Failure, Settings, Source, SourceKind, Values, keep_offsets, runtime};
 
 /// The saved values of a baseline. They are separate, because any node saves the time, and only the owner connects.
@@ -14,8 +14,8 @@ struct SavedBaseline {
 impl SavedBaseline {
     /// Returns when the source was defined, in milliseconds. Unless that is known, it saves `since` or the current time.
     async fn define_once(&self, since: Option<u64>) -> Result<u64, Failure> {
-        if let Some(saved) = self.time.load().await?.and_then(|content| content.body.parse().ok()) {
-            return Ok(saved);
+        if let Some(saved) = self.time.load().await? {
+            return saved_value::parse(&saved.body);
         }
 
         let time_ms = since.unwrap_or_else(|| runtime::wall().0) / 1_000_000;

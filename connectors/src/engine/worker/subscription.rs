@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Worker, parse_start};
 use crate::binding::SourceType;
 use crate::broker::{Broker, Pattern, Start, StoredConsumer, Subscription};
-use crate::saved_value::{Content, SavedValue, ValueKey};
+use crate::saved_value::{self, Content, SavedValue, ValueKey};
 use crate::{Failure, Values, runtime};
 
 /// The broker applies no filter to a group with this prefix.
@@ -165,7 +165,7 @@ impl Worker {
         let start_from = self.binding.sources[index].values.text("start_from");
         let saved = self.saved_channel_id(index).load().await?;
 
-        Ok(saved.filter(|content| content.metadata == start_from).and_then(|content| content.body.parse().ok()))
+        saved.filter(|saved| saved.metadata == start_from).map(|saved| saved_value::parse(&saved.body)).transpose()
     }
 
     async fn save_channel_id(&self, index: usize, id: u64) -> Result<(), Failure> {
@@ -238,7 +238,7 @@ impl Worker {
     }
 
     async fn defined_at(&self, values: &Values) -> Result<Option<u64>, Failure> {
-        Ok(self.saved(values, DEFINITION_TIME).load().await?.and_then(|content| content.body.parse().ok()))
+        self.saved(values, DEFINITION_TIME).load().await?.map(|saved| saved_value::parse(&saved.body)).transpose()
     }
 
     /// Returns when a source was defined. Unless that is known, it saves `since` or the current time.

@@ -42,7 +42,6 @@ pub(crate) struct Received {
 }
 
 /// Where a stream stores a message.
-#[derive(Default)]
 pub(crate) struct Position {
     pub(crate) stream: String,
     pub(crate) sequence: u64,
@@ -193,7 +192,9 @@ async fn receive_stored(
             sequence: info.stream_sequence,
             timestamp_ms: info.published.unix_timestamp_nanos() / 1_000_000,
         });
-        let position = position.unwrap_or_default();
+        // Messages without a position would all get the same id, and count as duplicates.
+        let position =
+            position.map_err(|error| Failure::unavailable(format_args!("a NATS message has no position: {error}")))?;
         let (message, acker) = message.split();
         let lease = Lease { id, acker: Arc::new(acker), leases: Arc::clone(leases) };
         leases.lock().insert(id, Arc::clone(&lease.acker));

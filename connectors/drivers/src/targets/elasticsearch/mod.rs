@@ -244,7 +244,7 @@ impl Elasticsearch {
             Action::Get => {
                 // This endpoint returns the document exactly as it was written.
                 let reply = self.call(Method::GET, &[index, "_source", id], Bytes::new()).await?;
-                parse_response(&reply, self.chosen_by())?;
+                check_status(&reply, self.chosen_by())?;
                 return Ok(Response::with_data(reply.body.unwrap_or_default()).with_metadata("id", id));
             }
             Action::Set { value, .. } => {
@@ -274,7 +274,7 @@ impl Elasticsearch {
         };
         let result = parse_response(&reply, self.chosen_by())
             .map_err(|failure| failure.with_context(format_args!("failed to {what} id {id}")))?;
-        Ok(written(id, &result))
+        if result["result"].is_string() { Ok(written(id, &result)) } else { Err(foreign_response()) }
     }
 
     /// A redelivered message finds its document gone. A compacted topic may also start with a tombstone, before any
@@ -293,7 +293,7 @@ impl Elasticsearch {
         }
 
         let results = parse_response(&reply, self.chosen_by())?;
-        let items = results["items"].as_array().map(Vec::as_slice).unwrap_or_default();
+        let items = results["items"].as_array().ok_or_else(foreign_response)?;
         Ok(Box::pin(self.finish_deletes(locations, items, self.confirm(locations, items))).await)
     }
 
@@ -392,15 +392,24 @@ fn json_of(reply: &Reply) -> Value {
 
 /// Returns a node's JSON response, or its classified error.
 fn parse_response(reply: &Reply, chosen_by: ChosenBy) -> Result<Value, Failure> {
+    check_status(reply, chosen_by)?;
+
+    Some(json_of(reply)).filter(Value::is_object).ok_or_else(foreign_response)
+}
+
+fn check_status(reply: &Reply, chosen_by: ChosenBy) -> Result<(), Failure> {
     if reply.body.is_none() {
         return Err(Failure::permanent("the response is larger than 100 MB"));
     }
-    let json = json_of(reply);
     if reply.status.is_success() {
-        Ok(json)
-    } else {
-        Err(http::with_retry_after(classify(reply.status, &json, chosen_by), &reply.headers))
+        return Ok(());
     }
+    Err(http::with_retry_after(classify(reply.status, &json_of(reply), chosen_by), &reply.headers))
+}
+
+/// A proxy's login page or another service may report success, which confirms nothing.
+fn foreign_response() -> Failure {
+    Failure::setup("the server does not respond like Elasticsearch").with_advice("check `urls`, and any proxy")
 }
 
 fn classify_item(result: &Value, chosen_by: ChosenBy) -> Failure {

@@ -184,7 +184,8 @@ impl Storage {
     async fn transfer(&self, from: [&str; 2], to: [&str; 2], scope: Scope) -> Result<(), Failure> {
         let path = [from[0], "o", from[1]];
         let description = self.get(&path, &[], scope).await?.json()?;
-        let generation = description["generation"].as_str().unwrap_or_default();
+        let generation =
+            description["generation"].as_str().ok_or_else(|| cloud::invalid_response("it has no generation"))?;
         self.copy(from, to, generation, scope).await?;
         let reply = self.exchange(Method::DELETE, &path, &[("ifGenerationMatch", generation)]).await?;
         if reply.status == StatusCode::PRECONDITION_FAILED { Ok(()) } else { errors::check(reply, scope).map(drop) }

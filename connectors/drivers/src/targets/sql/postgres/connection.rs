@@ -291,8 +291,11 @@ impl PostgresConnection {
         let table = literal(table);
         let sql =
             format!("SELECT json_agg(attname) FROM pg_attribute WHERE attrelid = {table}::regclass AND {condition}");
-        let names = ask(&mut self.connection, sql).await?.unwrap_or_default();
-        Ok(serde_json::from_str(&names).unwrap_or_default())
+        let Some(names) = ask(&mut self.connection, sql).await?.filter(|names| !names.is_empty()) else {
+            return Ok(Vec::new());
+        };
+
+        serde_json::from_str(&names).map_err(|error| sqlx::Error::Decode(error.into()))
     }
 
     async fn query(
