@@ -98,10 +98,10 @@ async fn domain(method: Method, uri: Uri, headers: HeaderMap, body: Bytes) -> (S
         _ if given != signature("es", header("x-amz-date"), &canonical) => (StatusCode::FORBIDDEN, String::new()),
         "/_bulk" => (StatusCode::OK, json!({"items": [created, created]}).to_string()),
         "/missing" => (StatusCode::NOT_FOUND, String::new()),
-        _ => (
-            StatusCode::OK,
-            json!({"request": format!("{method} {uri} {}", String::from_utf8_lossy(&body))}).to_string(),
-        ),
+        _ => {
+            let request = format!("{method} {uri} {}", String::from_utf8_lossy(&body));
+            (StatusCode::OK, json!({"request": request, "result": "created"}).to_string())
+        }
     }
 }
 
