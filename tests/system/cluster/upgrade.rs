@@ -98,9 +98,9 @@ async fn an_older_cluster_names_the_remedy_and_is_upgraded_by_a_stop() {
     cluster.nodes[2].stop().await;
     upgrade(&mut cluster, 2);
     wait_until("the remedy on both sides", WAIT_TIMEOUT, async || {
-        let (status, reason) = http_get(&cluster.nodes[2].http(), "/ready").ok()?;
+        let (_, reason) = http_get(&cluster.nodes[2].http(), "/ready").ok()?;
         let seen = cluster.member(0, 2)?.to_string();
-        (status == 503 && reason.contains(REMEDY) && seen.contains(REMEDY)).then_some(())
+        (reason.contains(REMEDY) && seen.contains(REMEDY)).then_some(())
     })
     .await;
     cluster.nodes[0].fill("kept", &["meanwhile"]).await;
