@@ -34,10 +34,9 @@ var settings = []string{
 var currentSettings = append([]string{"store.packAfter=2s"}, settings...)
 
 // Each workload registers its applications and checks with the soak.
-var workloads = []func(*soak){addEvents, addQueues, addKafka}
-
-// These need features that the previous release lacks, so they start after an upgrade.
-var currentWorkloads = []func(*soak){addResumingSubscriber, addCompaction, addExpiringKeys, addSizeLimit, addTransactions}
+var workloads = []func(*soak){
+	addEvents, addQueues, addKafka, addResumingSubscriber, addCompaction, addExpiringKeys, addSizeLimit, addTransactions,
+}
 
 type soak struct {
 	cluster harness.Cluster
@@ -90,11 +89,10 @@ func main() {
 
 	s := newSoak(*seed, *memory*harness.MiB, *postgres)
 	if *previous == "" {
-		s.start(workloads)
+		s.start()
 	} else {
 		s.upgradeFrom(harness.Must(filepath.Abs(*previous)), *program)
 	}
-	s.start(currentWorkloads)
 
 	rounds := max(2, *minutes/minutesPerRound)
 
@@ -133,7 +131,7 @@ func newSoak(seed uint64, memoryLimit int64, postgres string) *soak {
 }
 
 // start starts the nodes that are not running, and registers workloads.
-func (s *soak) start(workloads []func(*soak)) {
+func (s *soak) start() {
 	s.cluster.Start()
 	for _, add := range workloads {
 		add(s)

@@ -4,7 +4,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"kubemq-tests/soak/harness"
 	"kubemq-tests/soak/ledger"
@@ -24,11 +23,6 @@ const (
 // addTransactions adds a producer whose transactions write to two topics. Kafka consumers and native subscribers read
 // both. One topic has a single partition, because only then is it the same channel for both kinds of reader.
 func addTransactions(s *soak) {
-	if !(&topic{cluster: s.cluster}).supportsTransactions() {
-		harness.Note("transactions are SKIPPED, because this release does not have them")
-		return
-	}
-
 	readCommitted := kgo.FetchIsolationLevel(kgo.ReadCommitted())
 	payments := s.newTopic("payments", paymentPartitions, paymentBytes, readCommitted)
 	receipts := s.newTopic("receipts", 1, paymentBytes, readCommitted)
@@ -44,32 +38,6 @@ func addTransactions(s *soak) {
 		defer cancel()
 		return replayEvents(ctx, node, receipts.partitions...)
 	}})
-}
-
-// supportsTransactions returns false for older releases, which do not advertise EndTxn. A newer one that rejects
-// transactions, as it does with error 53 until every node is upgraded, only makes the producer try again.
-func (t *topic) supportsTransactions() (isAdvertised bool) {
-	client := t.connect()
-	defer client.Close()
-
-	harness.Wait(func() error {
-		ctx, cancel := harness.Context()
-		defer cancel()
-
-		request := kmsg.NewPtrApiVersionsRequest()
-		request.ClientSoftwareName = "soak"
-		request.ClientSoftwareVersion = "1"
-		response, err := request.RequestWith(ctx, client)
-		if err != nil {
-			return err
-		}
-
-		for _, api := range response.ApiKeys {
-			isAdvertised = isAdvertised || api.ApiKey == kmsg.EndTxn.Int16()
-		}
-		return nil
-	})
-	return isAdvertised
 }
 
 // produceTransactions returns at the first error. The next session then fences this one, and aborts what it left open.

@@ -17,7 +17,7 @@ func (s *soak) upgradeFrom(previous, program string) {
 		node.Program = previous
 		node.Configure(settings...)
 	}
-	s.start(workloads)
+	s.start()
 
 	var backups []*ledger.Backup
 	save := func(s *soak) { backups = s.saveBackup() }

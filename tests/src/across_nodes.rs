@@ -40,7 +40,6 @@ pub(crate) fn is_requested() -> bool {
 
 pub(crate) async fn connected() -> (Server, Client) {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     cluster.wait_until_healthy().await;
     let leader = cluster.leader().await;
     let receiver = (leader + 1) % 3;

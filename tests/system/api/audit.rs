@@ -85,7 +85,6 @@ async fn the_record_of_an_edit_says_what_changed_but_no_secret() {
 #[tokio::test(flavor = "multi_thread")]
 async fn changes_of_the_cluster_are_recorded_on_both_routes() {
     let cluster = Cluster::start().await;
-    cluster.id().await;
     let follower = (cluster.leader().await + 1) % 3;
     let (api, json) = (Api::of(&cluster.nodes[follower]), [("Content-Type", "application/json")]);
     assert_eq!(

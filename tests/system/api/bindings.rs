@@ -160,7 +160,6 @@ async fn a_binding_has_the_permissions_of_its_own_client_and_not_those_of_its_cr
 #[tokio::test(flavor = "multi_thread")]
 async fn a_blocking_message_is_skipped_through_any_node() {
     let cluster = Cluster::start_each(|_| Options::default()).await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     let target = json!({"kind": "kubemq.command", "properties": {"channel": "nobody", "timeout_seconds": 1}});
     let mut definition = binding(&queue("in"), &target);
@@ -186,7 +185,6 @@ async fn a_binding_runs_where_its_secret_is_and_fails_over() {
     let give_secret = |node: usize| std::fs::write(secrets[node].path().join("token"), "t").unwrap();
     give_secret(1);
     let mut cluster = Cluster::start_each(|node| with_secrets(secrets[node].path())).await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     api.ok("PUT", "/bindings/mover", &binding(&queue_with_secret("in"), &queue("out"))).await;
     assert_eq!(in_state(&api, "mover", "running").await["status"]["nodes"], json!([NAMES[1]]));

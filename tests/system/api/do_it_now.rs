@@ -77,7 +77,6 @@ async fn a_removal_counts_exactly_while_its_messages_become_due() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_delivers_each_delayed_message_once_through_a_failover() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let leader = cluster.leader().await;
     let api = Api::of(&cluster.nodes[(leader + 1) % 3]);
     let client = Client::connect(&cluster.nodes[(leader + 1) % 3].grpc()).await;

@@ -91,8 +91,6 @@ impl Tail {
 #[tokio::test]
 async fn a_tail_sees_the_events_of_every_node_and_takes_none() {
     let cluster = Cluster::start().await;
-    // The audit trail of a new cluster starts when it has an id.
-    cluster.id().await;
     let watched = &cluster.nodes[1];
     let api = Api::of(watched);
     let client = Client::connect(&cluster.nodes[0].grpc()).await;

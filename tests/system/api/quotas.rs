@@ -108,7 +108,6 @@ async fn an_invalid_quota_is_rejected_with_its_field() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_quota_holds_under_parallel_senders_a_failover_and_a_restart() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     set(&Api::of(&cluster.nodes[0]), json!({"channels": ["shop.*"], "maxBytes": 409_000})).await;
 
     let leader = cluster.leader().await;

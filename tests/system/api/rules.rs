@@ -162,7 +162,6 @@ async fn every_node_applies_a_rule_at_once_and_reports_files_that_differ() {
     (0..3).for_each(|node| std::fs::write(file(node), "").unwrap());
     write_bound(&file(2), "channels", "1");
     let cluster = Cluster::start_each(|node| with_file(&file(node))).await;
-    cluster.id().await;
     let apis: Vec<Api> = cluster.nodes.iter().map(Api::of).collect();
     apis[0].get_when("/rules/queues/q", |rule| rule["status"]["state"] == "differs").await;
     assert_eq!(apis[0].problem("PUT", "/rules/queues/q", &bound(2)).await.0, 409);

@@ -65,7 +65,6 @@ async fn a_paused_queue_takes_sends_and_settlements_and_delivers_nothing() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pause_holds_through_a_failover_and_a_resume_wakes_waiting_polls() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let leader = cluster.leader().await;
     let survivors = [1, 2].map(|step| (leader + step) % 3);
     let client = Client::connect(&cluster.nodes[survivors[0]].grpc()).await;
@@ -87,7 +86,6 @@ async fn a_pause_holds_through_a_failover_and_a_resume_wakes_waiting_polls() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_tells_what_each_message_waits_for() {
     let cluster = Cluster::start().await;
-    cluster.id().await;
     let follower = (cluster.leader().await + 1) % 3;
     let server = &cluster.nodes[follower];
     let client = Client::connect(&server.grpc()).await;

@@ -155,7 +155,6 @@ async fn a_stream_rejects_only_the_requests_that_its_sdk_would_give_up_on() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_node_tells_which_quota_throttles_which_client() {
     let cluster = Cluster::start().await;
-    cluster.id().await;
     let gateway = &cluster.nodes[0];
     let other = &cluster.nodes[1];
     let api = Api::of(other);

@@ -109,7 +109,6 @@ async fn redrive_returns_an_event_to_its_binding_and_to_no_other() {
 #[tokio::test(flavor = "multi_thread")]
 async fn redriven_event_waits_for_its_binding_out_of_the_reach_of_rules_and_clients() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let leader = cluster.leader().await;
     let api = Api::of(&cluster.nodes[(leader + 1) % 3]);
     let source = endpoint("events-store", "orders");

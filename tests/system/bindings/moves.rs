@@ -48,7 +48,6 @@ async fn assert_saved(client: &Client, sent: &[String]) {
 /// Restarts the owner of a binding from the channel `in` to the queue `saved`, until the binding is back on it.
 async fn restart_owner(source: &str, send: impl AsyncFn(&Client, &str)) {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     let spec = json!({"source": endpoint(source, "in"), "target": endpoint("queue", "saved"), "order": "strict"});
     bind(&api, "save", spec).await;

@@ -19,7 +19,6 @@ async fn the_messages_of_a_frozen_owner_are_not_overtaken() {
     const NAMES: [&str; 3] = ["a", "b", "c"];
 
     let cluster = Cluster::start().await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     bind(&api, "orders", json!({"source": endpoint("queue", "in"), "target": endpoint("queue", "out")})).await;
     let binding = api.get_when("/bindings/orders", |binding| binding["status"]["nodes"][0].is_string()).await;
@@ -49,7 +48,6 @@ async fn the_messages_of_a_frozen_owner_are_not_overtaken() {
 #[tokio::test(flavor = "multi_thread")]
 async fn queries_get_responses_throughout_a_rolling_restart() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     let runs_everywhere = |binding: &Value| {
         binding["status"]["state"] == "running" && binding["status"]["nodes"] == json!(["a", "b", "c"])

@@ -18,7 +18,6 @@ async fn wait_until_held(api: &Api, sequence: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_binding_on_a_follower_obeys_purges_removals_and_priorities() {
     let cluster = Cluster::start().await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     api.ok("PUT", "/rules/queues/q", &json!({"spec": {"priorityBy": "tags.p"}})).await;
     api.ok("PUT", "/rules/queues/out", &json!({"spec": {"maxMessages": 1}})).await;

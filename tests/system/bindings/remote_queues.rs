@@ -206,7 +206,6 @@ async fn two_brokers_with_the_same_binding_share_a_queue() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_stream_replaces_its_predecessor_on_any_node_even_a_dead_one() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let mut clients = Vec::new();
     for node in &cluster.nodes {
         clients.push(Client::connect(&node.grpc()).await);

@@ -85,7 +85,6 @@ async fn both_resume_at_the_offset_of_their_client_with_its_permissions() {
 #[tokio::test(flavor = "multi_thread")]
 async fn names_with_the_same_default_client_id_get_their_own_offsets_in_a_cluster() {
     let cluster = Cluster::start().await;
-    cluster.id().await;
     let node = &cluster.nodes[0];
     let api = Api::of(node);
     for name in ["a.b", "a-b"] {

@@ -22,7 +22,6 @@ async fn wait_for_file(path: &Path) {
 #[tokio::test(flavor = "multi_thread")]
 async fn an_applied_binding_gets_the_events_from_before_it_has_a_node() {
     let cluster = Cluster::start().await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     let client = Client::connect(&cluster.nodes[1].grpc()).await;
     client.store("orders", [0]).await;
@@ -161,7 +160,6 @@ async fn a_source_with_a_client_id_gets_the_events_of_a_channel_that_was_created
 #[tokio::test(flavor = "multi_thread")]
 async fn a_channel_that_is_deleted_during_the_first_subscription_is_read_from_its_first_event() {
     let cluster = Cluster::start().await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     let client = Client::connect(&cluster.nodes[0].grpc()).await;
 

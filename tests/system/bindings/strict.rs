@@ -172,7 +172,6 @@ async fn a_tag_cannot_route_a_message_out_of_the_fixed_part_of_its_channel() {
 async fn no_message_is_skipped_when_the_leader_changes_or_dies() {
     const COUNT: usize = 6000;
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     let client = Client::connect(&cluster.nodes[0].grpc()).await;
     client.fill("in", numbers(COUNT)).await;

@@ -37,7 +37,6 @@ async fn owner_waiting_for(api: &Api, id: &str) -> usize {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_waits_through_a_pause_and_a_failover_until_it_is_skipped() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     bind(&api, "b", unanswered()).await;
     send(&api, &["ann", "bob", "cat"]).await;
@@ -72,7 +71,6 @@ async fn a_message_waits_through_a_pause_and_a_failover_until_it_is_skipped() {
 async fn an_older_node_gets_no_skip_that_it_would_misread() {
     let environment = [("CLUSTER_PROTOCOL".to_owned(), "8".to_owned())].into();
     let cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
-    cluster.id().await;
     let api = Api::of(&cluster.nodes[0]);
     let mut spec = unanswered();
     spec["on_error"] = "block".into();

@@ -80,7 +80,6 @@ async fn an_offset_is_reset_after_its_effect_is_shown() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_is_followed_through_the_death_of_its_node() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let leader = cluster.leader().await;
     let survivor = Client::connect(&cluster.nodes[(leader + 1) % 3].grpc()).await;
     survivor.fill("from", (0..400).map(|number| number.to_string())).await;

@@ -17,7 +17,6 @@ const HOUR: i32 = 3600;
 #[tokio::test(flavor = "multi_thread")]
 async fn batch_wait_ends_every_kind_of_poll_on_every_node() {
     let cluster = Cluster::start().await;
-    cluster.id().await;
     Api::of(&cluster.nodes[0]).ok("PUT", "/rules/queues/%3E", &json!({"spec": {"batchWait": "50ms"}})).await;
 
     for (number, node) in cluster.nodes.iter().enumerate() {

@@ -136,7 +136,6 @@ async fn a_binding_is_exempt_and_shows_as_the_holder() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_timeout_holds_through_a_failover() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let leader = cluster.leader().await;
     let [near, far] = [1, 2].map(|step| (leader + step) % 3);
     let hung_client = Client::connect(&cluster.nodes[near].grpc()).await;

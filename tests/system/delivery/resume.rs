@@ -26,7 +26,6 @@ async fn wait_for_offsets(server: &Server, subscribers: usize, sequence: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn buffered_events_are_delivered_again_after_a_node_crash() {
     let mut cluster = Cluster::start().await;
-    cluster.id().await;
     let leader = cluster.leader().await;
     let survivor = (leader + 1) % 3;
 

@@ -271,8 +271,6 @@ async fn a_time_in_a_tag_delays_a_message_and_a_key_replaces_it() {
 async fn keys_stay_in_order_and_unique_through_a_leader_kill() {
     let rules = for_queues(json!({"orderBy": "tags.t", "dedupBy": "message_id"}));
     let mut cluster = Cluster::start_with(&options(&rules)).await;
-    // Rules apply once the leader has raised the protocol level, which it does together with giving the cluster its id.
-    cluster.id().await;
     let leader = cluster.leader().await;
     let client = Client::connect(&cluster.nodes[(leader + 1) % 3].grpc()).await;
     let all = || ["a1", "a2", "a3", "b1"].map(|id| QueueMessage { message_id: id.to_owned(), ..tagged(id, &id[..1]) });

@@ -34,7 +34,6 @@ pub(super) async fn create_mirror(kafka: &mut Connection, topic: &str, partition
     let setting = CreatableTopicConfig::default().with_name(text("kubemq.mirror")).with_value(Some(text("true")));
     let topic = new_topic(topic, partitions).with_configs(vec![setting]);
 
-    // A new cluster first has to agree on its protocol level.
     wait_until("a mirror", TIMEOUT, async || (kafka.try_create(topic.clone()).await == 0).then_some(())).await;
 }
 

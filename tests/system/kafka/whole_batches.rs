@@ -69,15 +69,6 @@ async fn assert_records(server: &Server, topic: &str, offsets: impl Iterator<Ite
     }
 }
 
-async fn wait_for_protocol(server: &Server, version: u64) {
-    wait_until("the protocol version", WAIT_TIMEOUT, async || {
-        let status = server.manage(&["cluster", "status", "--output", "json"]).await;
-        let status: serde_json::Value = serde_json::from_str(&status).ok()?;
-        (status["protocol"].as_u64()? >= version).then_some(())
-    })
-    .await;
-}
-
 #[tokio::test]
 async fn batches_and_single_records_survive_a_crash_a_backup_and_packing() {
     const END: usize = 3 * BATCH + 1;
@@ -135,7 +126,6 @@ async fn transactions_with_each_codec_reach_all_nodes_and_outlive_the_leader() {
     let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&[]).await;
     let leader = cluster.leader().await;
     let followers = [(leader + 1) % 3, (leader + 2) % 3];
-    wait_for_protocol(&cluster.nodes[leader], 8).await;
     Connection::open(&addresses[followers[0]]).await.create("t", 2).await;
 
     let mut producer = Producer::init(&addresses[followers[0]], "shop", LONG_TIMEOUT_MS).await;

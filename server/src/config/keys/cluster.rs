@@ -209,8 +209,7 @@ keys! {
         kind: Kind::Number { min: MIN_LEVEL as u64, max: NEWEST_LEVEL as u64, unit: "(a version)" },
         default: "9",
         doc: "The highest version of the peer protocol that this node uses. A version's features are enabled only \
-             once all members support it, so a lower value on one node holds back the whole cluster. Remove a \
-             value below 8, which only older releases know.",
+             once all members support it, so a lower value on one node holds back the whole cluster.",
         since: "0.3",
     }
 }

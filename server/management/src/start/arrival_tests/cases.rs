@@ -1,4 +1,4 @@
-//! What the table does not show: replacements, the record of a dead letter, corrections, and older levels.
+//! What the table does not show: replacements, the record of a dead letter, and corrections.
 
 use kubemq_node::policy::access::{self, Access, Matching};
 use kubemq_node::session::{Caller, Identity};
