@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_schema::file::bytes_without_bom;
 use serde_json::value::RawValue;
 
 use crate::Message;
@@ -84,7 +83,7 @@ fn is_mislabeled_form(media_type: &str, body: &[u8]) -> bool {
         return false;
     }
 
-    let body = bytes_without_bom(body);
+    let body = kubemq_schema::json::source(body);
     match body.trim_ascii_start().first() {
         Some(b'{' | b'<') => true,
         // The name of a form's field can be an index, as in `[0].id=1`.
@@ -106,7 +105,7 @@ pub(crate) fn correct_type(output: &mut Message, source: &Message) {
             continue;
         }
 
-        let is_json = serde_json::from_slice::<&RawValue>(bytes_without_bom(&output.body)).is_ok();
+        let is_json = kubemq_schema::json::parse::<&RawValue>(&output.body).is_ok();
         if is_json != value.contains("json") {
             *value = String::from(if is_json { "application/json" } else { "text/plain; charset=utf-8" });
         }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use kubemq_schema::file::bytes_without_bom;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -70,7 +69,7 @@ impl Request {
     /// A permanent failure if the body is a request whose `data` is a number, a boolean or invalid Unicode.
     pub fn parse(message: impl Into<Arc<Message>>) -> Result<Self, Failure> {
         let message = message.into();
-        let Some(body) = object(bytes_without_bom(&message.body)) else { return Ok(Self::raw(message)) };
+        let Some(body) = object(kubemq_schema::json::source(&message.body)) else { return Ok(Self::raw(message)) };
         let part = |name: &str| body.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, raw)| raw.get());
         // As a request it would have no data, and the body would be lost.
         if !body.is_empty() && part("metadata").is_none() && part("data").is_none() {

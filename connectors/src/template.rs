@@ -19,7 +19,6 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use jiff::tz::Offset;
 use kubemq_runtime::Clock;
-use kubemq_schema::file::bytes_without_bom;
 use serde_json::value::RawValue;
 
 use crate::{Failure, Message};
@@ -193,7 +192,7 @@ impl MessagePart {
 
 /// Returns the JSON text at a path of member names and array indexes.
 fn field<'a>(body: &'a [u8], path: &[String]) -> Result<Option<&'a str>, serde_json::Error> {
-    let mut json = bytes_without_bom(body);
+    let mut json = kubemq_schema::json::source(body);
     let mut found = None;
     for name in path {
         let inner = match json.trim_ascii_start().first() {

@@ -34,28 +34,9 @@ pub fn or_nuid(id: String, random: &Random) -> String {
 /// Returns a new transaction id: a random UUID (version 4) in lower case.
 #[must_use]
 pub fn uuid(random: &Random) -> String {
-    const HEX: &[u8; 16] = b"0123456789abcdef";
     let mut bytes = [0_u8; 16];
     random.fill(&mut bytes);
-    let mut id = String::with_capacity(36);
-    for (position, mut byte) in bytes.into_iter().enumerate() {
-        match position {
-            4 | 10 => id.push('-'),
-            6 => {
-                id.push('-');
-                byte = (byte & 0x0F) | 0x40;
-            }
-            8 => {
-                id.push('-');
-                byte = (byte & 0x3F) | 0x80;
-            }
-            _ => {}
-        }
-        for nibble in [byte >> 4, byte & 0x0F] {
-            id.push(char::from(HEX.get(usize::from(nibble)).copied().unwrap_or(b'0')));
-        }
-    }
-    id
+    uuid::Builder::from_random_bytes(bytes).into_uuid().to_string()
 }
 
 #[cfg(test)]

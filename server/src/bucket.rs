@@ -52,7 +52,8 @@ pub fn open(url: &str, settings: &BucketSettings, runtime: &Runtime) -> Result<A
 
 #[cfg(feature = "cloud-buckets")]
 fn read_ca(file: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(file).map_err(|error| format!("could not read bucket.caFile, {}: {error}", file.display()))
+    let text = kubemq_schema::file::read_value(file);
+    text.map(String::into_bytes).map_err(|error| format!("could not read bucket.caFile, {}: {error}", file.display()))
 }
 
 /// Returns the bucket of the node whose data directory is `data`, if it has one.

@@ -7,7 +7,6 @@ use bytes::{Bytes, BytesMut};
 use kubemq_connectors::{Failure, FailureClass};
 use kubemq_listener::tls::crypto_provider;
 use kubemq_runtime::chain;
-use kubemq_schema::file::bytes_without_bom;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::header::{
     CONTENT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RETRY_AFTER,
@@ -237,7 +236,7 @@ pub(crate) fn set_content_type(headers: &mut HeaderMap, body: &[u8]) {
 
 /// Guesses the media type of a body.
 pub(crate) fn content_type(body: &[u8]) -> &'static str {
-    let body = bytes_without_bom(body);
+    let body = kubemq_schema::json::source(body);
     let first_byte = body.iter().find(|byte| !byte.is_ascii_whitespace());
     if matches!(first_byte, Some(b'{' | b'[')) && serde_json::from_slice::<serde::de::IgnoredAny>(body).is_ok() {
         "application/json"

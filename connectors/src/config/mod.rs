@@ -138,10 +138,6 @@ impl<'a> ConfigReader<'a> {
             }
         };
         self.context = format!("binding `{name}`");
-        if name.contains(char::REPLACEMENT_CHARACTER) {
-            self.warnings
-                .push(format!("{}: some characters of its name are lost: save the file as UTF-8", self.context));
-        }
         for names in [&["name"][..], &["properties"], &["source", "sources"], &["target", "targets"]] {
             self.reject_repeated(entries, names);
         }
@@ -342,9 +338,6 @@ impl<'a> ConfigReader<'a> {
 
 /// Returns a warning if a valid value is probably not read as it was meant.
 fn misreading(field: &Field, text: &str) -> Option<String> {
-    if text.contains(char::REPLACEMENT_CHARACTER) {
-        return Some("some of its characters are lost: save the file as UTF-8".to_owned());
-    }
     // The other system may have got its copy of a password from the same file, so the mark has to stay.
     if text.starts_with('\u{feff}') {
         return Some("it starts with a byte order mark, which counts as part of the value".to_owned());

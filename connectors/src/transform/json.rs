@@ -12,7 +12,6 @@ use super::value::{Error, Members, Nested, Outcome, Value};
 /// The length of the longest integer or float.
 const MAX_NUMBER_BYTES: usize = 40;
 const BINARY: &str = "JSON cannot express a string that is not valid UTF-8; encode it with `@base64`";
-const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
 /// Returns `None` unless the bytes are exactly one JSON value. As in jq, a byte order mark may precede it.
 pub(super) fn parse(source: &Bytes) -> Option<Value> {
@@ -25,7 +24,7 @@ pub(super) fn parse_lenient(source: &Bytes) -> Option<Value> {
 }
 
 fn parse_with(source: &Bytes, is_lenient: bool) -> Option<Value> {
-    let at = if source.starts_with(BYTE_ORDER_MARK) { BYTE_ORDER_MARK.len() } else { 0 };
+    let at = source.len() - kubemq_schema::json::source(source).len();
     if !is_lenient && !b"{[\"-0123456789tfn".contains(source[at..].trim_ascii_start().first()?) {
         return None;
     }

@@ -65,7 +65,7 @@ impl Selection {
 }
 
 fn parse_filter(text: &str) -> Result<Filter, String> {
-    serde_json::from_str(kubemq_schema::file::without_bom(text))
+    kubemq_schema::json::parse(text.as_bytes())
         .map_err(|error| format!("expected a JSON object of conditions: {error}"))
 }
 

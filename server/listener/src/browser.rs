@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use axum::http::header;
 use axum::http::request::Parts;
+use kubemq_schema::address::Address;
 
 /// The origin pattern that matches all pages on localhost.
 pub const LOCAL: &str = "local";
@@ -116,11 +117,7 @@ fn authority_of(origin: &str) -> Option<&str> {
 
 /// Removes the port, the brackets of an IPv6 address, and the trailing dot of a fully qualified name.
 fn host_of(authority: &str) -> &str {
-    let host = match authority.strip_prefix('[') {
-        Some(rest) => rest.split(']').next(),
-        None => authority.split(':').next(),
-    };
-    host.unwrap_or_default().trim_end_matches('.')
+    Address::parse(authority).map_or(authority, |address| address.host.trim_end_matches('.'))
 }
 
 #[cfg(test)]

@@ -92,31 +92,17 @@ pub(super) struct Id {
 
 impl Id {
     fn write(self, buffer: &mut impl BufMut) {
-        buffer.put_slice(&hexadecimal(self.intended.as_nanos()));
-        buffer.put_slice(&hexadecimal(self.number));
+        let id = u128::from(self.intended.as_nanos()) << 64 | u128::from(self.number);
+        let mut digits = [0; ID_LENGTH];
+        // It fails only if the lengths do not match.
+        hex::encode_to_slice(id.to_be_bytes(), &mut digits).ok();
+        buffer.put_slice(&digits);
     }
 
     fn read(bytes: &[u8]) -> Option<Self> {
-        let (intended, number) = bytes.split_at_checked(ID_LENGTH / 2)?;
-        Some(Self { intended: Instant::from_nanos(from_hexadecimal(intended)?), number: from_hexadecimal(number)? })
+        let id = u128::from_be_bytes(hex::FromHex::from_hex(bytes).ok()?);
+        Some(Self { intended: Instant::from_nanos((id >> 64) as u64), number: id as u64 })
     }
-}
-
-fn hexadecimal(number: u64) -> [u8; ID_LENGTH / 2] {
-    let mut digits = [0; ID_LENGTH / 2];
-    let mut rest = number;
-    for digit in digits.iter_mut().rev() {
-        *digit = b"0123456789abcdef"[(rest & 15) as usize];
-        rest >>= 4;
-    }
-    digits
-}
-
-fn from_hexadecimal(digits: &[u8]) -> Option<u64> {
-    if digits.len() != ID_LENGTH / 2 {
-        return None;
-    }
-    digits.iter().try_fold(0, |number: u64, &digit| Some((number << 4) | u64::from(char::from(digit).to_digit(16)?)))
 }
 
 /// An encoded message, event or request without its id. Messages and events use the same field numbers for the fields

@@ -2,16 +2,19 @@
 //!
 //! A [`Field`] declares a setting, and its [`Kind`] parses and checks the value. `file` reads YAML and TOML into a
 //! [`Tree`], and a [`Resolver`] replaces the references to variables and files in it. This crate does not know which
-//! settings exist.
+//! settings exist. Every file becomes text in [`text`], and every JSON body is read through [`json`].
 
+pub mod address;
 mod field;
 pub mod file;
 pub mod home;
+pub mod json;
 mod kind;
 pub mod quantities;
 pub mod reference;
 pub mod secret;
 pub mod spelling;
+pub mod text;
 mod tree;
 
 pub use field::Field;

@@ -1,6 +1,5 @@
 //! Checks on shared secrets that sign tokens or requests (HMAC).
 
-use crate::file::without_bom;
 use crate::quantities;
 
 /// The quotation marks that people and word processors put around the items of a list.
@@ -24,24 +23,18 @@ pub fn warn_if_short(name: &str, secret: &str) -> Option<String> {
 /// not secret, so anyone could sign with it.
 #[must_use]
 pub fn is_key_material(text: &str) -> bool {
-    let json = serde_json::from_str::<serde_json::Value>(without_bom(text));
+    let json = serde_json::from_str::<serde_json::Value>(text);
     text.contains("-----BEGIN ") || json.is_ok_and(|json| json["keys"].is_array())
 }
 
 /// Returns the forms in which others may hold the same secret, starting with the one that its author meant.
 ///
-/// Editors add a byte order mark and a final line break. Versions up to 0.6.0 kept the mark, and a node whose YAML
-/// has `0x1f` without quotes reads it as 31.
+/// Editors add a final line break, and a node whose YAML has `0x1f` without quotes reads it as 31.
 #[must_use]
 pub fn forms(text: &str) -> Vec<String> {
-    let trimmed = text.trim_end_matches(['\r', '\n']);
-    let mut forms = Vec::new();
-
-    for form in [without_bom(trimmed), without_bom(text), trimmed, text].map(str::to_owned) {
-        if !form.trim().is_empty() && !forms.contains(&form) {
-            forms.push(form);
-        }
-    }
+    let mut forms = vec![text.trim_end_matches(['\r', '\n']).to_owned(), text.to_owned()];
+    forms.dedup();
+    forms.retain(|form| !form.trim().is_empty());
     forms.extend(quantities::hex_or_octal(text).map(|number| number.to_string()));
     forms
 }
@@ -51,7 +44,7 @@ pub fn forms(text: &str) -> Vec<String> {
 #[must_use]
 pub fn is_mistyped_list(text: &str, previous: &str) -> bool {
     let as_list = |text: &str| serde_json::from_str::<Vec<String>>(text).ok().filter(|list| !list.is_empty());
-    let text = without_bom(text).trim();
+    let text = text.trim();
     if as_list(text).is_some() {
         return false;
     }
@@ -59,7 +52,7 @@ pub fn is_mistyped_list(text: &str, previous: &str) -> bool {
     let opens = text.strip_prefix('[').is_some_and(|rest| rest.trim_start().starts_with(QUOTES) || rest.ends_with(']'));
     let closes = text.strip_suffix(']').is_some_and(|rest| rest.trim_end().ends_with(QUOTES));
 
-    let previous = without_bom(previous).trim();
+    let previous = previous.trim();
     let old_secrets = as_list(previous).unwrap_or_else(|| vec![previous.to_owned()]);
     let mut words = text.split(|it: char| it.is_whitespace() || ",;[]".contains(it) || QUOTES.contains(&it));
     let lists_old_secret =
@@ -74,9 +67,9 @@ mod tests {
 
     #[test]
     fn a_secret_keeps_its_earlier_forms_and_never_becomes_empty() {
-        assert_eq!(forms("\u{feff}a\n"), ["a", "a\n", "\u{feff}a", "\u{feff}a\n"]);
+        assert_eq!(forms("a\n"), ["a", "a\n"]);
         assert_eq!(forms("0x1f"), ["0x1f", "31"]);
-        assert_eq!(forms("\u{feff}"), ["\u{feff}"]);
+        assert_eq!(forms("\n"), [""; 0]);
     }
 
     #[test]

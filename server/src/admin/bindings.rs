@@ -9,7 +9,6 @@ use axum::http::request::Parts;
 use axum::response::Response;
 use kubemq_api::BindingRows;
 use kubemq_connectors::engine;
-use kubemq_schema::file::bytes_without_bom;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
@@ -65,7 +64,7 @@ struct TargetRequest<'a> {
 }
 
 pub(super) async fn request(State(shared): State<Shared>, parts: Parts, body: Bytes) -> Result<Response, Denied> {
-    let TargetRequest { binding, payload } = match serde_json::from_slice(bytes_without_bom(&body)) {
+    let TargetRequest { binding, payload } = match kubemq_schema::json::parse(&body) {
         Ok(request) => request,
         Err(error) => return Ok(error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}"))),
     };

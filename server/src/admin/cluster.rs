@@ -60,7 +60,7 @@ pub(super) async fn change(
         let resumed = hold::end(&session).await.map_err(|error| error.to_string());
         return to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold})));
     };
-    let details: Value = match serde_json::from_slice(kubemq_schema::file::bytes_without_bom(&body)) {
+    let details: Value = match kubemq_schema::json::parse(&body) {
         Ok(details) => details,
         Err(error) => return error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
     };

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use kubemq_runtime::Runtime;
-use kubemq_schema::file::without_bom;
 use reqwest::Certificate;
 
 use super::source::{FetchOptions, Source, fetch, load_file};
@@ -66,7 +65,7 @@ impl ProviderFiles {
 }
 
 async fn read_cas(path: &Path, runtime: &Runtime) -> Result<Vec<Certificate>, String> {
-    match Certificate::from_pem_bundle(without_bom(&load_file(path, runtime).await?).as_bytes()) {
+    match Certificate::from_pem_bundle(load_file(path, runtime).await?.as_bytes()) {
         Ok(cas) if !cas.is_empty() => Ok(cas),
         _ => Err(format!("{} must contain certificates in PEM format", path.display())),
     }
@@ -74,7 +73,7 @@ async fn read_cas(path: &Path, runtime: &Runtime) -> Result<Vec<Certificate>, St
 
 async fn read_token(path: &Path, runtime: &Runtime) -> Result<String, String> {
     let text = load_file(path, runtime).await?;
-    let token = without_bom(&text).trim();
+    let token = text.trim();
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         return Err(format!("{} must contain one token and nothing else", path.display()));
     }
@@ -84,7 +83,7 @@ async fn read_token(path: &Path, runtime: &Runtime) -> Result<String, String> {
 
 /// Returns the URL of the key set (`jwks_uri`) from a provider's discovery document.
 pub(super) fn keys_url(url: &str, document: &str) -> Result<String, String> {
-    let document: serde_json::Value = serde_json::from_str(without_bom(document)).unwrap_or_default();
+    let document: serde_json::Value = serde_json::from_str(document).unwrap_or_default();
     let keys = document["jwks_uri"]
         .as_str()
         .ok_or("not an OpenID Connect provider: the discovery document has no jwks_uri")?;

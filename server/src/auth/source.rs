@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use kubemq_runtime::{Runtime, chain};
-use kubemq_schema::file::decode_exactly;
+use kubemq_schema::text;
 
 use super::provider::Provider;
 use super::reload::FILE_POLL_INTERVAL;
@@ -125,7 +125,7 @@ fn read_file(path: &Path) -> Result<String, String> {
     if metadata.len() > MAX_SOURCE_BYTES {
         return Err(describe(&format_args!("it is larger than {MAX_SOURCE_BYTES} bytes")));
     }
-    decode_exactly(std::fs::read(path).map_err(|error| describe(&error))?).map_err(|error| describe(&error))
+    text::decode(&std::fs::read(path).map_err(|error| describe(&error))?).map_err(|error| describe(&error))
 }
 
 /// How a web server and this node authenticate each other.
@@ -161,7 +161,7 @@ pub(super) async fn fetch(url: &str, options: &FetchOptions) -> Result<String, S
             return Err(format!("the response is larger than {MAX_SOURCE_BYTES} bytes"));
         }
     }
-    decode_exactly(bytes).map_err(|_| "the response is not valid UTF-8".to_owned())
+    text::decode(&bytes).map_err(|error| format!("in the response, {error}"))
 }
 
 #[cfg(test)]

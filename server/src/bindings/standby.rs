@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use kubemq_schema::address::Address;
 use serde_json::Value;
 
 /// Shows such rows as `idle` instead of `waiting`. `peers` has the peer address of each node, by name.
@@ -36,8 +37,7 @@ fn port_owner<'a>(row: &Value, rows: &'a [Value], peers: &BTreeMap<String, Strin
 }
 
 fn host_of<'a>(row: &Value, peers: &'a BTreeMap<String, String>) -> Option<&'a str> {
-    let (host, _port) = peers.get(row["node"].as_str()?)?.rsplit_once(':')?;
-    Some(host)
+    Some(Address::parse(peers.get(row["node"].as_str()?)?)?.host)
 }
 
 #[cfg(test)]

@@ -21,7 +21,7 @@ pub(crate) fn parse_one(text: &str) -> Result<Spec, String> {
     if text.len() > file::MAX_FILE_BYTES {
         return Err(format!("may have at most {} bytes", file::MAX_FILE_BYTES));
     }
-    let document = parse(&as_document(file::without_bom(text)), Path::new("binding.yaml"))?;
+    let document = parse(&as_document(&file::read_from(text.as_bytes())?), Path::new("binding.yaml"))?;
     match list(&document).map_or(std::slice::from_ref(&document), Vec::as_slice) {
         [Value::Object(spec)] => Ok(spec.clone().into_iter().collect()),
         all @ [_, _, ..] => {

@@ -161,8 +161,9 @@ impl ClusterCommand {
 }
 
 /// Returns the lines that follow the table. They go to standard error, because scripts read the table's rows.
-fn summary(status: &Value) -> Vec<String> {
-    let status: ClusterStatus = serde_json::from_value(status.clone()).unwrap_or_default();
+fn summary(status: &Value) -> Result<Vec<String>, Failure> {
+    let status: ClusterStatus = serde_json::from_value(status.clone())
+        .map_err(|error| Failure::Failed(format!("cannot read the cluster's status: {error}")))?;
     let cluster = status.id.map_or_else(|| "the cluster".to_owned(), |id| format!("cluster {id}"));
     let tolerance = status.tolerated_failures.filter(|_| status.problem.is_none()).map(|failures| match failures {
         0 => format!("warning: {cluster} tolerates no further failure: if a voter fails, all writes stop"),
@@ -171,7 +172,7 @@ fn summary(status: &Value) -> Vec<String> {
     });
     let hold = status.on_hold.then(|| "warning: the broker is on hold until `kubemq cluster resume`".to_owned());
     let differences = status.differences.iter().map(|difference| format!("warning: {difference}"));
-    tolerance.into_iter().chain(hold).chain(differences).collect()
+    Ok(tolerance.into_iter().chain(hold).chain(differences).collect())
 }
 
 fn show(status: &Value, format: Format) -> Result<CommandOutcome, Failure> {
@@ -192,7 +193,7 @@ fn show(status: &Value, format: Format) -> Result<CommandOutcome, Failure> {
         vec![text(&member["name"]), text(&member["address"]), text(&member["role"]), behind, state]
     });
     output::table(&["NODE", "ADDRESS", "ROLE", "BEHIND", "STATE"], &rows.collect::<Vec<_>>())?;
-    summary(status).iter().for_each(|line| output::note(format_args!("{line}")));
+    summary(status)?.iter().for_each(|line| output::note(format_args!("{line}")));
     outcome(status)
 }
 

@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_listener::tls::certificate_hosts;
 use kubemq_runtime::{Clock, Random};
+use kubemq_schema::file;
 use rustix::fs::Mode;
 use rustix::process::umask;
 use rustls::pki_types::CertificateDer;
@@ -92,7 +93,7 @@ impl CreateCertificates {
         let ca = load_or_create_ca(&directory)?;
         let or_fail = |issued: Result<CertificateAndKey, _>| issued.map_err(|error| failed(&directory, &error));
         if !only_adds_clients {
-            write_pair(&directory, "server", &or_fail(ca.sign_server(&self.hosts(&directory)))?)?;
+            write_pair(&directory, "server", &or_fail(ca.sign_server(&self.hosts(&directory)?))?)?;
         }
         for name in &self.client {
             write_pair(&directory, name, &or_fail(ca.sign_client(name))?)?;
@@ -101,7 +102,7 @@ impl CreateCertificates {
         if !secret.exists() {
             let mut bytes = [0; SECRET_BYTES];
             Random::from_system().fill(&mut bytes);
-            write(&secret, &bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>(), true)?;
+            write(&secret, &hex::encode(bytes), true)?;
         }
         let configuration = directory.join("server.yaml");
         if !configuration.exists() {
@@ -118,11 +119,20 @@ impl CreateCertificates {
     }
 
     /// Returns this machine's names, plus those from the command line or else those of the existing certificate.
-    fn hosts(&self, directory: &Path) -> Vec<String> {
-        let existing = std::fs::read(directory.join("server.pem")).unwrap_or_default();
-        let others = match CertificateDer::from_pem_slice(&existing) {
-            Ok(certificate) if self.host.is_empty() => certificate_hosts(&certificate),
-            _ => self.host.clone(),
+    fn hosts(&self, directory: &Path) -> Result<Vec<String>, Failure> {
+        let existing = directory.join("server.pem");
+        let others = if self.host.is_empty() && existing.exists() {
+            let unreadable = |error: String| {
+                Failure::Failed(format!(
+                    "cannot read the names in {}: {error}; pass them with --host",
+                    existing.display()
+                ))
+            };
+            let pem = file::read_value(&existing).map_err(unreadable)?;
+            let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
+            certificate_hosts(&certificate.map_err(|error| unreadable(error.to_string()))?)
+        } else {
+            self.host.clone()
         };
 
         let mut hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned).to_vec();
@@ -131,7 +141,7 @@ impl CreateCertificates {
                 hosts.push(host.clone());
             }
         }
-        hosts
+        Ok(hosts)
     }
 }
 
@@ -144,7 +154,7 @@ fn load_or_create_ca(directory: &Path) -> Result<CertificateAuthority, Failure> 
     let (certificate, key) = (directory.join("ca.pem"), directory.join("ca.key"));
     let now = Clock::real().wall();
     if key.exists() {
-        let text = std::fs::read_to_string(&key).map_err(|error| failed(&key, &error))?;
+        let text = file::read_value(&key).map_err(|error| Failure::Failed(format!("{}: {error}", key.display())))?;
         return CertificateAuthority::with_key(&text, now).map_err(|error| failed(&key, &error));
     }
     if certificate.exists() {

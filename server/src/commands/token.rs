@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_runtime::{Clock, Random};
-use kubemq_schema::quantities;
+use kubemq_schema::{file, quantities};
 
 use crate::auth::{Grant, SignatureAlgorithm, Source, issue};
 use crate::config::flags::{self, Settings};
@@ -100,9 +100,7 @@ impl CreateToken {
         };
         let key = match key {
             Source::Text(text) => text,
-            Source::File(path) => std::fs::read(&path)
-                .map_err(|error| error.to_string())
-                .and_then(kubemq_schema::file::decode_exactly)
+            Source::File(path) => file::read_value(&path)
                 .map_err(|error| Failure::Failed(format!("{} cannot be read: {error}", path.display())))?,
             Source::Url(_) | Source::Provider(_) => {
                 return Err(Failure::Usage("pass the signing key with --key-file".to_owned()));
@@ -119,7 +117,7 @@ impl CreateToken {
             ttl: Duration::from_secs(ttl_seconds),
             audience: rules.audience.into_iter().next(),
             issuer: rules.issuer.into_iter().next(),
-            id: id.iter().map(|byte| format!("{byte:02x}")).collect(),
+            id: hex::encode(id),
         };
         let token = issue(&grant, algorithm, &key, Clock::real().wall());
         output::line(token.map_err(|error| Failure::Failed(error.to_string()))?)?;

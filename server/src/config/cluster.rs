@@ -5,6 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use kubemq_broker::MIN_LEVEL;
+use kubemq_schema::address::Address;
 
 use super::check::{Checked, node_name};
 use super::key::Key;
@@ -48,9 +49,8 @@ fn read(checked: &Checked) -> Result<Option<Cluster>, (&'static Key, String)> {
         }
         (None, None) => return Ok(None),
     };
-    let own = plan.nodes.get(&plan.name).map(String::as_str).unwrap_or_default();
     let is_local = plan.nodes.values().all(|address| is_loopback(address));
-    let port = match own.rsplit_once(':').and_then(|(_, port)| port.parse().ok()) {
+    let port = match Address::parse(plan.address()).and_then(|own| own.port) {
         Some(port) if checked.origin(&keys::CLUSTER_PORT) == Some(&Origin::Default) => port,
         _ => checked.address(&keys::CLUSTER_BIND, &keys::CLUSTER_PORT).port(),
     };
@@ -83,9 +83,9 @@ fn listed(checked: &Checked) -> Result<Option<Topology>, (&'static Key, String)>
         let Some((name, address)) = node.split_once('=').map(|(name, address)| (name.trim(), address.trim())) else {
             return invalid(format!("{node:?} is not of the form name=host:port"));
         };
-        let port = address.rsplit_once(':').filter(|(host, _)| !host.is_empty()).map(|(_, port)| port.parse::<u16>());
-        if name.is_empty() || !matches!(port, Some(Ok(1..))) {
-            return invalid(format!("{node:?} is not of the form name=host:port"));
+        let port = Address::parse(address).and_then(|address| address.port);
+        if name.is_empty() || !matches!(port, Some(1..)) {
+            return invalid(format!("{node:?} is not of the form name=host:port, or name=[IPv6 address]:port"));
         }
         if nodes.values().any(|other| other == address) {
             return invalid(format!("two nodes have the address {address}"));
@@ -110,13 +110,10 @@ fn service(checked: &Checked, host: &str) -> Result<Option<Topology>, (&'static 
     let routes = checked.list(&keys::ROUTES);
     let Some(route) = routes.first() else { return Ok(None) };
     let route = route.split_once("://").map_or(route.as_str(), |(_, route)| route);
-    let (service, port) = match route.rsplit_once(':') {
-        Some((service, port)) => match port.parse::<u16>() {
-            Ok(port) if port > 0 && !service.is_empty() => (service, port),
-            _ => return Err((&keys::ROUTES, format!("{route:?} is not of the form service:port"))),
-        },
-        None => (route, checked.address(&keys::CLUSTER_BIND, &keys::CLUSTER_PORT).port()),
+    let Some(Address { host: service, port }) = Address::parse(route).filter(|route| route.port != Some(0)) else {
+        return Err((&keys::ROUTES, format!("{route:?} is not of the form service:port")));
     };
+    let port = port.unwrap_or_else(|| checked.address(&keys::CLUSTER_BIND, &keys::CLUSTER_PORT).port());
     // A pod's host name may have the service name as a suffix.
     let pod = host.split('.').next().unwrap_or(host);
     let set = pod.rsplit_once('-').filter(|(set, number)| !set.is_empty() && number.parse::<u64>().is_ok());
@@ -213,7 +210,7 @@ fn certificates(checked: &Checked) -> Result<Option<Certificates>, (&'static Key
 }
 
 pub(super) fn is_loopback(address: &str) -> bool {
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
+    let Some(Address { host, .. }) = Address::parse(address) else { return false };
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 

@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use kubemq_node::types::kafka::TopicDefaults;
+use kubemq_schema::address::Address;
 
 use super::check::Checked;
 use super::cluster::is_loopback;
@@ -63,8 +64,7 @@ pub(super) fn listener(
         problems.push(problem(&keys::KAFKA_ENABLE, text));
     }
 
-    let peer_host =
-        cluster.and_then(|cluster| cluster.plan.address().rsplit_once(':')).map(|(host, _)| without_brackets(host));
+    let peer_host = cluster.and_then(|cluster| Address::parse(cluster.plan.address())).map(|own| own.host.to_owned());
     let main = KafkaEndpoint {
         address: checked.address(&keys::GRPC_BIND, &keys::KAFKA_PORT),
         advertised_host: host(checked, &keys::KAFKA_ADVERTISED_HOST, problems).or(peer_host),
@@ -108,7 +108,7 @@ fn host(checked: &Checked, key: &Key, problems: &mut Vec<Problem>) -> Option<Str
         return None;
     }
 
-    let host = without_brackets(&configured);
+    let host = configured.trim_matches(['[', ']']).to_owned();
     if !is_reachable_host(&host) {
         let text = format!("\"{configured}\" is not a host that clients can connect to; give it without a port");
         problems.push(problem(key, &text));
@@ -122,10 +122,6 @@ fn port(checked: &Checked, key: &Key) -> Option<u16> {
 
 fn problem(key: &Key, text: &str) -> Problem {
     Problem { location: format!("`{}`", key.name), text: text.to_owned() }
-}
-
-fn without_brackets(host: &str) -> String {
-    host.trim_start_matches('[').trim_end_matches(']').to_owned()
 }
 
 fn is_reachable_host(host: &str) -> bool {

@@ -1,7 +1,7 @@
 //! What the server's keys add to the [schema](kubemq_schema): units, and how a value is read from its source. The keys
 //! themselves are in [`super::keys`].
 
-use kubemq_schema::{Resolver, Tree, file};
+use kubemq_schema::{Resolver, Tree};
 
 pub(super) use kubemq_schema::Value;
 pub use kubemq_schema::{Field as Key, Kind};
@@ -37,12 +37,11 @@ pub(super) fn read(key: &Key, tree: &Tree, resolver: &Resolver) -> Result<Value,
     if let (Kind::Sections, Tree::List(_)) = (key.kind, tree) {
         return Value::sections(tree).map_err(|invalid| invalid.message);
     }
-    let mut text = tree.text().trim().to_owned();
-    if !key.secret {
-        text = file::without_bom(&text).to_owned();
-    }
+    // A variable may hold the contents of a file, as one from a Kubernetes Secret does.
+    let decode = |text: String| kubemq_schema::text::decode(text.as_bytes());
+    let mut text = decode(tree.text())?.trim().to_owned();
     if takes_references(key) && !text.is_empty() {
-        text = resolver.resolve(&key.secret(), &Tree::Value(text)).map_err(|error| error.to_string())?;
+        text = decode(resolver.resolve(&key.secret(), &Tree::Value(text)).map_err(|error| error.to_string())?)?;
         // An empty secret counts as not set, which would turn its protection off.
         if text.trim().is_empty() {
             return Err("refers to a variable or file that is empty".to_owned());

@@ -12,8 +12,6 @@ use super::load::{self, Origin, Problem, RawConfig, Sources};
 use super::reload::Reloader;
 use super::watched::WatchedFiles;
 
-const NOT_UTF8: &str = "is not in UTF-8, save the file as UTF-8";
-
 /// What a [`FileList`] holds.
 pub trait ListItem: Clone + PartialEq + Send + Sync + 'static {
     /// Returns the list's key, whose kind is [`Sections`](key::Kind::Sections).
@@ -152,9 +150,6 @@ fn to_object(entries: &[Entry], resolver: &Resolver) -> Result<Map<String, Json>
             Some(_) => FieldError { key: format!("{name}.{}", inner.key), ..inner },
             None => error(&inner.text),
         })?;
-        if name.contains(char::REPLACEMENT_CHARACTER) {
-            return Err(error(NOT_UTF8));
-        }
         if fields.insert(name.clone(), value).is_some() {
             return Err(error("is given twice"));
         }
@@ -167,7 +162,6 @@ fn to_json(tree: &Tree, resolver: &Resolver) -> Result<Json, FieldError> {
     let error = |text: String| FieldError { key: String::new(), line: None, text };
     match tree {
         Tree::Null => Ok(Json::Null),
-        Tree::Value(text) if text.contains(char::REPLACEMENT_CHARACTER) => Err(error(NOT_UTF8.to_owned())),
         Tree::Value(_) => {
             resolver.resolve(&Key::text("", ""), tree).map(Json::String).map_err(|cause| error(cause.to_string()))
         }

@@ -162,13 +162,6 @@ impl RawConfig {
             self.problem(name, &path, format!("is given twice, in lines {first} and {second}"));
         }
         let mut found = keys.found;
-        found.retain(|_, FileValue { path, line, tree }| {
-            let is_text = ![&*path, &tree.text()].into_iter().any(|text| text.contains('\u{fffd}'));
-            if !is_text {
-                self.problem(name, path, format!("is not in UTF-8 in line {line}, save the file as UTF-8"));
-            }
-            is_text
-        });
         for key in keys::all() {
             // The first path that is set wins, but the others still count as known keys.
             for path in key.names().rev() {
@@ -456,15 +449,13 @@ fn find_file(
             // A missing file is an error: its volume may not be mounted, and the data may be on the same volume.
             match decode_base64(config) {
                 None if path.is_file() || is_named_like_ours(&path) => (path.display().to_string(), path, None),
-                text => (
-                    format!("the variable {CONFIG_VARIABLE}"),
-                    PathBuf::new(),
-                    text.or_else(|| Some(config.to_owned())),
-                ),
+                bytes => {
+                    (format!("the variable {CONFIG_VARIABLE}"), PathBuf::new(), bytes.or_else(|| Some(config.into())))
+                }
             }
         });
-    for (location, path, text) in variable.into_iter().chain(files) {
-        let text = text.map_or_else(|| file::read(&path), Ok);
+    for (location, path, bytes) in variable.into_iter().chain(files) {
+        let text = bytes.map_or_else(|| file::read(&path), |bytes| file::read_from(&bytes[..]));
         let text = text.map_err(|text| Problem { location: location.clone(), text })?;
 
         match parse_ours(&text, &path) {
@@ -517,14 +508,15 @@ fn mentions_ours(text: &str) -> bool {
 }
 
 /// Decodes the variable's value from base64, or returns `None` if it is a path.
-fn decode_base64(config: &str) -> Option<String> {
+fn decode_base64(config: &str) -> Option<Vec<u8>> {
     if Path::new(config).exists() || config.contains(' ') {
         return None;
     }
     let joined: String = config.split_whitespace().collect();
-    let text = file::decode_exactly(STANDARD.decode(joined).ok()?).ok()?;
+    let bytes = STANDARD.decode(joined).ok()?;
+    let text = kubemq_schema::text::decode(&bytes).ok()?;
     // A short path may happen to be valid base64, but then it decodes to control characters.
-    text.chars().all(|letter| !letter.is_control() || letter.is_whitespace()).then_some(text)
+    text.chars().all(|letter| !letter.is_control() || letter.is_whitespace()).then_some(bytes)
 }
 
 #[cfg(test)]
@@ -582,7 +574,6 @@ mod tests {
             ),
             ("grpc: {port: 1}\napi: {}\nGRPC: {bodyLimit: 5}\n", "`GRPC`", "is given twice, in lines 1 and 3"),
             ("grpc.port: 1\ngrpc:\n  port: 1\n", "`grpc.port`", "is given twice, in lines 1 and 3"),
-            ("host: gr\u{fffd}n", "`host`", "is not in UTF-8 in line 1"),
         ];
         for (file, location, text) in rows {
             let raw = from_yaml(file);

@@ -141,16 +141,18 @@ id.exists = false
             assert_eq!(read(name, wide), expected, "{name}");
         }
         assert_eq!(read("a.yaml", "channels:\n"), Ok(json!([])));
+
+        let error = read("a.yaml", b"channels:\n- orderBy: tags.gr\xf6sse").unwrap_err();
+        assert!(error.contains("a.yaml") && error.contains("line 2 is not text in UTF-8"), "{error}");
     }
 
     #[test]
     fn a_malformed_rule_is_rejected_with_its_line_and_the_allowed_values() {
-        let rows: [(&[u8], &str, &str); 8] = [
+        let rows: [(&[u8], &str, &str); 7] = [
             (b"  overflow: drop", "[0].overflow", "is not one of reject, drop_oldest (line 4)"),
             (b"  backoff:\n    first: 1s\n    factor: 0", "[0].backoff.factor", "from 1 to 100 (line 6)"),
             (b"  maxAge: 1s\n  maxAge: 2s", "[0].maxAge", "is given twice (line 5)"),
             (b"  maxAge: ${UNSET}", "[0].maxAge", "variable UNSET, which is not set"),
-            (b"  orderBy: tags.gr\xf6sse", "[0].orderBy", "save the file as UTF-8 (line 4)"),
             (b"  maxAge: 1s\n- pattern: b", "[1].kind", "queues, events_store or events (line 5)"),
             (b"  maxAge: 1s\n- {kind: queues, pattern: a, maxAge: 2s}", "[1]", "merge them (line 5)"),
             (b"  maxAge: 1s\n- orders", "", "list"),

@@ -26,6 +26,9 @@ for `config.yaml`, `config.yml` or `config.toml`, first beside the program and t
 `kubemq config example` prints a file with every key, `kubemq config check` finds the mistakes in yours, and
 `kubemq config print` shows the effective values and where they came from.
 
+Save every file as UTF-8, or as UTF-16 with a byte order mark. The extension `.yaml`, `.yml` or `.toml` decides its format.
+Any other file, a pipe, or the text in `CONFIG` is TOML if it starts with `[table]` or `key =`, and otherwise YAML.
+
 A size is in bytes, or has the suffix KiB, MiB or GiB. Write a duration with its unit, such as 90s, 15m, 12h or 7d. A
 bare number has the unit that this page lists for its key, and causes a warning unless the key's name states that unit.
 In a path, `~/` is the home directory. [Secrets](security.md#secrets) and URLs may refer to a variable or a file.

@@ -80,21 +80,32 @@ async fn every_command_reads_every_time_format() {
 async fn the_rows_of_a_csv_file_stay_whole() {
     let (server, client) = connected().await;
     let file = tempfile::Builder::new().suffix(".CSV").tempfile().unwrap();
-    let rows = ["1,5\" nail", "2;\"a \"\"b\"\"\n\nc\"", "\"\",3"];
-    let windows = format!("\u{feff}{}\r\n", rows.join("\r\n"));
+    let rows = ["1,5\" nail", "2;\"a \"\"b\"\"\n\nc\"", "\"\",3", "4, \"d\re\""];
+    let windows = format!("\u{feff}  \r\n{}\r\n", rows.join("\r\n"));
     let wide: Vec<u8> = windows.encode_utf16().flat_map(u16::to_le_bytes).collect();
 
     for contents in [windows.as_bytes(), &wide, rows.join("\r").as_bytes()] {
         std::fs::write(&file, contents).unwrap();
         typed(&server, &format!("queues send rows @{} --lines", file.path().display()), 0).await;
-        assert_eq!(bodies(&client.take("rows", 3).await), rows);
+        assert_eq!(bodies(&client.take("rows", 4).await), rows);
     }
 
-    for (flag, warning) in [("--csv", "never closed"), ("--lines", "line 1 ends within quotes")] {
-        let output = run(&server, &["queues", "send", "rows", "-", flag], "1,\"a\n2,b\n").await;
-        assert!(printed(&output, 0).contains(warning), "{output:?}");
-        assert_eq!(bodies(&client.take("rows", 2).await), ["1,\"a", "2,b"]);
+    // A file with an error sends nothing, which the next rows show.
+    let invalid: [(&[u8], &str); 2] =
+        [(b"0,a\n1,\"a\n2,b\n", "line 2 is never closed"), (b"0,a\n1,caf\xe9\n", "line 2 is not text in UTF-8")];
+    for (contents, expected) in invalid {
+        std::fs::write(&file, contents).unwrap();
+        let path = file.path().display().to_string();
+        let error = printed(&run(&server, &["queues", "send", "rows", &format!("@{path}"), "--lines"], "").await, 2);
+        assert!(error.contains(&path) && error.contains(expected), "{error}");
     }
+
+    let output = run(&server, &["queues", "send", "rows", "-", "--lines"], "\u{feff}1,\"a\n2,b\n").await;
+    assert!(printed(&output, 0).contains("line 1 ends within quotes"), "{output:?}");
+    assert_eq!(bodies(&client.take("rows", 2).await), ["1,\"a", "2,b"]);
+
+    printed(&run(&server, &["queues", "send", "rows", "-", "--lines"], "a\0b\n").await, 0);
+    assert_eq!(bodies(&client.take("rows", 1).await), ["a\0b"]);
 }
 
 #[tokio::test]

@@ -141,20 +141,21 @@ async fn a_mistyped_key_list_is_reported_and_the_old_key_stays() {
     assert!(summary.contains("not a JSON list") && !summary.contains(old.trim()), "{summary}");
 }
 
-/// Nodes up to 0.6.0 verify only with the mark, and may still be in the cluster.
 #[tokio::test]
-async fn a_token_is_signed_with_the_byte_order_mark_of_its_key() {
+async fn a_token_may_be_signed_with_or_without_the_byte_order_mark_of_its_key() {
     let files = SecurityFiles::create(&[]);
     let plain = files.read("token.key");
     let marked = format!("\u{feff}{plain}");
     std::fs::write(files.path("policy.json"), policy("shop").to_string()).unwrap();
+    // Within a list, the mark is part of the secret.
+    std::fs::write(files.path("token.key"), json!([marked]).to_string()).unwrap();
+    let with_mark = files.token("root");
     std::fs::write(files.path("token.key"), &marked).unwrap();
-    let token = files.token("root");
+    let without_mark = files.token("root");
 
-    for (key, status) in [(marked, 200), (plain, 401)] {
-        std::fs::write(files.path("token.key"), key).unwrap();
-        let server = Server::start_with(with_policy_file(&files, "policy.json")).await;
+    let server = Server::start_with(with_policy_file(&files, "policy.json")).await;
+    for token in [with_mark, without_mark] {
         let admin = Api::of(&server).with_header("Authorization", &token);
-        assert_eq!(admin.call("GET", "/overview", &Value::Null).await.status, status);
+        assert_eq!(admin.call("GET", "/overview", &Value::Null).await.status, 200);
     }
 }

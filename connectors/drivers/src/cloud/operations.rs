@@ -13,7 +13,6 @@ use kubemq_connectors::template::{Template, escape_path_segment};
 use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, Message, Operation, Request, Response, Target, Values,
 };
-use kubemq_schema::file::bytes_without_bom;
 use serde::de::DeserializeOwned;
 
 use super::cause::Scope;
@@ -78,8 +77,8 @@ impl Call {
 
     /// Parses the data as JSON. `expected` describes it for the error.
     pub(crate) fn json<T: DeserializeOwned>(&self, expected: &str) -> Result<T, Failure> {
-        let data = if self.data.is_empty() { b"null" } else { bytes_without_bom(&self.data) };
-        serde_json::from_slice(data)
+        let data = if self.data.is_empty() { b"null" } else { &self.data[..] };
+        kubemq_schema::json::parse(data)
             .map_err(|error| Failure::permanent(format_args!("`data` is not {expected}: {error}")))
     }
 

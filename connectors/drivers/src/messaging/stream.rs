@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use kubemq_connectors::Failure;
+use kubemq_schema::address::Address;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, BufReader};
 use tokio::net::TcpStream;
@@ -48,27 +49,6 @@ pub(crate) fn is_quiet(stream: &mut BufReader<Box<dyn Stream>>) -> bool {
 /// Splits `host:port`. An IPv6 address must be in brackets.
 pub(crate) fn address(text: &str, port: u16) -> Result<(String, u16), Failure> {
     let invalid = || Failure::permanent(format_args!("`{text}` is not a valid address: use HOST:PORT"));
-    let (host, port) = match text.rsplit_once(':') {
-        Some((host, number)) if !number.ends_with(']') => (host, number.parse().map_err(|_| invalid())?),
-        _ => (text, port),
-    };
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    if host.is_empty() || host.contains(['/', '@', ' ']) { Err(invalid()) } else { Ok((host.to_owned(), port)) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn common_address_forms_are_parsed() {
-        let read = |text: &str| address(text, 9092).ok();
-        assert_eq!(read("broker:1"), Some(("broker".into(), 1)));
-        assert_eq!(read("broker"), Some(("broker".into(), 9092)));
-        assert_eq!(read("[::1]:1"), Some(("::1".into(), 1)));
-        assert_eq!(read("[::1]"), Some(("::1".into(), 9092)));
-        for invalid in ["", ":1", "a:b", "a:70000", "http://a:1", "a b"] {
-            assert_eq!(read(invalid), None, "{invalid}");
-        }
-    }
+    let address = Address::parse(text).ok_or_else(invalid)?;
+    Ok((address.host.to_owned(), address.port.unwrap_or(port)))
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use kubemq_connectors::Failure;
-use kubemq_schema::file::bytes_without_bom;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
@@ -28,7 +27,7 @@ pub(super) enum Json {
 impl Json {
     /// Parses the data of a message.
     pub(super) fn parse(data: &[u8]) -> Result<Self, Failure> {
-        let parsed = serde_json::from_slice(bytes_without_bom(data)).and_then(|raw| Self::convert(raw, 0));
+        let parsed = kubemq_schema::json::parse(data).and_then(|raw| Self::convert(raw, 0));
         parsed.map_err(|error| Failure::permanent(format_args!("`data` is not valid JSON: {error}")))
     }
 

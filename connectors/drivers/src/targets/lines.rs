@@ -10,7 +10,6 @@ use kubemq_connectors::target::DEFAULT_MAX_DURATION;
 use kubemq_connectors::template::{MessagePart, Template, escape_path_segment};
 use kubemq_connectors::{Batching, Failure, FailureClass, Field, OnError, Request, Response, Settings, Target};
 use kubemq_runtime::{Clock, Random};
-use kubemq_schema::file::bytes_without_bom;
 use serde_json::value::RawValue;
 
 pub(super) const FORMAT: Field = Field::choice(
@@ -138,7 +137,7 @@ impl Collector {
     fn names(&self, requests: &[Request]) -> Vec<Result<String, Failure>> {
         let mut names = Vec::with_capacity(requests.len());
         for request in requests {
-            let name = serde_json::from_slice::<&RawValue>(bytes_without_bom(&request.data))
+            let name = kubemq_schema::json::parse::<&RawValue>(&request.data)
                 .map_err(|error| Failure::permanent(format_args!("the body is not JSON: {error}")))
                 .and_then(|_| self.name.render(&request.message, escape_path_segment));
             let is_last = name.is_err() && self.blocks_at_rejection;

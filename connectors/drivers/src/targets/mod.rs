@@ -84,7 +84,7 @@ fn with_timeout<T>(
 /// Appends valid JSON as one line. A line break in it can only be whitespace, and becomes a space.
 #[cfg(any(feature = "filesystem", feature = "http"))]
 fn push_json_line(lines: &mut Vec<u8>, json: &[u8]) {
-    let json = kubemq_schema::file::bytes_without_bom(json);
+    let json = kubemq_schema::json::source(json);
     lines.extend(json.trim_ascii().iter().map(|byte| if matches!(byte, b'\n' | b'\r') { b' ' } else { *byte }));
     lines.push(b'\n');
 }

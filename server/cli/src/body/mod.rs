@@ -3,13 +3,14 @@
 
 mod rows;
 
+use std::fmt::Display;
 use std::fs::File;
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use kubemq_schema::home;
 
-use self::rows::Rows;
+use self::rows::{Format, Rows};
 use super::client::MAX_MESSAGE_BYTES;
 use super::output::Failure;
 
@@ -41,13 +42,22 @@ impl BodyFlags {
         if !self.lines && !self.csv {
             return Ok(Bodies::Copies(read_body(&self.body)?, copies));
         }
-        let reader: Box<dyn Read> = match Source::of(&self.body) {
-            Source::Text(text) => Box::new(io::Cursor::new(text.to_owned())),
-            Source::Stdin => Box::new(io::stdin()),
-            Source::File(path) => Box::new(File::open(home::expand(path)).map_err(|error| unreadable(path, &error))?),
+
+        let source = Source::of(&self.body);
+        let format = match source {
+            _ if self.csv => Format::Csv,
+            Source::File(path) if path.to_lowercase().ends_with(".csv") => Format::Csv,
+            Source::File(_) | Source::Text(_) => Format::Lines,
+            Source::Stdin => Format::RawLines,
         };
-        let is_csv_file = matches!(Source::of(&self.body), Source::File(path) if path.to_lowercase().ends_with(".csv"));
-        Ok(Bodies::Lines(Rows::new(reader, self.csv || is_csv_file)))
+
+        // An error halfway would leave the first rows sent.
+        if let Source::File(path) = source
+            && home::expand(path).is_file()
+        {
+            Rows::new(source.open()?, format).check().map_err(|error| unreadable(path, &error))?;
+        }
+        Ok(Bodies::Lines(Rows::new(source.open()?, format), source.name().to_owned()))
     }
 }
 
@@ -55,8 +65,8 @@ impl BodyFlags {
 pub(super) enum Bodies {
     /// One body, and the number of copies that remain to be sent.
     Copies(Bytes, u32),
-    /// One body per non-empty line.
-    Lines(Rows),
+    /// One body per non-empty line, and the name of the input.
+    Lines(Rows, String),
 }
 
 impl Iterator for Bodies {
@@ -70,7 +80,7 @@ impl Iterator for Bodies {
                 *remaining -= count;
                 Ok((0..count).map(|_| body.clone()).collect())
             }
-            Self::Lines(rows) => rows.next_batch().map_err(|error| unreadable("the input", &error)),
+            Self::Lines(rows, name) => rows.next_batch().map_err(|error| unreadable(name, &error)),
         };
         Some(bodies).filter(|bodies| !bodies.as_ref().is_ok_and(Vec::is_empty))
     }
@@ -92,6 +102,22 @@ impl<'a> Source<'a> {
             None => Self::Text(argument),
         }
     }
+
+    fn name(&self) -> &str {
+        match self {
+            Self::Text(_) => "the argument",
+            Self::Stdin => "standard input",
+            Self::File(path) => path,
+        }
+    }
+
+    fn open(&self) -> Result<Box<dyn Read>, Failure> {
+        Ok(match *self {
+            Self::Text(text) => Box::new(io::Cursor::new(text.to_owned())),
+            Self::Stdin => Box::new(io::stdin()),
+            Self::File(path) => Box::new(File::open(home::expand(path)).map_err(|error| unreadable(path, &error))?),
+        })
+    }
 }
 
 /// Returns the body that `argument` refers to. An oversized body is rejected without being read to its end.
@@ -100,23 +126,22 @@ impl<'a> Source<'a> {
 ///
 /// Fails if the body cannot be read or is too large.
 pub fn read_body(argument: &str) -> Result<Bytes, Failure> {
-    let max_bytes = MAX_MESSAGE_BYTES as u64;
-    let (name, mut reader): (_, Box<dyn Read>) = match Source::of(argument) {
-        Source::Text(text) => return Ok(Bytes::from(text.to_owned())),
-        Source::Stdin => ("standard input", Box::new(io::stdin())),
-        Source::File(path) => {
-            (path, Box::new(File::open(home::expand(path)).map_err(|error| unreadable(path, &error))?))
-        }
-    };
+    let source = Source::of(argument);
+    let name = source.name();
+
     let mut body = Vec::new();
-    reader.by_ref().take(max_bytes + 1).read_to_end(&mut body).map_err(|error| unreadable(name, &error))?;
+    source
+        .open()?
+        .take(MAX_MESSAGE_BYTES as u64 + 1)
+        .read_to_end(&mut body)
+        .map_err(|error| unreadable(name, &error))?;
     if body.len() > MAX_MESSAGE_BYTES {
         return Err(Failure::Usage(format!("the body from {name} is larger than {MAX_MESSAGE_BYTES} bytes")));
     }
     Ok(body.into())
 }
 
-fn unreadable(name: &str, error: &io::Error) -> Failure {
+fn unreadable(name: &str, error: &dyn Display) -> Failure {
     Failure::Usage(format!("could not read the body from {name}: {error}"))
 }
 

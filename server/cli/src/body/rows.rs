@@ -1,140 +1,145 @@
 //! Splits input into lines, or into the rows of a CSV file. A row keeps its quotes and separators.
 
-use std::io::{self, BufRead as _, BufReader, Read};
+use std::collections::VecDeque;
+use std::io::Read;
 
 use bytes::Bytes;
-use kubemq_schema::file::{bytes_without_bom, decode_exactly};
+use csv_core::ReadRecordResult;
+use kubemq_schema::text::{Decoder, Encoding};
 
 use super::{MAX_BATCH_BYTES, MAX_BATCH_MESSAGES};
 use crate::client::MAX_MESSAGE_BYTES;
 use crate::output;
 
-/// The characters that separate the cells of a row.
-const SEPARATORS: &[u8] = b",;\t|";
+/// How the input is split.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Format {
+    Csv,
+    Lines,
+    /// The lines of a pipe, such as a log, in which a stray byte must not stop the command.
+    RawLines,
+}
 
 /// A reader of non-empty lines or rows.
 pub(crate) struct Rows {
-    input: BufReader<Box<dyn Read>>,
-    is_csv: bool,
-    line_end: u8,
-    lines_read: u64,
-    /// The start of a row whose quoted cell continues on the next line.
+    input: Box<dyn Read>,
+    format: Format,
+    buffer: Vec<u8>,
+    decoder: Decoder,
+    parser: Box<csv_core::Reader>,
+    /// The start of the next row, and its line.
     partial: Vec<u8>,
+    line: usize,
+    ready: VecDeque<Bytes>,
+    has_ended: bool,
     has_warned: bool,
 }
 
 impl Rows {
-    pub(super) fn new(input: Box<dyn Read>, is_csv: bool) -> Self {
-        let input = BufReader::with_capacity(MAX_BATCH_BYTES, input);
-        Self { input, is_csv, line_end: b'\n', lines_read: 0, partial: Vec::new(), has_warned: false }
+    pub(super) fn new(input: Box<dyn Read>, format: Format) -> Self {
+        Self {
+            input,
+            format,
+            buffer: vec![0; MAX_BATCH_BYTES],
+            decoder: Decoder::default(),
+            parser: Box::new(csv_core::Reader::new()),
+            partial: Vec::new(),
+            line: 1,
+            ready: VecDeque::new(),
+            has_ended: false,
+            has_warned: false,
+        }
     }
 
-    /// Waits for a row, and returns it together with any further ones that are already buffered.
-    pub(super) fn next_batch(&mut self) -> io::Result<Vec<Bytes>> {
-        if self.lines_read == 0 {
-            self.detect_format()?;
-        }
-
-        let mut rows = Vec::new();
-        let mut size = 0;
-        while rows.is_empty()
-            || (rows.len() < MAX_BATCH_MESSAGES
-                && size < MAX_BATCH_BYTES
-                && self.input.buffer().contains(&self.line_end))
-        {
-            let mut line = Vec::new();
-            self.input.by_ref().take(MAX_MESSAGE_BYTES as u64 + 2).read_until(self.line_end, &mut line)?;
-
-            if !line.is_empty() {
-                size += line.len();
-                rows.extend(self.add_line(&line)?);
-            } else if self.partial.is_empty() {
-                break;
-            } else {
-                self.warn("a quote is never closed, so each line from there on is a message");
-                self.is_csv = false;
-                let rest = std::mem::take(&mut self.partial);
-                self.continue_with(rest);
-            }
-        }
-        Ok(rows)
+    /// Reads to the end, only to find an error.
+    pub(super) fn check(mut self) -> Result<(), String> {
+        self.has_warned = true;
+        while !self.next_batch()?.is_empty() {}
+        Ok(())
     }
 
-    /// Recognizes the UTF-16 of Windows PowerShell, and the line ends of Excel's "CSV (Macintosh)".
-    fn detect_format(&mut self) -> io::Result<()> {
-        if matches!(self.input.fill_buf()?, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
-            let mut bytes = Vec::new();
-            if self.input.by_ref().take(MAX_MESSAGE_BYTES as u64 + 1).read_to_end(&mut bytes)? > MAX_MESSAGE_BYTES {
-                return Err(io::Error::other("it is too large to convert from UTF-16; save it as UTF-8"));
-            }
-            self.continue_with(decode_exactly(bytes).map_err(io::Error::other)?.into_bytes());
+    /// Waits for a row, and returns it together with any further ones that were read with it.
+    pub(super) fn next_batch(&mut self) -> Result<Vec<Bytes>, String> {
+        while self.ready.is_empty() && !self.has_ended {
+            self.read()?;
+        }
+        Ok(self.ready.drain(..self.ready.len().min(MAX_BATCH_MESSAGES)).collect())
+    }
+
+    fn read(&mut self) -> Result<(), String> {
+        let length = self.input.read(&mut self.buffer).map_err(|error| error.to_string())?;
+        let bytes = &self.buffer[..length];
+        self.has_ended = length == 0;
+
+        let is_start = self.line == 1 && self.partial.is_empty();
+        if self.format == Format::RawLines && is_start && Encoding::for_bom(bytes).is_some() {
+            self.format = Format::Lines;
+        }
+        let text = match self.format {
+            Format::RawLines => bytes.to_vec(),
+            Format::Csv | Format::Lines => self.decoder.decode(bytes, self.has_ended)?.into_bytes(),
+        };
+
+        let is_csv = self.format == Format::Csv;
+        let is_line_end = |byte: &u8| *byte == b'\n' || is_csv && *byte == b'\r';
+        for piece in text.split_inclusive(is_line_end) {
+            self.add(piece, piece.last().is_some_and(is_line_end))?;
         }
 
-        if self.is_csv {
-            let first_line = self.input.fill_buf()?.split(|byte| *byte == b'\n').next().unwrap_or_default();
-            let first_return = first_line.trim_ascii_end().iter().position(|byte| *byte == b'\r');
-            if first_return.is_some_and(|end| !ends_in_quotes(&first_line[..end], false)) {
-                self.line_end = b'\r';
+        if self.has_ended {
+            self.add(b"\n", true)?;
+            if !self.partial.is_empty() {
+                return Err(format!("a quote in the row that starts in line {} is never closed", self.line));
             }
         }
         Ok(())
     }
 
-    fn continue_with(&mut self, bytes: Vec<u8>) {
-        self.input = BufReader::with_capacity(MAX_BATCH_BYTES, Box::new(io::Cursor::new(bytes)));
-    }
-
-    /// Returns the row that a line completes.
-    fn add_line(&mut self, line: &[u8]) -> io::Result<Option<Bytes>> {
-        self.lines_read += 1;
-        let number = self.lines_read;
-        if self.partial.len() + without_line_end(line).len() > MAX_MESSAGE_BYTES {
-            return Err(io::Error::other(format!("a line is larger than {MAX_MESSAGE_BYTES} bytes (line {number})")));
+    /// Adds a line, or a part of one, to the next row.
+    fn add(&mut self, piece: &[u8], ends_line: bool) -> Result<(), String> {
+        self.partial.extend_from_slice(piece);
+        let length = without_line_end(&self.partial).len();
+        if length > MAX_MESSAGE_BYTES {
+            return Err(format!("a line is larger than {MAX_MESSAGE_BYTES} bytes (line {})", self.line));
         }
 
-        let line = if number == 1 { bytes_without_bom(line) } else { line };
-        let may_be_csv = self.is_csv || !(self.has_warned || matches!(line, [b'{' | b'[', ..]));
-        let is_open = may_be_csv && ends_in_quotes(line, !self.partial.is_empty());
-        self.partial.extend_from_slice(line);
-
-        if is_open && self.is_csv {
-            return Ok(None);
-        }
-        if is_open {
-            self.warn(&format!("line {number} ends within quotes; if the input is CSV, --csv keeps its rows whole"));
+        let is_csv = self.format == Format::Csv;
+        let is_blank = if is_csv { self.partial.trim_ascii().is_empty() } else { length == 0 };
+        let continues = is_csv && !self.ends_record(piece) && !is_blank;
+        if continues || !ends_line {
+            return Ok(());
         }
 
         let mut row = std::mem::take(&mut self.partial);
-        row.truncate(without_line_end(&row).len());
-        Ok((!row.is_empty()).then(|| row.into()))
+        let may_be_csv = !is_csv && !self.has_warned && !matches!(row[..], [b'{' | b'[', ..]);
+        if may_be_csv && row.contains(&b'"') && !self.ends_record(&row) {
+            self.has_warned = true;
+            let advice = "if the input is CSV, --csv keeps its rows whole";
+            output::note(format_args!("warning: line {} ends within quotes; {advice}", self.line));
+        }
+
+        self.line += row.iter().filter(|byte| **byte == b'\n').count();
+        row.truncate(length);
+        if !is_blank {
+            self.ready.push_back(row.into());
+        }
+        Ok(())
     }
 
-    fn warn(&mut self, text: &str) {
-        self.has_warned = true;
-        output::note(format_args!("warning: {text}"));
+    /// Returns whether the piece ends a record. The cells are not needed, so the parser sees every usual separator as a
+    /// comma, and no spaces, which would hide an opening quote from it.
+    fn ends_record(&mut self, piece: &[u8]) -> bool {
+        let as_comma = |byte: &u8| if matches!(byte, b';' | b'\t' | b'|') { b',' } else { *byte };
+        let input: Vec<u8> = piece.iter().filter(|byte| **byte != b' ').map(as_comma).collect();
+        let mut cells = vec![0; input.len() + 1];
+        let mut cell_ends = vec![0; input.len() + 1];
+
+        // To the parser, an empty input is the end of the file.
+        !input.is_empty() && self.parser.read_record(&input, &mut cells, &mut cell_ends).0 == ReadRecordResult::Record
     }
 }
 
 fn without_line_end(line: &[u8]) -> &[u8] {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     line.strip_suffix(b"\r").unwrap_or(line)
-}
-
-/// Returns whether a line ends within a quoted cell. A quote in the middle of a cell, as in `5" nail`, opens none.
-fn ends_in_quotes(line: &[u8], starts_in_quotes: bool) -> bool {
-    if !line.contains(&b'"') {
-        return starts_in_quotes;
-    }
-
-    let mut is_quoted = starts_in_quotes;
-    // It stays true throughout a quoted cell, so that a doubled quote closes the cell and opens it again.
-    let mut counts_quote = true;
-    for byte in line {
-        if *byte == b'"' && counts_quote {
-            is_quoted = !is_quoted;
-        } else if !is_quoted && *byte != b' ' {
-            counts_quote = SEPARATORS.contains(byte);
-        }
-    }
-    is_quoted
 }

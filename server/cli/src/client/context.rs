@@ -7,7 +7,7 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::PathBuf;
 
-use kubemq_schema::{file, home};
+use kubemq_schema::{home, text};
 use serde::{Deserialize, Serialize};
 
 use super::credentials::Credentials;
@@ -79,8 +79,8 @@ impl Contexts {
         // In a container, the home directory may belong to another user.
         let Some(path) = Self::path().filter(|path| path.exists()) else { return Ok(Self::default()) };
         let contexts = fs::read(&path).and_then(|bytes| {
-            let text = file::decode_exactly(bytes).map_err(io::Error::other)?;
-            Ok(serde_json::from_str(file::without_bom(&text))?)
+            let text = text::decode(&bytes).map_err(io::Error::other)?;
+            Ok(serde_json::from_str(&text)?)
         });
         contexts.map_err(|error| {
             Failure::Usage(format!("cannot read the contexts in {}: {error}; fix or delete the file", path.display()))

@@ -3,8 +3,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kubemq_schema::file::{decode_exactly, without_bom};
-use kubemq_schema::home;
+use kubemq_schema::{file, home, text};
 use serde::{Deserialize, Serialize};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
@@ -49,28 +48,32 @@ fn non_empty(value: Option<&String>) -> Option<String> {
 }
 
 fn is_pem(text: &str) -> bool {
-    without_bom(text).trim_start().starts_with(PEM_PREFIX)
+    text.contains(PEM_PREFIX)
 }
 
 fn read(path: &str, description: &str) -> Result<String, Failure> {
-    let text = std::fs::read(home::expand(path)).map_err(|error| error.to_string()).and_then(decode_exactly);
-    text.map(|text| without_bom(&text).to_owned())
+    file::read_value(&home::expand(path))
         .map_err(|error| Failure::Usage(format!("could not read {description} from {path}: {error}")))
+}
+
+/// Decodes a value that may be the contents of a file, as in `"$(cat FILE)"`.
+fn inline(value: &str, description: &str) -> Result<String, Failure> {
+    text::decode(value.as_bytes()).map_err(|error| Failure::Usage(format!("could not read {description}: {error}")))
 }
 
 /// Returns the value of a flag, or for `@FILE` the text of that file.
 pub(crate) fn read_secret(value: &str, description: &str) -> Result<String, Failure> {
     let text = match value.strip_prefix('@') {
-        None => value.to_owned(),
+        None => inline(value, description)?,
         Some(path) => read(path, description)?,
     };
-    Ok(without_bom(&text).trim().to_owned())
+    Ok(text.trim().to_owned())
 }
 
 /// Returns the PEM text from the file that a flag or variable names. The value may also be the PEM text itself.
 fn pem(value: Option<String>, description: &str) -> Result<Option<String>, Failure> {
     let Some(text) = value else { return Ok(None) };
-    let text = if is_pem(&text) { without_bom(&text).to_owned() } else { read(&text, description)? };
+    let text = if is_pem(&text) { inline(&text, description)? } else { read(&text, description)? };
     if text.contains(PEM_PREFIX) {
         Ok(Some(text))
     } else {

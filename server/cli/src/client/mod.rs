@@ -14,6 +14,7 @@ use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{Runtime, chain};
+use kubemq_schema::address::Address;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -305,13 +306,9 @@ pub fn endpoint(address: &str) -> Result<Endpoint, Failure> {
         None => ("http", address.strip_prefix("http://").unwrap_or(address)),
     };
     let host_port = host_port.trim_end_matches('/');
-    let has_port = host_port.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    let has_port = Address::parse(host_port).ok_or_else(invalid)?.port.is_some();
     let port = if has_port { String::new() } else { format!(":{DEFAULT_PORT}") };
-    let uri = format!("{scheme}://{host_port}{port}");
-    let endpoint = Endpoint::from_shared(uri).map_err(|_| invalid())?;
-    if endpoint.uri().host().is_none_or(str::is_empty) || endpoint.uri().path() != "/" {
-        return Err(invalid());
-    }
+    let endpoint = Endpoint::from_shared(format!("{scheme}://{host_port}{port}")).map_err(|_| invalid())?;
     let endpoint = endpoint.user_agent(USER_AGENT).map_err(|_| invalid())?;
     Ok(endpoint
         .connect_timeout(CONNECT_TIMEOUT)

@@ -109,12 +109,16 @@ impl Purge {
         Ok(CommandOutcome::Done)
     }
 
-    /// Says which messages the purge has left, if the broker can list channels.
+    /// Says which messages the purge has left.
     async fn note_remaining(&self, session: &Session) {
         let name = &self.channel;
         let mut client = session.client.clone();
         let client_id = session.connection.client_id();
-        let queues = channels::postponed(&mut client, &session.runtime, &client_id, "").await.unwrap_or_default();
+        let Ok(queues) = channels::postponed(&mut client, &session.runtime, &client_id, "").await else {
+            return output::note(format_args!(
+                "could not check whether the queue has delayed messages or any in flight"
+            ));
+        };
         let Some(queue) = queues.get(name) else { return };
 
         if queue.delayed > 0 {

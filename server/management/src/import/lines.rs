@@ -1,10 +1,12 @@
-//! Reads a file of JSON lines as editors and shells save it: in UTF-8 or UTF-16, with or without a byte order mark, with
-//! any line ending, and with blank lines.
+//! Reads a file of JSON lines as editors and shells save it: in UTF-8, or in UTF-16 with a byte order mark, and with
+//! blank lines.
 //!
 //! A client sends the file in parts, and knows nothing about its format. Each part starts where the previous batch ended.
 
 use std::fmt;
 
+use kubemq_schema::json;
+use kubemq_schema::text::{Decoder, Encoding, UTF_8};
 use serde_json::value::RawValue;
 
 use super::MAX_IMPORTED_MESSAGES;
@@ -13,20 +15,11 @@ use super::MAX_IMPORTED_MESSAGES;
 const BATCH_BYTES: usize = 1 << 20;
 /// The smallest part that a client is asked for.
 const MIN_PART_BYTES: usize = 64 << 10;
-const LINE_FEED: u16 = 0x0a;
-const CARRIAGE_RETURN: u16 = 0x0d;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Encoding {
-    Utf8,
-    Utf16Little,
-    Utf16Big,
-}
 
 /// Where in a file a part starts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cursor {
-    encoding: Encoding,
+    encoding: &'static Encoding,
     /// The number of its first line, from 1.
     pub line: u64,
 }
@@ -59,72 +52,12 @@ pub struct Batch {
     pub next_bytes: Option<usize>,
 }
 
-impl Encoding {
-    const ALL: [Self; 3] = [Self::Utf8, Self::Utf16Little, Self::Utf16Big];
-
-    fn of(start: &[u8]) -> Self {
-        match start {
-            [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => Self::Utf16Little,
-            [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => Self::Utf16Big,
-            _ => Self::Utf8,
-        }
-    }
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::Utf8 => "utf8",
-            Self::Utf16Little => "utf16le",
-            Self::Utf16Big => "utf16be",
-        }
-    }
-
-    /// Returns the size of a code unit.
-    fn width(self) -> usize {
-        if self == Self::Utf8 { 1 } else { 2 }
-    }
-
-    fn units(self, bytes: &[u8]) -> impl Iterator<Item = u16> {
-        bytes.chunks_exact(self.width()).map(move |unit| match self {
-            Self::Utf8 => unit[0].into(),
-            Self::Utf16Little => u16::from_le_bytes([unit[0], unit[1]]),
-            Self::Utf16Big => u16::from_be_bytes([unit[0], unit[1]]),
-        })
-    }
-
-    /// Returns the length of the first line with its ending, if all of it is there.
-    fn line_length(self, bytes: &[u8], is_last: bool) -> Option<usize> {
-        let mut units = self.units(bytes).enumerate();
-        let Some((index, ending)) = units.find(|(_, unit)| matches!(*unit, LINE_FEED | CARRIAGE_RETURN)) else {
-            return Some(bytes.len()).filter(|length| is_last && *length > 0);
-        };
-
-        match (ending, units.next()) {
-            (CARRIAGE_RETURN, Some((_, LINE_FEED))) => Some((index + 2) * self.width()),
-            // A line feed may still follow.
-            (CARRIAGE_RETURN, None) if !is_last => None,
-            _ => Some((index + 1) * self.width()),
-        }
-    }
-
-    /// Never replaces a character, which would change a message.
-    fn decode(self, line: &[u8]) -> Result<String, String> {
-        let text = match self {
-            Self::Utf8 => std::str::from_utf8(line).ok().map(str::to_owned),
-            _ if !line.len().is_multiple_of(2) => None,
-            _ => char::decode_utf16(self.units(line)).map(Result::ok).collect(),
-        };
-
-        let invalid = || "is not text in UTF-8 or UTF-16; unpack the file, or save it as UTF-8".to_owned();
-        text.filter(|text| !text.contains('\0')).ok_or_else(invalid)
-    }
-}
-
 impl Cursor {
     /// Parses the text form.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
-        let (name, line) = text.split_once('-')?;
-        let encoding = Encoding::ALL.into_iter().find(|encoding| encoding.name() == name)?;
+        let (name, line) = text.rsplit_once('-')?;
+        let encoding = Encoding::for_label(name.as_bytes()).filter(|encoding| encoding.name().starts_with("UTF-"))?;
 
         Some(Self { encoding, line: line.parse().ok()? })
     }
@@ -141,25 +74,26 @@ impl Part<'_> {
     ///
     /// # Errors
     ///
-    /// If a line is no JSON object, or is longer than `max_line_bytes`. The error names the line.
+    /// If a line is not text, is no JSON object, or is longer than `max_line_bytes`. The error names the line.
     pub fn read(self, max_line_bytes: usize) -> Result<Batch, String> {
-        let mut cursor = self.cursor.unwrap_or(Cursor { encoding: Encoding::of(self.bytes), line: 1 });
+        let encoding = Encoding::for_bom(self.bytes).map_or(UTF_8, |(encoding, _)| encoding);
+        let mut cursor = self.cursor.unwrap_or(Cursor { encoding, line: 1 });
+        let text = Decoder::at(cursor.encoding, cursor.line).decode(self.bytes, self.is_last)?;
+
+        let mut lines = text.split_inclusive('\n').filter(|line| self.is_last || line.ends_with('\n'));
         let mut numbers = Vec::new();
         let mut messages = Vec::new();
         let mut consumed = 0;
 
         while messages.len() < MAX_IMPORTED_MESSAGES && consumed < BATCH_BYTES {
-            let rest = &self.bytes[consumed..];
-            let Some(length) = cursor.encoding.line_length(rest, self.is_last) else { break };
+            let Some(line) = lines.next() else { break };
 
-            if cursor.line >= self.first_line {
-                let message = message(cursor.encoding, &rest[..length]);
-                if let Some(message) = message.map_err(|error| format!("line {} {error}", cursor.line))? {
-                    numbers.push(cursor.line);
-                    messages.push(message);
-                }
+            let message = json::source_text(line).trim();
+            if cursor.line >= self.first_line && !message.is_empty() {
+                messages.push(parse(message).map_err(|error| format!("line {} {error}", cursor.line))?);
+                numbers.push(cursor.line);
             }
-            consumed += length;
+            consumed += if cursor.encoding == UTF_8 { line.len() } else { 2 * line.encode_utf16().count() };
             cursor.line = cursor.line.saturating_add(1);
         }
 
@@ -176,15 +110,6 @@ impl Part<'_> {
     }
 }
 
-/// Returns the message on a line, unless it is blank.
-fn message(encoding: Encoding, line: &[u8]) -> Result<Option<Box<RawValue>>, String> {
-    let line = encoding.decode(line)?;
-    // Files that were joined have a byte order mark at the start of each.
-    let line = line.trim_matches(|it: char| it.is_whitespace() || it == '\u{feff}');
-
-    if line.is_empty() { Ok(None) } else { parse(line).map(Some) }
-}
-
 fn parse(line: &str) -> Result<Box<RawValue>, String> {
     if line.starts_with('[') {
         return Err("starts a JSON array; write one message on each line, for example with `jq -c '.[]'`".to_owned());
@@ -197,6 +122,7 @@ fn parse(line: &str) -> Result<Box<RawValue>, String> {
     }
     RawValue::from_string(line.to_owned()).map_err(|error| match error.is_eof() {
         true => "ends in the middle of a message; the file may be cut, or the line wrapped".to_owned(),
+        false if line.contains('\r') => "has a carriage return within it; save the file with LF or CRLF".to_owned(),
         false => format!("is not valid JSON at column {}", error.column()),
     })
 }
@@ -238,12 +164,13 @@ mod tests {
         // The code units of U+0A0D and U+0D0A consist of the bytes of a line ending.
         let first = "{\"body\":\"é😀\u{a0d}\u{d0a}\u{feff}\u{2028}\"}";
         let expected = vec![(1, first.to_owned()), (3, "{}".to_owned())];
-        for ending in ["\n", "\r\n", "\r"] {
+        for ending in ["\n", "\r\n"] {
             for mark in ["", "\u{feff}"] {
                 for last in ["", ending] {
-                    let text = format!("{mark}{first} {ending}\t{ending}{mark}{{}}{last}");
-                    let wide = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
-                    for file in [text.clone().into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
+                    let text = format!("{first} {ending}\t{ending}{mark}{{}}{last}");
+                    let marked = format!("\u{feff}{text}");
+                    let wide = |bytes: fn(u16) -> [u8; 2]| marked.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+                    for file in [format!("{mark}{text}").into_bytes(), wide(u16::to_le_bytes), wide(u16::to_be_bytes)] {
                         assert_eq!(read(&file, 1).as_ref(), Ok(&expected), "{file:?}");
                         assert_eq!(read(&file, 2).unwrap(), expected[1..], "{file:?}");
                     }
@@ -255,8 +182,9 @@ mod tests {
 
     #[test]
     fn an_error_names_the_line_and_the_cause() {
-        let rows: [(&[u8], &str); 6] = [
+        let rows: [(&[u8], &str); 7] = [
             (b"{}\r\n{\"body\":\"caf\xe9\"}", "line 2 is not text in UTF-8"),
+            (b"{}\r{}\r", "line 1 has a carriage return"),
             (b"[{}]", "line 1 starts a JSON array"),
             (b"{\n  \"body\": \"a\"\n}", "line 1 starts indented JSON"),
             (b"{}\n\n{\"body\":\"a", "line 3 ends in the middle"),

@@ -1,7 +1,6 @@
 //! A message that is a Kafka record, as operators see it: its key, time and headers instead of the tags that store them.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
 use bytes::Bytes;
 use kubemq_proto::kafka::RecordBuilder;
@@ -70,9 +69,5 @@ fn shown(bytes: &[u8]) -> String {
 }
 
 fn hexadecimal(bytes: &[u8]) -> String {
-    let mut text = "0x".to_owned();
-    for byte in bytes {
-        write!(text, "{byte:02x}").ok();
-    }
-    text
+    format!("0x{}", hex::encode(bytes))
 }

@@ -2,7 +2,7 @@
 //!
 //! The hex strings were produced by the encoder of that version. Never change one: add new messages under new tags.
 
-use std::fmt::{Debug, Write as _};
+use std::fmt::Debug;
 
 use bytes::Bytes;
 use kubemq_broker::{ChannelId, Kind, Name, Operation};
@@ -20,9 +20,7 @@ const CALL: u64 = 9;
 /// Checks that `message` encodes to `hex`, and decodes from it.
 fn check<T: LinkCodec + PartialEq + Debug>(message: T, hex: &str) {
     let bytes = T::encode_head(vec![message.clone()]);
-    let mut encoded = String::new();
-    bytes.iter().for_each(|byte| write!(encoded, "{byte:02x}").unwrap());
-    assert_eq!(encoded, hex, "{message:?}");
+    assert_eq!(hex::encode(&bytes), hex, "{message:?}");
     assert_eq!(T::decode_head(bytes), Some(vec![Some(message)]));
 }
 

@@ -1,7 +1,5 @@
 //! Names that the broker derives from the names of bindings, queues and clients.
 
-use std::fmt::Write as _;
-
 use kubemq_broker::DEAD_LETTER_SUFFIX;
 use kubemq_broker::limits::MAX_NAME_BYTES;
 use ring::digest::{SHA256, digest};
@@ -53,11 +51,8 @@ pub(crate) fn shortened(prefix: &str, text: &str, suffix: &str) -> String {
         return format!("{prefix}{text}{suffix}");
     }
     let start = &text[..text.floor_char_boundary(capacity - 2 * DIGEST_BYTES - 1)];
-    let mut name = format!("{prefix}{start}~");
-    for byte in digest(&SHA256, text.as_bytes()).as_ref().iter().take(DIGEST_BYTES) {
-        write!(name, "{byte:02x}").ok();
-    }
-    name + suffix
+    let digest = hex::encode(&digest(&SHA256, text.as_bytes()).as_ref()[..DIGEST_BYTES]);
+    format!("{prefix}{start}~{digest}{suffix}")
 }
 
 #[cfg(test)]

@@ -1,10 +1,11 @@
-//! Parses a configuration file, in any common encoding, into sections and keys with line numbers.
+//! Parses a configuration file into sections and keys with line numbers.
 //!
 //! Values are kept as written, so that a host called `1.10` keeps its trailing zero.
 
+use std::io::Read;
 use std::path::Path;
 
-use crate::Tree;
+use crate::{Tree, text};
 
 mod comments;
 mod toml;
@@ -18,100 +19,73 @@ pub(crate) use self::yaml::value as yaml_value;
 /// file.
 pub const MAX_FILE_BYTES: usize = 1024 * 1024;
 
-/// Reads a file as text.
+/// Reads a configuration file.
 ///
 /// # Errors
 ///
-/// If the file cannot be read.
+/// If the file cannot be read, or is not text.
 pub fn read(path: &Path) -> Result<String, String> {
-    let unreadable = |error| format!("the file cannot be read: {error}");
-    if std::fs::metadata(path).map_err(unreadable)?.len() > MAX_FILE_BYTES as u64 {
-        return Err("the file is too large for a configuration".to_owned());
-    }
-    decode(&std::fs::read(path).map_err(unreadable)?)
+    read_from(std::fs::File::open(path).map_err(|error| format!("the file cannot be read: {error}"))?)
+}
+
+/// Reads a configuration. All of its lines then end with a line feed.
+///
+/// # Errors
+///
+/// As [`read`].
+pub fn read_from(input: impl Read) -> Result<String, String> {
+    Ok(read_text(input)?.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 /// Reads a file that holds one value, such as a password or a key.
 ///
 /// # Errors
 ///
-/// If the file cannot be read, or is not text.
+/// As [`read`].
 pub fn read_value(path: &Path) -> Result<String, String> {
-    if std::fs::metadata(path).map_err(|error| error.to_string())?.len() > MAX_FILE_BYTES as u64 {
-        return Err("the file is too large for a value".to_owned());
-    }
-    let text = decode_exactly(std::fs::read(path).map_err(|error| error.to_string())?)?;
-    Ok(without_bom(&text).to_owned())
+    read_text(std::fs::File::open(path).map_err(|error| error.to_string())?)
 }
 
-/// Decodes the contents of a key, certificate or policy. UTF-8 is kept byte for byte, because it may be a secret.
-///
-/// # Errors
-///
-/// If the bytes are neither UTF-8 nor UTF-16 with a byte order mark, which Windows PowerShell writes.
-pub fn decode_exactly(bytes: Vec<u8>) -> Result<String, String> {
-    match bytes[..] {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => decode(&bytes),
-        _ => String::from_utf8(bytes).map_err(|error| {
-            let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-            format!("line {} is not text in UTF-8; save the file as UTF-8", valid.split(|byte| *byte == b'\n').count())
-        }),
+fn read_text(input: impl Read) -> Result<String, String> {
+    let mut bytes = Vec::new();
+    match input.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes) {
+        Ok(0..=MAX_FILE_BYTES) => text::decode(&bytes),
+        Ok(_) => Err(format!("the file is too large: it may have at most {MAX_FILE_BYTES} bytes")),
+        Err(error) => Err(format!("the file cannot be read: {error}")),
     }
 }
 
-/// Removes the byte order mark with which some editors start a file.
-#[must_use]
-pub fn without_bom(text: &str) -> &str {
-    text.trim_start_matches('\u{feff}')
-}
-
-/// Like [`without_bom`], for UTF-8 that is not decoded yet.
-#[must_use]
-#[inline]
-pub fn bytes_without_bom(bytes: &[u8]) -> &[u8] {
-    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
-}
-
-/// Decodes UTF-8 or UTF-16. Invalid UTF-8 becomes [`char::REPLACEMENT_CHARACTER`], which is harmless in a comment.
-fn decode(bytes: &[u8]) -> Result<String, String> {
-    let wide = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let text: Result<String, _> = char::decode_utf16(pairs.iter().copied().map(unit)).collect();
-        text.ok().filter(|_| rest.is_empty()).ok_or("the file starts as UTF-16 but is not valid UTF-16")
-    };
-    let text = match bytes {
-        [0xff, 0xfe, text @ ..] => wide(text, u16::from_le_bytes)?,
-        [0xfe, 0xff, text @ ..] => wide(text, u16::from_be_bytes)?,
-        // UTF-16 without a byte order mark is recognizable too: every other byte of an ASCII key is 0.
-        [1..=0xff, 0, ..] => wide(bytes, u16::from_le_bytes)?,
-        [0, 1..=0xff, ..] => wide(bytes, u16::from_be_bytes)?,
-        _ => String::from_utf8_lossy(bytes).into_owned(),
-    };
-    if text.contains('\0') {
-        return Err("this is not a text file".to_owned());
-    }
-    // Some old editors end lines with a bare carriage return.
-    Ok(without_bom(&text).replace("\r\n", "\n").replace('\r', "\n"))
-}
-
-/// Parses the text as YAML or TOML, according to the file extension. With any other extension, both are tried.
+/// Parses the text as YAML or TOML, according to the file extension. Without such an extension, as in a variable or a
+/// pipe, it is TOML if it starts with `[table]` or `key =`.
 ///
 /// # Errors
 ///
 /// The syntax error, with its line.
 pub fn parse(text: &str, path: &Path) -> Result<Tree, String> {
-    let text = without_bom(text);
-    let extension = path.extension().and_then(|extension| extension.to_str()).unwrap_or_default();
-    let parse = |text: &str| match extension.to_ascii_lowercase().as_str() {
-        "yaml" | "yml" => yaml::document(text),
-        "toml" => toml::document(text),
-        _ => yaml::document(text).or_else(|yaml| toml::document(text).map_err(|toml| format!("{yaml}; {toml}"))),
+    let extension = path.extension().and_then(|extension| extension.to_str()).map(str::to_ascii_lowercase);
+    let is_toml = match extension.as_deref() {
+        Some("toml") => true,
+        Some("yaml" | "yml") => false,
+        _ => starts_as_toml(text),
     };
-    // Text copied from a web page may contain no-break spaces, which neither format treats as whitespace.
-    parse(text).or_else(|message| match text.contains('\u{a0}') {
-        true => parse(&text.replace('\u{a0}', " ")),
-        false => Err(message),
-    })
+    let tree = if is_toml { toml::document(text) } else { yaml::document(text) };
+
+    // Text from a web page may have no-break spaces. Before a value, YAML may misread one without any error.
+    let is_before_value = |start: &str| {
+        let key = start.trim_start_matches([' ', '-']);
+        key.is_empty() || key.strip_suffix(':').is_some_and(|key| !key.contains([' ', '#']))
+    };
+    let is_suspect =
+        |line: &str| line.split_once('\u{a0}').is_some_and(|(start, _)| tree.is_err() || is_before_value(start));
+    let Some(index) = text.lines().position(is_suspect) else { return tree };
+
+    let advice = format!("line {} has a no-break space; replace it with a space", index + 1);
+    Err(tree.map_or_else(|message| format!("{message}; {advice}"), |_| advice.clone()))
+}
+
+fn starts_as_toml(text: &str) -> bool {
+    let first = text.lines().map(str::trim).find(|line| !line.is_empty() && !line.starts_with('#'));
+    first.is_some_and(|line| line.starts_with('[') || line.matches(['=', ':']).next() == Some("="))
 }
 
 /// Converts offsets in a text to line numbers.
@@ -242,37 +216,20 @@ mod tests {
     }
 
     #[test]
-    fn no_break_spaces_and_other_line_endings_are_accepted() {
-        let expected = "1 /a=1; 3 /b/c=2";
-        let rows = [("x.yaml", "a:\u{a0}1\nb:\n\u{a0}\u{a0}c: 2\n"), ("x.toml", "a\u{a0}= 1\n[b]\n\u{a0}c = 2\n")];
-        for (name, text) in rows {
-            for text in [text.to_owned(), text.replace('\n', "\r\n"), text.replace('\n', "\r")] {
-                let tree = parse(&decode(text.as_bytes()).unwrap(), Path::new(name));
-                assert_eq!(tree.map(|tree| listed(&tree)).as_deref(), Ok(expected), "{text:?}");
+    fn the_format_is_chosen_once_and_any_line_ending_is_accepted() {
+        let yaml = "# x = 1\na: b=c\nb:\n  c: 2\n";
+        let toml = "# x: 1\na = 'b=c'\n[b]\nc = 2\n";
+        for (name, text) in [("x.yaml", yaml), ("x.TOML", toml), ("-", yaml), ("x.conf", toml)] {
+            for ending in ["\n", "\r\n", "\r"] {
+                let tree = parse(&read_from(text.replace('\n', ending).as_bytes()).unwrap(), Path::new(name));
+                assert_eq!(tree.map(|tree| listed(&tree)).as_deref(), Ok("2 /a=b=c; 4 /b/c=2"), "{name} {ending:?}");
             }
         }
-    }
 
-    #[test]
-    fn utf8_and_utf16_are_decoded() {
-        let text = "host: größer\n";
-        let wide = |unit: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
-        let [little, big] = [wide(u16::to_le_bytes), wide(u16::to_be_bytes)];
-        let marked = |mark: &[u8], text: &[u8]| [mark, text].concat();
-        let rows = [
-            text.as_bytes().to_vec(),
-            marked(&[0xef, 0xbb, 0xbf], text.as_bytes()),
-            marked(&[0xff, 0xfe], &little),
-            marked(&[0xfe, 0xff], &big),
-            little.clone(),
-            big,
-        ];
-        for bytes in rows {
-            assert_eq!(decode(&bytes).as_deref(), Ok(text), "{bytes:?}");
+        for text in ["[a]\nb\u{a0}= 1\n", "a:\n  b:\u{a0}1\n", "a:\n\u{a0}b: 1\n"] {
+            let error = parse(text, Path::new("-")).unwrap_err();
+            assert!(error.contains("line 2 has a no-break space"), "{error}");
         }
-        assert_eq!(decode(b"host: gr\xf6\xdfer\n").as_deref(), Ok("host: gr\u{fffd}\u{fffd}er\n"));
-        assert!(decode(&little[..little.len() - 1]).is_err());
-        assert!(decode(b"PNG\r\n\0\0\0").is_err());
-        assert_eq!(decode(b"").as_deref(), Ok(""));
+        assert_eq!(listed(&parse("a: b:\u{a0}5\u{a0}€", Path::new("-")).unwrap()), "1 /a=b:\u{a0}5\u{a0}€");
     }
 }

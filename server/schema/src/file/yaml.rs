@@ -33,7 +33,6 @@ pub(crate) fn value(text: &str) -> Result<Tree, String> {
 /// Returns the keys with an unquoted `0x1f` or `0o17` that is converted to decimal. Other formats than YAML have none.
 #[must_use]
 pub fn converted_numbers(text: &str) -> Vec<Entry> {
-    let text = super::without_bom(text);
     let mut found = Vec::new();
 
     if let Ok(converted) = value(text)

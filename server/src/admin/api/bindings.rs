@@ -161,6 +161,7 @@ pub(super) struct Submitted {
 impl Submitted {
     fn parse(yaml: &str) -> Result<Self, String> {
         let spec = text::parse_one(yaml)?;
+        let yaml = &file::read_from(yaml.as_bytes())?;
         // An item of a list is no valid file, and has no other sections.
         let contents = file::parse(yaml, "binding.yaml".as_ref());
         let mut warnings = contents.as_ref().map(unapplied_sections).unwrap_or_default();

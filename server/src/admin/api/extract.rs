@@ -29,7 +29,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for Json<T> {
 
 /// Parses the body of a request.
 pub(super) fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T, Problem> {
-    let text = match kubemq_schema::file::bytes_without_bom(body).trim_ascii() {
+    let text = match kubemq_schema::json::source(body).trim_ascii() {
         [] => b"{}",
         text => text,
     };

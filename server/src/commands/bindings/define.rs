@@ -1,6 +1,5 @@
 //! `kubemq bindings apply|delete`: defines bindings in a running broker.
 
-use std::io::Read as _;
 use std::path::Path;
 
 use kubemq_api::{Binding, BindingOrigin, NewBinding};
@@ -17,16 +16,7 @@ use crate::config::unquoted;
 
 /// Reads a file, or standard input for `-`.
 pub(in crate::commands) fn read_text(path: &Path) -> Result<String, String> {
-    if path != Path::new("-") {
-        return file::read(path);
-    }
-
-    let mut bytes = Vec::new();
-    match std::io::stdin().take(file::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes) {
-        Ok(length) if length > file::MAX_FILE_BYTES => Err("it is too large".into()),
-        Ok(_) => file::decode_exactly(bytes),
-        Err(error) => Err(error.to_string()),
-    }
+    if path == Path::new("-") { file::read_from(std::io::stdin()) } else { file::read(path) }
 }
 
 /// Reads the definitions in a bindings file, with their names. References are left for the broker to judge.
@@ -39,10 +29,6 @@ pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
     }
 
     let document = to_json(&tree).map_err(invalid)?;
-    if document.to_string().contains(char::REPLACEMENT_CHARACTER) {
-        output::note(format_args!("warning: some characters are lost: save {} as UTF-8", path.display()));
-    }
-
     let list = list(&document).ok_or_else(|| invalid("it has no list under the key `bindings`".to_owned()))?;
     let mut all: Vec<(String, NewBinding)> = Vec::new();
     for (index, item) in list.iter().enumerate() {

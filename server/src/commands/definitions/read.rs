@@ -54,8 +54,7 @@ impl File {
     pub(super) fn read(path: &Path, prefix: Option<&str>) -> Result<Self, Failure> {
         let name = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
         let unreadable = |text: String| Failure::Failed(format!("{name}: {text}"));
-        let text = if path == Path::new("-") { read_text(path) } else { file::read_value(path) };
-        let text = text.map_err(unreadable)?;
+        let text = read_text(path).map_err(unreadable)?;
         let tree = file::parse(&text, path).map_err(unreadable)?;
         for warning in unquoted::warnings(&name, &text) {
             output::note(format_args!("warning: {warning}"));

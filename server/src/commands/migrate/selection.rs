@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use glob::Pattern;
 use kubemq_cli::output::Failure;
 
 /// The max number of names in one sentence.
@@ -92,16 +93,14 @@ fn unmatched<'a>(patterns: &'a [String], names: &Names) -> Option<&'a String> {
     patterns.iter().find(|pattern| !names.iter().any(|name| matches(pattern, name)))
 }
 
+/// Only `*` is special, because a group's name may contain any character.
 fn matches(pattern: &str, name: &str) -> bool {
-    let Some((prefix, rest)) = pattern.split_once('*') else { return pattern == name };
-    let (middle, suffix) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let Some(mut text) = name.strip_prefix(prefix).and_then(|text| text.strip_suffix(suffix)) else { return false };
+    // To the library, `**` means folders.
+    let mut letters: Vec<char> = pattern.chars().collect();
+    letters.dedup_by(|one, next| *one == '*' && *next == '*');
 
-    for part in middle.split('*') {
-        let Some(start) = text.find(part) else { return false };
-        text = &text[start + part.len()..];
-    }
-    true
+    let pattern = Pattern::escape(&String::from_iter(letters)).replace("[*]", "*");
+    Pattern::new(&pattern).is_ok_and(|pattern| pattern.matches(name))
 }
 
 #[cfg(test)]
@@ -113,7 +112,7 @@ mod tests {
         for pattern in ["a.b-c", "*", "a*", "*c", "a.b*-c", "*.*-*", "a**c"] {
             assert!(matches(pattern, "a.b-c"), "{pattern}");
         }
-        for pattern in ["", "a", "a.b.c", "b*", "a.b*b-c", "*-*.*"] {
+        for pattern in ["", "a", "a.b.c", "b*", "a?b-c", "[a]*", "a.b*b-c", "*-*.*"] {
             assert!(!matches(pattern, "a.b-c"), "{pattern}");
         }
     }

@@ -3,7 +3,6 @@
 use std::str::FromStr as _;
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily, EncodingKey, Header, encode};
-use kubemq_schema::file::without_bom;
 use serde_json::Value;
 
 use super::signatures;
@@ -56,9 +55,9 @@ pub enum IssueError {
 /// [`IssueError`] if the key does not match the algorithm.
 pub fn sign(claims: &Value, algorithm: SignatureAlgorithm, key: &str) -> Result<String, IssueError> {
     signatures::install_provider();
-    let pem = without_bom(key).as_bytes();
+    let pem = key.as_bytes();
     let key = match algorithm.0.family() {
-        // Trim the secret in the same way as the server does. A byte order mark stays, because nodes up to 0.6.0 need it.
+        // Trim the secret in the same way as the server does.
         AlgorithmFamily::Hmac => {
             let secrets = super::key_list::split(key, algorithm.0);
             EncodingKey::from_secret(secrets[0].trim_end_matches(['\r', '\n']).as_bytes())

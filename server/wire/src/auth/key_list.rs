@@ -1,7 +1,6 @@
 //! Several token keys in one setting, so that the old and the new one are both valid during a rotation.
 
 use jsonwebtoken::{Algorithm, AlgorithmFamily};
-use kubemq_schema::file::without_bom;
 
 use super::decode_if_base64;
 
@@ -12,7 +11,7 @@ const CERTIFICATE_START: &str = "-----BEGIN CERTIFICATE";
 pub(super) fn split(text: &str, algorithm: Algorithm) -> Vec<String> {
     let keys: Vec<String> = match algorithm.family() {
         // Lines cannot separate secrets, because one secret may have several.
-        AlgorithmFamily::Hmac => serde_json::from_str(without_bom(text)).unwrap_or_default(),
+        AlgorithmFamily::Hmac => serde_json::from_str(text).unwrap_or_default(),
         _ => pem_keys(&decode_if_base64(text, &[PEM_START])),
     };
 

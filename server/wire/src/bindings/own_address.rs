@@ -2,19 +2,21 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
+use kubemq_schema::address::Address;
+
 const LOCALHOST: [IpAddr; 2] = [IpAddr::V4(Ipv4Addr::LOCALHOST), IpAddr::V6(Ipv6Addr::LOCALHOST)];
 
 /// Returns whether `address` means the node whose gRPC port listens on `own`.
 pub(super) fn matches(own: SocketAddr, address: &str) -> bool {
-    let Some((host, port)) = address.rsplit_once(':') else { return false };
-    if port.parse() != Ok(own.port()) {
+    let Some(Address { host, port }) = Address::parse(address) else { return false };
+    if port != Some(own.port()) {
         return false;
     }
 
     if host.eq_ignore_ascii_case("localhost") {
         return LOCALHOST.into_iter().any(|ip| is_own_ip(own.ip(), ip));
     }
-    host.trim_matches(['[', ']']).parse().is_ok_and(|ip| is_own_ip(own.ip(), ip))
+    host.parse().is_ok_and(|ip| is_own_ip(own.ip(), ip))
 }
 
 fn is_own_ip(own: IpAddr, ip: IpAddr) -> bool {

@@ -67,7 +67,7 @@ fn may_be_json(request: &Request) -> bool {
 
 /// Parses a message. The error prefixes match KubeMQ's.
 pub(super) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, RestError> {
-    serde_json::from_slice(kubemq_schema::file::bytes_without_bom(bytes)).map_err(|error| {
+    kubemq_schema::json::parse(bytes).map_err(|error| {
         let kind = match error.classify() {
             Category::Data => "Unmarshal type error",
             Category::Syntax | Category::Eof | Category::Io => "Syntax error",

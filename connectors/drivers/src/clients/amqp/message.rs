@@ -44,12 +44,11 @@ fn json_text(value: Json) -> String {
 }
 
 pub(super) fn uuid_text(uuid: &Uuid) -> String {
-    let hex = format!("{:032x}", u128::from_be_bytes(*uuid.as_inner()));
-    format!("{}-{}-{}-{}-{}", &hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..])
+    uuid::Uuid::from_bytes(*uuid.as_inner()).to_string()
 }
 
 fn parse_uuid(text: &str) -> Option<Uuid> {
-    Some(u128::from_str_radix(&text.replace('-', ""), 16).ok()?.to_be_bytes().into())
+    Some(uuid::Uuid::try_parse(text).ok()?.into_bytes().into())
 }
 
 /// Converts a value. Bytes become base64, and times milliseconds since the Unix epoch.

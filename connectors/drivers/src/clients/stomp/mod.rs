@@ -292,7 +292,7 @@ async fn read_frames(
 
 /// Amazon MQ has only TLS ports, and KubeMQ's configuration files name its brokers without a scheme.
 fn is_amazon_mq(address: &str) -> bool {
-    let host = address.split(':').next().unwrap_or_default();
+    let Ok((host, _)) = stream::address(address.trim_end_matches('/'), 0) else { return false };
     let domains = [".amazonaws.com", ".amazonaws.com.cn", ".amazonaws.eu", ".on.aws"];
     host.contains(".mq.") && domains.iter().any(|end| host.ends_with(end))
 }

@@ -96,8 +96,7 @@ impl Auth {
                 let presented =
                     text(header).map(|key| digest_of(key.trim())).filter(|presented| keys.contains(presented));
                 // A prefix of the digest identifies a key without revealing it.
-                let name =
-                    |presented: Digest| format!("key-{:02x}{:02x}{:02x}", presented[0], presented[1], presented[2]);
+                let name = |presented: Digest| format!("key-{}", hex::encode(&presented[..3]));
                 presented.map(|presented| Some(name(presented))).ok_or(Unauthenticated("ApiKey"))
             }
             Self::Token(verify) => {
@@ -138,15 +137,6 @@ fn verifier(settings: &Settings) -> Result<Verifier, Failure> {
         issuers: texts("jwt_issuer"),
         audiences: texts("jwt_audience"),
     })
-}
-
-pub(super) fn hex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, rest) = text.as_bytes().as_chunks::<2>();
-    let byte = |pair: &[u8; 2]| {
-        let digit = |character: u8| char::from(character).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
-        Some(digit(pair[0])? << 4 | digit(pair[1])?)
-    };
-    if rest.is_empty() { pairs.iter().map(byte).collect() } else { None }
 }
 
 /// Parses networks, such as `10.0.0.0/8`, and single addresses.

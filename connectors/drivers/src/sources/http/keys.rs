@@ -34,7 +34,7 @@ pub(super) fn digest_of(text: &str) -> Digest {
 }
 
 fn parse_digest(text: &str) -> Option<Digest> {
-    super::caller::hex(text)?.try_into().ok()
+    hex::decode(text).ok()?.try_into().ok()
 }
 
 /// Returns the warnings about a source's settings.

@@ -4,12 +4,11 @@ use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 use kubemq_connectors::{Failure, Values};
-use kubemq_schema::file::bytes_without_bom;
 use ring::digest::{SHA256, digest};
 use ring::hmac;
 use serde_json::Value;
 
-use super::caller::{Unauthenticated, hex};
+use super::caller::Unauthenticated;
 use super::keys::configured;
 
 const INVALID: Unauthenticated = Unauthenticated("Signature");
@@ -86,7 +85,7 @@ impl Signatures {
             return None;
         }
 
-        let body: Value = serde_json::from_slice(bytes_without_bom(body)).ok()?;
+        let body: Value = kubemq_schema::json::parse(body).ok()?;
         body["challenge"].as_str().filter(|_| body["type"] == "url_verification").map(str::to_owned)
     }
 
@@ -98,16 +97,16 @@ impl Signatures {
         };
 
         match self.scheme {
-            Scheme::Hex => hex(value.strip_prefix("sha256=").unwrap_or(value)).map(untimed),
+            Scheme::Hex => hex::decode(value.strip_prefix("sha256=").unwrap_or(value)).ok().map(untimed),
             Scheme::Shopify => STANDARD.decode(value).ok().map(untimed),
             Scheme::Stripe => {
                 let time = value.split(',').find_map(|item| item.trim().strip_prefix("t="))?;
-                let signatures = value.split(',').filter_map(|item| hex(item.trim().strip_prefix("v1=")?));
+                let signatures = value.split(',').filter_map(|item| hex::decode(item.trim().strip_prefix("v1=")?).ok());
                 timed(time, format!("{time}."), signatures.collect())
             }
             Scheme::Slack => {
                 let time = text(headers, "x-slack-request-timestamp")?;
-                timed(time, format!("v0:{time}:"), vec![hex(value.strip_prefix("v0=")?)?])
+                timed(time, format!("v0:{time}:"), vec![hex::decode(value.strip_prefix("v0=")?).ok()?])
             }
             Scheme::Standard => {
                 let id = text(headers, "webhook-id").or_else(|| text(headers, "svix-id"))?;

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_connectors::{BatchOutcome, Batching, Failure, Field, Operation, Response, Target, TargetKind, Values};
-use kubemq_schema::file::without_bom;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
@@ -177,7 +176,7 @@ fn action(call: &Call) -> Result<Action, Failure> {
 
 fn entry(call: &Call) -> Result<Value, Failure> {
     let (detail, resources) = match call.message {
-        Some(_) => (without_bom(call.utf8()?), None),
+        Some(_) => (kubemq_schema::json::source_text(call.utf8()?), None),
         None => ("{}", call.json::<Option<Vec<String>>>("a JSON array of ARNs")?),
     };
     let detail = call.given("detail").unwrap_or(detail);

@@ -13,7 +13,6 @@ use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, Progress, Request, Response, Target, Values,
 };
-use kubemq_schema::file::bytes_without_bom;
 use serde_json::Value as Json;
 
 use crate::chosen_by::ChosenBy;
@@ -84,9 +83,7 @@ impl Entity {
         if values.text(METHOD.name) == "send" {
             return Ok(vec![self.message(&request, &values, &request.data)?]);
         }
-        let texts = serde_json::from_slice::<Vec<String>>(bytes_without_bom(&request.data))
-            .ok()
-            .filter(|texts| !texts.is_empty());
+        let texts = kubemq_schema::json::parse::<Vec<String>>(&request.data).ok().filter(|texts| !texts.is_empty());
         let texts = texts.ok_or_else(|| Failure::permanent("`data` is not a JSON array with at least one string"))?;
         let numbered = |(index, text): (usize, String)| {
             let mut message = self.message(&request, &values, &text.into())?;

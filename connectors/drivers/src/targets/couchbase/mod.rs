@@ -18,7 +18,6 @@ use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Target, TargetKind,
     Values, field_list,
 };
-use kubemq_schema::file::bytes_without_bom;
 use serde_json::value::RawValue;
 
 use self::bucket::{Bucket, Durability};
@@ -151,7 +150,7 @@ impl Couchbase {
                 "the document is not valid UTF-8"
             }
             Action::Set { value, .. }
-                if self.flags == JSON && serde_json::from_slice::<&RawValue>(bytes_without_bom(value)).is_err() =>
+                if self.flags == JSON && kubemq_schema::json::parse::<&RawValue>(value).is_err() =>
             {
                 "the document is not JSON"
             }
@@ -171,7 +170,7 @@ impl Couchbase {
                 return Ok(Response { data: Some(reply.value), ..response });
             }
             Action::Set { value, ttl } => {
-                let value = if self.flags == JSON { bytes_without_bom(value) } else { &value[..] };
+                let value = if self.flags == JSON { kubemq_schema::json::source(value) } else { &value[..] };
                 let extras = [self.flags.to_be_bytes(), expiry(*ttl)?.to_be_bytes()].concat();
                 self.bucket
                     .send(Command { opcode: opcode::SET, extras: &extras, value, ..command })

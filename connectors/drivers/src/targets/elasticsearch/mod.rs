@@ -15,7 +15,6 @@ use kubemq_connectors::{
     BatchOutcome, Batching, Failure, FailureClass, Field, InputFormat, KindInfo, Message, Operation, Request, Response,
     Settings, Target, TargetKind, Values,
 };
-use kubemq_schema::file::bytes_without_bom;
 use reqwest::header::{AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use reqwest::{Certificate, Client, Method, StatusCode, Url};
 use serde_json::value::RawValue;
@@ -248,7 +247,7 @@ impl Elasticsearch {
                 return Ok(Response::with_data(reply.body.unwrap_or_default()).with_metadata("id", id));
             }
             Action::Set { value, .. } => {
-                let value = value.slice_ref(bytes_without_bom(&value));
+                let value = value.slice_ref(kubemq_schema::json::source(&value));
                 let mut reply = self.call(Method::PUT, &path, value.clone()).await?;
                 let is_data_stream = reply.status == StatusCode::BAD_REQUEST && needs_create(&json_of(&reply));
                 self.is_data_stream.store(is_data_stream, Ordering::Relaxed);
@@ -481,7 +480,7 @@ impl Target for Elasticsearch {
             let target = json!({"_index": index, "_id": id});
             if let Action::Set { value, .. } = action {
                 // Anything but one JSON value could add an action of its own.
-                serde_json::from_slice::<&RawValue>(bytes_without_bom(&value))
+                kubemq_schema::json::parse::<&RawValue>(&value)
                     .map_err(|error| Failure::permanent(format_args!("the body is not JSON: {error}")))?;
                 push_json_line(&mut lines, json!({write: target}).to_string().as_bytes());
                 push_json_line(&mut lines, &value);

@@ -15,7 +15,6 @@ use kubemq_connectors::{
     BatchOutcome, Batching, Failure, Field, InputFormat, KindInfo, Operation, Request, Response, Settings, Target,
     TargetKind, field_list,
 };
-use kubemq_schema::file::bytes_without_bom;
 use serde_json::value::RawValue;
 
 use self::client::{Client, only};
@@ -106,7 +105,7 @@ impl Hazelcast {
             Action::Delete => return Ok(Command::delete(map, key)),
             Action::Set { value, ttl } => (value, *ttl),
         };
-        let value = if self.serializer == protocol::JSON { bytes_without_bom(value) } else { &value[..] };
+        let value = if self.serializer == protocol::JSON { kubemq_schema::json::source(value) } else { &value[..] };
 
         // The cluster stores a value unchecked, and its readers would fail.
         match self.serializer {

@@ -6,7 +6,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kubemq_connectors::Failure;
-use kubemq_schema::file::bytes_without_bom;
 use mongodb::bson::spec::BinarySubtype;
 use mongodb::bson::{Binary, Bson, Decimal128, Document};
 use serde_json::value::RawValue;
@@ -24,7 +23,7 @@ const MAX_DOUBLE_DIGITS: usize = 17;
 ///
 /// A permanent failure if it is JSON that BSON cannot hold, or invalid extended JSON.
 pub(super) fn parse(json: &[u8]) -> Result<Option<Bson>, Failure> {
-    let text = serde_json::from_slice::<&RawValue>(bytes_without_bom(json)).map(RawValue::get);
+    let text = kubemq_schema::json::parse::<&RawValue>(json).map(RawValue::get);
     let Some(text) = text.ok().filter(|text| text.starts_with(['{', '['])) else { return Ok(None) };
     let value: Value = serde_json::from_str(&with_exact_numbers(text)?)
         .map_err(|error| Failure::permanent(format_args!("MongoDB cannot store this JSON: {error}")))?;

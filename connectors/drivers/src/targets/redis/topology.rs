@@ -153,8 +153,8 @@ pub(super) struct Nodes {
 impl Nodes {
     fn read(first: ConnectionInfo, values: &Values) -> Result<Self, Failure> {
         let parse = |node: &str| {
-            let (host, port) = node.rsplit_once(':')?;
-            Some((host.trim_matches(['[', ']']).to_owned(), port.parse().ok()?))
+            let address = kubemq_schema::address::Address::parse(node)?;
+            Some((address.host.to_owned(), address.port?))
         };
         let address =
             |node| parse(node).ok_or_else(|| Failure::permanent(format_args!("`nodes`: `{node}` is not HOST:PORT")));

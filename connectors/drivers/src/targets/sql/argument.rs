@@ -9,7 +9,6 @@ use bytes::Bytes;
 use kubemq_connectors::template::{Extracted, MessagePart, unpaired_surrogate};
 use kubemq_connectors::transform::typed;
 use kubemq_connectors::{Failure, Message};
-use kubemq_schema::file::{bytes_without_bom, without_bom};
 use serde_json::value::RawValue;
 
 use super::form::ParameterForm;
@@ -139,7 +138,7 @@ impl Argument {
             }
             Self::Column(_) => return Err(sqlx::Error::Encode("several values cannot be sent as one".into())),
         };
-        let text = if *form == ParameterForm::Json { without_bom(text) } else { text };
+        let text = if *form == ParameterForm::Json { kubemq_schema::json::source_text(text) } else { text };
         checked(text.into(), form).map(Some)
     }
 }
@@ -193,7 +192,7 @@ fn checked<'a>(text: Cow<'a, str>, form: &ParameterForm) -> Result<Cow<'a, str>,
 
 /// Returns the members of a JSON object, or why the text is not one.
 pub(in crate::targets) fn members(json: &[u8]) -> Result<BTreeMap<String, &RawValue>, String> {
-    let json = bytes_without_bom(json);
+    let json = kubemq_schema::json::source(json);
     serde_json::from_slice(json).map_err(|error| match json.trim_ascii_start().first() {
         Some(b'[') if error.is_data() => "it is an array".to_owned(),
         None => "it is empty".to_owned(),

@@ -168,7 +168,7 @@ impl Keys {
 
     fn from_one_key(text: &str, algorithm: Algorithm) -> Result<Self, &'static str> {
         signatures::install_provider();
-        if kubemq_schema::file::without_bom(text).trim().is_empty() {
+        if text.trim().is_empty() {
             return Err("jwt public key cannot be empty");
         }
         let pem = super::decode_if_base64(text, &["-----BEGIN "]);
@@ -179,7 +179,11 @@ impl Keys {
                      own type, such as RS256 or ES256",
                 );
             }
-            AlgorithmFamily::Hmac => kubemq_schema::secret::forms(text),
+            AlgorithmFamily::Hmac => {
+                // An issuer that reads the same file may take its byte order mark as part of the secret.
+                let forms = kubemq_schema::secret::forms(text);
+                forms.iter().cloned().chain(forms.iter().map(|form| format!("\u{feff}{form}"))).collect()
+            }
             _ if pem.contains("PRIVATE KEY-----") => {
                 return Err("it is a private key, but the server needs the public key");
             }

@@ -9,7 +9,6 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_connectors::target::valid_prefix;
 use kubemq_connectors::{BatchOutcome, Batching, Failure, Field, KindInfo, Operation, Response, TargetKind, Values};
-use kubemq_schema::file::bytes_without_bom;
 use parking_lot::Mutex;
 use reqwest::Method;
 use serde_json::value::RawValue;
@@ -255,11 +254,12 @@ impl BigQuery {
 /// Returns a call's rows as entries of `insertAll`.
 fn rows(call: &Call) -> Result<Vec<String>, Failure> {
     let expected = "a JSON object, or an array of them";
-    let rows: Vec<Option<Box<RawValue>>> = if bytes_without_bom(&call.data).trim_ascii_start().starts_with(b"[") {
-        call.json(expected)?
-    } else {
-        vec![call.json(expected)?]
-    };
+    let rows: Vec<Option<Box<RawValue>>> =
+        if kubemq_schema::json::source(&call.data).trim_ascii_start().starts_with(b"[") {
+            call.json(expected)?
+        } else {
+            vec![call.json(expected)?]
+        };
     let id = call.stable_id()?;
     let mut entries = Vec::new();
     for (index, row) in rows.iter().flatten().enumerate() {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_connectors::Failure;
 use kubemq_connectors::template::unpaired_surrogate;
-use kubemq_schema::file::bytes_without_bom;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value, json};
 
@@ -26,7 +25,7 @@ pub(super) fn parameters(call: &Call) -> Result<Vec<Value>, Failure> {
     names.sort_unstable();
     names.dedup();
     // KubeMQ ignores the data of a query, and an `@` may also be part of a literal.
-    let members = serde_json::from_slice::<BTreeMap<String, &RawValue>>(bytes_without_bom(&call.data));
+    let members = kubemq_schema::json::parse::<BTreeMap<String, &RawValue>>(&call.data);
     let types = call.values.map("parameter_types");
     if members.is_err() && !call.data.is_empty() && types.keys().any(|name| name != "message_id") {
         return Err(Failure::permanent("`data` is not a JSON object, so all of `parameter_types` would be NULL"));

@@ -3,6 +3,7 @@
 use std::str::FromStr;
 
 use kubemq_connectors::{Failure, Values};
+use kubemq_schema::address::Address;
 use sqlx::ConnectOptions as _;
 use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
@@ -142,14 +143,10 @@ fn parse_dsn(text: &str) -> Result<MySqlConnectOptions, &'static str> {
     if network == "unix" {
         return Ok(options.socket(server));
     }
-    let (host, port) = match server.rsplit_once(':') {
-        Some((host, port)) if !port.ends_with(']') => {
-            (host, port.parse().map_err(|_| "the port is not a valid port number")?)
-        }
-        _ => (server, 3306),
-    };
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    Ok(options.host(if host.is_empty() { "localhost" } else { host }).port(port))
+    let default_host = if server.is_empty() || server.starts_with(':') { "localhost" } else { "" };
+    let server = format!("{default_host}{server}");
+    let address = Address::parse(&server).ok_or("the host or the port is not valid")?;
+    Ok(options.host(address.host).port(address.port.unwrap_or(3306)))
 }
 
 #[cfg(test)]
