@@ -1,7 +1,9 @@
 //! Parses a configuration file into sections and keys with line numbers.
 //!
 //! Values are kept as written, so that a host called `1.10` keeps its trailing zero.
+#![expect(clippy::disallowed_types, reason = "reads the user's files, which are not on the simulated disk")]
 
+use std::fs::File;
 use std::io::Read;
 use std::path::Path;
 
@@ -25,7 +27,7 @@ pub const MAX_FILE_BYTES: usize = 1024 * 1024;
 ///
 /// If the file cannot be read, or is not text.
 pub fn read(path: &Path) -> Result<String, String> {
-    read_from(std::fs::File::open(path).map_err(|error| format!("the file cannot be read: {error}"))?)
+    read_from(File::open(path).map_err(|error| format!("the file cannot be read: {error}"))?)
 }
 
 /// Reads a configuration. All of its lines then end with a line feed.
@@ -43,7 +45,7 @@ pub fn read_from(input: impl Read) -> Result<String, String> {
 ///
 /// As [`read`].
 pub fn read_value(path: &Path) -> Result<String, String> {
-    read_text(std::fs::File::open(path).map_err(|error| error.to_string())?)
+    read_text(File::open(path).map_err(|error| error.to_string())?)
 }
 
 fn read_text(input: impl Read) -> Result<String, String> {
@@ -80,7 +82,10 @@ pub fn parse(text: &str, path: &Path) -> Result<Tree, String> {
     let Some(index) = text.lines().position(is_suspect) else { return tree };
 
     let advice = format!("line {} has a no-break space; replace it with a space", index + 1);
-    Err(tree.map_or_else(|message| format!("{message}; {advice}"), |_| advice.clone()))
+    match tree {
+        Ok(_) => Err(advice),
+        Err(message) => Err(format!("{message}; {advice}")),
+    }
 }
 
 fn starts_as_toml(text: &str) -> bool {
