@@ -264,9 +264,17 @@ pub enum Rejection {
     /// The node's own disk hangs. The request was definitely not executed.
     #[error("this node's disk hangs, the request was not executed; use another node")]
     DiskStalled,
-    /// The node is far behind the leader, or repairs its files. The request was definitely not executed.
+    /// The node is far behind the leader. The request was definitely not executed.
     #[error("this node is catching up with the cluster, the request was not executed; use another node")]
     CatchingUp,
+    /// The node has this fault, such as a full disk. The request was definitely not executed.
+    #[error("this node is out of service because {0}, the request was not executed; use another node")]
+    OutOfService(String),
+    /// The request depends on the stored document with this name. It was definitely not executed.
+    #[error(
+        "the stored document `{0}` cannot be read, the request was not executed; an admin finds the remedy in the overview"
+    )]
+    UnreadableDocument(String),
     /// A named consumer's previous stream may still hold earlier messages.
     #[error("timed out waiting for this consumer's previous stream to release its messages; open a new stream")]
     ReplacementTimedOut,
@@ -376,6 +384,7 @@ impl Rejection {
             | Self::NoLeader
             | Self::DiskStalled
             | Self::CatchingUp
+            | Self::OutOfService(_)
             | Self::ReplacementTimedOut
             | Self::Undelivered
             | Self::Shutdown
@@ -392,6 +401,7 @@ impl Rejection {
             Self::AccessDenied => Code::PermissionDenied,
             Self::NoToken | Self::TokenHeader | Self::AuthenticationFailed(_) => Code::Unauthenticated,
             Self::Unreadable => Code::DataLoss,
+            Self::UnreadableDocument(_) => Code::FailedPrecondition,
             _ => Code::Internal,
         }
     }

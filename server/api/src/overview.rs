@@ -191,6 +191,8 @@ pub enum FindingCode {
     /// Events are older than the default retention, and stay because an offset has not read them. The subject is the
     /// channel.
     RetentionHeld,
+    /// A stored document cannot be read, so nothing acts on it. The subject is the document. Only admins get it.
+    UnreadableDocument,
 }
 
 /// How urgent a problem is.

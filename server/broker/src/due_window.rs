@@ -1,13 +1,14 @@
 //! A bounded, sorted window over the delayed messages that are due next, which the leader uses to release them. It is
-//! filled from resident blocks, stops at the first evicted block, and reports the blocks that must be reloaded. It is
 //! not part of the replicated state: the result of `apply` never depends on it.
+//!
+//! A scan fills it from the blocks, in the order of their earliest due times. The scan waits at an evicted block and
+//! continues from there once that is reloaded, so it never needs two blocks in memory at once.
 
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::BTreeMap;
 
-use crate::effect::BlockKey;
 use crate::limits::DUE_WINDOW_TIMERS;
 use crate::reference::Reference;
-use crate::timer::{Scheduled, Timer, TimerKey, TimerRef};
+use crate::timer::{BUCKET_NANOS, Scheduled, Timer, TimerKey, TimerRef};
 
 /// Max number of evicted blocks to request at once.
 pub(crate) const MAX_RELOAD_BLOCKS: usize = 256;
@@ -15,30 +16,29 @@ pub(crate) const MAX_RELOAD_BLOCKS: usize = 256;
 /// The delayed messages that are due first.
 #[derive(Debug, Default)]
 pub(crate) struct DueWindow {
-    /// The exclusive end of the window. Every unreleased timer before this key is in the window.
+    /// The exclusive end of the window. Every unreleased timer before this key is in `timers`.
     until: TimerKey,
-    /// The time up to which the last scan looked.
-    limit: u64,
+    /// Where the window will end once the scan is complete.
+    goal: TimerKey,
+    /// The first block that the scan has not read.
+    cursor: TimerKey,
+    /// The window, followed by the timers before `goal` that the scan has found so far.
     timers: BTreeMap<TimerKey, Scheduled>,
-    /// Evicted blocks that must be reloaded before the window can advance, in the order in which they are needed.
-    evicted: Vec<BlockKey>,
 }
 
 impl DueWindow {
-    /// Adds a new timer if it falls within the window.
+    /// Adds a new or a scanned timer if it comes before the goal. A full window gives up its last timer.
     pub(crate) fn add(&mut self, timer: &Timer) {
-        if timer.key() >= self.until {
+        if timer.key() >= self.goal {
             return;
         }
+
         self.timers.insert(timer.key(), timer.scheduled);
-        if self.timers.len() > 2 * DUE_WINDOW_TIMERS {
-            while self.timers.len() > DUE_WINDOW_TIMERS
-                && let Some((last, _)) = self.timers.pop_last()
-            {
-                self.until = last;
-            }
-            // The window has shrunk, so the range after it must be scanned again.
-            self.evicted.clear();
+        if self.timers.len() > DUE_WINDOW_TIMERS
+            && let Some((last, _)) = self.timers.pop_last()
+        {
+            self.goal = last;
+            self.until = self.until.min(last);
         }
     }
 
@@ -49,13 +49,13 @@ impl DueWindow {
 
     /// Returns up to `max` timers that are due at `now`.
     pub(crate) fn due(&self, now: u64, max: usize) -> Vec<TimerRef> {
-        let due = self.timers.iter().take_while(|((due, _), _)| *due <= now).take(max);
+        let due = self.timers.range(..self.until).take_while(|((due, _), _)| *due <= now).take(max);
         due.map(|(key, scheduled)| scheduled.reference(*key)).collect()
     }
 
     /// Returns the due time of the first timer.
     pub(crate) fn first(&self) -> Option<u64> {
-        self.timers.first_key_value().map(|((due, _), _)| *due)
+        self.timers.range(..self.until).next().map(|((due, _), _)| *due)
     }
 
     /// Returns the exclusive end of the window.
@@ -63,9 +63,9 @@ impl DueWindow {
         self.until
     }
 
-    /// Returns the blocks that must be reloaded.
-    pub(crate) fn evicted(&self) -> &[BlockKey] {
-        &self.evicted
+    /// Returns the first block that the scan has not read, or `None` if the scan is complete.
+    pub(crate) fn cursor(&self) -> Option<TimerKey> {
+        (self.until < self.goal).then_some(self.cursor)
     }
 
     /// Whether the window is less than half full.
@@ -73,79 +73,42 @@ impl DueWindow {
         self.timers.len() < DUE_WINDOW_TIMERS / 2
     }
 
-    /// Whether the window should be refilled: it has capacity, and it does not reach beyond `now` plus half of `ahead`.
+    /// Whether a scan should start: the last one is complete, the window has capacity, and it does not reach beyond
+    /// `now` plus half of `ahead`.
     pub(crate) fn needs_refill(&self, now: u64, ahead: u64) -> bool {
-        self.has_capacity() && self.until.0 <= now.saturating_add(ahead / 2)
+        self.cursor().is_none() && self.has_capacity() && self.until.0 <= now.saturating_add(ahead / 2)
+    }
+
+    /// Whether the scan looks for timers with this key.
+    pub(crate) fn wants(&self, key: TimerKey) -> bool {
+        key < self.goal
+    }
+
+    /// Whether the window has all timers that are due up to the time `latest`.
+    pub(crate) fn covers(&self, latest: u64) -> bool {
+        latest < self.until.0
     }
 
     /// Whether a block whose timers are due between `earliest` and `latest` will be scanned soon.
     pub(crate) fn needs(&self, earliest: u64, latest: u64) -> bool {
-        earliest < self.limit && latest >= self.until.0
+        earliest <= self.goal.0 && !self.covers(latest)
     }
 
     /// Starts a scan for timers that are due before `limit`.
-    pub(crate) fn start_scan(&mut self, limit: u64) -> WindowScan {
-        self.limit = limit;
-        self.evicted.clear();
-        let capacity = DUE_WINDOW_TIMERS.saturating_sub(self.timers.len());
-        WindowScan { from: self.until, limit, capacity, found: BinaryHeap::new(), evicted: Vec::new(), stop: None }
+    pub(crate) fn start_scan(&mut self, limit: u64) {
+        self.goal = self.until.max((limit, Reference::default()));
+        self.cursor = (self.until.0 - self.until.0 % BUCKET_NANOS, Reference::default());
     }
 
-    /// Adds the results of a scan to the window.
-    pub(crate) fn finish_scan(&mut self, scan: WindowScan) {
-        let WindowScan { from, limit, capacity, found, evicted, stop } = scan;
-        let full = found.len() >= capacity;
-        let last = found.peek().map(|(key, _)| (key.0, Reference::from_word(key.1.word().saturating_add(1))));
-        let end = if full { last.unwrap_or(from) } else { (limit, Reference::default()) };
-        let end = stop.map_or(end, |stop| end.min(stop)).max(from);
-        self.timers.extend(found.into_iter().filter(|(key, _)| *key < end));
-        self.until = end;
-        self.evicted = evicted;
-    }
-}
-
-/// A scan for the timers that follow the window.
-#[derive(Debug)]
-pub(crate) struct WindowScan {
-    from: TimerKey,
-    limit: u64,
-    capacity: usize,
-    /// A max-heap, so the latest timer found so far is on top.
-    found: BinaryHeap<(TimerKey, Scheduled)>,
-    evicted: Vec<BlockKey>,
-    /// Timers at or after this key cannot be added, because an evicted block may hold earlier ones.
-    stop: Option<TimerKey>,
-}
-
-impl WindowScan {
-    /// Whether timers at or after `key` may still belong in the result.
-    pub(crate) fn wants(&self, key: TimerKey) -> bool {
-        let is_beyond_capacity =
-            self.found.len() >= self.capacity && self.found.peek().is_none_or(|(last, _)| *last < key);
-        key.0 < self.limit && !is_beyond_capacity && self.evicted.len() < MAX_RELOAD_BLOCKS
+    /// Interrupts the scan at an evicted block. That holds no timer before its key, and neither do the later ones.
+    pub(crate) fn wait_at(&mut self, block: TimerKey) {
+        debug_assert!(self.wants(block));
+        self.cursor = block;
+        self.until = self.until.max(block);
     }
 
-    /// Whether an earlier scan already covered everything up to the time `latest`.
-    pub(crate) fn already_covers(&self, latest: u64) -> bool {
-        latest < self.from.0
-    }
-
-    /// Offers an unreleased timer to the scan.
-    pub(crate) fn offer(&mut self, timer: &Timer) {
-        let key = timer.key();
-        let stopped = self.stop.is_some_and(|stop| key >= stop);
-        if key < self.from || stopped || !self.wants(key) {
-            return;
-        }
-        self.found.push((key, timer.scheduled));
-        if self.found.len() > self.capacity {
-            self.found.pop();
-        }
-    }
-
-    /// Records an evicted block that holds no timer before `first`.
-    pub(crate) fn record_evicted(&mut self, block: BlockKey, first: TimerKey) {
-        self.stop = Some(self.stop.map_or(first, |stop| stop.min(first)));
-        self.evicted.push(block);
+    /// Records that the scan has read every block that it wants.
+    pub(crate) fn finish_scan(&mut self) {
+        self.until = self.goal;
     }
 }

@@ -98,5 +98,5 @@ pub use state::snapshot::{Snapshot, SnapshotChunks};
 pub use state::snapshot_reader::{SnapshotBlocks, WalkStep};
 pub use time_index::{EventTimes, TimeSpan};
 pub use timer::{Scheduled, TimerRef};
-pub use timers::{Delayed, DelayedPage, DelayedPosition, Due};
+pub use timers::{Delayed, DelayedPage, DelayedPosition, Due, SEALED_TIMERS_BYTES};
 pub use transactions::{Ending, OpenTransaction, TransactionalId, Transactions};

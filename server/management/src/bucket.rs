@@ -155,7 +155,7 @@ async fn compare(gateway: &Gateway, bucket: &BucketHandle) -> Result<Comparison,
     let not_in_state = sizes.len();
     if not_in_state > 0 {
         let inventory = gateway.state().read(|state| Inventory::read(state.documents())).await?;
-        let inventory = inventory.ok_or_else(|| BucketOperationError::Backup("their record is corrupt".to_owned()))?;
+        let inventory = inventory.map_err(|error| BucketOperationError::Backup(error.to_string()))?;
 
         let named = backup::named_objects(Arc::new(bucket.clone()), inventory.ids().collect(), gateway.runtime());
         let named = Box::pin(named).await?;

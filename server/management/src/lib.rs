@@ -10,6 +10,7 @@
 //! | Layer | Job |
 //! |---|---|
 //! | `start` | [`Management`]: starts a node together with this crate's background tasks |
+//! | [`documents`] | Finding and deleting stored documents that are unreadable |
 //! | [`bucket`] | Adopting the bucket, and comparing its objects with the state |
 //! | [`probe`] | Trying each operation on the bucket |
 //! | [`backup`], [`jobs`] | Backups and recovery; redriving, moving or deleting the matching messages of a queue |
@@ -34,6 +35,7 @@ pub mod bucket;
 pub mod clients;
 pub mod correct;
 pub mod definitions;
+pub mod documents;
 mod error;
 pub mod hold;
 pub mod import;

@@ -87,7 +87,7 @@ pub fn all(gateway: &Gateway) -> Vec<QuotaView> {
 
     let view = |(name, usage): (QuotaName, QuotaUsage)| {
         let key = QUOTAS.key(name.as_str());
-        let written: Spec = decode(&documents, &key)?;
+        let written: Spec = decode(&documents, &key).ok()??;
         let spec = QuotaSpec::parse(&written).ok()?;
         Some(QuotaView { name, revision: documents.revision(&key), written, spec, usage })
     };

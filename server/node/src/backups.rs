@@ -13,6 +13,8 @@ use kubemq_broker::{BACKUPS, Documents, RetiredObject};
 use kubemq_storage::bucket::{Bucket, BucketError};
 use serde::{Deserialize, Serialize};
 
+use crate::types::document::{UnreadableDocument, decode};
+
 /// The max number of manifests in a bucket.
 pub const MAX_LISTED_BACKUPS: usize = 10_000;
 /// The folder of the bucket that holds the manifests.
@@ -92,13 +94,13 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// Returns the inventory in the catalog, or `None` if it cannot be decoded.
-    #[must_use]
-    pub fn read(documents: &Documents) -> Option<Self> {
-        match documents.get(BACKUPS) {
-            Some(document) => serde_json::from_slice(&document.value).ok(),
-            None => Some(Self::default()),
-        }
+    /// Returns the inventory in the catalog.
+    ///
+    /// # Errors
+    ///
+    /// If it does not decode.
+    pub fn read(documents: &Documents) -> Result<Self, UnreadableDocument> {
+        Ok(decode(documents, BACKUPS)?.unwrap_or_default())
     }
 
     /// Returns whether it has this backup.

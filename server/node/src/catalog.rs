@@ -27,6 +27,9 @@
 //!
 //! State that is not messages belongs here. Every write wakes all watchers, so a frequent writer, such as a binding's
 //! source, saves at most a few times per second.
+//!
+//! Read a document with [`decode`], and add its type to the `check_document` of its crate, so that the overview reports
+//! one that is unreadable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -39,6 +42,7 @@ use serde::de::DeserializeOwned;
 
 use crate::links::requests::AwaitEntry;
 use crate::replication::replica::{Replica, Unavailable};
+pub use crate::types::document::{UnreadableDocument, check, decode, decode_with};
 
 /// The document that holds the cluster's id.
 pub const CLUSTER_ID: &str = "cluster/id";
@@ -92,9 +96,10 @@ pub fn put_operation<T: Serialize>(
     Ok(Operation::Put { name, revision, value: value.map(Bytes::from).unwrap_or_default() })
 }
 
-/// Decodes a document. Returns `None` if it is missing or has another shape.
-pub fn decode<T: DeserializeOwned>(documents: &Documents, name: &str) -> Option<T> {
-    serde_json::from_slice(&documents.get(name)?.value).ok()
+impl From<UnreadableDocument> for CatalogError {
+    fn from(error: UnreadableDocument) -> Self {
+        Self::Unavailable(error.into())
+    }
 }
 
 impl Catalog {
@@ -163,7 +168,7 @@ impl Catalog {
     /// Returns the cluster's id. A new node knows it once it serves.
     #[must_use]
     pub fn cluster_id(&self) -> Option<String> {
-        decode(&self.documents(), CLUSTER_ID)
+        decode(&self.documents(), CLUSTER_ID).ok()?
     }
 
     /// Returns whether the cluster was restored or started on hold, and has not been resumed. Bindings, schedules, jobs,
@@ -204,16 +209,31 @@ impl Catalog {
         }
     }
 
-    /// Returns what a member has published under `kind`.
+    /// Returns what a member has published under `kind`, unless this version cannot read it. The member replaces its
+    /// document as soon as it runs this version.
     #[must_use]
     pub fn of_member<T: DeserializeOwned>(&self, member: u64, kind: &str) -> Option<T> {
-        decode(&self.documents(), &member_document(member, kind))
+        decode(&self.documents(), &member_document(member, kind)).ok()?
     }
 
     /// Returns what the current members have published under `kind`, by node id.
     #[must_use]
     pub fn of_members<T: DeserializeOwned>(&self, kind: &str) -> BTreeMap<u64, T> {
         self.0.raft().status().members().filter_map(|(id, _)| Some((id, self.of_member(id, kind)?))).collect()
+    }
+
+    /// Like [`Self::of_members`], for settings that protect data, so that none of them may be left out.
+    pub(crate) fn of_all_members<T: DeserializeOwned>(
+        &self,
+        kind: &str,
+    ) -> Result<BTreeMap<u64, T>, UnreadableDocument> {
+        let documents = self.documents();
+
+        let mut published = BTreeMap::new();
+        for (id, _) in self.0.raft().status().members() {
+            published.extend(decode(&documents, &member_document(id, kind))?.map(|value| (id, value)));
+        }
+        Ok(published)
     }
 
     /// Keeps `value` published as this node's document of this `kind`, for as long as the future is polled. If the
@@ -308,13 +328,13 @@ mod tests {
         assert_eq!(catalog.put("a", Some(0), Some(&2)).await, Err(OperationError::Conflict.into()));
         node.raft().snapshot().await.unwrap();
         catalog.put("b", None, Some(&3)).await.unwrap();
-        let id: String = decode(&catalog.documents(), CLUSTER_ID).unwrap();
+        let id: String = decode(&catalog.documents(), CLUSTER_ID).unwrap().unwrap();
         node.stop().await;
 
         let node = start(&disk).await;
         let documents = Catalog::new(node.replica()).documents();
-        assert_eq!((decode(&documents, "a"), decode(&documents, "b")), (Some(1), Some(3)));
-        assert_eq!(decode(&documents, CLUSTER_ID), Some(id));
+        assert_eq!((decode(&documents, "a"), decode(&documents, "b")), (Ok(Some(1)), Ok(Some(3))));
+        assert_eq!(decode(&documents, CLUSTER_ID), Ok(Some(id)));
         node.stop().await;
     }
 

@@ -38,6 +38,10 @@ fn problem(shared: &Shared) -> Option<String> {
         return Some(HealthProblem::DiskStalled.to_string());
     }
 
+    if shared.gateway().is_some_and(|gateway| gateway.status().corruption().repairs().is_corrupt) {
+        return Some(HealthProblem::Corrupt.to_string());
+    }
+
     if let Some(reason) = shared.admission.security.why_not_ready() {
         return Some(reason.to_owned());
     }

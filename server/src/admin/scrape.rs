@@ -21,7 +21,9 @@ pub(super) async fn metrics(State(shared): State<Shared>, parts: Parts) -> Respo
             if let Some(local) = shared.handles.bindings.get() {
                 text.push_str(&bindings::render(local, &gateway, &viewer, &blocked_bindings(&gateway, local)));
             }
-            let found = shared.conditions.visible(|kind, name| viewer.access.may_see(&viewer.client, kind, name));
+            let found = shared
+                .conditions
+                .visible(!viewer.access.is_limited(), |kind, name| viewer.access.may_see(&viewer.client, kind, name));
             text.push_str(&conditions::render(&found));
             (kind, text).into_response()
         }

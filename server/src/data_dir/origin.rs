@@ -4,6 +4,7 @@
 //! addresses, because those are host names. A clone of a volume at the same addresses cannot be told from its source.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::path::Path;
 use std::time::UNIX_EPOCH;
 
@@ -25,9 +26,11 @@ impl Origin {
         Self { directory: directory_id(data), peers }
     }
 
-    /// Returns the recorded one, unless it is missing or unreadable.
-    pub(crate) async fn read(disk: &dyn Disk, data: &Path) -> Option<Self> {
-        serde_json::from_str(&small::read(disk, &data.join(ORIGIN_FILE)).await.ok()??).ok()
+    /// Returns the recorded one, if there is one.
+    pub(crate) async fn read(disk: &dyn Disk, data: &Path) -> Result<Option<Self>, Box<dyn Error + Send + Sync>> {
+        let text = small::read(disk, &data.join(ORIGIN_FILE)).await?;
+
+        Ok(text.map(|text| serde_json::from_str(&text)).transpose()?)
     }
 
     /// Records this one. A node also runs without that, for example on a full disk.

@@ -33,7 +33,9 @@ pub(super) async fn examine(
     let NodeEnvironment { disk, data, .. } = environment.clone();
     let examining = async move {
         let origin = Origin::current(&data, peers);
-        let earlier = Origin::read(&*disk, &data).await;
+        let Ok(earlier) = Origin::read(&*disk, &data).await else {
+            return Some(Suspicion { sign: "the file ORIGIN in the data directory cannot be read", origin });
+        };
         if let Some(sign) = earlier.as_ref().and_then(|earlier| origin.sign_of_copy(earlier)) {
             return Some(Suspicion { sign, origin });
         }

@@ -178,7 +178,7 @@ async fn leadership_moves_to_the_node_that_reaches_both_others() {
     let unready =
         async || cluster.nodes.iter().position(|it| http_get(&it.http(), "/ready").unwrap().1.contains(reason));
     let unready = wait_until("a node to go out of service", WAIT_TIMEOUT, unready).await;
-    assert_out_of_service(&cluster.nodes[unready], reason, &Rejection::CatchingUp).await;
+    assert_out_of_service(&cluster.nodes[unready], reason, &Rejection::OutOfService(reason.to_owned())).await;
     wait_for_finding(&cluster.nodes[2], "unhealthy_node", reason).await;
     cluster.nodes[2].fill("work", &["job"]).await;
     cluster.nodes[1 - unready].wait_for_queue("work", &["job"]).await;

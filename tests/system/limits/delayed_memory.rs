@@ -8,9 +8,7 @@ use kubemq_tests::client::{attributes, message_with};
 use kubemq_tests::process::Options;
 use kubemq_tests::{Client, Server, now, wait_until};
 
-/// The index's limit in bytes. It must exceed the blocks that are loaded for release whatever the limit, which take over
-/// 1 MiB if the consumer falls behind.
-const LIMIT: f64 = 2.0 * 1_048_576.0;
+const MIB: f64 = 1_048_576.0;
 
 /// Timeout for evicting index blocks. Eviction needs a snapshot, and snapshots for that purpose are at least ten
 /// seconds apart.
@@ -18,16 +16,16 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Messages per request, and in total. The total is 1.5 times what fits in the index.
 const BATCH_SIZE: usize = 1_000;
-const MESSAGES: usize = 96_000;
+const MESSAGES: usize = 48_000;
 
 /// The delay in seconds, which exceeds the time to send all messages and restart, and the period after it over which
 /// due times are spread.
 const DELAY_SECONDS: u64 = 45;
-const SPREAD_SECONDS: u64 = 24;
+const SPREAD_SECONDS: u64 = 12;
 
 #[tokio::test]
 async fn delayed_messages_beyond_the_memory_limit_arrive_in_order_and_never_early() {
-    let arguments = ["--set", "limits.index=2MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into();
+    let arguments = ["--set", "limits.index=1MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into();
     let mut server = Server::start_with(Options { arguments, ..Options::default() }).await;
     let client = Client::connect(&server.grpc()).await;
     let begin = now();
@@ -45,10 +43,10 @@ async fn delayed_messages_beyond_the_memory_limit_arrive_in_order_and_never_earl
         let results = client.batch(delayed).await.results;
         assert!(results.iter().all(|result| !result.is_error), "{:?}", results.iter().find(|result| result.is_error));
         due_times.extend(results.iter().map(|result| result.delayed_to));
-        let is_below_limit = async || (server.metric("kubemq_index_memory_bytes") < 0.8 * LIMIT).then_some(());
+        let is_below_limit = async || (server.metric("kubemq_index_memory_bytes") < 0.8 * MIB).then_some(());
         wait_until("blocks to be evicted from memory", EVICTION_TIMEOUT, is_below_limit).await;
     }
-    assert!(server.metric("kubemq_index_left_memory_total") > 600.0);
+    assert!(server.metric("kubemq_index_left_memory_total") > 300.0);
     assert!(
         now().since(begin).as_secs() < DELAY_SECONDS,
         "sending took longer than the delay, so the test proves nothing"
@@ -58,7 +56,7 @@ async fn delayed_messages_beyond_the_memory_limit_arrive_in_order_and_never_earl
     server.kill();
     std::fs::remove_dir_all(server.data().join("index")).expect("to delete the on-disk index");
     server.restart().await;
-    assert!(server.metric("kubemq_index_memory_bytes") < LIMIT, "startup must stay within the memory limit");
+    assert!(server.metric("kubemq_index_memory_bytes") < MIB, "startup must stay within the memory limit");
     let client = Client::connect(&server.grpc()).await;
 
     // A message that falls due between the two scrapes is counted twice.
@@ -71,7 +69,7 @@ async fn delayed_messages_beyond_the_memory_limit_arrive_in_order_and_never_earl
         let got = client.receive("later", 1_000, 100).await.messages;
         assert!(!got.is_empty(), "no more messages arrived after {last:?}");
         assert!(
-            server.metric("kubemq_index_memory_bytes") < LIMIT,
+            server.metric("kubemq_index_memory_bytes") < MIB,
             "releasing messages must stay within the memory limit"
         );
         for message in &got {
@@ -86,5 +84,5 @@ async fn delayed_messages_beyond_the_memory_limit_arrive_in_order_and_never_earl
     client.assert_empty("later").await;
     assert_eq!(server.metric("kubemq_timers"), 0.0);
     let reloaded = server.metric("kubemq_index_came_back_total");
-    assert!(reloaded > 200.0, "{reloaded} blocks were reloaded");
+    assert!(reloaded > 100.0, "{reloaded} blocks were reloaded");
 }

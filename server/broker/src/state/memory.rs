@@ -111,9 +111,9 @@ impl State {
 
     /// Evicts blocks until the index uses at most `goal` bytes. A block is evicted only if it is in both the on-disk
     /// index and the durable snapshot taken at entry `durable`. The timer blocks that are due last go first, then the
-    /// blocks of channels. The first `keep` blocks of each channel stay because they are read next, and so do timer
-    /// blocks that will soon be scanned for due messages. Starts at `from`, visits about `max_work` channels or
-    /// minutes, evicts at most about that many blocks, and returns where to resume.
+    /// blocks of channels. The first `keep` blocks of each channel stay because they are read next, and unless that is
+    /// 0, so do timer blocks that will soon be scanned for due messages. Starts at `from`, visits about `max_work`
+    /// channels or minutes, evicts at most about that many blocks, and returns where to resume.
     pub fn evict(
         &mut self,
         durable: u64,
@@ -128,7 +128,7 @@ impl State {
                 if wanted == 0 {
                     return None;
                 }
-                let next = match self.timers.evict(durable, wanted, before, max_work) {
+                let next = match self.timers.evict(durable, wanted, before, max_work, keep > 0) {
                     (_, Some(before)) => Walk::Timers(before),
                     (_, None) => Walk::Channels(ChannelId::default()),
                 };

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 pub use self::walk::{Delayed, DelayedPage, DelayedPosition};
-use crate::due_window::DueWindow;
+use crate::due_window::{DueWindow, MAX_RELOAD_BLOCKS};
 use crate::effect::BlockKey;
 use crate::limits::{ENTRY_BOUND, TIMERS_PER_BLOCK};
 use crate::reference::Reference;
@@ -26,7 +26,7 @@ use crate::timer::{BUCKET_NANOS, Timer, TimerBlock, TimerKey, TimerRef, encode_t
 const TIMER_BYTES: u64 = size_of::<Timer>() as u64;
 
 /// Memory freed by evicting a sealed block: its timers and their reference counts.
-pub(crate) const SEALED_TIMERS_BYTES: u64 = TIMERS_PER_BLOCK as u64 * TIMER_BYTES + 16;
+pub const SEALED_TIMERS_BYTES: u64 = TIMERS_PER_BLOCK as u64 * TIMER_BYTES + 16;
 
 /// Memory used by a sealed block, excluding its timers: its metadata and its slots in two trees.
 const SEALED_BYTES: u64 = 128;
@@ -195,14 +195,14 @@ impl Bucket {
     }
 
     /// Evicts up to `max_blocks` blocks, latest first, that sort before `before` and whose entries are at or before
-    /// `entry`. Blocks that will be scanned soon stay in memory. Returns the number evicted, and where to resume in
-    /// this bucket.
+    /// `entry`. Blocks that the `window` will scan soon stay in memory. Returns the number evicted, and where to
+    /// resume in this bucket.
     fn evict(
         &mut self,
         entry: u64,
         max_blocks: usize,
         before: TimerKey,
-        window: &DueWindow,
+        window: Option<&DueWindow>,
     ) -> (usize, Option<TimerKey>) {
         let mut evicted = 0;
         for key in self.order.range(..before).rev() {
@@ -210,7 +210,8 @@ impl Bucket {
                 return (evicted, Some((key.0, Reference::from_word(key.1.word().saturating_add(1)))));
             }
             let Some(block) = self.sealed.get_mut(&key.1) else { continue };
-            let keep_resident = block.last.entry() > entry || window.needs(block.earliest, block.latest);
+            let is_needed = window.is_some_and(|window| window.needs(block.earliest, block.latest));
+            let keep_resident = block.last.entry() > entry || is_needed;
             if !keep_resident && block.timers.take().is_some() {
                 evicted += 1;
                 self.resident -= 1;
@@ -219,24 +220,19 @@ impl Bucket {
         (evicted, None)
     }
 
-    /// Offers this bucket's timers to a scan.
-    fn scan_into(&self, number: u64, scan: &mut crate::due_window::WindowScan) {
-        self.open_unreleased().for_each(|timer| scan.offer(timer));
-        for (earliest, first) in &self.order {
-            if !scan.wants((*earliest, *first)) {
-                return;
+    /// Adds this bucket's timers to the window, from the block `from` on. Returns the evicted block that stopped it.
+    fn scan_into(&self, window: &mut DueWindow, from: TimerKey) -> Option<TimerKey> {
+        self.open_unreleased().for_each(|timer| window.add(timer));
+
+        for key in self.order.range(from..) {
+            if !window.wants(*key) {
+                break;
             }
-            let Some(block) = self.sealed.get(first) else { continue };
-            if scan.already_covers(block.latest) {
-                continue;
-            }
-            match block.timers() {
-                Some(timers) => block.unreleased(timers).for_each(|timer| scan.offer(timer)),
-                None => {
-                    scan.record_evicted(BlockKey::Timers { bucket: number, first: first.word() }, (*earliest, *first));
-                }
-            }
+            let Some(block) = self.sealed.get(&key.1).filter(|block| !window.covers(block.latest)) else { continue };
+            let Some(timers) = block.timers() else { return Some(*key) };
+            block.unreleased(timers).for_each(|timer| window.add(timer));
         }
+        None
     }
 
     /// Returns a lower bound for the due times in this bucket.
@@ -385,27 +381,41 @@ impl Timers {
 
     /// Returns up to `max` timers that are due at `now`. Also looks `ahead` nanoseconds into the future for evicted
     /// blocks that must be reloaded.
-    ///
-    /// A block is needed from its earliest due time until the scan has passed its latest. Blocks of messages that were
-    /// sent at about the same time with the same delay are needed one after another. If all blocks of a bucket span the
-    /// whole minute, they are all needed at once, even if that exceeds the index's memory limit. Sends are then
-    /// rejected until those messages are released, so the excess is at most one minute's blocks.
     pub(crate) fn due(&mut self, now: u64, ahead: u64, max: usize) -> Due {
-        let awaits_reload = self.window.evicted().first().is_some_and(|block| self.is_evicted(*block));
-        if !awaits_reload && self.window.needs_refill(now, ahead) {
-            let mut scan = self.window.start_scan(now.saturating_add(ahead));
-            let from = self.window.until().0 / BUCKET_NANOS;
-            for (number, bucket) in self.buckets.range(from..) {
-                if !scan.wants((number * BUCKET_NANOS, Reference::default())) {
-                    break;
-                }
-                bucket.scan_into(*number, &mut scan);
-            }
-            self.window.finish_scan(scan);
+        self.continue_scan();
+        if self.window.needs_refill(now, ahead) {
+            self.window.start_scan(now.saturating_add(ahead));
+            self.continue_scan();
         }
-        let timers = self.window.due(now, max);
-        let evicted = self.window.evicted().iter().copied().filter(|block| self.is_evicted(*block)).collect();
-        Due { timers, next_poll: self.next_poll(ahead), evicted }
+
+        Due { timers: self.window.due(now, max), next_poll: self.next_poll(ahead), evicted: self.awaited_blocks() }
+    }
+
+    /// Fills the window, until its scan is complete or reaches an evicted block.
+    fn continue_scan(&mut self) {
+        let Some(cursor) = self.window.cursor() else { return };
+
+        for (number, bucket) in self.buckets.range(cursor.0 / BUCKET_NANOS..) {
+            if !self.window.wants((number * BUCKET_NANOS, Reference::default())) {
+                break;
+            }
+            if let Some(evicted) = bucket.scan_into(&mut self.window, cursor) {
+                return self.window.wait_at(evicted);
+            }
+        }
+        self.window.finish_scan();
+    }
+
+    /// Returns the evicted blocks among those that the scan reads next.
+    fn awaited_blocks(&self) -> Vec<BlockKey> {
+        let Some(cursor) = self.window.cursor() else { return Vec::new() };
+        let number = cursor.0 / BUCKET_NANOS;
+        let Some(bucket) = self.buckets.get(&number) else { return Vec::new() };
+
+        let is_awaited = |block: &SealedTimers| block.timers.is_none() && !self.window.covers(block.latest);
+        let next = bucket.order.range(cursor..).take(MAX_RELOAD_BLOCKS).take_while(|key| self.window.wants(**key));
+        let awaited = next.filter(|(_, first)| bucket.sealed.get(first).is_some_and(is_awaited));
+        awaited.map(|(_, first)| BlockKey::Timers { bucket: number, first: first.word() }).collect()
     }
 
     /// Returns when to poll next: when the first timer in the window is due, or somewhat before a timer that still has
@@ -422,14 +432,15 @@ impl Timers {
     }
 
     /// Evicts up to `max_blocks` blocks, latest first, that the durable snapshot taken at entry `durable` contains.
-    /// Starts with the last block before `before` and visits at most `buckets` buckets. Returns the number evicted, and
-    /// where to resume.
+    /// Starts with the last block before `before` and visits at most `buckets` buckets. With `keeps_next`, the blocks
+    /// that will be scanned soon stay. Returns the number evicted, and where to resume.
     pub(crate) fn evict(
         &mut self,
         durable: u64,
         max_blocks: usize,
         before: TimerKey,
         buckets: usize,
+        keeps_next: bool,
     ) -> (usize, Option<TimerKey>) {
         let mut evicted = 0;
         if durable <= self.without_blocks {
@@ -442,8 +453,12 @@ impl Timers {
             }
             let can_evict = |block: &SealedTimers| block.timers.is_some() && block.last.entry() <= durable;
             if shared.resident > 0 && shared.sealed.values().any(can_evict) {
-                let (evicted_now, next) =
-                    Arc::make_mut(shared).evict(durable, max_blocks - evicted, before, &self.window);
+                let (evicted_now, next) = Arc::make_mut(shared).evict(
+                    durable,
+                    max_blocks - evicted,
+                    before,
+                    keeps_next.then_some(&self.window),
+                );
                 evicted += evicted_now;
                 self.resident -= evicted_now as u64;
                 if next.is_some() {
@@ -477,6 +492,9 @@ impl Timers {
             bucket.resident += 1;
             self.resident += 1;
         }
+
+        // The scan reads the block now, before it can be evicted again.
+        self.continue_scan();
         true
     }
 

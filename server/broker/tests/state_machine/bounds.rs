@@ -1,12 +1,14 @@
 //! Tests the limits of the core that no other scenario reaches.
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use kubemq_broker::limits::{
     DUE_WINDOW_TIMERS, Limits, MAX_CURSORS_PER_CHANNEL, MAX_MOVE_ITEMS, MAX_RELEASE_TIMERS, MAX_SEQUENCE_RANGES,
 };
 use kubemq_broker::{
-    BatchOutcome, BatchView, ChannelId, DecodeError, Kind, MoveItem, MoveMode, Name, Operation, OperationError,
-    Outcome, Sequences, SnapshotLoader, Start, State, SubscriberKey, TimerRef, WalkStep,
+    BatchOutcome, BatchView, ChannelId, DecodeError, EvictionCursor, Kind, MoveItem, MoveMode, Name, Operation,
+    OperationError, Outcome, Sequences, SnapshotLoader, Start, State, SubscriberKey, TimerRef, WalkStep,
 };
 
 fn name(text: &str) -> Name {
@@ -146,4 +148,43 @@ fn the_head_of_each_channel_is_resident_after_a_restore() {
     assert_eq!(restored.sealed_bytes(), state.sealed_bytes() * 2 / 3);
     let evicted = |number| restored.channel(Kind::Queue, channel(number).as_str()).unwrap().evicted_from(1, 2).count();
     assert_eq!((0..CHANNELS).map(evicted).sum::<usize>(), 0);
+}
+
+/// Every block has timers from all over the same half minute, and yet no two have to be in memory together.
+#[test]
+fn timers_are_released_in_order_with_one_block_in_memory() {
+    const SECOND: u64 = 1_000_000_000;
+    let mut state = State::default();
+    let apply = |state: &mut State, time: u64, operations: &[Bytes]| {
+        let entry = state.entry() + 1;
+        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations };
+        assert_eq!(state.apply(entry, time, &[batch]).responses.len(), 1);
+    };
+    let send = |number: u64| Operation::Publish {
+        kind: Kind::Queue,
+        channel: name("q"),
+        delay_ms: 30_000 + number * 7_919 % 30_000,
+        expiration_ms: 0,
+        options: None,
+        message: Bytes::from_static(b"m"),
+    };
+    let sends: Vec<Bytes> = (0..DUE_WINDOW_TIMERS as u64 * 3 / 2).map(|number| send(number).to_bytes()).collect();
+    sends.chunks(1000).for_each(|operations| apply(&mut state, 1000 * SECOND, operations));
+    let blocks: BTreeMap<_, _> = state.snapshot().sealed_blocks().collect();
+
+    let mut released: Vec<TimerRef> = Vec::new();
+    while state.timer_count() > 0 {
+        state.evict(state.entry(), 0, 0, EvictionCursor::default(), usize::MAX);
+        assert_eq!(state.sealed_blocks(), 0);
+
+        let due = state.due(2000 * SECOND, SECOND, MAX_RELEASE_TIMERS);
+        if due.timers.is_empty() {
+            assert!(state.reload(due.evicted[0], &blocks[&due.evicted[0]]));
+        } else {
+            released.extend(&due.timers);
+            apply(&mut state, 2000 * SECOND, &[Operation::Release { timers: due.timers }.to_bytes()]);
+        }
+    }
+    assert_eq!(released.len(), sends.len());
+    assert!(released.is_sorted_by(|a, b| a < b));
 }

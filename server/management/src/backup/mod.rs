@@ -38,7 +38,7 @@ pub use self::save::{STALL_TIMEOUT, save};
 pub use self::scheduled::{
     BackupSchedule, BackupState, BackupStatus, MAX_CHECK_INTERVAL, MAX_KEPT_BACKUPS, RequestError, ScheduledBackups,
 };
-pub(crate) use self::scheduled::{find_incomplete, find_stray_pieces, run_backups};
+pub(crate) use self::scheduled::{check_document, find_incomplete, find_stray_pieces, run_backups};
 pub use self::spool::{MAX_SPOOL_MEMORY_BYTES, Scratch};
 
 /// Why a backup could not be saved, verified or restored.

@@ -38,7 +38,7 @@ pub(super) async fn start_saving(
     gateway: &Gateway,
     stall_timeout: Option<Duration>,
 ) -> Result<(mpsc::Receiver<Bytes>, Task<Result<Header, BackupError>>), Unavailable> {
-    let cluster_id = gateway.state().read(|state| catalog::decode(state.documents(), CLUSTER_ID)).await?;
+    let cluster_id = gateway.state().read(|state| catalog::decode(state.documents(), CLUSTER_ID)).await??;
     let runtime = gateway.runtime();
     let export = gateway.backup_source().export();
     let header = Header {

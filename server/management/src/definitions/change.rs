@@ -70,7 +70,8 @@ impl Definitions {
     /// Returns whether exactly this document is stored already.
     #[must_use]
     pub fn is_stored(&self, name: &str, document: &Value) -> bool {
-        decode::<Value>(&self.view().documents, &self.kind.key(name)).is_some_and(|stored| stored == *document)
+        decode::<Value>(&self.view().documents, &self.kind.key(name))
+            .is_ok_and(|stored| stored.as_ref() == Some(document))
     }
 
     /// Stores the document of a valid definition. With `expected`, the stored one must still have that revision, where
@@ -129,7 +130,7 @@ impl Definitions {
             Some(document) => {
                 let action = if origin.stored_revision == 0 { "create" } else { "update" };
                 let before = decode::<Value>(&self.view().documents, &self.kind.key(name));
-                let changes = before.map(|before| self.kind.changes(&before, document));
+                let changes = before.ok().flatten().map(|before| self.kind.changes(&before, document));
                 (self.kind.audit)(self.kind.event(action, name), document).with("changes", changes)
             }
             None => self.kind.event("delete", name),

@@ -10,6 +10,7 @@
 //! canceling is a document of its own.
 
 use kubemq_broker::{ChannelId, Documents, Name, Operation, OperationError, Step};
+use kubemq_node::catalog::{UnreadableDocument, check};
 use kubemq_node::policy::filter::Filter;
 use kubemq_node::session::AsOf;
 use serde::{Deserialize, Serialize};
@@ -217,4 +218,9 @@ impl Job {
     fn to_json(&self) -> Result<Vec<u8>, OperationError> {
         serde_json::to_vec(self).map_err(|_| OperationError::Malformed)
     }
+}
+
+/// Checks a document, if it is a job. One that is unreadable is neither run nor listed.
+pub(crate) fn check_document(documents: &Documents, name: &str) -> Result<(), UnreadableDocument> {
+    if name.starts_with(RUNNING) || name.starts_with(ENDED) { check::<Job>(documents, name) } else { Ok(()) }
 }

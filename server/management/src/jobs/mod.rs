@@ -18,6 +18,7 @@ use kubemq_node::catalog::CatalogError;
 use kubemq_node::policy::access::Action;
 use kubemq_node::session::{AsOf, Gateway, Holder, Role, Session, validate};
 
+pub(crate) use self::document::check_document;
 pub use self::document::{Job, JobAction, JobSpec, JobState, MAX_ENDED_JOBS};
 use self::plan::{Planner, Verdict};
 pub(crate) use self::runner::run_jobs;

@@ -1,7 +1,7 @@
 //! What the catalog holds about schedules.
 
 use kubemq_broker::{Documents, Name, Operation, OperationError, Step};
-use kubemq_node::catalog::decode;
+use kubemq_node::catalog::{UnreadableDocument, decode};
 use serde::{Deserialize, Serialize};
 
 use super::sent::SentTicks;
@@ -51,7 +51,7 @@ pub(super) struct Rewind {
 }
 
 impl Progress {
-    pub(super) fn read(documents: &Documents, name: &str) -> Option<Self> {
+    pub(super) fn read(documents: &Documents, name: &str) -> Result<Option<Self>, UnreadableDocument> {
         decode(documents, &format!("{PROGRESS}{name}"))
     }
 

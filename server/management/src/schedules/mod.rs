@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{Documents, Kind};
-use kubemq_node::catalog::HOLD;
+use kubemq_node::catalog::{CatalogError, HOLD};
 use kubemq_node::policy::rules::RuleSet;
 use kubemq_node::session::{Error, Gateway, Session, validate};
 use kubemq_runtime::sync::watch;
@@ -30,6 +30,7 @@ pub use self::definition::{
 use self::documents::{Progress, Rewind};
 use self::registry::Parsed;
 pub use self::registry::SCHEDULES;
+pub(crate) use self::registry::check_document;
 pub use self::timing::format_tick;
 use crate::definitions::{Definitions, Origin};
 use crate::error::ManagementError;
@@ -105,11 +106,14 @@ impl Schedules {
         let leader = self.gateway.status().raft().leader;
         let is_on_hold = self.gateway.catalog().is_on_hold();
         let describe = |(name, schedule): (String, Schedule)| {
-            let progress = Progress::read(documents, &name).unwrap_or_default();
+            let stored = Progress::read(documents, &name);
+            let progress = stored.clone().ok().flatten().unwrap_or_default();
             let is_running = progress.is_running(&schedule);
             let waiting = |reason: &str| ScheduleState::Waiting(reason.to_owned());
             let state = if documents::is_paused(documents, &schedule) {
                 ScheduleState::Paused
+            } else if let Err(error) = &stored {
+                waiting(&error.to_string())
             } else if is_on_hold {
                 waiting(ON_HOLD)
             } else if leader.is_some_and(|leader| view.members_that_differ_on(&name).contains(&leader)) {
@@ -188,7 +192,7 @@ impl Schedules {
         let documents = applied_documents(&self.gateway);
         self.check_cron(&documents, &schedule).map_err(|problem| ManagementError::invalid("/spec/cron", problem))?;
         let is_paused = documents::is_paused(&documents, &schedule);
-        let progress = Progress::read(&documents, schedule.name()).unwrap_or_default();
+        let progress = Progress::read(&documents, schedule.name()).map_err(CatalogError::from)?.unwrap_or_default();
         let now = self.now().seconds;
         let next_tick = progress.upcoming(&schedule, now).filter(|_| !is_paused);
         let warning = warning(&schedule, &progress, now);
@@ -226,7 +230,8 @@ impl Schedules {
     pub async fn wait_for_leader_to_adopt(&self, schedule: &Schedule) {
         let catalog = self.gateway.catalog();
         let adopted = catalog.wait_for(|documents| {
-            let is_running = Progress::read(documents, schedule.name()).is_some_and(|it| it.is_running(schedule));
+            let is_running =
+                matches!(Progress::read(documents, schedule.name()), Ok(Some(it)) if it.is_running(schedule));
             is_running != documents::is_paused(documents, schedule) || documents.get(HOLD).is_some()
         });
         self.gateway.runtime().clock.timeout(ADOPTION_TIMEOUT, adopted).await.ok();

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use kubemq_broker::Documents;
+use kubemq_node::catalog::{UnreadableDocument, decode_with};
 use serde_json::{Value, json};
 
-use super::documents::{DEFINITIONS, PAUSES, PROGRESS};
+use super::documents::{DEFINITIONS, PAUSES, PROGRESS, Progress};
 use super::{MAX_SCHEDULES, Schedule, Schedules};
 use crate::definitions::Kind;
 
@@ -43,7 +44,7 @@ impl Schedules {
         let mut known = std::mem::take(&mut *parsed);
         for (name, document) in documents.list(DEFINITIONS) {
             let unchanged = known.remove(name).filter(|(revision, _)| *revision == document.revision);
-            let schedule = unchanged.map_or_else(|| parse(name, &document.value), |(_, schedule)| schedule);
+            let schedule = unchanged.map_or_else(|| read(documents, name).ok().flatten(), |(_, schedule)| schedule);
             all.extend(schedule.clone().map(|schedule| (name.to_owned(), schedule)));
             parsed.insert(name.to_owned(), (document.revision, schedule));
         }
@@ -52,10 +53,14 @@ impl Schedules {
     }
 }
 
-fn parse(name: &str, json: &[u8]) -> Option<Schedule> {
-    let schedule = serde_json::from_slice(json).ok().and_then(|spec| Schedule::new(name, spec).ok());
-    if schedule.is_none() {
-        tracing::warn!(schedule = name, "ignoring a stored schedule that this version cannot read; upgrade this node");
+fn read(documents: &Documents, name: &str) -> Result<Option<Schedule>, UnreadableDocument> {
+    decode_with(documents, &SCHEDULES.key(name), |spec| Schedule::new(name, spec))
+}
+
+/// Checks a document, if it is a schedule or its progress.
+pub(crate) fn check_document(documents: &Documents, name: &str) -> Result<(), UnreadableDocument> {
+    if let Some(schedule) = name.strip_prefix(DEFINITIONS) {
+        return read(documents, schedule).map(drop);
     }
-    schedule
+    name.strip_prefix(PROGRESS).map_or(Ok(()), |schedule| Progress::read(documents, schedule).map(drop))
 }

@@ -108,7 +108,8 @@ impl Runner {
         let schedules = source.in_force(&documents);
         self.rejected.retain(|name, _| schedules.contains_key(name));
         for (name, schedule) in &schedules {
-            let known = Progress::read(&documents, name);
+            // Without its progress, a schedule could repeat a tick.
+            let Ok(known) = Progress::read(&documents, name) else { continue };
             let change = match self.rejected.get_mut(name).map(|rejection| rejection.unsaved.take()) {
                 Some(error) => {
                     // Check again when the backoff ends.

@@ -119,8 +119,8 @@ async fn the_progress_of_a_schedule_that_only_a_newer_version_can_read_is_kept()
     catalog.put("schedules/newer", None, Some(&json!({"cron": "every blue moon"}))).await.unwrap();
     miss_ticks(gateway, &schedule("newer")).await;
     miss_ticks(gateway, &schedule("removed")).await;
-    wait_until(gateway, || Progress::read(&applied_documents(gateway), "removed").is_none()).await;
-    assert!(Progress::read(&applied_documents(gateway), "newer").is_some());
+    wait_until(gateway, || Progress::read(&applied_documents(gateway), "removed") == Ok(None)).await;
+    assert!(Progress::read(&applied_documents(gateway), "newer").unwrap().is_some());
     node.stop().await;
 }
 

@@ -118,11 +118,14 @@ impl<'a> Driver<'a> {
         let now = replica.runtime().clock.now();
         let mut coordinator = Coordinator::default();
         for (name, group) in replica.shared_state().read(|state| state.groups().clone()).iter() {
-            let header: GroupHeader = serde_json::from_slice(&group.header).unwrap_or_default();
-            let members = group.members.iter().map(|member| serde_json::from_slice(member).unwrap_or_default());
+            let stored = decode_group(group).unwrap_or_else(|error| {
+                // Offsets are stored separately, and a group without its readers admits fewer clients, not more.
+                tracing::error!(group = name, %error, "cannot read a Kafka group's membership; its members must rejoin");
+                StoredGroup { header: GroupHeader::default(), members: Vec::new() }
+            });
             // The positions of members from before a restore may be ahead of the restored log.
-            let drops_members = header.cluster_id != cluster_id;
-            coordinator.load(now, name, StoredGroup { header, members: members.collect() }, drops_members);
+            let drops_members = stored.header.cluster_id != cluster_id;
+            coordinator.load(now, name, stored, drops_members);
         }
         Ok(Self {
             replica,
@@ -394,4 +397,12 @@ impl<'a> Driver<'a> {
         }
         Ok(())
     }
+}
+
+fn decode_group(group: &Group) -> serde_json::Result<StoredGroup> {
+    // A group that has only committed offsets has no header.
+    let header = if group.header.is_empty() { GroupHeader::default() } else { serde_json::from_slice(&group.header)? };
+    let members = group.members.iter().map(|member| serde_json::from_slice(member));
+
+    Ok(StoredGroup { header, members: members.collect::<Result<_, _>>()? })
 }

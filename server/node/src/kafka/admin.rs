@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_PARTITIONS;
 use kubemq_broker::{
-    Channel, ChannelId, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, SetTopic, Step,
+    Channel, ChannelId, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, SetTopic, Step, TOPIC_PREFIX,
 };
 
 use super::cluster::{new_topic_name, topic_id};
@@ -132,7 +132,7 @@ impl KafkaAdmin<'_> {
     /// the caller may not write to the topic.
     pub async fn delete_records(self, from: &TopicPartition, before: i64) -> KafkaResult<i64> {
         self.writable(&from.topic).await?;
-        let config = self.kafka.config(&from.topic);
+        let config = self.kafka.config(&from.topic)?;
         let (first, ends) = self.kafka.read(|state| -> KafkaResult<(u64, Vec<(ChannelId, u64)>)> {
             let partition = locate(state, from)?.partition;
             if config.asks_for_compaction() && config.keeps_everything() {
@@ -184,7 +184,7 @@ impl KafkaAdmin<'_> {
         self.kafka.check_visible(topic)?;
         self.kafka.barrier(UNAVAILABLE).await?;
         self.kafka.read(|state| state.topic(topic).map(drop)).ok_or_else(unknown_partition)?;
-        Ok(self.entries(topic, &self.kafka.config(topic)))
+        Ok(self.entries(topic, &self.kafka.config(topic)?))
     }
 
     /// Replaces all keys that are set on a topic.
@@ -198,8 +198,9 @@ impl KafkaAdmin<'_> {
         config: &[(String, String)],
         validate_only: bool,
     ) -> KafkaResult<()> {
-        let change = |before: TopicConfig| {
-            if before.is_mirror() && config.iter().all(|(name, _)| name != MIRROR) {
+        // This also replaces a configuration that is unreadable.
+        let change = |_, is_mirror: bool| {
+            if is_mirror && config.iter().all(|(name, _)| name != MIRROR) {
                 return Err(accidental_cutover());
             }
             TopicConfig::of(config)
@@ -218,10 +219,9 @@ impl KafkaAdmin<'_> {
         changes: &[(String, ConfigChange)],
         validate_only: bool,
     ) -> KafkaResult<()> {
-        let change = |mut config: TopicConfig| {
-            if config.is_mirror()
-                && changes.iter().any(|(name, change)| name == MIRROR && *change == ConfigChange::Delete)
-            {
+        let change = |before: KafkaResult<TopicConfig>, is_mirror: bool| {
+            let mut config = before?;
+            if is_mirror && changes.iter().any(|(name, change)| name == MIRROR && *change == ConfigChange::Delete) {
                 return Err(accidental_cutover());
             }
             changes.iter().try_for_each(|(name, change)| config.change(name, change)).map(|()| config)
@@ -233,14 +233,17 @@ impl KafkaAdmin<'_> {
         self,
         topic: &str,
         validate_only: bool,
-        change: &(dyn Fn(TopicConfig) -> KafkaResult<TopicConfig> + Sync),
+        change: &(dyn Fn(KafkaResult<TopicConfig>, bool) -> KafkaResult<TopicConfig> + Sync),
     ) -> KafkaResult<()> {
         for _ in 0..MAX_CONFIG_ATTEMPTS {
             let (name, id) = self.writable(topic).await?;
-            let (config, revision) = self.kafka.read(|state| TopicConfig::read(state.documents(), topic));
-            let was_compacted = config.is_compacted();
-            let was_mirror = config.is_mirror();
-            let config = change(config)?;
+            let (documents, was_mirror) = self
+                .kafka
+                .read(|state| (state.documents().clone(), state.topic_by_id(id).is_some_and(Channel::is_mirror)));
+            let revision = documents.revision(&[TOPIC_PREFIX, topic].concat());
+            let before = TopicConfig::read(&documents, topic).map(|(config, _)| config);
+            let was_compacted = before.as_ref().is_ok_and(TopicConfig::is_compacted);
+            let config = change(before.map_err(KafkaError::from), was_mirror)?;
             if config.is_compacted() && !was_compacted {
                 self.check_compactable(id)?;
             }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use kubemq_broker::{Documents, OperationError};
 use serde::{Deserialize, Serialize};
 
-use crate::catalog::{self, CLUSTER_ID, Catalog, CatalogError, KAFKA_BROKERS, RETRY_BACKOFF};
+use crate::catalog::{self, CLUSTER_ID, Catalog, CatalogError, KAFKA_BROKERS, RETRY_BACKOFF, UnreadableDocument};
 use crate::replication::replica::Replica;
 use crate::types::kafka::{Address, Broker, Listener};
 
@@ -21,7 +21,7 @@ use crate::types::kafka::{Address, Broker, Listener};
 const REMOVED_BROKER_TTL: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct BrokerIds {
+pub(crate) struct BrokerIds {
     /// A restored cluster has another id, and must not send its clients to the old cluster's addresses.
     cluster: Option<String>,
     entries: Vec<Entry>,
@@ -36,11 +36,11 @@ struct Entry {
 }
 
 impl BrokerIds {
-    pub(super) fn load(documents: &Documents, listener: Listener) -> Self {
-        let cluster = catalog::decode(documents, CLUSTER_ID);
-        let saved: Option<Self> = catalog::decode(documents, &document_name(listener));
+    pub(super) fn load(documents: &Documents, listener: Listener) -> Result<Self, UnreadableDocument> {
+        let cluster = catalog::decode(documents, CLUSTER_ID)?;
+        let saved: Option<Self> = catalog::decode(documents, &document_name(listener))?;
 
-        saved.filter(|saved| saved.cluster == cluster).unwrap_or(Self { cluster, entries: Vec::new() })
+        Ok(saved.filter(|saved| saved.cluster == cluster).unwrap_or(Self { cluster, entries: Vec::new() }))
     }
 
     pub(super) fn contains(&self, address: &Address) -> bool {
@@ -104,7 +104,7 @@ async fn save(replica: &Replica, listener: Listener) -> Result<(), CatalogError>
     let name = document_name(listener);
     let documents = catalog.documents();
     let revision = documents.get(&name).map_or(0, |document| document.revision);
-    let saved = BrokerIds::load(&documents, listener);
+    let saved = BrokerIds::load(&documents, listener)?;
 
     let mut ids = saved.clone();
     ids.update(catalog.of_members::<Address>(listener.document()).into_values().collect(), replica.time().0);

@@ -21,7 +21,9 @@ impl Gateway {
     pub async fn wait_for_broker_id(&self, listener: Listener, address: &Address) {
         let catalog = Catalog::new(self.replica());
         if self.pubsub().is_clustered() {
-            catalog.wait_for(|documents| BrokerIds::load(documents, listener).contains(address)).await;
+            catalog
+                .wait_for(|documents| BrokerIds::load(documents, listener).ok().is_none_or(|ids| ids.contains(address)))
+                .await;
         }
     }
 
@@ -63,7 +65,8 @@ impl KafkaMetadata<'_> {
         let replica = self.kafka.replica();
         let catalog = Catalog::new(replica);
         let mut addresses = catalog.of_members::<Address>(self.kafka.listener.document());
-        let mut ids = BrokerIds::load(&catalog.documents(), self.kafka.listener);
+        // Without readable ids, clients get provisional ones, as they do before the first are saved.
+        let mut ids = BrokerIds::load(&catalog.documents(), self.kafka.listener).unwrap_or_default();
         if !self.kafka.gateway().pubsub().is_clustered() {
             addresses.clear();
             ids = BrokerIds::default();

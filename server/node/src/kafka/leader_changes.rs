@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use crate::catalog::{Catalog, CatalogError};
+use crate::catalog::{Catalog, CatalogError, check};
 use crate::replication::replica::Replica;
 use crate::types::kafka::epochs::{LEADER_CHANGES, LeaderChanges, LeaderEpochs};
 use crate::types::kafka::{Address, Listener};
@@ -62,7 +62,8 @@ fn brokers(replica: &Replica) -> Option<Brokers> {
 
 async fn increment(catalog: &Catalog) -> Result<(), CatalogError> {
     let documents = catalog.documents();
-    let revision = documents.get(LEADER_CHANGES).map_or(0, |document| document.revision);
+    check::<LeaderChanges>(&documents, LEADER_CHANGES)?;
+    let revision = documents.revision(LEADER_CHANGES);
     let changes = LeaderChanges::read(&documents, &LeaderEpochs::read(&documents));
 
     catalog.put(LEADER_CHANGES, Some(revision), Some(&changes.incremented())).await

@@ -57,6 +57,7 @@ use kubemq_broker::{Channel, Kind, Outcome, Partition, State};
 use parking_lot::Mutex;
 
 pub use self::admin::KafkaAdmin;
+pub(crate) use self::broker_ids::BrokerIds;
 pub use self::cluster::KafkaMetadata;
 pub use self::commit::MAX_TOTAL_METADATA_BYTES;
 pub use self::connection::KafkaConnection;
@@ -192,8 +193,9 @@ impl KafkaSession {
         if self.may_see(topic) { Ok(()) } else { self.check(topic, Action::Read) }
     }
 
-    fn config(&self, topic: &str) -> TopicConfig {
-        TopicConfig::read(&self.replica().documents().borrow(), topic).0
+    fn config(&self, topic: &str) -> KafkaResult<TopicConfig> {
+        let (config, _) = TopicConfig::read(&self.replica().documents().borrow(), topic)?;
+        Ok(config)
     }
 }
 

@@ -8,6 +8,7 @@ use kubemq_broker::{Channel, Kind, Name, Partition, State, SubscriberKey, TOPIC_
 use super::signed;
 use crate::coordinator::commits::groups_with_commits;
 use crate::maintenance::retention::TopicRetention;
+use crate::maintenance::retention::shared::MemberSettings;
 use crate::session::inspect::lag::MAX_REPORTED_SUBSCRIBERS;
 use crate::session::{Error, Gateway, Session, Unavailable};
 use crate::status::sizes::Sizes;
@@ -74,11 +75,18 @@ impl Gateway {
 }
 
 impl TopicSettings<'_> {
+    /// Returns `None` while an unreadable document suspends the topic's retention, compaction and offloading.
+    fn in_force(self, topic: &str) -> Option<(MemberSettings, TopicConfig)> {
+        let settings = self.gateway.kafka_state().retention.known(self.gateway.replica());
+        let (config, _) = settings.config(&self.gateway.replica().documents().borrow(), topic)?;
+
+        Some((settings, config))
+    }
+
     /// Returns the retention of a topic with its configuration, and what it would be without.
     #[must_use]
     pub fn topic_retention(self, topic: &str) -> TopicRetention {
-        let config = TopicConfig::read(&self.gateway.replica().documents().borrow(), topic).0;
-        let settings = self.gateway.kafka_state().retention.known(self.gateway.replica());
+        let Some((settings, config)) = self.in_force(topic) else { return TopicRetention::default() };
         TopicRetention {
             limits: settings.topic_limits(topic, &config),
             unconfigured: settings.topic_limits(topic, &TopicConfig::default()),
@@ -92,18 +100,12 @@ impl TopicSettings<'_> {
         crate::maintenance::offsets::refresh_interval(self.gateway.kafka_state().retention.own().offset_ttl)
     }
 
-    /// Returns whether a topic accepts only copies, which keep the offsets of their source.
-    #[must_use]
-    pub fn is_mirror(self, topic: &str) -> bool {
-        TopicConfig::read(&self.gateway.replica().documents().borrow(), topic).0.is_mirror()
-    }
-
     /// Returns the age from which a channel's events move to the bucket, if they do.
     #[must_use]
     pub fn offload_after(self, topic: &str) -> Option<Duration> {
-        let config = TopicConfig::read(&self.gateway.replica().documents().borrow(), topic).0;
+        let (settings, config) = self.in_force(topic)?;
 
-        self.gateway.kafka_state().retention.known(self.gateway.replica()).offload_after(topic, &config)
+        settings.offload_after(topic, &config)
     }
 
     /// Returns the channels whose events retention deletes before they are old enough to be offloaded.
@@ -121,7 +123,7 @@ impl TopicSettings<'_> {
             .read(|state| state.channels(Kind::EventsStore).map(|topic| Arc::clone(topic.name())).collect());
 
         let expiring = names.iter().filter_map(|name| {
-            let (config, _) = TopicConfig::read(&documents, name);
+            let (config, _) = settings.config(&documents, name)?;
             let offload_after = settings.offload_after(name, &config)?;
             (settings.topic_limits(name, &config).age? <= offload_after).then(|| name.to_string())
         });
@@ -131,9 +133,8 @@ impl TopicSettings<'_> {
     /// Returns by what a channel is compacted, if it is: `key` for the keys of Kafka records, or else `tags.NAME`.
     #[must_use]
     pub fn compacted_by(self, topic: &str) -> Option<String> {
-        let config = TopicConfig::read(&self.gateway.replica().documents().borrow(), topic).0;
-        let compaction =
-            self.gateway.kafka_state().retention.known(self.gateway.replica()).compaction(topic, &config)?;
+        let (settings, config) = self.in_force(topic)?;
+        let compaction = settings.compaction(topic, &config)?;
 
         Some(match compaction.key {
             KeySource::Record => "key".to_owned(),
@@ -144,7 +145,7 @@ impl TopicSettings<'_> {
     /// Returns a topic's `cleanup.policy` if that has it compacted.
     #[must_use]
     pub fn compacting_policy(self, topic: &str) -> Option<String> {
-        let config = TopicConfig::read(&self.gateway.replica().documents().borrow(), topic).0;
+        let (_, config) = self.in_force(topic)?;
 
         config.cleanup_policy().filter(|_| config.is_compacted()).map(str::to_owned)
     }
@@ -155,7 +156,7 @@ impl TopicSettings<'_> {
     pub fn unconfirmed_compactions(self) -> Vec<(String, String)> {
         let documents = self.gateway.replica().documents().borrow().clone();
         let unconfirmed = documents.list(TOPIC_PREFIX).filter_map(|(topic, _)| {
-            let (config, _) = TopicConfig::read(&documents, topic);
+            let (config, _) = TopicConfig::read(&documents, topic).ok()?;
             let policy = config.cleanup_policy().filter(|_| config.asks_for_compaction() && !config.is_compacted())?;
             Some((topic.to_owned(), policy.to_owned()))
         });
@@ -169,7 +170,7 @@ impl TopicSettings<'_> {
         let documents = self.gateway.replica().documents().borrow().clone();
         let settings = self.gateway.kafka_state().retention.known(self.gateway.replica());
         let ignored = documents.list(TOPIC_PREFIX).filter_map(|(topic, _)| {
-            let (config, _) = TopicConfig::read(&documents, topic);
+            let (config, _) = TopicConfig::read(&documents, topic).ok()?;
             let keys = config.ignored_features(settings.default_offload_after(topic, &config).is_some());
             (!keys.is_empty()).then(|| (topic.to_owned(), keys))
         });

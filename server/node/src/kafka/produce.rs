@@ -125,14 +125,14 @@ impl KafkaProducer<'_> {
             find()?;
         }
 
-        let max_bytes = self.kafka.config(&to.topic).max_batch_bytes(self.kafka.defaults.max_batch_bytes);
+        let max_bytes = self.kafka.config(&to.topic)?.max_batch_bytes(self.kafka.defaults.max_batch_bytes);
         self.check_wire_size(&ProduceBatch { to, wire_bytes, ..ProduceBatch::default() }, max_bytes)
     }
 
     /// Returns whether a topic takes [`ProduceBatch::whole`] as it is. Otherwise that has to be decoded again.
     #[must_use]
     pub fn stores_whole_batches(self, topic: &str) -> bool {
-        !self.kafka.config(topic).is_log_append_time()
+        self.kafka.config(topic).is_ok_and(|config| !config.is_log_append_time())
     }
 
     /// Queues batches after those of earlier calls, once the outbox has capacity. The result completes when they are
@@ -229,7 +229,7 @@ impl KafkaProducer<'_> {
             locate(state, &batch.to).map(|at| (at.topic.id(), at.number, signed(at.partition.offsets().start)))
         })?;
         self.kafka.session.record_send(&self.kafka.client_id, Kind::EventsStore, name);
-        let config = self.kafka.config(name);
+        let config = self.kafka.config(name)?;
         self.check_batch(batch, config.max_batch_bytes(self.kafka.defaults.max_batch_bytes))?;
         if config.is_compacted() && batch.has_keyless() {
             return Err(ErrorCode::InvalidRecord.because("a compacted topic accepts only records with a key"));

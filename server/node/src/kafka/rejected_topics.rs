@@ -6,7 +6,7 @@
 use kubemq_broker::{Documents, OperationError};
 
 use super::KafkaSession;
-use crate::catalog::{Catalog, CatalogError, REJECTED_TOPICS, decode};
+use crate::catalog::{Catalog, CatalogError, REJECTED_TOPICS, UnreadableDocument, decode};
 
 /// The max total length of the names that are kept. They are one document, and the oldest make space.
 const MAX_NAMES_BYTES: usize = 48 << 10;
@@ -18,7 +18,9 @@ const MAX_ATTEMPTS: usize = 5;
 impl KafkaSession {
     /// Returns whether the last request to create a topic was rejected for its configuration, and logs that.
     pub(super) fn is_rejected(&self, topic: &str) -> bool {
-        let is_rejected = rejected_topics(&Catalog::new(self.replica()).documents()).iter().any(|name| name == topic);
+        // A list that is unreadable may name any topic.
+        let names = rejected_topics(&Catalog::new(self.replica()).documents());
+        let is_rejected = names.ok().is_none_or(|names| names.iter().any(|name| name == topic));
 
         let now = self.gateway().runtime().clock.now();
         if is_rejected && let Some(count) = self.gateway().kafka_state().rejections.admit(now, topic) {
@@ -45,14 +47,14 @@ impl KafkaSession {
     }
 }
 
-fn rejected_topics(documents: &Documents) -> Vec<String> {
-    decode(documents, REJECTED_TOPICS).unwrap_or_default()
+fn rejected_topics(documents: &Documents) -> Result<Vec<String>, UnreadableDocument> {
+    Ok(decode(documents, REJECTED_TOPICS)?.unwrap_or_default())
 }
 
 async fn update(catalog: &Catalog, topic: &str, is_rejected: bool) -> Result<(), CatalogError> {
     for _ in 0..MAX_ATTEMPTS {
         let documents = catalog.documents();
-        let mut names = rejected_topics(&documents);
+        let mut names = rejected_topics(&documents)?;
         match names.iter().position(|name| name == topic) {
             Some(index) if !is_rejected => drop(names.remove(index)),
             None if is_rejected => names.push(topic.to_owned()),

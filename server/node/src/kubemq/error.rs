@@ -74,6 +74,8 @@ impl From<Unavailable> for Rejection {
             Unavailable::NotLeader => Self::NoLeader,
             Unavailable::DiskStalled => Self::DiskStalled,
             Unavailable::CatchingUp => Self::CatchingUp,
+            Unavailable::OutOfService(outage) => Self::OutOfService(outage.to_string()),
+            Unavailable::Document(document) => Self::UnreadableDocument(document.name().to_owned()),
             Unavailable::ShuttingDown => Self::Shutdown,
             Unavailable::TooLarge => Self::PayloadTooLarge,
             Unavailable::ReplacementTimedOut => Self::ReplacementTimedOut,

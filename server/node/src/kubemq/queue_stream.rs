@@ -20,6 +20,7 @@ use kubemq_runtime::{Instant, OnFailure};
 
 use super::validate::{self, StreamStep};
 use crate::policy::access::Action;
+use crate::session::Unavailable;
 use crate::session::permit::Permit;
 use crate::session::stream::{Ended, ResponseSender, StreamLatencies};
 use crate::session::validate::{queue_destination, queue_source};
@@ -485,6 +486,7 @@ fn send_failure(error: Error) -> Rejection {
         | Error::Quota(_)
         | Error::LargerThanQueue(_)
         | Error::TooManyKeys
+        | Error::Unavailable(Unavailable::Document(_))
         | Error::InvalidTag(_)
         | Error::AlreadySettled => error.into(),
         Error::Unconfirmed => Rejection::OutcomeUnknown,

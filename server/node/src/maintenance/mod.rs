@@ -10,5 +10,5 @@ pub mod packing;
 pub(crate) mod queues;
 pub mod repair;
 pub mod retention;
-mod shared_rules;
+pub(crate) mod shared_rules;
 pub(crate) mod transactions;

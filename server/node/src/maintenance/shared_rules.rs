@@ -8,13 +8,19 @@ use crate::policy::rules::{Rule, RuleSet};
 use crate::replication::replica::Replica;
 
 /// The kind of member document in which the management layer publishes the rules of a file.
-const DOCUMENT: &str = "rules";
+pub(crate) const DOCUMENT: &str = "rules";
 
 /// Returns the rules that are in force on this node, and then those on each member whose file differs.
 pub(super) fn rules_of_members(replica: &Replica) -> Vec<Arc<RuleSet>> {
     let own = replica.rules().current();
-    let mut files = Catalog::new(replica).of_members::<Vec<Rule>>(DOCUMENT);
-    files.retain(|member, file| *member != replica.node() && file != own.file_rules());
-    let others = files.into_values().map(|file| Arc::new(own.with_file_rules(file)));
+    // A member whose rules are too large for a document publishes `null`.
+    let mut files = match Catalog::new(replica).of_all_members::<Option<Vec<Rule>>>(DOCUMENT) {
+        Ok(files) => files,
+        Err(error) => return vec![own, Arc::new(RuleSet::unknown(&error))],
+    };
+
+    files.remove(&replica.node());
+    let differing = files.into_values().flatten().filter(|file| file != own.file_rules());
+    let others = differing.map(|file| Arc::new(own.with_file_rules(file)));
     [Arc::clone(&own)].into_iter().chain(others).collect()
 }

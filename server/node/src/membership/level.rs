@@ -69,7 +69,7 @@ pub(crate) async fn track_identity(replica: Replica, identity: Identity) {
         catalog.wait_for(|documents| documents.get(CLUSTER_ID).is_some()).await;
         // The log of a recovered cluster starts with its former id, so wait until this node has caught up.
         replica.leadership().wait_until_serving().await;
-        let id = catalog::decode(&catalog.documents(), CLUSTER_ID);
+        let Ok(id) = catalog::decode(&catalog.documents(), CLUSTER_ID) else { return };
         if let Err(error) = identity.set_cluster_id(id).await {
             tracing::warn!(error = %chain(&error), "could not record the cluster id; will retry at the next start");
         }

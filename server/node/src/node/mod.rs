@@ -3,6 +3,7 @@
 //! It contains everything below the network listeners and has no global state: a process runs one node, and the
 //! simulation runs several.
 
+mod documents;
 pub(crate) mod serve;
 mod start;
 
@@ -25,6 +26,7 @@ use kubemq_storage::fs::Disk;
 use kubemq_storage::index::IndexWriter;
 use kubemq_storage::log::Log;
 
+pub use self::documents::check_document;
 use self::serve::Server;
 pub use self::start::{ExtraTasks, OpenedNode};
 use crate::health::STALL_TIMEOUT;

@@ -24,18 +24,19 @@ use std::time::Duration;
 
 use kubemq_broker::{Documents, OBJECT_FOLDER, Operation, Step};
 use kubemq_storage::bucket::Bucket as _;
+use serde::de::IgnoredAny;
 
 pub use self::claim::MARKER;
 use self::claim::{Claim, Marker, MemberAccess};
 pub(crate) use self::keeper::keep_ownership;
 use crate::backups::MANIFEST_FOLDER;
-use crate::catalog::{CLUSTER_ID, Catalog, decode, put_operation};
+use crate::catalog::{CLUSTER_ID, Catalog, UnreadableDocument, decode, put_operation};
 use crate::replication::replica::Replica;
 use crate::status::report::{BucketProblem, BucketProblemKind};
 use crate::types::bucket::{BucketHandle, NotOwner};
 
 /// The document with the cluster's claim.
-const CLAIM: &str = "bucket/claim";
+pub(crate) const CLAIM: &str = "bucket/claim";
 /// The document that exists from a hold until the next adoption.
 const SUSPENDED: &str = "bucket/suspended";
 /// The kind of member document that holds a [`MemberAccess`].
@@ -190,30 +191,35 @@ impl BucketOwner {
         put_operation(SUSPENDED, None, Some(&true)).ok()
     }
 
-    /// Returns the cluster time of the latest adoption, or 0 if there was none.
+    /// Returns the cluster time of the latest adoption, or 0 if there was none. An unreadable claim counts as the
+    /// latest possible one, which protects every object.
     #[must_use]
     pub fn adopted_at(&self) -> u64 {
-        claim_in(&self.catalog().documents()).adopted_at
+        claim_in(&self.catalog().documents()).map_or(u64::MAX, |claim| claim.adopted_at)
     }
 
     /// Returns the cluster time at which the whole cluster last started. That may have been the start of a clone.
     #[must_use]
     pub fn started_at(&self) -> u64 {
-        claim_in(&self.catalog().documents()).started_at
+        claim_in(&self.catalog().documents()).map_or(self.0.time().0, |claim| claim.started_at)
     }
 
     /// Returns the longest `bucket.deleteDelay` of all members, so that one wrong setting deletes nothing early.
-    #[must_use]
-    pub fn delete_delay(&self) -> Duration {
+    ///
+    /// # Errors
+    ///
+    /// If that of a member is unreadable.
+    pub fn delete_delay(&self) -> Result<Duration, UnreadableDocument> {
         let own = self.0.bucket().map(BucketHandle::delete_delay).unwrap_or_default();
 
-        self.catalog().of_members::<Duration>(DELETE_DELAY).into_values().fold(own, Duration::max)
+        let published = self.catalog().of_all_members::<Option<Duration>>(DELETE_DELAY)?;
+        Ok(published.into_values().flatten().fold(own, Duration::max))
     }
 
     /// Returns the members that have reported a bucket in their settings.
     #[must_use]
     pub fn members_with_bucket(&self) -> Vec<u64> {
-        self.catalog().of_members::<MemberAccess>(ACCESS).into_keys().collect()
+        self.catalog().of_members::<IgnoredAny>(ACCESS).into_keys().collect()
     }
 
     /// Removes what this node published while it had a bucket.
@@ -247,12 +253,12 @@ impl BucketOwner {
     }
 
     async fn observe(&self) -> Result<Observation, NotOwner> {
-        let was_written = claim_in(&self.catalog().documents()).is_written;
+        let was_written = claim_in(&self.catalog().documents())?.is_written;
         let marker = Marker::read(self.bucket()?).await?;
 
         // In this order, the claim has every token that a leader of this cluster can have written.
         let documents = self.0.read(|state| state.documents().clone()).await.map_err(|_| NotOwner::Unconfirmed)?;
-        let claim = claim_in(&documents);
+        let claim = claim_in(&documents)?;
         if marker.is_none() && claim.is_written && !was_written {
             return Err(NotOwner::Unconfirmed);
         }
@@ -268,10 +274,10 @@ impl BucketOwner {
             return Err(NotOwner::OnHold);
         }
 
-        let Some(claim) = decode::<Claim>(&documents, CLAIM) else { return Ok(()) };
+        let Some(claim) = decode::<Claim>(&documents, CLAIM)? else { return Ok(()) };
         let directories = claim.directories.get(&self.0.node()).zip(self.bucket()?.options().directory_id);
         let is_copy = directories.is_some_and(|(claimed, actual)| *claimed != actual);
-        let is_restored = decode::<String>(&documents, CLUSTER_ID).as_ref() != Some(&claim.cluster);
+        let is_restored = decode::<String>(&documents, CLUSTER_ID)?.as_ref() != Some(&claim.cluster);
         if is_copy || is_restored || documents.get(SUSPENDED).is_some() {
             return Err(NotOwner::NotAdopted);
         }
@@ -280,6 +286,11 @@ impl BucketOwner {
 }
 
 /// Returns the cluster's claim, or one without tokens.
-fn claim_in(documents: &Documents) -> Claim {
-    decode(documents, CLAIM).unwrap_or_default()
+fn claim_in(documents: &Documents) -> Result<Claim, UnreadableDocument> {
+    Ok(decode(documents, CLAIM)?.unwrap_or_default())
+}
+
+/// Checks that the cluster's claim is readable.
+pub(crate) fn check_claim(documents: &Documents) -> Result<(), UnreadableDocument> {
+    claim_in(documents).map(drop)
 }

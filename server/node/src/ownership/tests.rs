@@ -30,7 +30,7 @@ async fn start_clone(documents: &Documents, bucket: &Arc<dyn Bucket>) -> Node {
     let disk = MemoryDisk::default();
     let node = start_with(options(), &disk).await;
     for name in [CLUSTER_ID, CLAIM] {
-        let value: serde_json::Value = decode(documents, name).unwrap();
+        let value: serde_json::Value = decode(documents, name).unwrap().unwrap();
         node.gateway().catalog().put(name, None, Some(&value)).await.unwrap();
     }
     node.stop().await;
@@ -97,7 +97,7 @@ async fn a_marker_that_voids_the_previous_claim_does_not_undo_an_adoption() {
     let bucket = bucket();
     let node = start(&MemoryDisk::default(), &bucket, NEVER).await;
     wait_for(&node, Ok(())).await;
-    let contested = claim_in(&node.gateway().catalog().documents()).id;
+    let contested = claim_in(&node.gateway().catalog().documents()).unwrap().id;
     node.gateway().bucket_owner().adopt().await.unwrap();
 
     let handle = node.replica().bucket().unwrap();

@@ -136,8 +136,7 @@ impl Leadership {
     ///
     /// # Errors
     ///
-    /// [`Unavailable::NotLeader`] or [`Unavailable::DiskStalled`] when it has no leader within ten seconds, or goes
-    /// out of service meanwhile.
+    /// If it has no leader within ten seconds, or goes out of service meanwhile.
     pub async fn available(&self) -> Result<(), Unavailable> {
         self.wait_for(&self.serving).await
     }
@@ -194,7 +193,11 @@ impl Leadership {
     /// Returns the error for a call that did nothing because this node is not connected to a leader. A node whose disk
     /// hangs is suspended, and has given up that connection itself.
     pub(crate) fn why_unavailable(&self) -> Unavailable {
-        if *self.raft.suspension().borrow() { Unavailable::DiskStalled } else { Unavailable::NotLeader }
+        match self.service() {
+            _ if *self.raft.suspension().borrow() => Unavailable::DiskStalled,
+            ServiceState::OutOfService(outage @ (Outage::DiskFull | Outage::Corrupt)) => outage.into(),
+            _ => Unavailable::NotLeader,
+        }
     }
 
     /// Returns whether this node can serve calls now.

@@ -35,6 +35,7 @@ use crate::status::quarantine::Quarantines;
 use crate::status::report::SparedEvents;
 use crate::status::service::{Outage, ServiceState};
 use crate::types::bucket::BucketHandle;
+use crate::types::document::UnreadableDocument;
 use crate::types::wall_clock::{WallClock, past_wall_time};
 
 /// A follower that has heard nothing from its leader for this long has none, even if their link is still open.
@@ -51,9 +52,15 @@ pub enum Unavailable {
     /// Nothing was done: this node has stopped serving because its disk hangs. The cluster may well have a leader.
     #[error("this node's disk hangs, so nothing was done")]
     DiskStalled,
-    /// Nothing was done: this node is far behind the leader, has a full disk, or repairs its files.
+    /// Nothing was done: this node is far behind the leader.
     #[error("this node is catching up with the cluster, so nothing was done")]
     CatchingUp,
+    /// Nothing was done: this node has a fault of its own, such as a full disk or corrupt files.
+    #[error("this node is out of service because {0}, so nothing was done")]
+    OutOfService(Outage),
+    /// Nothing was done: it depends on a stored document that this node cannot read.
+    #[error(transparent)]
+    Document(#[from] UnreadableDocument),
     /// Nothing was done: this node has closed its storage.
     #[error("this node is shutting down, so nothing was done")]
     ShuttingDown,
@@ -85,12 +92,10 @@ impl From<Outage> for Unavailable {
         match outage {
             Outage::NoLeader => Self::NotLeader,
             Outage::DiskStalled => Self::DiskStalled,
-            Outage::CatchingUp
-            | Outage::DiskFull
-            | Outage::Lagging
-            | Outage::Corrupt
-            | Outage::NoPeerConnection
-            | Outage::NoKeysOrPolicy => Self::CatchingUp,
+            Outage::CatchingUp | Outage::Lagging => Self::CatchingUp,
+            Outage::DiskFull | Outage::Corrupt | Outage::NoPeerConnection | Outage::NoKeysOrPolicy => {
+                Self::OutOfService(outage)
+            }
         }
     }
 }
@@ -373,19 +378,31 @@ impl Replica {
     /// Returns why this node is out of service, if it is. It then rejects calls and closes its client connections.
     #[must_use]
     pub fn outage(&self) -> Option<Outage> {
-        if let ServiceState::OutOfService(outage) = self.service() { Some(outage) } else { None }
+        if let ServiceState::OutOfService(outage) = self.service() { Some(self.cause_of(outage)) } else { None }
     }
 
     /// Like [`Self::outage`], but also while a node that has had no leader for longer than a failover still keeps its
     /// connections.
     #[must_use]
     pub fn why_not_serving(&self) -> Option<Outage> {
-        match self.service() {
-            ServiceState::Starting | ServiceState::Serving => None,
-            ServiceState::Leaderless if self.reaches_leader() => Some(Outage::CatchingUp),
-            ServiceState::Leaderless => Some(Outage::NoLeader),
-            ServiceState::CatchingUp => Some(Outage::CatchingUp),
-            ServiceState::OutOfService(outage) => Some(outage),
+        let outage = match self.service() {
+            ServiceState::Starting | ServiceState::Serving => return None,
+            ServiceState::Leaderless if self.reaches_leader() => Outage::CatchingUp,
+            ServiceState::Leaderless => Outage::NoLeader,
+            ServiceState::CatchingUp => Outage::CatchingUp,
+            ServiceState::OutOfService(outage) => outage,
+        };
+        Some(self.cause_of(outage))
+    }
+
+    /// A node that is behind because of its disk or its files reports that fault instead.
+    fn cause_of(&self, outage: Outage) -> Outage {
+        let is_behind = matches!(outage, Outage::CatchingUp | Outage::Lagging);
+
+        match self.0.health.lock().reports.get(&self.0.node) {
+            Some(own) if is_behind && own.is_disk_full => Outage::DiskFull,
+            Some(own) if is_behind && own.is_corrupt => Outage::Corrupt,
+            _ => outage,
         }
     }
 

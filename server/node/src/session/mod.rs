@@ -44,6 +44,7 @@ pub mod validate;
 
 use std::sync::{Arc, OnceLock};
 
+use kubemq_broker::Kind;
 use kubemq_proto::subscribe::CompatibilityMode;
 pub use kubemq_proto::subscribe::Position;
 use kubemq_proto::validate::QueueLimits;
@@ -272,6 +273,12 @@ impl Gateway {
 
     pub(crate) fn response_budget(&self) -> &ResponseBudget {
         &self.0.response_budget
+    }
+
+    /// Fails if a stored rule for this channel is unreadable.
+    #[inline]
+    fn check_rules(&self, kind: Kind, channel: &str) -> Result<(), Error> {
+        self.replica().rules().check(kind, channel).map_err(|error| Unavailable::from(error).into())
     }
 
     pub(crate) fn notices(&self) -> &Notices {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::types::document::UnreadableDocument;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -75,6 +76,9 @@ pub enum NotOwner {
     /// The marker has not been written or checked yet, or there is no leader.
     #[error("the cluster has not yet confirmed that it owns the bucket")]
     Unconfirmed,
+    /// The cluster's claim is unreadable.
+    #[error(transparent)]
+    Unreadable(#[from] UnreadableDocument),
     /// The cluster is on hold.
     #[error("the broker is on hold until you run `kubemq cluster resume`")]
     OnHold,

@@ -8,6 +8,7 @@ pub mod bucket;
 pub mod codec;
 pub(crate) mod compaction;
 pub mod connection;
+pub mod document;
 pub mod fence;
 pub mod kafka;
 pub mod log_limiter;

@@ -17,6 +17,7 @@ use kubemq_node::status::report::{Incident, OverdueMessage, OverduePackJob, Spar
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 
+use super::documents::CheckedDocuments;
 use super::extract::{api_kind, broker_kind};
 use super::findings::{counted, finding};
 
@@ -36,9 +37,10 @@ const MAX_EXPIRING_CHANNELS: usize = 10;
 pub(in crate::admin) struct Conditions(Arc<Mutex<Vec<Finding>>>);
 
 impl Conditions {
-    /// Returns the conditions of the channels that `may_see` accepts.
-    pub(in crate::admin) fn visible(&self, may_see: impl Fn(Kind, &str) -> bool) -> Vec<Finding> {
+    /// Returns the conditions of the channels that `may_see` accepts, and with `has_documents` the unreadable documents.
+    pub(in crate::admin) fn visible(&self, has_documents: bool, may_see: impl Fn(Kind, &str) -> bool) -> Vec<Finding> {
         let mut all = self.0.lock().clone();
+        all.retain(|it| has_documents || it.code != FindingCode::UnreadableDocument);
         all.retain(|it| it.kind.zip(it.subject.as_deref()).is_none_or(|(kind, name)| may_see(broker_kind(kind), name)));
         all
     }
@@ -73,6 +75,7 @@ pub(super) struct Trends {
     holding: BTreeMap<Arc<str>, (u64, Instant)>,
     /// The lags of each group during the last window.
     lags: BTreeMap<Group, VecDeque<(Instant, u64)>>,
+    documents: CheckedDocuments,
 }
 
 impl Trends {
@@ -86,6 +89,7 @@ impl Trends {
     ) {
         let now = session.runtime().clock.now();
         let mut findings = of_incidents(reports, now);
+        findings.extend(self.documents.update(&session.gateway().catalog().documents()));
 
         let stuck = self.stuck_consumers(candidates.holding, now);
         findings.extend(of_overdue(reports.nodes.values().flat_map(|report| &report.overdue), &stuck));

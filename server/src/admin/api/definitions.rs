@@ -32,7 +32,16 @@ pub(super) trait Resource: Serialize + Sized {
 }
 
 pub(super) async fn get<R: Resource>(call: &Call, name: &str) -> Result<Response, Problem> {
-    Ok(with_etag(StatusCode::OK, json!(R::find(call, name).await?)))
+    Ok(with_etag(StatusCode::OK, json!(find_readable::<R>(call, name).await?)))
+}
+
+/// Like [`Resource::find`], but tells an admin if the definition exists and is unreadable.
+async fn find_readable<R: Resource>(call: &Call, name: &str) -> Result<R, Problem> {
+    let found = R::find(call, name).await;
+    if found.is_err() && call.is_admin() {
+        super::documents::check(&call.gateway.catalog().documents(), &R::KIND.key(name))?;
+    }
+    found
 }
 
 pub(super) async fn put<R: Resource>(
@@ -64,7 +73,7 @@ pub(super) async fn delete<R: Resource>(call: &Call, name: &str, is_dry_run: boo
     R::KIND.begin_change(&call.session).await?;
     let definitions = R::definitions(call)?;
     let origin = definitions.check_delete(name)?;
-    let before = R::find(call, name).await?;
+    let before = find_readable::<R>(call, name).await?;
     let expected = expected_revision(call, R::KIND.noun, origin.stored_revision)?;
     if !is_dry_run {
         definitions.delete(&call.session, name, expected).await?;

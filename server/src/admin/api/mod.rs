@@ -26,6 +26,7 @@ pub(super) mod conditions;
 pub(crate) mod definition_sets;
 mod definitions;
 mod delayed;
+mod documents;
 mod extract;
 mod findings;
 mod groups;
@@ -96,6 +97,7 @@ fn described_routes() -> Routes {
         .merge(cluster::routes())
         .merge(definition_sets::routes())
         .merge(delayed::routes())
+        .merge(documents::routes())
         .merge(groups::routes())
         .merge(import_file::routes())
         .merge(jobs::routes())

@@ -58,7 +58,7 @@ async fn get_overview(call: Call) -> Json<Overview> {
     problems.extend(transactions::findings(&call, &mut suspects.omitted));
     problems.extend(bindings);
     problems.extend(suspects.findings(&view, call.now()).await);
-    problems.extend(call.shared.conditions.visible(|kind, name| call.session.may_see(kind, name)));
+    problems.extend(call.shared.conditions.visible(call.is_admin(), |kind, name| call.session.may_see(kind, name)));
     problems.sort_by_key(|problem| problem.severity);
     let problems = findings::shorten(problems, suspects.omitted);
     Json(Overview {

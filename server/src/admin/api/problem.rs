@@ -5,7 +5,7 @@ use axum::response::{IntoResponse, Response};
 use kubemq_api::FieldError;
 use kubemq_broker::OperationError;
 use kubemq_management::ManagementError;
-use kubemq_node::catalog::CatalogError;
+use kubemq_node::catalog::{CatalogError, UnreadableDocument};
 use kubemq_node::session::{Error, Unavailable};
 
 use super::extract::Json;
@@ -113,17 +113,25 @@ impl From<Unavailable> for Problem {
             Unavailable::NotLeader => Self::unavailable(
                 "there is no leader, so nothing was done: a majority of the nodes must be up and able to reach each other",
             ),
-            Unavailable::DiskStalled | Unavailable::CatchingUp | Unavailable::ShuttingDown => {
-                Self::unavailable(format!("{error}: use another node"))
-            }
+            Unavailable::DiskStalled
+            | Unavailable::CatchingUp
+            | Unavailable::OutOfService(_)
+            | Unavailable::ShuttingDown => Self::unavailable(format!("{error}: use another node")),
             Unavailable::Unknown => Self::new(StatusCode::GATEWAY_TIMEOUT, error.to_string()),
             Unavailable::TooLarge => Self::new(StatusCode::PAYLOAD_TOO_LARGE, error.to_string()),
             Unavailable::OffsetReset
             | Unavailable::Offloaded(_)
             | Unavailable::ReplacementTimedOut
             | Unavailable::Undelivered => Self::unavailable(error.to_string()),
+            Unavailable::Document(error) => error.into(),
             Unavailable::Unreadable(_) => Self::new(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
         }
+    }
+}
+
+impl From<UnreadableDocument> for Problem {
+    fn from(error: UnreadableDocument) -> Self {
+        Self::conflict(format!("{error}; the overview has the remedy"))
     }
 }
 

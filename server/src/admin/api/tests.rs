@@ -5,8 +5,11 @@ use std::sync::Arc;
 use axum::body::{Body, to_bytes};
 use axum::http::{Request, StatusCode, header};
 use futures_util::future::join_all;
+use kubemq_broker::Kind;
 use kubemq_node::node::{Formation, Node};
 use kubemq_node::policy::access::Matching;
+use kubemq_node::session::bindings::StateValue;
+use kubemq_node::session::{Error, Message, Unavailable};
 use kubemq_runtime::sync::watch;
 use kubemq_wire::admission::Phase;
 use kubemq_wire::auth::{ConnectionInfo, sign};
@@ -69,7 +72,7 @@ fn operations() -> Vec<Operation> {
 
 struct Port {
     router: Router,
-    _node: Node,
+    node: Node,
 }
 
 impl Port {
@@ -81,7 +84,7 @@ impl Port {
         let (_, phases) = watch::channel(Phase::Serving(node.gateway().clone()));
         let admission = grpc::new_admission(&grpc::GrpcOptions::default(), runtime, security, phases);
         let handles = NodeHandles { management: Arc::new(management.into()), ..NodeHandles::default() };
-        Self { router: crate::admin::routes(shared(Arc::clone(&admission), handles)), _node: node }
+        Self { router: crate::admin::routes(shared(Arc::clone(&admission), handles)), node }
     }
 
     /// Calls an operation and returns the status. An error must be a problem. Like a generated client, this sends a
@@ -253,4 +256,76 @@ async fn only_a_page_that_may_be_foreign_needs_a_content_type_without_a_body() {
             assert_eq!(status == StatusCode::BAD_REQUEST, is_rejected, "{status} with {headers:?} for {operation:?}");
         }
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_unreadable_document_stops_its_work_and_is_reported_with_a_remedy_that_works() {
+    let port = Port::start(&auth::Options::default()).await;
+    let gateway = port.node.gateway();
+    let call = async |method: &str, path: &str, body: Value| {
+        let body = if body.is_null() { String::new() } else { body.to_string() };
+        let operation =
+            Operation { method: method.to_owned(), path: format!("{PREFIX}{path}"), body, needs: Vec::new() };
+        port.call(&operation, "127.0.0.1:1", &[("host", "localhost")]).await.as_u16()
+    };
+    let send = async |queue: &str| {
+        let message =
+            Message { channel: queue.to_owned(), client: "a".to_owned(), body: "a".into(), ..Message::default() };
+        port.node.session().sender().prepare_send(Kind::Queue, message.into()).err().and_then(|it| it.result.err())
+    };
+    let mut checked = documents::CheckedDocuments::default();
+    let mut findings = || checked.update(&gateway.catalog().documents());
+
+    let offset = gateway.bindings().binding_state("b", "", "offset");
+    offset.save(StateValue::default(), None).await.unwrap();
+    assert_eq!(call("PUT", "/quotas/q", json!({"spec": {"channels": ["q.>"], "maxChannels": 1}})).await, 201);
+    assert_eq!(findings(), []);
+    assert_eq!(call("DELETE", "/unreadable-documents/quotas%2Fq", Value::Null).await, 404);
+
+    let state = gateway
+        .catalog()
+        .documents()
+        .list("binding-state/")
+        .map(|(name, _)| format!("binding-state/{name}"))
+        .collect::<String>();
+    let names = [
+        &state,
+        "bindings/b",
+        "bucket/claim",
+        "cluster/backup-deletions",
+        "cluster/backups",
+        "jobs/running/1",
+        "quotas/q",
+        "rules/queues/shop.>",
+        "schedule-progress/s",
+        "schedules/s",
+        "topics/t",
+        "user-groups/g",
+        "users/u",
+    ];
+    for name in names {
+        gateway.catalog().put(name, None, Some(&7)).await.unwrap();
+    }
+
+    offset.load().await.unwrap_err();
+    assert!(matches!(send("shop.orders").await, Some(Error::Unavailable(Unavailable::Document(_)))));
+    assert_eq!(send("other").await, None);
+    assert_eq!(call("GET", "/users/u", Value::Null).await, 409);
+
+    // A rule can simply be set again.
+    assert_eq!(call("PUT", "/rules/queues/shop.%3E", json!({"spec": {"maxMessages": 9}})).await, 200);
+    assert_eq!(send("shop.orders").await, None);
+    gateway.catalog().put("rules/queues/shop.>", None, Some(&7)).await.unwrap();
+
+    let found = findings();
+    assert_eq!(found.iter().map(|it| it.subject.as_deref().unwrap()).collect::<Vec<_>>(), names);
+    for finding in found {
+        assert!(finding.summary.contains("invalid type: integer `7`"), "{finding:?}");
+        let (_, rest) = finding.advice.split_once("`DELETE /api/v1").unwrap();
+        let (path, _) = rest.split_once('`').unwrap();
+        assert_eq!(call("DELETE", path, Value::Null).await, 204, "{path}");
+    }
+    assert_eq!(findings(), []);
+    assert_eq!(offset.load().await, Ok(None));
+    assert_eq!(gateway.state().read_local(|state| state.quotas().len()), 0);
 }

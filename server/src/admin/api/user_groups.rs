@@ -147,7 +147,7 @@ impl Resource for UserGroup {
 
 fn read(documents: &Documents, name: &str) -> Option<UserGroup> {
     let key = USER_GROUPS.key(name);
-    Some(describe(name, decode(documents, &key)?, Some(documents.revision(&key))))
+    Some(describe(name, decode(documents, &key).ok()??, Some(documents.revision(&key))))
 }
 
 fn describe(name: &str, group: StoredUserGroup, revision: Option<u64>) -> UserGroup {

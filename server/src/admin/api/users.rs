@@ -158,7 +158,7 @@ async fn retire_previous_password(call: Call, Path(UserPath { name }): Path<User
 
     let documents = call.management.users.view().documents;
     let revision = documents.revision(&USERS.key(&name));
-    let mut user: StoredUser = decode(&documents, &USERS.key(&name)).ok_or_else(|| USERS.not_found(&name))?;
+    let mut user: StoredUser = decode(&documents, &USERS.key(&name))?.ok_or_else(|| USERS.not_found(&name))?;
     definitions::expected_revision(&call, USERS.noun, revision)?;
     let Some(previous) = user.previous.take() else {
         return Err(Problem::conflict(format!("the user `{name}` has only one password, so nothing was done")));
@@ -186,7 +186,7 @@ impl Resource for User {
     }
 
     async fn validate(call: &Call, name: &str, request: NewUser, origin: Origin) -> Result<(Value, Self), Problem> {
-        let stored = decode(&call.management.users.view().documents, &USERS.key(name));
+        let stored = decode(&call.management.users.view().documents, &USERS.key(name))?;
         let user = change(call, name, stored, request).await?;
         if !is_admin(call, name, &user.groups) {
             check_keeps_an_admin(call, name).await?;
@@ -393,7 +393,7 @@ pub(super) fn parse_grants(grants: &[UserGrant]) -> Result<Vec<Grant>, Problem> 
 
 fn read(call: &Call, documents: &Documents, name: &str) -> Option<User> {
     let key = USERS.key(name);
-    Some(describe(call, name, decode(documents, &key)?, Some(documents.revision(&key))))
+    Some(describe(call, name, decode(documents, &key).ok()??, Some(documents.revision(&key))))
 }
 
 fn describe(call: &Call, name: &str, user: StoredUser, revision: Option<u64>) -> User {

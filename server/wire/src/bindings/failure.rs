@@ -22,6 +22,8 @@ pub(super) fn classify(error: Error) -> Failure {
             Unavailable::NotLeader
             | Unavailable::DiskStalled
             | Unavailable::CatchingUp
+            | Unavailable::OutOfService(_)
+            | Unavailable::Document(_)
             | Unavailable::ShuttingDown
             | Unavailable::TooLarge
             | Unavailable::ReplacementTimedOut

@@ -90,7 +90,12 @@ async fn admit<F: Future<Output = Response>>(
             let text = "rest server is not ready to accept requests";
             return envelope::error_response(StatusCode::SERVICE_UNAVAILABLE, text);
         }
-        Err(rejection @ (Rejection::NoLeader | Rejection::DiskStalled | Rejection::CatchingUp)) => {
+        Err(
+            rejection @ (Rejection::NoLeader
+            | Rejection::DiskStalled
+            | Rejection::CatchingUp
+            | Rejection::OutOfService(_)),
+        ) => {
             return envelope::error_response(StatusCode::SERVICE_UNAVAILABLE, &rejection.to_string());
         }
         Err(rejection) => return axum::response::IntoResponse::into_response(RestError::from(rejection)),

@@ -372,7 +372,10 @@ pub(super) fn outcome_of(error: &str) -> Option<Outcome> {
         Rejection::Undelivered,
     ];
 
-    if not_done.into_iter().any(matches_error) {
+    let outages = [Outage::DiskFull, Outage::Corrupt, Outage::NoPeerConnection, Outage::NoKeysOrPolicy];
+    let out_of_service = outages.map(|outage| Rejection::OutOfService(outage.to_string()));
+
+    if not_done.into_iter().chain(out_of_service).any(matches_error) {
         Some(Outcome::NotDone)
     } else {
         (matches_error(Rejection::OutcomeUnknown) || matches_error(Rejection::PublishTimeout))

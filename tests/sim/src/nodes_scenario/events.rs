@@ -290,7 +290,9 @@ impl Scenario {
                 world.fail(format!("{} events were sent, but {} results came back", ids.len(), results.len()));
                 return false;
             }
-            Some(Err(Rejection::NoLeader | Rejection::DiskStalled)) => vec![Outcome::NotDone; ids.len()],
+            Some(Err(Rejection::NoLeader | Rejection::DiskStalled | Rejection::OutOfService(_))) => {
+                vec![Outcome::NotDone; ids.len()]
+            }
             Some(Err(_)) | None => vec![Outcome::Unknown; ids.len()],
         };
         for (id, outcome) in ids.iter().zip(&outcome) {
@@ -483,7 +485,10 @@ fn to_wire(channel: ChannelNumber, id: Id, size: usize) -> Event {
 fn outcome_of(result: &EventResult) -> Outcome {
     if result.sent {
         Outcome::Done
-    } else if result.error == Rejection::NoLeader.to_string() || result.error == Rejection::DiskStalled.to_string() {
+    } else if result.error == Rejection::NoLeader.to_string()
+        || result.error == Rejection::DiskStalled.to_string()
+        || result.error.starts_with("this node is out of service")
+    {
         Outcome::NotDone
     } else {
         // The only other error that these events can get is that the outcome is unknown.

@@ -149,7 +149,12 @@ impl Client {
         let ids: Vec<Id> = sent.iter().map(|(id, _)| *id).collect();
         let outcome = match response.await {
             Some(Ok(results)) => return self.on_response(&ids, &results),
-            Some(Err(Unavailable::NotLeader | Unavailable::DiskStalled | Unavailable::CatchingUp)) => Outcome::NotDone,
+            Some(Err(
+                Unavailable::NotLeader
+                | Unavailable::DiskStalled
+                | Unavailable::CatchingUp
+                | Unavailable::OutOfService(_),
+            )) => Outcome::NotDone,
             Some(Err(_)) | None => Outcome::Unknown,
         };
         for id in ids {

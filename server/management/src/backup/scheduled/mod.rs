@@ -32,7 +32,9 @@ mod upload;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kubemq_broker::{BACKUPS, Documents};
 use kubemq_node::backups::BackupId;
+use kubemq_node::catalog::{UnreadableDocument, check};
 use kubemq_node::session::Gateway;
 use kubemq_node::types::bucket::NotOwner;
 use kubemq_runtime::Instant;
@@ -135,9 +137,12 @@ impl ScheduledBackups {
     pub fn status(&self) -> Option<BackupStatus> {
         self.gateway.bucket()?;
         let catalog = self.gateway.catalog();
-        let record = Record::read(&catalog.documents());
+        let (record, unreadable) = match Record::read(&catalog.documents()) {
+            Ok(record) => (record, None),
+            Err(error) => (Record::default(), Some(error.to_string())),
+        };
         let interval = self.schedule.interval;
-        let is_in_use = record.is_in_use(interval);
+        let is_in_use = record.is_in_use(interval) || unreadable.is_some();
 
         let now = self.gateway.time().now().0;
         let uptime = self.gateway.runtime().clock.now().since(self.node_started);
@@ -153,9 +158,18 @@ impl ScheduledBackups {
             backups: record.inventory.ids().map(|id| (id, record.state_of(id))).collect(),
             missing_objects: record.missing_objects,
             last: record.last.filter(|_| !lacks_marker),
-            error: record.error.filter(|_| is_in_use).or_else(|| record.deletion_error.clone()),
+            error: unreadable.or(record.error).filter(|_| is_in_use).or_else(|| record.deletion_error.clone()),
             deletion_error: record.deletion_error,
         })
+    }
+}
+
+/// Checks a document, if it is one of the backups'.
+pub(crate) fn check_document(documents: &Documents, name: &str) -> Result<(), UnreadableDocument> {
+    match name {
+        BACKUPS => check::<Record>(documents, name),
+        requests::DELETIONS => check::<Vec<BackupId>>(documents, name),
+        _ => Ok(()),
     }
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kubemq_broker::{BACKUPS, Documents, OperationError};
 use kubemq_node::backups::{BackupId, Inventory};
-use kubemq_node::catalog::{self, CatalogError};
+use kubemq_node::catalog::{self, CatalogError, UnreadableDocument};
 use kubemq_node::session::Gateway;
 use kubemq_runtime::{Backoff, chain};
 use serde::{Deserialize, Serialize};
@@ -79,8 +79,8 @@ pub(super) struct Served {
 }
 
 impl Record {
-    pub(super) fn read(documents: &Documents) -> Self {
-        catalog::decode(documents, BACKUPS).unwrap_or_default()
+    pub(super) fn read(documents: &Documents) -> Result<Self, UnreadableDocument> {
+        Ok(catalog::decode(documents, BACKUPS)?.unwrap_or_default())
     }
 
     pub(super) fn state_of(&self, id: BackupId) -> BackupState {
@@ -237,12 +237,12 @@ impl Draft {
     pub(super) async fn read(gateway: &Gateway) -> Result<Self, CatalogError> {
         let documents = gateway.state().read(|state| state.documents().clone()).await?;
 
-        Ok(Self { record: Record::read(&documents), documents })
+        Ok(Self { record: Record::read(&documents)?, documents })
     }
 
     /// Stores the record if it has changed.
     pub(super) async fn commit(&mut self, gateway: &Gateway) -> Result<(), CatalogError> {
-        if self.record == Record::read(&self.documents) {
+        if self.record == Record::read(&self.documents)? {
             return Ok(());
         }
         gateway.catalog().put(BACKUPS, Some(self.documents.revision(BACKUPS)), Some(&self.record)).await?;

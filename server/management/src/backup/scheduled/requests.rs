@@ -44,6 +44,11 @@ pub enum RequestError {
     UnknownBackup(BackupId),
 }
 
+/// Returns the backups that operators have asked to delete.
+pub(super) fn requested_deletions(documents: &Documents) -> Result<BTreeSet<BackupId>, CatalogError> {
+    Ok(catalog::decode(documents, DELETIONS)?.unwrap_or_default())
+}
+
 impl ScheduledBackups {
     /// Asks the leader for a backup that holds everything acknowledged so far. Returns the number of the request.
     ///
@@ -87,13 +92,13 @@ impl ScheduledBackups {
     /// [`RequestError`] if nothing was decided.
     pub async fn delete(&self, session: &Session, ids: &[BackupId]) -> Result<(), RequestError> {
         let documents = self.admit(session).await?;
-        let inventory = Record::read(&documents).inventory;
+        let inventory = Record::read(&documents).map_err(CatalogError::from)?.inventory;
         if let Some(id) = ids.iter().find(|id| !inventory.contains(**id) || inventory.running == Some(**id)) {
             return Err(RequestError::UnknownBackup(*id));
         }
 
         // The leader may not have read the previous request yet.
-        let mut all: BTreeSet<BackupId> = catalog::decode(&documents, DELETIONS).unwrap_or_default();
+        let mut all = requested_deletions(&documents)?;
         all.retain(|id| inventory.contains(*id));
         all.extend(ids);
 

@@ -1,14 +1,11 @@
 //! Brings the record up to date with the bucket, the settings and operators' requests, and checks the kept backups.
 
-use std::collections::BTreeSet;
-
 use kubemq_node::backups::{BackupId, list};
-use kubemq_node::catalog;
 
 use super::deletion::delete_expired;
 use super::gaps::{Gap, inspect};
 use super::record::{Draft, Record, describe, nanos};
-use super::requests::DELETIONS;
+use super::requests::{DELETIONS, requested_deletions};
 use super::runner::{KEEP, Runner};
 use crate::backup::manifest::piece_name;
 use crate::backup::offloaded::exists;
@@ -85,18 +82,22 @@ impl Runner {
     pub(super) async fn expire_and_delete(&self, draft: &mut Draft) -> Result<(), BackupError> {
         let record = &mut draft.record;
         let deletions = draft.documents.revision(DELETIONS);
-        if record.deletions != deletions {
+        // A request that is unreadable stays pending.
+        if record.deletions != deletions
+            && let Ok(requested) = requested_deletions(&draft.documents)
+        {
             record.deletions = deletions;
-            for id in catalog::decode::<BTreeSet<BackupId>>(&draft.documents, DELETIONS).unwrap_or_default() {
+            for id in requested {
                 if record.inventory.contains(id) && record.inventory.running != Some(id) {
                     record.expire(id);
                 }
             }
         }
 
-        if let Some(keep) = self.largest_keep().filter(|_| record.is_in_use(self.schedule.interval)) {
-            let delay = nanos(self.gateway.bucket_owner().delete_delay());
-            record.apply_retention(keep, self.gateway.time().now().0.saturating_sub(delay));
+        if let Some(keep) = self.largest_keep().filter(|_| record.is_in_use(self.schedule.interval))
+            && let Ok(delay) = self.gateway.bucket_owner().delete_delay()
+        {
+            record.apply_retention(keep, self.gateway.time().now().0.saturating_sub(nanos(delay)));
         }
         draft.commit(&self.gateway).await?;
 

@@ -171,10 +171,12 @@ impl Queues<'_> {
         ahead: u64,
         max: usize,
         has_capacity: impl FnOnce(&State) -> bool,
+        max_reloads: impl FnOnce(&State) -> usize,
     ) -> DueTimers {
         let mut core = self.0.lock();
         let due = core.state.due(now, ahead, max);
-        core.dispatch.evicted.request_all(due.evicted.iter().copied());
+        let reloads = max_reloads(&core.state);
+        core.dispatch.evicted.request_all(due.evicted.iter().copied().take(reloads));
         DueTimers { due, loaded: core.dispatch.evicted.loaded(), has_capacity: has_capacity(&core.state) }
     }
 

@@ -169,7 +169,7 @@ impl<'a> KafkaReader<'a> {
         let partitions = request.partitions.iter().zip(available).map(move |(wanted, available)| {
             let available = available?;
             let read = reads.next().unwrap_or_default().or_error().map_err(|error| storage_error(&error))?;
-            Ok(self.to_partition(wanted, &available, &read, &mut space))
+            self.to_partition(wanted, &available, &read, &mut space)
         });
         Fetched { partitions: Box::new(partitions), memory }
     }
@@ -333,7 +333,7 @@ impl<'a> KafkaReader<'a> {
         available: &Available,
         read: &Events,
         space: &mut Space,
-    ) -> FetchedPartition {
+    ) -> KafkaResult<FetchedPartition> {
         let mut fetched = FetchedPartition {
             high_watermark: signed(available.offsets.end),
             log_start_offset: signed(available.offsets.start),
@@ -344,10 +344,10 @@ impl<'a> KafkaReader<'a> {
             ..FetchedPartition::default()
         };
         if available.is_aborted {
-            return FetchedPartition { next_offset: signed(available.sequences.end - 1), ..fetched };
+            return Ok(FetchedPartition { next_offset: signed(available.sequences.end - 1), ..fetched });
         }
         if read.is_empty() || self.was_trimmed(available, read) {
-            return fetched;
+            return Ok(fetched);
         }
 
         let clock = self.kafka.replica().wall_clock();
@@ -356,7 +356,7 @@ impl<'a> KafkaReader<'a> {
 
         if taken.count > 0 {
             let topic = wanted.from.topic.as_str();
-            let config = self.kafka.config(topic);
+            let config = self.kafka.config(topic)?;
             fetched.is_log_append_time = config.is_log_append_time();
             fetched.codec = config.codec(available.codec);
             fetched.topic_sets_codec = config.codec(None).is_some();
@@ -364,7 +364,7 @@ impl<'a> KafkaReader<'a> {
             row.add(taken.count, taken.bytes, self.kafka.gateway().runtime().clock.wall());
             self.kafka.gateway().kafka_state().count_fetched(available.topic, available.tail, taken.count);
         }
-        fetched
+        Ok(fetched)
     }
 
     /// Returns whether events are missing because they were removed during the fetch. The next fetch reports that.

@@ -68,7 +68,7 @@ impl KafkaMirror<'_> {
     /// Returns the `delete.retention.ms` of a topic, if it is compacted.
     #[must_use]
     pub fn tombstone_ttl(self, topic: &str) -> Option<Duration> {
-        self.kafka.config(topic).tombstone_ttl()
+        self.kafka.config(topic).ok()?.tombstone_ttl()
     }
 
     /// Records the first offset of each of the source's partitions. Retention removes only the records before those.

@@ -554,3 +554,43 @@ async fn the_gap_of_a_restore_is_read_packed_and_trimmed_like_any_other() {
         fixture.node.stop().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_keeps_its_records_while_a_document_about_it_is_unreadable() {
+    let hour = RetentionLimits { age: Some(Duration::from_secs(3600)), events: None, bytes: None };
+    let fixture = Fixture::with(with_defaults(hour), 1, &[]).await;
+    let catalog = fixture.node.gateway().catalog();
+    let member = format!("members/{}", fixture.node.replica().node());
+    let next_day = fixture.node.replica().time().0 + 12 * MAX_AGE_NANOS;
+    let kept = async || fixture.enforce_retention_at(next_day, &mut Known::default()).await;
+    fixture.produce(batch(0, &["a", "b"])).await.unwrap();
+
+    for (name, content) in [
+        ("rules/events_store/*".to_owned(), json!({"keepFor": "1y"})),
+        (format!("{member}/rules"), json!([{"kind": "events_store", "pattern": "t", "keepFor": "1y"}])),
+        ("topics/t".to_owned(), json!({"retention.ms": "forever"})),
+    ] {
+        catalog.put(&name, None, Some(&content)).await.unwrap();
+        assert_eq!(kept().await, 2, "{name}");
+        catalog.put::<()>(&name, None, None).await.unwrap();
+    }
+
+    catalog.put("topics/t", None, Some(&json!({"retention.ms": -1}))).await.unwrap();
+    let admin = fixture.kafka.admin();
+    let change = [("segment.ms".to_owned(), ConfigChange::Set("1000".to_owned()))];
+    let unreadable = Some(ErrorCode::KafkaStorageError);
+    assert_eq!(code(admin.alter_topic_config("t", &change, false).await), unreadable);
+    assert_eq!(code(admin.delete_records(&at(0), -1).await), unreadable);
+    assert_eq!(code(fixture.produce(batch(0, &["c"])).await), unreadable);
+
+    // Another channel gets its retention meanwhile.
+    fixture.store(event("other", "a", &[])).await.unwrap();
+    assert_eq!(kept().await, 2);
+    assert_eq!(fixture.kafka.read(|state| state.topic("other").map(Channel::waiting)), Some(0));
+
+    admin.replace_topic_config("t", &pairs(&[("retention.ms", "-1")]), false).await.unwrap();
+    assert_eq!(fixture.contents(0).await, ["a", "b"]);
+    admin.replace_topic_config("t", &pairs(&[MAX_AGE]), false).await.unwrap();
+    assert_eq!(kept().await, 0);
+    fixture.node.stop().await;
+}

@@ -39,7 +39,7 @@ async fn a_topic_can_be_created_once_after_a_native_client_has_subscribed_to_it(
             fixture.kafka.metadata().topics(&[name.to_owned()], false).await.remove(0).unwrap().partitions,
             partitions
         );
-        assert!(fixture.kafka.config(name).max_age().is_some());
+        assert!(fixture.kafka.config(name).unwrap().max_age().is_some());
         assert_eq!(code(fixture.create(name, partitions, &[]).await), Some(ErrorCode::TopicAlreadyExists));
     }
     fixture.node.stop().await;

@@ -14,7 +14,6 @@ use crate::maintenance::retention::shared::MemberSettings;
 use crate::packs::MAX_PACK_BYTES;
 use crate::replication::reads::entry_times::EntryTimes;
 use crate::status::packing::PackJob;
-use crate::types::kafka::config::TopicConfig;
 
 /// A channel is packed only when it has this much to pack.
 pub const MIN_PACK_BYTES: u64 = 16 << 10;
@@ -148,7 +147,7 @@ fn candidate(
     pack_after: Option<Duration>,
     needs_space: bool,
 ) -> Option<Candidate> {
-    let (config, _) = TopicConfig::read(state.documents(), topic.name());
+    let (config, _) = settings.config(state.documents(), topic.name())?;
     let is_short_lived = settings.topic_limits(topic.name(), &config).age.is_some_and(|age| age < MIN_PACKED_RETENTION);
 
     // `retention.bytes` counts only packs. So near that limit, events are packed as soon as they make a worthwhile pack.

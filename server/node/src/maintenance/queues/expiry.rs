@@ -94,6 +94,10 @@ async fn scan_step(
         let queue =
             replica.shared_state().read(|state| state.channel_by_id(channel).map(|queue| Arc::clone(queue.name())));
         let Some(queue) = queue.filter(|queue| selected(queue)) else { continue };
+        if members.iter().any(|rules| rules.check(Kind::Queue, &queue).is_err()) {
+            // The unreadable rule may keep expired messages as dead letters.
+            continue;
+        }
         if let Some(to) = expiry_queue_under(&members, &queue) {
             if let Err(error) = dead_letter(replica, channel, &sequences, &to).await {
                 tracing::debug!(%error, "could not dead-letter expired messages; will retry");

@@ -98,6 +98,7 @@ fn exceeded_queues(
 /// Returns the most generous bounds among the members, or `None` unless all of them drop the oldest messages.
 fn bounds_of(members: &[Arc<RuleSet>], queue: &str) -> Option<Bounds> {
     members.iter().try_fold(Bounds { messages: 0, bytes: 0 }, |bounds, rules| {
+        rules.check(Kind::Queue, queue).ok()?;
         let settings = rules.resolve(Kind::Queue, queue).filter(|settings| settings.drops_oldest)?;
         Some(Bounds {
             messages: bounds.messages.max(settings.max_messages.unwrap_or(u64::MAX)),

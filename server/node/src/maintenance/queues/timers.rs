@@ -24,12 +24,18 @@ const MAX_IDLE_SLEEP: Duration = Duration::from_secs(60);
 pub(crate) async fn release_when_due(replica: Replica) {
     let clock = replica.runtime().clock.clone();
     let queues = replica.shared_state().queues();
+    let memory = replica.index_memory();
     let timer_set = queues.earlier_timer_signal();
     loop {
         replica.leadership().wait_until_leader().await;
         let now = replica.time().0;
-        let DueTimers { due, loaded, has_capacity } = queues
-            .due_timers(now, PREFETCH_NANOS, RELEASE_BATCH, |state| replica.index_memory().can_release_delayed(state));
+        let DueTimers { due, loaded, has_capacity } = queues.due_timers(
+            now,
+            PREFETCH_NANOS,
+            RELEASE_BATCH,
+            |state| memory.can_release_delayed(state),
+            |state| memory.max_timer_reloads(state),
+        );
         if !due.timers.is_empty() {
             let release = Operation::Release { timers: due.timers }.to_bytes();
             if !has_capacity {

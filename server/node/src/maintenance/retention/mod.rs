@@ -69,7 +69,7 @@ pub struct RetentionLimits {
 }
 
 /// What the configuration of a Kafka topic does to the retention of its channel.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct TopicRetention {
     /// The limits that are in force.
     pub limits: RetentionLimits,
@@ -221,7 +221,7 @@ fn holders<'a>(
 fn describe_spared(state: &State, retention: &MemberSettings, known: &Known, now: u64) -> Vec<SparedEvents> {
     let describe = |(id, expired): (&ChannelId, _)| {
         let topic = state.topic_by_id(*id)?;
-        let (config, _) = TopicConfig::read(state.documents(), topic.name());
+        let (config, _) = retention.config(state.documents(), topic.name())?;
         holders(state, topic, retention, &config, now)?.describe(expired)
     };
 
@@ -241,7 +241,7 @@ fn gap_trims(state: &State, retention: &MemberSettings, now: u64) -> Vec<Bytes> 
             continue;
         }
 
-        let (config, _) = TopicConfig::read(state.documents(), topic.name());
+        let Some((config, _)) = retention.config(state.documents(), topic.name()) else { continue };
         let Some(age) = retention.topic_limits(topic.name(), &config).age else { continue };
         let holders = holders(state, topic, retention, &config, now);
         let copy_bounds = copies::last_removable(state, topic, &config, now);
@@ -293,7 +293,7 @@ async fn propose(replica: &Replica, operations: Vec<Bytes>) {
 
 fn view_topics(state: &State, retention: &MemberSettings, now: u64) -> Vec<TopicView> {
     let topics = state.channels(Kind::EventsStore).filter_map(|topic| {
-        let (config, _) = TopicConfig::read(state.documents(), topic.name());
+        let (config, _) = retention.config(state.documents(), topic.name())?;
         let limits = retention.topic_limits(topic.name(), &config);
         let holders = holders(state, topic, retention, &config, now);
         let view = TopicView::new(state, topic, limits, holders, config.max_partition_bytes().flatten(), now)?;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::Kind;
+use kubemq_broker::{Documents, Kind};
 use kubemq_runtime::Instant;
 
 use super::{Retention, RetentionLimits};
@@ -16,7 +16,7 @@ use crate::types::compaction::{Compaction, KeySource};
 use crate::types::kafka::config::TopicConfig;
 
 /// The kind of member document that holds a [`Retention`].
-const DOCUMENT: &str = "retention";
+pub(crate) const DOCUMENT: &str = "retention";
 /// How long a leader waits for a voter to publish its settings before it goes on without them.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -48,7 +48,7 @@ impl SharedRetention {
         let status = replica.raft().status();
         let now = replica.runtime().clock.now();
         // A member whose settings are too large for a document publishes `null`.
-        let others = catalog.of_members::<Option<Retention>>(DOCUMENT);
+        let others = catalog.of_all_members::<Option<Retention>>(DOCUMENT).ok()?;
         let is_missing = |id: &u64| *id != status.node && !others.contains_key(id);
         let are_complete = !status.voters.keys().any(is_missing);
         self.missing_since = (!are_complete).then(|| self.missing_since.unwrap_or(now));
@@ -57,8 +57,12 @@ impl SharedRetention {
 
     /// Returns the settings of this node, and of the members that have published theirs.
     pub(crate) fn known(&self, replica: &Replica) -> MemberSettings {
-        let published = Catalog::new(replica).of_members::<Option<Retention>>(DOCUMENT).into_iter();
-        let others = published.filter(|(id, _)| *id != replica.node()).filter_map(|(_, other)| other);
+        let published = match Catalog::new(replica).of_all_members::<Option<Retention>>(DOCUMENT) {
+            Ok(published) => published,
+            Err(error) => return MemberSettings(vec![self.own().clone()], vec![Arc::new(RuleSet::unknown(&error))]),
+        };
+
+        let others = published.into_iter().filter(|(id, _)| *id != replica.node()).filter_map(|(_, other)| other);
         let all = others.filter(|other| *other != *self.own).chain([self.own().clone()]);
         MemberSettings(all.collect(), rules_of_members(replica))
     }
@@ -68,6 +72,14 @@ impl SharedRetention {
 pub(crate) struct MemberSettings(pub(super) Vec<Retention>, pub(super) Vec<Arc<RuleSet>>);
 
 impl MemberSettings {
+    /// Returns a topic's configuration and its revision. Returns `None` if that or one of the topic's rules is unreadable,
+    /// so that nothing may remove, rewrite or move its events.
+    pub(crate) fn config(&self, documents: &Documents, topic: &str) -> Option<(TopicConfig, u64)> {
+        self.1.iter().try_for_each(|rules| rules.check(Kind::EventsStore, topic)).ok()?;
+
+        TopicConfig::read(documents, topic).ok()
+    }
+
     /// Returns the limits of a channel as a whole. Its configuration as a topic replaces the store's defaults, and can
     /// only tighten a rule. `retention.bytes` is not among the results, because it measures each partition.
     pub(crate) fn topic_limits(&self, channel: &str, config: &TopicConfig) -> RetentionLimits {

@@ -13,6 +13,7 @@ use parking_lot::RwLock;
 use self::spec::{EVERY_CLIENT, GROUP_PREFIX};
 pub use self::spec::{MAX_QUOTA_CLIENTS, QuotaSpec};
 use super::rules::Spec;
+use crate::types::document::{UnreadableDocument, decode_with};
 
 /// The strictest limits of all quotas that name a client, each with the quota that sets it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -79,9 +80,12 @@ impl ClientQuotas {
         }
 
         let mut table = Table { revisions, ..Table::default() };
-        for (name, document) in documents.list(QUOTA_PREFIX) {
-            if table.add(name, &document.value).is_none() {
-                tracing::error!(quota = name, "cannot read a quota, so its limits on clients are off; set it again");
+        for (name, _) in documents.list(QUOTA_PREFIX) {
+            // An unreadable quota names no client that could be stopped. The state machine still limits its channels.
+            if let Some(quota) = QuotaName::new(name)
+                && let Ok(Some(spec)) = read_quota(documents, name)
+            {
+                table.add(quota, &spec);
             }
         }
 
@@ -91,10 +95,13 @@ impl ClientQuotas {
     }
 }
 
+/// Reads the quota with this name.
+pub(crate) fn read_quota(documents: &Documents, name: &str) -> Result<Option<QuotaSpec>, UnreadableDocument> {
+    decode_with(documents, &[QUOTA_PREFIX, name].concat(), |written: Spec| QuotaSpec::parse(&written))
+}
+
 impl Table {
-    fn add(&mut self, name: &str, document: &[u8]) -> Option<()> {
-        let name = QuotaName::new(name)?;
-        let spec = QuotaSpec::parse(&serde_json::from_slice::<Spec>(document).ok()?).ok()?;
+    fn add(&mut self, name: QuotaName, spec: &QuotaSpec) {
         let limits = ClientLimits {
             connections: spec.max_connections.map(|max| (max, name)),
             message_rate: spec.max_send_rate.map(|max| (max, name)),
@@ -108,7 +115,6 @@ impl Table {
             };
             entry.or_default().restrict(&limits);
         }
-        Some(())
     }
 }
 
@@ -119,7 +125,10 @@ mod tests {
     #[test]
     fn a_client_gets_the_strictest_limits_of_its_quotas() {
         let quotas = ClientQuotas::default();
-        let add = |name: &str, json: &str| quotas.0.table.write().add(name, json.as_bytes()).unwrap();
+        let add = |name: &str, json: &str| {
+            let spec = QuotaSpec::parse(&serde_json::from_str(json).unwrap()).unwrap();
+            quotas.0.table.write().add(QuotaName::new(name).unwrap(), &spec);
+        };
         add("all", r#"{"clients": ["*"], "maxConnections": 9, "maxSendRate": 100}"#);
         add("shop", r#"{"clients": ["group:shop"], "maxConnections": 2, "maxSendRate": 500}"#);
         add("orders", r#"{"clients": ["orders"], "maxSendByteRate": "1KiB"}"#);

@@ -30,11 +30,13 @@ use parking_lot::RwLock;
 
 pub use self::exemptions::Exemption;
 pub use self::rule::{KINDS, MAX_PATTERN_BYTES, Rule, RuleError, Spec, check_channel_pattern, kind_named};
+pub(crate) use self::set::read_rule;
 pub use self::set::{MAX_CACHED_CHANNELS, MAX_FILE_RULES_BYTES, RuleSet, check_file_rules};
 pub use self::settings::{
     Backoff, DedupSource, MAX_BACKOFF, MAX_BATCH_WAIT, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_PROCESSING_TIMEOUT,
     OrderSource, SETTINGS, Settings, StartPolicy, Tag,
 };
+use crate::types::document::UnreadableDocument;
 
 /// The prefix of the catalog documents that hold rules. The name continues with `KIND/PATTERN`, and the content is the
 /// rule's [`Spec`].
@@ -48,6 +50,7 @@ pub struct Rules(Arc<Shared>);
 struct Shared {
     /// Lets a node without rules skip the lock.
     has_rules: AtomicBool,
+    has_unreadable: AtomicBool,
     current: RwLock<Arc<RuleSet>>,
     changed: Notify,
 }
@@ -58,6 +61,12 @@ impl Rules {
     #[must_use]
     pub fn resolve(&self, kind: Kind, channel: &str) -> Option<Arc<Settings>> {
         if self.is_empty() { None } else { self.current().resolve(kind, channel) }
+    }
+
+    /// Fails if a rule for this channel is unreadable. Messages must then neither enter nor leave it.
+    #[inline]
+    pub(crate) fn check(&self, kind: Kind, channel: &str) -> Result<(), UnreadableDocument> {
+        if self.0.has_unreadable.load(Ordering::Relaxed) { self.current().check(kind, channel) } else { Ok(()) }
     }
 
     /// Returns whether there are no rules at all.
@@ -98,6 +107,7 @@ impl Rules {
         let mut current = self.0.current.write();
         let Some(next) = change(&current) else { return };
         self.0.has_rules.store(!next.is_empty(), Ordering::Relaxed);
+        self.0.has_unreadable.store(next.has_unreadable(), Ordering::Relaxed);
         *current = Arc::new(next);
         drop(current);
         self.0.changed.notify_waiters();

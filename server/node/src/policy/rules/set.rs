@@ -3,14 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use kubemq_broker::{Documents, Kind};
+use kubemq_broker::{Documents, Kind, wildcard};
 use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::DOCUMENT_PREFIX;
 use super::exemptions::{self, Exemption};
-use super::rule::{Rule, precedence};
+use super::rule::{KINDS, Rule, kind_named, precedence};
 use super::settings::{Settings, WITHOUT};
+use crate::types::document::{UnreadableDocument, decode_with};
 
 /// The max size of a file's rules as JSON. Each node publishes them in one catalog document.
 pub const MAX_FILE_RULES_BYTES: usize = 60 << 10;
@@ -26,12 +27,28 @@ pub struct RuleSet {
     file: Vec<Rule>,
     /// The rules in the catalog.
     stored: Vec<Rule>,
+    unreadable: Vec<UnreadableRule>,
     /// The revision of every rule document, including any that this version cannot read.
     revisions: Vec<u64>,
     /// The file's rules and the stored ones that they do not shadow. A rule wins over those after it.
     in_force: Vec<Rule>,
     cache: Mutex<BTreeMap<Kind, Cache>>,
     exemptions: OnceLock<Vec<Exemption>>,
+}
+
+/// A stored rule of which only the scope is known.
+#[derive(Clone, Debug)]
+struct UnreadableRule {
+    kind: Kind,
+    pattern: String,
+    error: UnreadableDocument,
+}
+
+/// Reads the stored rule with the name `KIND/PATTERN`.
+pub(crate) fn read_rule(documents: &Documents, name: &str) -> Result<Option<Rule>, UnreadableDocument> {
+    let (kind, pattern) = name.split_once('/').unwrap_or((name, ""));
+
+    decode_with(documents, &[DOCUMENT_PREFIX, name].concat(), |spec| Rule::new(kind, pattern, spec))
 }
 
 /// Checks the rules of a file as a whole.
@@ -58,18 +75,25 @@ pub fn check_file_rules(rules: &[Rule]) -> Result<(), (usize, String)> {
 }
 
 impl RuleSet {
-    fn new(file: Vec<Rule>, stored: Vec<Rule>, revisions: Vec<u64>) -> Self {
+    fn new(file: Vec<Rule>, stored: Vec<Rule>, unreadable: Vec<UnreadableRule>, revisions: Vec<u64>) -> Self {
         let mut in_force: Vec<Rule> = file.iter().chain(&stored).cloned().collect();
         // The sort is stable, so a file's rule stays ahead of the stored one that it shadows.
         in_force.sort_by(|a, b| (a.kind(), precedence(a.pattern())).cmp(&(b.kind(), precedence(b.pattern()))));
         in_force.dedup_by(|later, earlier| later.has_same_scope(earlier));
-        Self { file, stored, revisions, in_force, cache: Mutex::default(), exemptions: OnceLock::new() }
+        Self { file, stored, unreadable, revisions, in_force, cache: Mutex::default(), exemptions: OnceLock::new() }
+    }
+
+    /// Returns the set of a member whose settings are unreadable, and so may concern any channel.
+    pub(crate) fn unknown(error: &UnreadableDocument) -> Self {
+        let for_all = |kind| UnreadableRule { kind, pattern: ">".to_owned(), error: error.clone() };
+
+        Self { unreadable: KINDS.map(for_all).into(), ..Self::default() }
     }
 
     /// Returns the set that a node with another file has.
     #[must_use]
     pub fn with_file_rules(&self, file: Vec<Rule>) -> Self {
-        Self::new(file, self.stored.clone(), self.revisions.clone())
+        Self::new(file, self.stored.clone(), self.unreadable.clone(), self.revisions.clone())
     }
 
     /// Returns the set as it will be once `rule` is stored.
@@ -77,7 +101,7 @@ impl RuleSet {
     pub fn with_stored_rule(&self, rule: &Rule) -> Self {
         let others = self.stored.iter().filter(|other| !other.has_same_scope(rule));
 
-        Self::new(self.file.clone(), others.chain([rule]).cloned().collect(), Vec::new())
+        Self::new(self.file.clone(), others.chain([rule]).cloned().collect(), Vec::new(), Vec::new())
     }
 
     /// Returns this set with the stored rules of `documents`, or `None` if they have not changed.
@@ -86,18 +110,35 @@ impl RuleSet {
         if revisions == self.revisions {
             return None;
         }
-        let stored = documents.list(DOCUMENT_PREFIX).filter_map(|(name, document)| {
-            let read = || {
-                let (kind, pattern) = name.split_once('/')?;
-                Rule::new(kind, pattern, serde_json::from_slice(&document.value).ok()?).ok()
-            };
-            let rule = read();
-            if rule.is_none() {
-                tracing::warn!(rule = name, "ignoring a stored rule that this version cannot read; upgrade this node");
+
+        let mut stored = Vec::new();
+        let mut unreadable = Vec::new();
+        for (name, _) in documents.list(DOCUMENT_PREFIX) {
+            match read_rule(documents, name) {
+                Ok(rule) => stored.extend(rule),
+                Err(error) => {
+                    if let Some((kind, pattern)) = name.split_once('/')
+                        && let Ok(kind) = kind_named(kind)
+                    {
+                        unreadable.push(UnreadableRule { kind, pattern: pattern.to_owned(), error });
+                    }
+                }
             }
-            rule
-        });
-        Some(Self::new(self.file.clone(), stored.collect(), revisions))
+        }
+        Some(Self::new(self.file.clone(), stored, unreadable, revisions))
+    }
+
+    /// Fails if a rule for this channel is unreadable, unless the file shadows it. Its settings are then unknown.
+    pub(crate) fn check(&self, kind: Kind, channel: &str) -> Result<(), UnreadableDocument> {
+        let is_shadowed = |pattern: &str| self.file.iter().any(|rule| rule.kind() == kind && rule.pattern() == pattern);
+        let mut matching =
+            self.unreadable.iter().filter(|it| it.kind == kind && wildcard::matches(&it.pattern, channel));
+
+        matching.find(|it| !is_shadowed(&it.pattern)).map_or(Ok(()), |it| Err(it.error.clone()))
+    }
+
+    pub(super) fn has_unreadable(&self) -> bool {
+        !self.unreadable.is_empty()
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kubemq_broker::{BlockKey, ChannelId, EvictionCursor, State};
+use kubemq_broker::{BlockKey, ChannelId, EvictionCursor, SEALED_TIMERS_BYTES, State};
 use kubemq_runtime::chain;
 use kubemq_storage::index::{IndexState, IndexWriter};
 
@@ -111,6 +111,14 @@ impl IndexMemory {
         state.index_bytes() < self.0.max_bytes / 2 || state.copy_bytes() < self.0.max_bytes / 8
     }
 
+    /// Returns how many blocks of delayed messages may be loaded at once: those that fit into a quarter of the free
+    /// memory. The rest is for the messages that are released meanwhile.
+    pub(crate) fn max_timer_reloads(&self, state: &State) -> usize {
+        let blocks = self.0.max_bytes.saturating_sub(state.index_bytes()) / 4 / SEALED_TIMERS_BYTES;
+
+        usize::try_from(blocks).unwrap_or(usize::MAX).max(READ_AHEAD_BLOCKS)
+    }
+
     /// Records that the newest durable snapshot is at entry `index`.
     pub(crate) fn on_snapshot_durable(&self, index: u64) {
         self.0.durable.store(index, Ordering::Release);
@@ -133,13 +141,7 @@ impl IndexMemory {
         let clock = replica.runtime().clock.clone();
         loop {
             clock.sleep(CHECK_INTERVAL).await;
-            // Without a working on-disk index, each evicted block would have to be searched for in the snapshot.
-            let can_fetch = matches!(*index.state().borrow(), IndexState::Open { .. });
-            if can_fetch {
-                for keep in [HEAD_BLOCKS, 0] {
-                    self.evict(&replica, keep).await;
-                }
-            }
+            let can_fetch = self.evict_to_goal(&replica, &index).await;
             let (all, sealed) = replica.shared_state().read(|state| {
                 self.update(state);
                 (state.index_bytes(), state.sealed_bytes())
@@ -147,6 +149,18 @@ impl IndexMemory {
             let wants = can_fetch && all > self.goal() && sealed > self.goal() / 8;
             self.0.wants_snapshot.store(wants, Ordering::Relaxed);
         }
+    }
+
+    /// Returns whether blocks can be evicted at all. Without a working on-disk index, each would have to be searched for
+    /// in the snapshot.
+    async fn evict_to_goal(&self, replica: &Replica, index: &IndexWriter) -> bool {
+        let can_fetch = matches!(*index.state().borrow(), IndexState::Open { .. });
+        if can_fetch {
+            for keep in [HEAD_BLOCKS, 0] {
+                self.evict(replica, keep).await;
+            }
+        }
+        can_fetch
     }
 
     async fn evict(&self, replica: &Replica, keep: usize) {
@@ -178,6 +192,11 @@ impl IndexMemory {
                 requested.notified().await;
                 continue;
             }
+            if wanted.iter().any(|block| matches!(block, BlockKey::Timers { .. })) {
+                // The blocks that were loaded before have been scanned, and make room for these.
+                self.evict_to_goal(&replica, &index).await;
+            }
+
             let mut missing = BTreeSet::new();
             for block in wanted.iter().copied() {
                 missing.extend(self.load(&replica, &index, block).await);

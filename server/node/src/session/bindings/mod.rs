@@ -4,7 +4,7 @@ mod handover;
 mod legacy;
 mod prefetched;
 mod sources;
-mod state;
+pub(crate) mod state;
 mod takeover;
 #[cfg(test)]
 mod tests;

@@ -14,7 +14,7 @@ use crate::types::fence::Fence;
 use crate::types::names;
 
 /// The prefix of the documents.
-pub(super) const PREFIX: &str = "binding-state/";
+pub(crate) const PREFIX: &str = "binding-state/";
 /// The second of the four segments of a value's key.
 pub(super) const MARKER: &str = "place";
 
@@ -33,7 +33,7 @@ pub struct StateValue {
 }
 
 #[derive(Serialize, Deserialize)]
-struct Document {
+pub(crate) struct Document {
     binding: String,
     value: StateValue,
 }
@@ -65,7 +65,7 @@ impl BindingState {
         self.gateway.replica().leadership().barrier().await?;
         // The queue comes first, so that a migration between the two reads does not hide the value from both.
         let queued = legacy::newest(&self.gateway, &self.key).await;
-        match decode::<Document>(&self.documents(), &self.document_name()) {
+        match decode::<Document>(&self.documents(), &self.document_name())? {
             Some(document) => Ok(Some(document.value)),
             None => Ok(queued?.map(|queued| queued.value)),
         }

@@ -142,6 +142,7 @@ impl Events<'_> {
         validate::event(event)
             .and_then(|()| self.session.check(&event.client, kind, &event.channel, Action::Send))
             .and_then(|()| self.session.check_connection(&event.client))
+            .and_then(|()| self.session.gateway.check_rules(kind, &event.channel))
             .inspect(|()| self.session.record_send(&event.client, kind, &event.channel))
             .inspect_err(|error| {
                 let Message { channel, client, id, .. } = event;

@@ -79,6 +79,7 @@ impl Receiver<'_> {
     /// Takes messages for `client`, for as long as it may read the queue.
     pub(super) async fn take_as(self, client: &str, take: Take, buffers: Buffers) -> Result<Held, Error> {
         let mut permit = self.session.permit(client, Kind::Queue, &take.channel, Action::Read)?;
+        self.session.gateway.check_rules(Kind::Queue, &take.channel)?;
         let mut held = permit.guard(pin!(self.take_authorized(take, buffers))).await??;
         if held.deliveries.is_empty() {
             self.session.gateway.check_serving()?;

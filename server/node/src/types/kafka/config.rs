@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ConfigChange, ConfigEntry, ConfigType, ErrorCode, KafkaError, KafkaResult};
 use crate::types::compaction::{Compaction, KeySource};
+use crate::types::document::{UnreadableDocument, decode_with};
 
 /// Kafka's default of `max.message.bytes`.
 pub const DEFAULT_MAX_BATCH_BYTES: usize = 1_048_588;
@@ -178,10 +179,22 @@ pub(crate) struct TopicConfig(BTreeMap<String, String>);
 
 impl TopicConfig {
     /// Returns the configuration of a topic and the revision of its document.
-    pub(crate) fn read(documents: &Documents, topic: &str) -> (Self, u64) {
-        match documents.get(&[TOPIC_PREFIX, topic].concat()) {
-            Some(document) => (serde_json::from_slice(&document.value).unwrap_or_default(), document.revision),
-            None => (Self::default(), 0),
+    pub(crate) fn read(documents: &Documents, topic: &str) -> Result<(Self, u64), UnreadableDocument> {
+        let name = [TOPIC_PREFIX, topic].concat();
+        let config = decode_with(documents, &name, Self::with_valid_numbers)?;
+
+        Ok((config.unwrap_or_default(), documents.revision(&name)))
+    }
+
+    /// A limit that is not a number would count as unset.
+    fn with_valid_numbers(self) -> Result<Self, String> {
+        let is_integer = |name: &str| {
+            KEYS.iter().any(|(key, _, values)| *key == name && matches!(values, Values::Int(_) | Values::Long(_)))
+        };
+
+        match self.0.iter().find(|(name, value)| value.parse::<i64>().is_err() && is_integer(name)) {
+            Some((name, _)) => Err(format!("{name} is not an integer")),
+            None => Ok(self),
         }
     }
 
@@ -385,6 +398,12 @@ impl TopicConfig {
     fn limit(&self, name: &str) -> Option<Option<u64>> {
         let limit: i64 = self.0.get(name)?.parse().ok()?;
         Some(u64::try_from(limit).ok().filter(|_| !self.keeps_everything()))
+    }
+}
+
+impl From<UnreadableDocument> for KafkaError {
+    fn from(error: UnreadableDocument) -> Self {
+        ErrorCode::KafkaStorageError.because(error.to_string())
     }
 }
 

@@ -220,6 +220,7 @@ fn remove_lost_passwords(before: &Accounts, after: &Accounts) {
     }
 }
 
+/// A group that is unreadable grants nothing.
 fn read_groups(documents: &Documents, before: &Stored) -> GroupGrants {
     let mut groups = GroupGrants::new();
     for (name, document) in documents.list(USER_GROUP_PREFIX) {
@@ -227,13 +228,12 @@ fn read_groups(documents: &Documents, before: &Stored) -> GroupGrants {
             groups.extend(before.groups.get(name).map(|grants| (name.to_owned(), Arc::clone(grants))));
         } else if let Ok(group) = serde_json::from_slice::<StoredUserGroup>(&document.value) {
             groups.insert(name.to_owned(), group.grants.into());
-        } else {
-            tracing::error!(group = name, "cannot read a user group, so its grants do not count; upgrade this node");
         }
     }
     groups
 }
 
+/// A user that is unreadable cannot log in.
 fn read_accounts(documents: &Documents, before: &Stored) -> Accounts {
     let mut accounts = Accounts::new();
     for (name, document) in documents.list(USER_PREFIX) {
@@ -242,8 +242,6 @@ fn read_accounts(documents: &Documents, before: &Stored) -> Accounts {
             accounts.extend(previous.map(|account| (Arc::clone(&account.name), Arc::clone(account))));
         } else if let Ok(user) = serde_json::from_slice::<StoredUser>(&document.value) {
             accounts.insert(name.into(), Arc::new(Account::new(name, user, previous)));
-        } else {
-            tracing::error!(user = name, "cannot read a stored user, so its logins fail; upgrade this node");
         }
     }
     accounts

@@ -187,7 +187,7 @@ impl Users {
 
     /// Returns verifiers for an unknown name. Like a real salt, theirs is the same on every node and after a restart.
     fn decoy(&self, name: &str) -> Verifiers {
-        let cluster: String = decode(&self.directory.documents(), CLUSTER_ID).unwrap_or_default();
+        let cluster: String = decode(&self.directory.documents(), CLUSTER_ID).ok().flatten().unwrap_or_default();
         let salt = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, cluster.as_bytes()), name.as_bytes());
 
         Verifiers::decoy(&salt.as_ref()[..SALT_BYTES])

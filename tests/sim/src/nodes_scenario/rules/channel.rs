@@ -98,9 +98,10 @@ impl Channel {
         let outcome = match response.await {
             Some(Ok(receipt)) if receipt.is_duplicate => SendOutcome::Duplicate,
             Some(Ok(_)) => SendOutcome::Stored,
-            Some(Err(Error::QueueFull | Error::Unavailable(Unavailable::NotLeader | Unavailable::DiskStalled))) => {
-                SendOutcome::Rejected
-            }
+            Some(Err(
+                Error::QueueFull
+                | Error::Unavailable(Unavailable::NotLeader | Unavailable::DiskStalled | Unavailable::OutOfService(_)),
+            )) => SendOutcome::Rejected,
             Some(Err(Error::Unconfirmed)) | None => SendOutcome::Unknown,
             Some(Err(error)) => {
                 scenario.check(Err(format!("{}: a send at node {node} failed: {error}", self.name)));

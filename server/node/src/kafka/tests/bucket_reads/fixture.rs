@@ -86,7 +86,7 @@ impl ReadBucket {
         let object = PackObject::new(id, encoded.content.len() as u64).unwrap();
         self.objects.lock().insert(id.name(), encoded.content);
 
-        let revision = fixture.kafka.read(|state| TopicConfig::read(state.documents(), "t").1);
+        let revision = fixture.kafka.read(|state| TopicConfig::read(state.documents(), "t").unwrap().1);
         let replaced = packs.iter().map(|pack| pack.body).collect();
         let offload = Offload { topic: fixture.topic(Channel::id), revision, replaced, object };
         let offload = Operation::from(PackOperation::Offload(offload)).to_bytes();

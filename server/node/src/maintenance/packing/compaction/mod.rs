@@ -17,7 +17,6 @@ use crate::maintenance::retention::shared::MemberSettings;
 use crate::replication::reads::entry_times::EntryTimes;
 use crate::status::packing::PackJob;
 use crate::types::compaction::Compaction;
-use crate::types::kafka::config::TopicConfig;
 
 /// A compacted topic.
 pub(super) struct Compacted {
@@ -29,7 +28,7 @@ pub(super) struct Compacted {
 
 impl Compacted {
     fn of(state: &State, topic: &Channel, members: &MemberSettings) -> Option<Self> {
-        let (config, revision) = TopicConfig::read(state.documents(), topic.name());
+        let (config, revision) = members.config(state.documents(), topic.name())?;
         let settings = members.compaction(topic.name(), &config)?;
 
         Some(Self { topic: Topic { id: topic.id(), name: Arc::clone(topic.name()) }, settings, revision })

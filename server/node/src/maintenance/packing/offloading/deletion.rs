@@ -67,7 +67,8 @@ impl Packer {
     /// Returns the oldest objects that may be deleted.
     async fn due_for_deletion(&self, bucket: &BucketHandle) -> Result<Vec<ObjectId>, PackingError> {
         let owner = BucketOwner::new(&self.replica);
-        let cutoff = self.time_ago(owner.delete_delay());
+        let Ok(delay) = owner.delete_delay() else { return Ok(Vec::new()) };
+        let cutoff = self.time_ago(delay);
         let is_due = |object: &RetiredObject| object.time <= cutoff;
         let has_due = |state: &State| state.unused_objects().retired().iter().any(is_due);
 
@@ -79,7 +80,7 @@ impl Packer {
         let listed = list(bucket).await.map_err(PackingError::UnknownBackups)?;
         Ok(self.replica.shared_state().read(|state| {
             let documents = state.documents();
-            let horizon = Inventory::read(documents).and_then(|inventory| inventory.horizon(&listed));
+            let horizon = Inventory::read(documents).ok().and_then(|inventory| inventory.horizon(&listed));
             let Some(horizon) = horizon else { return Vec::new() };
 
             let window = if documents.supports(Feature::BackupInventory) { usize::MAX } else { MAX_FORGOTTEN_OBJECTS };

@@ -13,7 +13,6 @@ use crate::maintenance::packing::pacer::is_short_of_disk;
 use crate::maintenance::packing::{Packer, Topic, nanos};
 use crate::maintenance::retention::shared::MemberSettings;
 use crate::status::packing::PackJob;
-use crate::types::kafka::config::TopicConfig;
 
 /// How many objects a topic gets in one round, so that a large backlog does not hold up other topics.
 const OBJECTS_PER_ROUND: usize = 4;
@@ -104,7 +103,7 @@ impl Packer {
         now: u64,
         needs_space: bool,
     ) -> Vec<Upload> {
-        let (config, revision) = TopicConfig::read(state.documents(), topic.name());
+        let Some((config, revision)) = settings.config(state.documents(), topic.name()) else { return Vec::new() };
         let Some(age) = settings.offload_after(topic.name(), &config) else { return Vec::new() };
 
         let cutoffs = if needs_space {

@@ -13,7 +13,6 @@ use crate::maintenance::packing::writer::propose;
 use crate::ownership::BucketOwner;
 use crate::packs::{EncodedObject, ObjectBuilder, PackError};
 use crate::types::bucket::{BucketHandle, NotOwner};
-use crate::types::kafka::config::TopicConfig;
 
 /// How much of an object one request reads back.
 const READ_BACK_BYTES: usize = 8 << 20;
@@ -48,8 +47,10 @@ impl Packer {
     /// Checks that the topic is still to be offloaded, and that every member could read the object.
     fn check_upload(&self, upload: &Upload, owner: &BucketOwner) -> Result<(), PackingError> {
         let name = &upload.topic.name;
-        let (config, revision) = self.replica.shared_state().read(|state| TopicConfig::read(state.documents(), name));
-        let is_offloaded = self.retention.known(&self.replica).offload_after(name, &config).is_some();
+        let settings = self.retention.known(&self.replica);
+        let config = self.replica.shared_state().read(|state| settings.config(state.documents(), name));
+        let (config, revision) = config.ok_or(PackingError::Outdated)?;
+        let is_offloaded = settings.offload_after(name, &config).is_some();
         if !is_offloaded || revision != upload.revision || !self.replica.leadership().is_leader() {
             return Err(PackingError::Outdated);
         }

@@ -218,6 +218,7 @@ impl StoredEvents<'_> {
         let client = self.session.effective_client_id(&subscriber.client);
         self.validate(subscriber, position)?;
         let permit = self.session.permit(&subscriber.client, Kind::EventsStore, &subscriber.channel, Action::Read)?;
+        gateway.check_rules(Kind::EventsStore, gateway.replica().topic_of(&subscriber.channel))?;
 
         let (name, key) = subscription_key(subscriber, &self.offset_name(subscriber))?;
         let generation = gateway.cursors().cursor_generation(&key);

@@ -46,6 +46,13 @@ impl Arrivals<'_> {
         if is_known { Ok(()) } else { Err(Unavailable::NotLeader.into()) }
     }
 
+    /// Like [`Self::require_rules`], and checks that those of this channel are readable.
+    #[inline]
+    pub(in crate::session) fn require_rules_of(self, kind: Kind, channel: &str) -> Result<(), Error> {
+        self.require_rules()?;
+        self.gateway.check_rules(kind, channel)
+    }
+
     /// Waits until [`Arrivals::require_rules`] passes, for as long as a call waits for a leader. Cancel safe.
     pub(in crate::session) async fn wait_for_rules(self) {
         if self.require_rules().is_err() {

@@ -224,7 +224,7 @@ impl<'a> Producer<'a> {
         let settings = self.settings(Kind::Queue, &enqueue.message.channel);
         let limits = settings.and_then(|settings| limits_under(settings, session.limits()));
         validate::queue_message(enqueue, limits.as_ref().unwrap_or(session.limits()))?;
-        session.gateway.arrivals().require_rules()?;
+        session.gateway.arrivals().require_rules_of(Kind::Queue, &enqueue.message.channel)?;
 
         let Enqueue { message, policy, .. } = enqueue;
         if let Some(limits) = limits {
@@ -290,7 +290,7 @@ impl<'a> Producer<'a> {
         let record = EventRecord { store: true, ..self.session.events().event_record(event) };
         let bytes = record.encoded_len();
         let name = validate::storable_event(&record.channel, bytes, gateway.limits())
-            .and_then(|()| gateway.arrivals().require_rules())
+            .and_then(|()| gateway.arrivals().require_rules_of(Kind::EventsStore, &record.channel))
             .and_then(|()| self.storage_error().map_or(Ok(()), Err))
             .and_then(|()| Name::new(&record.channel).map_err(|_| Error::Destination));
         let (name, plan) = match name.and_then(|name| Ok((name, plan?))) {
@@ -451,9 +451,12 @@ impl PendingResults {
         let outcomes = if self.fan_outs.is_empty() { outcomes } else { self.finish_fan_outs(gateway, outcomes) };
         let without_outcome = match outcomes {
             Err(Unavailable::NotLeader) => gateway.replica().leadership().why_unavailable().into(),
-            Err(Unavailable::DiskStalled) => Unavailable::DiskStalled.into(),
-            Err(Unavailable::TooLarge) => Unavailable::TooLarge.into(),
-            Err(Unavailable::CatchingUp) => Unavailable::CatchingUp.into(),
+            Err(
+                ref error @ (Unavailable::DiskStalled
+                | Unavailable::TooLarge
+                | Unavailable::CatchingUp
+                | Unavailable::OutOfService(_)),
+            ) => error.clone().into(),
             _ => Error::Unconfirmed,
         };
 

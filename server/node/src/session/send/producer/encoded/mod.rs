@@ -59,7 +59,7 @@ impl Producer<'_> {
         let may_be_traced = sent.has_tags() && gateway.traces().tracer().is_some();
         let is_usual = !self.is_route(sent.channel)
             && !may_be_traced
-            && gateway.arrivals().require_rules().is_ok()
+            && gateway.arrivals().require_rules_of(Kind::Queue, sent.channel).is_ok()
             && self.storage_error().is_none();
         if !is_usual {
             return false;
