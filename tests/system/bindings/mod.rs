@@ -14,7 +14,7 @@ mod placement;
 mod postgres;
 mod prefetched;
 mod remote_queues;
-mod saved_state;
+pub(crate) mod saved_state;
 mod shared_offsets;
 mod single_node;
 mod skips;
@@ -41,7 +41,7 @@ async fn bind(api: &Api, name: &str, spec: Value) {
 }
 
 /// Waits until a queue holds exactly these bodies, and returns its messages.
-async fn wait_for_bodies(api: &Api, queue: &str, bodies: &[&str]) -> Vec<Value> {
+pub(crate) async fn wait_for_bodies(api: &Api, queue: &str, bodies: &[&str]) -> Vec<Value> {
     wait_until(&format!("{bodies:?} in the queue {queue}"), WAIT_TIMEOUT, async || {
         let response = api.call("POST", &format!("/channels/queues/{queue}/browse"), &json!({})).await;
         let messages = response.json()["items"].as_array()?.clone();

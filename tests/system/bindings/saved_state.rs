@@ -10,7 +10,7 @@ use super::{bind, endpoint, redrive, redrive_one, wait_for_bodies};
 use crate::durability::older_formats::unpack;
 
 /// Stores events in the channel `sales`, with the ids that those in `format-4-bindings` had.
-async fn sell(server: &Server, bodies: &[&str]) {
+pub(crate) async fn sell(server: &Server, bodies: &[&str]) {
     for body in bodies {
         let event = json!({"id": format!("sale-{body}"), "body": body});
         Api::of(server).ok("POST", "/channels/events_store/sales/messages", &event).await;
@@ -18,7 +18,7 @@ async fn sell(server: &Server, bodies: &[&str]) {
 }
 
 /// Copies the sales of `remote` to the queue `NAME.copies`. Without its offset, it would copy all of them again.
-async fn bridge(api: &Api, name: &str, remote: &Server) {
+pub(crate) async fn bridge(api: &Api, name: &str, remote: &Server) {
     let sales = json!({"address": remote.grpc(), "channel": "sales", "start_from": "first"});
     let source = json!({"kind": "kubemq.events-store", "properties": sales});
     bind(api, name, json!({"source": source, "target": endpoint("queue", &format!("{name}.copies"))})).await;

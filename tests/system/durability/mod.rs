@@ -9,5 +9,6 @@ mod kill_events_store;
 mod kill_queues;
 mod lost_directory;
 pub(crate) mod older_formats;
+mod releases;
 mod scrub;
 mod timers;

@@ -1,7 +1,7 @@
 //! Guarantee: this version opens data written by older versions, without loss.
 //!
 //! `tests/data` holds one data directory per older format, written by the version of that time, which was then killed.
-//! Those of formats 1 to 3 have the same content. Format 1 had no clusters.
+//! Those of formats 1 and 2 have the same content. Format 1 had no clusters. `releases.rs` has more of the later formats.
 
 use std::path::Path;
 use std::process::Command;
@@ -16,6 +16,8 @@ use kubemq_tests::{Client, Server};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::kafka::with_kafka;
+
 pub(crate) fn unpack(name: &str) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     let packed = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("data/{name}.tar.gz"));
@@ -24,10 +26,10 @@ pub(crate) fn unpack(name: &str) -> TempDir {
     directory
 }
 
-fn options(data: &Path) -> Options {
-    // Disable retention, because the stored events get older every day.
-    let environment = [("STORE_MAX_RETENTION".to_owned(), "0".to_owned())].into();
-    Options { data: Some(data.to_owned()), environment, ..Options::default() }
+pub(super) fn options(data: &Path) -> Options {
+    // Disable retention, because the stored events and offsets get older every day.
+    let settings = ["store.maxRetention=0", "store.readerRetention=0"];
+    with_kafka(Options { data: Some(data.to_owned()), ..Options::default() }, &settings)
 }
 
 async fn assert_contents(server: &Server, is_restart: bool) {
@@ -56,7 +58,7 @@ async fn assert_contents(server: &Server, is_restart: bool) {
 
 #[tokio::test]
 async fn data_in_older_formats_is_served() {
-    for name in ["format-1", "format-2", "format-3"] {
+    for name in ["format-1", "format-2"] {
         let directory = unpack(name);
         let mut server = Server::start_with(options(directory.path())).await;
         assert_contents(&server, false).await;

@@ -10,7 +10,6 @@ mod dashboard;
 mod epochs;
 mod error_codes;
 mod features;
-mod format_8;
 mod full_disk;
 mod keep_offsets;
 mod limits;
@@ -19,7 +18,7 @@ mod native;
 mod newest;
 #[cfg(target_os = "linux")]
 mod old_records;
-mod older_formats;
+pub(crate) mod older_formats;
 mod packs;
 mod producers;
 mod quotas;
@@ -44,7 +43,7 @@ use kubemq_tests::process::free_port;
 use kubemq_tests::{Options, Server};
 
 /// Adds the Kafka port, and `key=value` settings, to a server's options.
-fn with_kafka(mut options: Options, settings: &[&str]) -> Options {
+pub(crate) fn with_kafka(mut options: Options, settings: &[&str]) -> Options {
     for setting in ["kafka.enable=true", "kafka.port=0"].iter().chain(settings) {
         options.arguments.extend(["--set".to_owned(), (*setting).to_owned()]);
     }

@@ -47,6 +47,18 @@ pub(super) async fn assert_contents(server: &Server) {
     assert_eq!(server.metric("kubemq_missing_bodies"), 0.0);
 }
 
+/// Checks the topics and the group of a release's recording; see `durability/releases.rs`.
+pub(crate) async fn assert_recorded_topics(server: &Server, clicks: &[&str], has_transactions: bool) {
+    let mut kafka = Connection::open(&address(server)).await;
+    kafka.wait_for_coordinator("stats").await;
+
+    assert_eq!(kafka.committed("stats", "clicks", 1).await, 5);
+    assert_eq!(values(&kafka.fetch_until("clicks", 1, clicks.len()).await), clicks);
+    if has_transactions {
+        assert_eq!(kafka.read_committed("ledger", 0).await, ["first-committed", "second-committed"]);
+    }
+}
+
 /// Starts a server on a directory twice, and checks its contents each time.
 async fn serve(data: &Path) -> Server {
     let options = Options { data: Some(data.to_owned()), ..Options::default() };
