@@ -41,6 +41,32 @@ pub struct Options {
     pub errors_expected: bool,
 }
 
+impl Options {
+    /// Returns the default options with these [settings](Self::set).
+    #[must_use]
+    pub fn of(settings: &[&str]) -> Self {
+        let mut options = Self::default();
+        options.set(settings);
+        options
+    }
+
+    /// Adds `key=value` settings. A key in upper case is an environment variable, as secrets require.
+    ///
+    /// # Panics
+    ///
+    /// Panics if a setting has no `=`.
+    pub fn set(&mut self, settings: &[&str]) {
+        for setting in settings {
+            let (name, value) = setting.split_once('=').expect("a setting as key=value");
+            if name.contains(char::is_lowercase) {
+                self.arguments.extend(["--set".to_owned(), (*setting).to_owned()]);
+            } else {
+                self.environment.insert(name.to_owned(), value.to_owned());
+            }
+        }
+    }
+}
+
 /// The result of a process that was expected to fail at startup.
 #[derive(Debug)]
 pub struct StartupFailure {

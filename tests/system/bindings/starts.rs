@@ -45,7 +45,7 @@ async fn define_archive(api: &Api, start_from: &str) {
 
 #[tokio::test]
 async fn a_binding_that_has_never_run_holds_its_events_with_an_offset() {
-    let server = Server::start_with(crate::settings::options(&["cluster.hold=true"])).await;
+    let server = Server::start_with(Options::of(&["cluster.hold=true"])).await;
     let api = Api::of(&server);
     Client::connect(&server.grpc()).await.store("sales", [1, 2]).await;
 
@@ -57,7 +57,7 @@ async fn a_binding_that_has_never_run_holds_its_events_with_an_offset() {
 #[tokio::test]
 #[ignore = "depends on a duration: tests/run timing"]
 async fn timing_the_offset_of_a_paused_binding_does_not_lapse() {
-    let server = Server::start_with(crate::settings::options(&["store.readerRetention=1m"])).await;
+    let server = Server::start_with(Options::of(&["store.readerRetention=1m"])).await;
     let api = Api::of(&server);
     define_archive(&api, "new").await;
     server.manage(&["bindings", "pause", "archive"]).await;

@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 
 use super::{offload, offloading_to, wait_for_finding, wait_until_owner};
 use crate::durability::older_formats::unpack;
-use crate::settings;
 
 fn url_of(directory: &Path) -> String {
     format!("file://{}", directory.display())
@@ -20,7 +19,7 @@ fn url_of(directory: &Path) -> String {
 
 fn options(bucket: &Path, more: &[&str]) -> Options {
     let mut options = offloading_to(&url_of(bucket));
-    options.arguments.extend(settings::options(more).arguments);
+    options.set(more);
     options
 }
 

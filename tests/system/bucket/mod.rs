@@ -14,11 +14,9 @@ use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::{Client, Options, Server};
 use serde_json::Value;
 
-use crate::settings::options;
-
 /// Returns the options of a node that offloads at once.
 fn offloading_to(url: &str) -> Options {
-    options(&[&format!("bucket.url={url}"), "store.packAfter=1s", "store.offloadAfter=1s"])
+    Options::of(&[&format!("bucket.url={url}"), "store.packAfter=1s", "store.offloadAfter=1s"])
 }
 
 fn in_directory(directory: &Path) -> Options {

@@ -14,14 +14,12 @@ use kubemq_tests::{Client, Options, Server, message, shell, test_on_file_systems
 use serde_json::{Value, json};
 use tonic::{Code, Status};
 
-use crate::settings::options;
-
 pub(crate) const ADMIN: &str = "admin:the-admins-password";
 pub(crate) const PASSWORD: &str = "a:password,with=signs";
 const ORDERS: &str = "orders:a:password,with=signs";
 
 pub(crate) fn with_users() -> Options {
-    options(&[
+    Options::of(&[
         "authentication.enable=true",
         "authentication.users=true",
         "AUTHENTICATION_ADMIN_PASSWORD=the-admins-password",
@@ -252,7 +250,7 @@ async fn parallel_grants_all_succeed() {
 #[tokio::test]
 async fn a_node_without_users_is_reported_and_logins_that_are_taken_for_a_jwt_get_advice() {
     let cluster = Cluster::start_each(|node: usize| {
-        options(&[
+        Options::of(&[
             "authentication.enable=true",
             "AUTHENTICATION_JWT_CONFIG_KEY=a-token-key-of-at-least-thirty-two-bytes",
             "authentication.jwtConfig.signatureType=HS256",

@@ -7,13 +7,13 @@ use kubemq_tests::pubsub::event;
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::wait::{WAIT_TIMEOUT, wall};
-use kubemq_tests::{Server, wait_until};
+use kubemq_tests::{Options, Server, wait_until};
 use ring::hmac;
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 use serde_json::{Value, json};
 
 use super::web_server::WebServer;
-use super::{connected, options, start};
+use super::{connected, start};
 
 fn signing_key() -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[7; 32]).unwrap()
@@ -134,7 +134,7 @@ async fn token_keys_come_from_a_url_or_from_a_provider() {
     let claims = |audience| json!({"ClientID": "shop", "aud": audience, "iss": provider.url});
 
     let url = format!("authentication.jwtConfig.jwksUrl={}", provider.url);
-    let output = Server::expect_startup_failure(options(&["authentication.enable=true", &url])).await.output;
+    let output = Server::expect_startup_failure(Options::of(&["authentication.enable=true", &url])).await.output;
     assert!(output.contains("`authentication.jwtConfig.audience`: is required"), "{output}");
 
     let server = start(&["authentication.enable=true", &url, "authentication.jwtConfig.audience=broker"]).await;

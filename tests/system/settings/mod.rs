@@ -21,23 +21,8 @@ mod workers;
 
 use kubemq_tests::{Client, Options, Server};
 
-/// Returns the options for `key=value` settings. A key in upper case is an environment variable, as secrets require.
-pub(crate) fn options(settings: &[&str]) -> Options {
-    let mut options = Options::default();
-    for setting in settings {
-        let (name, value) = setting.split_once('=').unwrap();
-        if name.contains(char::is_lowercase) {
-            options.arguments.extend(["--set".to_owned(), (*setting).to_owned()]);
-        } else {
-            options.environment.insert(name.to_owned(), value.to_owned());
-        }
-    }
-
-    options
-}
-
 async fn start(settings: &[&str]) -> Server {
-    Server::start_with(options(settings)).await
+    Server::start_with(Options::of(settings)).await
 }
 
 async fn connected(settings: &[&str]) -> (Server, Client) {

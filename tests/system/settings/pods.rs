@@ -9,9 +9,9 @@ use kubemq_tests::api::Api;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Server, wait_until};
+use kubemq_tests::{Options, Server, wait_until};
 
-use super::{options, start};
+use super::start;
 
 #[tokio::test]
 async fn the_admin_socket_needs_no_credentials_and_gives_the_port_no_rights() {
@@ -21,7 +21,7 @@ async fn the_admin_socket_needs_no_credentials_and_gives_the_port_no_rights() {
     let mut server = Server::start_with(files.options(&[&setting])).await;
     assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o600);
 
-    let second = Server::expect_startup_failure(options(&[&setting])).await;
+    let second = Server::expect_startup_failure(Options::of(&[&setting])).await;
     assert!(second.output.contains("cannot listen on `api.socket`"), "{second:?}");
     server.kill();
     server.restart().await;
@@ -82,7 +82,7 @@ async fn an_invalid_binding_is_skipped_and_reported_until_it_is_corrected() {
     let skip = "connectors.skipInvalid=true";
     assert!(printed(&kubemq(&["config", "check", "--set", &files, "--set", skip]).await, 1).contains("chanel"));
 
-    let mut options = options(&[&files, skip]);
+    let mut options = Options::of(&[&files, skip]);
     options.errors_expected = true;
     let server = Server::start_with(options).await;
     let is_reported = async || Api::of(&server).get("/overview").await.to_string().contains("chanel");

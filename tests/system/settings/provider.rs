@@ -10,12 +10,11 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use super::access::{identity_provider, public_keys, session, session_with, signed_in, token};
-use super::options;
 use super::web_server::WebServer;
 
 fn with_provider(provider: &WebServer, settings: &[&str]) -> Options {
     let config = format!("AUTHENTICATION_CONFIG={}", json!({"issuer": provider.url, "clientID": "broker"}));
-    options(&[&["authentication.enable=true", "authentication.type=oidc", &config], settings].concat())
+    Options::of(&[&["authentication.enable=true", "authentication.type=oidc", &config], settings].concat())
 }
 
 fn private_provider(files: &SecurityFiles, bearer_token: Option<&'static str>) -> WebServer {
@@ -109,7 +108,7 @@ async fn a_node_without_its_policy_is_not_ready() {
     let (_reserved, closed_port) = free_port();
     let url = format!("authorization.url=http://127.0.0.1:{closed_port}");
     let mut server = Server::start().await;
-    *server.options() = options(&["authorization.enable=true", &url]);
+    *server.options() = Options::of(&["authorization.enable=true", &url]);
 
     restart_until_unready(&mut server, "the policy").await;
 

@@ -11,7 +11,7 @@ use kubemq_tests::wait::{WAIT_TIMEOUT, now};
 use kubemq_tests::{Client, Options, Server, shell, sleep, wait_until};
 use serde_json::Value;
 
-use super::{connected, options, start};
+use super::{connected, start};
 
 const MIB: u64 = 1 << 20;
 
@@ -111,7 +111,7 @@ async fn the_log_is_scrubbed_unless_the_rate_is_zero() {
 async fn sends_are_rejected_below_the_configured_free_space() {
     // By default, a twentieth of this disk stays free, which is 80 MiB.
     let disk = SmallDisk::new(1600 * MIB).expect("to mount a file system");
-    let options = options(&["limits.freeDisk=64MiB", "store.segmentSize=1MiB"]);
+    let options = Options::of(&["limits.freeDisk=64MiB", "store.segmentSize=1MiB"]);
     let server =
         Server::start_with(Options { data: Some(disk.path().join("data")), errors_expected: true, ..options }).await;
     let client = Client::connect(&server.grpc()).await;

@@ -5,10 +5,10 @@ use kubemq_tests::collector::Collector;
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::free_port;
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
-use kubemq_tests::{Server, message, wait_until};
+use kubemq_tests::{Options, Server, message, wait_until};
 use tokio::io::AsyncReadExt as _;
 
-use super::{connected, options};
+use super::connected;
 
 fn traced_message() -> QueueMessage {
     let parent = format!("00-{:032x}-00f067aa0ba902b7-01", 1);
@@ -54,7 +54,7 @@ async fn tracing_can_be_disabled() {
 #[tokio::test]
 async fn the_log_has_the_configured_level_and_format() {
     let last_line = async |setting: &str| {
-        let mut server = Server::start_without_waiting(options(&[setting]));
+        let mut server = Server::start_without_waiting(Options::of(&[setting]));
         let is_ready = async || http_get(&server.http(), "/ready").ok().filter(|(status, _)| *status == 200);
         wait_until("the server to be ready", WAIT_TIMEOUT, is_ready).await;
 

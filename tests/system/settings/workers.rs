@@ -8,10 +8,10 @@ use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, settle, wait_until};
+use kubemq_tests::{Client, Options, Server, settle, wait_until};
 use serde_json::{Value, json};
 
-use super::{connected, options, start};
+use super::{connected, start};
 
 const ALWAYS_SPREAD: [&str; 3] = ["workerThreads=0", "workers.maxThreads=4", "workers.busyPercent=0"];
 
@@ -91,7 +91,7 @@ async fn a_cluster_that_has_spread_delivers_each_message_once() {
     const CLIENTS: usize = 9;
     const ROUNDS: usize = 10;
 
-    let cluster = Cluster::start_each(|_| options(&ALWAYS_SPREAD)).await;
+    let cluster = Cluster::start_each(|_| Options::of(&ALWAYS_SPREAD)).await;
     cluster.leader().await;
 
     let work = async |number: usize| {

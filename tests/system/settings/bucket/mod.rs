@@ -3,13 +3,11 @@
 mod store;
 mod stores;
 
-use kubemq_tests::Server;
 use kubemq_tests::api::Api;
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
+use kubemq_tests::{Options, Server};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
-
-use super::options;
 
 /// Rejects one request with an error that quotes it, as S3 does, and returns its head.
 async fn reject_request(listener: &TcpListener) -> String {
@@ -39,7 +37,7 @@ async fn requests_go_to_the_endpoint_with_the_chosen_credentials_which_are_never
         settings.extend(["AWS_ACCESS_KEY_ID=hush-role", "AWS_SECRET_ACCESS_KEY=hush-secret"]);
         settings.extend_from_slice(credentials);
 
-        let server = match Server::try_start(options(&settings)).await {
+        let server = match Server::try_start(Options::of(&settings)).await {
             Ok(server) => server,
             Err(failure) => {
                 assert!(failure.output.contains("--features cloud-buckets"), "{}", failure.output);

@@ -9,13 +9,12 @@ use kubemq_tests::api::Api;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Server, wait_until};
+use kubemq_tests::{Options, Server, wait_until};
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
 use super::store::{Request, Response, Store};
 use crate::bucket::offload;
-use crate::settings::options;
 use crate::settings::web_server::tls_acceptor;
 
 const KEYS: [&str; 3] = ["bucket.url=s3://acme/shop", "KUBEMQ_BUCKET_KEY=key", "KUBEMQ_BUCKET_SECRET=secret"];
@@ -25,7 +24,7 @@ async fn start(endpoint: &str, credentials: &[&str], settings: &[&str]) -> Optio
     let endpoint = format!("bucket.endpoint={endpoint}");
     let all = [&[endpoint.as_str(), "backup.interval=1h"], credentials, settings].concat();
 
-    match Server::try_start(options(&all)).await {
+    match Server::try_start(Options::of(&all)).await {
         Ok(server) => Some(server),
         Err(failure) => {
             assert!(failure.output.contains("--features cloud-buckets"), "{}", failure.output);
