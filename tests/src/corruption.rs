@@ -14,8 +14,7 @@ pub const CORRUPTED_MESSAGE: usize = 20;
 #[must_use]
 pub fn options() -> Options {
     let set = ["store.segmentSize=1MiB", "limits.tailCache=1MiB", "store.snapshotIdle=1", "store.scrubInterval=1"];
-    let arguments = set.into_iter().flat_map(|set| ["--set".to_owned(), set.to_owned()]).collect();
-    Options { arguments, errors_expected: true, ..Options::default() }
+    Options { errors_expected: true, ..Options::of(&set) }
 }
 
 /// Returns the start of a message's body, by which [`flip`] finds it.

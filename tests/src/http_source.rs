@@ -36,7 +36,7 @@ impl WithHttpSource {
         }]});
         std::fs::write(&file, bindings.to_string()).expect("to write the bindings");
         options.arguments.extend(["--bindings".to_owned(), file.display().to_string()]);
-        options.arguments.extend(settings.iter().flat_map(|setting| ["--set".to_owned(), (*setting).to_owned()]));
+        options.set(settings);
         let server = Server::start_with(options).await;
         wait_until("the source to listen", WAIT_TIMEOUT, async || http_get(&source, "/").ok()).await;
         Self { server, source, _resources: (directory, reserved) }

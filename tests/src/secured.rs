@@ -67,9 +67,10 @@ impl SecurityFiles {
     /// Returns the options for a server secured with these files, with additional `key=value` settings.
     #[must_use]
     pub fn options(&self, settings: &[&str]) -> Options {
-        let mut arguments = vec!["--config".to_owned(), self.path("server.yaml").display().to_string()];
-        arguments.extend(settings.iter().flat_map(|setting| ["--set".to_owned(), (*setting).to_owned()]));
-        Options { arguments, ..Options::default() }
+        let arguments = vec!["--config".to_owned(), self.path("server.yaml").display().to_string()];
+        let mut options = Options { arguments, ..Options::default() };
+        options.set(settings);
+        options
     }
 
     /// Connects to a server over TLS, with the certificate of `client` if given.

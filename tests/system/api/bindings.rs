@@ -24,13 +24,8 @@ fn queue_with_secret(channel: &str) -> Value {
     json!({"kind": "kubemq.queue", "properties": {"channel": channel, "auth_token": "secret:token"}})
 }
 
-fn with_settings(settings: &[String]) -> Options {
-    let arguments = settings.iter().flat_map(|setting| ["--set".to_owned(), setting.clone()]).collect();
-    Options { arguments, ..Options::default() }
-}
-
 fn with_secrets(directory: &Path) -> Options {
-    with_settings(&[format!("connectors.secretsDir={}", directory.display())])
+    Options::of(&[&format!("connectors.secretsDir={}", directory.display())])
 }
 
 async fn in_state(api: &Api, name: &str, state: &str) -> Value {
@@ -122,7 +117,7 @@ async fn a_file_shadows_a_definition_and_is_never_changed() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("bindings.yaml");
     std::fs::write(&file, "bindings: []").unwrap();
-    let server = Server::start_with(with_settings(&[format!("connectors.files={}", file.display())])).await;
+    let server = Server::start_with(Options::of(&[&format!("connectors.files={}", file.display())])).await;
     let (api, from_api) = (Api::of(&server), binding(&queue("in"), &queue("from-api")));
     api.ok("PUT", "/bindings/b", &from_api).await;
     let source = json!({"kind": "kubemq.queue", "properties": {"channel": "in", "auth_token": "hidden-value"}});
@@ -145,9 +140,11 @@ async fn a_file_shadows_a_definition_and_is_never_changed() {
 async fn a_binding_has_the_permissions_of_its_own_client_and_not_those_of_its_creator() {
     let policy =
         r#"[{"ClientID": "bindings-allowed", "Channel": "in|out", "Queues": true, "Read": true, "Write": true}]"#;
-    let environment = [("AUTHORIZATION_ENABLE", "true"), ("AUTHORIZATION_POLICY_DATA", policy)];
-    let environment = environment.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
-    let server = Server::start_with(Options { environment, errors_expected: true, ..Options::default() }).await;
+    let options = Options {
+        errors_expected: true,
+        ..Options::of(&["AUTHORIZATION_ENABLE=true", &format!("AUTHORIZATION_POLICY_DATA={policy}")])
+    };
+    let server = Server::start_with(options).await;
     let (api, definition) = (Api::of(&server), binding(&queue("in"), &queue("out")));
     api.ok("PUT", "/bindings/denied", &definition).await;
     api.ok("POST", "/channels/queues/in/messages", &json!({"body": "a"})).await;

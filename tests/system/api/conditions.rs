@@ -122,8 +122,7 @@ async fn a_dry_run_reports_a_placeholder_that_the_source_cannot_fill() {
 
 #[tokio::test]
 async fn a_compacted_channel_shows_its_key_its_lifted_retention_and_its_oldest_survivor() {
-    let arguments = ["--set", "store.packAfter=1s"].map(str::to_owned).into();
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["store.packAfter=1s"])).await;
     let api = Api::of(&server);
     let path = "/channels/events_store/prices";
     server.manage(&["rules", "set", "events_store", "prices", "compactBy=tags.id"]).await;

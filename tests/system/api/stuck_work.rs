@@ -151,8 +151,7 @@ async fn without_takes_a_queue_out_of_a_pattern() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_an_older_member_would_ignore_waits_for_the_upgrade() {
-    let environment = [("CLUSTER_PROTOCOL".to_owned(), "8".to_owned())].into();
-    let cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
+    let cluster = Cluster::start_with(&Options::of(&["CLUSTER_PROTOCOL=8"])).await;
     let api = Api::of(&cluster.nodes[0]);
     api.ok("PUT", "/rules/queues/q", &json!({"spec": {"maxAge": "1h"}})).await;
     for (method, path, body) in [

@@ -18,9 +18,8 @@ async fn start_with_policy() -> Server {
     let policy = json!([{
         "ClientID": "bindings-.*", "Channel": "[^f].*", "Queues": true, "Read": true, "Write": true,
     }]);
-    let environment = [("AUTHORIZATION_ENABLE", "true".to_owned()), ("AUTHORIZATION_POLICY_DATA", policy.to_string())];
-    let environment = environment.map(|(name, text)| (name.to_owned(), text)).into();
-    Server::start_with(Options { environment, ..Options::default() }).await
+    let options = Options::of(&["AUTHORIZATION_ENABLE=true", &format!("AUTHORIZATION_POLICY_DATA={policy}")]);
+    Server::start_with(options).await
 }
 
 #[tokio::test]

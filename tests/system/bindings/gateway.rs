@@ -41,8 +41,8 @@ async fn a_binding_checks_the_host_the_key_and_the_rate() {
     let (directory, (_reserved, port)) = (tempfile::tempdir().unwrap(), free_port());
     let directory = directory.path();
     run(examples(PAGE, "sh")[0].lines().next().unwrap().to_owned(), directory).await;
-    let arguments = vec!["--set".to_owned(), format!("connectors.secretsDir={}/secrets", directory.display())];
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let options = Options::of(&[&format!("connectors.secretsDir={}/secrets", directory.display())]);
+    let server = Server::start_with(options).await;
     assert_three_calls_worked(&run(block(1, &server, port), directory).await);
 
     let statuses = async |host: &str, key: &str, count: usize| {

@@ -9,8 +9,7 @@ use super::endpoint;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn login_needs_a_list_of_hosts_that_an_older_node_does_not_get() {
-    let environment = [("CLUSTER_PROTOCOL".to_owned(), "8".to_owned())].into();
-    let cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
+    let cluster = Cluster::start_with(&Options::of(&["CLUSTER_PROTOCOL=8"])).await;
     let api = Api::of(&cluster.nodes[0]);
     let status_for = async |properties: Value| {
         let spec = json!({"source": endpoint("queue", "in"), "target": {"kind": "http", "properties": properties}});

@@ -30,8 +30,8 @@ async fn start(port: u16, back: &str) -> (Server, TempDir) {
     std::fs::write(&file, bindings(port, back)).expect("to write the file");
     let arguments = vec!["--bindings".to_owned(), file.display().to_string()];
     let rule = r#"[{"kind": "queues", "pattern": "back", "dedupBy": "message_id", "dedupWindow": "1h"}]"#;
-    let environment = [("KUBEMQ_CHANNELS".to_owned(), rule.to_owned())].into();
-    (Server::start_with(Options { arguments, environment, errors_expected: true, ..Options::default() }).await, folder)
+    let options = Options { arguments, errors_expected: true, ..Options::of(&[&format!("KUBEMQ_CHANNELS={rule}")]) };
+    (Server::start_with(options).await, folder)
 }
 
 fn bindings(port: u16, back: &str) -> String {

@@ -98,7 +98,7 @@ async fn queries_stay_on_one_node_if_sharing_them_would_change_results() {
             {"name": "all", "source": source("all"), "target": echo, "properties": limit, "placement": "every_node"},
         ]);
 
-        Options { environment: [("KUBEMQ_BINDINGS".to_owned(), bindings.to_string())].into(), ..Options::default() }
+        Options::of(&[&format!("KUBEMQ_BINDINGS={bindings}")])
     };
     let cluster = Cluster::start_each(options).await;
     let api = Api::of(&cluster.nodes[0]);

@@ -117,8 +117,8 @@ async fn each_binding_runs_on_one_node_and_fails_over() {
 #[tokio::test(flavor = "multi_thread")]
 async fn bindings_keep_their_nodes_through_an_upgrade_and_any_node_pauses_one() {
     let list = bindings().replacen("bindings:\n  -", "-", 1).replace("\n  ", "\n");
-    let environment = [("KUBEMQ_BINDINGS".to_owned(), list), ("CLUSTER_PROTOCOL".to_owned(), "8".to_owned())].into();
-    let mut cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
+    let mut cluster =
+        Cluster::start_with(&Options::of(&[&format!("KUBEMQ_BINDINGS={list}"), "CLUSTER_PROTOCOL=8"])).await;
     let spread = |cluster: &Cluster| running(cluster).filter(|all| all.values().collect::<BTreeSet<_>>().len() == 3);
     let all = wait_until("all bindings", WAIT_TIMEOUT, async || spread(&cluster)).await;
     let (binding, _) = all.iter().find(|(_, node)| **node == 1).expect("a binding on the second node");
@@ -164,10 +164,7 @@ async fn wait_for_list(node: &Server, expected: &[&str]) {
 }
 
 fn with_bindings(bindings: &[String]) -> Options {
-    Options {
-        environment: [("KUBEMQ_BINDINGS".to_owned(), format!("[{}]", bindings.join(",")))].into(),
-        ..Options::default()
-    }
+    Options::of(&[&format!("KUBEMQ_BINDINGS=[{}]", bindings.join(","))])
 }
 
 fn to_queue(name: &str, source: &str, properties: &str) -> String {

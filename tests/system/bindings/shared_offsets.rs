@@ -67,8 +67,7 @@ async fn both_resume_at_the_offset_of_their_client_with_its_permissions() {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), policy.to_string()).unwrap();
     let path = format!("authorization.filePath={}", file.path().display());
-    let arguments = ["--set", "authorization.enable=true", "--set", &path].map(str::to_owned).into();
-    let mut server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let mut server = Server::start_with(Options::of(&["authorization.enable=true", &path])).await;
     let api = Api::of(&server);
 
     store(&server, 1).await;
@@ -107,7 +106,7 @@ async fn bindings_in_the_files_of_different_nodes_get_their_own_offsets() {
         let properties = json!({"channel": "orders", "client_id": "shop", "start_from": "first"});
         let source = json!({"kind": "kubemq.events-store", "properties": properties});
         let bindings = json!([{"name": names[node], "source": source, "target": endpoint("queue", names[node])}]);
-        Options { environment: [("KUBEMQ_BINDINGS".to_owned(), bindings.to_string())].into(), ..Options::default() }
+        Options::of(&[&format!("KUBEMQ_BINDINGS={bindings}")])
     })
     .await;
     let node = &cluster.nodes[0];

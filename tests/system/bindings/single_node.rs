@@ -313,7 +313,7 @@ async fn binding_waits_until_its_client_is_authorized() {
     allow("bindings-none");
     let mut options = file.options();
     for setting in ["authorization.enable=true".to_owned(), format!("authorization.filePath={}", policy.display())] {
-        options.arguments.extend(["--set".to_owned(), setting]);
+        options.set(&[&setting]);
     }
     let server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
@@ -388,7 +388,7 @@ bindings:
     allow("orders");
     let mut options = file.options();
     for setting in ["authorization.enable=true".to_owned(), format!("authorization.filePath={}", policy.display())] {
-        options.arguments.extend(["--set".to_owned(), setting]);
+        options.set(&[&setting]);
     }
     let server = Server::start_with(options).await;
     wait_until("the HTTP source to listen", WAIT_TIMEOUT, async || http_get(&at, "/").ok()).await;

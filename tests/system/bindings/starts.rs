@@ -141,8 +141,7 @@ async fn a_source_with_a_client_id_gets_the_events_of_a_channel_that_was_created
     let properties = json!({"channel": "orders", "client_id": "mine", "start_from": "last"});
     let source = json!({"kind": "kubemq.events-store", "properties": properties});
     let binding = json!({"name": "copy", "source": source, "target": endpoint("queue", "copies")});
-    let environment = [("KUBEMQ_BINDINGS".to_owned(), json!([binding]).to_string())].into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&[&format!("KUBEMQ_BINDINGS={}", json!([binding]))])).await;
     let api = Api::of(&server);
     let client = Client::connect(&server.grpc()).await;
 
@@ -199,8 +198,7 @@ async fn a_configured_binding_gets_the_events_from_before_its_target_connects() 
         binding("local", json!({"channel": "orders"})),
         binding("remote", json!({"channel": "orders", "address": remote.grpc()})),
     ];
-    let environment = [("KUBEMQ_BINDINGS".to_owned(), json!(bindings).to_string())].into();
-    let local = Server::start_with(Options { environment, ..Options::default() }).await;
+    let local = Server::start_with(Options::of(&[&format!("KUBEMQ_BINDINGS={}", json!(bindings))])).await;
 
     for (name, server) in [("local", &local), ("remote", &remote)] {
         Client::connect(&server.grpc()).await.store("orders", [1]).await;
@@ -222,8 +220,7 @@ async fn a_failover_target_is_used_until_the_first_one_connects() {
         "targets": targets,
         "properties": {"target_mode": "failover"},
     });
-    let environment = [("KUBEMQ_BINDINGS".to_owned(), json!([binding]).to_string())].into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&[&format!("KUBEMQ_BINDINGS={}", json!([binding]))])).await;
 
     server.fill("orders", &["early"]).await;
     wait_for_file(&second.path().join("1")).await;

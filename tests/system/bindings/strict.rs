@@ -134,8 +134,7 @@ async fn a_message_that_exceeds_the_whole_queue_becomes_a_dead_letter() {
 /// Bridges a message for each route to a broker that routes. Its body is its number, and its tag `route` fills `channel`.
 async fn bridge_routes(channel: &str, routes: &[&str]) -> (Server, Server) {
     let table = r#"routing.data=[{"Key": "^short$", "Routes": "queues:billing.{2}"}]"#;
-    let arguments = ["--set", "routing.enable=true", "--set", table].map(String::from).into();
-    let there = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let there = Server::start_with(Options::of(&["routing.enable=true", table])).await;
     let here = Server::start().await;
 
     let messages = routes.iter().enumerate().map(|(number, route)| QueueMessage {
@@ -200,8 +199,7 @@ async fn no_message_is_skipped_when_the_leader_changes_or_dies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bridge_to_a_route_reaches_each_destination() {
     let here = Server::start().await;
-    let environment = [("ROUTING_ENABLE".to_owned(), "true".to_owned())].into();
-    let there = Server::start_with(Options { environment, ..Options::default() }).await;
+    let there = Server::start_with(Options::of(&["ROUTING_ENABLE=true"])).await;
 
     for (name, pattern, route) in [("a", "queue", "a1;a2"), ("b", "events-store", "b1;queues:b2")] {
         Client::connect(&here.grpc()).await.fill(name, ["1", "2", "3"]).await;

@@ -130,8 +130,7 @@ async fn default_that_is_never_assigned_is_reported_by_the_check_and_at_every_st
     std::fs::write(&file, json!({"bindings": [binding]}).to_string()).unwrap();
     assert!(printed(&kubemq(&["bindings", "check", &file]).await, 0).contains(REWRITE));
 
-    let environment = [("CONNECTORS_FILES".to_owned(), file)].into();
-    let mut server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let mut server = Server::start_with(Options::of(&[&format!("CONNECTORS_FILES={file}")])).await;
     server.wait_for_log("binding `from-file`: `transform`: at line 1, column 23").await;
 
     let warning = "binding `from-api`: `transform`: at line 1, column 23";

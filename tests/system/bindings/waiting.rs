@@ -69,8 +69,7 @@ async fn a_message_waits_through_a_pause_and_a_failover_until_it_is_skipped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_older_node_gets_no_skip_that_it_would_misread() {
-    let environment = [("CLUSTER_PROTOCOL".to_owned(), "8".to_owned())].into();
-    let cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
+    let cluster = Cluster::start_with(&Options::of(&["CLUSTER_PROTOCOL=8"])).await;
     let api = Api::of(&cluster.nodes[0]);
     let mut spec = unanswered();
     spec["on_error"] = "block".into();

@@ -20,7 +20,7 @@ async fn a_copied_directory_reads_the_objects_and_deletes_them_only_after_an_ado
     original.stop().await;
 
     let mut copy = Server::prepare(in_directory(bucket.path()));
-    copy.options().arguments.extend(["--set", "bucket.deleteDelay=0"].map(str::to_owned));
+    copy.options().set(&["bucket.deleteDelay=0"]);
     copy_directory(&original.data(), &copy.data());
     copy.restart().await;
     Api::of(&copy).get_when("/audit?search=cluster.hold", |page| page["items"][0].is_object()).await;
@@ -60,7 +60,7 @@ async fn a_hold_a_lost_marker_and_another_clusters_bucket_each_need_an_adoption(
     assert_eq!(Api::of(&server).ok("POST", "/bucket/adopt", &Value::Null).await["owned"], true);
 
     server.stop().await;
-    server.options().arguments.extend(["--set", "cluster.hold=true"].map(str::to_owned));
+    server.options().set(&["cluster.hold=true"]);
     server.restart().await;
     let api = Api::of(&server);
     api.get_when("/audit?search=cluster.hold", |page| page["items"][0].is_object()).await;

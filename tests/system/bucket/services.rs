@@ -20,7 +20,7 @@ struct Service {
 impl Service {
     fn options(&self, secret: &str) -> Options {
         let mut options = offloading_to(self.url);
-        options.arguments.extend(["--set", "bucket.deleteDelay=0"].map(str::to_owned));
+        options.set(&["bucket.deleteDelay=0"]);
         for (name, value) in [("ENDPOINT", self.endpoint.as_str()), ("KEY", self.key), ("SECRET", secret)] {
             options.environment.insert(format!("KUBEMQ_BUCKET_{name}"), value.to_owned());
         }
@@ -45,7 +45,7 @@ impl Service {
         assert!(check["faultyCount"] == 0 && check["unknownCount"] == 0, "{check}");
 
         server.stop().await;
-        server.options().arguments.extend(["--set", "backup.interval=1h"].map(str::to_owned));
+        server.options().set(&["backup.interval=1h"]);
         server.restart().await;
         let has_backup = async || (server.metric("kubemq_scheduled_backup_bytes") > 0.0).then_some(());
         kubemq_tests::wait_until("a backup", kubemq_tests::wait::WAIT_TIMEOUT, has_backup).await;

@@ -20,9 +20,8 @@ async fn the_grpc_port_is_not_mistaken_for_the_management_port() {
 #[tokio::test]
 async fn the_address_flag_selects_the_broker() {
     let binding = "[{name: named, source: {kind: queue, properties: {channel: q}}, target: {kind: echo}}]";
-    let environment = [("KUBEMQ_BINDINGS".to_owned(), binding.to_owned())].into();
     let (named, other) =
-        tokio::join!(Server::start_with(Options { environment, ..Options::default() }), Server::start());
+        tokio::join!(Server::start_with(Options::of(&[&format!("KUBEMQ_BINDINGS={binding}")])), Server::start());
     for address in [named.grpc(), named.http()] {
         wait_until("the binding to be listed", WAIT_TIMEOUT, async || {
             let mut command = Command::new(binary());
@@ -40,8 +39,7 @@ async fn the_address_flag_selects_the_broker() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_management_port_that_cannot_be_reached_is_reported() {
-    let arguments = ["--set", "api.bindAddress=127.0.0.2"].map(str::to_owned).into();
-    let named = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let named = Server::start_with(Options::of(&["api.bindAddress=127.0.0.2"])).await;
     let port = named.http().rsplit_once(':').unwrap().1.to_owned();
     let output = shell::run(&named, &["bindings", "list"], "").await;
     let message = String::from_utf8_lossy(&output.stderr);

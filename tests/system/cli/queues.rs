@@ -4,10 +4,10 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
 use kubemq_tests::client::bodies;
-use kubemq_tests::connected;
 use kubemq_tests::operator::printed;
 use kubemq_tests::process::binary;
 use kubemq_tests::shell::{command, finish, lines, measure, run};
+use kubemq_tests::{Options, Server, connected};
 use serde_json::Value;
 
 #[expect(clippy::disallowed_types, reason = "tests do not use the broker's disk interface")]
@@ -215,9 +215,8 @@ async fn receiving_without_an_ack_never_counts_as_a_delivery() {
 #[tokio::test]
 async fn purging_or_deleting_a_queue_that_the_policy_hides_fails() {
     let policy = r#"[{"ClientID": ".*", "Channel": "other", "Queues": true, "Read": true, "Write": true}]"#;
-    let environment = [("AUTHORIZATION_ENABLE", "true"), ("AUTHORIZATION_POLICY_DATA", policy)];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let server = kubemq_tests::Server::start_with(kubemq_tests::Options { environment, ..Default::default() }).await;
+    let options = Options::of(&["AUTHORIZATION_ENABLE=true", &format!("AUTHORIZATION_POLICY_DATA={policy}")]);
+    let server = Server::start_with(options).await;
     for command in ["purge", "delete"] {
         assert_eq!(run(&server, &["queues", command, "hidden"], "").await.status.code(), Some(1), "{command}");
         assert_eq!(run(&server, &["queues", command, "other"], "").await.status.code(), Some(0), "{command}");

@@ -140,9 +140,7 @@ async fn node_with_corrupt_files_waits_for_a_quorum_and_resyncs() {
 }
 
 fn interval_sync_options() -> Options {
-    let environment = [("KUBEMQ_DURABILITY", "interval"), ("STORE_FLUSH_INTERVAL_MILLISECONDS", "60000")];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    Options { environment, ..Options::default() }
+    Options::of(&["KUBEMQ_DURABILITY=interval", "STORE_FLUSH_INTERVAL_MILLISECONDS=60000"])
 }
 
 /// Simulates a power loss: kills the node and makes its `RUNNING` file name a different boot of the machine.

@@ -21,8 +21,7 @@ use super::faults::make_leader;
 const MIB: u64 = 1 << 20;
 
 fn on(disk: &SmallDisk) -> Options {
-    let arguments = ["--set", "store.segmentSize=2MiB"].map(str::to_owned).into();
-    Options { data: Some(disk.path().join("data")), arguments, errors_expected: true, ..Options::default() }
+    Options { data: Some(disk.path().join("data")), errors_expected: true, ..Options::of(&["store.segmentSize=2MiB"]) }
 }
 
 /// Returns a cluster on disks of these sizes, whose first node leads.
@@ -253,9 +252,8 @@ fn find_in_log(server: &Server, text: &str) -> (PathBuf, usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_has_lost_its_end_elects_no_leader() {
     for is_deleted in [false, true] {
-        let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
         let mut cluster =
-            Cluster::start_with(&Options { arguments, errors_expected: true, ..Options::default() }).await;
+            Cluster::start_with(&Options { errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) }).await;
         make_leader(&cluster, 0).await;
 
         let client = Client::connect(&cluster.nodes[0].grpc()).await;

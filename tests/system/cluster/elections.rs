@@ -31,8 +31,7 @@ async fn a_leader_is_elected_although_each_flush_outlasts_the_election_timeout()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_silent_leader_stays_for_the_configured_election_timeout() {
-    let arguments = ["--set", "cluster.electionTimeoutMilliseconds=10000"].map(str::to_owned).into();
-    let cluster = Cluster::start_with(&Options { arguments, ..Options::default() }).await;
+    let cluster = Cluster::start_with(&Options::of(&["cluster.electionTimeoutMilliseconds=10000"])).await;
     let leader = cluster.leader().await;
     let follower = &cluster.nodes[(leader + 1) % 3];
     let term = follower.metric("kubemq_raft_term");
@@ -126,8 +125,7 @@ async fn pause_of_one_failover(cluster: &mut Cluster, change: Change) -> Duratio
 /// The default limit suits an unoptimized build, and rules out waiting for an election timeout. The command for a release
 /// build is in `tests/bench/README.md`.
 async fn assert_short_pauses(change: Change) {
-    let environment = [("KUBEMQ_WORKER_THREADS".to_owned(), "1".to_owned())].into();
-    let mut cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
+    let mut cluster = Cluster::start_with(&Options::of(&["KUBEMQ_WORKER_THREADS=1"])).await;
 
     let mut pauses = Vec::new();
     for _ in 0..setting::<u64>("KUBEMQ_KILL_ROUNDS", 5) {

@@ -256,9 +256,8 @@ async fn node_with_a_full_disk_blocks_no_writes_and_catches_up_later() {
     let disk = SmallDisk::new(128 << 20).expect("to mount a small file system");
     let mut cluster = Cluster::start_each(|node| Options {
         data: (node == 2).then(|| disk.path().join("data")),
-        arguments: ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into(),
         errors_expected: node == 2,
-        ..Options::default()
+        ..Options::of(&["store.segmentSize=1MiB"])
     })
     .await;
     make_leader(&cluster, 2).await;

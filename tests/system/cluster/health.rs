@@ -298,8 +298,7 @@ async fn a_transfer_succeeds_only_if_the_chosen_node_leads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_waits_after_a_power_loss_says_so() {
-    let environment = [("KUBEMQ_DURABILITY".to_owned(), "interval".to_owned())].into();
-    let mut cluster = Cluster::start_with(&Options { environment, ..Options::default() }).await;
+    let mut cluster = Cluster::start_with(&Options::of(&["KUBEMQ_DURABILITY=interval"])).await;
     for node in &mut cluster.nodes {
         node.kill();
         std::fs::write(node.data().join("RUNNING"), "another boot of the machine").unwrap();
@@ -331,8 +330,7 @@ async fn clocks_that_differ_are_reported() {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_number_of_worker_threads_is_configurable() {
     let threads = async |workers: u32| {
-        let arguments = vec!["--set".to_owned(), format!("workerThreads={workers}")];
-        Server::start_with(Options { arguments, ..Options::default() }).await.metric("process_threads")
+        Server::start_with(Options::of(&[&format!("workerThreads={workers}")])).await.metric("process_threads")
     };
     assert!(threads(1).await < 64.0);
     assert!(threads(64).await > 64.0);

@@ -27,9 +27,8 @@ async fn send(client: &Client, queue: &str) {
 async fn start(disk: &SmallDisk) -> Cluster {
     let cluster = Cluster::start_each(|node| Options {
         data: (node == 2).then(|| disk.path().join("data")),
-        arguments: ["--set", "store.segmentSize=2MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into(),
         errors_expected: node == 2,
-        ..Options::default()
+        ..Options::of(&["store.segmentSize=2MiB", "store.snapshotIdle=1"])
     })
     .await;
     make_leader(&cluster, 0).await;

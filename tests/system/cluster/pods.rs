@@ -6,14 +6,8 @@ use kubemq_tests::{Client, Server};
 
 /// Returns the options of the only pod of a StatefulSet, without a secret.
 fn only_pod(port: u16) -> Options {
-    let port = port.to_string();
-    let variables = [
-        ("KUBEMQ_HOST", "mq-0"),
-        ("CLUSTER_ROUTES", &format!("localhost:{port}")),
-        ("CLUSTER_BIND_ADDRESS", "127.0.0.1"),
-        ("CLUSTER_SIZE", "1"),
-    ];
-    Options { environment: variables.map(|(name, text)| (name.into(), text.into())).into(), ..Options::default() }
+    let routes = format!("CLUSTER_ROUTES=localhost:{port}");
+    Options::of(&["KUBEMQ_HOST=mq-0", &routes, "CLUSTER_BIND_ADDRESS=127.0.0.1", "CLUSTER_SIZE=1"])
 }
 
 #[tokio::test]

@@ -23,8 +23,7 @@ const PAUSE: Duration = Duration::from_millis(150);
 /// Starts a cluster whose nodes wait up to 20 s for each other, because those waits grow with the election timeout.
 async fn cluster_with_long_waits(grace_seconds: u32) -> Cluster {
     let grace = format!("shutdown.graceSeconds={grace_seconds}");
-    let arguments = ["--set", "cluster.electionTimeoutMilliseconds=10000", "--set", &grace].map(str::to_owned).into();
-    Cluster::start_with(&Options { arguments, ..Options::default() }).await
+    Cluster::start_with(&Options::of(&["cluster.electionTimeoutMilliseconds=10000", &grace])).await
 }
 
 async fn followers(cluster: &Cluster) -> [usize; 2] {

@@ -19,13 +19,10 @@ fn body(number: usize) -> String {
     format!("{number:0BODY_BYTES$}")
 }
 
-fn options(setting: &str) -> Options {
-    Options { arguments: vec!["--set".to_owned(), setting.to_owned()], ..Options::default() }
-}
-
 /// Leaves interleaved queues in a node's directory, and a log that is purged, so that other nodes need a snapshot.
 async fn fill_standalone(node: &Server, messages: usize) {
-    let mut server = Server::start_with(Options { data: Some(node.data()), ..options("store.snapshotIdle=1") }).await;
+    let mut server =
+        Server::start_with(Options { data: Some(node.data()), ..Options::of(&["store.snapshotIdle=1"]) }).await;
     let client = Client::connect(&server.grpc()).await;
     for first in (0..messages).step_by(1_000) {
         let numbers = first..first + 1_000;
@@ -51,7 +48,7 @@ async fn a_resync_and_a_backup_of_interleaved_queues_read_the_log_once() {
     // Their index is larger than its limit, and their bodies are larger than the log's caches.
     const MESSAGES: usize = 60_000;
     const MAX_READ: usize = 2 * MESSAGES * BODY_BYTES;
-    let mut cluster = Cluster::prepare(|_| options("limits.index=1MiB"));
+    let mut cluster = Cluster::prepare(|_| Options::of(&["limits.index=1MiB"]));
     fill_standalone(&cluster.nodes[0], MESSAGES).await;
     cluster.start_all().await;
     cluster.wait_for_voters(3).await;

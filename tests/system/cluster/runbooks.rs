@@ -42,8 +42,7 @@ async fn back_up_drill_and_restore() {
 
     let binding = "[{name: out, source: {kind: kubemq.queue, properties: {channel: orders}}, \
                    target: {kind: kubemq.queue, properties: {channel: shipped}}}]";
-    let environment = [("KUBEMQ_BINDINGS".to_owned(), binding.to_owned())].into();
-    let mut drill = Server::prepare(Options { environment, ..Options::default() });
+    let mut drill = Server::prepare(Options::of(&[&format!("KUBEMQ_BINDINGS={binding}")]));
     run("Drill", 0, &drill, backups).await;
     drill.restart().await;
     let is_held = async || drill.manage(&["bindings", "list"]).await.contains("on hold").then_some(());
@@ -129,8 +128,8 @@ async fn start_a_copy_on_hold() {
     original.stop_all().await;
     let binding = "[{name: out, source: {kind: kubemq.queue, properties: {channel: orders}}, \
                    target: {kind: kubemq.queue, properties: {channel: shipped}}}]";
-    let environment = [("KUBEMQ_BINDINGS".to_owned(), binding.to_owned())].into();
-    let options = Options { environment, arguments: vec!["--hold".to_owned()], ..Options::default() };
+    let options =
+        Options { arguments: vec!["--hold".to_owned()], ..Options::of(&[&format!("KUBEMQ_BINDINGS={binding}")]) };
     let mut copy = Cluster::prepare(|_| options.clone());
     original.nodes.iter().zip(&copy.nodes).for_each(|(from, to)| copy_directory(&from.data(), &to.data()));
     copy.start_all().await;

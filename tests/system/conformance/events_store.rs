@@ -342,8 +342,7 @@ async fn s_24_a_client_that_reads_a_channel_twice_gets_every_event_twice() {
 
 #[tokio::test]
 async fn s_24_strict_mode_rejects_a_second_subscription_of_a_client() {
-    let arguments = vec!["--set".to_owned(), "compatibility=strict".to_owned()];
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["compatibility=strict"])).await;
     let client = Client::connect(&server.grpc()).await;
     let mut first = client.read(from_first("s-24", "c1")).await;
     let status = subscribe_error(&client, from_first("s-24", "c1")).await;
@@ -371,8 +370,7 @@ async fn s_25_a_client_reads_two_channels() {
 
 #[tokio::test]
 async fn s_25b_strict_subscriptions_match_version_2_4() {
-    let arguments = vec!["--set".to_owned(), "store.subscriptions=strict".to_owned()];
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["store.subscriptions=strict"])).await;
     let client = Client::connect(&server.grpc()).await;
     client.store("s-25b", 1..=3).await;
     // In strict mode the value is read as nanoseconds, so a time in seconds lies far in the past.

@@ -41,8 +41,7 @@ fn names(channels: &[Value]) -> Vec<&str> {
 
 #[tokio::test]
 async fn a_list_that_is_too_large_for_the_client_is_cut_and_starts_with_the_exact_match() {
-    let arguments = vec!["--set".to_owned(), "grpc.bodyLimit=4KiB".to_owned()];
-    let server = Server::start_with(kubemq_tests::Options { arguments, ..Default::default() }).await;
+    let server = Server::start_with(kubemq_tests::Options::of(&["grpc.bodyLimit=4KiB"])).await;
     let client = Client::connect(&server.grpc()).await;
     for batch in 0..10 {
         client.fill_with((0..20).map(|number| message(&format!("a-celery-{batch}-{number}"), "x"))).await;

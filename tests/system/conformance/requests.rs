@@ -362,8 +362,7 @@ fn keyed(channel: &str, key: &str, seconds: i32) -> Request {
 
 #[tokio::test]
 async fn c_26_without_a_cache_every_query_reaches_a_responder() {
-    let arguments = ["--set".to_owned(), "queries.cacheSize=0".to_owned()].into();
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["queries.cacheSize=0"])).await;
     let client = Client::connect(&server.grpc()).await;
     let (count, handler) = counting("r");
     let _responder = client.respond(Queries, "c-26", "", handler).await;
@@ -452,8 +451,7 @@ async fn server_reports_deadline_exceeded() {
 
 #[tokio::test]
 async fn requests_beyond_the_pending_limit_are_rejected() {
-    let arguments = ["--set".to_owned(), "limits.pendingRequests=3".to_owned()].into();
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["limits.pendingRequests=3"])).await;
     let client = Client::connect(&server.grpc()).await;
     let mut subscription = client.requests(Commands, "full", "").await;
     let waiting: Vec<_> = (0..3).map(|_| client.send_request(request(Command, "full", "b", LONG_TIMEOUT_MS))).collect();

@@ -83,8 +83,7 @@ async fn s15_to_s24_malformed_requests_and_unknown_routes() {
     let reply = rest.get("/send/event").await;
     assert_eq!((reply.status, reply.json()), (405, json!({"error_code": 405, "message": "Method Not Allowed"})));
 
-    let environment = [("REST_BODY_LIMIT".to_owned(), "1K".to_owned())].into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["REST_BODY_LIMIT=1K"])).await;
     let large = json!({"ClientID": "c", "Channel": "a", "Metadata": "m".repeat(1024)});
     let reply = Rest::new(server.rest()).post("/send/event", &large).await;
     assert_eq!(reply.json(), json!({"error_code": 413, "message": "Request Entity Too Large"}));

@@ -69,8 +69,7 @@ async fn w_02_ping_reports_host_version_and_times() {
 
 #[tokio::test]
 async fn w_02b_ping_reports_the_configured_version() {
-    let arguments = vec!["--set".to_owned(), "grpc.reportedVersion=2.4.0".to_owned()];
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["grpc.reportedVersion=2.4.0"])).await;
     let ping = Client::connect(&server.grpc()).await.api.ping(Empty {}).await.unwrap().into_inner();
     assert_eq!(ping.version, "2.4.0");
 }

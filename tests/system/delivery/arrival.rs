@@ -14,7 +14,7 @@ use kubemq_tests::{Client, Options, Server, settle, wait_until};
 use serde_json::{Value, json};
 
 fn options(rules: &Value) -> Options {
-    Options { environment: [("KUBEMQ_CHANNELS".to_owned(), rules.to_string())].into(), ..Options::default() }
+    Options::of(&[&format!("KUBEMQ_CHANNELS={rules}")])
 }
 
 async fn start(rules: &Value) -> (Server, Client) {

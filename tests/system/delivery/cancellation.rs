@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 #[tokio::test]
 async fn a_delayed_message_is_canceled_by_its_key() {
     let rules = json!([{"kind": "queues", "pattern": "later", "delayKey": "tags.key"}]).to_string();
-    let environment = [("KUBEMQ_CHANNELS".to_owned(), rules)].into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&[&format!("KUBEMQ_CHANNELS={rules}")])).await;
     let (client, api) = (Client::connect(&server.grpc()).await, Api::of(&server));
     let delayed = |key: &'static str| QueueMessage {
         tags: [("key".to_owned(), key.to_owned())].into(),

@@ -25,7 +25,7 @@ async fn send_and_nack(client: &Client, queue: &str, policy: QueueMessagePolicy,
 
 #[tokio::test]
 async fn dead_letters_do_not_expire() {
-    let strict = Options { arguments: vec!["--set".into(), "compatibility=strict".into()], ..Options::default() };
+    let strict = Options::of(&["compatibility=strict"]);
     for (options, letters) in [(Options::default(), 1), (strict, 0)] {
         let server = Server::start_with(options).await;
         let client = Client::connect(&server.grpc()).await;
@@ -63,10 +63,8 @@ async fn every_receive_limit_leads_to_a_dead_letter_queue() {
 
 #[tokio::test]
 async fn the_default_receive_limit_keeps_a_dead_letter_unless_a_rule_or_strict_mode_drops_it() {
-    let start = async |compatibility: &str| {
-        let arguments = with_settings(&["queue.maxReceiveCount=2", compatibility]);
-        Server::start_with(Options { arguments, ..Options::default() }).await
-    };
+    let start =
+        async |compatibility: &str| Server::start_with(Options::of(&["queue.maxReceiveCount=2", compatibility])).await;
     let assert_dropped = async |server: &Server, queue: &str| {
         let client = Client::connect(&server.grpc()).await;
         let _stream = send_and_nack(&client, queue, QueueMessagePolicy::default(), 2).await;
@@ -91,14 +89,10 @@ async fn the_default_receive_limit_keeps_a_dead_letter_unless_a_rule_or_strict_m
     server.wait_for_queue("own", &["job"]).await;
 }
 
-fn with_settings(settings: &[&str]) -> Vec<String> {
-    settings.iter().flat_map(|setting| ["--set".to_owned(), (*setting).to_owned()]).collect()
-}
-
 #[tokio::test]
 async fn a_message_is_retried_until_its_dead_letter_queue_can_be_created() {
-    let arguments = with_settings(&["queue.maxReceiveCount=1", "store.maxQueues=2"]);
-    let server = Server::start_with(Options { arguments, errors_expected: true, ..Options::default() }).await;
+    let options = Options { errors_expected: true, ..Options::of(&["queue.maxReceiveCount=1", "store.maxQueues=2"]) };
+    let server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     client.fill("other", ["x"]).await;
 

@@ -19,7 +19,7 @@ async fn stored(api: &Api, channel: &str) -> usize {
 }
 
 fn with_rules(rules: &Value) -> Options {
-    Options { environment: [("KUBEMQ_CHANNELS".to_owned(), rules.to_string())].into(), ..Options::default() }
+    Options::of(&[&format!("KUBEMQ_CHANNELS={rules}")])
 }
 
 #[tokio::test]

@@ -22,8 +22,7 @@ async fn first(client: &Client, channel: &str) -> u64 {
 #[tokio::test]
 async fn stored_events_are_kept_by_age_number_and_size() {
     let rules = "aged.*: age=15s; few: events=10; small: bytes=64KiB";
-    let environment = [("STORE_RETENTION".to_owned(), rules.to_owned())].into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&[&format!("STORE_RETENTION={rules}")])).await;
     let client = Client::connect(&server.grpc()).await;
 
     client.store("kept", 1..=30).await;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 const TOO_LARGE: &str = "message is larger than the 1024 bytes that its queue may hold (maxBytes in the queue's rule)";
 
 fn options(rules: &Value) -> Options {
-    Options { environment: [("KUBEMQ_CHANNELS".to_owned(), rules.to_string())].into(), ..Options::default() }
+    Options::of(&[&format!("KUBEMQ_CHANNELS={rules}")])
 }
 
 /// Returns one rule for all queues.

@@ -251,8 +251,7 @@ async fn clean_disconnect_causes_no_redelivery() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn lagging_and_stalled_subscribers_cost_little_time_and_memory() {
-    let environment = [("LIMITS_TAIL_CACHE".to_owned(), "1MiB".to_owned())].into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["LIMITS_TAIL_CACHE=1MiB"])).await;
     let client = Client::connect(&server.grpc()).await;
     let count = 15_000;
     store_many(&client, "lag", count).await;
@@ -304,8 +303,7 @@ async fn lagging_and_stalled_subscribers_cost_little_time_and_memory() {
 async fn stalled_subscriber_does_not_slow_a_thousand_others() {
     const FOLLOWERS: usize = 1_000;
     const EVENTS: u64 = 100;
-    let environment = [("LIMITS_TAIL_CACHE".to_owned(), "16MiB".to_owned())].into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["LIMITS_TAIL_CACHE=16MiB"])).await;
     let client = Client::connect(&server.grpc()).await;
     // More data than the stalled subscriber's connection can buffer.
     let stored_before = 3_000;

@@ -17,8 +17,7 @@ type Files = BTreeMap<PathBuf, Vec<u8>>;
 
 fn options(data: Option<PathBuf>) -> Options {
     let set = ["store.segmentSize=1MiB", "limits.tailCache=1MiB", "store.snapshotIdle=1"];
-    let arguments = set.into_iter().flat_map(|set| ["--set".to_owned(), set.to_owned()]).collect();
-    Options { data, arguments, errors_expected: true, ..Options::default() }
+    Options { data, errors_expected: true, ..Options::of(&set) }
 }
 
 fn body(number: usize) -> String {

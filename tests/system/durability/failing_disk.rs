@@ -91,9 +91,9 @@ fn body(number: usize) -> String {
 #[ignore = "needs root and loop devices"]
 async fn failed_fsync_stops_the_node_and_loses_nothing_acknowledged() {
     let disk = FailingDisk::new();
-    let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
     let data = Some(disk.mounted().join("data"));
-    let mut server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
+    let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
+    let mut server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     let mut acknowledged = 0;
     while let Ok(response) = client.api.clone().send_queue_message(message("q", body(acknowledged))).await

@@ -29,9 +29,9 @@ test_on_file_systems!(binding_waits_for_free_disk_space);
 
 async fn externally_filled_disk_rejects_sends_and_loses_nothing(disk: SmallDisk) {
     let data = Some(disk.path().join("data"));
-    let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
     // The server logs an error when the disk is nearly full.
-    let mut server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
+    let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
+    let mut server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     let body = |number: usize| format!("{number:01000}");
     client.fill("q", (0..1000).map(body)).await;
@@ -62,8 +62,8 @@ async fn externally_filled_disk_rejects_sends_and_loses_nothing(disk: SmallDisk)
 
 async fn a_send_larger_than_the_free_space_is_rejected(disk: SmallDisk) {
     let data = Some(disk.path().join("data"));
-    let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
-    let server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
+    let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
+    let server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     client.fill("q", ["first"]).await;
 
@@ -89,8 +89,8 @@ async fn a_send_larger_than_the_free_space_is_rejected(disk: SmallDisk) {
 /// Starts a server with a hundred messages in a segment that has space for all their receives.
 async fn start_with_messages(disk: &SmallDisk) -> Server {
     let data = Some(disk.path().join("data"));
-    let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
-    let server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
+    let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
+    let server = Server::start_with(options).await;
 
     Client::connect(&server.grpc()).await.fill("q", (0..100).map(|number| number.to_string())).await;
     server
@@ -135,8 +135,8 @@ async fn a_log_that_was_copied_on_write_serves_a_full_disk(disk: SmallDisk) {
 
 async fn a_disk_without_inodes_rejects_sends_and_serves_consumers(disk: SmallDisk) {
     let data = Some(disk.path().join("data"));
-    let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
-    let mut server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
+    let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
+    let mut server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     client.fill("q", ["one", "two"]).await;
     client.store("history", 1..=3).await;
@@ -167,8 +167,9 @@ async fn a_disk_without_inodes_rejects_sends_and_serves_consumers(disk: SmallDis
 async fn assert_consuming_frees_space(disk: SmallDisk, pin_segments: bool) {
     const ROUNDS: usize = 30;
     let data = Some(disk.path().join("data"));
-    let arguments = ["--set", "store.segmentSize=1MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into();
-    let mut server = Server::start_with(Options { data, arguments, errors_expected: true, ..Options::default() }).await;
+    let options =
+        Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB", "store.snapshotIdle=1"]) };
+    let mut server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     for round in 0..ROUNDS {
         if pin_segments {

@@ -7,9 +7,8 @@ use kubemq_tests::{Client, Server};
 
 #[tokio::test]
 async fn messages_are_acknowledged_before_the_fsync_and_survive_a_kill() {
-    let environment = [("KUBEMQ_DURABILITY", "interval"), ("STORE_FLUSH_INTERVAL_MILLISECONDS", "60000")];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let mut server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let options = Options::of(&["KUBEMQ_DURABILITY=interval", "STORE_FLUSH_INTERVAL_MILLISECONDS=60000"]);
+    let mut server = Server::start_with(options).await;
     assert_eq!(server.ready().unwrap()["durability"], "interval (60000 ms)");
     let before = server.metric("kubemq_log_fdatasync_total");
     let client = Client::connect(&server.grpc()).await;
@@ -45,8 +44,7 @@ async fn a_failed_flush_of_the_next_segment_loses_no_acknowledged_message() {
     let mut environment = disk.environment();
     environment.insert("KUBEMQ_DURABILITY".to_owned(), "interval".to_owned());
     environment.insert("STORE_FLUSH_INTERVAL_MILLISECONDS".to_owned(), "60000".to_owned());
-    let arguments = ["--set", "store.segmentSize=2MiB"].map(str::to_owned).into();
-    let options = Options { environment, arguments, errors_expected: true, ..Options::default() };
+    let options = Options { environment, errors_expected: true, ..Options::of(&["store.segmentSize=2MiB"]) };
     let mut server = Server::start_with(options).await;
 
     disk.set(1);

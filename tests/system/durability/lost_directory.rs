@@ -11,9 +11,8 @@ use kubemq_tests::{Client, Options, Server, message};
 const FATAL_EXIT_CODE: i32 = 70;
 
 async fn start(durability: &str) -> Server {
-    let arguments = ["--set", "store.segmentSize=1MiB", "--set", &format!("durability={durability}")];
-    let arguments = arguments.map(str::to_owned).into();
-    Server::start_with(Options { arguments, errors_expected: true, ..Options::default() }).await
+    let settings = ["store.segmentSize=1MiB", &format!("durability={durability}")];
+    Server::start_with(Options { errors_expected: true, ..Options::of(&settings) }).await
 }
 
 fn delete(data: &Path) {

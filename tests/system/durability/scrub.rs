@@ -7,9 +7,8 @@ const MIB: f64 = (1 << 20) as f64;
 
 #[tokio::test]
 async fn a_scrub_continues_after_a_restart() {
-    let arguments = ["--set", "store.segmentSize=1MiB", "--set", "store.scrubInterval=1"].map(str::to_owned).into();
-    let environment = [("LIMITS_SCRUB".to_owned(), "0".to_owned())].into();
-    let mut server = Server::start_with(Options { arguments, environment, ..Options::default() }).await;
+    let options = Options::of(&["store.segmentSize=1MiB", "store.scrubInterval=1", "LIMITS_SCRUB=0"]);
+    let mut server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     for _ in 0..20 {
         client.fill("q", [vec![7; 300_000]]).await;

@@ -44,9 +44,8 @@ use kubemq_tests::{Options, Server};
 
 /// Adds the Kafka port, and `key=value` settings, to a server's options.
 pub(crate) fn with_kafka(mut options: Options, settings: &[&str]) -> Options {
-    for setting in ["kafka.enable=true", "kafka.port=0"].iter().chain(settings) {
-        options.arguments.extend(["--set".to_owned(), (*setting).to_owned()]);
-    }
+    options.set(&["kafka.enable=true", "kafka.port=0"]);
+    options.set(settings);
     options
 }
 

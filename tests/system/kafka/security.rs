@@ -47,15 +47,14 @@ fn with_tokens_and(settings: &[&str]) -> Options {
 
 /// Returns the options of a server that requires tokens, and has a policy.
 pub(crate) fn with_policy(policy: &str, settings: &[&str]) -> Options {
-    let environment = [
-        ("AUTHENTICATION_ENABLE", "true".to_owned()),
-        ("AUTHENTICATION_JWT_CONFIG_KEY", TOKEN_KEY.to_owned()),
-        ("AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE", "HS256".to_owned()),
-        ("AUTHORIZATION_ENABLE", "true".to_owned()),
-        ("AUTHORIZATION_POLICY_DATA", policy.to_owned()),
-    ];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
-    with_kafka(Options { environment, ..Options::default() }, settings)
+    let options = Options::of(&[
+        "AUTHENTICATION_ENABLE=true",
+        &format!("AUTHENTICATION_JWT_CONFIG_KEY={TOKEN_KEY}"),
+        "AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=HS256",
+        "AUTHORIZATION_ENABLE=true",
+        &format!("AUTHORIZATION_POLICY_DATA={policy}"),
+    ]);
+    with_kafka(options, settings)
 }
 
 pub(super) fn plain(user: &str, token: &str) -> (&'static str, String) {
@@ -214,9 +213,8 @@ async fn a_connection_ends_with_its_token_unless_it_authenticates_again_as_the_s
 #[tokio::test]
 async fn without_tokens_any_password_works_and_the_user_is_the_client() {
     let policy = json!([{"ClientID": "shop", "Channel": ".*", "EventsStore": true, "Write": true}]);
-    let environment = [("AUTHORIZATION_POLICY_DATA".to_owned(), policy.to_string())].into();
-    let options = with_kafka(Options { environment, ..Options::default() }, &["authorization.enable=true"]);
-    let server = Server::start_with(options).await;
+    let options = Options::of(&[&format!("AUTHORIZATION_POLICY_DATA={policy}")]);
+    let server = Server::start_with(with_kafka(options, &["authorization.enable=true"])).await;
     assert_eq!(
         Connection::open(&address(&server)).await.try_create(new_topic("orders", 1)).await,
         TOPIC_AUTHORIZATION_FAILED

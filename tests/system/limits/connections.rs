@@ -129,8 +129,7 @@ async fn shutdown_aborts_an_endless_call_and_its_connection() {
 
 #[tokio::test]
 async fn stopping_takes_no_longer_than_configured() {
-    let arguments = ["--set".to_owned(), "shutdown.graceSeconds=2".to_owned()].into();
-    let mut server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let mut server = Server::start_with(Options::of(&["shutdown.graceSeconds=2"])).await;
     let client = Client::connect(&server.grpc()).await;
     let _call = begin_endless_call(&client).await;
     server.terminate();

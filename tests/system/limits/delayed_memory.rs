@@ -25,8 +25,7 @@ const SPREAD_SECONDS: u64 = 12;
 
 #[tokio::test]
 async fn delayed_messages_beyond_the_memory_limit_arrive_in_order_and_never_early() {
-    let arguments = ["--set", "limits.index=1MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into();
-    let mut server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let mut server = Server::start_with(Options::of(&["limits.index=1MiB", "store.snapshotIdle=1"])).await;
     let client = Client::connect(&server.grpc()).await;
     let begin = now();
     let mut due_times = Vec::new();

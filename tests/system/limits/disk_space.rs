@@ -24,8 +24,7 @@ const OVERHEAD_BYTES: u64 = 8 * (SEGMENT_BYTES + (64 << 10)) + 3 * 4 * MIB + MIB
 const RECLAIM_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn start() -> Server {
-    let arguments = ["--set", "store.segmentSize=1MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into();
-    Server::start_with(Options { arguments, ..Options::default() }).await
+    Server::start_with(Options::of(&["store.segmentSize=1MiB", "store.snapshotIdle=1"])).await
 }
 
 /// Sends `count` messages of 8 KiB to `channel` and receives them.
@@ -122,8 +121,7 @@ async fn unread_channel_retains_only_its_own_data() {
 #[tokio::test]
 async fn a_deleted_channel_frees_its_share_of_each_segment_under_traffic() {
     const ROUNDS: usize = 24;
-    let arguments = ["--set", "store.segmentSize=1MiB", "--set", "store.snapshotIdle=3600"].map(str::to_owned).into();
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["store.segmentSize=1MiB", "store.snapshotIdle=3600"])).await;
     let client = Client::connect(&server.grpc()).await;
     let body = |number: usize| format!("{number:032768}");
     for round in 0..ROUNDS {

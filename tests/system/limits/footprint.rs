@@ -13,8 +13,7 @@ const MIB: u64 = 1 << 20;
 
 /// Starts a server that caches little of the log in memory.
 async fn start() -> Server {
-    let arguments = ["--set", "limits.tailCache=1MiB"].map(str::to_owned).into();
-    Server::start_with(Options { arguments, ..Options::default() }).await
+    Server::start_with(Options::of(&["limits.tailCache=1MiB"])).await
 }
 
 #[cfg(target_os = "linux")]
@@ -106,8 +105,7 @@ async fn an_idle_broker_returns_the_memory_of_a_burst() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn idle_worker_threads_return_the_memory_of_a_burst() {
-    let arguments = ["--set", "workers.maxThreads=4", "--set", "workers.busyPercent=0"].map(str::to_owned).into();
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["workers.maxThreads=4", "workers.busyPercent=0"])).await;
     assert_memory_of_a_burst_is_returned(&server).await;
 }
 

@@ -19,8 +19,7 @@ const EVICTION_TIMEOUT: Duration = Duration::from_secs(90);
 const BATCH_SIZE: usize = 1_000;
 
 async fn start() -> Server {
-    let arguments = ["--set", "limits.index=1MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into();
-    Server::start_with(Options { arguments, ..Options::default() }).await
+    Server::start_with(Options::of(&["limits.index=1MiB", "store.snapshotIdle=1"])).await
 }
 
 /// Alternates messages between two channels, so that each message needs its own index entry.

@@ -11,8 +11,7 @@ fn keyed(key: usize) -> QueueMessage {
 
 #[tokio::test]
 async fn at_the_limit_of_keys_only_keyed_sends_are_rejected() {
-    let arguments = ["--set", "limits.keys=1MiB"].map(str::to_owned).into();
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["limits.keys=1MiB"])).await;
     let (api, client) = (Api::of(&server), Client::connect(&server.grpc()).await);
     api.ok("PUT", "/rules/queues/keyed", &json!({"spec": {"orderBy": "tags.key"}})).await;
     let mut sent = 0;

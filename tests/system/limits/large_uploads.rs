@@ -20,9 +20,8 @@ async fn concurrent_large_uploads_stay_within_budget_and_block_no_other_client()
     const UPLOADS: usize = 32;
     const SIZE: usize = 16 * MIB;
     // Without the last setting, the peak would include whatever freed memory the allocator happens to keep for reuse.
-    let environment = [("LIMITS_INGEST", "32MiB"), ("LIMITS_TAIL_CACHE", "16MiB"), ("MIMALLOC_PURGE_DELAY", "0")];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let options = Options::of(&["LIMITS_INGEST=32MiB", "LIMITS_TAIL_CACHE=16MiB", "MIMALLOC_PURGE_DELAY=0"]);
+    let server = Server::start_with(options).await;
     let before = server.peak_memory();
     let body = Bytes::from(vec![7; SIZE]);
 

@@ -32,9 +32,8 @@ async fn flood_with_connections(server: &Server, address: String, rejecting_port
 
 #[tokio::test]
 async fn long_backlog_and_many_connections_do_not_stop_the_node() {
-    let arguments = ["--set", "store.segmentSize=1MiB", "--set", "limits.tailCache=1MiB"].map(str::to_owned).into();
     let shell = Some(format!("ulimit -n {MAX_OPEN_FILES} && exec \"$@\""));
-    let options = Options { arguments, shell, ..Options::default() };
+    let options = Options { shell, ..Options::of(&["store.segmentSize=1MiB", "limits.tailCache=1MiB"]) };
     let mut server = Server::start_with(options).await;
     assert!(server.log().contains("the limit on open files is low"), "{}", server.log());
     let client = Client::connect(&server.grpc()).await;

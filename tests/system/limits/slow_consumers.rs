@@ -26,9 +26,7 @@ fn unread_bytes(server: &Server) -> u64 {
 async fn stalled_consumers_stay_within_the_limit_and_starve_no_others() {
     const STALLED: usize = 100;
     const MESSAGES: usize = 120;
-    let environment = [("LIMITS_ANSWERS", "16MiB"), ("LIMITS_TAIL_CACHE", "16MiB")];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["LIMITS_ANSWERS=16MiB", "LIMITS_TAIL_CACHE=16MiB"])).await;
     let client = Client::connect(&server.grpc()).await;
     let body = Bytes::from(vec![7; 2 * MIB as usize]);
     for _ in 0..MESSAGES {

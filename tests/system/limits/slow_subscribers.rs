@@ -21,8 +21,7 @@ const MEBIBYTE: u64 = 1024 * 1024;
 #[tokio::test]
 async fn stalled_subscriber_has_a_bounded_buffer_and_others_lose_nothing() {
     const EVENTS: usize = 64 * 1024;
-    let arguments = ["--set".to_owned(), "limits.subscriber=4MiB".to_owned()].into();
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["limits.subscriber=4MiB"])).await;
     let client = Client::connect(&server.grpc()).await;
     let mut stalled = Client::connect(&server.grpc()).await.events("one", "").await;
     let mut reader = Client::connect(&server.grpc()).await.events("one", "").await;
@@ -71,8 +70,7 @@ struct Subscribers {
 
 impl Subscribers {
     async fn start() -> Self {
-        let arguments = ["--set".to_owned(), "limits.subscriber=1MiB".to_owned()].into();
-        let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+        let server = Server::start_with(Options::of(&["limits.subscriber=1MiB"])).await;
         let client = Client::connect(&server.grpc()).await;
         let (events, stored) = (client.events("one", "").await, client.read(from_first("one", "reads")).await);
         Self { server, client, events, stored }

@@ -32,8 +32,8 @@ async fn only_a_complete_copy_passes() {
     assert_reports(&data, 1, "the path does not exist");
     assert_reports(parent.path(), 1, "the directory is empty");
 
-    let arguments = ["--set", "store.segmentSize=1MiB"].map(str::to_owned).into();
-    let mut server = Server::start_with(Options { data: Some(data.clone()), arguments, ..Options::default() }).await;
+    let options = Options { data: Some(data.clone()), ..Options::of(&["store.segmentSize=1MiB"]) };
+    let mut server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     for body in ["1", "2", "3"] {
         client.fill("q", [body]).await;
@@ -65,8 +65,7 @@ async fn only_a_complete_copy_passes() {
 
 #[tokio::test]
 async fn packed_events_are_restored_from_a_backup_and_exported() {
-    let arguments = ["--set", "store.packAfter=1s"].map(str::to_owned).into();
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+    let server = Server::start_with(Options::of(&["store.packAfter=1s"])).await;
     let client = Client::connect(&server.grpc()).await;
     for _ in 0..3 {
         assert!(client.store_event(stored("log", "abc".repeat(10_000))).await.sent);

@@ -427,9 +427,8 @@ async fn requests(watcher: &mut MetricsWatcher, client: &Client) {
 
 #[tokio::test]
 async fn every_documented_metric_exists_and_changes() {
-    let environment = [("LIMITS_TAIL_CACHE".to_owned(), "1MiB".to_owned())].into();
-    let arguments = ["--set", "limits.subscriber=4MiB", "--set", "store.snapshotIdle=1"].map(str::to_owned).into();
-    let server = Server::start_with(Options { environment, arguments, ..Options::default() }).await;
+    let options = Options::of(&["LIMITS_TAIL_CACHE=1MiB", "limits.subscriber=4MiB", "store.snapshotIdle=1"]);
+    let server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     let before = Scrape::of(&server);
     let mut watcher = MetricsWatcher { server, before, changed: BTreeSet::new() };
@@ -514,8 +513,7 @@ async fn every_documented_metric_exists_and_changes() {
 
 #[tokio::test]
 async fn snapshots_that_cannot_be_written_are_counted() {
-    let arguments = ["--set", "store.snapshotIdle=1"].map(str::to_owned).into();
-    let server = Server::start_with(Options { arguments, errors_expected: true, ..Options::default() }).await;
+    let server = Server::start_with(Options { errors_expected: true, ..Options::of(&["store.snapshotIdle=1"]) }).await;
     let client = Client::connect(&server.grpc()).await;
     std::fs::remove_dir_all(server.data().join("snapshots")).unwrap();
     client.fill("f.q", ["1"]).await;
@@ -622,10 +620,7 @@ fn query_for(channel: &str) -> Request {
 #[tokio::test]
 async fn client_labels_beyond_the_limit_are_aggregated() {
     let count = "kubemq_messages_count";
-    let labels = |max: &str| Options {
-        arguments: vec!["--set".to_owned(), format!("metrics.clientLabels={max}")],
-        ..Options::default()
-    };
+    let labels = |max: &str| Options::of(&[&format!("metrics.clientLabels={max}")]);
     let server = Server::start_with(labels("3")).await;
     let client = Client::connect(&server.grpc()).await;
     for from in ["a", "b", "a", "c", "d", "e"] {

@@ -76,8 +76,7 @@ async fn systemd_is_not_blocked_by_a_node_that_waits_for_its_peers() {
 #[tokio::test]
 async fn public_listener_without_authentication_logs_a_warning() {
     for (address, is_warned) in [("0.0.0.0", true), ("127.0.0.1", false)] {
-        let arguments = vec!["--set".to_owned(), format!("grpc.bindAddress={address}")];
-        let server = Server::start_with(Options { arguments, ..Options::default() }).await;
+        let server = Server::start_with(Options::of(&[&format!("grpc.bindAddress={address}")])).await;
         assert_eq!(server.log().contains("neither TLS nor authentication"), is_warned, "{address}: {}", server.log());
     }
 }

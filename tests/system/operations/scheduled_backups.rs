@@ -17,9 +17,8 @@ use serde_json::Value;
 const EVENTS: u64 = 24;
 
 fn options(url: &str, settings: &[&str]) -> Options {
-    let mut options = Options::default();
-    options.environment.insert("KUBEMQ_BUCKET_URL".to_owned(), url.to_owned());
-    options.arguments.extend(settings.iter().flat_map(|setting| ["--set".to_owned(), (*setting).to_owned()]));
+    let mut options = Options::of(&[&format!("KUBEMQ_BUCKET_URL={url}")]);
+    options.set(settings);
     options
 }
 

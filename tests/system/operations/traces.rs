@@ -33,7 +33,7 @@ fn traced(channel: &str, trace: u8) -> QueueMessage {
 }
 
 fn exporting_to(url: &str) -> Options {
-    Options { environment: [("OTEL_EXPORTER_OTLP_ENDPOINT".to_owned(), url.to_owned())].into(), ..Options::default() }
+    Options::of(&[&format!("OTEL_EXPORTER_OTLP_ENDPOINT={url}")])
 }
 
 async fn start() -> (Collector, Server, Client) {

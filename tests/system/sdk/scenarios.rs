@@ -198,7 +198,7 @@ impl Sdk {
 fn options() -> Options {
     let setting = format!("store.packAfter={}s", PACK_AFTER.as_secs());
 
-    Options { arguments: vec!["--set".to_owned(), setting], ..Options::default() }
+    Options::of(&[&setting])
 }
 
 /// Prepares the channel that the scenario `store_gaps` reads.

@@ -71,9 +71,7 @@ async fn s59_clients_need_a_certificate_if_a_ca_is_configured() {
 async fn certificate_without_a_key_fails_startup() {
     let files = SecurityFiles::create(&[]);
     let certificate = format!("security.cert.filename={}", files.path("server.pem").display());
-    let failure =
-        Server::expect_startup_failure(Options { arguments: vec!["--set".into(), certificate], ..Options::default() })
-            .await;
+    let failure = Server::expect_startup_failure(Options::of(&[&certificate])).await;
     assert_eq!(failure.status.code(), Some(1));
     assert!(failure.output.contains("a certificate is configured without its private key"), "{}", failure.output);
 }
@@ -185,9 +183,8 @@ const POLICY: &str = r#"[
 
 /// Starts a server with a policy that trusts the client ids that clients send.
 async fn under_policy() -> (Server, Client) {
-    let environment = [("AUTHORIZATION_ENABLE", "true"), ("AUTHORIZATION_POLICY_DATA", POLICY)];
-    let environment = environment.map(|(name, text)| (name.to_owned(), text.to_owned())).into();
-    let server = Server::start_with(Options { environment, ..Options::default() }).await;
+    let options = Options::of(&["AUTHORIZATION_ENABLE=true", &format!("AUTHORIZATION_POLICY_DATA={POLICY}")]);
+    let server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     (server, client)
 }

@@ -149,8 +149,7 @@ async fn a_bridge_reads_stored_events_under_a_providers_name() {
         })
     };
     let bindings = json!([bridge("alone", ""), bridge("shared", "bridges")]);
-    let environment = [("KUBEMQ_BINDINGS".to_owned(), bindings.to_string())].into();
-    let local = Server::start_with(Options { environment, ..Options::default() }).await;
+    let local = Server::start_with(Options::of(&[&format!("KUBEMQ_BINDINGS={bindings}")])).await;
 
     for queue in ["alone", "shared"] {
         wait_until("an event to cross the bridge", WAIT_TIMEOUT, async || {

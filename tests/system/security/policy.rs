@@ -25,12 +25,13 @@ async fn open_streams_and_bindings_lose_access_with_a_new_policy() {
     write_policy(true);
     let binding = json!({"name": "work", "source": {"kind": "kubemq.queue", "properties": {"channel": "jobs"}}, "target": {"kind": "echo"}});
     std::fs::write(&bindings, json!({"bindings": [binding]}).to_string()).unwrap();
-    let environment =
-        [("AUTHORIZATION_ENABLE", "true".to_owned()), ("AUTHORIZATION_FILE_PATH", policy.display().to_string())];
-    let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
     let arguments = vec!["--bindings".to_owned(), bindings.display().to_string()];
-    let server =
-        Server::start_with(Options { environment, arguments, errors_expected: true, ..Options::default() }).await;
+    let options = Options {
+        arguments,
+        errors_expected: true,
+        ..Options::of(&["AUTHORIZATION_ENABLE=true", &format!("AUTHORIZATION_FILE_PATH={}", policy.display())])
+    };
+    let server = Server::start_with(options).await;
     let (client, rest) = (Client::connect(&server.grpc()).await, Rest::new(server.rest()));
     let subscription: Subscribe = subscribe(SubscribeType::Events, "news", "");
     let mut events = client.api.clone().subscribe_to_events(subscription).await.unwrap().into_inner();

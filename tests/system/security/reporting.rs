@@ -22,8 +22,7 @@ fn with_policy_file(files: &SecurityFiles, name: &str) -> Options {
         "api.admins=root",
     ];
 
-    let arguments = settings.iter().map(|setting| format!("--set={setting}")).collect();
-    Options { arguments, errors_expected: true, ..Options::default() }
+    Options { errors_expected: true, ..Options::of(&settings) }
 }
 
 fn http_source(listen: &str, auth: &str) -> Value {

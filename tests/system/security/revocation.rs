@@ -24,11 +24,6 @@ const ADMIN: &str = "admin:a-long-password";
 const USER: &str = "C:a-long-password";
 const USER_PATH: &str = "/users/C";
 
-fn with_environment(variables: &[(&str, &str)]) -> Options {
-    let environment = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    Options { environment, ..Options::default() }
-}
-
 /// Opens a connection that holds the next message of a queue, and returns its stream and transaction.
 async fn hold(server: &Server, queue: &str, is_uncounted: bool) -> (Downstream, String) {
     let mut request = get(queue, 1, 50_000);
@@ -93,10 +88,10 @@ fn user(kind: &str, pattern: &str, rights: &[&str], password: &str) -> Value {
 }
 
 async fn start_with_users() -> (Cluster, Api) {
-    let options = with_environment(&[
-        ("AUTHENTICATION_ENABLE", "true"),
-        ("AUTHENTICATION_USERS", "true"),
-        ("AUTHENTICATION_ADMIN_PASSWORD", PASSWORD),
+    let options = Options::of(&[
+        "AUTHENTICATION_ENABLE=true",
+        "AUTHENTICATION_USERS=true",
+        &format!("AUTHENTICATION_ADMIN_PASSWORD={PASSWORD}"),
     ]);
     let cluster = Cluster::start_with(&options).await;
 
@@ -280,8 +275,7 @@ async fn a_new_policy_takes_back_the_messages_that_a_client_may_no_longer_read()
     };
 
     allow(".*");
-    let options =
-        with_environment(&[("AUTHORIZATION_ENABLE", "true"), ("AUTHORIZATION_FILE_PATH", policy.to_str().unwrap())]);
+    let options = Options::of(&["AUTHORIZATION_ENABLE=true", &format!("AUTHORIZATION_FILE_PATH={}", policy.display())]);
     let server = Server::start_with(options).await;
     Api::of(&server).ok("PUT", "/rules/queues/timed.%2A", &json!({"spec": {"processingTimeout": "1s"}})).await;
     for queue in ["timed.kept", "timed.lost", "lost"] {
@@ -310,12 +304,12 @@ async fn removing_a_token_key_ends_only_the_streams_that_it_opened() {
     let old = files.token(CLIENT_ID);
     set_keys(&[&new_key, &old_key]);
     let new = files.token(CLIENT_ID);
-    let server = Server::start_with(with_environment(&[
-        ("AUTHENTICATION_ENABLE", "true"),
-        ("AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE", "HS256"),
-        ("AUTHENTICATION_JWT_CONFIG_FILE_PATH", key_file.to_str().unwrap()),
-    ]))
-    .await;
+    let options = Options::of(&[
+        "AUTHENTICATION_ENABLE=true",
+        "AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE=HS256",
+        &format!("AUTHENTICATION_JWT_CONFIG_FILE_PATH={}", key_file.display()),
+    ]);
+    let server = Server::start_with(options).await;
 
     // This connection has used the old key, but only for calls that have ended.
     let mut renewed = Client::connect(&server.grpc()).await;
@@ -344,7 +338,7 @@ async fn the_former_setting_for_disconnects_does_not_stop_a_start() {
     let file = directory.path().join("config.yaml");
     std::fs::write(&file, "authorization: {disconnectRevoked: true}").unwrap();
 
-    let mut options = with_environment(&[("AUTHORIZATION_DISCONNECT_REVOKED", "true")]);
+    let mut options = Options::of(&["AUTHORIZATION_DISCONNECT_REVOKED=true"]);
     options.arguments.push(format!("--config={}", file.display()));
     Server::start_with(options).await.wait_for_log("a revoked client always loses its messages").await;
 }

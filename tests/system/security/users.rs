@@ -180,7 +180,7 @@ async fn the_last_admin_cannot_remove_itself() {
 #[tokio::test]
 async fn a_node_without_a_leader_decides_nothing_from_its_copy_of_the_users() {
     let mut options = Options { errors_expected: true, ..with_users() };
-    options.arguments.extend(["--set", "metrics.open=false"].map(str::to_owned));
+    options.set(&["metrics.open=false"]);
     let mut cluster = Cluster::start_with(&options).await;
     put_orders(&cluster.nodes[0], PASSWORD).await;
     assert!(send(&cluster.nodes[0], ORDERS, "shop.a").await.unwrap());
@@ -210,7 +210,7 @@ async fn a_deleted_admin_cannot_act_through_a_node_with_a_full_disk() {
     let cluster = Cluster::start_each(|node: usize| {
         let mut options = Options { errors_expected: true, ..with_users() };
         options.data = (node == 2).then(|| disk.path().join("data"));
-        options.arguments.extend(["--set", "store.segmentSize=2MiB"].map(str::to_owned));
+        options.set(&["store.segmentSize=2MiB"]);
         options
     })
     .await;
@@ -384,7 +384,7 @@ test_on_file_systems!(users_are_changed_on_a_full_disk [tmpfs: Tmpfs]);
 
 async fn users_are_changed_on_a_full_disk(disk: SmallDisk) {
     let mut options = Options { data: Some(disk.path().join("data")), errors_expected: true, ..with_users() };
-    options.arguments.extend(["--set", "store.segmentSize=1MiB"].map(str::to_owned));
+    options.set(&["store.segmentSize=1MiB"]);
     let server = Server::start_with(options).await;
 
     disk.leave_free(2 << 20).unwrap();

@@ -9,13 +9,13 @@ const PASSWORD: &str = "correct-horse-battery";
 const MISSING_AUTH: &str = "`auth` is missing";
 
 fn secured() -> Options {
-    let settings = ["authentication.enable=true", "authentication.users=true", "grpc.bindAddress=127.0.0.1"];
-    Options {
-        arguments: settings.iter().map(|setting| format!("--set={setting}")).collect(),
-        environment: [("AUTHENTICATION_ADMIN_PASSWORD".to_owned(), PASSWORD.to_owned())].into(),
-        errors_expected: true,
-        ..Options::default()
-    }
+    let settings = [
+        "authentication.enable=true",
+        "authentication.users=true",
+        "grpc.bindAddress=127.0.0.1",
+        &format!("AUTHENTICATION_ADMIN_PASSWORD={PASSWORD}"),
+    ];
+    Options { errors_expected: true, ..Options::of(&settings) }
 }
 
 fn webhook() -> Value {
