@@ -13,12 +13,10 @@ use kubemq_tests::wait::{WAIT_TIMEOUT, wall};
 use kubemq_tests::{Client, Options, Server, settle, wait_until};
 use serde_json::{Value, json};
 
-fn options(rules: &Value) -> Options {
-    Options::of(&[&format!("KUBEMQ_CHANNELS={rules}")])
-}
+use super::with_rules;
 
 async fn start(rules: &Value) -> (Server, Client) {
-    let server = Server::start_with(options(rules)).await;
+    let server = Server::start_with(with_rules(rules)).await;
     let client = Client::connect(&server.grpc()).await;
     (server, client)
 }
@@ -114,7 +112,7 @@ async fn expired_messages_do_not_keep_a_queue_full() {
 async fn a_node_without_the_rule_keeps_what_another_would_dead_letter() {
     let rules = json!([{"kind": "queues", "pattern": "*", "onExpiry": "dead_letter", "deadLetterQueue": "{channel}.dead",
         "maxMessages": 10}]);
-    let cluster = Cluster::start_each(|node| if node == 0 { Options::default() } else { options(&rules) }).await;
+    let cluster = Cluster::start_each(|node| if node == 0 { Options::default() } else { with_rules(&rules) }).await;
     let leader = &cluster.nodes[0];
     cluster.wait_until_healthy().await;
     leader.manage(&["cluster", "transfer", NAMES[0]]).await;

@@ -6,6 +6,8 @@ use kubemq_tests::rest::Rest;
 use kubemq_tests::{Options, Server};
 use serde_json::{Value, json};
 
+use super::with_rules;
+
 /// Sends a request that must succeed, and returns whether it was a replay. An empty key is left out.
 async fn post(port: &Rest, path: &str, key: &str, body: &Value) -> bool {
     let headers = [("Content-Type", "application/json"), ("Idempotency-Key", key)];
@@ -16,10 +18,6 @@ async fn post(port: &Rest, path: &str, key: &str, body: &Value) -> bool {
 
 async fn stored(api: &Api, channel: &str) -> usize {
     api.ok("POST", &format!("/channels/{channel}/browse"), &json!({})).await["items"].as_array().unwrap().len()
-}
-
-fn with_rules(rules: &Value) -> Options {
-    Options::of(&[&format!("KUBEMQ_CHANNELS={rules}")])
 }
 
 #[tokio::test]

@@ -19,3 +19,11 @@ mod rules;
 mod stream_end;
 mod subscribers;
 mod unsubscribe;
+
+use kubemq_tests::Options;
+use serde_json::Value;
+
+/// Returns the options of a server with these channel rules.
+fn with_rules(rules: &Value) -> Options {
+    Options::of(&[&format!("KUBEMQ_CHANNELS={rules}")])
+}

@@ -14,12 +14,13 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, connected, wait_until};
 use serde_json::{Value, json};
 
+use super::with_rules;
+
 const ROUTED: &str = "X-KUBEMQ-ROUTED";
 
-fn options(rules: &Value, more: &[(&str, &str)]) -> Options {
-    let mut options = Options::default();
-    options.environment.insert("KUBEMQ_CHANNELS".to_owned(), rules.to_string());
-    options.environment.extend(more.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())));
+fn options(rules: &Value, more: &[&str]) -> Options {
+    let mut options = with_rules(rules);
+    options.set(more);
     options
 }
 
@@ -75,7 +76,7 @@ async fn a_binding_gets_only_matching_events_and_its_offset_passes_the_others() 
         "target": {"kind": "kubemq.queue", "properties": {"channel": "eu"}},
     }]);
     let (server, client) =
-        start(options(&json!([eu_filter("events_store")]), &[("KUBEMQ_BINDINGS", &bindings.to_string())])).await;
+        start(options(&json!([eu_filter("events_store")]), &[&format!("KUBEMQ_BINDINGS={bindings}")])).await;
     for region in ["us", "de", "us", "fr", "us"] {
         assert!(client.store_event(from_region(region, stored("orders", region))).await.sent);
     }
@@ -93,7 +94,7 @@ async fn without_routing_a_semicolon_is_part_of_the_name() {
 #[tokio::test]
 async fn a_routed_message_reaches_all_destinations_or_none() {
     let rules = json!([{"kind": "queues", "pattern": "small", "maxMessages": 1}]);
-    let (_server, client) = start(options(&rules, &[("ROUTING_ENABLE", "true")])).await;
+    let (_server, client) = start(options(&rules, &["ROUTING_ENABLE=true"])).await;
     let (mut events, mut history) = (client.events("e", "").await, client.read(from_first("s", "reader")).await);
     let route = "events:e; q; events_store:s; small";
     let policy = QueueMessagePolicy { max_receive_count: 3, ..Default::default() };
@@ -140,7 +141,7 @@ async fn the_routing_table_is_reloaded_from_its_file() {
     let write =
         |routes: &str| std::fs::write(&file, json!([{"Key": "^orders", "Routes": routes}]).to_string()).unwrap();
     write("queues:{2}.q;events:e");
-    let environment = [("ROUTING_ENABLE", "true"), ("ROUTING_FILE_PATH", file.path().to_str().unwrap())];
+    let environment = ["ROUTING_ENABLE=true", &format!("ROUTING_FILE_PATH={}", file.path().display())];
     let (_server, client) = start(Options { errors_expected: true, ..options(&json!([]), &environment) }).await;
     let mut events = client.events("e", "").await;
     client.publish("route:orders.eu", ["1"]).await;

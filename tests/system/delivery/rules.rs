@@ -12,11 +12,9 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, get, now, settle, wait_until};
 use serde_json::{Value, json};
 
-const TOO_LARGE: &str = "message is larger than the 1024 bytes that its queue may hold (maxBytes in the queue's rule)";
+use super::with_rules;
 
-fn options(rules: &Value) -> Options {
-    Options::of(&[&format!("KUBEMQ_CHANNELS={rules}")])
-}
+const TOO_LARGE: &str = "message is larger than the 1024 bytes that its queue may hold (maxBytes in the queue's rule)";
 
 /// Returns one rule for all queues.
 fn for_queues(mut settings: Value) -> Value {
@@ -25,7 +23,7 @@ fn for_queues(mut settings: Value) -> Value {
 }
 
 async fn start(settings: Value) -> (Server, Client) {
-    let server = Server::start_with(options(&for_queues(settings))).await;
+    let server = Server::start_with(with_rules(&for_queues(settings))).await;
     let client = Client::connect(&server.grpc()).await;
     (server, client)
 }
@@ -167,7 +165,7 @@ async fn a_key_outlives_its_message_and_a_restart_but_not_its_channel() {
         {"kind": "queues", "pattern": "ids", "dedupBy": "message_id"},
         {"kind": "events_store", "pattern": "q", "dedupBy": "tags.t"},
     ]);
-    let mut server = Server::start_with(options(&rules)).await;
+    let mut server = Server::start_with(with_rules(&rules)).await;
     let client = Client::connect(&server.grpc()).await;
     let first = client.send(tagged("first", "k")).await;
     assert_eq!(client.ack_all("q", 1).await.affected_messages, 1);
@@ -211,7 +209,7 @@ async fn equal_values_of_different_tags_are_not_duplicates() {
 async fn a_rule_raises_the_global_receive_limit() {
     let rules = for_queues(json!({"maxReceiveCount": 3, "deadLetterQueue": "dead"}));
     let arguments = ["--set", "queue.maxReceiveCount=2"].map(str::to_owned).into();
-    let server = Server::start_with(Options { arguments, ..options(&rules) }).await;
+    let server = Server::start_with(Options { arguments, ..with_rules(&rules) }).await;
     let client = Client::connect(&server.grpc()).await;
     client.fill("q", ["poison"]).await;
     let mut stream = client.downstream().await;
@@ -270,7 +268,7 @@ async fn a_time_in_a_tag_delays_a_message_and_a_key_replaces_it() {
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_stay_in_order_and_unique_through_a_leader_kill() {
     let rules = for_queues(json!({"orderBy": "tags.t", "dedupBy": "message_id"}));
-    let mut cluster = Cluster::start_with(&options(&rules)).await;
+    let mut cluster = Cluster::start_with(&with_rules(&rules)).await;
     let leader = cluster.leader().await;
     let client = Client::connect(&cluster.nodes[(leader + 1) % 3].grpc()).await;
     let all = || ["a1", "a2", "a3", "b1"].map(|id| QueueMessage { message_id: id.to_owned(), ..tagged(id, &id[..1]) });
