@@ -55,7 +55,12 @@ pub async fn connected() -> (Server, Client) {
         return Box::pin(across_nodes::connected()).await;
     }
 
-    let server = Server::start().await;
+    connected_with(Options::default()).await
+}
+
+/// Starts a single server with these options, and connects to it.
+pub async fn connected_with(options: Options) -> (Server, Client) {
+    let server = Server::start_with(options).await;
     let client = Client::connect(&server.grpc()).await;
     (server, client)
 }

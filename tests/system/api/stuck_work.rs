@@ -5,7 +5,7 @@ use kubemq_proto::kubemq::QueuesDownstreamRequestType::{AckAll, NAckAll};
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, legacy_receive, message};
 use kubemq_tests::cluster::{Cluster, NAMES};
-use kubemq_tests::{Client, Options, Server, get, settle, shell};
+use kubemq_tests::{Client, Options, Server, connected_with, get, settle, shell};
 use serde_json::{Value, json};
 
 const NO_BODY: &Value = &Value::Null;
@@ -137,8 +137,7 @@ async fn without_takes_a_queue_out_of_a_pattern() {
   - {kind: queues, pattern: from-file, without: [maxAge]}";
     std::fs::write(&file, rules).unwrap();
     let arguments = vec!["--config".to_owned(), file.display().to_string()];
-    let server = Server::start_with(Options { arguments, ..Options::default() }).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options { arguments, ..Options::default() }).await;
     server.manage(&["rules", "set", "queues", "q", "without=maxAge,maxMessages"]).await;
     for (queue, expires, is_bounded) in [("other", true, true), ("from-file", false, true), ("q", false, false)] {
         assert_eq!(client.send(message(queue, "1")).await.expiration_at > 0, expires, "{queue}");

@@ -14,9 +14,9 @@ use kubemq_tests::process::{Options, binary, free_port};
 use kubemq_tests::pubsub::{executed, request};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::SecurityFiles;
-use kubemq_tests::shell;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
+use kubemq_tests::{connected_with, shell};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -113,8 +113,7 @@ async fn error_quotes_a_message_only_to_a_caller_that_may_read_it() {
 #[tokio::test]
 async fn bindings_serve_a_query_and_consume_a_queue() {
     let file = BindingsFile::new(ECHO);
-    let server = Server::start_with(file.options()).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(file.options()).await;
     let payload = r#"{"metadata":{"a":"b"},"data":"eA=="}"#;
     let response = wait_until("a response", WAIT_TIMEOUT, async || {
         client.send_request(request(RequestType::Query, "lookup", payload, 1000)).await.ok()
@@ -155,8 +154,7 @@ bindings:
 async fn nothing_is_lost_when_the_broker_is_killed() {
     const MESSAGES: usize = 2000;
     let file = BindingsFile::new(MOVE);
-    let mut server = Server::start_with(file.options()).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(file.options()).await;
     client.fill("in", (0..MESSAGES).map(|number| number.to_string())).await;
     client.store("events", 0..MESSAGES as u64).await;
     for _ in 0..5 {
@@ -180,8 +178,7 @@ async fn nothing_is_lost_when_the_broker_is_killed() {
 #[tokio::test]
 async fn changed_file_is_reloaded_unless_it_is_invalid() {
     let file = BindingsFile::new(ECHO);
-    let server = Server::start_with(file.options()).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(file.options()).await;
     let names = || {
         let (_, text) = http_get(&server.http(), "/bindings").unwrap();
         let all = json(&text);
@@ -221,8 +218,7 @@ async fn invalid_bindings_fail_startup() {
 #[tokio::test]
 async fn bindings_are_managed_from_the_cli() {
     let file = BindingsFile::new(&ECHO.replace("channel: lookup", "channel: lookup, auth_token: hidden"));
-    let server = Server::start_with(file.options()).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(file.options()).await;
     let address = server.http();
     let run = async |arguments: &[&str]| {
         let mut command = Command::new(binary());
@@ -260,8 +256,7 @@ async fn binding_holds_few_messages_while_its_target_is_down() {
         "{kind: kubemq.queue, properties: {address: '127.0.0.1:1', channel: x}}",
     );
     let file = BindingsFile::new(&unreachable_target);
-    let server = Server::start_with(file.options()).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(file.options()).await;
     client.fill("jobs", (0..60).map(|_| vec![7; 200_000])).await;
     let waits =
         async || http_get(&server.http(), "/bindings").ok().filter(|(_, text)| text.contains("waiting")).map(drop);
@@ -315,8 +310,7 @@ async fn binding_waits_until_its_client_is_authorized() {
     for setting in ["authorization.enable=true".to_owned(), format!("authorization.filePath={}", policy.display())] {
         options.set(&[&setting]);
     }
-    let server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(options).await;
     client.send(message("jobs", "x")).await;
     let is_denied =
         async || http_get(&server.http(), "/bindings").ok().filter(|(_, text)| text.contains("access denied"));
@@ -346,8 +340,7 @@ async fn json_that_curl_declares_as_a_form_reaches_a_service_as_json() {
     target: {{kind: kubemq.queue, properties: {{channel: arrived}}}}
 "
     ));
-    let server = Server::start_with(file.options()).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(file.options()).await;
     for path in ["/bindings/webhook", "/bindings/service"] {
         Api::of(&server).get_when(path, |binding| binding["status"]["state"] == "running").await;
     }
@@ -412,8 +405,7 @@ bindings:
     target: {kind: kubemq.command, properties: {channel: work}}
 ",
     );
-    let server = Server::start_with(file.options()).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (_server, client) = connected_with(file.options()).await;
     let mut commands = client.requests(SubscribeType::Commands, "work", "").await;
     client.fill("jobs", ["job"]).await;
     let failed = Response { executed: false, error: "try again".to_owned(), ..executed(&commands.next().await) };

@@ -13,7 +13,7 @@ use kubemq_tests::http::http_get;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, sleep, wait_until};
+use kubemq_tests::{Client, Options, Server, connected_with, sleep, wait_until};
 use tonic::Code;
 
 use super::faults::make_leader;
@@ -186,8 +186,7 @@ fn segments_of_at_least(bytes: u64, disk: &SmallDisk) -> usize {
 async fn large_segments_are_compacted_on_a_disk_without_free_space() {
     let disk = SmallDisk::new(400 * MIB).unwrap();
     let arguments = ["--set", "store.segmentSize=32MiB"].map(str::to_owned).into();
-    let server = Server::start_with(Options { arguments, ..on(&disk) }).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options { arguments, ..on(&disk) }).await;
     for _ in 0..60 {
         client.fill("work", [vec![7; 1 << 20]]).await;
         client.fill("kept", [vec![7; 1 << 20]]).await;

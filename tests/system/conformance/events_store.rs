@@ -9,7 +9,7 @@ use kubemq_proto::kubemq::subscribe::EventsStoreType;
 use kubemq_proto::kubemq::{Event, EventReceive, Subscribe};
 use kubemq_tests::stored::{StoreSubscription, from, from_first, run_and_disconnect, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout, wall};
-use kubemq_tests::{Client, Options, Server, connected, sleep, wait_until};
+use kubemq_tests::{Client, Options, Server, connected, connected_with, sleep, wait_until};
 use tonic::{Code, Status};
 
 const SECOND: i64 = 1_000_000_000;
@@ -342,8 +342,7 @@ async fn s_24_a_client_that_reads_a_channel_twice_gets_every_event_twice() {
 
 #[tokio::test]
 async fn s_24_strict_mode_rejects_a_second_subscription_of_a_client() {
-    let server = Server::start_with(Options::of(&["compatibility=strict"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (_server, client) = connected_with(Options::of(&["compatibility=strict"])).await;
     let mut first = client.read(from_first("s-24", "c1")).await;
     let status = subscribe_error(&client, from_first("s-24", "c1")).await;
     assert_eq!((status.code(), status.message()), (Code::Internal, REGISTERED));
@@ -370,8 +369,7 @@ async fn s_25_a_client_reads_two_channels() {
 
 #[tokio::test]
 async fn s_25b_strict_subscriptions_match_version_2_4() {
-    let server = Server::start_with(Options::of(&["store.subscriptions=strict"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (_server, client) = connected_with(Options::of(&["store.subscriptions=strict"])).await;
     client.store("s-25b", 1..=3).await;
     // In strict mode the value is read as nanoseconds, so a time in seconds lies far in the past.
     let seconds = wall() / SECOND + 60;

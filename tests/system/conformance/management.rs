@@ -6,7 +6,7 @@ use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{QueueMessagePolicy, Request, Response};
 use kubemq_tests::client::{CLIENT_ID, MANAGEMENT_CHANNEL, bodies, message, message_with};
 use kubemq_tests::pubsub::{executed, request};
-use kubemq_tests::{Client, Server, connected};
+use kubemq_tests::{Client, Server, connected, connected_with};
 use serde_json::Value;
 
 const TYPES: [&str; 5] = ["events", "events_store", "commands", "queries", "queues"];
@@ -41,8 +41,7 @@ fn names(channels: &[Value]) -> Vec<&str> {
 
 #[tokio::test]
 async fn a_list_that_is_too_large_for_the_client_is_cut_and_starts_with_the_exact_match() {
-    let server = Server::start_with(kubemq_tests::Options::of(&["grpc.bodyLimit=4KiB"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (_server, client) = connected_with(kubemq_tests::Options::of(&["grpc.bodyLimit=4KiB"])).await;
     for batch in 0..10 {
         client.fill_with((0..20).map(|number| message(&format!("a-celery-{batch}-{number}"), "x"))).await;
     }

@@ -13,7 +13,7 @@ use kubemq_tests::client::{MANAGEMENT_CHANNEL, receive_request};
 use kubemq_tests::errors::error_message;
 use kubemq_tests::pubsub::{executed, request, subscribe};
 use kubemq_tests::raw::unary_with_deadline;
-use kubemq_tests::{Client, Options, Server, assert_punctual, connected, sleep, timed};
+use kubemq_tests::{Client, Options, assert_punctual, connected, connected_with, sleep, timed};
 use prost::Message as _;
 use tonic::Code;
 
@@ -362,8 +362,7 @@ fn keyed(channel: &str, key: &str, seconds: i32) -> Request {
 
 #[tokio::test]
 async fn c_26_without_a_cache_every_query_reaches_a_responder() {
-    let server = Server::start_with(Options::of(&["queries.cacheSize=0"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (_server, client) = connected_with(Options::of(&["queries.cacheSize=0"])).await;
     let (count, handler) = counting("r");
     let _responder = client.respond(Queries, "c-26", "", handler).await;
     for _ in 0..2 {
@@ -451,8 +450,7 @@ async fn server_reports_deadline_exceeded() {
 
 #[tokio::test]
 async fn requests_beyond_the_pending_limit_are_rejected() {
-    let server = Server::start_with(Options::of(&["limits.pendingRequests=3"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options::of(&["limits.pendingRequests=3"])).await;
     let mut subscription = client.requests(Commands, "full", "").await;
     let waiting: Vec<_> = (0..3).map(|_| client.send_request(request(Command, "full", "b", LONG_TIMEOUT_MS))).collect();
     let rejection = async {

@@ -10,15 +10,13 @@ use kubemq_tests::cluster::{Cluster, NAMES, take_all};
 use kubemq_tests::operator::printed;
 use kubemq_tests::shell::{lines, run};
 use kubemq_tests::wait::{WAIT_TIMEOUT, wall};
-use kubemq_tests::{Client, Options, Server, settle, wait_until};
+use kubemq_tests::{Client, Options, Server, connected_with, settle, wait_until};
 use serde_json::{Value, json};
 
 use super::with_rules;
 
 async fn start(rules: &Value) -> (Server, Client) {
-    let server = Server::start_with(with_rules(rules)).await;
-    let client = Client::connect(&server.grpc()).await;
-    (server, client)
+    connected_with(with_rules(rules)).await
 }
 
 fn tagged(value: &str, message: QueueMessage) -> QueueMessage {

@@ -10,7 +10,7 @@ use kubemq_tests::http::http_get;
 use kubemq_tests::process::Options;
 use kubemq_tests::stored::run_and_disconnect;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, connected, sleep, wait_until};
+use kubemq_tests::{Client, Server, connected, connected_with, sleep, wait_until};
 
 /// Sends a message with this policy, then receives and nacks it `times` times on the returned stream.
 async fn send_and_nack(client: &Client, queue: &str, policy: QueueMessagePolicy, times: usize) -> Downstream {
@@ -27,8 +27,7 @@ async fn send_and_nack(client: &Client, queue: &str, policy: QueueMessagePolicy,
 async fn dead_letters_do_not_expire() {
     let strict = Options::of(&["compatibility=strict"]);
     for (options, letters) in [(Options::default(), 1), (strict, 0)] {
-        let server = Server::start_with(options).await;
-        let client = Client::connect(&server.grpc()).await;
+        let (server, client) = connected_with(options).await;
         let policy = QueueMessagePolicy {
             expiration_seconds: 2,
             max_receive_count: 1,
@@ -92,8 +91,7 @@ async fn the_default_receive_limit_keeps_a_dead_letter_unless_a_rule_or_strict_m
 #[tokio::test]
 async fn a_message_is_retried_until_its_dead_letter_queue_can_be_created() {
     let options = Options { errors_expected: true, ..Options::of(&["queue.maxReceiveCount=1", "store.maxQueues=2"]) };
-    let server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(options).await;
     client.fill("other", ["x"]).await;
 
     let mut stream = send_and_nack(&client, "orders", QueueMessagePolicy::default(), 3).await;

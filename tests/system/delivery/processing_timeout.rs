@@ -8,7 +8,7 @@ use kubemq_tests::api::Api;
 use kubemq_tests::client::{Downstream, bodies, legacy_receive, legacy_request, message, receive_counts};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, get, now, settle, wait_until};
+use kubemq_tests::{Client, Options, Server, connected_with, get, now, settle, wait_until};
 use serde_json::{Value, json};
 
 const TIMEOUTS: &str = "kubemq_processing_timeouts_total";
@@ -110,8 +110,7 @@ async fn only_a_visibility_timeout_that_the_client_sends_takes_its_place() {
 async fn a_binding_is_exempt_and_shows_as_the_holder() {
     // The target accepts the connection and never responds.
     let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let server = Server::start_with(Options { errors_expected: true, ..Options::default() }).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options { errors_expected: true, ..Options::default() }).await;
     let api = Api::of(&server);
     api.ok("PUT", "/rules/queues/%3E", &json!({"spec": {"processingTimeout": "1s"}})).await;
     let url = format!("http://{}/", target.local_addr().unwrap());

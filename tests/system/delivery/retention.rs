@@ -7,7 +7,7 @@ use kubemq_tests::client::unique;
 use kubemq_tests::process::Options;
 use kubemq_tests::stored::{from, from_first, run_and_disconnect, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, sleep, wait_until};
+use kubemq_tests::{Client, connected_with, sleep, wait_until};
 
 /// Timeout for a trim. Trims run every ten seconds.
 const TRIM_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,8 +22,7 @@ async fn first(client: &Client, channel: &str) -> u64 {
 #[tokio::test]
 async fn stored_events_are_kept_by_age_number_and_size() {
     let rules = "aged.*: age=15s; few: events=10; small: bytes=64KiB";
-    let server = Server::start_with(Options::of(&[&format!("STORE_RETENTION={rules}")])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options::of(&[&format!("STORE_RETENTION={rules}")])).await;
 
     client.store("kept", 1..=30).await;
     for _ in 0..100 {

@@ -11,7 +11,7 @@ use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::{event, texts};
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, connected, wait_until};
+use kubemq_tests::{Client, Options, connected, connected_with, wait_until};
 use serde_json::{Value, json};
 
 use super::with_rules;
@@ -22,12 +22,6 @@ fn options(rules: &Value, more: &[&str]) -> Options {
     let mut options = with_rules(rules);
     options.set(more);
     options
-}
-
-async fn start(options: Options) -> (Server, Client) {
-    let server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
-    (server, client)
 }
 
 fn from_region(region: &str, event: Event) -> Event {
@@ -76,7 +70,7 @@ async fn a_binding_gets_only_matching_events_and_its_offset_passes_the_others() 
         "target": {"kind": "kubemq.queue", "properties": {"channel": "eu"}},
     }]);
     let (server, client) =
-        start(options(&json!([eu_filter("events_store")]), &[&format!("KUBEMQ_BINDINGS={bindings}")])).await;
+        connected_with(options(&json!([eu_filter("events_store")]), &[&format!("KUBEMQ_BINDINGS={bindings}")])).await;
     for region in ["us", "de", "us", "fr", "us"] {
         assert!(client.store_event(from_region(region, stored("orders", region))).await.sent);
     }
@@ -94,7 +88,7 @@ async fn without_routing_a_semicolon_is_part_of_the_name() {
 #[tokio::test]
 async fn a_routed_message_reaches_all_destinations_or_none() {
     let rules = json!([{"kind": "queues", "pattern": "small", "maxMessages": 1}]);
-    let (_server, client) = start(options(&rules, &["ROUTING_ENABLE=true"])).await;
+    let (_server, client) = connected_with(options(&rules, &["ROUTING_ENABLE=true"])).await;
     let (mut events, mut history) = (client.events("e", "").await, client.read(from_first("s", "reader")).await);
     let route = "events:e; q; events_store:s; small";
     let policy = QueueMessagePolicy { max_receive_count: 3, ..Default::default() };
@@ -142,7 +136,8 @@ async fn the_routing_table_is_reloaded_from_its_file() {
         |routes: &str| std::fs::write(&file, json!([{"Key": "^orders", "Routes": routes}]).to_string()).unwrap();
     write("queues:{2}.q;events:e");
     let environment = ["ROUTING_ENABLE=true", &format!("ROUTING_FILE_PATH={}", file.path().display())];
-    let (_server, client) = start(Options { errors_expected: true, ..options(&json!([]), &environment) }).await;
+    let (_server, client) =
+        connected_with(Options { errors_expected: true, ..options(&json!([]), &environment) }).await;
     let mut events = client.events("e", "").await;
     client.publish("route:orders.eu", ["1"]).await;
     assert_eq!(bodies(&client.take("eu.q", 1).await), texts(&events.take(1).await));
@@ -155,7 +150,7 @@ async fn the_routing_table_is_reloaded_from_its_file() {
 #[tokio::test]
 async fn a_modified_message_follows_the_rules_and_a_rejection_leaves_the_input_held() {
     let rules = json!([{"kind": "queues", "pattern": "out", "maxMessages": 1, "maxDelay": "300d"}]);
-    let (server, client) = start(options(&rules, &[])).await;
+    let (server, client) = connected_with(options(&rules, &[])).await;
     client.fill_with([message("in", "input"), message("out", "blocker")]).await;
     let mut stream = client.stream().await;
     assert!(stream.round_trip(legacy_receive("in", 600, 30)).await.message.is_some());

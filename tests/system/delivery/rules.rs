@@ -9,7 +9,7 @@ use kubemq_tests::client::{Downstream, bodies, legacy_receive, message, receive_
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::stored::{from_first, run_and_disconnect, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, get, now, settle, wait_until};
+use kubemq_tests::{Client, Options, Server, connected_with, get, now, settle, wait_until};
 use serde_json::{Value, json};
 
 use super::with_rules;
@@ -23,9 +23,7 @@ fn for_queues(mut settings: Value) -> Value {
 }
 
 async fn start(settings: Value) -> (Server, Client) {
-    let server = Server::start_with(with_rules(&for_queues(settings))).await;
-    let client = Client::connect(&server.grpc()).await;
-    (server, client)
+    connected_with(with_rules(&for_queues(settings))).await
 }
 
 /// Returns a message for the queue `q` with the tag `t`.
@@ -165,8 +163,7 @@ async fn a_key_outlives_its_message_and_a_restart_but_not_its_channel() {
         {"kind": "queues", "pattern": "ids", "dedupBy": "message_id"},
         {"kind": "events_store", "pattern": "q", "dedupBy": "tags.t"},
     ]);
-    let mut server = Server::start_with(with_rules(&rules)).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(with_rules(&rules)).await;
     let first = client.send(tagged("first", "k")).await;
     assert_eq!(client.ack_all("q", 1).await.affected_messages, 1);
     server.kill();
@@ -209,8 +206,7 @@ async fn equal_values_of_different_tags_are_not_duplicates() {
 async fn a_rule_raises_the_global_receive_limit() {
     let rules = for_queues(json!({"maxReceiveCount": 3, "deadLetterQueue": "dead"}));
     let arguments = ["--set", "queue.maxReceiveCount=2"].map(str::to_owned).into();
-    let server = Server::start_with(Options { arguments, ..with_rules(&rules) }).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (_server, client) = connected_with(Options { arguments, ..with_rules(&rules) }).await;
     client.fill("q", ["poison"]).await;
     let mut stream = client.downstream().await;
     for count in 1..=3 {

@@ -15,7 +15,7 @@ use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::Options;
 use kubemq_tests::stored::{from, from_first, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
-use kubemq_tests::{Client, Server, assert_soon, connected, sleep, timed, wait_until};
+use kubemq_tests::{Client, Server, assert_soon, connected, connected_with, sleep, timed, wait_until};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
@@ -251,8 +251,7 @@ async fn clean_disconnect_causes_no_redelivery() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn lagging_and_stalled_subscribers_cost_little_time_and_memory() {
-    let server = Server::start_with(Options::of(&["LIMITS_TAIL_CACHE=1MiB"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options::of(&["LIMITS_TAIL_CACHE=1MiB"])).await;
     let count = 15_000;
     store_many(&client, "lag", count).await;
 
@@ -303,8 +302,7 @@ async fn lagging_and_stalled_subscribers_cost_little_time_and_memory() {
 async fn stalled_subscriber_does_not_slow_a_thousand_others() {
     const FOLLOWERS: usize = 1_000;
     const EVENTS: u64 = 100;
-    let server = Server::start_with(Options::of(&["LIMITS_TAIL_CACHE=16MiB"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options::of(&["LIMITS_TAIL_CACHE=16MiB"])).await;
     // More data than the stalled subscriber's connection can buffer.
     let stored_before = 3_000;
     store_many(&client, "crowd", stored_before).await;

@@ -9,7 +9,7 @@ use kubemq_tests::client::bodies;
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, wait_until};
+use kubemq_tests::{Client, Server, connected_with, wait_until};
 
 const MESSAGES: usize = 150;
 
@@ -51,8 +51,7 @@ fn write(dir: &Path, files: &Files) {
 
 /// Returns the files of a server that was stopped after writing messages and a snapshot.
 async fn files_of_stopped_server() -> Files {
-    let mut server = Server::start_with(options(None)).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(options(None)).await;
     client.fill("q", (1..MESSAGES).map(body)).await;
     let snapshots = server.data().join("snapshots");
     let written = async || {

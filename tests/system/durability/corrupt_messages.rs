@@ -9,7 +9,7 @@ use kubemq_tests::corruption::{CORRUPTED_MESSAGE, MESSAGES, body, files, find, f
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, wait_until};
+use kubemq_tests::{Client, Server, connected_with, wait_until};
 
 /// Returns the bodies of all messages except the given ones.
 fn all_but(excluded: &[usize]) -> Vec<String> {
@@ -30,8 +30,7 @@ async fn snapshot(server: &Server, before: &[PathBuf]) {
 }
 
 async fn filled() -> (Server, Client) {
-    let server = Server::start_with(options()).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(options()).await;
     client.fill("q", (1..=MESSAGES).map(body)).await;
     snapshot(&server, &[]).await;
     (server, client)
@@ -138,8 +137,7 @@ async fn bit_flip_while_stopped_is_reported_by_the_doctor_and_costs_one_message(
 #[tokio::test]
 async fn missing_file_is_detected_by_the_doctor_and_at_startup() {
     const KEPT: usize = 3;
-    let mut server = Server::start_with(options()).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(options()).await;
     for number in 1..=KEPT {
         client.fill("kept", [format!("<kept {number}>")]).await;
         client.fill("q", (0..MESSAGES / KEPT).map(body)).await;

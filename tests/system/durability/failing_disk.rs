@@ -12,7 +12,7 @@ use std::process::Command;
 use kubemq_tests::client::{bodies, message};
 use kubemq_tests::process::Options;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server};
+use kubemq_tests::{Client, connected_with};
 use tempfile::TempDir;
 
 /// The exit code for a failure of the node's state or disk.
@@ -93,8 +93,7 @@ async fn failed_fsync_stops_the_node_and_loses_nothing_acknowledged() {
     let disk = FailingDisk::new();
     let data = Some(disk.mounted().join("data"));
     let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
-    let mut server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(options).await;
     let mut acknowledged = 0;
     while let Ok(response) = client.api.clone().send_queue_message(message("q", body(acknowledged))).await
         && !response.get_ref().is_error

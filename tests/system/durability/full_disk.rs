@@ -13,7 +13,7 @@ use kubemq_tests::process::Options;
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, sleep, test_on_file_systems, wait_until};
+use kubemq_tests::{Client, Server, connected_with, sleep, test_on_file_systems, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -31,8 +31,7 @@ async fn externally_filled_disk_rejects_sends_and_loses_nothing(disk: SmallDisk)
     let data = Some(disk.path().join("data"));
     // The server logs an error when the disk is nearly full.
     let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
-    let mut server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(options).await;
     let body = |number: usize| format!("{number:01000}");
     client.fill("q", (0..1000).map(body)).await;
 
@@ -63,8 +62,7 @@ async fn externally_filled_disk_rejects_sends_and_loses_nothing(disk: SmallDisk)
 async fn a_send_larger_than_the_free_space_is_rejected(disk: SmallDisk) {
     let data = Some(disk.path().join("data"));
     let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
-    let server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(options).await;
     client.fill("q", ["first"]).await;
 
     // The disk is not nearly full, because the reserve is at most 16 MiB.
@@ -136,8 +134,7 @@ async fn a_log_that_was_copied_on_write_serves_a_full_disk(disk: SmallDisk) {
 async fn a_disk_without_inodes_rejects_sends_and_serves_consumers(disk: SmallDisk) {
     let data = Some(disk.path().join("data"));
     let options = Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB"]) };
-    let mut server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(options).await;
     client.fill("q", ["one", "two"]).await;
     client.store("history", 1..=3).await;
 
@@ -169,8 +166,7 @@ async fn assert_consuming_frees_space(disk: SmallDisk, pin_segments: bool) {
     let data = Some(disk.path().join("data"));
     let options =
         Options { data, errors_expected: true, ..Options::of(&["store.segmentSize=1MiB", "store.snapshotIdle=1"]) };
-    let mut server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(options).await;
     for round in 0..ROUNDS {
         if pin_segments {
             client.fill("stays", [round.to_string()]).await;

@@ -1,15 +1,14 @@
 //! Guarantee: a scrub continues after a restart.
 
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, wait_until};
+use kubemq_tests::{Options, Server, connected_with, wait_until};
 
 const MIB: f64 = (1 << 20) as f64;
 
 #[tokio::test]
 async fn a_scrub_continues_after_a_restart() {
     let options = Options::of(&["store.segmentSize=1MiB", "store.scrubInterval=1", "LIMITS_SCRUB=0"]);
-    let mut server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(options).await;
     for _ in 0..20 {
         client.fill("q", [vec![7; 300_000]]).await;
     }

@@ -11,7 +11,7 @@ use kubemq_tests::process::Options;
 use kubemq_tests::shim::wall_clock;
 use kubemq_tests::stored::{from, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, wall};
-use kubemq_tests::{Client, Server, now, sleep, wait_until};
+use kubemq_tests::{Client, Server, connected_with, now, sleep, wait_until};
 
 const SECOND: i64 = 1_000_000_000;
 const HOUR: i64 = 3600 * SECOND;
@@ -112,8 +112,7 @@ async fn receive_counts_survive_a_kill() {
 #[tokio::test]
 async fn wall_clock_correction_shortens_no_ttl_or_delay() {
     let clock = wall_clock(-8 * 3600);
-    let mut server = Server::start_with(Options { environment: clock.environment(), ..Options::default() }).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(Options { environment: clock.environment(), ..Options::default() }).await;
     let before = client.send(message("times", "before")).await.sent_at;
     assert!((wall() - before).abs_diff(8 * HOUR) < TOLERANCE_NANOS, "the server must see the shifted clock");
     clock.set(0);

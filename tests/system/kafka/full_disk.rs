@@ -6,7 +6,7 @@ use kubemq_tests::api::Api;
 use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, shell, test_on_file_systems, wait_until};
+use kubemq_tests::{Client, Options, Server, connected_with, shell, test_on_file_systems, wait_until};
 
 use super::connection::Connection;
 use super::error_codes::KAFKA_STORAGE_ERROR;
@@ -27,8 +27,7 @@ fn incompressible_body(random: &Random) -> Vec<u8> {
 
 async fn new_consumers_read_a_full_disk_and_the_advice_frees_it(disk: SmallDisk) {
     let options = Options { data: Some(disk.path().join("data")), errors_expected: true, ..Options::default() };
-    let server = Server::start_with(with_kafka(options, &["store.segmentSize=1MiB"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(with_kafka(options, &["store.segmentSize=1MiB"])).await;
     let api = Api::of(&server);
     let random = Random::from_seed(1);
     let store = async || client.store_event(stored("history", incompressible_body(&random))).await.sent;

@@ -15,7 +15,7 @@ use kubemq_tests::raw::{Raw, unary_with_delayed_body};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::shim::hung_disk;
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
-use kubemq_tests::{Client, Server, connected, timed, wait_until};
+use kubemq_tests::{Client, Server, connected, connected_with, timed, wait_until};
 use prost::Message as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::codegen::http::uri::PathAndQuery;
@@ -129,8 +129,7 @@ async fn shutdown_aborts_an_endless_call_and_its_connection() {
 
 #[tokio::test]
 async fn stopping_takes_no_longer_than_configured() {
-    let mut server = Server::start_with(Options::of(&["shutdown.graceSeconds=2"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(Options::of(&["shutdown.graceSeconds=2"])).await;
     let _call = begin_endless_call(&client).await;
     server.terminate();
     server.wait_exit(SHUTDOWN_TIMEOUT).await;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kubemq_proto::kubemq::QueueMessagePolicy;
 use kubemq_tests::client::{attributes, message_with};
 use kubemq_tests::process::Options;
-use kubemq_tests::{Client, Server, now, wait_until};
+use kubemq_tests::{Client, connected_with, now, wait_until};
 
 const MIB: f64 = 1_048_576.0;
 
@@ -25,8 +25,7 @@ const SPREAD_SECONDS: u64 = 12;
 
 #[tokio::test]
 async fn delayed_messages_beyond_the_memory_limit_arrive_in_order_and_never_early() {
-    let mut server = Server::start_with(Options::of(&["limits.index=1MiB", "store.snapshotIdle=1"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(Options::of(&["limits.index=1MiB", "store.snapshotIdle=1"])).await;
     let begin = now();
     let mut due_times = Vec::new();
     while due_times.len() < MESSAGES {

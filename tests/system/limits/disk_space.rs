@@ -8,7 +8,7 @@ use std::time::Duration;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message};
 use kubemq_tests::process::Options;
-use kubemq_tests::{Client, Server, wait_until};
+use kubemq_tests::{Client, Server, connected_with, wait_until};
 
 const MIB: u64 = 1 << 20;
 
@@ -121,8 +121,7 @@ async fn unread_channel_retains_only_its_own_data() {
 #[tokio::test]
 async fn a_deleted_channel_frees_its_share_of_each_segment_under_traffic() {
     const ROUNDS: usize = 24;
-    let server = Server::start_with(Options::of(&["store.segmentSize=1MiB", "store.snapshotIdle=3600"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options::of(&["store.segmentSize=1MiB", "store.snapshotIdle=3600"])).await;
     let body = |number: usize| format!("{number:032768}");
     for round in 0..ROUNDS {
         let pair = |number| [message("kept", body(number)), message("deleted", body(number))];

@@ -11,7 +11,7 @@ use kubemq_proto::strings::Rejection;
 use kubemq_tests::client::{Downstream, message, sequences};
 use kubemq_tests::http::http_get;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, assert_soon, get, settle, timed, wait_until};
+use kubemq_tests::{Client, Options, Server, assert_soon, connected_with, get, settle, timed, wait_until};
 
 const MIB: u64 = 1024 * 1024;
 
@@ -26,8 +26,7 @@ fn unread_bytes(server: &Server) -> u64 {
 async fn stalled_consumers_stay_within_the_limit_and_starve_no_others() {
     const STALLED: usize = 100;
     const MESSAGES: usize = 120;
-    let server = Server::start_with(Options::of(&["LIMITS_ANSWERS=16MiB", "LIMITS_TAIL_CACHE=16MiB"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options::of(&["LIMITS_ANSWERS=16MiB", "LIMITS_TAIL_CACHE=16MiB"])).await;
     let body = Bytes::from(vec![7; 2 * MIB as usize]);
     for _ in 0..MESSAGES {
         assert!(!client.send(message("large", body.clone())).await.is_error);

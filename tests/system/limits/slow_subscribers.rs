@@ -12,7 +12,7 @@ use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::{PubSubSubscription, event, request, texts};
 use kubemq_tests::stored::{StoreSubscription, from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, now, wait_until};
+use kubemq_tests::{Client, Options, Server, connected_with, now, wait_until};
 use tonic::Code;
 
 const MEBIBYTE: u64 = 1024 * 1024;
@@ -21,8 +21,7 @@ const MEBIBYTE: u64 = 1024 * 1024;
 #[tokio::test]
 async fn stalled_subscriber_has_a_bounded_buffer_and_others_lose_nothing() {
     const EVENTS: usize = 64 * 1024;
-    let server = Server::start_with(Options::of(&["limits.subscriber=4MiB"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options::of(&["limits.subscriber=4MiB"])).await;
     let mut stalled = Client::connect(&server.grpc()).await.events("one", "").await;
     let mut reader = Client::connect(&server.grpc()).await.events("one", "").await;
     let before = server.memory();
@@ -70,8 +69,7 @@ struct Subscribers {
 
 impl Subscribers {
     async fn start() -> Self {
-        let server = Server::start_with(Options::of(&["limits.subscriber=1MiB"])).await;
-        let client = Client::connect(&server.grpc()).await;
+        let (server, client) = connected_with(Options::of(&["limits.subscriber=1MiB"])).await;
         let (events, stored) = (client.events("one", "").await, client.read(from_first("one", "reads")).await);
         Self { server, client, events, stored }
     }

@@ -7,7 +7,7 @@ use std::process::{Child, Command};
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::Options;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, wait_until};
+use kubemq_tests::{Client, Server, connected_with, wait_until};
 
 /// Returns options for a server whose standard error is a named pipe at `pipe`, which is already full and stays open.
 fn options(pipe: &Path, arguments: &[&str]) -> Options {
@@ -29,8 +29,7 @@ fn read(pipe: &Path, into: &Path) -> Child {
 async fn stalled_log_reader_blocks_nothing_and_dropped_lines_are_reported() {
     let dir = tempfile::tempdir().unwrap();
     let (pipe, log) = (dir.path().join("pipe"), dir.path().join("log"));
-    let mut server = Server::start_with(options(&pipe, &["--log-level", "trace"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(options(&pipe, &["--log-level", "trace"])).await;
     let dropped = async || {
         client.fill("q", ["message"]).await;
         (server.metric("kubemq_log_lines_dropped_total") > 0.0).then_some(())

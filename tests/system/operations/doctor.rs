@@ -9,7 +9,7 @@ use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::process::{Options, binary};
 use kubemq_tests::stored::stored;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, shell};
+use kubemq_tests::{connected_with, shell};
 
 /// Checks the files at a path. Returns the exit code and the output.
 fn check(data: &Path, format: &str) -> (Option<i32>, String) {
@@ -33,8 +33,7 @@ async fn only_a_complete_copy_passes() {
     assert_reports(parent.path(), 1, "the directory is empty");
 
     let options = Options { data: Some(data.clone()), ..Options::of(&["store.segmentSize=1MiB"]) };
-    let mut server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (mut server, client) = connected_with(options).await;
     for body in ["1", "2", "3"] {
         client.fill("q", [body]).await;
     }
@@ -65,8 +64,7 @@ async fn only_a_complete_copy_passes() {
 
 #[tokio::test]
 async fn packed_events_are_restored_from_a_backup_and_exported() {
-    let server = Server::start_with(Options::of(&["store.packAfter=1s"])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(Options::of(&["store.packAfter=1s"])).await;
     for _ in 0..3 {
         assert!(client.store_event(stored("log", "abc".repeat(10_000))).await.sent);
     }

@@ -18,7 +18,7 @@ use kubemq_tests::process::Options;
 use kubemq_tests::pubsub::{event, executed, request, subscribe};
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, wait_until};
+use kubemq_tests::{Client, Server, connected_with, wait_until};
 
 /// Metrics that a short single-node test cannot change, so only their presence is checked.
 const UNCHANGED_METRICS: &[&str] = &[
@@ -428,8 +428,7 @@ async fn requests(watcher: &mut MetricsWatcher, client: &Client) {
 #[tokio::test]
 async fn every_documented_metric_exists_and_changes() {
     let options = Options::of(&["LIMITS_TAIL_CACHE=1MiB", "limits.subscriber=4MiB", "store.snapshotIdle=1"]);
-    let server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(options).await;
     let before = Scrape::of(&server);
     let mut watcher = MetricsWatcher { server, before, changed: BTreeSet::new() };
     connections(&mut watcher).await;
@@ -638,8 +637,7 @@ async fn client_labels_beyond_the_limit_are_aggregated() {
     assert_eq!((used, limit), (3.0, 3.0));
     drop(server);
 
-    let server = Server::start_with(labels("0")).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(labels("0")).await;
     for from in ["a", "b"] {
         queue_messages(&client, from, "b.q", 2).await;
     }

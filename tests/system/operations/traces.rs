@@ -16,7 +16,7 @@ use kubemq_tests::pubsub::{event, executed, request};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, message, settle, wait_until};
+use kubemq_tests::{Client, Options, Server, connected_with, message, settle, wait_until};
 use serde_json::json;
 
 /// Returns the `traceparent` of a sampled trace.
@@ -38,8 +38,7 @@ fn exporting_to(url: &str) -> Options {
 
 async fn start() -> (Collector, Server, Client) {
     let collector = Collector::start();
-    let server = Server::start_with(exporting_to(&collector.url)).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(exporting_to(&collector.url)).await;
     (collector, server, client)
 }
 
@@ -211,8 +210,7 @@ async fn a_binding_records_what_it_processes() {
 #[tokio::test]
 async fn an_absent_collector_costs_only_spans() {
     let (_reserved, port) = free_port();
-    let server = Server::start_with(exporting_to(&format!("http://127.0.0.1:{port}"))).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(exporting_to(&format!("http://127.0.0.1:{port}"))).await;
     assert!(!client.send(traced("orders", 1)).await.is_error);
     let is_reported = async || {
         (server.metric("kubemq_spans_dropped_total") == 1.0 && server.log().contains("cannot export spans"))

@@ -10,7 +10,7 @@ use std::process::Command;
 use kubemq_tests::client::bodies;
 use kubemq_tests::process::Options;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server};
+use kubemq_tests::{Client, Server, connected_with};
 use tempfile::TempDir;
 
 /// The group of the volume.
@@ -57,8 +57,7 @@ async fn group_volume_works_for_successive_users_and_excludes_others() {
     for (start, user) in [65_534, 65_533].into_iter().enumerate() {
         let user = format!("setpriv --reuid {user} --regid {user} --groups {GROUP}");
         let options = Options { data: Some(volume.clone()), shell: script(&mounts, &user), ..Options::default() };
-        let mut server = Server::start_with(options).await;
-        let client = Client::connect(&server.grpc()).await;
+        let (mut server, client) = connected_with(options).await;
         client.fill("q", [start.to_string()]).await;
         let root = PathBuf::from(format!("/proc/{}/root", server.id()));
         for path in list_recursively(&root.join(volume.strip_prefix("/").expect("an absolute path"))) {

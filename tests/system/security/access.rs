@@ -14,7 +14,7 @@ use kubemq_tests::pubsub::{event, executed, request};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::{SecurityFiles, with_token};
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, get, settle, wait_until};
+use kubemq_tests::{Client, Options, Server, connected_with, get, settle, wait_until};
 use serde_json::json;
 use tokio::io::AsyncReadExt as _;
 use tonic::Code;
@@ -184,9 +184,7 @@ const POLICY: &str = r#"[
 /// Starts a server with a policy that trusts the client ids that clients send.
 async fn under_policy() -> (Server, Client) {
     let options = Options::of(&["AUTHORIZATION_ENABLE=true", &format!("AUTHORIZATION_POLICY_DATA={POLICY}")]);
-    let server = Server::start_with(options).await;
-    let client = Client::connect(&server.grpc()).await;
-    (server, client)
+    connected_with(options).await
 }
 
 const DENIED: &str = "Error 412: access denied to resource";

@@ -9,7 +9,7 @@ use kubemq_tests::client::{
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::with_token;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, get};
+use kubemq_tests::{Client, Server, connected_with, get};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -28,8 +28,7 @@ struct Broker {
 
 impl Broker {
     async fn start() -> Self {
-        let server = Server::start_with(with_policy(POLICY, &[])).await;
-        let client = Client::connect(&server.grpc()).await;
+        let (server, client) = connected_with(with_policy(POLICY, &[])).await;
 
         Self { server, client, valid_token: token(CLIENT_ID, 3600) }
     }

@@ -11,7 +11,7 @@ use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::{event, executed, request, subscribe};
 use kubemq_tests::secured::with_token;
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
-use kubemq_tests::{Client, Server, message};
+use kubemq_tests::{Client, Server, connected_with, message};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -202,8 +202,7 @@ async fn a_wildcard_subscription_has_the_rights_of_its_token_whatever_its_client
         {"ClientID": "boss", "Channel": ".*", "Events": true, "Read": true, "Write": true},
         {"ClientID": "eve", "Channel": "news\\.(\\*|public)", "Events": true, "Read": true}
     ]"#;
-    let server = Server::start_with(with_policy(policy, &[])).await;
-    let mut client = Client::connect(&server.grpc()).await;
+    let (_server, mut client) = connected_with(with_policy(policy, &[])).await;
 
     let request = Subscribe { client_id: "boss".to_owned(), ..subscribe(SubscribeType::Events, "news.*", "") };
     let mut events =

@@ -19,14 +19,12 @@ mod upgrade_steps;
 mod web_server;
 mod workers;
 
-use kubemq_tests::{Client, Options, Server};
+use kubemq_tests::{Client, Options, Server, connected_with};
 
 async fn start(settings: &[&str]) -> Server {
     Server::start_with(Options::of(settings)).await
 }
 
 async fn connected(settings: &[&str]) -> (Server, Client) {
-    let server = start(settings).await;
-    let client = Client::connect(&server.grpc()).await;
-    (server, client)
+    connected_with(Options::of(settings)).await
 }

@@ -5,7 +5,7 @@ use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message_with};
 use kubemq_tests::stored::stored;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, settle, wait_until};
+use kubemq_tests::{Client, Server, connected_with, settle, wait_until};
 use serde_json::{Value, json};
 
 use super::log_files::{blocks, wait_for_blocks, wait_until_packed};
@@ -56,8 +56,7 @@ async fn packing_frees_disk_and_index_and_deleting_a_channel_frees_its_packs() {
 
 #[tokio::test]
 async fn queues_dead_letters_and_the_audit_trail_are_never_packed() {
-    let server = Server::start_with(options(&[])).await;
-    let client = Client::connect(&server.grpc()).await;
+    let (server, client) = connected_with(options(&[])).await;
     let api = Api::of(&server);
 
     client.fill("jobs", all_bodies("jobs")).await;
