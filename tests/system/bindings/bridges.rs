@@ -200,8 +200,7 @@ async fn events_store_source_resumes_from_its_offset() {
     let mut bridge = Bridge::start(&prices).await;
     Client::connect(&a.grpc()).await.store("prices", 0..10).await;
     assert_eq!(receive_distinct(&to, "prices", 10).await, numbers(0..10));
-    bridge.server.terminate();
-    assert!(bridge.server.wait_exit(WAIT_TIMEOUT).await.success());
+    bridge.server.stop().await;
     a.kill();
     a.restart().await;
     Client::connect(&a.grpc()).await.store("prices", 10..20).await;
@@ -305,8 +304,7 @@ async fn bridge_reads_a_channel_that_was_created_again_from_its_start() {
     assert_eq!(receive_distinct(&to, "sales", 3).await, numbers(100..103));
 
     // Its saved offset is one of the new channel, so it repeats nothing.
-    site.server.terminate();
-    assert!(site.server.wait_exit(WAIT_TIMEOUT).await.success());
+    site.server.stop().await;
     from.store("sales", 103..104).await;
     site.server.restart().await;
     let to = Client::connect(&site.server.grpc()).await;

@@ -62,8 +62,7 @@ async fn restart_owner(source: &str, send: impl AsyncFn(&Client, &str)) {
     let node = &mut cluster.nodes[owner];
     let runs_on_owner = |binding: &Value| binding["status"]["nodes"] == json!([NAMES[owner]]);
     let restart = async {
-        node.terminate();
-        assert!(node.wait_exit(WAIT_TIMEOUT).await.success());
+        node.stop().await;
         api.get_when("/bindings/save", |binding| binding["status"]["state"] == "running").await;
         node.restart().await;
         api.get_when("/bindings/save", runs_on_owner).await;

@@ -64,8 +64,7 @@ async fn queries_get_responses_throughout_a_rolling_restart() {
         let node = &mut cluster.nodes[index];
         let is_back = Cell::new(false);
         let restart = async {
-            node.terminate();
-            assert!(node.wait_exit(WAIT_TIMEOUT).await.success());
+            node.stop().await;
             node.restart().await;
             api.get_when("/bindings/lookup", runs_everywhere).await;
             is_back.set(true);

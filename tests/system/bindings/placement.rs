@@ -132,8 +132,7 @@ async fn bindings_keep_their_nodes_through_an_upgrade_and_any_node_pauses_one() 
         let client = Client::connect(&cluster.nodes[(node + 1) % 3].grpc()).await;
         let upgraded = &mut cluster.nodes[node];
         let upgrade = async {
-            upgraded.terminate();
-            assert!(upgraded.wait_exit(WAIT_TIMEOUT).await.success());
+            upgraded.stop().await;
             upgraded.options().environment.remove("CLUSTER_PROTOCOL");
             upgraded.restart().await;
         };

@@ -221,8 +221,7 @@ async fn watching_commands_reconnect_after_a_broker_restart() {
     server.kill();
     server.restart().await;
     wait_for_all_clients(&server).await;
-    server.terminate();
-    assert!(server.wait_exit(WAIT_TIMEOUT).await.success());
+    server.stop().await;
     server.restart().await;
     wait_for_all_clients(&server).await;
 

@@ -49,8 +49,7 @@ async fn corruption_on_each_node_in_turn_is_repaired_from_peers() {
         assert!(node.metric("kubemq_damaged") == 0.0 && file.exists());
     }
     for node in &mut cluster.nodes {
-        node.terminate();
-        assert!(node.wait_exit(WAIT_TIMEOUT).await.success());
+        node.stop().await;
         node.restart().await;
     }
     assert_all_intact(&cluster, 1).await;

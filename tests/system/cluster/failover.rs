@@ -581,8 +581,7 @@ async fn standalone_node_grows_into_a_cluster() {
         Cluster::start_each(|node| Options { data: (node == 1).then(|| first.data()), ..Options::default() }).await;
     let client = Client::connect(&cluster.nodes[0].grpc()).await;
     client.fill("queue", ["three"]).await;
-    cluster.nodes[1].terminate();
-    assert!(cluster.nodes[1].wait_exit(WAIT_TIMEOUT).await.success());
+    cluster.nodes[1].stop().await;
     take_all(&client, "queue", &["one", "two", "three"]).await;
 }
 
@@ -649,8 +648,7 @@ async fn rolling_restart_rejects_no_request_on_other_nodes() {
         let client = Client::connect(&cluster.nodes[(number + 1) % 3].grpc()).await;
         let node = &mut cluster.nodes[number];
         let restart = async {
-            node.terminate();
-            assert!(node.wait_exit(WAIT_TIMEOUT).await.success());
+            node.stop().await;
             node.restart().await;
         };
         let (count, max_latency) = send_until(&client, restart).await;

@@ -38,8 +38,7 @@ async fn a_frozen_node_does_not_use_up_the_grace_period_of_another() {
     let [frozen, stopping] = cluster.nodes.get_disjoint_mut(followers).unwrap();
 
     let stop = async {
-        stopping.terminate();
-        assert!(stopping.wait_exit(WAIT_TIMEOUT).await.success());
+        stopping.stop().await;
     };
     frozen.freeze_during(stop).await;
 

@@ -61,8 +61,7 @@ async fn files_of_stopped_server() -> Files {
     };
     wait_until("a snapshot", WAIT_TIMEOUT, written).await;
     client.fill("q", [body(MESSAGES)]).await;
-    server.terminate();
-    assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0));
+    server.stop().await;
     let mut files = read(&server.data());
     files.retain(|path, bytes| !bytes.is_empty() && path.extension().is_none_or(|extension| extension != "free"));
     // Only git reads this one.

@@ -121,8 +121,7 @@ async fn bit_flip_under_a_running_server_costs_one_message() {
 #[tokio::test]
 async fn bit_flip_while_stopped_is_reported_by_the_doctor_and_costs_one_message() {
     let (mut server, _) = filled().await;
-    server.terminate();
-    assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0));
+    server.stop().await;
     assert_eq!(doctor(&server).0, Some(0), "{}", doctor(&server).1);
     let file = flip(&server, &text(CORRUPTED_MESSAGE));
     let (code, report) = doctor(&server);
@@ -150,8 +149,7 @@ async fn missing_file_is_detected_by_the_doctor_and_at_startup() {
     })
     .await;
     client.fill("q", ["other"]).await;
-    server.terminate();
-    assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0));
+    server.stop().await;
     assert_eq!(doctor(&server).0, Some(0), "{}", doctor(&server).1);
     let (file, ..) = find(&server, "<kept 1>");
     std::fs::remove_file(file).unwrap();
@@ -208,8 +206,7 @@ async fn export_returns_messages_as_they_were_sent() {
     sent.tags.insert("key".to_owned(), "value".to_owned());
     assert!(!client.send(sent).await.is_error);
     client.take("q", 10).await;
-    server.terminate();
-    assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0));
+    server.stop().await;
     let (code, lines) = export(&server);
     assert_eq!(code, Some(0));
     let lines_of = |channel: &str| lines.iter().filter(|line| line["channel"] == channel).collect::<Vec<_>>();

@@ -32,8 +32,7 @@ async fn messages_are_acknowledged_before_the_fsync_and_survive_a_kill() {
     server.restart().await;
     assert!(server.log().contains("recently acknowledged messages may be lost"), "{}", server.log());
 
-    server.terminate();
-    assert!(server.wait_exit(WAIT_TIMEOUT).await.success());
+    server.stop().await;
     assert!(!server.data().join("RUNNING").exists(), "a clean shutdown syncs everything and removes the marker");
 }
 

@@ -133,8 +133,7 @@ async fn wall_clock_correction_shortens_no_ttl_or_delay() {
         if kill {
             server.kill();
         } else {
-            server.terminate();
-            assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0));
+            server.stop().await;
         }
         server.restart().await;
         let client = Client::connect(&server.grpc()).await;

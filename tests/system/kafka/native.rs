@@ -151,8 +151,7 @@ async fn a_shutdown_ends_waiting_fetches_and_keeps_records_and_offsets() {
     kafka.produce("orders", 1, batch_of(&["kept"])).await.unwrap();
     assert_eq!(kafka.commit(&Member::outside("billing"), "orders", 1, 1).await, 0);
     kafka.send(12, &fetch_request("orders", 1, 1)).await;
-    server.terminate();
-    assert!(server.wait_exit(WAIT_TIMEOUT).await.success());
+    server.stop().await;
     assert!(!server.log().contains("grace period"), "{}", server.log());
 
     server.restart().await;

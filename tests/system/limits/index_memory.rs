@@ -86,8 +86,7 @@ async fn corrupt_index_is_rebuilt_with_one_warning() {
     let mut server = start().await;
     let client = Client::connect(&server.grpc()).await;
     send_alternating(&client, 0..BATCH_SIZE).await;
-    server.terminate();
-    assert!(server.wait_exit(WAIT_TIMEOUT).await.success());
+    server.stop().await;
     std::fs::write(server.data().join("index/conf"), "this is not what was there").expect("to overwrite an index file");
     server.restart().await;
     let rebuilt = async || server.log().contains("rebuilt the on-disk index").then_some(());

@@ -224,8 +224,7 @@ async fn every_web_socket_closes_with_1001_at_shutdown() {
         "/subscribe/requests?subscribe_type=queries&client_id=a&channel=b",
     ];
     let sockets = join_all(paths.map(|path| rest.open(path))).await;
-    server.terminate();
-    assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0));
+    server.stop().await;
     for (path, socket) in paths.into_iter().zip(sockets) {
         let mut socket = socket.unwrap();
         let mut next = socket.try_next().await;

@@ -44,8 +44,7 @@ async fn stalled_log_reader_blocks_nothing_and_dropped_lines_are_reported() {
         (bytes < 500_000.0).then_some(())
     };
     wait_until("the reader to catch up", WAIT_TIMEOUT, has_caught_up).await;
-    server.terminate();
-    assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0));
+    server.stop().await;
     reader.wait().unwrap();
     let log = std::fs::read(log).unwrap();
     let log = String::from_utf8_lossy(&log);
@@ -60,6 +59,5 @@ async fn server_with_a_blocked_log_exits_on_sigterm() {
     let dir = tempfile::tempdir().unwrap();
     let mut server = Server::start_with(options(&dir.path().join("log"), &[])).await;
     Client::connect(&server.grpc()).await.fill("q", ["message"]).await;
-    server.terminate();
-    assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0));
+    server.stop().await;
 }

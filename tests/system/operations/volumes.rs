@@ -9,7 +9,6 @@ use std::process::Command;
 
 use kubemq_tests::client::bodies;
 use kubemq_tests::process::Options;
-use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, connected_with};
 use tempfile::TempDir;
 
@@ -66,8 +65,7 @@ async fn group_volume_works_for_successive_users_and_excludes_others() {
             let (mode, group) = (metadata.mode(), metadata.gid());
             assert!(!is_ours || (mode & 0o067, group) == (0o060, GROUP), "{mode:o}, group {group}: {}", path.display());
         }
-        server.terminate();
-        assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0), "{}", server.log());
+        server.stop().await;
     }
 }
 
@@ -76,8 +74,7 @@ async fn group_volume_works_for_successive_users_and_excludes_others() {
 async fn corrupt_index_in_an_image_layer_is_rebuilt() {
     let mut server = Server::start().await;
     Client::connect(&server.grpc()).await.fill("q", ["kept"]).await;
-    server.terminate();
-    assert_eq!(server.wait_exit(WAIT_TIMEOUT).await.code(), Some(0), "{}", server.log());
+    server.stop().await;
     let image = server.data();
     let corrupt_file = image.join("index/conf");
     let mut bytes = std::fs::read(&corrupt_file).expect("the index");

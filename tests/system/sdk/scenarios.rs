@@ -130,8 +130,7 @@ async fn restart_server(server: &mut Server, how: &str, input: &mut ChildStdin) 
     match how {
         "kill" => server.kill(),
         "stop" => {
-            server.terminate();
-            assert!(server.wait_exit(WAIT_TIMEOUT).await.success(), "the server did not shut down cleanly");
+            server.stop().await;
         }
         _ => unreachable!("unknown request from the runner: {how:?}"),
     }

@@ -15,8 +15,7 @@ fn set_secrets(options: &mut Options, secrets: &[&str]) {
 }
 
 async fn stop(node: &mut Server) {
-    node.terminate();
-    assert!(node.wait_exit(WAIT_TIMEOUT).await.success());
+    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
