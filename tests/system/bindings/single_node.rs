@@ -189,10 +189,7 @@ async fn changed_file_is_reloaded_unless_it_is_invalid() {
     };
     wait_for_names(&["asks", "works"]).await;
     file.write(&ECHO.replace("channel: jobs", "chanel: jobs"));
-    wait_until("an error in the log", WAIT_TIMEOUT, async || {
-        server.log().contains("did you mean `channel`?").then_some(())
-    })
-    .await;
+    server.wait_for_log("did you mean `channel`?").await;
     assert_eq!(names(), ["asks", "works"]);
     let api = kubemq_tests::api::Api::of(&server);
     let is_reported = |overview: &Value| overview["problems"].to_string().contains("could not reload `bindings`");

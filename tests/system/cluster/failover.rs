@@ -490,8 +490,7 @@ async fn start_new_node(name: &str) -> (Server, String, TcpSocket) {
     let address = format!("127.0.0.1:{port}");
     let arguments = ["--name", name, "--peers", &format!("{name}={address}")].map(str::to_owned).into();
     let node = Server::start_without_waiting(Options { arguments, ..Options::default() });
-    let waits = async || node.log().contains(&format!("kubemq cluster add {address}")).then_some(());
-    wait_until("the node to log how to add it", WAIT_TIMEOUT, waits).await;
+    node.wait_for_log(&format!("kubemq cluster add {address}")).await;
     (node, address, reserved_port)
 }
 

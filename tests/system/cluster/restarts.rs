@@ -81,8 +81,7 @@ async fn a_responder_finishes_a_query_from_another_node_before_its_node_shuts_do
     let stop_and_respond = async {
         let query = queries.next().await;
         stopping.terminate();
-        let is_stopping = async || stopping.log().contains("shutdown started").then_some(());
-        wait_until("the start of the shutdown", WAIT_TIMEOUT, is_stopping).await;
+        stopping.wait_for_log("shutdown started").await;
 
         sleep(PAUSE).await;
         responder.send_response(executed(&query)).await.unwrap();

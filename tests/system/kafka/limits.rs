@@ -53,8 +53,7 @@ async fn malformed_and_oversized_requests_close_the_connection() {
     kafka.create("orders", 1).await;
     assert_eq!(kafka.produce("orders", 0, batch_of(&[&"x".repeat(MIB / 2)])).await, Ok(0));
     assert!(server.peak_memory() < before + 48 * MIB as u64, "from {before} to {}", server.peak_memory());
-    let is_logged = async || server.log().contains("closed the connection of a Kafka client").then_some(());
-    wait_until("the warning", WAIT_TIMEOUT, is_logged).await;
+    server.wait_for_log("closed the connection of a Kafka client").await;
 }
 
 #[tokio::test]

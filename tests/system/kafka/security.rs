@@ -8,8 +8,8 @@ use kafka_protocol::messages::*;
 use kubemq_tests::api::Api;
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::SecurityFiles;
-use kubemq_tests::wait::{WAIT_TIMEOUT, wall};
-use kubemq_tests::{Options, Server, wait_until};
+use kubemq_tests::wait::wall;
+use kubemq_tests::{Options, Server};
 use serde_json::json;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::pem::PemObject as _;
@@ -254,8 +254,7 @@ async fn tls_and_client_certificates_are_required_as_on_the_other_ports() {
     let large = "x".repeat(900_000);
     assert_eq!(kafka.produce("orders", 0, batch_of(&[&large])).await, Ok(0));
     assert_eq!(values(&kafka.fetch("orders", 0, 0).await.unwrap()), [large]);
-    let is_logged = async || server.log().contains("failed to authenticate").then_some(());
-    wait_until("the warning", WAIT_TIMEOUT, is_logged).await;
+    server.wait_for_log("failed to authenticate").await;
 }
 
 #[tokio::test]

@@ -308,7 +308,7 @@ async fn a_transaction_is_aborted_after_its_timeout_which_the_broker_limits() {
     assert_eq!(kafka.read_committed("t", 0).await, ["behind"]);
 
     for cause in ["raise the broker's kafka.maxTransactionTimeout", "exceeded its transaction.timeout.ms"] {
-        wait_until(cause, WAIT_TIMEOUT, async || server.log().contains(cause).then_some(())).await;
+        server.wait_for_log(cause).await;
     }
 }
 

@@ -19,8 +19,7 @@ async fn the_limit_on_channels_is_a_setting() {
     let client = Client::connect(&server.grpc()).await;
     client.fill_with([message("a", "1"), message("b", "1")]).await;
     assert!(client.send(message("c", "1")).await.is_error);
-    wait_until("the warning", WAIT_TIMEOUT, async || server.log().contains("raise store.maxQueues").then_some(()))
-        .await;
+    server.wait_for_log("raise store.maxQueues").await;
 
     // The log is replayed under the limit that applied at the time, whatever the setting is now.
     for (channels, limit) in [("1", 1), ("200000", 200_000)] {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use kubemq_proto::kubemq::QueuesDownstreamRequestType;
 use kubemq_tests::client::{attributes, bodies, message, settle};
 use kubemq_tests::process::Options;
-use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 const MIB: f64 = 1_048_576.0;
@@ -89,8 +88,7 @@ async fn corrupt_index_is_rebuilt_with_one_warning() {
     server.stop().await;
     std::fs::write(server.data().join("index/conf"), "this is not what was there").expect("to overwrite an index file");
     server.restart().await;
-    let rebuilt = async || server.log().contains("rebuilt the on-disk index").then_some(());
-    wait_until("the index to be rebuilt", WAIT_TIMEOUT, rebuilt).await;
+    server.wait_for_log("rebuilt the on-disk index").await;
     let log = server.log();
     let warnings = log.lines().filter(|line| line.contains("WARN") && line.contains("index"));
     assert_eq!(warnings.count(), 1, "{log}");

@@ -4,10 +4,9 @@ use std::process::Command;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kubemq_tests::Server;
 use kubemq_tests::process::binary;
 use kubemq_tests::secured::SecurityFiles;
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Server, wait_until};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, KeyPair};
 
 /// What is wrong with a certificate.
@@ -84,7 +83,7 @@ async fn the_server_logs_why_it_rejects_the_certificate_of_a_client() {
         assert_eq!(status, 0);
 
         let explanation = fault.explanation();
-        wait_until(explanation, WAIT_TIMEOUT, async || server.log().contains(explanation).then_some(())).await;
+        server.wait_for_log(explanation).await;
     }
 }
 

@@ -2,8 +2,7 @@
 
 use kubemq_tests::cluster::{Cluster, send_until, take_sent};
 use kubemq_tests::process::Options;
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, wait_until};
+use kubemq_tests::{Client, Server};
 
 /// What pods without a secret used up to version 0.7.0. Their upgrade is a rotation away from it.
 const OLD: &str = "the cluster with the name kubemq";
@@ -42,7 +41,6 @@ async fn secret_is_rotated_under_load() {
     stop(node).await;
     set_secrets(node.options(), &[OLD]);
     node.launch();
-    wait_until("the old secret to be rejected", WAIT_TIMEOUT, async || node.log().contains(rejection).then_some(()))
-        .await;
+    node.wait_for_log(rejection).await;
     assert!(node.ready().is_none());
 }
