@@ -90,6 +90,11 @@ impl Server {
         wait_until(text, WAIT_TIMEOUT, async || self.log().contains(text).then_some(())).await;
     }
 
+    /// Waits until the value of a [metric](Self::metric) meets a condition.
+    pub async fn wait_for_metric(&self, name: &str, condition: impl Fn(f64) -> bool) {
+        wait_until(name, WAIT_TIMEOUT, async || condition(self.metric(name)).then_some(())).await;
+    }
+
     /// Waits until `/ready` succeeds. Unlike the ready line, that also shows when an outage has ended and the ports are
     /// open again.
     pub async fn wait_until_in_service(&self) {

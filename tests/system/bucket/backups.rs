@@ -172,8 +172,7 @@ async fn no_backup_counts_once_the_broker_knows_that_its_object_is_lost() {
     printed(&kubemq(&["backup", "now", "--management", &server.http()]).await, 1);
     assert!(Api::of(&server).get("/overview").await["backups"]["last"].is_null());
 
-    let are_all_known = async || (server.metric("kubemq_scheduled_backups_incomplete") >= 3.0).then_some(());
-    wait_until("the check of the earlier backups", WAIT_TIMEOUT, are_all_known).await;
+    server.wait_for_metric("kubemq_scheduled_backups_incomplete", |count| count >= 3.0).await;
     assert!(earlier.iter().all(|id| listed(bucket.path()).contains(id)));
 }
 

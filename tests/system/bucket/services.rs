@@ -47,8 +47,7 @@ impl Service {
         server.stop().await;
         server.options().set(&["backup.interval=1h"]);
         server.restart().await;
-        let has_backup = async || (server.metric("kubemq_scheduled_backup_bytes") > 0.0).then_some(());
-        kubemq_tests::wait_until("a backup", kubemq_tests::wait::WAIT_TIMEOUT, has_backup).await;
+        server.wait_for_metric("kubemq_scheduled_backup_bytes", |bytes| bytes > 0.0).await;
         server.kill();
         server.lose_data();
 

@@ -43,8 +43,7 @@ async fn corruption_on_each_node_in_turn_is_repaired_from_peers() {
     // Each node repairs the message before the next one loses it, so in the end every node has a repaired copy.
     for node in &cluster.nodes {
         let file = flip(node, &text(CORRUPTED_MESSAGE));
-        let repaired = async || (node.metric("kubemq_repaired_messages_total") >= 1.0).then_some(());
-        wait_until("the message to be repaired from a peer", WAIT_TIMEOUT, repaired).await;
+        node.wait_for_metric("kubemq_repaired_messages_total", |count| count >= 1.0).await;
         node.wait_until_in_service().await;
         assert!(node.metric("kubemq_damaged") == 0.0 && file.exists());
     }

@@ -215,8 +215,7 @@ async fn a_backlog_of_small_messages_is_copied_and_restored_to_an_equal_disk() {
     cluster.nodes[2].stop().await;
     cluster.nodes[2].lose_data();
     // The others must not have the entries any more.
-    let is_purged = async || (cluster.nodes[0].metric("kubemq_snapshot_bytes") > 0.0).then_some(());
-    wait_until("a snapshot", WAIT_TIMEOUT, is_purged).await;
+    cluster.nodes[0].wait_for_metric("kubemq_snapshot_bytes", |bytes| bytes > 0.0).await;
     cluster.nodes[2].restart().await;
     assert!(cluster.nodes[2].metric("kubemq_store_bytes") <= 1.1 * original);
 

@@ -6,8 +6,7 @@ use kubemq_tests::cluster::{Cluster, take_all};
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::shim::slow_disk;
 use kubemq_tests::small_disk::SmallDisk;
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, wait_until};
+use kubemq_tests::{Client, Options, Server};
 use serde_json::Value;
 
 use super::faults::make_leader;
@@ -59,8 +58,7 @@ async fn with_outdated_node(disk: &SmallDisk) -> (Cluster, Vec<String>) {
 /// Makes the second node the leader once it has purged its log, so that the third needs a snapshot.
 async fn require_snapshot(cluster: &Cluster) {
     let max_bytes = (BACKLOG_MIB as u64 + 10) * MIB;
-    let is_reclaimed = async || (cluster.nodes[1].metric("kubemq_store_bytes") < max_bytes as f64).then_some(());
-    wait_until("the follower to reclaim its log", WAIT_TIMEOUT, is_reclaimed).await;
+    cluster.nodes[1].wait_for_metric("kubemq_store_bytes", |bytes| bytes < max_bytes as f64).await;
 
     make_leader(cluster, 1).await;
 }

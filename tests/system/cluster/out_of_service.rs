@@ -170,8 +170,7 @@ async fn leadership_moves_to_the_node_that_reaches_both_others() {
     let peer_port = |node: usize| cluster.peers[node].rsplit(':').next().unwrap().parse().unwrap();
     links[0].set(peer_port(1));
     links[1].set(peer_port(0));
-    let third_leads = async || (cluster.nodes[2].metric("kubemq_raft_leader") == 1.0).then_some(());
-    wait_until("the third node to lead", WAIT_TIMEOUT, third_leads).await;
+    cluster.nodes[2].wait_for_metric("kubemq_raft_leader", |value| value == 1.0).await;
 
     // Events would not pass between the two followers, so one of them gives up its clients.
     let reason = "its link to another follower is broken";
@@ -280,8 +279,7 @@ async fn a_node_without_its_policy_leaves_its_clients_and_the_leadership_to_anot
     cluster.nodes[0].launch();
     cluster.nodes[2].restart().await;
 
-    let third_leads = async || (cluster.nodes[2].metric("kubemq_raft_leader") == 1.0).then_some(());
-    wait_until("the third node to lead", WAIT_TIMEOUT, third_leads).await;
+    cluster.nodes[2].wait_for_metric("kubemq_raft_leader", |value| value == 1.0).await;
     cluster.nodes[0].wait_for_log("this node is out of service").await;
     wait_for_finding(&cluster.nodes[2], "unhealthy_node", "its token keys or its policy").await;
     cluster.nodes[2].wait_for_queue("work", &["stored"]).await;

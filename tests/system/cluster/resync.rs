@@ -30,8 +30,7 @@ async fn fill_standalone(node: &Server, messages: usize) {
     }
 
     // A run takes at least five bytes.
-    let has_snapshot = async || (server.metric("kubemq_snapshot_bytes") > 5.0 * messages as f64).then_some(());
-    wait_until("a snapshot", WAIT_TIMEOUT, has_snapshot).await;
+    server.wait_for_metric("kubemq_snapshot_bytes", |bytes| bytes > 5.0 * messages as f64).await;
     drop(client);
     server.stop().await;
 }

@@ -35,8 +35,7 @@ async fn dead_letters_do_not_expire() {
             ..Default::default()
         };
         let _stream = send_and_nack(&client, "work", policy, 1).await;
-        let is_dead = async || (server.metric("kubemq_dead_letter_total") == 1.0).then_some(());
-        wait_until("a dead letter", WAIT_TIMEOUT, is_dead).await;
+        server.wait_for_metric("kubemq_dead_letter_total", |count| count == 1.0).await;
         sleep(Duration::from_millis(2_500)).await;
         let found = client.receive("dead", 1, 1).await.messages;
         assert_eq!(found.len(), letters);
@@ -56,8 +55,7 @@ async fn every_receive_limit_leads_to_a_dead_letter_queue() {
     server.wait_for_queue("asked.dead", &["job"]).await;
 
     let _long = send_and_nack(&client, &"q".repeat(256), own_limit, 2).await;
-    let are_dead = async || (server.metric("kubemq_dead_letter_total") == 3.0).then_some(());
-    wait_until("three dead letters", WAIT_TIMEOUT, are_dead).await;
+    server.wait_for_metric("kubemq_dead_letter_total", |count| count == 3.0).await;
 }
 
 #[tokio::test]
@@ -67,8 +65,7 @@ async fn the_default_receive_limit_keeps_a_dead_letter_unless_a_rule_or_strict_m
     let assert_dropped = async |server: &Server, queue: &str| {
         let client = Client::connect(&server.grpc()).await;
         let _stream = send_and_nack(&client, queue, QueueMessagePolicy::default(), 2).await;
-        let is_dropped = async || (server.metric("kubemq_messages_dropped_total") == 1.0).then_some(());
-        wait_until("the message to be dropped", WAIT_TIMEOUT, is_dropped).await;
+        server.wait_for_metric("kubemq_messages_dropped_total", |count| count == 1.0).await;
     };
 
     let server = start("compatibility=lenient").await;

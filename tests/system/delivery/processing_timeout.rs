@@ -7,8 +7,7 @@ use kubemq_proto::kubemq::{QueueMessage, QueuesDownstreamRequest, StreamQueueMes
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{Downstream, bodies, legacy_receive, legacy_request, message, receive_counts};
 use kubemq_tests::cluster::Cluster;
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, connected_with, get, now, settle, wait_until};
+use kubemq_tests::{Client, Options, Server, connected_with, get, now, settle};
 use serde_json::{Value, json};
 
 const TIMEOUTS: &str = "kubemq_processing_timeouts_total";
@@ -36,7 +35,7 @@ async fn a_hung_worker_frees_its_key_and_its_late_settlements_are_ignored() {
     let mut worker = client.downstream().await;
     let began = now();
     let (hung, _) = poll(&mut worker).await;
-    wait_until("the timeout", WAIT_TIMEOUT, async || (server.metric(TIMEOUTS) == 1.0).then_some(())).await;
+    server.wait_for_metric(TIMEOUTS, |count| count == 1.0).await;
     assert!(now().since(began) >= Duration::from_secs(1));
     set_rule(&server, json!({"orderBy": "tags.k", "processingTimeout": "1h"})).await;
     // The same stream gets the same sequence again.

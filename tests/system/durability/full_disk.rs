@@ -67,8 +67,7 @@ async fn a_send_larger_than_the_free_space_is_rejected(disk: SmallDisk) {
 
     // The disk is not nearly full, because the reserve is at most 16 MiB.
     disk.leave_free(20 * MIB).unwrap();
-    let is_measured = async || (server.metric("kubemq_store_free_bytes") <= 20.0 * MIB as f64).then_some(());
-    wait_until("the check of the disk", WAIT_TIMEOUT, is_measured).await;
+    server.wait_for_metric("kubemq_store_free_bytes", |bytes| bytes <= 20.0 * MIB as f64).await;
 
     let large = vec![7; 24 << 20];
     let no_space = Rejection::NoSpace.to_string();

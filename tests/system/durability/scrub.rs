@@ -1,7 +1,6 @@
 //! Guarantee: a scrub continues after a restart.
 
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Options, Server, connected_with, wait_until};
+use kubemq_tests::{Options, Server, connected_with};
 
 const MIB: f64 = (1 << 20) as f64;
 
@@ -17,8 +16,7 @@ async fn a_scrub_continues_after_a_restart() {
         server.kill();
         server.options().environment.insert("LIMITS_SCRUB".to_owned(), rate.to_owned());
         server.restart().await;
-        let has_read = async || (server.metric("kubemq_scrub_read_bytes_total") > min_bytes).then_some(());
-        wait_until("the scrubber", WAIT_TIMEOUT, has_read).await;
+        server.wait_for_metric("kubemq_scrub_read_bytes_total", |bytes| bytes > min_bytes).await;
     };
     let file = server.data().join("SCRUB");
     let position = || std::fs::read_to_string(&file).unwrap().trim().parse::<u64>().unwrap();

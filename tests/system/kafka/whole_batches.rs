@@ -8,8 +8,7 @@ use kubemq_tests::client::unique;
 use kubemq_tests::corruption::flip;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::stored::from_first;
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, shell, wait_until};
+use kubemq_tests::{Client, Options, Server, shell};
 
 use super::compression::{CODECS, open_as};
 use super::connection::{Connection, text};
@@ -97,8 +96,7 @@ async fn batches_and_single_records_survive_a_crash_a_backup_and_packing() {
     server.kill();
     server.options().arguments = with_kafka(Options::default(), &["store.packAfter=1s"]).arguments;
     server.restart().await;
-    let is_packed = async || (server.metric("kubemq_events_unpacked_bytes") == 0.0).then_some(());
-    wait_until("the records to be packed", WAIT_TIMEOUT, is_packed).await;
+    server.wait_for_metric("kubemq_events_unpacked_bytes", |bytes| bytes == 0.0).await;
 
     for (topic, _) in CODECS {
         assert_records(&restored, topic, 0..END).await;
@@ -178,8 +176,7 @@ async fn batches_reach_new_nodes_and_a_corrupt_one_is_repaired_from_them() {
     let records = Connection::open(&address(node)).await.fetch_until("t", 0, 3 * BATCH).await;
     assert!(values(&records).into_iter().eq((0..3 * BATCH).map(value)));
 
-    let is_repaired = async || (node.metric("kubemq_repaired_messages_total") >= 1.0).then_some(());
-    wait_until("the batch to be repaired from a peer", WAIT_TIMEOUT, is_repaired).await;
+    node.wait_for_metric("kubemq_repaired_messages_total", |count| count >= 1.0).await;
     assert_eq!(node.metric(SKIPPED), 0.0);
 }
 

@@ -80,10 +80,6 @@ async fn begin_uploads(WithHttpSource { server, source, .. }: &WithHttpSource, f
     join_all(starts.iter().map(begin)).await
 }
 
-async fn wait_for_metric(server: &Server, name: &str, is_reached: impl Fn(f64) -> bool) {
-    wait_until(name, WAIT_TIMEOUT, async || is_reached(server.metric(name)).then_some(())).await;
-}
-
 #[tokio::test]
 async fn silent_connections_and_half_requests_are_closed_on_every_port() {
     let WithHttpSource { server, source, .. } = &capped(&["rest.readTimeout=1"]).await;
@@ -175,7 +171,7 @@ async fn declared_lengths_take_no_memory() {
     let broker = capped(&[]).await;
     let uploads = join_all((0..30).map(|_| begin_uploads(&broker, 10))).await;
     let client = Client::connect(&broker.server.grpc()).await;
-    wait_for_metric(&broker.server, "kubemq_connections", |open| open > 60.0).await;
+    broker.server.wait_for_metric("kubemq_connections", |open| open > 60.0).await;
     assert_eq!(client.send(message("q", vec![7; MIB])).await.error, "");
     assert_eq!(broker.server.metric("kubemq_ingest_waiting"), 0.0);
     drop(uploads);
@@ -187,7 +183,7 @@ async fn uploads_on_every_port_wait_for_one_budget() {
     let server = &broker.server;
     // This upload exceeds the budget, and keeps sending so that it is not aborted.
     let mut first = send(&server.rest(), &[post_head("/queue/send", 100 * MIB), vec![b' '; 2 * MIB]].concat()).await;
-    wait_for_metric(server, "kubemq_ingest_bytes", |bytes| bytes > 1.5e6).await;
+    server.wait_for_metric("kubemq_ingest_bytes", |bytes| bytes > 1.5e6).await;
     let uploads = begin_uploads(&broker, 100 * 1024).await;
     wait_until("an upload in each protocol to wait", WAIT_TIMEOUT, async || {
         first.write_all(&vec![b' '; 128 * 1024]).await.unwrap();
@@ -196,9 +192,9 @@ async fn uploads_on_every_port_wait_for_one_budget() {
     .await;
     assert!(!Client::connect(&server.grpc()).await.send(message("small", "1")).await.is_error);
     drop(first);
-    wait_for_metric(server, "kubemq_ingest_waiting", |waiting| waiting == 0.0).await;
+    server.wait_for_metric("kubemq_ingest_waiting", |waiting| waiting == 0.0).await;
     drop(uploads);
-    wait_for_metric(server, "kubemq_ingest_bytes", |bytes| bytes == 0.0).await;
+    server.wait_for_metric("kubemq_ingest_bytes", |bytes| bytes == 0.0).await;
 }
 
 #[tokio::test]
@@ -208,7 +204,7 @@ async fn waiting_receive_holds_no_ingest_memory() {
     let body = body + &" ".repeat(MIB);
     let head = "POST /queue/receive HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n";
     let _receive = send(&server.rest(), format!("{head}{:x}\r\n{body}\r\n0\r\n\r\n", body.len()).as_bytes()).await;
-    wait_for_metric(&server, "kubemq_queue_polls", |polls| polls == 1.0).await;
+    server.wait_for_metric("kubemq_queue_polls", |polls| polls == 1.0).await;
     assert_eq!(server.metric("kubemq_ingest_bytes"), 0.0);
 }
 

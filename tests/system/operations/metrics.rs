@@ -516,8 +516,7 @@ async fn snapshots_that_cannot_be_written_are_counted() {
     let client = Client::connect(&server.grpc()).await;
     std::fs::remove_dir_all(server.data().join("snapshots")).unwrap();
     client.fill("f.q", ["1"]).await;
-    let failed = async || (server.metric("kubemq_snapshot_failures_total") > 0.0).then_some(());
-    wait_until("a snapshot to fail", WAIT_TIMEOUT, failed).await;
+    server.wait_for_metric("kubemq_snapshot_failures_total", |count| count > 0.0).await;
     assert!(!Scrape::of(&server).names().contains("kubemq_snapshot_age_seconds"), "no snapshot exists yet");
 }
 

@@ -130,8 +130,7 @@ async fn events_and_requests_are_traced() {
     let stored = expect(&collector, 3, &["send log", "receive log"]).await;
     assert!(stored[1].attributes.contains_key("messaging.kubemq.wait_seconds"));
     assert_eq!(expect(&collector, 4, &["send prices", "receive prices"]).await[0].state, "vendor=7");
-    let is_counted = async || (server.metric("kubemq_spans_exported_total") == 8.0).then_some(());
-    wait_until("the spans to be counted", WAIT_TIMEOUT, is_counted).await;
+    server.wait_for_metric("kubemq_spans_exported_total", |count| count == 8.0).await;
 }
 
 #[tokio::test]

@@ -85,7 +85,7 @@ async fn assert_unharmed(server: &Server, sockets: usize) {
         "kubemq_readers_waiting_events",
         "kubemq_ingest_bytes",
     ] {
-        wait_until(metric, WAIT_TIMEOUT, async || (server.metric(metric) == 0.0).then_some(())).await;
+        server.wait_for_metric(metric, |value| value == 0.0).await;
     }
     wait_until("the connections to close", WAIT_TIMEOUT, async || (server.sockets() == sockets).then_some(())).await;
 

@@ -6,8 +6,7 @@ use std::path::Path;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::corruption::flip_at;
 use kubemq_tests::operator::{kubemq, printed};
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Options, Server, wait_until};
+use kubemq_tests::{Options, Server};
 
 use super::log_files::{Block, find_block, wait_until_packed};
 use super::{assert_events, label, options, store};
@@ -57,8 +56,7 @@ async fn packs_reach_all_nodes_from_a_backup_and_are_repaired_from_peers() {
         corrupt_block(&block_with(node, CORRUPTED_EVENT));
         assert_events(node, CHANNEL, 1..=EVENTS).await;
 
-        let is_repaired = async || (node.metric("kubemq_repaired_messages_total") >= 1.0).then_some(());
-        wait_until("the block to be repaired from a peer", WAIT_TIMEOUT, is_repaired).await;
+        node.wait_for_metric("kubemq_repaired_messages_total", |count| count >= 1.0).await;
         cluster.wait_until_healthy().await;
         assert_eq!(node.metric(SKIPPED), 0.0);
     }

@@ -34,9 +34,7 @@ async fn start(endpoint: &str, credentials: &[&str], settings: &[&str]) -> Optio
 }
 
 async fn wait_for_backup(server: &Server) {
-    let has_backup = async || (server.metric("kubemq_scheduled_backup_bytes") > 0.0).then_some(());
-
-    wait_until("a backup", WAIT_TIMEOUT, has_backup).await;
+    server.wait_for_metric("kubemq_scheduled_backup_bytes", |bytes| bytes > 0.0).await;
 }
 
 async fn check(server: &Server, exit_code: i32) -> String {
