@@ -1,11 +1,11 @@
 //! What an operator does to nodes: runs commands against them, changes their peers and copies their directories.
 
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 
 use crate::client::{Client, bodies};
 use crate::http::http_get;
-use crate::process::{Options, Server, binary};
+use crate::process::{Options, Server};
 use crate::shell;
 use crate::wait::{WAIT_TIMEOUT, wait_until};
 
@@ -15,9 +15,8 @@ use crate::wait::{WAIT_TIMEOUT, wait_until};
 ///
 /// Panics if it cannot be started.
 pub async fn kubemq(arguments: &[&str]) -> Output {
-    let mut command = Command::new(binary());
-    command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    shell::finish(command.spawn().expect("to start the command"), "").await
+    let child = shell::program().args(arguments).spawn().expect("to start the command");
+    shell::finish(child, "").await
 }
 
 /// Returns all that a command printed.

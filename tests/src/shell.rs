@@ -9,12 +9,19 @@ use crate::Server;
 use crate::process::binary;
 use crate::wait::{WAIT_TIMEOUT, runtime, wait_until};
 
+/// Returns the program as a command without arguments, with its standard streams piped.
+#[must_use]
+pub fn program() -> Command {
+    let mut command = Command::new(binary());
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command
+}
+
 /// Returns a command that connects to `server`, with its standard streams piped.
 #[must_use]
 pub fn command(server: &Server, arguments: &[&str]) -> Command {
-    let mut command = Command::new(binary());
+    let mut command = program();
     command.args(arguments).args(["--address", &server.grpc(), "--output", "json"]);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command
 }
 

@@ -2,21 +2,21 @@
 //! The configuration can change while the broker runs.
 
 use std::path::PathBuf;
-use std::process::{Command, Stdio};
 
 use kubemq_proto::kubemq::Response;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, message};
+use kubemq_tests::connected_with;
 use kubemq_tests::http::http_get;
-use kubemq_tests::process::{Options, binary, free_port};
+use kubemq_tests::operator::kubemq;
+use kubemq_tests::process::{Options, free_port};
 use kubemq_tests::pubsub::{executed, request};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
-use kubemq_tests::{connected_with, shell};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -218,10 +218,7 @@ async fn bindings_are_managed_from_the_cli() {
     let (server, client) = connected_with(file.options()).await;
     let address = server.http();
     let run = async |arguments: &[&str]| {
-        let mut command = Command::new(binary());
-        command.arg("bindings").args(arguments).args(["--management", &address]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let output = shell::finish(command.spawn().unwrap(), "").await;
+        let output = kubemq(&[&["bindings"], arguments, &["--management", &address]].concat()).await;
         let text = [output.stdout, output.stderr].concat();
         (output.status.code().unwrap(), String::from_utf8(text).unwrap())
     };

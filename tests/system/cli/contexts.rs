@@ -2,21 +2,21 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Child, Output};
 
 use base64::Engine as _;
 use kubemq_tests::operator::printed;
-use kubemq_tests::process::{binary, free_port};
+use kubemq_tests::process::free_port;
 use kubemq_tests::secured::SecurityFiles;
-use kubemq_tests::shell::{finish, lines};
+use kubemq_tests::shell::{finish, lines, program};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 
 /// Starts a command whose only variables are `HOME` and the given ones.
 fn spawn(home: &Path, variables: &[(&str, &str)], line: &str) -> Child {
-    let mut command = Command::new(binary());
+    let mut command = program();
     command.args(line.split(' ')).env_clear().env("HOME", home).envs(variables.iter().copied());
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+    command.spawn().unwrap()
 }
 
 async fn run(home: &Path, line: &str) -> Output {

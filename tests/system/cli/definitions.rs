@@ -25,12 +25,11 @@ pub(super) fn api_as(server: &Server, token: &str) -> Api {
 
 /// Runs a command whose output is for people.
 pub(super) async fn run_as(server: &Server, token: &str, line: &str, input: &str) -> Output {
-    let mut command = std::process::Command::new(kubemq_tests::process::binary());
+    let mut command = shell::program();
     command.args(line.split(' ')).args(["--address", &server.grpc(), "--token", token]);
     command.env("ORDERS_PASSWORD", PASSWORD);
 
-    let piped = std::process::Stdio::piped;
-    shell::finish(command.stdin(piped()).stdout(piped()).stderr(piped()).spawn().unwrap(), input).await
+    shell::finish(command.spawn().unwrap(), input).await
 }
 
 /// Runs `kubemq definitions` as the admin, asserts its exit code, and returns all that it printed.

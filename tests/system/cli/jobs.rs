@@ -1,12 +1,9 @@
 //! The commands that browse, run jobs, move offsets and read the audit trail.
 
-use std::process::{Command, Stdio};
-
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::operator::{kubemq, printed};
-use kubemq_tests::process::binary;
-use kubemq_tests::shell::{finish, run};
+use kubemq_tests::shell::{finish, program, run};
 use kubemq_tests::stored::from_first;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, connected, message, wait_until};
@@ -85,9 +82,9 @@ async fn a_job_is_followed_through_the_death_of_its_node() {
     survivor.fill("from", (0..400).map(|number| number.to_string())).await;
     let addresses = [leader, (leader + 1) % 3].map(|node| cluster.nodes[node].grpc()).join(",");
     let flags = ["--address", &addresses, "--output", "json"];
-    let mut command = Command::new(binary());
+    let mut command = program();
     command.args(["queues", "move", "from", "to", "--rate", "100"]).args(flags);
-    let following = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let following = command.spawn().unwrap();
     let jobs = async || column(&kubemq(&[&["jobs"][..], &flags].concat()).await, "/done");
     // The job starts before the command gets the response with its id, so the first step is too early for the kill.
     let has_run_for_a_second = async || jobs().await.pop().filter(|done| done.as_u64() >= Some(100));

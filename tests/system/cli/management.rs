@@ -1,8 +1,6 @@
 //! The commands that use the management port.
 
-use std::process::{Command, Stdio};
-
-use kubemq_tests::process::binary;
+use kubemq_tests::shell::program;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, Server, shell, wait_until};
 
@@ -24,9 +22,9 @@ async fn the_address_flag_selects_the_broker() {
         tokio::join!(Server::start_with(Options::of(&[&format!("KUBEMQ_BINDINGS={binding}")])), Server::start());
     for address in [named.grpc(), named.http()] {
         wait_until("the binding to be listed", WAIT_TIMEOUT, async || {
-            let mut command = Command::new(binary());
+            let mut command = program();
             command.args(["bindings", "list", "--address", &address]).env("KUBEMQ_MANAGEMENT", other.http());
-            let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+            let child = command.spawn().unwrap();
             let output = shell::finish(child, "").await;
             assert!(output.status.success(), "{output:?}");
             String::from_utf8_lossy(&output.stdout).contains("named").then_some(())

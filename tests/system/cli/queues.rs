@@ -1,12 +1,10 @@
 //! `kubemq queues|channels|ping|bench queue` as scripts use them: JSON on standard output, and exit codes.
 
 use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
 
 use kubemq_tests::client::bodies;
 use kubemq_tests::operator::printed;
-use kubemq_tests::process::binary;
-use kubemq_tests::shell::{command, finish, lines, measure, run};
+use kubemq_tests::shell::{command, finish, lines, measure, program, run};
 use kubemq_tests::{Options, Server, connected};
 use serde_json::Value;
 
@@ -121,9 +119,8 @@ async fn a_queue_is_shown_emptied_and_deleted() {
 async fn wrong_port_error_names_the_right_address() {
     let (server, _client) = connected().await;
     let ping = |address: &str| {
-        let mut ping = Command::new(binary());
+        let mut ping = program();
         ping.args(["ping", "--output", "json"]).env("KUBEMQ_ADDRESS", address);
-        ping.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         ping.spawn().expect("to start")
     };
     let output = finish(ping(&server.grpc()), "").await;

@@ -1,13 +1,11 @@
 //! Guarantee: `kubemq queues send` does not time out while its upload progresses.
 
 use std::io;
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use kubemq_tests::connected;
 use kubemq_tests::operator::printed;
-use kubemq_tests::process::binary;
-use kubemq_tests::shell::finish;
+use kubemq_tests::shell::{finish, program};
 use kubemq_tests::wait::runtime;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpListener;
@@ -45,9 +43,9 @@ async fn timing_a_send_survives_an_upload_of_36_seconds() {
     let address = listener.local_addr().unwrap().to_string();
     let body = "x".repeat(18_000_000);
 
-    let mut command = Command::new(binary());
+    let mut command = program();
     command.args(["queues", "send", "scans", "-", "--output", "json", "--address", &address]);
-    let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let child = command.spawn().unwrap();
     let send = async { printed(&finish(child, &body).await, 0) };
     tokio::join!(send, relay_one_connection(listener, server.grpc()));
 
