@@ -567,3 +567,9 @@ pub fn receive_counts(messages: &[QueueMessage]) -> Vec<i32> {
 pub fn bodies(messages: &[QueueMessage]) -> Vec<String> {
     messages.iter().map(|message| String::from_utf8_lossy(&message.body).into_owned()).collect()
 }
+
+/// Returns the numbers as texts, for use as message bodies.
+#[must_use]
+pub fn numbers(numbers: impl IntoIterator<Item = impl ToString>) -> Vec<String> {
+    numbers.into_iter().map(|number| number.to_string()).collect()
+}

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::net::TcpSocket;
 
-use crate::client::Client;
+use crate::client::{Client, numbers};
 use crate::http::http_get;
 use crate::process::{Options, Server, free_port};
 use crate::proxy::Proxy;
@@ -187,8 +187,7 @@ pub async fn send_until(client: &Client, work: impl Future<Output = ()>) -> (usi
 ///
 /// Panics if a message is missing, duplicated or out of order.
 pub async fn take_sent(client: &Client, count: usize) {
-    let sent: Vec<String> = (0..count).map(|number| number.to_string()).collect();
-    take_all(client, "sent", &sent).await;
+    take_all(client, "sent", &numbers(0..count)).await;
 }
 
 /// Receives the `expected` bodies from a queue, each once and in order. A poll may return empty, because on a slow

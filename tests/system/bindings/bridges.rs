@@ -12,7 +12,7 @@ use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
 use kubemq_tests::api::Api;
-use kubemq_tests::client::{bodies, message};
+use kubemq_tests::client::{bodies, message, numbers};
 use kubemq_tests::process::Options;
 use kubemq_tests::pubsub::{event, executed, request};
 use kubemq_tests::stored::{from_first, stored};
@@ -124,10 +124,6 @@ async fn receive_distinct(client: &Client, channel: &str, count: usize) -> Vec<S
     })
     .await;
     received
-}
-
-fn numbers(range: std::ops::Range<u64>) -> Vec<String> {
-    range.map(|number| number.to_string()).collect()
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use bytes::{BufMut as _, Bytes};
 use futures_util::{StreamExt as _, stream};
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_tests::api::Api;
-use kubemq_tests::client::{bodies, message};
+use kubemq_tests::client::{bodies, message, numbers};
 use kubemq_tests::cluster::{Cluster, NAMES};
 use kubemq_tests::stored::from_first;
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -18,10 +18,6 @@ use tokio::net::TcpListener;
 use tonic::codegen::http::{HeaderMap, Request, Response};
 
 use super::{bind, endpoint, wait_for_bodies};
-
-fn numbers(count: usize) -> Vec<String> {
-    (0..count).map(|number| number.to_string()).collect()
-}
 
 fn remote(pattern: &str, channel: &str, address: &str) -> Value {
     let mut target = endpoint(pattern, channel);
@@ -55,7 +51,7 @@ async fn a_backlog_takes_few_commits_and_a_rejected_message_fails_alone() {
     ];
     for (name, pattern, server, order) in rows {
         // The transform empties one message, which the target then rejects.
-        source.fill(name, numbers(COUNT)).await;
+        source.fill(name, numbers(0..COUNT)).await;
         let transform = r#"if .body == 600 then .body = "" end"#;
         let out = format!("{name}.out");
         let target = remote(pattern, &out, &server.grpc());
@@ -80,7 +76,7 @@ async fn a_backlog_takes_few_commits_and_a_rejected_message_fails_alone() {
         if order == "none" {
             received.sort_by_key(|body| body.parse::<usize>().unwrap());
         }
-        let mut expected = numbers(COUNT);
+        let mut expected = numbers(0..COUNT);
         expected.remove(600);
         assert_eq!(received, expected, "{name}");
     }
@@ -150,7 +146,7 @@ async fn bridge_routes(channel: &str, routes: &[&str]) -> (Server, Server) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_message_that_the_other_broker_cannot_route_becomes_a_dead_letter() {
-    let too_many = numbers(100).join(";");
+    let too_many = numbers(0..100).join(";");
     let routes = ["out", "events:out", "route:short", &too_many, "copy;out"];
     let (here, there) = bridge_routes("{tags.route}", &routes).await;
 
@@ -173,7 +169,7 @@ async fn no_message_is_skipped_when_the_leader_changes_or_dies() {
     let mut cluster = Cluster::start().await;
     let api = Api::of(&cluster.nodes[0]);
     let client = Client::connect(&cluster.nodes[0].grpc()).await;
-    client.fill("in", numbers(COUNT)).await;
+    client.fill("in", numbers(0..COUNT)).await;
 
     // The bound cuts batches short, and keeps the binding from finishing before the leader changes.
     api.ok("PUT", "/rules/queues/out", &json!({"spec": {"maxMessages": 700}})).await;
@@ -193,7 +189,7 @@ async fn no_message_is_skipped_when_the_leader_changes_or_dies() {
     // What was not acknowledged may be repeated, but no message arrives before all earlier ones have.
     let mut seen = BTreeSet::new();
     received.retain(|body| seen.insert(body.clone()));
-    assert_eq!(received, numbers(COUNT));
+    assert_eq!(received, numbers(0..COUNT));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -265,7 +261,7 @@ async fn a_broker_that_promises_no_prefix_gets_single_messages() {
 
     let server = Server::start().await;
     let api = Api::of(&server);
-    Client::connect(&server.grpc()).await.fill("in", numbers(100)).await;
+    Client::connect(&server.grpc()).await.fill("in", numbers(0..100)).await;
     let forward = async {
         bind(&api, "copy", json!({"source": endpoint("queue", "in"), "target": target})).await;
         wait_for_bodies(&api, "in", &[]).await;
@@ -277,6 +273,6 @@ async fn a_broker_that_promises_no_prefix_gets_single_messages() {
     }
 
     let other = other.into_inner();
-    assert_eq!(other.bodies, numbers(100));
+    assert_eq!(other.bodies, numbers(0..100));
     assert!((1..10).contains(&other.unknown_calls), "{} calls of unknown methods", other.unknown_calls);
 }

@@ -7,14 +7,10 @@ use kubemq_proto::kubemq::{
     QueueMessagePolicy, QueuesDownstreamRequest, QueuesDownstreamRequestType as Kind, QueuesDownstreamResponse,
 };
 use kubemq_tests::client::{
-    Downstream, attributes, bodies, get, message, message_with, receive_counts, sequences, settle,
+    Downstream, attributes, bodies, get, message, message_with, numbers, receive_counts, sequences, settle,
 };
 use kubemq_tests::errors::{ACK_CLOSED, NO_TRANSACTION, OFFSETS_CLOSED, REQUEUE_NO_DESTINATION, error_message};
 use kubemq_tests::{Client, assert_soon, assert_takes, connected, sleep, timed};
-
-fn texts(numbers: impl IntoIterator<Item = u32>) -> Vec<String> {
-    numbers.into_iter().map(|number| number.to_string()).collect()
-}
 
 fn limited(max_receive_count: i32, dead: &str) -> QueueMessagePolicy {
     QueueMessagePolicy { max_receive_count, max_receive_queue: dead.into(), ..QueueMessagePolicy::default() }
@@ -45,10 +41,10 @@ async fn assert_rejected(stream: &mut Downstream, request: QueuesDownstreamReque
 
 /// Fills a queue with ten messages and receives all of them, unsettled, on the returned stream.
 async fn ten_in_flight(client: &Client, queue: &str) -> (Downstream, String) {
-    client.fill(queue, texts(1..=10)).await;
+    client.fill(queue, numbers(1..=10)).await;
     let mut stream = client.downstream().await;
     let (transaction, messages) = stream.hold(queue, 10).await;
-    assert_eq!(bodies(&messages), texts(1..=10));
+    assert_eq!(bodies(&messages), numbers(1..=10));
     assert_eq!(sequences(&messages), (1..=10).collect::<Vec<u64>>());
     assert_eq!(receive_counts(&messages), [1; 10]);
     (stream, transaction)
@@ -76,10 +72,10 @@ async fn d_02_get_needs_a_valid_channel() {
 #[tokio::test]
 async fn d_03_auto_ack_removes_delivered_messages() {
     let (_server, client) = connected().await;
-    client.fill("d-03", texts(1..=10)).await;
+    client.fill("d-03", numbers(1..=10)).await;
     let mut stream = client.downstream().await;
     let (response, took) = timed(Box::pin(stream.get(auto(get("d-03", 10, 60_000))))).await;
-    assert_eq!(bodies(&response.messages), texts(1..=10));
+    assert_eq!(bodies(&response.messages), numbers(1..=10));
     assert_ne!(response.transaction_id, "");
     assert_soon(took);
     let empty = stream.get(auto(get("d-03", 10, 1000))).await;
@@ -92,10 +88,10 @@ async fn d_03_auto_ack_removes_delivered_messages() {
 async fn d_04_a_partial_get_waits_for_the_whole_time() {
     assert_takes(2.0, 0.8, async || {
         let (_server, client) = connected().await;
-        client.fill("d-04", texts(1..=5)).await;
+        client.fill("d-04", numbers(1..=5)).await;
         let mut stream = client.downstream().await;
         let (response, took) = timed(Box::pin(stream.get(get("d-04", 10, 2000)))).await;
-        assert_eq!(bodies(&response.messages), texts(1..=5));
+        assert_eq!(bodies(&response.messages), numbers(1..=5));
         took
     })
     .await;
@@ -202,7 +198,7 @@ async fn d_12_ack_of_an_unknown_sequence_is_rejected() {
 #[tokio::test]
 async fn d_13_a_range_stops_at_the_first_invalid_sequence() {
     let (_server, client) = connected().await;
-    client.fill("d-13", texts(1..=3)).await;
+    client.fill("d-13", numbers(1..=3)).await;
     let mut stream = client.downstream().await;
     let (transaction, _) = stream.hold("d-13", 3).await;
     let request = range(Kind::AckRange, &transaction, [1, 99, 2]);
@@ -240,7 +236,7 @@ async fn d_16_a_nack_counts_until_the_limit() {
     let (transaction, messages) = stream.hold("d-16", 10).await;
     assert_eq!(receive_counts(&messages), [2; 10]);
     assert!(sequences(&messages).iter().all(|sequence| *sequence > 10), "{:?}", sequences(&messages));
-    assert_eq!(BTreeSet::from_iter(bodies(&messages)), BTreeSet::from_iter(texts(1..=10)));
+    assert_eq!(BTreeSet::from_iter(bodies(&messages)), BTreeSet::from_iter(numbers(1..=10)));
     stream.send(settle(Kind::NAckAll, &transaction)).await;
     let response = stream.get(get("d-16", 10, 1000)).await;
     assert_eq!(bodies(&response.messages), [""; 0]);
@@ -258,7 +254,7 @@ async fn d_17_message_is_dead_lettered_at_the_receive_limit() {
         stream.send(settle(Kind::NAckAll, &transaction)).await;
     }
     let (_, letters) = stream.hold("d-17-dead", 10).await;
-    assert_eq!(bodies(&letters), texts(1..=10));
+    assert_eq!(bodies(&letters), numbers(1..=10));
     assert_eq!(receive_counts(&letters), [1; 10]);
     for letter in &letters {
         assert_eq!((attributes(letter).re_routed, attributes(letter).re_routed_from_queue.as_str()), (true, "d-17"));
@@ -290,12 +286,12 @@ async fn d_19_a_nack_checks_its_list() {
 #[tokio::test]
 async fn d_19b_nacked_message_is_available_while_the_transaction_is_open() {
     let (_server, client) = connected().await;
-    client.fill("d-19b", texts(1..=3)).await;
+    client.fill("d-19b", numbers(1..=3)).await;
     let mut stream = client.downstream().await;
     let (transaction, _) = stream.hold("d-19b", 3).await;
     stream.send(range(Kind::NAckRange, &transaction, [2])).await;
     let (_, messages) = stream.hold("d-19b", 1).await;
-    assert_eq!((bodies(&messages), receive_counts(&messages)), (texts([2]), vec![2]));
+    assert_eq!((bodies(&messages), receive_counts(&messages)), (numbers([2]), vec![2]));
     assert_eq!(stream.active_offsets(&transaction).await, [1, 3]);
 }
 
@@ -305,7 +301,7 @@ async fn d_20_requeue_all_moves_to_another_queue() {
     let (mut stream, transaction) = ten_in_flight(&client, "d-20").await;
     stream.send(requeue(Kind::ReQueueAll, &transaction, "d-20-2")).await;
     let (_, messages) = stream.hold("d-20-2", 10).await;
-    assert_eq!((bodies(&messages), receive_counts(&messages)), (texts(1..=10), vec![1; 10]));
+    assert_eq!((bodies(&messages), receive_counts(&messages)), (numbers(1..=10), vec![1; 10]));
     assert!(messages.iter().all(|message| !attributes(message).re_routed));
     drop(stream);
     client.assert_empty("d-20").await;
@@ -339,8 +335,8 @@ async fn d_23_ranges_can_be_requeued_to_different_queues() {
         stream.send(QueuesDownstreamRequest { sequence_range: (from..from + 5).collect(), ..request }).await;
     }
     assert_rejected(&mut stream, settle(Kind::ActiveOffsets, &transaction), OFFSETS_CLOSED).await;
-    assert_eq!(bodies(&stream.hold("d-23-a", 5).await.1), texts(1..=5));
-    assert_eq!(bodies(&stream.hold("d-23-b", 5).await.1), texts(6..=10));
+    assert_eq!(bodies(&stream.hold("d-23-a", 5).await.1), numbers(1..=5));
+    assert_eq!(bodies(&stream.hold("d-23-b", 5).await.1), numbers(6..=10));
 }
 
 #[tokio::test]
@@ -399,7 +395,7 @@ async fn d_28_no_type_and_no_transaction_is_an_unknown_transaction() {
 #[tokio::test]
 async fn d_29_auto_ack_leaves_nothing_to_ack() {
     let (_server, client) = connected().await;
-    client.fill("d-29", texts(1..=2)).await;
+    client.fill("d-29", numbers(1..=2)).await;
     let mut stream = client.downstream().await;
     let response = stream.get(auto(get("d-29", 2, 5000))).await;
     assert_eq!(response.messages.len(), 2);
@@ -420,7 +416,7 @@ async fn d_30_expired_messages_are_not_delivered() {
 #[tokio::test]
 async fn d_31_responses_have_no_metadata_and_are_not_complete() {
     let (_server, client) = connected().await;
-    client.fill("d-31", texts(1..=3)).await;
+    client.fill("d-31", numbers(1..=3)).await;
     let mut stream = client.downstream().await;
     let held = stream.get(get("d-31", 2, 5000)).await;
     let transaction = held.transaction_id.clone();
@@ -442,14 +438,14 @@ async fn d_31_responses_have_no_metadata_and_are_not_complete() {
 #[tokio::test]
 async fn d_32_an_open_transaction_claims_no_new_messages() {
     let (_server, client) = connected().await;
-    client.fill("d-32", texts(1..=5)).await;
+    client.fill("d-32", numbers(1..=5)).await;
     let mut first = client.downstream().await;
     let held = first.get(get("d-32", 10, 1000)).await;
     assert_eq!(held.messages.len(), 5);
-    client.fill("d-32", texts(6..=10)).await;
+    client.fill("d-32", numbers(6..=10)).await;
     let mut second = client.downstream().await;
     let (held, took) = timed(Box::pin(second.hold("d-32", 5))).await;
-    assert_eq!(bodies(&held.1), texts(6..=10));
+    assert_eq!(bodies(&held.1), numbers(6..=10));
     assert_soon(took);
 }
 
@@ -485,7 +481,7 @@ async fn d_35_nacked_messages_keep_their_order() {
     let (mut stream, transaction) = ten_in_flight(&client, "d-35").await;
     stream.send(settle(Kind::NAckAll, &transaction)).await;
     let (_, messages) = stream.hold("d-35", 10).await;
-    assert_eq!((bodies(&messages), receive_counts(&messages)), (texts(1..=10), vec![2; 10]));
+    assert_eq!((bodies(&messages), receive_counts(&messages)), (numbers(1..=10), vec![2; 10]));
 }
 
 #[tokio::test]
@@ -493,10 +489,10 @@ async fn d_36_two_streams_share_without_duplicates() {
     let (server, client) = connected().await;
     let other = Client::connect(&server.grpc()).await;
     let (mut first, mut second) = (client.downstream().await, other.downstream().await);
-    client.fill("d-36", texts(1..=100)).await;
+    client.fill("d-36", numbers(1..=100)).await;
     let (ones, others) = tokio::join!(Box::pin(first.hold("d-36", 50)), Box::pin(second.hold("d-36", 50)));
     let all: BTreeSet<String> = bodies(&ones.1).into_iter().chain(bodies(&others.1)).collect();
-    assert_eq!(all, texts(1..=100).into_iter().collect());
+    assert_eq!(all, numbers(1..=100).into_iter().collect());
 }
 
 #[tokio::test]
@@ -515,21 +511,21 @@ async fn d_37_closing_has_no_response() {
 #[tokio::test]
 async fn half_close_completes_pending_gets_and_releases_messages() {
     let (_server, client) = connected().await;
-    client.fill("d-half", texts(1..=5)).await;
+    client.fill("d-half", numbers(1..=5)).await;
     let mut stream = client.downstream().await;
     stream.send(get("d-half", 3, 5000)).await;
     stream.half_close();
-    assert_eq!(bodies(&stream.next().await.messages), texts(1..=3));
+    assert_eq!(bodies(&stream.next().await.messages), numbers(1..=3));
     stream.assert_ends().await;
     let received = client.take("d-half", 5).await;
-    assert_eq!((bodies(&received), receive_counts(&received)), (texts(1..=5), vec![1; 5]));
+    assert_eq!((bodies(&received), receive_counts(&received)), (numbers(1..=5), vec![1; 5]));
 }
 
 #[tokio::test]
 async fn get_sees_earlier_settlements() {
     // Fire-and-forget settlements are only guaranteed to apply in order.
     let (_server, client) = connected().await;
-    client.fill("d-order", texts(1..=3)).await;
+    client.fill("d-order", numbers(1..=3)).await;
     let mut stream = client.downstream().await;
     for round in 1..=20 {
         let (transaction, messages) = stream.hold("d-order", 3).await;

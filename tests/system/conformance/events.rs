@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{Event, EventReceive, Subscribe};
-use kubemq_tests::client::{MANAGEMENT_CHANNEL, bodies};
+use kubemq_tests::client::{MANAGEMENT_CHANNEL, bodies, numbers};
 use kubemq_tests::errors::error_message;
 use kubemq_tests::pubsub::{PubSubSubscription, event, subscribe, texts};
 use kubemq_tests::{Client, assert_soon, connected, timed};
@@ -26,10 +26,6 @@ async fn assert_subscription_rejected(client: &Client, subscribe: Subscribe, tex
     };
     let status = rejected.expect_err(text);
     assert_eq!((status.code(), status.message()), (Code::Internal, text), "{subscribe:?}");
-}
-
-fn numbers(count: u32) -> Vec<String> {
-    (0..count).map(|number| number.to_string()).collect()
 }
 
 #[tokio::test]
@@ -167,9 +163,9 @@ async fn e_13_an_event_arrives_as_it_was_sent() {
 async fn e_14_every_subscriber_gets_every_event_in_order() {
     let (_server, client) = connected().await;
     let mut subscribers = [client.events("e-14", "").await, client.events("e-14", "").await];
-    client.publish("e-14", numbers(100)).await;
+    client.publish("e-14", numbers(0..100)).await;
     for events in &mut subscribers {
-        assert_eq!(texts(&events.take(100).await), numbers(100));
+        assert_eq!(texts(&events.take(100).await), numbers(0..100));
     }
 }
 
@@ -196,7 +192,7 @@ async fn e_15_group_members_share_events() {
     let (_server, client) = connected().await;
     let mut members = three_members(&client, "e-15", "g").await;
     let stream = client.events_stream().await;
-    for number in numbers(1000) {
+    for number in numbers(0..1000) {
         stream.send(event("e-15", number)).await;
     }
     let all = collect_group_events(&mut members, 1000).await;
@@ -209,8 +205,8 @@ async fn e_16_each_group_and_each_ungrouped_subscriber_gets_a_copy() {
     let mut first = three_members(&client, "e-16", "g1").await;
     let mut second = three_members(&client, "e-16", "g2").await;
     let mut single = client.events("e-16", "").await;
-    client.publish("e-16", numbers(50)).await;
-    assert_eq!(texts(&single.take(50).await), numbers(50));
+    client.publish("e-16", numbers(0..50)).await;
+    assert_eq!(texts(&single.take(50).await), numbers(0..50));
     collect_group_events(&mut first, 50).await;
     collect_group_events(&mut second, 50).await;
 }
@@ -219,7 +215,7 @@ async fn e_16_each_group_and_each_ungrouped_subscriber_gets_a_copy() {
 async fn a_group_on_overlapping_patterns_is_one_group() {
     let (_server, client) = connected().await;
     let mut members = [client.events("overlap.*", "g").await, client.events("overlap.>", "g").await];
-    client.publish("overlap.x", numbers(100)).await;
+    client.publish("overlap.x", numbers(0..100)).await;
     collect_group_events(&mut members, 100).await;
     client.publish("overlap.x.y", ["deep"]).await;
     assert_eq!(texts(&members[1].take(1).await), ["deep"]);
@@ -349,10 +345,10 @@ async fn e_28_accepted_events_on_a_stream_get_no_response() {
     let (_server, client) = connected().await;
     let mut events = client.events("e-28", "").await;
     let mut stream = client.events_stream().await;
-    for number in numbers(10) {
+    for number in numbers(0..10) {
         stream.send(event("e-28", number)).await;
     }
-    assert_eq!(texts(&events.take(10).await), numbers(10));
+    assert_eq!(texts(&events.take(10).await), numbers(0..10));
     stream.assert_silent(Duration::from_secs(1)).await;
 }
 
@@ -374,7 +370,7 @@ async fn e_30_stored_events_get_responses_in_order() {
     let (_server, client) = connected().await;
     let mut stream = client.events_stream().await;
     let mut ids = BTreeSet::new();
-    for number in numbers(10) {
+    for number in numbers(0..10) {
         stream.send(Event { event_id: String::new(), store: true, ..event("e-30", number) }).await;
     }
     for _ in 0..10 {
@@ -405,12 +401,12 @@ async fn e_32_events_sent_before_a_half_close_arrive() {
     let (_server, client) = connected().await;
     let mut events = client.events("e-32", "").await;
     let mut stream = client.events_stream().await;
-    for number in numbers(5) {
+    for number in numbers(0..5) {
         stream.send(event("e-32", number)).await;
     }
     stream.half_close();
     stream.assert_ends().await;
-    assert_eq!(texts(&events.take(5).await), numbers(5));
+    assert_eq!(texts(&events.take(5).await), numbers(0..5));
 }
 
 #[tokio::test]
@@ -421,7 +417,7 @@ async fn e_33_a_stream_mixes_stored_and_pubsub_events() {
     let reader = Subscribe { client_id: "e-33".into(), ..new_only };
     let mut stored = client.try_events(reader).await.unwrap();
     let mut stream = client.events_stream().await;
-    for number in numbers(20) {
+    for number in numbers(0..20) {
         stream.send(event("e-33-a", format!("live {number}"))).await;
         stream
             .send(Event { store: true, event_id: number.clone(), ..event("e-33-a", format!("stored {number}")) })
@@ -429,12 +425,12 @@ async fn e_33_a_stream_mixes_stored_and_pubsub_events() {
         stream.send(Event { event_id: format!("bad {number}"), ..event("e 33", "refused") }).await;
         stream.send(event("e-33-b", format!("live {number}"))).await;
     }
-    for number in numbers(20) {
+    for number in numbers(0..20) {
         let (kept, rejected) = (stream.next().await, stream.next().await);
         assert_eq!((kept.event_id, kept.sent), (number.clone(), true), "results must be in the order of the events");
         assert_eq!((rejected.event_id, rejected.error.as_str()), (format!("bad {number}"), error_message(108)));
     }
-    let expected = |prefix: &str| numbers(20).iter().map(|number| format!("{prefix} {number}")).collect::<Vec<_>>();
+    let expected = |prefix: &str| numbers(0..20).iter().map(|number| format!("{prefix} {number}")).collect::<Vec<_>>();
     assert_eq!(texts(&stored.take(20).await), expected("stored"));
     for events in &mut subscribers {
         assert_eq!(texts(&events.take(20).await), expected("live"));
@@ -451,13 +447,13 @@ async fn a_stream_mixes_channels_and_keeps_the_order_of_each() {
         subscribers.push(client.events(name, "").await);
     }
     let stream = client.events_stream().await;
-    for number in numbers(100) {
+    for number in numbers(0..100) {
         for name in &names {
             stream.send(event(name, number.clone())).await;
         }
     }
     for events in &mut subscribers {
-        assert_eq!(texts(&events.take(100).await), numbers(100));
+        assert_eq!(texts(&events.take(100).await), numbers(0..100));
     }
 }
 
@@ -519,7 +515,7 @@ async fn dropped_subscription_leaves_its_group() {
     drop(other);
     // The server learns of the drop through a stream reset. Until then the group has two members.
     kubemq_tests::wait_until("the group to have one member", Duration::from_secs(20), async || {
-        client.publish("dropped", numbers(20)).await;
+        client.publish("dropped", numbers(0..20)).await;
         (remaining.drain_until_idle(QUIET_PERIOD).await.len() == 20).then_some(())
     })
     .await;

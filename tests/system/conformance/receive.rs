@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kubemq_proto::kubemq::{AckAllQueueMessagesRequest, QueueMessagePolicy, ReceiveQueueMessagesRequest};
-use kubemq_tests::client::{attributes, bodies, message, message_with, receive_counts, receive_request, sequences};
+use kubemq_tests::client::{
+    attributes, bodies, message, message_with, numbers, receive_counts, receive_request, sequences,
+};
 use kubemq_tests::errors::error_message;
 use kubemq_tests::wait::wall;
 use kubemq_tests::{Client, Server, assert_soon, assert_takes, connected, sleep, timed};
@@ -16,10 +18,6 @@ fn expiring(seconds: i32) -> QueueMessagePolicy {
 
 fn delayed(seconds: i32) -> QueueMessagePolicy {
     QueueMessagePolicy { delay_seconds: seconds, ..QueueMessagePolicy::default() }
-}
-
-fn texts(count: u32) -> Vec<String> {
-    (1..=count).map(|number| number.to_string()).collect()
 }
 
 async fn assert_rejected(client: &Client, request: ReceiveQueueMessagesRequest, expected: &str) {
@@ -82,9 +80,9 @@ async fn q_20_empty_result_after_the_default_wait_is_not_an_error() {
 async fn q_21_a_partial_batch_waits_for_the_whole_wait_time() {
     assert_takes(2.0, 0.8, async || {
         let (_server, client) = connected().await;
-        client.fill("q-21", texts(3)).await;
+        client.fill("q-21", numbers(1..=3)).await;
         let (response, took) = timed(client.receive("q-21", 10, 2)).await;
-        assert_eq!(bodies(&response.messages), texts(3));
+        assert_eq!(bodies(&response.messages), numbers(1..=3));
         assert_eq!(response.messages_received, 3);
         took
     })
@@ -94,9 +92,9 @@ async fn q_21_a_partial_batch_waits_for_the_whole_wait_time() {
 #[tokio::test]
 async fn q_22_a_full_batch_returns_immediately() {
     let (_server, client) = connected().await;
-    client.fill("q-22", texts(10)).await;
+    client.fill("q-22", numbers(1..=10)).await;
     let (response, took) = timed(client.receive("q-22", 10, 60)).await;
-    assert_eq!(bodies(&response.messages), texts(10));
+    assert_eq!(bodies(&response.messages), numbers(1..=10));
     assert_soon(took);
 }
 
@@ -112,7 +110,7 @@ async fn q_23_received_messages_are_removed() {
 async fn q_24_a_fresh_message_has_plain_attributes() {
     let (_server, client) = connected().await;
     let before = wall();
-    client.fill("q-24", texts(3)).await;
+    client.fill("q-24", numbers(1..=3)).await;
     let received = client.take("q-24", 3).await;
     assert_eq!(sequences(&received), [1, 2, 3]);
     for message in &received {
@@ -186,15 +184,15 @@ async fn q_29_a_waiting_call_receives_a_new_message() {
 #[tokio::test]
 async fn q_30_a_peek_changes_nothing() {
     let (_server, client) = connected().await;
-    client.fill("q-30", texts(10)).await;
+    client.fill("q-30", numbers(1..=10)).await;
     for _ in 0..2 {
         let peeked = client.peek("q-30", 5, 5).await;
-        assert_eq!(bodies(&peeked.messages), texts(5));
+        assert_eq!(bodies(&peeked.messages), numbers(1..=5));
         assert_eq!(receive_counts(&peeked.messages), [1; 5]);
         assert_eq!(sequences(&peeked.messages), [1, 2, 3, 4, 5]);
     }
     let received = client.take("q-30", 10).await;
-    assert_eq!(bodies(&received), texts(10));
+    assert_eq!(bodies(&received), numbers(1..=10));
     assert_eq!(sequences(&received), (1..=10).collect::<Vec<u64>>());
     assert_eq!(receive_counts(&received), [1; 10]);
 }
@@ -202,7 +200,7 @@ async fn q_30_a_peek_changes_nothing() {
 #[tokio::test]
 async fn q_31_a_peek_response_is_marked_as_a_peek() {
     let (_server, client) = connected().await;
-    client.fill("q-31", texts(10)).await;
+    client.fill("q-31", numbers(1..=10)).await;
     let peeked = client.peek("q-31", 5, 5).await;
     assert!(peeked.is_peak);
     assert_eq!(peeked.messages_received, 5);
@@ -222,7 +220,7 @@ async fn q_32_a_peek_removes_expired_messages() {
 #[tokio::test]
 async fn q_33_ack_all_empties_a_queue() {
     let (_server, client) = connected().await;
-    client.fill("q-33", texts(5)).await;
+    client.fill("q-33", numbers(1..=5)).await;
     let (response, took) = timed(client.ack_all("q-33", 60)).await;
     assert!(!response.is_error, "{}", response.error);
     assert_eq!(response.affected_messages, 5);
@@ -265,7 +263,7 @@ async fn q_35_ack_all_checks_its_request() {
 async fn q_36_two_receivers_share_without_duplicates() {
     let (server, client) = connected().await;
     let other = Client::connect(&server.grpc()).await;
-    client.fill("q-36", texts(100)).await;
+    client.fill("q-36", numbers(1..=100)).await;
     let receive = async |client: &Client| {
         let mut received = Vec::new();
         loop {
@@ -279,14 +277,14 @@ async fn q_36_two_receivers_share_without_duplicates() {
     let (mut all, others) = tokio::join!(receive(&client), receive(&other));
     all.extend(others);
     assert_eq!(all.len(), 100, "no duplicates");
-    assert_eq!(all.into_iter().collect::<BTreeSet<_>>(), texts(100).into_iter().collect());
+    assert_eq!(all.into_iter().collect::<BTreeSet<_>>(), numbers(1..=100).into_iter().collect());
 }
 
 #[tokio::test]
 async fn q_37_a_restart_keeps_messages_and_sequences() {
     let mut server = Server::start().await;
     let client = Client::connect(&server.grpc()).await;
-    client.fill("q-37", texts(3)).await;
+    client.fill("q-37", numbers(1..=3)).await;
     client.take("q-37", 1).await;
     server.kill();
     server.restart().await;
@@ -323,7 +321,7 @@ async fn q_39_info_is_about_the_named_queues() {
 #[tokio::test]
 async fn q_40_info_counts() {
     let (_server, client) = connected().await;
-    client.fill("q-40", texts(5)).await;
+    client.fill("q-40", numbers(1..=5)).await;
     let queue = client.queue_info("q-40").await;
     assert_eq!((queue.messages, queue.sent, queue.waiting, queue.delivered, queue.subscribers), (5, 5, 5, 0, 0));
     assert_eq!((queue.first_sequence, queue.last_sequence), (1, 5));

@@ -5,15 +5,11 @@ use std::time::Duration;
 
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_proto::kubemq::{QueuesDownstreamRequest, QueuesDownstreamRequestType as Kind, QueuesUpstreamRequest};
-use kubemq_tests::client::{attributes, bodies, message, receive_request, sequences, unique};
+use kubemq_tests::client::{attributes, bodies, message, numbers, receive_request, sequences, unique};
 use kubemq_tests::{Client, Server, assert_punctual, connected, get, settle};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
-
-fn texts(numbers: impl IntoIterator<Item = u32>) -> Vec<String> {
-    numbers.into_iter().map(|number| number.to_string()).collect()
-}
 
 /// A settlement as the Go v2, C# and Rust SDKs send it: without a channel, and possibly without a client id.
 fn bare(kind: Kind, transaction: &str, sequences: &[u64]) -> QueuesDownstreamRequest {
@@ -27,11 +23,11 @@ fn bare(kind: Kind, transaction: &str, sequences: &[u64]) -> QueuesDownstreamReq
 #[tokio::test]
 async fn go2_closes_transactions_that_are_settled() {
     let (_server, client) = connected().await;
-    client.fill("go2-close", texts(1..=20)).await;
+    client.fill("go2-close", numbers(1..=20)).await;
     let mut stream = client.downstream().await;
     for batch in 0..4 {
         let (transaction, messages) = stream.hold("go2-close", 5).await;
-        assert_eq!(bodies(&messages), texts(batch * 5 + 1..=batch * 5 + 5));
+        assert_eq!(bodies(&messages), numbers(batch * 5 + 1..=batch * 5 + 5));
         for sequence in sequences(&messages) {
             stream.send(bare(Kind::AckRange, &transaction, &[sequence])).await;
         }
@@ -46,11 +42,11 @@ async fn go2_closes_transactions_that_are_settled() {
 #[tokio::test]
 async fn go2_opens_a_stream_per_poll() {
     let (_server, client) = connected().await;
-    client.fill("go2-poll", texts(1..=3)).await;
+    client.fill("go2-poll", numbers(1..=3)).await;
     for expected in 1..=3 {
         let mut stream = client.downstream().await;
         let response = stream.get(QueuesDownstreamRequest { auto_ack: true, ..get("go2-poll", 1, 5000) }).await;
-        assert_eq!(bodies(&response.messages), texts([expected]));
+        assert_eq!(bodies(&response.messages), numbers([expected]));
         stream.send(bare(Kind::CloseByClient, &response.transaction_id, &[])).await;
         stream.half_close();
         stream.assert_ends().await;
@@ -61,7 +57,7 @@ async fn go2_opens_a_stream_per_poll() {
 #[tokio::test]
 async fn one_batch_is_settled_in_three_ways() {
     let (_server, client) = connected().await;
-    client.fill("mixed", texts(1..=6)).await;
+    client.fill("mixed", numbers(1..=6)).await;
     let mut stream = client.downstream().await;
     let (transaction, _) = stream.hold("mixed", 6).await;
     stream.send(bare(Kind::AckRange, &transaction, &[1])).await;
@@ -71,8 +67,8 @@ async fn one_batch_is_settled_in_three_ways() {
     // Acknowledge the rest. The messages that are already settled cause no error.
     stream.send(bare(Kind::AckAll, &transaction, &[])).await;
     let (_, again) = stream.hold("mixed", 2).await;
-    assert_eq!(bodies(&again), texts([2, 3]));
-    assert_eq!(bodies(&stream.hold("mixed-other", 1).await.1), texts([4]));
+    assert_eq!(bodies(&again), numbers([2, 3]));
+    assert_eq!(bodies(&stream.hold("mixed-other", 1).await.1), numbers([4]));
 }
 
 #[tokio::test]
@@ -80,7 +76,7 @@ async fn poll_responds_promptly_after_its_wait() {
     let (_server, client) = connected().await;
     let mut stream = client.downstream().await;
     // The Python SDK gives up half a second after its wait time, whether the queue has too few messages or none.
-    for available in [texts([]), texts([1])] {
+    for available in [Vec::new(), numbers([1])] {
         let poll = async || {
             if !available.is_empty() {
                 client.fill("punctual", available.clone()).await;
@@ -95,7 +91,7 @@ async fn poll_responds_promptly_after_its_wait() {
 #[tokio::test]
 async fn a_receiver_is_used_for_many_polls() {
     let (_server, client) = connected().await;
-    client.fill("reuse", texts(1..=100)).await;
+    client.fill("reuse", numbers(1..=100)).await;
     let mut stream = client.downstream().await;
     let mut received = Vec::new();
     while received.len() < 100 {
@@ -103,7 +99,7 @@ async fn a_receiver_is_used_for_many_polls() {
         received.extend(bodies(&messages));
         stream.send(bare(Kind::AckAll, &transaction, &[])).await;
     }
-    assert_eq!(received, texts(1..=100));
+    assert_eq!(received, numbers(1..=100));
 }
 
 #[tokio::test]
@@ -134,13 +130,13 @@ async fn csharp_sends_one_request_per_stream_and_closes_before_it_reads() {
         assert!(!stream.next().await.results[0].is_error);
         stream.assert_ends().await;
     }
-    assert_eq!(bodies(&client.take("csharp", 10).await), texts(1..=10));
+    assert_eq!(bodies(&client.take("csharp", 10).await), numbers(1..=10));
 }
 
 #[tokio::test]
 async fn js_polls_again_and_closes_without_losing_messages() {
     let (_server, client) = connected().await;
-    client.fill("js", texts(1..=2)).await;
+    client.fill("js", numbers(1..=2)).await;
     let mut stream = client.downstream().await;
     let (transaction, messages) = stream.hold("js", 1).await;
     stream.send(bare(Kind::AckRange, &transaction, &sequences(&messages))).await;
@@ -150,19 +146,19 @@ async fn js_polls_again_and_closes_without_losing_messages() {
     stream.half_close();
     drop(stream);
     let received = client.take("js", 1).await;
-    assert_eq!(bodies(&received), texts([2]));
+    assert_eq!(bodies(&received), numbers([2]));
     assert_eq!(attributes(&received[0]).receive_count, 1);
 }
 
 #[tokio::test]
 async fn clients_that_share_an_id_do_not_disturb_each_other() {
     let (server, client) = connected().await;
-    client.fill("shared-id", texts(1..=5)).await;
+    client.fill("shared-id", numbers(1..=5)).await;
     let mut streams = Vec::new();
     for expected in 1..=5 {
         let other = Client::connect(&server.grpc()).await;
         let mut stream = other.downstream().await;
-        assert_eq!(bodies(&stream.hold("shared-id", 1).await.1), texts([expected]));
+        assert_eq!(bodies(&stream.hold("shared-id", 1).await.1), numbers([expected]));
         streams.push(stream);
     }
 }
