@@ -10,7 +10,8 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, Server, wait_until};
 use serde_json::{Value, json};
 
-use super::{offload, offloading_to, wait_for_finding, wait_until_owner};
+use super::{offload, offloading_to, wait_until_owner};
+use crate::cluster::health::wait_for_finding;
 use crate::durability::older_formats::unpack;
 
 fn url_of(directory: &Path) -> String {

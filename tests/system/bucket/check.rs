@@ -7,7 +7,8 @@ use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::{Options, Server};
 use serde_json::json;
 
-use super::{assert_readable, failed_check, in_directory, offload, wait_for_finding};
+use super::{assert_readable, failed_check, in_directory, offload};
+use crate::cluster::health::wait_for_finding;
 
 /// apache/pulsar#17516: offloaded data was missing, and nothing said so.
 #[tokio::test(flavor = "multi_thread")]

@@ -12,7 +12,6 @@ use kubemq_tests::api::Api;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::{Client, Options, Server};
-use serde_json::Value;
 
 /// Returns the options of a node that offloads at once.
 fn offloading_to(url: &str) -> Options {
@@ -47,14 +46,6 @@ async fn assert_readable(server: &Server, channel: &str) {
 
 async fn wait_until_owner(server: &Server) {
     Api::of(server).get_when("/bucket", |status| status["owned"] == true).await;
-}
-
-/// Waits until the overview has a problem with this code and this text.
-async fn wait_for_finding(server: &Server, code: &str, text: &str) {
-    let is_expected = |found: &Value| found["code"] == code && found["summary"].as_str().unwrap().contains(text);
-    let has_finding = |overview: &Value| overview["problems"].as_array().is_some_and(|all| all.iter().any(is_expected));
-
-    Api::of(server).get_when("/overview", has_finding).await;
 }
 
 /// Returns the output of a `kubemq bucket check` that must fail.

@@ -8,7 +8,8 @@ use kubemq_tests::cluster::{Cluster, NAMES};
 use kubemq_tests::operator::copy_directory;
 use serde_json::{Value, json};
 
-use super::{assert_readable, failed_check, in_directory, offload, wait_for_finding, wait_until_owner};
+use super::{assert_readable, failed_check, in_directory, offload, wait_until_owner};
+use crate::cluster::health::wait_for_finding;
 
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]

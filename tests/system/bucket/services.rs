@@ -5,7 +5,8 @@ use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::{Options, Server};
 use serde_json::{Value, json};
 
-use super::{assert_readable, failed_check, offload, offloading_to, wait_for_finding};
+use super::{assert_readable, failed_check, offload, offloading_to};
+use crate::cluster::health::wait_for_finding;
 
 const WRONG_SECRET: &str = "d3Jvbmctc2VjcmV0";
 

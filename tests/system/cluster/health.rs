@@ -41,7 +41,8 @@ async fn wait_for_metric(node: &Server, line: &str) {
     wait_until(line, WAIT_TIMEOUT, has_line).await;
 }
 
-pub(super) async fn wait_for_finding(node: &Server, code: &str, text: &str) {
+/// Waits until the overview has a problem with this code and this text.
+pub(crate) async fn wait_for_finding(node: &Server, code: &str, text: &str) {
     let is_it = |found: &Value| found["code"] == code && found["summary"].as_str().is_some_and(|it| it.contains(text));
     let has_it = |overview: &Value| overview["problems"].as_array().is_some_and(|all| all.iter().any(is_it));
     Api::of(node).get_when("/overview", has_it).await;
