@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 const BROWSE: &str = "/channels/queues/orders/browse";
 
 /// Returns one field of each item of a page.
-pub(super) fn column(page: &Value, field: &str) -> Value {
+pub(crate) fn column(page: &Value, field: &str) -> Value {
     page["items"].as_array().unwrap().iter().map(|item| item[field].clone()).collect()
 }
 

@@ -3,7 +3,7 @@
 mod as_of;
 mod audit;
 mod bindings;
-mod browse;
+pub(crate) mod browse;
 mod channels;
 mod conditions;
 mod corrections;

@@ -3,13 +3,12 @@
 
 use std::process::Output;
 
-use kubemq_tests::api::Api;
 use kubemq_tests::manual::examples;
 use kubemq_tests::operator::printed;
 use kubemq_tests::{Server, shell};
 use serde_json::{Value, json};
 
-use crate::security::users::{PASSWORD, with_users};
+use crate::security::users::{PASSWORD, api_as, with_users};
 
 pub(super) const ADMIN: &str = "admin:the-admins-password";
 const NO_BODY: &Value = &Value::Null;
@@ -17,10 +16,6 @@ const NO_BODY: &Value = &Value::Null;
 /// Returns the example file of the manual.
 pub(super) fn example() -> &'static str {
     examples(include_str!("../../../deploy/manual/definitions.md"), "yaml")[0]
-}
-
-pub(super) fn api_as(server: &Server, token: &str) -> Api {
-    Api::of(server).with_header("Authorization", token)
 }
 
 /// Runs a command whose output is for people.

@@ -4,8 +4,8 @@ use kubemq_tests::cluster::Cluster;
 use kubemq_tests::operator::printed;
 use serde_json::{Value, json};
 
-use super::definitions::{ADMIN, api_as, assert_has, definitions, example, run_as};
-use crate::security::users::with_users;
+use super::definitions::{ADMIN, assert_has, definitions, example, run_as};
+use crate::security::users::{api_as, with_users};
 
 const NO_BODY: &Value = &Value::Null;
 /// The binding `busy` keeps one message going round, so it is at work when it is deleted.

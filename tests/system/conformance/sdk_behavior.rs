@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_proto::kubemq::{QueuesDownstreamRequest, QueuesDownstreamRequestType as Kind, QueuesUpstreamRequest};
 use kubemq_tests::client::{attributes, bodies, message, numbers, receive_request, sequences, unique};
-use kubemq_tests::{Client, Server, assert_punctual, connected, get, settle};
+use kubemq_tests::{Client, assert_punctual, connected, get, settle};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Channel, Endpoint};
+
+use crate::delivery::lost_responses::tonic_client;
 
 /// A settlement as the Go v2, C# and Rust SDKs send it: without a channel, and possibly without a client id.
 fn bare(kind: Kind, transaction: &str, sequences: &[u64]) -> QueuesDownstreamRequest {
@@ -163,19 +163,12 @@ async fn clients_that_share_an_id_do_not_disturb_each_other() {
     }
 }
 
-/// Returns a tonic client with default settings, like the Rust SDK's: it sends tonic's user agent and reads at most 4
-/// MB.
-async fn small_reader(server: &Server) -> KubemqClient<Channel> {
-    let endpoint = Endpoint::from_shared(format!("http://{}", server.grpc())).unwrap();
-    KubemqClient::new(endpoint.connect().await.unwrap())
-}
-
 #[tokio::test]
 async fn client_with_a_4_mb_limit_loses_no_messages() {
     let (server, client) = connected().await;
     let body = vec![7_u8; 100_000];
     client.fill("small-reader", (0..100).map(|_| body.clone())).await;
-    let mut small = small_reader(&server).await;
+    let mut small = tonic_client(&server).await;
     let mut received = 0;
     while received < 100 {
         let response = small.receive_queue_messages(receive_request("small-reader", 100, 2)).await;
@@ -195,7 +188,7 @@ async fn client_with_a_4_mb_limit_does_not_get_stuck() {
     client.fill(&long, (0..20_000).map(|_| "x")).await;
     for (channel, sent, auto_ack) in [("small-getter", 100, false), (&long, 20_000, false), (&long, 20_000, true)] {
         let (requests, receiver) = mpsc::channel(4);
-        let mut small = small_reader(&server).await;
+        let mut small = tonic_client(&server).await;
         let mut responses = small.queues_downstream(ReceiverStream::new(receiver)).await.unwrap().into_inner();
         let mut received = 0;
         while received < sent {

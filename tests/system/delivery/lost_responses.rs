@@ -87,8 +87,8 @@ async fn stream_reset_for_an_oversized_message_loses_nothing() {
     }
 }
 
-/// Returns a client that uses the Rust SDK's library, which reads at most 4 MB by default.
-async fn tonic_client(server: &Server) -> KubemqClient<Channel> {
+/// Returns a client with tonic's defaults, like the Rust SDK's: it sends tonic's user agent and reads at most 4 MB.
+pub(crate) async fn tonic_client(server: &Server) -> KubemqClient<Channel> {
     let endpoint = Endpoint::from_shared(format!("http://{}", server.grpc())).unwrap();
     KubemqClient::new(endpoint.connect().await.unwrap())
 }

@@ -8,7 +8,7 @@ mod closes;
 mod dead_clients;
 mod dead_letters;
 mod idempotency;
-mod lost_responses;
+pub(crate) mod lost_responses;
 #[cfg(target_os = "linux")]
 mod mixed_load;
 mod processing_timeout;

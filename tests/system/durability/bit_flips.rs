@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kubemq_tests::client::bodies;
+use kubemq_tests::corruption::body;
 use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary};
 use kubemq_tests::wait::WAIT_TIMEOUT;
@@ -18,10 +19,6 @@ type Files = BTreeMap<PathBuf, Vec<u8>>;
 fn options(data: Option<PathBuf>) -> Options {
     let set = ["store.segmentSize=1MiB", "limits.tailCache=1MiB", "store.snapshotIdle=1"];
     Options { data, errors_expected: true, ..Options::of(&set) }
-}
-
-fn body(number: usize) -> String {
-    format!("<message {number}>{}", "x".repeat(10_000))
 }
 
 /// Reads a directory recursively.

@@ -14,15 +14,11 @@ use super::raw::*;
 use super::security::{logged_in, plain, token, with_policy};
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
 use super::{KafkaCluster, address, start};
+use crate::api::browse::column;
 use crate::api::finding::Tail;
 
 const ABORT: &str = "/transactions/abort";
 const ORDERS: &str = "/channels/events_store/orders";
-
-/// Returns a field of each item of a page.
-fn column(page: &Value, field: &str) -> Value {
-    page["items"].as_array().unwrap().iter().map(|item| item[field].clone()).collect()
-}
 
 fn problems<'a>(overview: &'a Value, code: &str) -> Vec<&'a Value> {
     overview["problems"].as_array().unwrap().iter().filter(|problem| problem["code"] == code).collect()
