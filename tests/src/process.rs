@@ -232,6 +232,13 @@ impl Server {
         self.status("VmHWM:")
     }
 
+    /// Returns how many bytes the process has read from files.
+    #[must_use]
+    pub fn bytes_read(&self) -> u64 {
+        let io = std::fs::read_to_string(format!("/proc/{}/io", self.id())).expect("the I/O counters of the process");
+        io.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok()).expect("the number of bytes read")
+    }
+
     /// Returns the sum of a metric over all its labels, or 0 if there is no such metric.
     #[must_use]
     pub fn metric(&self, name: &str) -> f64 {

@@ -35,18 +35,12 @@ async fn fill_standalone(node: &Server, messages: usize) {
     server.stop().await;
 }
 
-/// Returns how much the process has read from files.
-fn bytes_read(server: &Server) -> usize {
-    let counters = fs::read_to_string(format!("/proc/{}/io", server.id())).unwrap();
-    counters.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
-}
-
 #[cfg(target_os = "linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn a_resync_and_a_backup_of_interleaved_queues_read_the_log_once() {
     // Their index is larger than its limit, and their bodies are larger than the log's caches.
     const MESSAGES: usize = 60_000;
-    const MAX_READ: usize = 2 * MESSAGES * BODY_BYTES;
+    const MAX_READ: u64 = (2 * MESSAGES * BODY_BYTES) as u64;
     let mut cluster = Cluster::prepare(|_| Options::of(&["limits.index=1MiB"]));
     fill_standalone(&cluster.nodes[0], MESSAGES).await;
     cluster.start_all().await;
@@ -54,7 +48,7 @@ async fn a_resync_and_a_backup_of_interleaved_queues_read_the_log_once() {
 
     cluster.nodes[2].stop().await;
     cluster.nodes[2].lose_data();
-    let read_by_others = |cluster: &Cluster| cluster.nodes[..2].iter().map(bytes_read).sum::<usize>();
+    let read_by_others = |cluster: &Cluster| cluster.nodes[..2].iter().map(Server::bytes_read).sum::<u64>();
     let before = read_by_others(&cluster);
     cluster.nodes[2].restart().await;
     let peeked = Client::connect(&cluster.nodes[2].grpc()).await.peek("q7", 500, 30).await;
@@ -68,10 +62,10 @@ async fn a_resync_and_a_backup_of_interleaved_queues_read_the_log_once() {
     let directory = tempfile::tempdir().unwrap();
     for node in [&cluster.nodes[0], &cluster.nodes[2]] {
         let file = directory.path().join(node.id().to_string());
-        let before = bytes_read(node);
+        let before = node.bytes_read();
         node.manage(&["backup", "save", file.to_str().unwrap()]).await;
 
-        let read = bytes_read(node) - before;
+        let read = node.bytes_read() - before;
         assert!(read <= MAX_READ, "the backup read {read} bytes");
         assert_eq!(node.metric("kubemq_backup_sent_bytes_total"), file.metadata().unwrap().len() as f64);
 

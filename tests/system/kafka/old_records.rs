@@ -1,8 +1,8 @@
 //! Guarantee: a fetch of old records takes memory in proportion to its response, and passes over the log once.
 
 use kafka_protocol::records::RecordBatchDecoder;
+use kubemq_tests::Client;
 use kubemq_tests::stored::stored;
-use kubemq_tests::{Client, Server};
 
 use super::connection::Connection;
 use super::raw::*;
@@ -12,11 +12,6 @@ const MIB: u64 = 1 << 20;
 const PARTITIONS: i32 = 12;
 /// Each round adds a record to every partition, and a mebibyte of other events.
 const ROUNDS: u64 = 32;
-
-fn bytes_read(server: &Server) -> u64 {
-    let io = std::fs::read_to_string(format!("/proc/{}/io", server.id())).unwrap();
-    io.lines().find_map(|line| line.strip_prefix("rchar: ")).unwrap().parse().unwrap()
-}
 
 #[tokio::test]
 async fn a_fetch_of_scattered_records_keeps_no_read_buffers() {
@@ -37,11 +32,11 @@ async fn a_fetch_of_scattered_records_keeps_no_read_buffers() {
     let first = request.topics[0].partitions.remove(0);
     request.topics[0].partitions.extend((0..PARTITIONS).map(|partition| first.clone().with_partition(partition)));
     let peak_before = server.peak_memory();
-    let read_before = bytes_read(&server);
+    let read_before = server.bytes_read();
     let response = kafka.call(12, &request).await;
 
     let growth = server.peak_memory().saturating_sub(peak_before);
-    let read = bytes_read(&server) - read_before;
+    let read = server.bytes_read() - read_before;
     assert!(growth < 48 * MIB && read < 2 * ROUNDS * MIB, "the fetch took {growth} bytes of memory and read {read}");
 
     for partition in 0..PARTITIONS {
