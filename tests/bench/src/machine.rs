@@ -3,16 +3,18 @@
 use std::path::Path;
 use std::process::Command;
 
-/// Returns the facts needed to compare results, as name and value.
-pub(crate) fn conditions(directory: &Path, broker: &Path) -> Vec<(&'static str, String)> {
-    vec![
+/// Returns the facts needed to compare results, as a Markdown list.
+pub(crate) fn conditions(directory: &Path, broker: &Path) -> String {
+    let facts = [
         ("processor", processor()),
         ("memory", memory()),
         ("kernel", first_line("/proc/sys/kernel/osrelease")),
         ("file system", file_system(directory)),
         ("broker", format!("`{}` build, in a checkout of commit {}", profile_of(broker), commit())),
         ("load average before the run", first_line("/proc/loadavg")),
-    ]
+    ];
+
+    facts.map(|(name, value)| format!("- {name}: {value}\n")).concat()
 }
 
 fn processor() -> String {

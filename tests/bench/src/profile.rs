@@ -242,7 +242,7 @@ async fn functions(workload: &Workload, plan: &Plan<'_>, runtime: &Runtime) -> a
     Ok(lines.take(MAX_FUNCTIONS).collect())
 }
 
-fn render(conditions: &[(&str, String)], plan: &Plan<'_>, costs: &[Cost]) -> String {
+fn render(conditions: &str, plan: &Plan<'_>, costs: &[Cost]) -> String {
     let mut text = String::from("# Profile\n\n");
     writeln!(
         text,
@@ -251,9 +251,7 @@ fn render(conditions: &[(&str, String)], plan: &Plan<'_>, costs: &[Cost]) -> Str
         plan.times.duration.checked_sub(MARGIN).unwrap_or_default().as_secs_f64()
     )
     .ok();
-    for (name, value) in conditions {
-        writeln!(text, "- {name}: {value}").ok();
-    }
+    text.push_str(conditions);
     text.push_str(
         "\n\
          | Workload | Messages/s | CPU | System calls | Wake-ups | Preemptions | Allocations |\n\

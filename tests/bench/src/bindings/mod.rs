@@ -119,9 +119,7 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
         grouped_rate(plan.systems.messages as f64),
         plan.rounds
     );
-    for (name, value) in conditions(plan.directory, plan.broker) {
-        text.push_str(&format!("- {name}: {value}\n"));
-    }
+    text.push_str(&conditions(plan.directory, plan.broker));
     text.push_str("\n| Workload | With the binding | Without | Ratio |\n|---|---|---|---|\n");
     let Systems { redis, postgres, kafka, kafka_connect, clouds, messages, .. } = plan.systems;
     let messages = *messages;

@@ -95,9 +95,7 @@ pub(crate) async fn run(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<St
          Figures are medians of {rounds} runs of {} s, each with new processes and directories.\n\n",
         times.duration.as_secs_f64(),
     );
-    for (name, value) in conditions(plan.directory, plan.broker) {
-        text.push_str(&format!("- {name}: {value}\n"));
-    }
+    text.push_str(&conditions(plan.directory, plan.broker));
     text.push_str("\n| Workload | Path | Messages/s | ÷ one node | p50 |\n|---|---|--:|--:|--:|\n");
     let mut first_message_times = Vec::new();
     for workload in WORKLOADS.iter().filter(|workload| workload.name.contains(plan.only)) {
