@@ -6,10 +6,15 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use kubemq_cli::client::{Token, endpoint};
+use kubemq_load::{Load, Mode};
 use kubemq_runtime::{Clock, Instant};
 use kubemq_tests::Client;
 use kubemq_tests::http::http_get;
 use tempfile::TempDir;
+
+/// The maximum duration of a load. Each stress test also has its own timeout.
+const MAX_LOAD_DURATION: Duration = Duration::from_secs(86_400);
 
 /// A running server.
 pub(crate) struct Server {
@@ -65,6 +70,33 @@ impl Server {
     /// Connects to the server.
     pub(crate) async fn client(&self) -> Client {
         Client::connect(&self.address.replace("[::]", "127.0.0.1")).await
+    }
+
+    /// Returns a default load for the caller to adjust: a closed loop with 1024 messages of 1 KiB in flight to one
+    /// channel.
+    pub(crate) fn load(&self, mode: Mode, prefix: &str) -> anyhow::Result<Load> {
+        Ok(Load {
+            address: self.address.clone(),
+            endpoint: endpoint(&self.address)?,
+            receiver_endpoint: None,
+            token: Token::default(),
+            client_id: "kubemq-bench".to_owned(),
+            mode,
+            rate: None,
+            in_flight: 1024,
+            size: 1024,
+            channels: 1,
+            prefix: prefix.to_owned(),
+            connections: 1,
+            batch: 1,
+            items: None,
+            events: 0,
+            receivers: 1,
+            messages: None,
+            duration: MAX_LOAD_DURATION,
+            warm_up: Duration::ZERO,
+            broker_process: Some(self.id()),
+        })
     }
 
     /// Returns the process id.

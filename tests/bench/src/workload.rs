@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use anyhow::{anyhow, bail};
-use kubemq_cli::client::{Token, endpoint};
 use kubemq_load::{Load, Mode, Progress, Report};
 use kubemq_runtime::Runtime;
 
@@ -151,27 +150,17 @@ impl CounterSamples {
 impl Workload {
     /// Returns the load that runs this workload against `server`.
     pub(crate) fn load(&self, server: &Server, times: Times) -> anyhow::Result<Load> {
+        let prefix = if matches!(self.mode, Mode::EndToEnd | Mode::Replay) { KEPT_PREFIX } else { "bench" };
         Ok(Load {
-            address: server.address.clone(),
-            endpoint: endpoint(&server.address)?,
-            receiver_endpoint: None,
-            token: Token::default(),
-            client_id: "kubemq-bench".to_owned(),
-            mode: self.mode,
-            rate: None,
             in_flight: self.in_flight,
             size: self.body as usize,
             channels: self.channels,
-            prefix: if matches!(self.mode, Mode::EndToEnd | Mode::Replay) { KEPT_PREFIX } else { "bench" }.to_owned(),
             connections: self.connections,
-            batch: 1,
-            items: None,
             events: REPLAY_EVENTS,
             receivers: self.receivers,
-            messages: None,
             duration: times.duration,
             warm_up: times.warm_up,
-            broker_process: Some(server.id()),
+            ..server.load(self.mode, prefix)?
         })
     }
 

@@ -7,7 +7,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, bail};
-use kubemq_cli::client::{Token, endpoint};
 use kubemq_cli::output::note;
 use kubemq_load::process::{peak_resident_bytes, resident_bytes};
 use kubemq_load::{Load, Mode, Progress, Report, grouped, grouped_rate};
@@ -22,9 +21,6 @@ use crate::process::{Server, server_command};
 
 /// Bytes in a mebibyte.
 pub(crate) const MIB: u64 = 1 << 20;
-
-/// The maximum duration of a load. Each stress test also has its own timeout.
-const MAX_LOAD_DURATION: Duration = Duration::from_secs(86_400);
 
 /// The interval at which a condition is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -126,32 +122,9 @@ impl Fixture {
         self.server.as_ref().context("no broker is running")
     }
 
-    /// Returns a default load for the caller to adjust: a closed loop with 1024 messages of 1 KiB in flight to one
-    /// channel.
+    /// Returns the [default load](Server::load) for the current server.
     pub(crate) fn load(&self, mode: Mode, prefix: &str) -> anyhow::Result<Load> {
-        let server = self.server()?;
-        Ok(Load {
-            address: server.address.clone(),
-            endpoint: endpoint(&server.address)?,
-            receiver_endpoint: None,
-            token: Token::default(),
-            client_id: "kubemq-bench".to_owned(),
-            mode,
-            rate: None,
-            in_flight: 1024,
-            size: 1024,
-            channels: 1,
-            prefix: prefix.to_owned(),
-            connections: 1,
-            batch: 1,
-            items: None,
-            events: 0,
-            receivers: 1,
-            messages: None,
-            duration: MAX_LOAD_DURATION,
-            warm_up: Duration::ZERO,
-            broker_process: Some(server.id()),
-        })
+        self.server()?.load(mode, prefix)
     }
 
     /// Runs a load to completion and prints its progress.
