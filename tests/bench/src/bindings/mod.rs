@@ -24,6 +24,7 @@ use hdrhistogram::Histogram;
 use kubemq_connectors::{Field, Message, OnError, Request, Settings, Target, Values};
 use kubemq_drivers::REGISTRY;
 use kubemq_load::grouped_rate;
+use kubemq_load::process::cpu_time;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_runtime::{Clock, Runtime};
 use kubemq_tests::http::http_get;
@@ -444,11 +445,12 @@ async fn measure_repeatedly(
 /// Measures the memory and CPU use of a thousand idle bindings.
 async fn idle(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<String> {
     let broker = BindingsBroker::start(plan, &runtime.clock)?;
+    let cpu_seconds = || cpu_time(Some(broker.server.id())).map(|time| time.as_secs_f64()).context("no such process");
     let cost = async || -> anyhow::Result<(f64, f64)> {
-        let begin = cpu_seconds(broker.server.id())?;
+        let begin = cpu_seconds()?;
         let from = runtime.clock.now();
         runtime.clock.sleep(plan.duration.max(Duration::from_secs(10))).await;
-        let cpu_percent = (cpu_seconds(broker.server.id())? - begin) / runtime.clock.now().since(from).as_secs_f64();
+        let cpu_percent = (cpu_seconds()? - begin) / runtime.clock.now().since(from).as_secs_f64();
         Ok((broker.server.metric("process_resident_memory_bytes")? / f64::from(1 << 20), 100.0 * cpu_percent))
     };
     let (memory, cpu_percent) = cost().await?;
@@ -464,13 +466,4 @@ async fn idle(plan: &Plan<'_>, runtime: &Runtime) -> anyhow::Result<String> {
         "| {IDLE_BINDINGS} idle bindings: memory | {memory_with_bindings:.1} MiB | {memory:.1} MiB | |\n\
          | the same: share of a core | {cpu_percent_with_bindings:.1} % | {cpu_percent:.1} % | |\n"
     ))
-}
-
-/// Returns a process's CPU time in seconds.
-fn cpu_seconds(id: u32) -> anyhow::Result<f64> {
-    let text = std::fs::read_to_string(format!("/proc/{id}/stat"))?;
-    let fields = text.rsplit_once(')').context("no such process")?.1.split_whitespace();
-    let ticks: Vec<f64> = fields.skip(11).take(2).filter_map(|ticks| ticks.parse().ok()).collect();
-    // Linux reports 100 ticks per second to user space, whatever the kernel's own tick rate is.
-    Ok(ticks.iter().sum::<f64>() / 100.0)
 }
