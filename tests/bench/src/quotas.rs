@@ -1,26 +1,20 @@
 //! Compares the rate of sends to many queues with and without quotas.
 
-use std::cell::Cell;
-
 use bytes::Bytes;
-use futures_util::future::join_all;
 use kubemq_load::grouped_rate;
-use kubemq_proto::kubemq::QueuesUpstreamRequest;
 use kubemq_tests::api::Api;
 use kubemq_tests::{Client, Options, Server, message, timed};
 use serde_json::json;
 
 use crate::machine::conditions;
+use crate::rules::publish;
 use crate::table::{Plan, median};
 
 const QUOTAS: usize = 100;
 const CHANNELS: usize = 10_000;
 const BODY: Bytes = Bytes::from_static(&[b'x'; 1024]);
-/// The publishing streams and the size of their requests: 1024 messages in flight.
-const STREAMS: usize = 8;
-const BATCH_MESSAGES: usize = 128;
 /// The messages of one measurement for each second of the plan's duration.
-const MESSAGES_PER_SECOND: usize = 100_000;
+const MESSAGES_PER_SECOND: u64 = 100_000;
 
 /// Runs the benchmark and returns its section of the results.
 pub(crate) async fn run(plan: &Plan<'_>) -> String {
@@ -51,7 +45,8 @@ async fn measure(plan: &Plan<'_>, has_quotas: bool) -> f64 {
     let client = Client::connect(&server.grpc()).await;
 
     let queues: Vec<String> = (0..CHANNELS).map(|number| format!("team{}.queue{number}", number % QUOTAS)).collect();
-    publish(&client, &queues, CHANNELS).await;
+    let to_next_queue = |number: u64| message(&queues[number as usize % CHANNELS], BODY);
+    publish(&client, CHANNELS as u64, to_next_queue).await;
 
     if has_quotas {
         for team in 0..QUOTAS {
@@ -61,21 +56,6 @@ async fn measure(plan: &Plan<'_>, has_quotas: bool) -> f64 {
         }
     }
 
-    let count = MESSAGES_PER_SECOND * plan.times.duration.as_secs() as usize;
-    count as f64 / timed(Box::pin(publish(&client, &queues, count))).await.1.as_secs_f64()
-}
-
-async fn publish(client: &Client, queues: &[String], count: usize) {
-    let next = Cell::new(0);
-    let send = async || {
-        let mut stream = client.upstream().await;
-        while next.get() < count {
-            let first = next.replace(count.min(next.get() + BATCH_MESSAGES));
-            let messages = (first..next.get()).map(|number| message(&queues[number % queues.len()], BODY)).collect();
-
-            let response = stream.round_trip(QueuesUpstreamRequest { request_id: first.to_string(), messages }).await;
-            assert!(!response.is_error && response.results.iter().all(|result| !result.is_error), "a send failed");
-        }
-    };
-    join_all((0..STREAMS).map(|_| send())).await;
+    let count = MESSAGES_PER_SECOND * plan.times.duration.as_secs();
+    count as f64 / timed(Box::pin(publish(&client, count, to_next_queue))).await.1.as_secs_f64()
 }

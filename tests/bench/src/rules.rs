@@ -92,24 +92,29 @@ async fn measure(plan: &Plan<'_>, row: &Row, has_rule: bool) -> f64 {
     let (sender, receiver) = (Client::connect(&server.grpc()).await, Client::connect(&server.grpc()).await);
     let mut blocker = receiver.downstream().await;
     if has_rule && row.blocked > 0 {
-        publish(&sender, row.blocked, |_| "blocked".to_owned()).await;
+        publish(&sender, row.blocked, |_| tagged("blocked".to_owned())).await;
         blocker.hold(QUEUE, 1).await;
     }
     let count = MESSAGES_PER_SECOND * plan.times.duration.as_secs();
     let remaining = Cell::new(if row.has_consumers { count } else { 0 });
     let consumers = join_all((0..CONSUMERS).map(|_| consume(&receiver, &remaining)));
-    let work = async { tokio::join!(publish(&sender, count, |number| (number % row.values).to_string()), consumers) };
+    let message_of = |number: u64| tagged((number % row.values).to_string());
+    let work = async { tokio::join!(publish(&sender, count, message_of), consumers) };
     count as f64 / timed(Box::pin(work)).await.1.as_secs_f64()
 }
 
-async fn publish(client: &Client, count: u64, tag_of: impl Fn(u64) -> String) {
+fn tagged(value: String) -> QueueMessage {
+    QueueMessage { tags: [("t".to_owned(), value)].into(), ..message(QUEUE, BODY) }
+}
+
+/// Sends `count` messages, each made from its number, with 1024 in flight.
+pub(crate) async fn publish(client: &Client, count: u64, message_of: impl Fn(u64) -> QueueMessage) {
     let next = Cell::new(0);
-    let tagged = |number| QueueMessage { tags: [("t".to_owned(), tag_of(number))].into(), ..message(QUEUE, BODY) };
     let send = async || {
         let mut stream = client.upstream().await;
         while next.get() < count {
             let first = next.replace(count.min(next.get() + BATCH_MESSAGES));
-            let messages = (first..next.get()).map(&tagged).collect();
+            let messages = (first..next.get()).map(&message_of).collect();
             let response = stream.round_trip(QueuesUpstreamRequest { request_id: first.to_string(), messages }).await;
             assert!(!response.is_error && response.results.iter().all(|result| !result.is_error), "a send failed");
         }
