@@ -1,8 +1,8 @@
 //! Guarantee: two rolling restarts replace the cluster secret while sends continue, and the old one is then rejected.
 
+use kubemq_tests::Client;
 use kubemq_tests::cluster::{Cluster, send_until, take_sent};
 use kubemq_tests::process::Options;
-use kubemq_tests::{Client, Server};
 
 /// What pods without a secret used up to version 0.7.0. Their upgrade is a rotation away from it.
 const OLD: &str = "the cluster with the name kubemq";
@@ -11,10 +11,6 @@ const NEW: &str = "the secret that replaces it";
 fn set_secrets(options: &mut Options, secrets: &[&str]) {
     let names = ["CLUSTER_SECRET", "CLUSTER_SECONDARY_SECRET"];
     options.environment = names.into_iter().zip(secrets).map(|(name, text)| (name.into(), (*text).into())).collect();
-}
-
-async fn stop(node: &mut Server) {
-    node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,7 +22,7 @@ async fn secret_is_rotated_under_load() {
         for node in 0..3 {
             let client = Client::connect(&cluster.nodes[(node + 1) % 3].grpc()).await;
             let restart = async {
-                stop(&mut cluster.nodes[node]).await;
+                cluster.nodes[node].stop().await;
                 set_secrets(cluster.nodes[node].options(), secrets);
                 cluster.nodes[node].restart().await;
             };
@@ -38,7 +34,7 @@ async fn secret_is_rotated_under_load() {
     assert!(cluster.nodes.iter().all(|node| !node.log().contains(rejection)));
 
     let node = &mut cluster.nodes[0];
-    stop(node).await;
+    node.stop().await;
     set_secrets(node.options(), &[OLD]);
     node.launch();
     node.wait_for_log(rejection).await;

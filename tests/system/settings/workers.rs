@@ -22,8 +22,7 @@ async fn bind(server: &Server, from: &str, to: &str, transform: &str) {
 }
 
 async fn wait_for_threads(server: &Server, count: f64) {
-    let is_reached = async || (server.metric("kubemq_worker_threads") == count).then_some(());
-    wait_until("the number of worker threads", WAIT_TIMEOUT, is_reached).await;
+    server.wait_for_metric("kubemq_worker_threads", |threads| threads == count).await;
 }
 
 /// Returns the CPU time of the threads with this name, in hundredths of a second.
