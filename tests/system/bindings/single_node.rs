@@ -301,9 +301,7 @@ async fn binding_waits_until_its_client_is_authorized() {
     };
     allow("bindings-none");
     let mut options = file.options();
-    for setting in ["authorization.enable=true".to_owned(), format!("authorization.filePath={}", policy.display())] {
-        options.set(&[&setting]);
-    }
+    options.set(&["authorization.enable=true", &format!("authorization.filePath={}", policy.display())]);
     let (server, client) = connected_with(options).await;
     client.send(message("jobs", "x")).await;
     let is_denied =
@@ -374,9 +372,7 @@ bindings:
     };
     allow("orders");
     let mut options = file.options();
-    for setting in ["authorization.enable=true".to_owned(), format!("authorization.filePath={}", policy.display())] {
-        options.set(&[&setting]);
-    }
+    options.set(&["authorization.enable=true", &format!("authorization.filePath={}", policy.display())]);
     let server = Server::start_with(options).await;
     wait_until("the HTTP source to listen", WAIT_TIMEOUT, async || http_get(&at, "/").ok()).await;
     for (channel, status, state) in [("nothing", 503, "waiting"), ("orders", 200, "running")] {
