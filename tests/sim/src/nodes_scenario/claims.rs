@@ -64,82 +64,72 @@ async fn hold(running: Running, time: Duration) -> usize {
 /// While such a message is claimed, later messages would overtake it.
 #[test]
 fn deposed_leader_does_not_claim_undelivered_messages() {
-    let failure = scripted(|scenario, old| {
-        Box::pin(async move {
-            send(&scenario, old).await?;
-            send(&scenario, old).await?;
-            let watching = async {
-                let new = next_leader(&scenario, old).await;
-                scenario.cluster.world().sleep(Duration::from_secs(1)).await;
-                scenario.cluster.network().heal();
-                let mut max_in_flight = 0;
-                for _ in 0..30_000 {
-                    max_in_flight = scenario.in_flight(new).max(max_in_flight);
-                    scenario.cluster.world().sleep(Duration::from_micros(100)).await;
-                }
-                max_in_flight
-            };
-            let (received, claimed) = join!(scenario.run_client(old, MINUTE, get_after_ack), watching);
-            assert_eq!(claimed, 1, "only the first message, whose ack is pending, is claimed");
-            assert_eq!(received, Some(1), "the waiting Get is served by the new leader");
-            Ok(())
-        })
+    scripted(|scenario, old| async move {
+        send(&scenario, old).await?;
+        send(&scenario, old).await?;
+        let watching = async {
+            let new = next_leader(&scenario, old).await;
+            scenario.cluster.world().sleep(Duration::from_secs(1)).await;
+            scenario.cluster.network().heal();
+            let mut max_in_flight = 0;
+            for _ in 0..30_000 {
+                max_in_flight = scenario.in_flight(new).max(max_in_flight);
+                scenario.cluster.world().sleep(Duration::from_micros(100)).await;
+            }
+            max_in_flight
+        };
+        let (received, claimed) = join!(scenario.run_client(old, MINUTE, get_after_ack), watching);
+        assert_eq!(claimed, 1, "only the first message, whose ack is pending, is claimed");
+        assert_eq!(received, Some(1), "the waiting Get is served by the new leader");
+        Ok(())
     });
-    assert_eq!(failure, None);
 }
 
 #[test]
 fn stalled_follower_does_not_deliver_reservations_of_an_earlier_leader() {
-    let failure = scripted(|scenario, old| {
-        Box::pin(async move {
-            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-            let [sleeper, new] = scenario.followers(old);
-            send(&scenario, old).await?;
-            let meanwhile = async {
-                world.sleep(Duration::from_millis(150)).await;
-                assert_eq!(scenario.in_flight(old), 1);
-                world.suspend(sleeper);
-                cluster.network().partition(new, sleeper);
-                scenario.transfer_leader(old, new).await;
-                world.sleep(Duration::from_secs(3)).await;
-                assert_eq!(cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(5))).await, Some(1));
-                world.thaw(sleeper);
-            };
-            let (received, ()) =
-                join!(cluster.call(sleeper, MINUTE, |running| hold(running, Duration::ZERO)), meanwhile);
-            assert_eq!(received, Some(0));
-            Ok(())
-        })
+    scripted(|scenario, old| async move {
+        let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+        let [sleeper, new] = scenario.followers(old);
+        send(&scenario, old).await?;
+        let meanwhile = async {
+            world.sleep(Duration::from_millis(150)).await;
+            assert_eq!(scenario.in_flight(old), 1);
+            world.suspend(sleeper);
+            cluster.network().partition(new, sleeper);
+            scenario.transfer_leader(old, new).await;
+            world.sleep(Duration::from_secs(3)).await;
+            assert_eq!(cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(5))).await, Some(1));
+            world.thaw(sleeper);
+        };
+        let (received, ()) = join!(cluster.call(sleeper, MINUTE, |running| hold(running, Duration::ZERO)), meanwhile);
+        assert_eq!(received, Some(0));
+        Ok(())
     });
-    assert_eq!(failure, None);
 }
 
 #[test]
 fn late_response_from_old_leader_releases_nothing_at_new_leader() {
-    let failure = scripted(|scenario, old| {
-        Box::pin(async move {
-            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-            let [follower, new] = scenario.followers(old);
-            world.sleep(Duration::from_secs(1)).await;
-            let poll = async |after: u64| {
-                world.sleep(Duration::from_millis(after)).await;
-                cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(1))).await
-            };
-            // The first poll ends during the partition and waits for the old leader's final response.
-            let meanwhile = async {
-                world.sleep(Duration::from_millis(180)).await;
-                cluster.network().partition(old, follower);
-                send(&scenario, old).await.unwrap();
-                world.sleep(Duration::from_millis(30)).await;
-                scenario.transfer_leader(old, new).await;
-                world.sleep(Duration::from_millis(100)).await;
-                cluster.network().heal();
-            };
-            assert_eq!(join!(poll(0), poll(280), meanwhile), (Some(0), Some(1), ()));
-            Ok(())
-        })
+    scripted(|scenario, old| async move {
+        let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+        let [follower, new] = scenario.followers(old);
+        world.sleep(Duration::from_secs(1)).await;
+        let poll = async |after: u64| {
+            world.sleep(Duration::from_millis(after)).await;
+            cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(1))).await
+        };
+        // The first poll ends during the partition and waits for the old leader's final response.
+        let meanwhile = async {
+            world.sleep(Duration::from_millis(180)).await;
+            cluster.network().partition(old, follower);
+            send(&scenario, old).await.unwrap();
+            world.sleep(Duration::from_millis(30)).await;
+            scenario.transfer_leader(old, new).await;
+            world.sleep(Duration::from_millis(100)).await;
+            cluster.network().heal();
+        };
+        assert_eq!(join!(poll(0), poll(280), meanwhile), (Some(0), Some(1), ()));
+        Ok(())
     });
-    assert_eq!(failure, None);
 }
 
 /// The partitions end at about the time when the leader gives up on the node. Heartbeats resume before the link is
@@ -147,87 +137,77 @@ fn late_response_from_old_leader_releases_nothing_at_new_leader() {
 #[test]
 fn node_that_responds_again_keeps_its_claims() {
     for millis in (200..5_500).step_by(50) {
-        let failure = scripted(move |scenario, leader| {
-            Box::pin(async move {
-                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-                let [follower, _] = scenario.followers(leader);
-                send(&scenario, leader).await?;
-                let meanwhile = async {
-                    world.sleep(Duration::from_secs(1)).await;
-                    scenario.isolate(follower);
-                    // A link breaks only if a frame is in flight, and then within seconds.
-                    let request =
-                        cluster.call(follower, Duration::from_secs(1), |running| take(running, Duration::ZERO));
-                    join!(request, world.sleep(Duration::from_millis(millis)));
-                    cluster.network().heal();
-                    let running = cluster.running(leader).unwrap();
-                    while !running.node.raft().responded_within(follower as u64, Duration::from_secs(1)) {
-                        world.sleep(Duration::from_millis(1)).await;
-                    }
-                    let held = scenario.in_flight(leader);
-                    let taken = cluster.call(leader, MINUTE, |running| take(running, Duration::from_secs(3))).await;
-                    assert!(held == 0 || taken == Some(0), "after a partition of {millis} ms");
-                };
-                let holding = cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(20)));
-                assert_eq!(join!(holding, meanwhile).0, Some(1));
-                Ok(())
-            })
+        scripted(move |scenario, leader| async move {
+            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+            let [follower, _] = scenario.followers(leader);
+            send(&scenario, leader).await?;
+            let meanwhile = async {
+                world.sleep(Duration::from_secs(1)).await;
+                scenario.isolate(follower);
+                // A link breaks only if a frame is in flight, and then within seconds.
+                let request = cluster.call(follower, Duration::from_secs(1), |running| take(running, Duration::ZERO));
+                join!(request, world.sleep(Duration::from_millis(millis)));
+                cluster.network().heal();
+                let running = cluster.running(leader).unwrap();
+                while !running.node.raft().responded_within(follower as u64, Duration::from_secs(1)) {
+                    world.sleep(Duration::from_millis(1)).await;
+                }
+                let held = scenario.in_flight(leader);
+                let taken = cluster.call(leader, MINUTE, |running| take(running, Duration::from_secs(3))).await;
+                assert!(held == 0 || taken == Some(0), "after a partition of {millis} ms");
+            };
+            let holding = cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(20)));
+            assert_eq!(join!(holding, meanwhile).0, Some(1));
+            Ok(())
         });
-        assert_eq!(failure, None);
     }
 }
 
 #[test]
 fn message_held_on_both_sides_of_a_partition_is_ready_once_both_release_it() {
-    let failure = scripted(|scenario, old| {
-        Box::pin(async move {
-            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-            send(&scenario, old).await?;
-            let meanwhile = async {
+    scripted(|scenario, old| async move {
+        let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+        send(&scenario, old).await?;
+        let meanwhile = async {
+            world.sleep(Duration::from_secs(1)).await;
+            scenario.isolate(old);
+            let new = next_leader(&scenario, old).await;
+            world.sleep(Duration::from_secs(2)).await;
+            let healing = async {
                 world.sleep(Duration::from_secs(1)).await;
-                scenario.isolate(old);
-                let new = next_leader(&scenario, old).await;
-                world.sleep(Duration::from_secs(2)).await;
-                let healing = async {
-                    world.sleep(Duration::from_secs(1)).await;
-                    cluster.network().heal();
-                };
-                let second = cluster.call(new, MINUTE, |running| hold(running, Duration::from_secs(10)));
-                assert_eq!(join!(second, healing).0, Some(1));
-                cluster.call(new, MINUTE, |running| hold(running, Duration::ZERO)).await
+                cluster.network().heal();
             };
-            let first = cluster.call(old, MINUTE, |running| hold(running, Duration::from_secs(30)));
-            assert_eq!(join!(first, meanwhile), (Some(1), Some(0)));
-            assert_eq!(cluster.call(old, MINUTE, |running| take(running, Duration::from_secs(1))).await, Some(1));
-            Ok(())
-        })
+            let second = cluster.call(new, MINUTE, |running| hold(running, Duration::from_secs(10)));
+            assert_eq!(join!(second, healing).0, Some(1));
+            cluster.call(new, MINUTE, |running| hold(running, Duration::ZERO)).await
+        };
+        let first = cluster.call(old, MINUTE, |running| hold(running, Duration::from_secs(30)));
+        assert_eq!(join!(first, meanwhile), (Some(1), Some(0)));
+        assert_eq!(cluster.call(old, MINUTE, |running| take(running, Duration::from_secs(1))).await, Some(1));
+        Ok(())
     });
-    assert_eq!(failure, None);
 }
 
 /// The follower learns that its link leads to a dead process only when the next incarnation connects to it.
 #[test]
 fn held_message_is_claimed_at_a_leader_that_recently_lost_power() {
     for millis in (3_300..4_500).step_by(100) {
-        let failure = scripted(move |scenario, old| {
-            Box::pin(async move {
-                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-                let [follower, new] = scenario.followers(old);
-                send(&scenario, old).await?;
-                let meanwhile = async {
-                    world.sleep(Duration::from_secs(1)).await;
-                    assert!(cluster.kill(new, None, KillMode::PowerLoss, true));
-                    cluster.start(new);
-                    world.sleep(Duration::from_millis(millis)).await;
-                    scenario.transfer_leader(old, new).await;
-                    cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(5))).await
-                };
-                let holding = cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(20)));
-                assert_eq!(join!(holding, meanwhile), (Some(1), Some(0)), "after {millis} ms");
-                Ok(())
-            })
+        scripted(move |scenario, old| async move {
+            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+            let [follower, new] = scenario.followers(old);
+            send(&scenario, old).await?;
+            let meanwhile = async {
+                world.sleep(Duration::from_secs(1)).await;
+                assert!(cluster.kill(new, None, KillMode::PowerLoss, true));
+                cluster.start(new);
+                world.sleep(Duration::from_millis(millis)).await;
+                scenario.transfer_leader(old, new).await;
+                cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(5))).await
+            };
+            let holding = cluster.call(follower, MINUTE, |running| hold(running, Duration::from_secs(20)));
+            assert_eq!(join!(holding, meanwhile), (Some(1), Some(0)), "after {millis} ms");
+            Ok(())
         });
-        assert_eq!(failure, None);
     }
 }
 
@@ -235,25 +215,22 @@ fn held_message_is_claimed_at_a_leader_that_recently_lost_power() {
 #[test]
 fn new_leader_waits_for_the_claims_of_a_node_with_a_slow_disk() {
     for (is_old_leader, millis) in [(true, 400), (true, 900), (false, 400), (false, 900)] {
-        let failure = scripted(move |scenario, old| {
-            Box::pin(async move {
-                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-                let [follower, new] = scenario.followers(old);
-                let slow = if is_old_leader { old } else { follower };
-                send(&scenario, old).await?;
-                let meanwhile = async {
-                    world.sleep(Duration::from_secs(1)).await;
-                    cluster.set_disk(slow, |faults| faults.next_stall = Some(Duration::from_millis(millis)));
-                    let second = cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(3)));
-                    join!(scenario.transfer_leader(old, new), second).1
-                };
-                let first = cluster.call(slow, MINUTE, |running| hold(running, Duration::from_secs(6)));
-                assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} stalled for {millis} ms");
-                assert_eq!(cluster.leader(), Some(new));
-                Ok(())
-            })
+        scripted(move |scenario, old| async move {
+            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+            let [follower, new] = scenario.followers(old);
+            let slow = if is_old_leader { old } else { follower };
+            send(&scenario, old).await?;
+            let meanwhile = async {
+                world.sleep(Duration::from_secs(1)).await;
+                cluster.set_disk(slow, |faults| faults.next_stall = Some(Duration::from_millis(millis)));
+                let second = cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(3)));
+                join!(scenario.transfer_leader(old, new), second).1
+            };
+            let first = cluster.call(slow, MINUTE, |running| hold(running, Duration::from_secs(6)));
+            assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} stalled for {millis} ms");
+            assert_eq!(cluster.leader(), Some(new));
+            Ok(())
         });
-        assert_eq!(failure, None);
     }
 }
 
@@ -263,25 +240,22 @@ const SLOW_NODES: [(bool, u64); 4] = [(true, 300), (true, 700), (false, 300), (f
 #[test]
 fn new_leader_waits_for_the_claims_of_a_node_that_responds_late() {
     for (is_old_leader, millis) in SLOW_NODES {
-        let failure = scripted(move |scenario, old| {
-            Box::pin(async move {
-                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-                let [follower, new] = scenario.followers(old);
-                let slow = if is_old_leader { old } else { follower };
-                send(&scenario, old).await?;
-                let meanwhile = async {
-                    // The link between two followers has been idle for longer than a new leader waits.
-                    world.sleep(Duration::from_secs(3)).await;
-                    let second = cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(3)));
-                    join!(scenario.transfer_with_slow_node(old, new, slow, Duration::from_millis(millis)), second).1
-                };
-                let first = cluster.call(slow, MINUTE, |running| hold(running, Duration::from_secs(8)));
-                assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} was {millis} ms late");
-                assert_eq!(cluster.leader(), Some(new));
-                Ok(())
-            })
+        scripted(move |scenario, old| async move {
+            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+            let [follower, new] = scenario.followers(old);
+            let slow = if is_old_leader { old } else { follower };
+            send(&scenario, old).await?;
+            let meanwhile = async {
+                // The link between two followers has been idle for longer than a new leader waits.
+                world.sleep(Duration::from_secs(3)).await;
+                let second = cluster.call(new, MINUTE, |running| take(running, Duration::from_secs(3)));
+                join!(scenario.transfer_with_slow_node(old, new, slow, Duration::from_millis(millis)), second).1
+            };
+            let first = cluster.call(slow, MINUTE, |running| hold(running, Duration::from_secs(8)));
+            assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} was {millis} ms late");
+            assert_eq!(cluster.leader(), Some(new));
+            Ok(())
         });
-        assert_eq!(failure, None);
     }
 }
 
@@ -312,77 +286,67 @@ async fn read_as_member(running: Running, client: &str, time: Duration) -> usize
 #[test]
 fn group_does_not_receive_again_what_a_member_has_at_a_node_that_responds_late() {
     for (is_old_leader, millis) in SLOW_NODES {
-        let failure = scripted(move |scenario, old| {
-            Box::pin(async move {
-                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-                let [follower, new] = scenario.followers(old);
-                let slow = if is_old_leader { old } else { follower };
-                let meanwhile = async {
-                    world.sleep(Duration::from_secs(3)).await;
-                    store_event(&scenario, old).await;
-                    let second =
-                        cluster.call(new, MINUTE, |running| read_as_member(running, "b", Duration::from_secs(3)));
-                    join!(scenario.transfer_with_slow_node(old, new, slow, Duration::from_millis(millis)), second).1
-                };
-                let first = cluster.call(slow, MINUTE, |running| read_as_member(running, "a", Duration::from_secs(8)));
-                assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} was {millis} ms late");
-                Ok(())
-            })
+        scripted(move |scenario, old| async move {
+            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+            let [follower, new] = scenario.followers(old);
+            let slow = if is_old_leader { old } else { follower };
+            let meanwhile = async {
+                world.sleep(Duration::from_secs(3)).await;
+                store_event(&scenario, old).await;
+                let second = cluster.call(new, MINUTE, |running| read_as_member(running, "b", Duration::from_secs(3)));
+                join!(scenario.transfer_with_slow_node(old, new, slow, Duration::from_millis(millis)), second).1
+            };
+            let first = cluster.call(slow, MINUTE, |running| read_as_member(running, "a", Duration::from_secs(8)));
+            assert_eq!(join!(first, meanwhile), (Some(1), Some(0)), "node {slow} was {millis} ms late");
+            Ok(())
         });
-        assert_eq!(failure, None);
     }
 }
 
 /// A node claims first, and its members rejoin only once it has caught up with the new leader.
 #[test]
 fn claimed_events_stay_reserved_when_the_only_other_member_leaves() {
-    let failure = scripted(|scenario, old| {
-        Box::pin(async move {
-            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-            let [_, new] = scenario.followers(old);
-            let read_briefly = |client: &'static str| {
-                cluster.call(new, MINUTE, move |running| read_as_member(running, client, Duration::from_millis(50)))
-            };
-            let others = async {
-                let mut leading = cluster.running(new).unwrap().node.replica().leadership().leading();
-                leading.wait_for(|leading| *leading).await.unwrap();
-                // The old leader was the last to claim.
-                world.freeze(old);
-                let received = (read_briefly("b").await, read_briefly("c").await);
-                world.thaw(old);
-                received
-            };
-            let meanwhile = async {
-                world.sleep(Duration::from_secs(3)).await;
-                store_event(&scenario, old).await;
-                join!(scenario.transfer_with_slow_node(old, new, old, Duration::from_millis(100)), others).1
-            };
-            let first = cluster.call(old, MINUTE, |running| read_as_member(running, "a", Duration::from_secs(6)));
-            assert_eq!(join!(first, meanwhile), (Some(1), (Some(0), Some(0))));
-            Ok(())
-        })
+    scripted(|scenario, old| async move {
+        let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+        let [_, new] = scenario.followers(old);
+        let read_briefly = |client: &'static str| {
+            cluster.call(new, MINUTE, move |running| read_as_member(running, client, Duration::from_millis(50)))
+        };
+        let others = async {
+            let mut leading = cluster.running(new).unwrap().node.replica().leadership().leading();
+            leading.wait_for(|leading| *leading).await.unwrap();
+            // The old leader was the last to claim.
+            world.freeze(old);
+            let received = (read_briefly("b").await, read_briefly("c").await);
+            world.thaw(old);
+            received
+        };
+        let meanwhile = async {
+            world.sleep(Duration::from_secs(3)).await;
+            store_event(&scenario, old).await;
+            join!(scenario.transfer_with_slow_node(old, new, old, Duration::from_millis(100)), others).1
+        };
+        let first = cluster.call(old, MINUTE, |running| read_as_member(running, "a", Duration::from_secs(6)));
+        assert_eq!(join!(first, meanwhile), (Some(1), (Some(0), Some(0))));
+        Ok(())
     });
-    assert_eq!(failure, None);
 }
 
 /// The links of a machine that lost power stay open, but its silence began an election timeout ago.
 #[test]
 fn new_leader_does_not_wait_long_for_the_claims_of_a_leader_that_lost_power() {
     for millis in (2_000..2_200).step_by(40) {
-        let failure = scripted(move |scenario, old| {
-            Box::pin(async move {
-                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-                world.sleep(Duration::from_millis(millis)).await;
-                assert!(cluster.kill(old, None, KillMode::PowerLoss, true));
-                let new = next_leader(&scenario, old).await;
-                let mut leading = cluster.running(new).unwrap().node.replica().leadership().leading();
-                let elected = world.now();
-                leading.wait_for(|leading| *leading).await.unwrap();
-                let waited = Duration::from_nanos(world.now() - elected);
-                assert!(waited < Duration::from_millis(320), "{waited:?}");
-                Ok(())
-            })
+        scripted(move |scenario, old| async move {
+            let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+            world.sleep(Duration::from_millis(millis)).await;
+            assert!(cluster.kill(old, None, KillMode::PowerLoss, true));
+            let new = next_leader(&scenario, old).await;
+            let mut leading = cluster.running(new).unwrap().node.replica().leadership().leading();
+            let elected = world.now();
+            leading.wait_for(|leading| *leading).await.unwrap();
+            let waited = Duration::from_nanos(world.now() - elected);
+            assert!(waited < Duration::from_millis(320), "{waited:?}");
+            Ok(())
         });
-        assert_eq!(failure, None);
     }
 }

@@ -498,121 +498,110 @@ fn outcome_of(result: &EventResult) -> Outcome {
 
 #[cfg(test)]
 mod tests {
-    use super::super::scripted::{SIZES, next_leader, scripted_with};
+    use super::super::scripted::{next_leader, scripted};
     use super::*;
 
     #[test]
     fn events_in_flight_to_a_group_member_are_redelivered_after_a_leader_change() {
-        let failure = scripted_with(SIZES, |scenario, old| {
-            Box::pin(async move {
-                const EVENTS: u64 = 20;
-                let subscriber = SUBSCRIBERS[2];
-                let (cluster, world) = (scenario.cluster.clone(), scenario.cluster.world().clone());
-                let others: Vec<usize> = cluster.nodes().into_iter().filter(|node| *node != old).collect();
-                assert!(scenario.store(old, 0, (1..=EVENTS).map(|id| (100 << 32 | id, 10)).collect()).await);
-                let (reading, to) = (scenario.clone(), others[1] as u64);
-                let member = cluster.call(others[0], Duration::from_secs(60), move |running| async move {
-                    let connection = Connection::default();
-                    let mut subscription = reading.subscribe(&running, subscriber, connection.clone()).await.unwrap();
-                    for _ in 0..EVENTS {
-                        poll_fn(|cx| subscription.poll_next(cx)).await.unwrap();
-                    }
-                    let transfer = reading.cluster.call(old, Duration::from_secs(5), move |running| async move {
-                        running.node.raft().transfer_leader(to).await.is_ok()
-                    });
-                    assert_eq!(transfer.await, Some(true));
-                    next_leader(&reading, old).await;
-                    running.runtime.clock.sleep(Duration::from_millis(50)).await;
-                    // None of the events that were sent has reached the client.
-                    connection.mark_lost();
+        scripted(|scenario, old| async move {
+            const EVENTS: u64 = 20;
+            let subscriber = SUBSCRIBERS[2];
+            let (cluster, world) = (scenario.cluster.clone(), scenario.cluster.world().clone());
+            let others: Vec<usize> = cluster.nodes().into_iter().filter(|node| *node != old).collect();
+            assert!(scenario.store(old, 0, (1..=EVENTS).map(|id| (100 << 32 | id, 10)).collect()).await);
+            let (reading, to) = (scenario.clone(), others[1] as u64);
+            let member = cluster.call(others[0], Duration::from_secs(60), move |running| async move {
+                let connection = Connection::default();
+                let mut subscription = reading.subscribe(&running, subscriber, connection.clone()).await.unwrap();
+                for _ in 0..EVENTS {
+                    poll_fn(|cx| subscription.poll_next(cx)).await.unwrap();
+                }
+                let transfer = reading.cluster.call(old, Duration::from_secs(5), move |running| async move {
+                    running.node.raft().transfer_leader(to).await.is_ok()
                 });
-                assert!(member.await.is_some());
-                world.sleep(Duration::from_secs(1)).await;
-                let reading = scenario.clone();
-                let again = cluster.call(others[1], Duration::from_secs(20), move |running| async move {
-                    let mut subscription =
-                        reading.subscribe(&running, subscriber, Connection::default()).await.unwrap();
-                    for _ in 0..EVENTS {
-                        poll_fn(|cx| subscription.poll_next(cx)).await.unwrap();
-                    }
-                });
-                assert!(again.await.is_some(), "some events were lost");
-                Ok(())
-            })
+                assert_eq!(transfer.await, Some(true));
+                next_leader(&reading, old).await;
+                running.runtime.clock.sleep(Duration::from_millis(50)).await;
+                // None of the events that were sent has reached the client.
+                connection.mark_lost();
+            });
+            assert!(member.await.is_some());
+            world.sleep(Duration::from_secs(1)).await;
+            let reading = scenario.clone();
+            let again = cluster.call(others[1], Duration::from_secs(20), move |running| async move {
+                let mut subscription = reading.subscribe(&running, subscriber, Connection::default()).await.unwrap();
+                for _ in 0..EVENTS {
+                    poll_fn(|cx| subscription.poll_next(cx)).await.unwrap();
+                }
+            });
+            assert!(again.await.is_some(), "some events were lost");
+            Ok(())
         });
-        assert_eq!(failure, None);
     }
 
     /// A slow disk makes the old leader learn of the new one after the follower has.
     #[test]
     fn each_event_goes_to_one_member_of_a_group_across_a_leadership_transfer() {
         for (stall, only_follower) in [(0, false), (0, true), (100, false), (600, false), (100, true)] {
-            let failure = scripted_with(SIZES, move |scenario, old| {
-                Box::pin(async move {
-                    const EVENTS: u64 = 40;
-                    let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
-                    let others: Vec<usize> = cluster.nodes().into_iter().filter(|node| *node != old).collect();
-                    let nodes = if only_follower { vec![others[0]] } else { cluster.nodes() };
-                    let members = nodes.into_iter().map(|node| {
-                        let reading = scenario.clone();
-                        cluster.call(node, Duration::from_secs(60), move |running| async move {
-                            let mut subscription =
-                                reading.subscribe(&running, SUBSCRIBERS[2], Connection::default()).await.unwrap();
-                            let (clock, mut received) = (&running.runtime.clock, 0);
-                            let end = clock.now() + Duration::from_secs(6);
-                            while clock.timeout_at(end, poll_fn(|cx| subscription.poll_next(cx))).await.is_ok() {
-                                received += 1;
-                            }
-                            received
-                        })
-                    });
-                    let meanwhile = async {
-                        world.sleep(Duration::from_secs(1)).await;
-                        for id in 1..=EVENTS {
-                            assert!(scenario.store(old, 0, vec![(100 << 32 | id, 10)]).await);
+            scripted(move |scenario, old| async move {
+                const EVENTS: u64 = 40;
+                let (cluster, world) = (&scenario.cluster, scenario.cluster.world());
+                let others: Vec<usize> = cluster.nodes().into_iter().filter(|node| *node != old).collect();
+                let nodes = if only_follower { vec![others[0]] } else { cluster.nodes() };
+                let members = nodes.into_iter().map(|node| {
+                    let reading = scenario.clone();
+                    cluster.call(node, Duration::from_secs(60), move |running| async move {
+                        let mut subscription =
+                            reading.subscribe(&running, SUBSCRIBERS[2], Connection::default()).await.unwrap();
+                        let (clock, mut received) = (&running.runtime.clock, 0);
+                        let end = clock.now() + Duration::from_secs(6);
+                        while clock.timeout_at(end, poll_fn(|cx| subscription.poll_next(cx))).await.is_ok() {
+                            received += 1;
                         }
-                        world.sleep(Duration::from_millis(20)).await;
-                        cluster.set_disk(old, |faults| faults.next_stall = Some(Duration::from_millis(stall)));
-                        scenario.transfer_leader(old, others[1]).await;
-                    };
-                    let (received, ()) = futures_util::join!(futures_util::future::join_all(members), meanwhile);
-                    assert_eq!(received.into_iter().sum::<Option<u64>>(), Some(EVENTS), "{stall} ms, {only_follower}");
-                    Ok(())
-                })
+                        received
+                    })
+                });
+                let meanwhile = async {
+                    world.sleep(Duration::from_secs(1)).await;
+                    for id in 1..=EVENTS {
+                        assert!(scenario.store(old, 0, vec![(100 << 32 | id, 10)]).await);
+                    }
+                    world.sleep(Duration::from_millis(20)).await;
+                    cluster.set_disk(old, |faults| faults.next_stall = Some(Duration::from_millis(stall)));
+                    scenario.transfer_leader(old, others[1]).await;
+                };
+                let (received, ()) = futures_util::join!(futures_util::future::join_all(members), meanwhile);
+                assert_eq!(received.into_iter().sum::<Option<u64>>(), Some(EVENTS), "{stall} ms, {only_follower}");
+                Ok(())
             });
-            assert_eq!(failure, None);
         }
     }
 
     #[test]
     fn a_corrupt_event_is_not_skipped_while_the_other_copies_are_unreachable() {
-        let failure = scripted_with(SIZES, |scenario, leader| {
-            Box::pin(async move {
-                const EVENTS: u64 = 60;
-                let (subscriber, cluster) = (SUBSCRIBERS[0], scenario.cluster.clone());
-                let follower = cluster.nodes().into_iter().find(|node| *node != leader).unwrap();
-                for id in 1..=EVENTS {
-                    assert!(scenario.store(leader, 0, vec![(100 << 32 | id, 100_000)]).await);
+        scripted(|scenario, leader| async move {
+            const EVENTS: u64 = 60;
+            let (subscriber, cluster) = (SUBSCRIBERS[0], scenario.cluster.clone());
+            let follower = cluster.nodes().into_iter().find(|node| *node != leader).unwrap();
+            for id in 1..=EVENTS {
+                assert!(scenario.store(leader, 0, vec![(100 << 32 | id, 100_000)]).await);
+            }
+            let segment = std::path::Path::new("data/log").join("000000000003.seg");
+            cluster.corrupt_disk(follower, |disk| disk.flip_bit(&segment, 8 * 550_000));
+            let reading = scenario.clone();
+            let read = cluster.call(follower, Duration::from_secs(100), move |running| async move {
+                let mut subscription = reading.subscribe(&running, subscriber, Connection::default()).await.unwrap();
+                reading.isolate(follower);
+                let mut received = Vec::new();
+                while let Ok(frame) = poll_fn(|cx| subscription.poll_next(cx)).await {
+                    received.push(reading.record_sent(&running, follower, subscriber, &frame.into()).unwrap());
+                    assert_eq!(received.last(), Some(&(received.len() as u64)), "an event was skipped");
                 }
-                let segment = std::path::Path::new("data/log").join("000000000003.seg");
-                cluster.corrupt_disk(follower, |disk| disk.flip_bit(&segment, 8 * 550_000));
-                let reading = scenario.clone();
-                let read = cluster.call(follower, Duration::from_secs(100), move |running| async move {
-                    let mut subscription =
-                        reading.subscribe(&running, subscriber, Connection::default()).await.unwrap();
-                    reading.isolate(follower);
-                    let mut received = Vec::new();
-                    while let Ok(frame) = poll_fn(|cx| subscription.poll_next(cx)).await {
-                        received.push(reading.record_sent(&running, follower, subscriber, &frame.into()).unwrap());
-                        assert_eq!(received.last(), Some(&(received.len() as u64)), "an event was skipped");
-                    }
-                    received.len() as u64
-                });
-                let received = read.await.expect("the subscription to fail at the corrupt event");
-                assert!((1..EVENTS).contains(&received), "{received}");
-                Ok(())
-            })
+                received.len() as u64
+            });
+            let received = read.await.expect("the subscription to fail at the corrupt event");
+            assert!((1..EVENTS).contains(&received), "{received}");
+            Ok(())
         });
-        assert_eq!(failure, None);
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::clients::to_wire;
-use super::scripted::scripted_with;
+use super::scripted::{TIME_LIMIT, failure_of};
 use super::{Scenario, Sizes};
 use crate::cluster::KillMode;
 use crate::oracle::{Outcome, Sent};
@@ -46,54 +46,52 @@ async fn send(scenario: &Scenario, node: usize, id: u64) -> Result<(), String> {
 fn transfer(victim: Victim, frames: u64) -> u64 {
     let counted = Arc::new(Mutex::new(0));
     let count = Arc::clone(&counted);
-    let failure = scripted_with(SIZES, move |scenario, leader| {
-        Box::pin(async move {
-            let (cluster, world) = (scenario.cluster.clone(), scenario.cluster.world().clone());
-            let lagging = cluster.nodes().into_iter().find(|node| *node != leader).unwrap();
-            for id in 1..=INITIAL_MESSAGES {
-                send(&scenario, leader, id).await?;
-            }
-            cluster.wait_until_converged().await?;
-            cluster.kill(lagging, None, KillMode::Crash, false);
-            for id in INITIAL_MESSAGES + 1..=MESSAGES {
-                send(&scenario, leader, id).await?;
-            }
-            for node in cluster.nodes().into_iter().filter(|node| *node != lagging) {
-                let written = cluster.call(node, Duration::from_secs(60), |running| async move {
-                    let raft = running.node.raft();
-                    raft.snapshot().await.unwrap();
-                    // The entries that the lagging node needs are purged shortly.
-                    while raft.status().purged.is_none() {
-                        running.runtime.clock.sleep(Duration::from_millis(100)).await;
-                    }
-                });
-                written.await.ok_or("the log was not purged")?;
-            }
-            let victim_node = if victim == Victim::Sender { leader } else { lagging };
-            if victim != Victim::Nobody {
-                let (restarting, world) = (cluster.clone(), world.clone());
-                cluster.network().when_snapshot_frames(frames, move || {
-                    restarting.kill(victim_node, None, KillMode::PowerLoss, false);
-                    let harness = Arc::clone(restarting.harness());
-                    let restart = async move {
-                        restarting.world().sleep(Duration::from_millis(500)).await;
-                        restarting.start(victim_node);
-                    };
-                    world.spawn(&harness, "back", Box::pin(restart));
-                });
-            }
-            cluster.start(lagging);
-            while cluster.network().snapshot_frames() < frames {
-                world.sleep(Duration::from_millis(20)).await;
-            }
-            while cluster.incarnation(victim_node).is_none() {
-                world.sleep(Duration::from_millis(20)).await;
-            }
-            scenario.peek_all_channels(lagging).await?;
-            assert_eq!(scenario.oracle.lock().stats.peeked, MESSAGES, "messages that can be read at the lagging node");
-            *count.lock() = cluster.network().snapshot_frames();
-            Ok(())
-        })
+    let failure = failure_of(TIME_LIMIT, SIZES, move |scenario, leader| async move {
+        let (cluster, world) = (scenario.cluster.clone(), scenario.cluster.world().clone());
+        let lagging = cluster.nodes().into_iter().find(|node| *node != leader).unwrap();
+        for id in 1..=INITIAL_MESSAGES {
+            send(&scenario, leader, id).await?;
+        }
+        cluster.wait_until_converged().await?;
+        cluster.kill(lagging, None, KillMode::Crash, false);
+        for id in INITIAL_MESSAGES + 1..=MESSAGES {
+            send(&scenario, leader, id).await?;
+        }
+        for node in cluster.nodes().into_iter().filter(|node| *node != lagging) {
+            let written = cluster.call(node, Duration::from_secs(60), |running| async move {
+                let raft = running.node.raft();
+                raft.snapshot().await.unwrap();
+                // The entries that the lagging node needs are purged shortly.
+                while raft.status().purged.is_none() {
+                    running.runtime.clock.sleep(Duration::from_millis(100)).await;
+                }
+            });
+            written.await.ok_or("the log was not purged")?;
+        }
+        let victim_node = if victim == Victim::Sender { leader } else { lagging };
+        if victim != Victim::Nobody {
+            let (restarting, world) = (cluster.clone(), world.clone());
+            cluster.network().when_snapshot_frames(frames, move || {
+                restarting.kill(victim_node, None, KillMode::PowerLoss, false);
+                let harness = Arc::clone(restarting.harness());
+                let restart = async move {
+                    restarting.world().sleep(Duration::from_millis(500)).await;
+                    restarting.start(victim_node);
+                };
+                world.spawn(&harness, "back", Box::pin(restart));
+            });
+        }
+        cluster.start(lagging);
+        while cluster.network().snapshot_frames() < frames {
+            world.sleep(Duration::from_millis(20)).await;
+        }
+        while cluster.incarnation(victim_node).is_none() {
+            world.sleep(Duration::from_millis(20)).await;
+        }
+        scenario.peek_all_channels(lagging).await?;
+        assert_eq!(scenario.oracle.lock().stats.peeked, MESSAGES, "messages that can be read at the lagging node");
+        *count.lock() = cluster.network().snapshot_frames();
+        Ok(())
     });
     assert_eq!(failure, None, "{victim:?} dies after {frames} frames");
     *counted.lock()

@@ -262,29 +262,25 @@ mod tests {
     #[test]
     fn a_new_leader_does_not_skip_the_messages_of_the_previous_leaders_last_step() {
         const MESSAGES: usize = 8_000;
-        let failure = scripted(|scenario, _| {
-            Box::pin(async move {
-                let message =
-                    Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
-                for _ in 0..3 {
-                    let (message, leader) = (message.clone(), scenario.leader().await?);
-                    let started = scenario.read(|session, _| async move {
-                        session.sender().send_all(vec![message.into(); MESSAGES]).await;
-                        let spec = JobSpec { action: JobAction::Delete, channel: "q".into(), ..JobSpec::default() };
-                        jobs::start(&session, spec).await
-                    });
-                    started.await?;
-                    let successor = scenario.cluster.raft_id(leader % 3 + 1);
-                    let transfer = scenario.cluster.call(leader, Duration::from_secs(5), move |running| async move {
-                        running.node.raft().transfer_leader(successor).await.ok();
-                    });
-                    transfer.await;
-                    let job = wait_until_ended(&scenario).await?.remove(0);
-                    assert_eq!((job.done, job.skipped), (MESSAGES as u64, 0));
-                }
-                Ok(())
-            })
+        scripted(|scenario, _| async move {
+            let message = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
+            for _ in 0..3 {
+                let (message, leader) = (message.clone(), scenario.leader().await?);
+                let started = scenario.read(|session, _| async move {
+                    session.sender().send_all(vec![message.into(); MESSAGES]).await;
+                    let spec = JobSpec { action: JobAction::Delete, channel: "q".into(), ..JobSpec::default() };
+                    jobs::start(&session, spec).await
+                });
+                started.await?;
+                let successor = scenario.cluster.raft_id(leader % 3 + 1);
+                let transfer = scenario.cluster.call(leader, Duration::from_secs(5), move |running| async move {
+                    running.node.raft().transfer_leader(successor).await.ok();
+                });
+                transfer.await;
+                let job = wait_until_ended(&scenario).await?.remove(0);
+                assert_eq!((job.done, job.skipped), (MESSAGES as u64, 0));
+            }
+            Ok(())
         });
-        assert_eq!(failure, None);
     }
 }
