@@ -73,12 +73,6 @@ impl SimDisk {
     pub fn set_faults(&self, change: impl FnOnce(&mut DiskFaults)) {
         change(&mut self.0.faults.lock());
     }
-
-    /// Returns how the disk behaves.
-    #[must_use]
-    pub fn faults(&self) -> DiskFaults {
-        *self.0.faults.lock()
-    }
 }
 
 impl Inner {
