@@ -20,11 +20,10 @@ use kubemq_runtime::{OnFailure, Random};
 use super::batches::only_partition;
 use super::clients::{CLIENT, Client};
 use super::kafka::is_retriable;
-use super::{NODES, Nodes, Scenario, Sizes};
-use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
+use super::{Nodes, Scenario, run_workload};
+use crate::cluster::CONVERGENCE_TIMEOUT;
 use crate::faults::{FaultPlan, end_faults, inject_faults};
 use crate::run::{PlantedBug, RunConfig, RunReport};
-use crate::world::Simulation;
 
 const TOPIC: &str = "orders";
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);
@@ -226,14 +225,9 @@ async fn check_log(scenario: &Scenario, node: usize, source: &Source, end: i64) 
 /// Runs the scenario.
 #[must_use]
 pub fn run(config: &RunConfig) -> RunReport {
-    let plan = config.plan();
-    let time_limit = Duration::from_secs(config.seconds) + 8 * CONVERGENCE_TIMEOUT;
-    let simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
-    let sizes = Sizes::draw(&simulation.world().random("sizes"));
-    let nodes = Nodes { pack_after: Duration::from_secs(1), ..Nodes::new(sizes) };
-    let scenario = Scenario::new(Cluster::new(&simulation, NODES, nodes), config.planted_bug);
+    let nodes = |sizes| Nodes { pack_after: Duration::from_secs(1), ..Nodes::new(sizes) };
 
-    scenario.run(simulation, sizes, Box::pin(work(scenario.clone(), plan)))
+    run_workload(config, 8 * CONVERGENCE_TIMEOUT, nodes, work)
 }
 
 /// Creates the mirror, and returns the partitions of its source.

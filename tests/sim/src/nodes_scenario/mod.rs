@@ -58,7 +58,7 @@ use self::operators::Launch;
 use self::streams::buckets::BucketSetup;
 use crate::cluster::{Boot, CONVERGENCE_TIMEOUT, Cluster, Program};
 use crate::cuts::check_progress_under_cuts;
-use crate::faults::{MAX_DRIFT_PPM, end_faults, inject_faults};
+use crate::faults::{FaultPlan, MAX_DRIFT_PPM, end_faults, inject_faults};
 use crate::network::{Endpoint, address};
 use crate::openraft_runtime::SimRuntime;
 use crate::oracle::{ChannelNumber, Leadership, Oracle};
@@ -325,6 +325,22 @@ impl Scenario {
             self.cluster.world().fail(reason);
         }
     }
+}
+
+/// Runs `work` on the cluster that `nodes` configures. It may take `time_after_faults` longer than the faults.
+fn run_workload<F: Future<Output = Result<String, String>> + Send + 'static>(
+    config: &RunConfig,
+    time_after_faults: Duration,
+    nodes: impl FnOnce(Sizes) -> Nodes,
+    work: impl FnOnce(Scenario, FaultPlan) -> F,
+) -> RunReport {
+    let plan = config.plan();
+    let time_limit = Duration::from_secs(config.seconds) + time_after_faults;
+    let simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
+    let sizes = Sizes::draw(&simulation.world().random("sizes"));
+    let scenario = Scenario::new(Cluster::new(&simulation, NODES, nodes(sizes)), config.planted_bug);
+
+    scenario.run(simulation, sizes, Box::pin(work(scenario.clone(), plan)))
 }
 
 /// Returns the maximum error, in nanoseconds, of an interval measured between two wall clock readings on any nodes.

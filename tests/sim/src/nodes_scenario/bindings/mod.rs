@@ -14,11 +14,9 @@ use kubemq_runtime::OnFailure;
 
 use self::pipeline::Pipeline;
 use super::clients::Client;
-use super::{NODES, Nodes, Scenario, Sizes};
-use crate::cluster::Cluster;
+use super::{NODES, Nodes, Scenario, run_workload};
 use crate::faults::{FaultKind, FaultPlan, end_faults, inject_faults};
 use crate::run::{RunConfig, RunReport};
-use crate::world::Simulation;
 
 /// How long a run may take after its faults.
 const TIME_LIMIT: Duration = Duration::from_secs(900);
@@ -40,13 +38,7 @@ pub(crate) fn fault_plan(seed: u64, seconds: u64) -> FaultPlan {
 /// Runs the scenario.
 #[must_use]
 pub fn run(config: &RunConfig) -> RunReport {
-    let plan = config.plan();
-    let time_limit = Duration::from_secs(config.seconds) + TIME_LIMIT;
-    let simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
-    let sizes = Sizes::draw(&simulation.world().random("sizes"));
-    let scenario = Scenario::new(Cluster::new(&simulation, NODES, Nodes::new(sizes)), config.planted_bug);
-
-    scenario.run(simulation, sizes, Box::pin(forward(scenario.clone(), plan)))
+    run_workload(config, TIME_LIMIT, Nodes::new, forward)
 }
 
 /// Runs the bindings under faults, and then the final checks. Returns a summary of the work done.

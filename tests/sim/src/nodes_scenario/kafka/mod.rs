@@ -20,12 +20,11 @@ use kubemq_runtime::OnFailure;
 use parking_lot::Mutex;
 
 use super::clients::{CLIENT, Client};
-use super::{NODES, Nodes, Scenario, Sizes};
-use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
+use super::{Nodes, Scenario, run_workload};
+use crate::cluster::CONVERGENCE_TIMEOUT;
 use crate::faults::{FaultPlan, end_faults, inject_faults};
 use crate::nodes_scenario::batches::only_partition;
 use crate::run::{RunConfig, RunReport};
-use crate::world::Simulation;
 
 const TOPIC: &str = "orders";
 /// The topic starts with one or two partitions, and grows to this many.
@@ -213,13 +212,7 @@ async fn fetch(kafka: KafkaSession, (partition, offset): Position) -> KafkaResul
 /// Runs the scenario.
 #[must_use]
 pub fn run(config: &RunConfig) -> RunReport {
-    let plan = config.plan();
-    let time_limit = Duration::from_secs(config.seconds) + 8 * CONVERGENCE_TIMEOUT;
-    let simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
-    let sizes = Sizes::draw(&simulation.world().random("sizes"));
-    let scenario = Scenario::new(Cluster::new(&simulation, NODES, Nodes::new(sizes)), config.planted_bug);
-
-    scenario.run(simulation, sizes, Box::pin(work(scenario.clone(), plan)))
+    run_workload(config, 8 * CONVERGENCE_TIMEOUT, Nodes::new, work)
 }
 
 /// Runs the clients under faults, and then the final checks. Returns a summary of the work done.

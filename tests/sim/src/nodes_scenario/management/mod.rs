@@ -16,11 +16,10 @@ use kubemq_node::session::{AuditRecord, Caller, Role, Session};
 use kubemq_runtime::OnFailure;
 
 use super::clients::Client;
-use super::{NODES, Nodes, Scenario, Sizes};
-use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
+use super::{Nodes, Scenario, run_workload};
+use crate::cluster::CONVERGENCE_TIMEOUT;
 use crate::faults::{FaultKind, FaultPlan, end_faults, inject_faults};
 use crate::run::{RunConfig, RunReport};
-use crate::world::Simulation;
 
 /// How long the operator waits for a response. A node waits ten seconds for a leader.
 const CALL_TIMEOUT: Duration = Duration::from_secs(12);
@@ -37,13 +36,7 @@ pub(crate) fn fault_plan(seed: u64, seconds: u64) -> FaultPlan {
 /// Runs the scenario.
 #[must_use]
 pub fn run(config: &RunConfig) -> RunReport {
-    let plan = config.plan();
-    let time_limit = Duration::from_secs(config.seconds) + 8 * CONVERGENCE_TIMEOUT;
-    let simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
-    let sizes = Sizes::draw(&simulation.world().random("sizes"));
-    let scenario = Scenario::new(Cluster::new(&simulation, NODES, Nodes::new(sizes)), config.planted_bug);
-
-    scenario.run(simulation, sizes, Box::pin(operate(scenario.clone(), plan)))
+    run_workload(config, 8 * CONVERGENCE_TIMEOUT, Nodes::new, operate)
 }
 
 /// Runs the rounds under faults, and then the final checks. Returns a summary of the work done.

@@ -22,11 +22,10 @@ use parking_lot::Mutex;
 
 use self::model::Model;
 use super::clients::Client;
-use super::{NODES, Nodes, Scenario, Sizes};
+use super::{Nodes, Scenario, run_workload};
 use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
 use crate::faults::{FaultPlan, end_faults, inject_faults};
 use crate::run::{PlantedBug, RunConfig, RunReport};
-use crate::world::Simulation;
 
 /// The topic that the processors read.
 const INPUT: &str = "input";
@@ -87,15 +86,9 @@ impl Actor {
 /// Runs the scenario.
 #[must_use]
 pub fn run(config: &RunConfig) -> RunReport {
-    let plan = config.plan();
-    let time_limit = Duration::from_secs(config.seconds) + 11 * CONVERGENCE_TIMEOUT;
-    let simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
-    let sizes = Sizes::draw(&simulation.world().random("sizes"));
+    let nodes = |sizes| Nodes { pack_after: PACK_AFTER, ..Nodes::new(sizes) };
 
-    let nodes = Nodes { pack_after: PACK_AFTER, ..Nodes::new(sizes) };
-    let scenario = Scenario::new(Cluster::new(&simulation, NODES, nodes), config.planted_bug);
-
-    scenario.run(simulation, sizes, Box::pin(work(scenario.clone(), plan)))
+    run_workload(config, 11 * CONVERGENCE_TIMEOUT, nodes, work)
 }
 
 /// Returns the clients that run during the faults.
