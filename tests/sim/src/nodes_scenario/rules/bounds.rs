@@ -6,12 +6,11 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all, join4};
 use kubemq_broker::{DropReason, Kind, Operation, Sequences};
-use kubemq_runtime::Random;
 use serde_json::json;
 
 use super::super::clients::Client;
 use super::Workload;
-use super::channel::{Channel, Consumer, Draft};
+use super::channel::{Channel, Consumer, Draft, ack_most};
 use super::history::{Action, Delivered, SendOutcome};
 use super::stage::Stage;
 use crate::excuses::Excuse;
@@ -50,16 +49,7 @@ pub(super) const DROP_OLDEST: Workload = Workload {
 
 /// It is slower than the producers, so that the queue stays full.
 const CONSUMER: Consumer =
-    Consumer { max: 2, wait: Duration::from_millis(50), max_hold: Duration::from_millis(700), decide };
-
-fn decide(_: &Delivered, random: &Random) -> Action {
-    match random.below(8) {
-        0 => Action::Nack,
-        1 => Action::Abandon,
-        2 => Action::Release,
-        _ => Action::Ack,
-    }
-}
+    Consumer { max: 2, wait: Duration::from_millis(50), max_hold: Duration::from_millis(700), decide: ack_most };
 
 async fn reject(stage: Stage) -> Result<String, String> {
     // A released message may exceed `maxBytes`, so only the other queue gets delayed messages.

@@ -55,6 +55,16 @@ impl Consumer {
         Self { max: 50, wait: Duration::ZERO, max_hold: Duration::ZERO, decide: |_, _| Action::Ack };
 }
 
+/// Acks most messages, and returns the others to the queue in one of three ways.
+pub(super) fn ack_most(_: &Delivered, random: &Random) -> Action {
+    match random.below(8) {
+        0 => Action::Nack,
+        1 => Action::Abandon,
+        2 => Action::Release,
+        _ => Action::Ack,
+    }
+}
+
 impl Channel {
     pub(super) fn new(stage: &Stage, kind: Kind, name: &'static str) -> Self {
         Self { stage: stage.clone(), name, kind, history: Arc::default() }

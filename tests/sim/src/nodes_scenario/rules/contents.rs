@@ -25,6 +25,14 @@ pub(super) fn stored_count(state: &State, kind: Kind, channel: &str) -> u64 {
     state.channel(kind, channel).map_or(0, |channel| channel.next_sequence() - 1)
 }
 
+/// Checks the state of every node as it goes through the log.
+pub(super) async fn watch_states(client: Client, check: fn(&State) -> Result<(), String>) {
+    while client.is_running() {
+        client.scenario.check(client.scenario.read_each_state(check).into_iter().collect());
+        client.sleep_up_to(20).await;
+    }
+}
+
 impl Scenario {
     /// Reads the state of each running node.
     pub(super) fn read_each_state<T>(&self, read: impl Fn(&State) -> T) -> Vec<T> {

@@ -13,7 +13,7 @@ use serde_json::json;
 
 use super::super::clients::Client;
 use super::Workload;
-use super::channel::{Channel, Consumer, Draft};
+use super::channel::{Channel, Consumer, Draft, ack_most};
 use super::history::{Action, Delivered, History};
 use super::stage::Stage;
 use crate::excuses::Excuse;
@@ -32,16 +32,8 @@ pub(super) const WORKLOAD: Workload = Workload {
 };
 
 /// It is slower than the producers, so that there is a choice.
-const CONSUMER: Consumer = Consumer { max: 2, wait: Duration::ZERO, max_hold: Duration::from_millis(200), decide };
-
-fn decide(_: &Delivered, random: &Random) -> Action {
-    match random.below(8) {
-        0 => Action::Nack,
-        1 => Action::Abandon,
-        2 => Action::Release,
-        _ => Action::Ack,
-    }
-}
+const CONSUMER: Consumer =
+    Consumer { max: 2, wait: Duration::ZERO, max_hold: Duration::from_millis(200), decide: ack_most };
 
 async fn run(stage: Stage) -> Result<String, String> {
     let queue = Channel::new(&stage, Kind::Queue, "priority");

@@ -14,7 +14,7 @@ use prost::Message as _;
 use serde_json::json;
 
 use super::super::clients::{Client, ClientContext};
-use super::contents::{Contents, message, stored_count};
+use super::contents::{Contents, message, stored_count, watch_states};
 use super::{Stage, Workload};
 
 const INPUTS: &str = "replace-in";
@@ -47,7 +47,7 @@ async fn run(stage: Stage) -> Result<String, String> {
         Box::pin(produce(stage.client("replace producer", 0), &confirmed)),
         join_all(workers),
         Box::pin(outputs.consume(stage.client("replace consumer", 0), 6)),
-        Box::pin(watch(stage.client("replace watcher", 0))),
+        Box::pin(watch_states(stage.client("replace watcher", 0), check_counts)),
     );
     clients.await;
     stage.calm().await?;
@@ -76,14 +76,6 @@ async fn produce(client: Client, confirmed: &Mutex<Confirmed>) {
             .await;
         confirmed.lock().inputs.extend(sent.into_iter().flatten().filter(|it| it.result.is_ok()).map(|it| it.id));
         client.sleep_up_to(100).await;
-    }
-}
-
-/// Checks the state of every node as it goes through the log.
-async fn watch(client: Client) {
-    while client.is_running() {
-        client.scenario.check(client.scenario.read_each_state(check_counts).into_iter().collect());
-        client.sleep_up_to(20).await;
     }
 }
 

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use super::super::clients::{CLIENT, Client, ClientContext};
-use super::contents::{Contents, message};
+use super::contents::{Contents, message, watch_states};
 use super::{Stage, Workload};
 
 const WORK: &str = "returns-work";
@@ -60,7 +60,7 @@ async fn run(stage: Stage) -> Result<String, String> {
         Box::pin(produce(stage.client("returns producer", 0), &ledger)),
         join_all(workers),
         join_all(operators),
-        Box::pin(watch(stage.client("returns watcher", 0))),
+        Box::pin(watch_states(stage.client("returns watcher", 0), check_state)),
     );
     clients.await;
     stage.calm().await?;
@@ -93,14 +93,6 @@ async fn produce(client: Client, ledger: &Mutex<Ledger>) {
         let confirmed = sent.await.filter(|published| published.result.is_ok());
         ledger.lock().sent.extend(confirmed.map(|published| published.id));
         client.sleep_up_to(100).await;
-    }
-}
-
-/// Checks the state of every node as it goes through the log.
-async fn watch(client: Client) {
-    while client.is_running() {
-        client.scenario.check(client.scenario.read_each_state(check_state).into_iter().collect());
-        client.sleep_up_to(20).await;
     }
 }
 
