@@ -18,21 +18,12 @@ use crate::types::kafka::{GroupOverview, PartitionOverview, TopicOverview};
 
 impl Session {
     /// Returns the partitions of a topic and its first [`MAX_REPORTED_SUBSCRIBERS`] Kafka groups, or `None` if it does
-    /// not exist.
+    /// not exist. `group` is among the groups if it reads the topic.
     ///
     /// # Errors
     ///
     /// If the caller may not see the channel, or there is no leader.
-    pub async fn topic_overview(&self, topic: &str) -> Result<Option<TopicOverview>, Error> {
-        self.topic_overview_with(topic, None).await
-    }
-
-    /// Like [`Self::topic_overview`], and `group` is among the groups if it reads the topic.
-    ///
-    /// # Errors
-    ///
-    /// As [`Self::topic_overview`].
-    pub async fn topic_overview_with(&self, topic: &str, group: Option<&str>) -> Result<Option<TopicOverview>, Error> {
+    pub async fn topic_overview(&self, topic: &str, group: Option<&str>) -> Result<Option<TopicOverview>, Error> {
         if !self.may_see(Kind::EventsStore, topic) {
             return Err(Error::AccessDenied);
         }

@@ -30,7 +30,7 @@ async fn get_partitions(
     if path.kind != ChannelKind::EventsStore {
         return Err(Problem::invalid("kind", "only channels of `events_store` have partitions"));
     }
-    let overview = call.session.topic_overview_with(&path.name, query.group.as_deref()).await?;
+    let overview = call.session.topic_overview(&path.name, query.group.as_deref()).await?;
     let overview = overview.ok_or_else(|| Problem::not_found("there is no such channel"))?;
 
     let records_from = |partition: i32, offset: i64| count_records(&call, &path.name, partition, offset).unwrap_or(0);

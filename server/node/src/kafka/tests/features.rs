@@ -302,7 +302,7 @@ async fn operators_see_records_once_and_kafka_clients_with_their_groups() {
     assert_eq!(listed.iter().map(|channel| (&*channel.name, channel.totals.sent)).collect::<Vec<_>>(), [("t", 3)]);
     let member = fixture.join("g").await;
     fixture.commit(&member, 1, 2).await.unwrap();
-    let TopicOverview { partitions, groups } = session.topic_overview("t").await.unwrap().unwrap();
+    let TopicOverview { partitions, groups } = session.topic_overview("t", None).await.unwrap().unwrap();
     assert_eq!(
         (partitions[1].end_offset, &groups[0].offsets[..], groups[0].group.members.len()),
         (3, &[None, Some(2)][..], 1)

@@ -64,7 +64,7 @@ async fn a_negative_offset_is_read_back_and_counts_as_nothing_consumed() {
     }
     let key = kubemq_broker::SubscriberKey::group(&kubemq_broker::Name::new("g").unwrap());
     assert_eq!(fixture.kafka.read(|state| state.topic("t").unwrap().cursor(&key)), Some(0));
-    let overview = fixture.node.session().topic_overview("t").await.unwrap().unwrap();
+    let overview = fixture.node.session().topic_overview("t", None).await.unwrap().unwrap();
     assert_eq!(overview.groups[0].offsets, [None]);
     fixture.node.stop().await;
 }

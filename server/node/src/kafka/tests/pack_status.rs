@@ -17,7 +17,7 @@ async fn log_directories_have_the_stored_size_of_partitions_and_the_overview_the
 
     fixture.pack().await;
 
-    let overview = fixture.node.session().topic_overview("t").await.unwrap().unwrap();
+    let overview = fixture.node.session().topic_overview("t", None).await.unwrap().unwrap();
     assert_eq!(overview.partitions.iter().map(|it| it.bytes as i64).collect::<Vec<_>>(), before);
     assert!(stored().iter().zip(&before).all(|(now, before)| (1..before / 4).contains(now)), "{:?}", stored());
     let sizes = fixture.topic(Sizes::of);

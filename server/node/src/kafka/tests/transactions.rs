@@ -153,7 +153,7 @@ async fn a_consumer_waits_before_an_open_transaction_and_never_gets_an_aborted_r
 
     fixture.commit(&outside("g"), 0, 4).await.unwrap();
     assert_eq!(fixture.kafka.read(|state| topic_lags(state, state.topic("t").unwrap())[0].lag), 0);
-    let bytes = fixture.node.session().topic_overview("t").await.unwrap().unwrap().partitions[0].bytes;
+    let bytes = fixture.node.session().topic_overview("t", None).await.unwrap().unwrap().partitions[0].bytes;
     assert_eq!(bytes, fixture.topic(Channel::waiting_bytes));
     drop(woken);
     fixture.node.stop().await;
