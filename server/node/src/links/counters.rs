@@ -35,48 +35,34 @@ struct Channel {
 
 impl Channels {
     pub(super) fn new(counted: impl Iterator<Item = (Box<str>, ChannelCounters)>) -> Self {
-        let channel = |(name, counted): (Box<str>, ChannelCounters)| {
-            let ChannelCounters {
-                sent,
-                sent_bytes,
-                delivered,
-                delivered_bytes,
-                dropped,
-                responses,
-                subscribers,
-                last_seen,
-            } = counted;
-            let name = name.into();
-            Channel { name, sent, sent_bytes, delivered, delivered_bytes, dropped, responses, subscribers, last_seen }
+        let channel = |(name, counted): (Box<str>, ChannelCounters)| Channel {
+            name: name.into(),
+            sent: counted.sent,
+            sent_bytes: counted.sent_bytes,
+            delivered: counted.delivered,
+            delivered_bytes: counted.delivered_bytes,
+            dropped: counted.dropped,
+            responses: counted.responses,
+            subscribers: counted.subscribers,
+            last_seen: counted.last_seen,
         };
         Self { all: counted.map(channel).collect() }
     }
 
     /// Returns the counters by channel name.
     pub(super) fn into_counters(self) -> Vec<(Box<str>, ChannelCounters)> {
-        let counters = |channel| {
-            let Channel {
-                name,
-                sent,
-                sent_bytes,
-                delivered,
-                delivered_bytes,
-                dropped,
-                responses,
-                subscribers,
-                last_seen,
-            } = channel;
+        let counters = |channel: Channel| {
             let counted = ChannelCounters {
-                sent,
-                sent_bytes,
-                delivered,
-                delivered_bytes,
-                dropped,
-                responses,
-                subscribers,
-                last_seen,
+                sent: channel.sent,
+                sent_bytes: channel.sent_bytes,
+                delivered: channel.delivered,
+                delivered_bytes: channel.delivered_bytes,
+                dropped: channel.dropped,
+                responses: channel.responses,
+                subscribers: channel.subscribers,
+                last_seen: channel.last_seen,
             };
-            (name.into(), counted)
+            (channel.name.into(), counted)
         };
         self.all.into_iter().map(counters).collect()
     }
