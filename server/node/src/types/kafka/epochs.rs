@@ -63,7 +63,7 @@ impl LeaderChanges {
 pub(crate) struct TopicEpoch {
     /// What the topic adds to the cluster's numbers.
     pub(crate) generation: i32,
-    /// The epoch of its records, or -1 during an upgrade from a version without epochs.
+    /// The epoch of its records.
     pub(crate) current: i32,
     /// The lowest number that a client may take for the current epoch.
     min_known: i32,
