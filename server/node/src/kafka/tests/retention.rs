@@ -6,6 +6,7 @@ use kubemq_broker::Channel;
 use kubemq_runtime::Random;
 use serde_json::json;
 
+use super::transactions::Producer;
 use super::*;
 use crate::maintenance::packing::{Packer, Progress};
 use crate::maintenance::retention::{Known, Retention, RetentionLimits, enforce_once};
@@ -30,43 +31,6 @@ pub(super) fn noise(random: &Random, bytes: usize) -> Vec<u8> {
 
 pub(super) fn keyed(key: &str, value: impl Into<Bytes>) -> Record {
     Record { key: Some(key.to_owned().into()), value: Some(value.into()), ..Record::default() }
-}
-
-/// A producer with one open transaction.
-pub(super) struct Transaction {
-    producer: TransactionalProducer,
-    /// The next sequence in each partition.
-    sequences: [i32; 3],
-}
-
-impl Transaction {
-    pub(super) async fn begin(fixture: &Fixture) -> Self {
-        let new = TransactionalProducer { name: "producer".to_owned(), id: -1, epoch: -1 };
-        let producer =
-            fixture.kafka.transactions().init_transactions(&new, 600_000, Duration::from_secs(600)).await.unwrap();
-
-        Self { producer, sequences: [0; 3] }
-    }
-
-    /// Returns the offset of the batch.
-    pub(super) async fn send(&mut self, fixture: &Fixture, batch: ProduceBatch) -> i64 {
-        fixture
-            .kafka
-            .transactions()
-            .add_partitions(&self.producer, std::slice::from_ref(&batch.to))
-            .await
-            .remove(0)
-            .unwrap();
-
-        let next = &mut self.sequences[batch.to.partition as usize];
-        let producer = Some(ProducerSequence { id: self.producer.id, epoch: self.producer.epoch, sequence: *next });
-        *next += batch.records.len() as i32;
-        fixture.produce(ProduceBatch { producer, is_transactional: true, ..batch }).await.unwrap()
-    }
-
-    pub(super) async fn end(self, fixture: &Fixture, commits: bool) {
-        fixture.kafka.transactions().end_transaction(&self.producer, commits).await.unwrap();
-    }
 }
 
 impl Fixture {
@@ -316,8 +280,8 @@ async fn the_start_does_not_pass_an_offset_in_the_gap_after_the_expired_records(
 async fn records_that_wait_behind_a_transaction_do_not_count_until_they_are_packed() {
     let fixture = Fixture::with(options(), 1, &[("retention.bytes", "1000000")]).await;
     fixture.produce_spans(0, 1).await;
-    let mut transaction = Transaction::begin(&fixture).await;
-    transaction.send(&fixture, batch(0, &["open"])).await;
+    let mut transaction = Producer::init(&fixture.kafka, "producer").await;
+    transaction.produce(batch(0, &["open"])).await.unwrap();
 
     let value = Bytes::from(vec![0; 1_000_000]);
     for _ in 0..70 {
@@ -326,7 +290,7 @@ async fn records_that_wait_behind_a_transaction_do_not_count_until_they_are_pack
     fixture.pack().await;
     assert_eq!(fixture.enforce_retention().await, 72);
 
-    transaction.end(&fixture, true).await;
+    transaction.end(true).await;
     fixture.pack().await;
     assert_eq!(fixture.enforce_retention().await, 72, "they fit once they are compressed");
     fixture.node.stop().await;
@@ -380,14 +344,14 @@ async fn aborted_records_do_not_count_toward_a_size_limit() {
     let fixture = Fixture::with(Options { pack_after: None, ..options() }, 1, &[]).await;
 
     // The large record is in the second of two full blocks of runs.
-    let mut transaction = Transaction::begin(&fixture).await;
+    let mut transaction = Producer::init(&fixture.kafka, "producer").await;
     for number in 0..140 {
         if number == 100 {
-            transaction.send(&fixture, batch(0, &[&"x".repeat(500_000)])).await;
+            transaction.produce(batch(0, &[&"x".repeat(500_000)])).await.unwrap();
         }
         fixture.produce(batch(0, &["small"])).await.unwrap();
     }
-    transaction.end(&fixture, false).await;
+    transaction.end(false).await;
 
     fixture.node.replica().rules().set_file_rules(rules);
     assert_eq!(fixture.enforce_retention().await, 140);
@@ -399,9 +363,9 @@ async fn an_expired_topic_is_empty_once_its_last_abort_has_expired() {
     for (partitions, grows) in [(1, false), (1, true), (2, false)] {
         let fixture = Fixture::with(options(), partitions, &[MAX_AGE]).await;
         fixture.produce(batch(0, &["kept"])).await.unwrap();
-        let mut transaction = Transaction::begin(&fixture).await;
-        transaction.send(&fixture, batch(0, &["aborted", "aborted"])).await;
-        transaction.end(&fixture, false).await;
+        let mut transaction = Producer::init(&fixture.kafka, "producer").await;
+        transaction.produce(batch(0, &["aborted", "aborted"])).await.unwrap();
+        transaction.end(false).await;
         let after_abort = fixture.node.replica().time().0 + 1;
         if grows {
             fixture.kafka.admin().create_partitions("t", 2, false).await.unwrap();

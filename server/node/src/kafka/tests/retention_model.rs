@@ -11,7 +11,8 @@ use kubemq_runtime::Random;
 use serde_json::json;
 
 use super::bucket_reads::fixture::{Downloads, ReadBucket};
-use super::retention::{MAX_AGE, MAX_AGE_NANOS, Transaction, noise};
+use super::retention::{MAX_AGE, MAX_AGE_NANOS, noise};
+use super::transactions::Producer;
 use super::*;
 use crate::maintenance::retention::Known;
 
@@ -166,7 +167,7 @@ struct History {
     bucket: Arc<ReadBucket>,
     /// If packs are offloaded: what happens to the downloads of retention.
     downloads: Option<Downloads>,
-    transaction: Option<Transaction>,
+    transaction: Option<Producer>,
     /// How many tenths of each new value are random.
     noise_tenths: u64,
     /// How many records retention has removed from the partitions.
@@ -258,9 +259,9 @@ impl History {
 
     async fn begin_or_end_transaction(&mut self) {
         match self.transaction.take() {
-            Some(transaction) => transaction.end(&self.fixture, self.random.below(3) == 0).await,
+            Some(transaction) => transaction.end(self.random.below(3) == 0).await,
             None => {
-                self.transaction = Some(Transaction::begin(&self.fixture).await);
+                self.transaction = Some(Producer::init(&self.fixture.kafka, "producer").await);
                 self.produce_batch(3, 60_000, true).await;
             }
         }
@@ -292,7 +293,7 @@ impl History {
 
         let batch = in_some_form(ProduceBatch { records, ..batch(partition as i32, &[]) }, first as u64);
         let base_offset = match &mut self.transaction {
-            Some(transaction) if is_transactional => transaction.send(&self.fixture, batch).await,
+            Some(transaction) if is_transactional => transaction.produce(batch).await.unwrap(),
             _ => self.fixture.produce(batch).await.unwrap(),
         };
 
@@ -376,7 +377,7 @@ impl History {
 
     async fn check_expiry_without_bucket(&mut self) {
         if let Some(transaction) = self.transaction.take() {
-            transaction.end(&self.fixture, false).await;
+            transaction.end(false).await;
         }
         self.bucket.reset(&self.fixture, Downloads::Fail).await;
 

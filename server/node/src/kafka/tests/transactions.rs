@@ -22,7 +22,7 @@ const RETRY: Option<ErrorCode> = Some(ErrorCode::NotEnoughReplicas);
 const DENIED: Option<ErrorCode> = Some(ErrorCode::TransactionalIdAuthorizationFailed);
 
 /// A transactional producer on one connection.
-struct Producer {
+pub(super) struct Producer {
     kafka: KafkaSession,
     identity: TransactionalProducer,
     /// The next sequence in each partition.
@@ -34,19 +34,26 @@ fn named(name: &str) -> TransactionalProducer {
 }
 
 impl Producer {
-    async fn init(kafka: &KafkaSession, name: &str) -> Self {
+    pub(super) async fn init(kafka: &KafkaSession, name: &str) -> Self {
         let identity = kafka.transactions().init_transactions(&named(name), TIMEOUT_MS, TIMEOUT).await.unwrap();
         Self { kafka: kafka.clone(), identity, sequences: [0; 3] }
     }
 
     async fn try_send(&mut self, batch: ProduceBatch) -> KafkaResult<i64> {
+        let end_sequence = self.sequences[batch.to.partition as usize] + batch.records.len() as i32;
+
+        self.produce(in_some_form(batch, end_sequence as u64)).await
+    }
+
+    /// Sends a batch in the form that it has. Returns its offset.
+    pub(super) async fn produce(&mut self, batch: ProduceBatch) -> KafkaResult<i64> {
         self.kafka.transactions().add_partitions(&self.identity, std::slice::from_ref(&batch.to)).await.remove(0)?;
 
         let next = &mut self.sequences[batch.to.partition as usize];
         let producer = Some(ProducerSequence { id: self.identity.id, epoch: self.identity.epoch, sequence: *next });
         *next += batch.records.len() as i32;
 
-        let batch = in_some_form(ProduceBatch { producer, is_transactional: true, ..batch }, *next as u64);
+        let batch = ProduceBatch { producer, is_transactional: true, ..batch };
         self.kafka.producer().produce(vec![batch]).await.await.remove(0).map(|appended| appended.base_offset)
     }
 
@@ -76,7 +83,7 @@ impl Producer {
         self.kafka.offsets().commit_in_transaction(&self.identity, membership.clone(), offsets).await.remove(0)
     }
 
-    async fn end(&self, commits: bool) {
+    pub(super) async fn end(&self, commits: bool) {
         self.kafka.transactions().end_transaction(&self.identity, commits).await.unwrap();
     }
 }

@@ -3,7 +3,8 @@
 use kubemq_broker::{Channel, Operation};
 use serde_json::json;
 
-use super::retention::{Transaction, keyed};
+use super::retention::keyed;
+use super::transactions::Producer;
 use super::*;
 use crate::status::sizes::Sizes;
 
@@ -125,9 +126,9 @@ async fn compaction_keeps_the_last_committed_record_of_each_key_within_a_batch()
         assert_eq!(code(fixture.produce(whole(batch(1, &["keyless"]), codec)).await), Some(ErrorCode::InvalidRecord));
 
         for (value, commits) in [("a", true), ("b", true), ("c", false)] {
-            let mut transaction = Transaction::begin(&fixture).await;
-            transaction.send(&fixture, round(value)).await;
-            transaction.end(&fixture, commits).await;
+            let mut transaction = Producer::init(&fixture.kafka, "producer").await;
+            transaction.produce(round(value)).await.unwrap();
+            transaction.end(commits).await;
         }
         fixture.compact().await;
 
