@@ -362,6 +362,8 @@ impl Node {
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use bytes::Bytes;
+    use kubemq_broker::{Applied, BatchView, Kind, Name, Operation, State};
     use kubemq_proto::kubemq::QueueMessage;
     use kubemq_runtime::OnFailure;
     use kubemq_storage::fs::MemoryDisk;
@@ -411,6 +413,21 @@ pub(crate) mod tests {
             }
         };
         clock.timeout(Duration::from_secs(60), wait).await.expect("timed out waiting for the condition");
+    }
+
+    /// Returns an operation that stores a message without delay, TTL or options.
+    pub(crate) fn publish(kind: Kind, channel: &str, message: impl Into<Bytes>) -> Operation {
+        let channel = Name::new(channel).unwrap();
+        Operation::Publish { kind, channel, delay_ms: 0, expiration_ms: 0, options: None, message: message.into() }
+    }
+
+    /// Applies operations as the next entry, whose index is also its time.
+    pub(crate) fn apply_next(state: &mut State, operations: &[Operation]) -> Applied {
+        let operations: Vec<Bytes> = operations.iter().map(Operation::to_bytes).collect();
+        let entry = state.entry() + 1;
+        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
+
+        state.apply(entry, entry, &[batch])
     }
 
     async fn take(node: &Node, channel: &str, max: usize, wait: Duration) -> crate::session::Held {

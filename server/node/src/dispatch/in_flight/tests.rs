@@ -1,9 +1,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt as _;
-use kubemq_broker::{BatchView, Kind, Name, Operation, Sequences, State};
+use kubemq_broker::{Kind, Name, Operation, Sequences, State};
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_runtime::Clock;
 use kubemq_storage::fs::MemoryDisk;
@@ -11,7 +10,7 @@ use parking_lot::Mutex;
 
 use super::*;
 use crate::dispatch::{Core, Poll, PollRequest, Reserved};
-use crate::node::tests::start;
+use crate::node::tests::{apply_next, publish, start};
 use crate::session::{Error, Take, Unavailable};
 
 fn poll(core: &Arc<Mutex<Core>>, queue: &str, max_bytes: u64) -> Poll {
@@ -33,23 +32,12 @@ impl QueueFixture {
     }
 
     fn publish(&self, queue: &str, messages: usize) {
-        let publish = Operation::Publish {
-            kind: Kind::Queue,
-            channel: Name::new(queue).unwrap(),
-            delay_ms: 0,
-            expiration_ms: 0,
-            options: None,
-            message: Bytes::from_static(b"message"),
-        };
-        self.apply(&vec![publish; messages]);
+        self.apply(&vec![publish(Kind::Queue, queue, "message"); messages]);
     }
 
     fn apply(&self, operations: &[Operation]) {
-        let operations: Vec<Bytes> = operations.iter().map(Operation::to_bytes).collect();
         let mut core = self.0.lock();
-        let entry = core.state.entry() + 1;
-        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
-        let applied = core.state.apply(entry, entry, &[batch]);
+        let applied = apply_next(&mut core.state, operations);
         core.process_effects(applied.effects);
     }
 

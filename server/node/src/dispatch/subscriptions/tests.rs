@@ -1,9 +1,10 @@
 use bytes::Bytes;
-use kubemq_broker::{BatchView, Name, Start, State};
+use kubemq_broker::{Name, Start, State};
 
 use super::member::MAX_RECENT_SPANS;
 use super::position::MAX_CLAIM_CHECKS;
 use super::*;
+use crate::node::tests::{apply_next, publish};
 
 /// A core with one channel of stored events.
 struct SubscriptionFixture {
@@ -21,23 +22,12 @@ impl SubscriptionFixture {
     }
 
     fn apply(&mut self, operations: &[Operation]) {
-        let operations: Vec<Bytes> = operations.iter().map(Operation::to_bytes).collect();
-        let entry = self.core.state.entry() + 1;
-        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
-        let applied = self.core.state.apply(entry, entry, &[batch]);
+        let applied = apply_next(&mut self.core.state, operations);
         self.core.process_effects(applied.effects);
     }
 
     fn store(&mut self, count: usize) {
-        let publish = Operation::Publish {
-            kind: Kind::EventsStore,
-            channel: Name::new("e").unwrap(),
-            delay_ms: 0,
-            expiration_ms: 0,
-            options: None,
-            message: Bytes::from_static(b"event"),
-        };
-        self.apply(&vec![publish; count]);
+        self.apply(&vec![publish(Kind::EventsStore, "e", "event"); count]);
     }
 
     fn join(&mut self) -> Arc<Member> {

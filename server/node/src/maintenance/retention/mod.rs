@@ -429,7 +429,7 @@ mod tests {
 
     use super::*;
     use crate::node::Options;
-    use crate::node::tests::{options, start_with};
+    use crate::node::tests::{apply_next, options, publish, start_with};
 
     #[test]
     fn the_first_matching_rule_applies_and_falls_back_to_the_defaults() {
@@ -447,21 +447,11 @@ mod tests {
 
     #[test]
     fn the_audit_trail_has_its_own_retention() {
-        let channel = Name::new(kubemq_broker::AUDIT_CHANNEL).unwrap();
-        let message = vec![0; 1 << 20].into();
-        let record = Operation::Publish {
-            kind: Kind::EventsStore,
-            channel,
-            delay_ms: 0,
-            expiration_ms: 0,
-            options: None,
-            message,
-        };
-        let mut operations = vec![record.to_bytes(); (MAX_AUDIT_BYTES >> 20) as usize + 3];
-        operations[0] = Operation::Raise { level: kubemq_broker::NEWEST_LEVEL }.to_bytes();
-        let batch = kubemq_broker::BatchView { origin: 1, epoch: 1, number: 1, first_part: 1, operations: &operations };
+        let record = publish(Kind::EventsStore, kubemq_broker::AUDIT_CHANNEL, vec![0_u8; 1 << 20]);
+        let mut operations = vec![record; (MAX_AUDIT_BYTES >> 20) as usize + 3];
+        operations[0] = Operation::Raise { level: kubemq_broker::NEWEST_LEVEL };
         let mut state = State::default();
-        let _applied = state.apply(1, 1, &[batch]);
+        let _applied = apply_next(&mut state, &operations);
         let defaults = RetentionLimits { age: None, events: Some(1), bytes: None };
         let retention = MemberSettings(vec![Retention { defaults, ..Retention::default() }], Vec::new());
         let trail = &view_topics(&state, &retention, u64::MAX)[0];

@@ -1,5 +1,5 @@
 use futures_util::FutureExt as _;
-use kubemq_broker::{Kind, Name, Operation};
+use kubemq_broker::Kind;
 use kubemq_raft::batch::{MAX_OPERATION_BYTES, MAX_OPERATIONS};
 use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::fs::MemoryDisk;
@@ -12,16 +12,7 @@ use crate::node::tests::{options, start, start_on};
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn publish(bytes: usize) -> Bytes {
-    let message = vec![7; bytes].into();
-    Operation::Publish {
-        kind: Kind::Queue,
-        channel: Name::new("q").unwrap(),
-        delay_ms: 0,
-        expiration_ms: 0,
-        options: None,
-        message,
-    }
-    .to_bytes()
+    crate::node::tests::publish(Kind::Queue, "q", vec![7_u8; bytes]).to_bytes()
 }
 
 /// All tasks but the log's writer share one thread, so nothing is confirmed before something is awaited.

@@ -103,18 +103,16 @@ pub fn reads_by_partition(state: &State, topic: &Channel, group: &SubscriberKey)
 
 #[cfg(test)]
 mod tests {
-    use kubemq_broker::{BatchView, Operation, Start};
+    use kubemq_broker::{Operation, Start};
 
     use super::*;
+    use crate::node::tests::{apply_next, publish};
 
     #[test]
     fn the_most_recently_active_subscribers_are_reported() {
         let mut state = State::default();
         let mut apply = |operation: Operation| {
-            let entry = state.entry() + 1;
-            let operations = [operation.to_bytes()];
-            let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
-            let _applied = state.apply(entry, entry, &[batch]);
+            let _applied = apply_next(&mut state, &[operation]);
             state.channel(Kind::EventsStore, "e").map(lags).unwrap_or_default()
         };
         let channel = || Name::new("e").unwrap();
@@ -123,14 +121,7 @@ mod tests {
             let reader = SubscriberKey::client(&Name::new(&name).unwrap());
             apply(Operation::OpenCursor { channel: channel(), subscriber: reader, start: Start::First });
         }
-        let lags = apply(Operation::Publish {
-            kind: Kind::EventsStore,
-            channel: channel(),
-            delay_ms: 0,
-            expiration_ms: 0,
-            options: None,
-            message: "event".into(),
-        });
+        let lags = apply(publish(Kind::EventsStore, "e", "event"));
         assert_eq!(lags.len(), MAX_REPORTED_SUBSCRIBERS);
         assert_eq!(lags[0], Lag { name: "c001".to_owned(), kind: "client", sequence: 0, lag: 1 });
     }
