@@ -21,6 +21,18 @@ pub(crate) async fn start(disk: &MemoryDisk) -> Node {
     start_with(Options { log, ..options() }, disk).await
 }
 
+/// Starts an in-memory node with no tail cache, whose reads of the log suffer what `fault` holds at the time.
+pub(crate) async fn start_with_read_fault(fault: Arc<Mutex<Fault>>) -> Node {
+    let decide = move |call: &Call<'_>| {
+        let is_log_read = call.operation == Operation::Read && call.path.starts_with("/data/log");
+        if is_log_read { *fault.lock() } else { Fault::None }
+    };
+    let disk = FaultyDisk::new(Arc::new(MemoryDisk::default()), Clock::real(), decide);
+    let log = kubemq_storage::log::Options { tail_cache_bytes: 0, ..Default::default() };
+
+    start_on(Options { log, ..options() }, Arc::new(disk)).await
+}
+
 fn body(number: u64) -> String {
     format!("<message {number}>{}", "x".repeat(1000))
 }
@@ -121,14 +133,7 @@ fn a_disk_error_must_last_before_a_message_is_skipped() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_disk_that_fails_reads_briefly_costs_no_message() {
     let fault = Arc::new(Mutex::new(Fault::None));
-    let of_reads = Arc::clone(&fault);
-    let decide = move |call: &Call<'_>| {
-        let is_log_read = call.operation == Operation::Read && call.path.starts_with("/data/log");
-        if is_log_read { *of_reads.lock() } else { Fault::None }
-    };
-    let disk = FaultyDisk::new(Arc::new(MemoryDisk::default()), Clock::real(), decide);
-    let log = kubemq_storage::log::Options { tail_cache_bytes: 0, ..Default::default() };
-    let node = start_on(Options { log, ..options() }, Arc::new(disk)).await;
+    let node = start_with_read_fault(Arc::clone(&fault)).await;
     send(&node, 1).await;
     // A response may arrive just before its message leaves the log's tail cache.
     until(&node, || node.log().stats().tail_bytes == 0).await;

@@ -1,14 +1,13 @@
 use std::sync::Arc;
 
 use kubemq_broker::Kind;
-use kubemq_runtime::Clock;
-use kubemq_storage::fs::faulty::{self, Call, Fault};
-use kubemq_storage::fs::{FaultyDisk, MemoryDisk};
+use kubemq_storage::fs::faulty::Fault;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::node::tests::{options, start_on, until};
-use crate::node::{Node, Options};
+use crate::node::Node;
+use crate::node::tests::until;
+use crate::replication::corruption::tests::start_with_read_fault;
 use crate::replication::reads::entry_times::EntryTimes;
 use crate::session::Message;
 
@@ -21,14 +20,7 @@ struct Fixture {
 impl Fixture {
     async fn new(events: usize) -> Self {
         let read_fault = Arc::new(Mutex::new(Fault::None));
-        let fault = Arc::clone(&read_fault);
-        let decide = move |call: &Call<'_>| {
-            let is_log_read = call.operation == faulty::Operation::Read && call.path.starts_with("/data/log");
-            if is_log_read { *fault.lock() } else { Fault::None }
-        };
-        let disk = FaultyDisk::new(Arc::new(MemoryDisk::default()), Clock::real(), decide);
-        let log = kubemq_storage::log::Options { tail_cache_bytes: 0, ..Default::default() };
-        let node = start_on(Options { log, ..options() }, Arc::new(disk)).await;
+        let node = start_with_read_fault(Arc::clone(&read_fault)).await;
 
         for channel in ["a", "b"].repeat(events) {
             let event = Message { client: "c".into(), channel: channel.into(), body: "x".into(), ..Message::default() };
