@@ -205,18 +205,21 @@ mod tests {
         assert_eq!((members.idle(), members.offset_ttl()), (None, Retention::default().offset_ttl));
     }
 
+    /// Returns the rules of a member that has this one for the channel `a`.
+    fn rules(spec: &str) -> Arc<RuleSet> {
+        let rule = crate::policy::rules::Rule::new("events_store", "a", serde_json::from_str(spec).unwrap());
+        Arc::new(RuleSet::default().with_file_rules(vec![rule.unwrap()]))
+    }
+
     #[test]
     fn the_latest_age_for_offloading_counts_and_a_topic_cannot_turn_it_on() {
         let age = |stores: &[Option<u64>], specs: &[&str], config: &[(&str, &str)]| {
             let member =
                 |age: &Option<u64>| Retention { offload_after: age.map(Duration::from_secs), ..Retention::default() };
-            let rules = |spec: &&str| {
-                let rule = crate::policy::rules::Rule::new("events_store", "a", serde_json::from_str(spec).unwrap());
-                Arc::new(RuleSet::default().with_file_rules(vec![rule.unwrap()]))
-            };
             let config: Vec<_> = config.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
 
-            let members = MemberSettings(stores.iter().map(member).collect(), specs.iter().map(rules).collect());
+            let members =
+                MemberSettings(stores.iter().map(member).collect(), specs.iter().copied().map(rules).collect());
             members.offload_after("a", &TopicConfig::of(&config).unwrap()).map(|age| age.as_secs())
         };
 
@@ -236,10 +239,6 @@ mod tests {
 
     #[test]
     fn an_age_spares_unread_events_unless_all_members_have_configured_it() {
-        let rules = |spec: &str| {
-            let rule = crate::policy::rules::Rule::new("events_store", "a", serde_json::from_str(spec).unwrap());
-            Arc::new(RuleSet::default().with_file_rules(vec![rule.unwrap()]))
-        };
         let spares = |members: &[&Retention], specs: &[&str]| {
             let members = members.iter().copied().cloned().collect();
             MemberSettings(members, specs.iter().copied().map(rules).collect())
@@ -259,13 +258,9 @@ mod tests {
 
     #[test]
     fn a_channel_rule_shortens_retention_only_if_all_members_have_it() {
-        let rules = |spec: serde_json::Value| {
-            let rule = crate::policy::rules::Rule::new("events_store", "a", spec.as_object().unwrap().clone()).unwrap();
-            Arc::new(RuleSet::default().with_file_rules(vec![rule]))
-        };
         let age = |sets| MemberSettings(vec![Retention::default()], sets).limits_for("a").age.unwrap().as_secs() / 3600;
-        let short = rules(serde_json::json!({"maxAge": "1h"}));
-        let long = rules(serde_json::json!({"maxAge": "90d"}));
+        let short = rules(r#"{"maxAge": "1h"}"#);
+        let long = rules(r#"{"maxAge": "90d"}"#);
         assert_eq!(age(vec![Arc::clone(&short)]), 1);
         assert_eq!(age(vec![short, Arc::default()]), 7 * 24);
         assert_eq!(age(vec![Arc::default(), long]), 90 * 24);
