@@ -14,13 +14,11 @@ use kubemq_proto::kubemq::QueuesDownstreamRequestType as Kind;
 use kubemq_runtime::Clock;
 use kubemq_runtime::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Request;
-use tonic::codegen::http::uri::PathAndQuery;
 
 use super::flow::Flow;
 use super::meter::Meter;
-use super::wire::{DownstreamResponse, Wire};
-use super::{Service, stream_ended};
+use super::wire::DownstreamResponse;
+use super::{Service, stream_ended, streams};
 
 /// How long a Get waits for the requested messages, in milliseconds.
 const WAIT_MILLIS: i32 = 1000;
@@ -54,15 +52,10 @@ pub(super) async fn consume(
             return stream_ended();
         }
     }
-    let mut grpc = tonic::client::Grpc::new(service).max_decoding_message_size(kubemq_cli::client::MAX_MESSAGE_BYTES);
-    if let Err(error) = grpc.ready().await {
-        return status_failure(&tonic::Status::from_error(error.into()));
-    }
-    let path = PathAndQuery::from_static("/kubemq.kubemq/QueuesDownstream");
-    let codec = Wire::<proto::QueuesDownstreamRequest, DownstreamResponse>::default();
-    let mut responses = match grpc.streaming(Request::new(ReceiverStream::new(outbox)), path, codec).await {
-        Ok(response) => response.into_inner(),
-        Err(status) => return status_failure(&status),
+    let path = "/kubemq.kubemq/QueuesDownstream";
+    let mut responses = match streams::open::<_, DownstreamResponse>(service, path, ReceiverStream::new(outbox)).await {
+        Ok(responses) => responses,
+        Err(failure) => return failure,
     };
     while let Some(result) = responses.next().await {
         let delivery = match result {

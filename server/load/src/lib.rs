@@ -16,6 +16,7 @@ mod report;
 mod responder;
 mod running;
 mod stored;
+mod streams;
 mod unary;
 mod upstream;
 mod wire;

@@ -5,36 +5,14 @@ use std::task::Poll;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use kubemq_cli::client::{MAX_MESSAGE_BYTES, status_failure};
+use kubemq_cli::client::status_failure;
 use kubemq_cli::output::Failure;
 use kubemq_proto::kubemq as proto;
-use kubemq_proto::kubemq::subscribe::SubscribeType;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status, Streaming};
 
 use super::wire::{EmptyResponse, IncomingRequest, Wire};
 use super::{Service, stream_ended};
-
-/// Subscribes to the commands or queries of `channel`. Every request sent after this returns is received.
-pub(super) async fn subscribe(
-    service: Service,
-    kind: SubscribeType,
-    client_id: &str,
-    channel: &str,
-) -> Result<Streaming<IncomingRequest>, Failure> {
-    let subscribe = proto::Subscribe {
-        subscribe_type_data: kind.into(),
-        client_id: client_id.to_owned(),
-        channel: channel.to_owned(),
-        ..proto::Subscribe::default()
-    };
-    let mut grpc = tonic::client::Grpc::new(service).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    grpc.ready().await.map_err(|error| status_failure(&Status::from_error(error.into())))?;
-    let path = PathAndQuery::from_static("/kubemq.kubemq/SubscribeToRequests");
-    let codec = Wire::<proto::Subscribe, IncomingRequest>::default();
-    let result = grpc.server_streaming(Request::new(subscribe), path, codec).await;
-    result.map(tonic::Response::into_inner).map_err(|status| status_failure(&status))
-}
 
 /// Responds to requests until the subscription or a response fails.
 pub(super) async fn respond(service: Service, mut incoming: Streaming<IncomingRequest>, client_id: String) -> Failure {

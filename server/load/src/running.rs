@@ -20,7 +20,7 @@ use super::meter::Meter;
 use super::stored::ReplayOptions;
 use super::upstream::{self, CompleteOn};
 use super::wire::{RpcResponse, SendResponse, Template};
-use super::{Service, events, responder, stored, unary};
+use super::{Service, events, responder, stored, streams, unary};
 
 /// How long to wait for responses after sending has stopped.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -153,12 +153,12 @@ impl RunningLoad {
         };
         for channel in channels {
             if kind != SubscribeType::Events {
-                let requests = responder::subscribe(service.clone(), kind, &load.client_id, &channel).await?;
+                let requests = streams::subscribe(service.clone(), kind, &load.client_id, &channel).await?;
                 self.spawn(runtime, responder::respond(service.clone(), requests, load.client_id.clone()));
                 continue;
             }
             for _ in 0..load.receivers {
-                let events = events::subscribe(service.clone(), &load.client_id, &channel).await?;
+                let events = streams::subscribe(service.clone(), kind, &load.client_id, &channel).await?;
                 let flow = Arc::clone(flow);
                 let meter = meter.clone();
                 let clock = runtime.clock.clone();

@@ -2,18 +2,17 @@
 
 use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt as _};
-use kubemq_cli::client::{MAX_MESSAGE_BYTES, one_off_client_id, status_failure};
+use futures_util::StreamExt as _;
+use kubemq_cli::client::{one_off_client_id, status_failure};
 use kubemq_cli::output::Failure;
 use kubemq_proto::kubemq as proto;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
 use kubemq_runtime::{Clock, Random};
-use tonic::Request;
-use tonic::codegen::http::uri::PathAndQuery;
 
 use super::flow::Flow;
 use super::meter::Meter;
-use super::wire::{EventResponse, ReplayedEvent, Single, Template, Wire};
+use super::streams::{self, SEND_EVENTS, SUBSCRIBE_TO_EVENTS};
+use super::wire::{EventResponse, ReplayedEvent, Single, Template};
 use super::{Service, stream_ended};
 
 /// Max number of responses or events that are counted per lock acquisition.
@@ -35,17 +34,8 @@ pub(super) async fn publish(
     meter: Meter,
     clock: Clock,
 ) -> Failure {
-    let mut turn = 0;
-    let requests = {
-        let flow = Arc::clone(&flow);
-        futures_util::stream::poll_fn(move |context| {
-            flow.poll_next(context).map(|id| {
-                turn = (turn + 1) % templates.len();
-                id.map(|id| Single { id, template: templates[turn].clone() })
-            })
-        })
-    };
-    let mut responses = match open(service, requests).await {
+    let requests = streams::paced(Arc::clone(&flow), templates);
+    let mut responses = match streams::open::<Single, EventResponse>(service, SEND_EVENTS, requests).await {
         Ok(responses) => responses.ready_chunks(COUNT_BATCH),
         Err(failure) => return failure,
     };
@@ -77,22 +67,6 @@ pub(super) async fn publish(
     stream_ended()
 }
 
-/// Opens a stream of events.
-///
-/// # Errors
-///
-/// Fails if the stream cannot be opened.
-pub(super) async fn open<S>(service: Service, requests: S) -> Result<tonic::Streaming<EventResponse>, Failure>
-where
-    S: Stream<Item = Single> + Send + 'static,
-{
-    let mut grpc = tonic::client::Grpc::new(service);
-    grpc.ready().await.map_err(|error| status_failure(&tonic::Status::from_error(error.into())))?;
-    let path = PathAndQuery::from_static("/kubemq.kubemq/SendEventsStream");
-    let responses = grpc.streaming(Request::new(requests), path, Wire::<Single, EventResponse>::default()).await;
-    responses.map(tonic::Response::into_inner).map_err(|status| status_failure(&status))
-}
-
 /// Stores the events that a replay will read.
 ///
 /// # Errors
@@ -100,15 +74,10 @@ where
 /// Fails if the stream fails or an event is rejected.
 pub(super) async fn fill(service: Service, events: u64, template: Template, clock: Clock) -> Result<(), Failure> {
     let flow = Flow::new(clock, 0, events, 1, None, Some(events));
-    let requests = {
-        let flow = Arc::clone(&flow);
-        futures_util::stream::poll_fn(move |context| {
-            flow.poll_next(context).map(|id| id.map(|id| Single { id, template: template.clone() }))
-        })
-    };
-    let responses = open(service, requests.take(usize::try_from(events).unwrap_or(usize::MAX))).await?;
+    let requests = streams::paced(flow, Arc::from([template])).take(usize::try_from(events).unwrap_or(usize::MAX));
+    let mut responses = streams::open::<Single, EventResponse>(service, SEND_EVENTS, requests).await?;
+
     let mut stored = 0;
-    let mut responses = std::pin::pin!(responses);
     while let Some(result) = responses.next().await {
         if let Some(error) = result.map_err(|status| status_failure(&status))?.error {
             return Err(Failure::Failed(error));
@@ -126,11 +95,7 @@ pub(super) async fn replay(
     meter: Meter,
     clock: Clock,
 ) -> Failure {
-    let mut grpc = tonic::client::Grpc::new(service).max_decoding_message_size(MAX_MESSAGE_BYTES);
     loop {
-        if let Err(error) = grpc.ready().await {
-            return status_failure(&tonic::Status::from_error(error.into()));
-        }
         let subscribe = proto::Subscribe {
             subscribe_type_data: SubscribeType::EventsStore as i32,
             client_id: one_off_client_id(&random),
@@ -138,11 +103,9 @@ pub(super) async fn replay(
             events_store_type_data: EventsStoreType::StartFromFirst as i32,
             ..proto::Subscribe::default()
         };
-        let path = PathAndQuery::from_static("/kubemq.kubemq/SubscribeToEvents");
-        let codec = Wire::<proto::Subscribe, ReplayedEvent>::default();
-        let events = match grpc.server_streaming(Request::new(subscribe), path, codec).await {
-            Ok(response) => response.into_inner(),
-            Err(status) => return status_failure(&status),
+        let events = match streams::open(service.clone(), SUBSCRIBE_TO_EVENTS, tokio_stream::once(subscribe)).await {
+            Ok(events) => events,
+            Err(failure) => return failure,
         };
         if let Err(failure) = read(events, options.events, &meter, &clock).await {
             return failure;

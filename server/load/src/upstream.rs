@@ -1,20 +1,16 @@
 //! The load of an upstream stream, which carries publishes in one direction and their confirmations in the other.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
 
-use futures_util::{Stream, StreamExt as _};
+use futures_util::StreamExt as _;
 use kubemq_cli::client::status_failure;
 use kubemq_cli::output::Failure;
 use kubemq_runtime::Clock;
-use tonic::Request;
-use tonic::codegen::http::uri::PathAndQuery;
 
 use super::flow::Flow;
 use super::meter::Meter;
-use super::wire::{Template, Upstream, UpstreamResponse, Wire};
-use super::{Service, stream_ended};
+use super::wire::{Single, Template, Upstream, UpstreamResponse};
+use super::{Service, stream_ended, streams};
 
 /// Max number of responses that are counted per lock acquisition.
 const COUNT_BATCH: usize = 1024;
@@ -38,18 +34,13 @@ pub(super) async fn publish(
     meter: Meter,
     clock: Clock,
 ) -> Failure {
-    let requests = RequestStream { flow: Arc::clone(&flow), templates, batch, turn: 0 };
-    let mut grpc = tonic::client::Grpc::new(service);
-    if let Err(error) = grpc.ready().await {
-        return status_failure(&tonic::Status::from_error(error.into()));
-    }
-    let path = PathAndQuery::from_static("/kubemq.kubemq/QueuesUpstream");
-    let stream = match grpc.streaming(Request::new(requests), path, Wire::<Upstream, UpstreamResponse>::default()).await
-    {
-        Ok(response) => response.into_inner(),
-        Err(status) => return status_failure(&status),
+    let as_batch = move |Single { id, template }: Single| Upstream { id, count: batch, template };
+    let requests = streams::paced(Arc::clone(&flow), templates).map(as_batch);
+    let path = "/kubemq.kubemq/QueuesUpstream";
+    let mut responses = match streams::open::<Upstream, UpstreamResponse>(service, path, requests).await {
+        Ok(responses) => responses.ready_chunks(COUNT_BATCH),
+        Err(failure) => return failure,
     };
-    let mut responses = stream.ready_chunks(COUNT_BATCH);
     while let Some(responses) = responses.next().await {
         let now = clock.now();
         let mut failure = None;
@@ -84,23 +75,4 @@ pub(super) async fn publish(
         flow.wake();
     }
     stream_ended()
-}
-
-/// The requests of one stream, sent round-robin to the channels as soon as the flow allows.
-struct RequestStream {
-    flow: Arc<Flow>,
-    templates: Arc<[Template]>,
-    batch: u64,
-    turn: usize,
-}
-
-impl Stream for RequestStream {
-    type Item = Upstream;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Upstream>> {
-        let Some(id) = ready!(self.flow.poll_next(context)) else { return Poll::Ready(None) };
-        self.turn = (self.turn + 1) % self.templates.len();
-        let template = self.templates[self.turn].clone();
-        Poll::Ready(Some(Upstream { id, count: self.batch, template }))
-    }
 }
