@@ -198,27 +198,11 @@ impl Outgoing for Upstream {
     }
 }
 
-impl Outgoing for proto::Subscribe {
+impl<M: prost::Message + Send + Sync + 'static> Outgoing for M {
     fn write(&self, buffer: &mut EncodeBuf<'_>) {
-        write_message(self, buffer);
+        // A BytesMut grows as needed.
+        prost::Message::encode(self, buffer).ok();
     }
-}
-
-impl Outgoing for proto::QueuesDownstreamRequest {
-    fn write(&self, buffer: &mut EncodeBuf<'_>) {
-        write_message(self, buffer);
-    }
-}
-
-impl Outgoing for proto::Response {
-    fn write(&self, buffer: &mut EncodeBuf<'_>) {
-        write_message(self, buffer);
-    }
-}
-
-fn write_message(message: &impl prost::Message, buffer: &mut EncodeBuf<'_>) {
-    // A BytesMut grows as needed.
-    message.encode(buffer).ok();
 }
 
 /// The response to one upstream request.
