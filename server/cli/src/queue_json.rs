@@ -114,33 +114,8 @@ fn positive(count: i32) -> u64 {
 
 /// Formats a time in UTC as `YYYY-MM-DD HH:MM:SS.mmm`. Returns `None` for zero.
 pub(super) fn time(unix_nanos: i64) -> Option<String> {
-    let millis = u64::try_from(unix_nanos).ok().filter(|&nanos| nanos > 0)? / 1_000_000;
-    let (year, month, day) = date(millis / 86_400_000);
-    let seconds = millis / 1000 % 86_400;
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
-    Some(format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}.{:03}", millis % 1000))
-}
-
-/// Converts days since January 1, 1970 to year, month and day.
-fn date(days_since_epoch: u64) -> (u64, u64, u64) {
-    let is_leap = |year: u64| year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let mut days = days_since_epoch;
-    let mut year = 1970;
-    // 64-bit nanoseconds end in 2262, so this loop takes at most a few hundred steps.
-    while days >= 365 + u64::from(is_leap(year)) {
-        days -= 365 + u64::from(is_leap(year));
-        year += 1;
-    }
-    let lengths = [31, 28 + u64::from(is_leap(year)), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
-    let mut month = 1;
-    for length in lengths {
-        if days < length {
-            break;
-        }
-        days -= length;
-        month += 1;
-    }
-    (year, month, days + 1)
+    let time = jiff::Timestamp::from_nanosecond(unix_nanos.into()).ok().filter(|_| unix_nanos > 0)?;
+    Some(time.strftime("%Y-%m-%d %H:%M:%S%.3f").to_string())
 }
 
 #[cfg(test)]
