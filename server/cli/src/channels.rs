@@ -10,16 +10,20 @@ use kubemq_broker::Kind;
 use kubemq_proto::kubemq as proto;
 use kubemq_runtime::Runtime;
 use serde::Deserialize;
+use serde::de::DeserializeOwned;
 
-use super::client::{self, Client, Connection, await_response};
+use super::client::{Client, Connection, await_response};
 use super::output::{self, CommandOutcome, Failure, Format};
-use super::session::Session;
+use super::session::{self, Session};
 
 /// The channel on which the broker accepts management requests.
 const MANAGEMENT_CHANNEL: &str = "kubemq.cluster.internal.requests";
 
 /// Timeout of a management request, in milliseconds.
 const TIMEOUT_MILLIS: i32 = 10_000;
+
+/// The tag with which a list includes the sizes of the channels.
+const SIZES: &str = "sizes";
 
 /// List, create and delete channels
 #[derive(Debug, clap::Args)]
@@ -139,52 +143,40 @@ impl Channels {
     /// Runs the command and returns the exit code of the process.
     #[must_use]
     pub fn run(self) -> ExitCode {
-        output::finish(client::run(|runtime| async move {
-            let mut client = self.connection.connect(&runtime).await?;
-            match &self.command {
-                ChannelsCommand::List { kind, filter } => {
-                    let kinds = kind.as_ref().map_or(&TYPES[..], std::slice::from_ref);
-                    list(&mut client, &runtime, &self.connection, kinds, filter).await
-                }
-                ChannelsCommand::Create { channel, kind } => {
-                    let tags = [("channel_type", kind.name()), ("channel", channel)];
-                    manage(&mut client, &runtime, &self.connection.client_id(), "create-channel", &tags).await?;
-                    match self.connection.output {
-                        Format::Json => output::json(&serde_json::json!({ "created": channel, "type": kind.name() }))?,
-                        Format::Table => output::line(format_args!("Created '{channel}' '{}' channel", kind.name()))?,
-                    }
-                    Ok(CommandOutcome::Done)
-                }
-                ChannelsCommand::Delete { channel, kind, yes } => {
-                    delete(&mut client, &runtime, &self.connection, *kind, channel, *yes).await
-                }
+        session::run(self.connection, Ok(()), async |session, ()| match self.command {
+            ChannelsCommand::List { kind, filter } => {
+                let kinds = kind.as_ref().map_or(&TYPES[..], std::slice::from_ref);
+                list(&session, kinds, &filter).await
             }
-        }))
+            ChannelsCommand::Create { channel, kind } => create(&session, kind, &channel).await,
+            ChannelsCommand::Delete { channel, kind, yes } => delete(&session, kind, &channel, yes).await,
+        })
     }
 }
 
-/// Deletes a channel, asking the user for confirmation unless `yes` is set. A missing channel is not an error.
-pub(super) async fn delete(
-    client: &mut Client,
-    runtime: &Runtime,
-    connection: &Connection,
-    kind: Kind,
-    channel: &str,
-    yes: bool,
-) -> Result<CommandOutcome, Failure> {
+async fn create(session: &Session, kind: Kind, channel: &str) -> Result<CommandOutcome, Failure> {
     let name = kind.name();
-    let listed = listed(client, runtime, &connection.client_id(), kind, channel).await?;
+    request(session, "create-channel", &[("channel_type", name), ("channel", channel)]).await?;
+
+    let view = serde_json::json!({ "created": channel, "type": name });
+    output::result(session.connection.output, &view, format_args!("Created '{channel}' '{name}' channel"))?;
+    Ok(CommandOutcome::Done)
+}
+
+/// Deletes a channel, asking the user for confirmation unless `yes` is set. A missing channel is not an error.
+pub(super) async fn delete(session: &Session, kind: Kind, channel: &str, yes: bool) -> Result<CommandOutcome, Failure> {
+    let name = kind.name();
+    let listed: Vec<ListedChannel> = listed(session, kind, SIZES, channel).await?;
     let existed = listed.iter().any(|listed| listed.name == channel);
     if existed && !yes {
         output::confirm(format_args!("Delete the '{name}' channel '{channel}' and all its messages?"))?;
     }
     // A policy may hide the channel. The broker then rejects the call, instead of this command reporting success.
-    let tags = [("channel_type", name), ("channel", channel)];
-    manage(client, runtime, &connection.client_id(), "delete-channel", &tags).await?;
+    request(session, "delete-channel", &[("channel_type", name), ("channel", channel)]).await?;
     if !existed {
         output::note(format_args!("there is no '{name}' channel '{channel}'"));
     }
-    match connection.output {
+    match session.connection.output {
         Format::Json => output::json(&serde_json::json!({ "deleted": channel, "type": name, "existed": existed }))?,
         Format::Table if existed => output::line(format_args!("Deleted '{channel}' '{name}' channel"))?,
         Format::Table => {}
@@ -193,27 +185,20 @@ pub(super) async fn delete(
 }
 
 /// Prints the channels of the given types whose names match `filter`.
-pub(super) async fn list(
-    client: &mut Client,
-    runtime: &Runtime,
-    connection: &Connection,
-    kinds: &[Kind],
-    filter: &str,
-) -> Result<CommandOutcome, Failure> {
+pub(super) async fn list(session: &Session, kinds: &[Kind], filter: &str) -> Result<CommandOutcome, Failure> {
     let mut rows = Vec::new();
     let mut subscribers = Vec::new();
     for kind in kinds {
-        let body = fetch_list(client, runtime, &connection.client_id(), *kind, filter).await?;
-        if connection.output == Format::Json {
-            let channels: Vec<serde_json::Value> = serde_json::from_slice(&body).map_err(|error| unreadable(&error))?;
+        if session.connection.output == Format::Json {
+            let channels: Vec<serde_json::Value> = listed(session, *kind, SIZES, filter).await?;
             channels.iter().try_for_each(output::json)?;
         } else {
-            let channels: Vec<ListedChannel> = serde_json::from_slice(&body).map_err(|error| unreadable(&error))?;
+            let channels: Vec<ListedChannel> = listed(session, *kind, SIZES, filter).await?;
             subscribers.extend(channels.iter().flat_map(subscriber_cells));
             rows.extend(channels.into_iter().map(cells));
         }
     }
-    if connection.output == Format::Table {
+    if session.is_table_output() {
         let header = [
             "NAME",
             "TYPE",
@@ -247,15 +232,15 @@ pub async fn names(
     client_id: &str,
     kind: Kind,
 ) -> Result<Vec<String>, Failure> {
-    let channels = listed(client, runtime, client_id, kind, "").await?;
+    let tags = [("channel_type", kind.name()), (SIZES, "true")];
+    let channels: Vec<ListedChannel> = parse_list(&manage(client, runtime, client_id, "list-channels", &tags).await?)?;
     Ok(channels.into_iter().map(|channel| channel.name).collect())
 }
 
 /// Returns the names of the channels of one type that match `filter` and have had a message. A receive alone can
 /// create a channel, so its existence does not show that its name is right.
 pub(super) async fn used_names(session: &Session, kind: Kind, filter: &str) -> Result<Vec<String>, Failure> {
-    let Session { client, connection, runtime } = session;
-    let mut channels = listed(&mut client.clone(), runtime, &connection.client_id(), kind, filter).await?;
+    let mut channels: Vec<ListedChannel> = listed(session, kind, SIZES, filter).await?;
 
     channels.retain(|it| it.incoming.messages > 0 || it.incoming.delayed > 0 || it.bytes > Some(0));
     Ok(channels.into_iter().map(|channel| channel.name).collect())
@@ -272,16 +257,8 @@ pub(super) struct Postponed {
 }
 
 /// Returns the postponed messages of each queue whose name matches `filter`.
-pub(super) async fn postponed(
-    client: &mut Client,
-    runtime: &Runtime,
-    client_id: &str,
-    filter: &str,
-) -> Result<BTreeMap<String, Postponed>, Failure> {
-    let tags = [("channel_type", Kind::Queue.name()), ("backing_off", "true"), ("channel_search", filter)];
-    let body =
-        manage(client, runtime, client_id, "list-channels", if filter.is_empty() { &tags[..2] } else { &tags }).await?;
-    let queues: Vec<ListedChannel> = serde_json::from_slice(&body).map_err(|error| unreadable(&error))?;
+pub(super) async fn postponed(session: &Session, filter: &str) -> Result<BTreeMap<String, Postponed>, Failure> {
+    let queues: Vec<ListedChannel> = listed(session, Kind::Queue, "backing_off", filter).await?;
 
     let entry = |queue: ListedChannel| {
         let delayed = queue.incoming.delayed.max(queue.outgoing.delayed);
@@ -299,31 +276,30 @@ pub(super) async fn postponed(
     Ok(queues.into_iter().map(entry).collect())
 }
 
-async fn listed(
-    client: &mut Client,
-    runtime: &Runtime,
-    client_id: &str,
+/// Returns the channels of one type whose names match `filter`. The tag `figures` requests optional fields.
+async fn listed<T: DeserializeOwned>(
+    session: &Session,
     kind: Kind,
+    figures: &str,
     filter: &str,
-) -> Result<Vec<ListedChannel>, Failure> {
-    let body = fetch_list(client, runtime, client_id, kind, filter).await?;
-    serde_json::from_slice(&body).map_err(|error| unreadable(&error))
+) -> Result<Vec<T>, Failure> {
+    let tags = [("channel_type", kind.name()), (figures, "true"), ("channel_search", filter)];
+    parse_list(&request(session, "list-channels", if filter.is_empty() { &tags[..2] } else { &tags }).await?)
 }
 
-/// Returns the broker's raw list of the channels of one type whose names match `filter`.
-async fn fetch_list(
-    client: &mut Client,
-    runtime: &Runtime,
-    client_id: &str,
-    kind: Kind,
-    filter: &str,
+fn parse_list<T: DeserializeOwned>(body: &[u8]) -> Result<Vec<T>, Failure> {
+    serde_json::from_slice(body)
+        .map_err(|error| Failure::Failed(format!("could not parse the broker's channel list: {error}")))
+}
+
+/// Sends one management request as the client of `session`.
+pub(super) async fn request(
+    session: &Session,
+    operation: &str,
+    tags: &[(&str, &str)],
 ) -> Result<bytes::Bytes, Failure> {
-    let tags = [("channel_type", kind.name()), ("sizes", "true"), ("channel_search", filter)];
-    manage(client, runtime, client_id, "list-channels", if filter.is_empty() { &tags[..2] } else { &tags }).await
-}
-
-fn unreadable(error: &serde_json::Error) -> Failure {
-    Failure::Failed(format!("could not parse the broker's channel list: {error}"))
+    let mut client = session.client.clone();
+    manage(&mut client, &session.runtime, &session.connection.client_id(), operation, tags).await
 }
 
 /// Sends one management request and returns the body of the response.

@@ -178,14 +178,11 @@ impl GrpcCommand {
             Self::Send(send) => send.event.bodies().map(Some),
             _ => Ok(None),
         };
-        session::run(connection, bodies, async |mut session, bodies| match self {
+        session::run(connection, bodies, async |session, bodies| match self {
             Self::Send(send) => send.run(session, bodies.into_iter().flatten()).await,
             Self::Receive(receive) => Box::pin(receive.run(session)).await,
             Self::Attach(attach) => attach.run(Kind::EventsStore, &session).await,
-            Self::List { filter } => {
-                let Session { client, connection, runtime } = &mut session;
-                channels::list(client, runtime, connection, &[Kind::EventsStore], &filter).await
-            }
+            Self::List { filter } => channels::list(&session, &[Kind::EventsStore], &filter).await,
         })
     }
 }

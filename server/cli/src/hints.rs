@@ -66,8 +66,7 @@ async fn is_used(session: &Session, kind: Kind, channel: &str) -> Result<bool, F
 }
 
 async fn of_queue(session: &Session, queue: &str) -> Result<Option<String>, Failure> {
-    let Session { client, connection, runtime } = session;
-    let all = channels::postponed(&mut client.clone(), runtime, &connection.client_id(), queue).await?;
+    let all = channels::postponed(session, queue).await?;
 
     let state = match all.get(queue) {
         Some(Postponed { is_paused: true, .. }) => "is paused",

@@ -72,8 +72,7 @@ impl Info {
     pub(super) async fn run(&self, session: &Session) -> Result<CommandOutcome, Failure> {
         let Some(queue) = session.queue(&self.channel).await? else { return Ok(CommandOutcome::NothingReceived) };
         // These counts are unavailable if the broker cannot list channels.
-        let (mut client, client_id) = (session.client.clone(), &session.connection.client_id());
-        let postponed = channels::postponed(&mut client, &session.runtime, client_id, "").await.ok();
+        let postponed = channels::postponed(session, "").await.ok();
         let postponed = postponed.map(|all| all.get(&queue.name).copied().unwrap_or_default());
         output::show(session.connection.output, &queue_stats(&queue, postponed))?;
         Ok(CommandOutcome::Done)
@@ -112,9 +111,7 @@ impl Purge {
     /// Says which messages the purge has left.
     async fn note_remaining(&self, session: &Session) {
         let name = &self.channel;
-        let mut client = session.client.clone();
-        let client_id = session.connection.client_id();
-        let Ok(queues) = channels::postponed(&mut client, &session.runtime, &client_id, "").await else {
+        let Ok(queues) = channels::postponed(session, "").await else {
             return output::note(format_args!(
                 "could not check whether the queue has delayed messages or any in flight"
             ));
@@ -134,13 +131,12 @@ impl Purge {
 
 impl Cancel {
     pub(super) async fn run(&self, session: &Session) -> Result<CommandOutcome, Failure> {
-        let (mut client, client_id) = (session.client.clone(), session.connection.client_id());
         let tags = [
             ("channel_type", Kind::Queue.name()),
             ("channel", self.channel.as_str()),
             ("key", self.delay_key.as_str()),
         ];
-        let body = channels::manage(&mut client, &session.runtime, &client_id, "cancel-delayed", &tags).await?;
+        let body = channels::request(session, "cancel-delayed", &tags).await?;
         let result: Cancellation = serde_json::from_slice(&body)
             .map_err(|error| Failure::Failed(format!("the broker's response is not as expected: {error}")))?;
         let text = if result.cancelled { "The message is canceled" } else { "No delayed message has this key" };
@@ -151,8 +147,7 @@ impl Cancel {
 
 impl Delete {
     pub(super) async fn run(&self, session: &Session) -> Result<CommandOutcome, Failure> {
-        let mut client = session.client.clone();
-        channels::delete(&mut client, &session.runtime, &session.connection, Kind::Queue, &self.channel, self.yes).await
+        channels::delete(session, Kind::Queue, &self.channel, self.yes).await
     }
 }
 

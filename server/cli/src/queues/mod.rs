@@ -317,8 +317,7 @@ impl List {
         queues.sort_by(|a, b| a.name.cmp(&b.name));
 
         // These counts are unavailable if the broker cannot list channels.
-        let Session { client, connection, runtime } = &mut session;
-        let postponed = channels::postponed(client, runtime, &connection.client_id(), "").await.ok();
+        let postponed = channels::postponed(&session, "").await.ok();
         let postponed = |queue: &str| postponed.as_ref().map(|all| all.get(queue).copied().unwrap_or_default());
 
         if session.is_table_output() {
