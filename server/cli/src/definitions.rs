@@ -33,6 +33,14 @@ impl<'a> Definition<'a> {
         self.broker.get(&self.path).await
     }
 
+    /// Returns the default if it does not exist.
+    pub(crate) async fn get_or_default<T: DeserializeOwned + Default>(&self) -> Result<T, RequestError> {
+        match self.get().await {
+            Err(RequestError::Rejected(problem)) if problem.status == 404 => Ok(T::default()),
+            found => found,
+        }
+    }
+
     /// Prints it as JSON.
     pub async fn show(&self) -> Result<(), Failure> {
         Ok(output::show(self.broker.output(), &self.get::<Value>().await?)?)

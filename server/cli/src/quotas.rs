@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::client::Connection;
 use crate::definitions::{Definition, Mode, Spec, describe_change, format_spec, parse_list};
-use crate::management::{self, Management, RequestError};
+use crate::management::{self, Management};
 use crate::output::{self, CommandOutcome, Failure, units};
 
 /// The settings whose values are lists.
@@ -129,11 +129,7 @@ impl Named {
     }
 
     async fn set(&self, settings: Vec<(String, Value)>, is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
-        let before = match self.of(broker).get::<Quota>().await {
-            Ok(quota) => quota,
-            Err(RequestError::Rejected(problem)) if problem.status == 404 => Quota::default(),
-            Err(error) => return Err(error.into()),
-        };
+        let before: Quota = self.of(broker).get_or_default().await?;
 
         let mut spec = before.spec.clone();
         spec.extend(settings);

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::client::Connection;
 use crate::definitions::{self, Definition, Mode, ONLY_SHADOWED, Spec, describe_change, format_spec, parse_list};
-use crate::management::{self, Management, RequestError, encode};
+use crate::management::{self, Management, encode};
 use crate::output::{self, CommandOutcome, Failure};
 
 /// The kinds of channels that can have rules.
@@ -151,11 +151,7 @@ impl Scope {
     }
 
     async fn set(&self, settings: Vec<(String, Value)>, is_dry_run: bool, broker: &Management) -> Result<(), Failure> {
-        let before = match self.of(broker).get::<Rule>().await {
-            Ok(rule) => rule,
-            Err(RequestError::Rejected(problem)) if problem.status == 404 => Rule::default(),
-            Err(error) => return Err(error.into()),
-        };
+        let before: Rule = self.of(broker).get_or_default().await?;
         let mut spec = before.spec.clone();
         settings.into_iter().for_each(|(name, value)| set_in(&mut spec, &name, value));
         self.replace(&before, spec, is_dry_run, broker).await

@@ -89,10 +89,7 @@ async fn edit_group(
     let definition = Definition::new(broker, "user-groups", name);
 
     for _ in 0..EDIT_ATTEMPTS {
-        let before: UserGroup = match definition.get().await {
-            Err(RequestError::Rejected(problem)) if problem.status == 404 => UserGroup::default(),
-            found => found?,
-        };
+        let before: UserGroup = definition.get_or_default().await?;
         let grants = change(before.spec.grants).map_err(Failure::Failed)?;
         let mode = Mode::at(before.revision.or(Some(0)));
 
