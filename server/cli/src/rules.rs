@@ -181,9 +181,7 @@ impl Scope {
         };
 
         crate::hints::check_wildcards(&self.pattern);
-        for warning in rule.status.warnings.iter().filter(|_| change != "deleted") {
-            output::note(format_args!("warning: {warning}"));
-        }
+        output::warn_of(rule.status.warnings.iter().filter(|_| change != "deleted"));
 
         let view = json!({"change": change, "dryRun": is_dry_run, "rule": rule});
         let remark = if is_dry_run { " (dry run)" } else { "" };

@@ -128,14 +128,8 @@ fn text(text: &str) -> ExitCode {
     output::finish(output::line(text.trim_end()).map_or_else(failed, |()| done()))
 }
 
-fn warn(warnings: &[String]) {
-    for warning in warnings {
-        output::note(format_args!("warning: {warning}"));
-    }
-}
-
 fn print(lines: &[crate::config::Line], warnings: &[String], format: Format) -> Result<CommandOutcome, Failure> {
-    warn(warnings);
+    output::warn_of(warnings);
     match format {
         Format::Json => output::json(&lines)?,
         Format::Table => {

@@ -127,9 +127,7 @@ pub(crate) fn conclude(
     format: Format,
 ) -> Result<CommandOutcome, Failure> {
     // Some mistakes fail a check but cause only a warning at start. Print them once.
-    for warning in warnings.iter().filter(|warning| !problems.iter().any(|problem| warning.ends_with(problem))) {
-        output::note(format_args!("warning: {warning}"));
-    }
+    output::warn_of(warnings.iter().filter(|warning| !problems.iter().any(|problem| warning.ends_with(problem))));
     for problem in problems {
         output::note(format_args!("configuration validation error: {problem}"));
     }

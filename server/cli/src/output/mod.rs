@@ -165,6 +165,13 @@ pub fn note(text: fmt::Arguments<'_>) {
     writeln!(io::stderr().lock(), "{}", escape::lines(&text.to_string())).ok();
 }
 
+/// Prints each warning as a line to standard error.
+pub fn warn_of(warnings: impl IntoIterator<Item = impl fmt::Display>) {
+    for warning in warnings {
+        note(format_args!("warning: {warning}"));
+    }
+}
+
 /// Asks the user a question and returns whether the reply was yes. The end of the input counts as no.
 ///
 /// # Errors

@@ -24,9 +24,7 @@ pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
     let invalid = |text: String| Failure::Failed(format!("{}: {text}", path.display()));
     let text = read_text(path).map_err(invalid)?;
     let tree = file::parse(&text, path).map_err(invalid)?;
-    for warning in [unapplied_sections(&tree), unquoted::warnings(&path.display().to_string(), &text)].concat() {
-        output::note(format_args!("warning: {warning}"));
-    }
+    output::warn_of([unapplied_sections(&tree), unquoted::warnings(&path.display().to_string(), &text)].concat());
 
     let document = to_json(&tree).map_err(invalid)?;
     let list = list(&document).ok_or_else(|| invalid("it has no list under the key `bindings`".to_owned()))?;

@@ -83,7 +83,7 @@ impl TransformArguments {
 
     fn run_program(&self, body: Bytes) -> Result<TransformResult, Failure> {
         let transform = Transform::compile(self.program.as_deref().unwrap_or_default()).map_err(Failure::Failed)?;
-        warn(&transform);
+        output::warn_of(transform.warnings());
         Ok(sample::result(transform.run_blocking(&sample::message(self.sample(), body, None))))
     }
 
@@ -92,14 +92,8 @@ impl TransformArguments {
         let binding = binding.ok_or_else(|| Failure::Failed(format!("the file has no binding `{name}`")))?;
         let transform = binding.transform.as_ref();
         let transform = transform.ok_or_else(|| Failure::Failed(format!("the binding `{name}` has no `transform`")))?;
-        warn(transform);
+        output::warn_of(transform.warnings());
         Ok(sample::result(transform.run_blocking(&sample::message(self.sample(), body, Some(binding)))))
-    }
-}
-
-fn warn(transform: &Transform) {
-    for warning in transform.warnings() {
-        output::note(format_args!("warning: {warning}"));
     }
 }
 

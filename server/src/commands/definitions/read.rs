@@ -56,9 +56,7 @@ impl File {
         let unreadable = |text: String| Failure::Failed(format!("{name}: {text}"));
         let text = read_text(path).map_err(unreadable)?;
         let tree = file::parse(&text, path).map_err(unreadable)?;
-        for warning in unquoted::warnings(&name, &text) {
-            output::note(format_args!("warning: {warning}"));
-        }
+        output::warn_of(unquoted::warnings(&name, &text));
 
         let environment =
             std::env::vars_os().filter_map(|(name, text)| name.into_string().ok().zip(text.into_string().ok()));

@@ -140,9 +140,7 @@ pub(super) async fn status(migration: &Migration<'_>, scope: &Scope, must_wait: 
 }
 
 pub(super) fn warn_of_bindings(migration: &Migration<'_>) {
-    for remark in migration.remarks() {
-        output::note(format_args!("warning: {remark}"));
-    }
+    output::warn_of(migration.remarks());
 }
 
 /// Waits until the mirrors have reached the stable offsets of `goals` and have no problem, and returns their ends.
