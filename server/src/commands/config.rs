@@ -125,7 +125,7 @@ async fn check(
 }
 
 fn text(text: &str) -> ExitCode {
-    output::finish(output::line(text.trim_end()).map_or_else(failed, |()| done()))
+    output::finish(output::line(text.trim_end()).map(|()| CommandOutcome::Done).map_err(Failure::Output))
 }
 
 fn print(lines: &[crate::config::Line], warnings: &[String], format: Format) -> Result<CommandOutcome, Failure> {
@@ -140,13 +140,5 @@ fn print(lines: &[crate::config::Line], warnings: &[String], format: Format) -> 
             output::table(&["KEY", "VALUE", "ORIGIN"], &rows)?;
         }
     }
-    done()
-}
-
-fn done() -> Result<CommandOutcome, Failure> {
     Ok(CommandOutcome::Done)
-}
-
-fn failed(error: std::io::Error) -> Result<CommandOutcome, Failure> {
-    Err(error.into())
 }
