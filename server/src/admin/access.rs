@@ -48,12 +48,6 @@ impl IntoResponse for Denied {
     }
 }
 
-impl From<Denied> for Box<Response> {
-    fn from(denied: Denied) -> Self {
-        Self::new(denied.into_response())
-    }
-}
-
 impl From<Rejection> for Denied {
     fn from(rejection: Rejection) -> Self {
         if matches!(rejection, Rejection::NotReady) {

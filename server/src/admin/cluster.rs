@@ -6,14 +6,14 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use kubemq_management::audit::{self, AuditEvent};
 use kubemq_management::hold;
 use kubemq_node::session::Session;
 use kubemq_wire::admission::Phase;
 use serde_json::{Map, Value, json};
 
-use super::access::{require_cluster_right, session};
+use super::access::{Denied, require_cluster_right, session};
 use super::{Shared, error_response, json_response};
 use crate::cluster::control::{Added, ControlRequest};
 use crate::cluster::members::Members;
@@ -21,19 +21,17 @@ use crate::cluster::members::Members;
 /// Why a standalone node has no members to show or change.
 pub(super) const STANDALONE: &str = "this node is standalone; start it with --peers to run a cluster";
 
-async fn members(shared: &Shared) -> Result<&Members, Box<Response>> {
+async fn members(shared: &Shared) -> Result<&Members, Denied> {
     if matches!(shared.admission.phase(), Phase::Starting) {
-        let text = shared.handles.startup.describe().await;
-        return Err(Box::new(error_response(StatusCode::SERVICE_UNAVAILABLE, &text)));
+        let message = shared.handles.startup.describe().await;
+        return Err(Denied { status: StatusCode::SERVICE_UNAVAILABLE, message });
     }
-    shared.handles.members.get().ok_or_else(|| Box::new(error_response(StatusCode::NOT_FOUND, STANDALONE)))
+    shared.handles.members.get().ok_or_else(|| Denied { status: StatusCode::NOT_FOUND, message: STANDALONE.to_owned() })
 }
 
-pub(super) async fn status(State(shared): State<Shared>) -> Response {
-    match members(&shared).await {
-        Ok(members) => to_response(members.execute(ControlRequest::Status).await),
-        Err(rejection) => *rejection,
-    }
+pub(super) async fn status(State(shared): State<Shared>) -> Result<Response, Denied> {
+    let members = members(&shared).await?;
+    Ok(to_response(members.execute(ControlRequest::Status).await))
 }
 
 /// Runs the operation named in the path, with the arguments in the body.
@@ -42,40 +40,32 @@ pub(super) async fn change(
     parts: Parts,
     Path(operation): Path<String>,
     body: Bytes,
-) -> Response {
-    if let Err(rejection) = require_cluster_right(&shared, &parts) {
-        return rejection.into_response();
-    }
+) -> Result<Response, Denied> {
+    require_cluster_right(&shared, &parts)?;
+
     // A standalone node can be on hold too.
-    let members = match members(&shared).await {
-        _ if operation == "resume" => None,
-        Ok(members) => Some(members),
-        Err(rejection) => return *rejection,
-    };
-    let session = match session(&shared, &parts) {
-        Ok(session) => session,
-        Err(rejection) => return rejection.into_response(),
-    };
-    let Some(members) = members else {
+    if operation == "resume" {
+        let session = session(&shared, &parts)?;
         let resumed = hold::end(&session).await.map_err(|error| error.to_string());
-        return to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold})));
-    };
-    let details: Value = match kubemq_schema::json::parse(&body) {
-        Ok(details) => details,
-        Err(error) => return error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
-    };
+        return Ok(to_response(resumed.map(|was_on_hold| json!({"was_on_hold": was_on_hold}))));
+    }
+
+    let members = members(&shared).await?;
+    let session = session(&shared, &parts)?;
+    let details: Value = kubemq_schema::json::parse(&body).map_err(invalid_request)?;
     let change =
         if operation == "snapshot" { Value::from(operation) } else { Map::from_iter([(operation, details)]).into() };
-    match serde_json::from_value::<ControlRequest>(change) {
-        Ok(
-            change @ (ControlRequest::Snapshot
-            | ControlRequest::Transfer(_)
-            | ControlRequest::Add(_)
-            | ControlRequest::Remove(_)),
-        ) => to_response(execute_audited(&session, members, change).await),
-        Ok(_) => error_response(StatusCode::BAD_REQUEST, "only nodes send this request to each other"),
-        Err(error) => error_response(StatusCode::BAD_REQUEST, &format!("invalid request, {error}")),
+    match serde_json::from_value::<ControlRequest>(change).map_err(invalid_request)? {
+        change @ (ControlRequest::Snapshot
+        | ControlRequest::Transfer(_)
+        | ControlRequest::Add(_)
+        | ControlRequest::Remove(_)) => Ok(to_response(execute_audited(&session, members, change).await)),
+        _ => Ok(error_response(StatusCode::BAD_REQUEST, "only nodes send this request to each other")),
     }
+}
+
+fn invalid_request(error: impl std::fmt::Display) -> Denied {
+    Denied { status: StatusCode::BAD_REQUEST, message: format!("invalid request, {error}") }
 }
 
 /// Executes a request, and records it if it changed the cluster.
