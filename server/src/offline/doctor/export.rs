@@ -15,7 +15,7 @@ use serde::Serialize;
 use super::recovery::{Content, RecoveredMessage};
 
 /// An exported message. Empty fields are omitted.
-#[derive(Debug, Serialize)]
+#[derive(Debug, Default, Serialize)]
 pub(super) struct ExportLine<'a> {
     channel: &'a str,
     kind: &'static str,
@@ -65,18 +65,8 @@ impl<'a> ExportLine<'a> {
             channel: item.channel,
             kind: item.kind.name(),
             sequence: item.sequence,
-            time: 0,
             due: item.due,
-            expires_at: 0,
-            id: String::new(),
-            client_id: String::new(),
-            metadata: String::new(),
-            body: None,
-            tags: BTreeMap::new(),
-            receive_count: 0,
-            rerouted_from: String::new(),
-            policy: None,
-            unreadable: None,
+            ..Self::default()
         };
         let filled = match &item.content {
             Ok(content) => line.fill(item, content).map_err(|error| error.to_string()),
