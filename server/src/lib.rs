@@ -16,7 +16,7 @@
 //! | [`config`], `viewer` | The settings; what a caller of the management port may see |
 //! | [`cluster`] | The credentials and the administration of a cluster |
 //! | [`auth`], [`data_dir`] | Loads certificates, keys and the policy; locks and checks the data directory |
-//! | `allocator`, `host`, `permissions`, `quantity` | Small helpers |
+//! | `allocator`, `host`, `permissions` | Small helpers |
 
 pub mod admin;
 mod allocator;
@@ -32,7 +32,6 @@ mod host;
 mod limits;
 pub mod offline;
 mod permissions;
-pub mod quantity;
 pub mod reference;
 pub mod serve;
 mod temporary_dir;

@@ -37,8 +37,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 
+pub use kubemq_schema::quantities::grouped;
 pub use load::{Load, Mode, Progress};
-pub use report::{Latency, Report, grouped, grouped_rate, time};
+pub use report::{Latency, Report, grouped_rate, time};
 
 /// The gRPC service that a load sends its calls through.
 type Service = InterceptedService<Channel, Token>;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use kubemq_schema::quantities::grouped;
 use serde::Serialize;
 
 use super::load::{Load, Mode};
@@ -192,20 +193,6 @@ pub fn time(micros: f64) -> String {
         1000.0..1_000_000.0 => format!("{:.2} ms", micros / 1000.0),
         _ => format!("{:.2} s", micros / 1_000_000.0),
     }
-}
-
-/// Formats a number with thousands separators.
-#[must_use]
-pub fn grouped(number: u64) -> String {
-    let digits = number.to_string();
-    let mut text = String::new();
-    for (index, digit) in digits.chars().enumerate() {
-        if index > 0 && (digits.len() - index).is_multiple_of(3) {
-            text.push(',');
-        }
-        text.push(digit);
-    }
-    text
 }
 
 /// Formats a rate as a whole number with thousands separators.

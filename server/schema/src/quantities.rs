@@ -81,6 +81,16 @@ pub fn format_size(bytes: u64) -> String {
     bytes.to_string()
 }
 
+/// Formats a number with commas between its thousands.
+#[must_use]
+pub fn grouped(number: u64) -> String {
+    if number < 1000 {
+        return number.to_string();
+    }
+
+    format!("{},{:03}", grouped(number / 1000), number % 1000)
+}
+
 /// Returns a warning if a duration other than zero has no unit, and so is read in `unit`.
 #[must_use]
 pub fn missing_unit(text: &str, unit: &str) -> Option<String> {
@@ -215,6 +225,11 @@ fn exponent(text: &str) -> Option<(i32, &str)> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn thousands_are_separated() {
+        assert_eq!([256, 1_048_076].map(grouped), ["256", "1,048,076"]);
+    }
 
     #[test]
     fn durations_use_their_own_unit_or_the_default() {

@@ -7,9 +7,10 @@ mod constants;
 
 use std::time::Duration;
 
+use kubemq_schema::quantities::grouped;
+
 use crate::config::key::Kind;
 use crate::config::keys;
-use crate::quantity::with_commas;
 use crate::reference::LIMITS;
 
 /// Numeric keys that are defaults or intervals, not limits.
@@ -40,7 +41,7 @@ impl Quantity {
     /// Returns the value as the page writes it.
     fn text(self) -> String {
         match self {
-            Self::Count(count) => with_commas(count),
+            Self::Count(count) => grouped(count),
             Self::Bytes(bytes) => {
                 let units = [(1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")];
                 let (size, unit) = units.into_iter().find(|(size, _)| bytes % size == 0).unwrap_or((1, "bytes"));

@@ -15,7 +15,7 @@ use kubemq_node::status::quarantine::Quarantine;
 use kubemq_node::status::report::NodeReport;
 use kubemq_node::status::resync::RESYNCING;
 use kubemq_runtime::UnixNanos;
-use kubemq_schema::quantities::format_size;
+use kubemq_schema::quantities::{format_size, grouped};
 
 use super::Call;
 use super::call::NodeNames;
@@ -449,5 +449,5 @@ impl Suspects {
 
 /// Formats a count with its noun, such as "12,000 messages".
 pub(super) fn counted(count: u64, noun: &str) -> String {
-    format!("{} {noun}{}", crate::quantity::with_commas(count), if count == 1 { "" } else { "s" })
+    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
 }
