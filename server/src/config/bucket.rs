@@ -120,7 +120,7 @@ impl BucketSettings {
     pub(super) fn problem(&self) -> Option<Problem> {
         let url = self.url.as_ref()?;
         let text = self.locate(url).and_then(|location| Ok(self.check_service_options(&location)?)).err()?;
-        Some(Problem { location: format!("`{}`", keys::BUCKET_URL.name), text })
+        Some(Problem::of_key(&keys::BUCKET_URL, text))
     }
 
     /// Parses a bucket's URL, and checks that this program and these settings can reach it.

@@ -356,6 +356,14 @@ impl Checked {
     }
 }
 
+/// Returns a checked part of the configuration. If it is invalid, appends the error to `problems` instead.
+pub(super) fn or_report<T>(result: Result<Option<T>, (&Key, String)>, problems: &mut Vec<Problem>) -> Option<T> {
+    result.unwrap_or_else(|(key, text)| {
+        problems.push(Problem::of_key(key, text));
+        None
+    })
+}
+
 /// Returns a node name without dots or a leading digit, for use where those are not allowed.
 pub(super) fn node_name(host: &str) -> String {
     let name = host.trim().replace('.', "_");

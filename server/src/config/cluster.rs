@@ -7,7 +7,7 @@ use std::time::Duration;
 use kubemq_broker::MIN_LEVEL;
 use kubemq_schema::address::Address;
 
-use super::check::{Checked, node_name};
+use super::check::{Checked, node_name, or_report};
 use super::key::Key;
 use super::keys;
 use super::load::{Origin, Problem};
@@ -24,10 +24,7 @@ pub(super) fn cluster(checked: &Checked, problems: &mut Vec<Problem>) -> Option<
     if !checked.is_on(&keys::ENABLE) || (checked.number(&keys::SIZE) == 1 && !is_cluster_of_one(checked)) {
         return None;
     }
-    read(checked).unwrap_or_else(|(key, text)| {
-        problems.push(Problem { location: format!("`{}`", key.name), text });
-        None
-    })
+    or_report(read(checked), problems)
 }
 
 /// Returns whether a node with `cluster.size: 1` listens for peers. It does if it is a pod of a StatefulSet, unless it

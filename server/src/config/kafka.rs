@@ -54,14 +54,15 @@ pub(super) fn listener(
         return None;
     }
     if !cfg!(feature = "kafka-listener") {
-        problems.push(problem(&keys::KAFKA_ENABLE, "this program was built without the feature kafka-listener"));
+        problems
+            .push(Problem::of_key(&keys::KAFKA_ENABLE, "this program was built without the feature kafka-listener"));
     }
 
     let has_remote_nodes = cluster.is_some_and(|cluster| !cluster.plan.nodes.values().all(|it| is_loopback(it)));
     if has_remote_nodes && security.local_only.clients {
         let text = "Kafka clients connect to every node, but each serves only its own machine: turn on authentication, or \
              set `grpc.bindAddress`";
-        problems.push(problem(&keys::KAFKA_ENABLE, text));
+        problems.push(Problem::of_key(&keys::KAFKA_ENABLE, text));
     }
 
     let peer_host = cluster.and_then(|cluster| Address::parse(cluster.plan.address())).map(|own| own.host.to_owned());
@@ -90,14 +91,15 @@ fn external(checked: &Checked, problems: &mut Vec<Problem>) -> Option<KafkaEndpo
 
     if address.port() == 0 {
         if advertised_host.is_some() || advertised_port.is_some() {
-            problems.push(problem(&keys::KAFKA_EXTERNAL_PORT, "set it, or remove the external advertised address"));
+            problems
+                .push(Problem::of_key(&keys::KAFKA_EXTERNAL_PORT, "set it, or remove the external advertised address"));
         }
         return None;
     }
 
     if advertised_host.is_none() {
         let text = "set it to the host at which clients reach kafka.externalPort";
-        problems.push(problem(&keys::KAFKA_EXTERNAL_ADVERTISED_HOST, text));
+        problems.push(Problem::of_key(&keys::KAFKA_EXTERNAL_ADVERTISED_HOST, text));
     }
     Some(KafkaEndpoint { address, advertised_host, advertised_port })
 }
@@ -111,17 +113,13 @@ fn host(checked: &Checked, key: &Key, problems: &mut Vec<Problem>) -> Option<Str
     let host = configured.trim_matches(['[', ']']).to_owned();
     if !is_reachable_host(&host) {
         let text = format!("\"{configured}\" is not a host that clients can connect to; give it without a port");
-        problems.push(problem(key, &text));
+        problems.push(Problem::of_key(key, text));
     }
     Some(host)
 }
 
 fn port(checked: &Checked, key: &Key) -> Option<u16> {
     u16::try_from(checked.number(key)).ok().filter(|port| *port > 0)
-}
-
-fn problem(key: &Key, text: &str) -> Problem {
-    Problem { location: format!("`{}`", key.name), text: text.to_owned() }
 }
 
 fn is_reachable_host(host: &str) -> bool {

@@ -66,6 +66,11 @@ pub struct Problem {
 }
 
 impl Problem {
+    /// Returns an error of a key, wherever its value came from.
+    pub(super) fn of_key(key: &Key, text: impl Into<String>) -> Self {
+        Self { location: format!("`{}`", key.name), text: text.into() }
+    }
+
     /// Returns the error for a security setting that would have no effect, for the reason in `text`.
     pub(super) fn of_ignored_protection(location: String, text: &str) -> Self {
         Self { location, text: format!("{text} (a security setting must be corrected or removed)") }

@@ -12,7 +12,7 @@ use kubemq_listener::browser;
 use kubemq_listener::tls::NameField;
 use kubemq_node::policy::access::Matching;
 
-use super::check::Checked;
+use super::check::{Checked, or_report};
 use super::key::Key;
 use super::keys;
 use super::load::{Origin, Problem};
@@ -40,27 +40,12 @@ static SOURCES: [&Key; 10] = [
 
 /// Returns the security settings. Errors are appended to the list of problems.
 pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options {
-    let mut reject = |key: &Key, text: String| problems.push(Problem { location: format!("`{}`", key.name), text });
-    let certificates = certificates(checked).unwrap_or_else(|(key, text)| {
-        reject(key, text);
-        None
-    });
-    let tokens = tokens::options(checked).unwrap_or_else(|(key, text)| {
-        reject(key, text);
-        None
-    });
-    let users = users::options(checked).unwrap_or_else(|(key, text)| {
-        reject(key, text);
-        None
-    });
-    let policy = policy(checked).unwrap_or_else(|(key, text)| {
-        reject(key, text);
-        None
-    });
-    let login = login(checked).unwrap_or_else(|(key, text)| {
-        reject(key, text);
-        None
-    });
+    let certificates = or_report(certificates(checked), problems);
+    let tokens = or_report(tokens::options(checked), problems);
+    let users = or_report(users::options(checked), problems);
+    let policy = or_report(policy(checked), problems);
+    let login = or_report(login(checked), problems);
+
     let key_url = if checked.text(&keys::TOKEN_KEY_URL).is_empty() { &keys::PROVIDER } else { &keys::TOKEN_KEY_URL };
     let sources =
         [(key_url, tokens.as_ref().map(|it| &it.key)), (&keys::POLICY_URL, policy.as_ref().map(|it| &it.source))];
@@ -68,7 +53,7 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         if let Some(url) = source.and_then(Source::url)
             && let Err(error) = reqwest::Url::parse(url)
         {
-            reject(key, format!("is not a valid URL ({error}); {ENCODING_ADVICE}"));
+            problems.push(Problem::of_key(key, format!("is not a valid URL ({error}); {ENCODING_ADVICE}")));
         }
     }
 
@@ -105,7 +90,7 @@ pub(super) fn options(checked: &Checked, problems: &mut Vec<Problem>) -> Options
         let text = "is required with OpenID Connect and a policy, because a token must name its client: set it to the \
              claim with that name, such as sub. To let any token act as any client instead, set \
              `authentication.requireClientId: false`";
-        reject(&keys::IDENTITY_CLAIM, text.to_owned());
+        problems.push(Problem::of_key(&keys::IDENTITY_CLAIM, text));
     }
     options
 }
@@ -147,20 +132,19 @@ pub(super) fn warnings(checked: &Checked, options: &Options) -> Vec<String> {
 
 /// Returns an error for each protection that is configured, but was neither turned on nor explicitly off.
 pub(super) fn never_enabled(checked: &Checked) -> Vec<Problem> {
-    let problem = |key: &Key, text: String| Problem { location: format!("`{}`", key.name), text };
     let mut problems = Vec::new();
 
     for (switch, effect) in SWITCHES.iter().filter(|(switch, _)| checked.origin(switch) == Some(&Origin::Default)) {
         if let Some(key) = keys::all().find(|key| is_set_beside(checked, key, switch)) {
             let text = format!("is set, but {effect}: set `{}` to true, or to false if that is intended", switch.name);
-            problems.push(problem(key, text));
+            problems.push(Problem::of_key(key, text));
         }
     }
 
     let has_client_ca = [&keys::CLIENT_CA, &keys::CLIENT_CA_FILE].iter().any(|key| checked.is_changed(key));
     if checked.is_changed(&keys::CERTIFICATE_NAME) && !has_client_ca {
         let text = "is set, but no client certificate is required: set `security.ca.filename`, or remove this key";
-        problems.push(problem(&keys::CERTIFICATE_NAME, text.to_owned()));
+        problems.push(Problem::of_key(&keys::CERTIFICATE_NAME, text));
     }
     problems
 }
