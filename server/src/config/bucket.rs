@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::http::Uri;
 
 use super::check::Checked;
-use super::key::{Key, Kind};
+use super::key::Kind;
 use super::keys;
 use super::load::Problem;
 
@@ -100,17 +100,15 @@ fn is_plain_name(name: &str) -> bool {
 
 impl BucketSettings {
     pub(super) fn read(checked: &Checked) -> Self {
-        let optional = |key: &Key| Some(checked.text(key)).filter(|text| !text.is_empty());
-
         Self {
-            url: optional(&keys::BUCKET_URL),
-            endpoint: optional(&keys::BUCKET_ENDPOINT),
-            region: optional(&keys::BUCKET_REGION),
+            url: checked.optional(&keys::BUCKET_URL),
+            endpoint: checked.optional(&keys::BUCKET_ENDPOINT),
+            region: checked.optional(&keys::BUCKET_REGION),
             is_virtual_hosted: checked.is_on(&keys::BUCKET_VIRTUAL_HOSTED),
-            ca_file: optional(&keys::BUCKET_CA_FILE).map(PathBuf::from),
-            kms_key: optional(&keys::BUCKET_KMS_KEY),
-            key: optional(&keys::BUCKET_KEY),
-            secret: optional(&keys::BUCKET_SECRET),
+            ca_file: checked.optional(&keys::BUCKET_CA_FILE).map(PathBuf::from),
+            kms_key: checked.optional(&keys::BUCKET_KMS_KEY),
+            key: checked.optional(&keys::BUCKET_KEY),
+            secret: checked.optional(&keys::BUCKET_SECRET),
             uses_role: checked.is_on(&keys::BUCKET_USE_ROLE),
             delete_delay: Duration::from_secs(checked.number(&keys::BUCKET_DELETE_DELAY)),
         }

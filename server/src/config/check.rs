@@ -171,7 +171,7 @@ impl Checked {
             kafka: None,
             api: Api {
                 address: self.address(&keys::API_BIND, &keys::API_PORT),
-                socket: Some(self.text(&keys::API_SOCKET)).filter(|path| !path.is_empty()).map(Into::into),
+                socket: self.optional(&keys::API_SOCKET).map(Into::into),
             },
             log: Logging { level: self.text(&keys::LOG_LEVEL), format },
             traces: super::traces::options(&self),
@@ -317,6 +317,11 @@ impl Checked {
 
     pub(super) fn text(&self, key: &Key) -> String {
         self.value(key).map(ToString::to_string).unwrap_or_default()
+    }
+
+    /// Returns a key's text, unless it is empty.
+    pub(super) fn optional(&self, key: &Key) -> Option<String> {
+        Some(self.text(key)).filter(|text| !text.is_empty())
     }
 
     /// Returns whether a key was given a value other than its default.

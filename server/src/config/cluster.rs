@@ -11,6 +11,7 @@ use super::check::{Checked, node_name, or_report};
 use super::key::Key;
 use super::keys;
 use super::load::{Origin, Problem};
+use super::security::source;
 use crate::auth::{Certificates, Source};
 use crate::cluster::{Cluster, PeerAuth, Topology};
 
@@ -133,12 +134,8 @@ fn service(checked: &Checked, host: &str) -> Result<Option<Topology>, (&'static 
 }
 
 fn protection(checked: &Checked, is_local: bool) -> Result<PeerAuth, (&'static Key, String)> {
-    let given = |key: &Key| Some(checked.text(key)).filter(|text| !text.is_empty());
-    let source = |text: &Key, file: &Key| {
-        given(text).map(Source::Text).or_else(|| given(file).map(|path| Source::File(path.into())))
-    };
-    let secret = source(&keys::SECRET, &keys::SECRET_FILE);
-    let secondary = Vec::from_iter(source(&keys::SECONDARY_SECRET, &keys::SECONDARY_SECRET_FILE));
+    let secret = source(checked, &keys::SECRET, &keys::SECRET_FILE, None);
+    let secondary = Vec::from_iter(source(checked, &keys::SECONDARY_SECRET, &keys::SECONDARY_SECRET_FILE, None));
     if secret.is_none() && !secondary.is_empty() {
         let text = "is used only together with `cluster.secret` (CLUSTER_SECRET), which is missing";
         return Err((&keys::SECONDARY_SECRET, text.to_owned()));

@@ -176,15 +176,15 @@ type CheckResult<T> = Result<Option<T>, (&'static Key, String)>;
 
 /// Returns the first source that is set: inline text, then file, then URL.
 pub(super) fn source(checked: &Checked, text: &Key, file: &Key, url: Option<&Key>) -> Option<Source> {
-    let given = |key: &Key| Some(checked.text(key)).filter(|text| !text.is_empty());
-    given(text)
+    checked
+        .optional(text)
         .map(Source::Text)
-        .or_else(|| given(file).map(|path| Source::File(path.into())))
-        .or_else(|| given(url?).map(Source::Url))
+        .or_else(|| path(checked, file).map(Source::File))
+        .or_else(|| checked.optional(url?).map(Source::Url))
 }
 
 fn path(checked: &Checked, key: &Key) -> Option<PathBuf> {
-    Some(checked.text(key)).filter(|path| !path.is_empty()).map(PathBuf::from)
+    checked.optional(key).map(PathBuf::from)
 }
 
 fn certificates(checked: &Checked) -> CheckResult<Certificates> {

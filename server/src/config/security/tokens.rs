@@ -149,8 +149,6 @@ fn provider_files(checked: &Checked) -> ProviderFiles {
 }
 
 fn rules(checked: &Checked, provider: Option<&ProviderConfig>) -> TokenRules {
-    let claim = |key: &Key| Some(checked.text(key)).filter(|name| !name.is_empty());
-
     TokenRules {
         audience: match provider {
             Some(provider) if !provider.skip_client_check => vec![provider.client.clone()],
@@ -161,8 +159,8 @@ fn rules(checked: &Checked, provider: Option<&ProviderConfig>) -> TokenRules {
             _ => checked.list(&keys::ISSUER),
         },
         require_client_id: checked.is_on(&keys::REQUIRE_CLIENT_ID),
-        identity_claim: claim(&keys::IDENTITY_CLAIM),
-        groups_claim: claim(&keys::GROUPS_CLAIM),
+        identity_claim: checked.optional(&keys::IDENTITY_CLAIM),
+        groups_claim: checked.optional(&keys::GROUPS_CLAIM),
         require_expiration: is_oidc(checked),
     }
 }
