@@ -96,11 +96,7 @@ impl Bindings {
     ///
     /// All errors found in the file.
     pub fn from_file(path: &Path) -> Result<Self, InvalidConfig> {
-        let environment = std::env::vars_os();
-        let text = |(name, text): (std::ffi::OsString, std::ffi::OsString)| {
-            Some((name.into_string().ok()?, text.into_string().ok()?))
-        };
-        let environment = environment.filter_map(text).collect();
+        let environment = super::process_environment();
 
         // A server would read a file of this name as its configuration, in which the other sections count.
         let is_main_file = DEFAULT_FILES.iter().any(|name| path.ends_with(name));

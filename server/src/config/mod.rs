@@ -8,6 +8,7 @@
 
 pub mod flags;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -291,15 +292,17 @@ impl Config {
     }
 }
 
+/// Returns this process's variables. One that is not valid UTF-8 cannot be one of ours.
+pub(crate) fn process_environment() -> BTreeMap<String, String> {
+    std::env::vars_os().filter_map(|(name, text)| name.into_string().ok().zip(text.into_string().ok())).collect()
+}
+
 impl Sources {
     /// Returns this process's environment, and the directories to search for a configuration file: the program's and
     /// the current one.
     #[must_use]
     pub fn from_process() -> Self {
-        // A variable that is not valid UTF-8 cannot be one of ours.
-        let environment = std::env::vars_os()
-            .filter_map(|(name, text)| Some((name.into_string().ok()?, text.into_string().ok()?)))
-            .collect();
+        let environment = process_environment();
         let program = std::env::current_exe().ok().and_then(|path| path.parent().map(PathBuf::from));
         let directories = program.into_iter().chain([PathBuf::from(".")]).collect();
         Self { environment, directories, available_memory: memory::available(), ..Self::default() }

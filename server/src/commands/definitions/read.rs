@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use crate::bindings::text::to_json;
 use crate::commands::bindings::define::read_text;
 use crate::config::list::ListItem;
-use crate::config::unquoted;
+use crate::config::{process_environment, unquoted};
 
 /// The key that limits a file to one team.
 pub(super) const PREFIX_KEY: &str = "prefix";
@@ -58,9 +58,7 @@ impl File {
         let tree = file::parse(&text, path).map_err(unreadable)?;
         output::warn_of(unquoted::warnings(&name, &text));
 
-        let environment =
-            std::env::vars_os().filter_map(|(name, text)| name.into_string().ok().zip(text.into_string().ok()));
-        let resolver = Resolver::new(environment.collect(), path.parent().unwrap_or(Path::new("")).to_owned());
+        let resolver = Resolver::new(process_environment(), path.parent().unwrap_or(Path::new("")).to_owned());
         let mut file = Self { name, prefix: prefix.map(str::to_owned), items: Vec::new() };
         let mut mistakes = Vec::new();
 
