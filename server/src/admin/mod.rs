@@ -24,7 +24,6 @@ use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use futures_util::future::OptionFuture;
-use kubemq_connectors::Engine;
 use kubemq_listener::body::{self, BodyLimits};
 use kubemq_listener::browser::LOCAL;
 use kubemq_listener::http::{self, Handler, Open, PrivateSocket, Server};
@@ -54,8 +53,6 @@ pub(crate) struct NodeHandles {
     pub(crate) management: Arc<OnceLock<Management>>,
     /// The node's metrics.
     pub(crate) metrics: Arc<OnceLock<Metrics>>,
-    /// The binding engine.
-    pub(crate) engine: Arc<OnceLock<Arc<Engine>>>,
     /// The bindings that this node has, whether or not they run here.
     pub(crate) bindings: Arc<OnceLock<LocalBindings>>,
     /// Cluster membership. Never set on a standalone node.

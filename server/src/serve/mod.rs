@@ -170,7 +170,6 @@ fn attach(
     std::mem::take(&mut config.schedules).watch(node.gateway(), move |reloaded| schedules.file.send(reloaded));
     let bindings = std::mem::take(&mut config.bindings);
     let bindings = bindings::start(broker, bindings, node.gateway(), members, started_at);
-    handles.engine.get_or_init(|| Arc::clone(bindings.engine()));
     handles.bindings.get_or_init(|| bindings);
     kafka::advertise(node.gateway(), Listener::Main, addresses.kafka.clone());
     kafka::advertise(node.gateway(), Listener::External, addresses.kafka_external.clone());

@@ -209,7 +209,7 @@ impl Process {
 
         self.phase.send(Phase::Stopping(node.gateway().clone()));
         let grpc = &mut self.grpc;
-        let engine = self.handles.engine.get();
+        let engine = self.handles.bindings.get().map(|bindings| bindings.engine());
         let rest = OptionFuture::from(self.rest.take());
         let kafka = join_all(std::mem::take(&mut self.kafka));
         let bindings = async {
