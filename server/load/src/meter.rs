@@ -56,8 +56,8 @@ impl Meter {
 
     /// Updates the counters under the lock. Call it once per batch of responses, so that the cost per message is
     /// negligible.
-    pub(super) fn with(&self, count: impl FnOnce(&mut Counters)) {
-        count(&mut self.0.lock());
+    pub(super) fn with<T>(&self, count: impl FnOnce(&mut Counters) -> T) -> T {
+        count(&mut self.0.lock())
     }
 
     /// Resets the counters, and stops recording the latency of requests that were scheduled before `now`.

@@ -41,25 +41,18 @@ pub(super) async fn publish(
     };
     while let Some(responses) = responses.next().await {
         let now = clock.now();
-        let mut failure = None;
-        meter.with(|counters| {
+        let counted = meter.with(|counters| {
             for result in responses {
-                match result {
-                    Ok(EventResponse { error: Some(error), .. }) => counters.rejected(1, error),
-                    Ok(EventResponse { id: Some(id), .. }) if flow.owns(id) => counters.completed(id.intended, now, 1),
-                    Ok(_) => {
-                        failure = Some(Failure::Failed("a response refers to an event that was never sent".to_owned()));
-                        return;
-                    }
-                    Err(status) => {
-                        failure = Some(status_failure(&status));
-                        return;
-                    }
+                match result.map_err(|status| status_failure(&status))? {
+                    EventResponse { error: Some(error), .. } => counters.rejected(1, error),
+                    EventResponse { id: Some(id), .. } if flow.owns(id) => counters.completed(id.intended, now, 1),
+                    _ => return Err(Failure::Failed("a response refers to an event that was never sent".to_owned())),
                 }
                 flow.completed(1);
             }
+            Ok(())
         });
-        if let Some(failure) = failure {
+        if let Err(failure) = counted {
             return failure;
         }
         flow.wake();

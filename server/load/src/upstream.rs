@@ -43,23 +43,15 @@ pub(super) async fn publish(
     };
     while let Some(responses) = responses.next().await {
         let now = clock.now();
-        let mut failure = None;
-        meter.with(|counters| {
+        let counted = meter.with(|counters| {
             for result in responses {
-                let result = match result {
-                    Ok(result) => result,
-                    Err(status) => {
-                        failure = Some(status_failure(&status));
-                        return;
-                    }
-                };
+                let result = result.map_err(|status| status_failure(&status))?;
                 let refused = if result.error.is_some() && result.results < batch { batch } else { result.rejected };
                 if let Some(error) = result.error {
                     counters.rejected(refused, error);
                 }
                 let Some(id) = result.id.filter(|&id| flow.owns(id)) else {
-                    failure = Some(Failure::Failed("a response refers to a request that was never sent".to_owned()));
-                    return;
+                    return Err(Failure::Failed("a response refers to a request that was never sent".to_owned()));
                 };
                 if complete_on == CompleteOn::AnyResponse {
                     counters.completed(id.intended, now, batch - refused.min(batch));
@@ -68,8 +60,9 @@ pub(super) async fn publish(
                     flow.completed(refused.min(batch));
                 }
             }
+            Ok(())
         });
-        if let Some(failure) = failure {
+        if let Err(failure) = counted {
             return failure;
         }
         flow.wake();
