@@ -16,13 +16,13 @@ use kubemq_proto::kubemq::{
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
-use tokio::sync::{OnceCell, mpsc};
+use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
 use super::held::{Arrival, Held};
 use super::{Remote, classify_error, next};
-use crate::broker::{Delivery, LocalBroker, Policy, Reacquired, RemoteQueue, StoredConsumer};
+use crate::broker::{Delivery, Policy, Reacquired, RemoteQueue, StoredConsumer};
 use crate::{Failure, Message};
 
 /// How long one poll waits. It is short because some brokers process no settlement until the poll has returned.
@@ -31,17 +31,12 @@ const MAX_POLL_WAIT: Duration = Duration::from_secs(5);
 const MAX_QUEUED_REQUESTS: usize = 64;
 /// How long the remote broker may take to end the last poll and process the final settlements.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the first poll waits for the id of a new cluster, which is created just after its first election.
-const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
-const CLUSTER_ID_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A queue consumer. Unsettled messages are released to other consumers when its stream ends.
 pub(super) struct Queue {
     channel: String,
-    /// Identifies the source within its cluster.
-    source: String,
-    local_broker: Arc<dyn LocalBroker>,
-    consumer_name: OnceCell<Option<String>>,
+    /// A name that this source has on every node and in every run. Another cluster may have the same binding.
+    consumer_name: Option<String>,
     requests: RequestSender,
     downstream: tokio::sync::Mutex<Downstream>,
     held: Mutex<Held>,
@@ -126,12 +121,11 @@ impl Queue {
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_REQUESTS);
         let mut client = remote.client.clone();
         let responses = remote.call(Duration::ZERO, client.queues_downstream(ReceiverStream::new(receiver))).await?;
+        let cluster_id = remote.local_broker.cluster_id();
 
         Ok(Self {
             channel: channel.to_owned(),
-            source: format!("{}/{}", remote.binding, remote.source_index),
-            local_broker: Arc::clone(&remote.local_broker),
-            consumer_name: OnceCell::new(),
+            consumer_name: cluster_id.map(|id| format!("{id}/{}/{}", remote.binding, remote.source_index)),
             requests: RequestSender { client: remote.name.clone(), sender },
             downstream: tokio::sync::Mutex::new(Downstream {
                 responses: Some(responses),
@@ -144,17 +138,6 @@ impl Queue {
         })
     }
 
-    /// Returns a name that this source has on every node and in every run. Another cluster may have the same binding.
-    async fn find_consumer_name(&self) -> Option<String> {
-        let clock = &self.runtime.clock;
-        let deadline = clock.now() + CLUSTER_ID_TIMEOUT;
-
-        while self.local_broker.cluster_id().is_none() && clock.now() < deadline {
-            clock.sleep(CLUSTER_ID_CHECK_INTERVAL).await;
-        }
-        Some(format!("{}/{}", self.local_broker.cluster_id()?, self.source))
-    }
-
     async fn poll(&self, downstream: &mut Downstream, max_messages: usize, wait: Duration) -> Result<(), Failure> {
         let mut request = QueuesDownstreamRequest {
             channel: self.channel.clone(),
@@ -162,7 +145,7 @@ impl Queue {
             wait_timeout: i32::try_from(wait.min(MAX_POLL_WAIT).as_millis()).unwrap_or(i32::MAX),
             ..self.requests.uncounted(Kind::Get)
         };
-        if let Some(name) = self.consumer_name.get_or_init(|| self.find_consumer_name()).await {
+        if let Some(name) = &self.consumer_name {
             request.metadata.insert(CONSUMER_NAME.to_owned(), name.clone());
         }
 
