@@ -34,6 +34,23 @@ pub struct Settings {
     pub baseline: Option<crate::mirror::Baseline>,
 }
 
+impl Settings {
+    /// Returns the settings of an endpoint that runs by itself, without a broker.
+    #[must_use]
+    pub fn standalone(binding: &str, values: Values) -> Self {
+        Self {
+            binding: binding.into(),
+            values,
+            on_error: OnError::default(),
+            local_broker: None,
+            siblings: Siblings::default(),
+            local_channels: LocalChannels::default(),
+            exclusive_id: None,
+            baseline: None,
+        }
+    }
+}
+
 /// Events-store channels of the broker that a binding runs in. Kafka clients reach them as topics, so the Kafka driver
 /// needs them to detect a binding that copies a channel to itself.
 #[derive(Clone, Debug, Default)]

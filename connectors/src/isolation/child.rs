@@ -17,7 +17,7 @@ use super::log;
 use super::sink::linked_sink;
 use super::wire::{Body, Endpoint, Reply, unexpected_call};
 use crate::mirror::{Baseline, LogReader};
-use crate::{Failure, KindInfo, LocalChannels, OnError, Registry, Settings, Siblings, Source, Target, Values};
+use crate::{Failure, KindInfo, LocalChannels, Registry, Settings, Source, Target, Values};
 
 /// How long a source may take to save its progress and disconnect after the broker has gone.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -159,14 +159,9 @@ impl Driver {
 
 fn settings(kind: &KindInfo, endpoint: Endpoint) -> Settings {
     Settings {
-        binding: endpoint.binding.into(),
-        values: Values::import(kind.fields, endpoint.values),
-        on_error: OnError::default(),
-        local_broker: None,
-        siblings: Siblings::default(),
         local_channels: LocalChannels { cluster_id: endpoint.cluster_id, names: endpoint.local_channels },
-        exclusive_id: None,
         baseline: endpoint.defined_at_ms.map(|defined_at_ms| Baseline { defined_at_ms, topics: endpoint.old_topics }),
+        ..Settings::standalone(&endpoint.binding, Values::import(kind.fields, endpoint.values))
     }
 }
 

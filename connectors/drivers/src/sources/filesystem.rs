@@ -354,21 +354,13 @@ mod tests {
     use std::io::Write as _;
     use std::sync::Arc;
 
-    use kubemq_connectors::{LocalChannels, Response, Siblings, Values};
+    use kubemq_connectors::{Response, Values};
 
     use super::*;
 
     async fn on_a_share(properties: &[(&str, &str)]) -> FilesystemSource {
-        let settings = Settings {
-            binding: "test".into(),
-            values: Values::check(&[KIND.about.fields], properties.iter().copied()).unwrap(),
-            on_error: OnError::default(),
-            local_broker: None,
-            siblings: Siblings::default(),
-            local_channels: LocalChannels::default(),
-            exclusive_id: None,
-            baseline: None,
-        };
+        let values = Values::check(&[KIND.about.fields], properties.iter().copied()).unwrap();
+        let settings = Settings::standalone("test", values);
 
         let mut source = FilesystemSource::open(&settings).await.unwrap();
         source.folders[0].1.hide_write_states();

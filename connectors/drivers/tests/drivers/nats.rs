@@ -344,16 +344,7 @@ async fn source_that_may_not_subscribe_fails() {
     let server = Nats::start().await;
     let url = Nats::url(server.process.port).replace("tester", "restricted");
     let values = brokers::values(&sources::nats::KIND, &vec![("url", url), ("subject", "secret".into())]);
-    let settings = kubemq_connectors::Settings {
-        binding: "b".into(),
-        values,
-        on_error: Default::default(),
-        local_broker: None,
-        siblings: Default::default(),
-        local_channels: Default::default(),
-        exclusive_id: None,
-        baseline: None,
-    };
+    let settings = kubemq_connectors::Settings::standalone("b", values);
     let mut source = (sources::nats::KIND.open)(settings).await.unwrap();
     let sink = kubemq_connectors::Sink::new(|_| Box::pin(std::future::pending()));
     let ended = tokio::time::timeout(Duration::from_secs(60), source.run(sink, Default::default())).await;

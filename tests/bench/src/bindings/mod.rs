@@ -21,7 +21,7 @@ use anyhow::{Context as _, bail};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use hdrhistogram::Histogram;
-use kubemq_connectors::{Field, Message, OnError, Request, Settings, Target, Values};
+use kubemq_connectors::{Field, Message, Request, Settings, Target, Values};
 use kubemq_drivers::REGISTRY;
 use kubemq_load::grouped_rate;
 use kubemq_load::process::cpu_time;
@@ -360,16 +360,7 @@ async fn connect(kind: &str, properties: &[(&str, &str)]) -> anyhow::Result<Arc<
 
 fn settings(fields: &[Field], properties: &[(&str, &str)]) -> anyhow::Result<Settings> {
     let values = Values::check(&[fields], properties.iter().copied())?;
-    Ok(Settings {
-        binding: "bench".into(),
-        values,
-        on_error: OnError::default(),
-        local_broker: None,
-        siblings: Default::default(),
-        local_channels: Default::default(),
-        exclusive_id: None,
-        baseline: None,
-    })
+    Ok(Settings::standalone("bench", values))
 }
 
 /// Measures a key lookup through the broker, and compares it with Redis alone and with the broker's `echo` target.

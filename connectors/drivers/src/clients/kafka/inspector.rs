@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use kubemq_connectors::{Failure, LocalChannels, OnError, Settings, Siblings, Values};
+use kubemq_connectors::{Failure, Settings, Values};
 use parking_lot::Mutex;
 use rdkafka::consumer::{BaseConsumer, Consumer as _, ConsumerContext};
 use rdkafka::error::KafkaResult;
@@ -33,16 +33,7 @@ pub(crate) struct KafkaInspector {
 impl KafkaInspector {
     /// Returns once a broker has responded.
     pub(crate) async fn connect(values: Values) -> Result<Self, Failure> {
-        let settings = Settings {
-            binding: "migrate".into(),
-            values,
-            on_error: OnError::Block,
-            local_broker: None,
-            siblings: Siblings::default(),
-            local_channels: LocalChannels::default(),
-            exclusive_id: None,
-            baseline: None,
-        };
+        let settings = Settings::standalone("migrate", values);
         let client = Mutex::new(connect(&settings).await?);
         Ok(Self { settings, client })
     }

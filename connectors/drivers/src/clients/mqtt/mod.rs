@@ -98,7 +98,7 @@ pub(crate) fn has_disallowed_characters(text: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kubemq_connectors::{OnError, Siblings};
+    use kubemq_connectors::Siblings;
 
     #[test]
     fn connections_to_one_broker_have_different_client_ids() {
@@ -107,18 +107,7 @@ mod tests {
         });
         let id = |values: &Values| {
             let siblings = Siblings::of(values, all.iter()).unwrap();
-            let values = values.clone();
-            let on_error = OnError::default();
-            client_id(&Settings {
-                binding: "in".into(),
-                values,
-                on_error,
-                local_broker: None,
-                siblings,
-                local_channels: Default::default(),
-                exclusive_id: None,
-                baseline: None,
-            })
+            client_id(&Settings { siblings, ..Settings::standalone("in", values.clone()) })
         };
         let [first, second, third, elsewhere] = all.each_ref().map(id);
         assert_eq!([&first, &elsewhere], ["kubemq-in"; 2]);

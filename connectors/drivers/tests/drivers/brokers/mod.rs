@@ -54,19 +54,7 @@ impl RunningSource {
 
     /// Opens a source with adjusted settings.
     pub async fn with(kind: &'static SourceKind, properties: &Properties, adjust: impl FnOnce(&mut Settings)) -> Self {
-        let binding = "test".into();
-        let values = values(kind, properties);
-        let on_error = OnError::default();
-        let mut settings = Settings {
-            binding,
-            values,
-            on_error,
-            local_broker: None,
-            siblings: Default::default(),
-            local_channels: Default::default(),
-            exclusive_id: None,
-            baseline: None,
-        };
+        let mut settings = Settings::standalone("test", values(kind, properties));
         adjust(&mut settings);
         let mut source = retry_while_unavailable(async || (kind.open)(settings.clone()).await).await;
         let (sender, items) = mpsc::unbounded_channel();

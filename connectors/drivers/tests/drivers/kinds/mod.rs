@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use futures_util::FutureExt as _;
-use kubemq_connectors::{Failure, Item, KindInfo, Message, OnError, Response, Settings, Sink, Source, Target, Values};
+use kubemq_connectors::{Failure, Item, KindInfo, Message, Response, Settings, Sink, Source, Target, Values};
 use kubemq_drivers::REGISTRY;
 use tokio::sync::Notify;
 
@@ -23,16 +23,8 @@ pub(crate) async fn source(kind: &str, settings: &[(&str, &str)]) -> Result<Box<
 
 /// Returns the settings of a connector that runs without a broker.
 pub(crate) fn standalone(about: &KindInfo, settings: &[(&str, &str)]) -> Result<Settings, Failure> {
-    Ok(Settings {
-        binding: "test".into(),
-        values: Values::check(&[about.fields], settings.iter().copied())?,
-        on_error: OnError::default(),
-        local_broker: None,
-        siblings: Default::default(),
-        local_channels: Default::default(),
-        exclusive_id: None,
-        baseline: None,
-    })
+    let values = Values::check(&[about.fields], settings.iter().copied())?;
+    Ok(Settings::standalone("test", values))
 }
 
 /// A plain queue message.
