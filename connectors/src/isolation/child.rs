@@ -16,6 +16,7 @@ use super::link::Link;
 use super::log;
 use super::sink::linked_sink;
 use super::wire::{Body, Endpoint, Reply, unexpected_call};
+use crate::binding::{SourceType, TargetType};
 use crate::mirror::{Baseline, LogReader};
 use crate::{Failure, KindInfo, LocalChannels, Registry, Settings, Source, Target, Values};
 
@@ -115,24 +116,17 @@ impl Driver {
     }
 
     async fn open_source(&self, endpoint: Endpoint) -> Result<(), Failure> {
-        let kind = self
-            .registry
-            .sources
-            .built
-            .iter()
-            .find(|kind| kind.about.name == endpoint.kind)
-            .ok_or_else(unknown_kind)?;
+        let Ok(SourceType::External(kind)) = self.registry.source(&endpoint.kind) else { return Err(unknown_kind()) };
         let source = (kind.open)(settings(&kind.about, endpoint)).await?;
         *self.source.lock().await = Some(source);
         Ok(())
     }
 
     async fn open_log(&self, endpoint: Endpoint) -> Result<(), Failure> {
-        let kind = self.registry.sources.built.iter().find(|kind| kind.about.name == endpoint.kind);
-        let about = &kind.ok_or_else(unknown_kind)?.about;
-        let open = about.log.ok_or_else(unknown_kind)?.open;
+        let Ok(SourceType::External(kind)) = self.registry.source(&endpoint.kind) else { return Err(unknown_kind()) };
+        let open = kind.about.log.ok_or_else(unknown_kind)?.open;
 
-        let reader = open(settings(about, endpoint)).await?;
+        let reader = open(settings(&kind.about, endpoint)).await?;
         self.reader.get_or_init(|| reader);
         Ok(())
     }
@@ -144,13 +138,7 @@ impl Driver {
     }
 
     async fn connect_target(&self, endpoint: Endpoint) -> Result<(), Failure> {
-        let kind = self
-            .registry
-            .targets
-            .built
-            .iter()
-            .find(|kind| kind.about.name == endpoint.kind)
-            .ok_or_else(unknown_kind)?;
+        let Ok(TargetType::External(kind)) = self.registry.target(&endpoint.kind) else { return Err(unknown_kind()) };
         let target = (kind.connect)(settings(&kind.about, endpoint)).await?;
         self.target.get_or_init(|| target);
         Ok(())
