@@ -226,3 +226,18 @@ pub fn pattern(kind: &str) -> Option<Pattern> {
         name => Pattern::ALL.into_iter().find(|pattern| pattern.name() == name),
     }
 }
+
+/// In a subscription, `*` stands for one segment of a name and `>` for all remaining ones.
+pub(crate) fn matches_wildcards(subscription: &str, channel: &str) -> bool {
+    let mut segments = channel.split('.');
+
+    for expected in subscription.split('.') {
+        match segments.next() {
+            Some(_) if expected == ">" => return true,
+            Some(segment) if expected == "*" || expected == segment => {}
+            _ => return false,
+        }
+    }
+
+    segments.next().is_none()
+}

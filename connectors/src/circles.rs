@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use crate::binding::{Binding, SourceType, TargetType, bound_to_itself, is_partition_of};
 use crate::broker::Pattern;
 use crate::channel_target::name_templates;
+use crate::channels::matches_wildcards;
 use crate::source::OnError;
 
 /// Returns the bindings that close an endless circle with earlier ones, each with the reason. `is_local` says whether
@@ -188,19 +189,4 @@ impl<'a> Link<'a> {
 
         None
     }
-}
-
-/// In a subscription, `*` stands for one segment of a name and `>` for all remaining ones.
-fn matches_wildcards(subscription: &str, channel: &str) -> bool {
-    let mut segments = channel.split('.');
-
-    for expected in subscription.split('.') {
-        match segments.next() {
-            Some(_) if expected == ">" => return true,
-            Some(segment) if expected == "*" || expected == segment => {}
-            _ => return false,
-        }
-    }
-
-    segments.next().is_none()
 }

@@ -10,6 +10,7 @@ use super::{DEFAULT_FETCHING, DEFAULT_UNORDERED_CONCURRENCY, Worker};
 use crate::Failure;
 use crate::binding::{BindingEndpoint, Order, SourceType};
 use crate::broker::{Delivery, StoredConsumer};
+use crate::channels::matches_wildcards;
 use crate::engine::context::{SourceContext, StoredMessage};
 use crate::engine::job::RetryRule;
 use crate::engine::{dead_letters, external, stored};
@@ -80,7 +81,8 @@ impl Worker {
         let sources = &self.binding.sources;
         let mut stored = if let SourceType::Channel(pattern) = sources[0].kind {
             let mut event = dead_letters::restore_event(message, pattern);
-            let index = sources.iter().position(|source| covers(source.values.text("channel"), &event.channel));
+            let index =
+                sources.iter().position(|source| matches_wildcards(source.values.text("channel"), &event.channel));
             if event.channel.is_empty() {
                 sources[0].values.text("channel").clone_into(&mut event.channel);
             }
@@ -105,17 +107,4 @@ impl Worker {
         };
         (stored, rule)
     }
-}
-
-/// Returns whether a source with this channel, which may have wildcards, receives the events of `channel`.
-fn covers(source: &str, channel: &str) -> bool {
-    let mut segments = channel.split('.');
-    for token in source.split('.') {
-        match segments.next() {
-            Some(_) if token == ">" => return true,
-            Some(segment) if token == "*" || token == segment => {}
-            _ => return false,
-        }
-    }
-    segments.next().is_none()
 }
