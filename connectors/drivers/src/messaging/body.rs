@@ -5,7 +5,7 @@
 
 use kubemq_connectors::channel_target::CHANNEL_SUFFIX_KEY;
 use kubemq_connectors::source::POLICY_TAG_PREFIX;
-use kubemq_connectors::{Failure, Field, Request};
+use kubemq_connectors::{Failure, Field, InputFormat, Request, Values};
 
 /// The setting that says which of the two forms a target gets.
 pub(crate) const MODE: Field = Field::choice(
@@ -23,6 +23,11 @@ pub(crate) enum Form {
     Message,
     /// A request, whose metadata describes what to send.
     Request,
+}
+
+/// Returns the input that a target expects.
+pub(crate) fn input_format(values: &Values, names_destination: bool) -> InputFormat {
+    if names_destination || values.text(MODE.name) == "raw" { InputFormat::Messages } else { InputFormat::Requests }
 }
 
 /// Reads a message for a binding that names the destination. A request that is already parsed is unchanged. Metadata

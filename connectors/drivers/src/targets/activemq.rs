@@ -170,11 +170,7 @@ async fn open(settings: &Settings) -> Result<StompClient, Failure> {
 #[async_trait]
 impl Target for ActiveMq {
     fn input_format(&self) -> InputFormat {
-        if self.destination.is_some() || self.settings.values.text(body::MODE.name) == "raw" {
-            InputFormat::Messages
-        } else {
-            InputFormat::Requests
-        }
+        body::input_format(&self.settings.values, self.destination.is_some())
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

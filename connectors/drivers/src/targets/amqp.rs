@@ -118,11 +118,7 @@ fn check_name(value: &str) -> Result<String, Failure> {
 #[async_trait]
 impl Target for Amqp {
     fn input_format(&self) -> InputFormat {
-        if self.address.is_some() || self.values.text(body::MODE.name) == "raw" {
-            InputFormat::Messages
-        } else {
-            InputFormat::Requests
-        }
+        body::input_format(&self.values, self.address.is_some())
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

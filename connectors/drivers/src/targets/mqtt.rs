@@ -134,11 +134,7 @@ fn validate_topic(topic: &str) -> Result<(), Failure> {
 #[async_trait]
 impl Target for Mqtt {
     fn input_format(&self) -> InputFormat {
-        if self.topic.is_some() || self.settings.values.text(body::MODE.name) == "raw" {
-            InputFormat::Messages
-        } else {
-            InputFormat::Requests
-        }
+        body::input_format(&self.settings.values, self.topic.is_some())
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

@@ -224,11 +224,7 @@ impl Nats {
 #[async_trait]
 impl Target for Nats {
     fn input_format(&self) -> InputFormat {
-        if self.subject.is_some() || self.values.text(body::MODE.name) == "raw" {
-            InputFormat::Messages
-        } else {
-            InputFormat::Requests
-        }
+        body::input_format(&self.values, self.subject.is_some())
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

@@ -185,11 +185,7 @@ fn route_by_request(request: Request, settings: &Values) -> Result<Publication, 
 #[async_trait]
 impl Target for RabbitMq {
     fn input_format(&self) -> InputFormat {
-        if self.route.is_some() || self.settings.values.text(body::MODE.name) == "raw" {
-            InputFormat::Messages
-        } else {
-            InputFormat::Requests
-        }
+        body::input_format(&self.settings.values, self.route.is_some())
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

@@ -144,11 +144,7 @@ impl Sqs {
 #[async_trait]
 impl Target for Sqs {
     fn input_format(&self) -> InputFormat {
-        if self.values.has("queue") || self.values.text(body::MODE.name) == "raw" {
-            InputFormat::Messages
-        } else {
-            InputFormat::Requests
-        }
+        body::input_format(&self.values, self.values.has("queue"))
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {

@@ -101,11 +101,7 @@ impl Publisher {
 #[async_trait]
 impl Target for Publisher {
     fn input_format(&self) -> InputFormat {
-        if self.values.has("topic_id") || self.values.text(body::MODE.name) == "raw" {
-            InputFormat::Messages
-        } else {
-            InputFormat::Requests
-        }
+        body::input_format(&self.values, self.values.has("topic_id"))
     }
 
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
