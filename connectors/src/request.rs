@@ -188,6 +188,12 @@ impl Response {
         Self::default()
     }
 
+    /// A response without data that says `result: ok`, as most of KubeMQ's do.
+    #[must_use]
+    pub fn ok() -> Self {
+        Self::done().with_metadata("result", "ok")
+    }
+
     /// A response with data.
     pub fn with_data(data: impl Into<Bytes>) -> Self {
         Self { metadata: BTreeMap::new(), data: Some(data.into()) }

@@ -178,7 +178,7 @@ impl Target for ActiveMq {
         let chosen_by = ChosenBy::of(&self.settings.values, &["destination"]);
         let sending = async { self.client().await?.send_with_receipt(frame, chosen_by).await };
         match tokio::time::timeout(self.settings.values.seconds(CONFIRM_TIMEOUT_FIELD.name), sending).await {
-            Ok(sent) => sent.map(|()| Response::done().with_metadata("result", "ok")),
+            Ok(sent) => sent.map(|()| Response::ok()),
             Err(_) => Err(Failure::unavailable("ActiveMQ did not confirm the message in time")),
         }
     }

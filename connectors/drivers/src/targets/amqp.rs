@@ -124,7 +124,7 @@ impl Target for Amqp {
     async fn execute(&self, request: Request) -> Result<Response, Failure> {
         let (address, message) = self.message(request)?;
         self.publisher.send(&address, &message.into()).await?;
-        Ok(Response::done().with_metadata("result", "ok"))
+        Ok(Response::ok())
     }
 
     async fn probe(&self) -> Result<(), Failure> {

@@ -202,7 +202,7 @@ impl Service for Consul {
                 _ => (self.url(&["txn"], &[])?, format!("[{}]", entries[..count].join(",")).into()),
             };
             self.send(Method::PUT, url, body).await?;
-            Ok(vec![Response::done().with_metadata("result", "ok"); count])
+            Ok(vec![Response::ok(); count])
         };
         writing.await.map_or_else(BatchOutcome::failed, BatchOutcome::confirmed)
     }

@@ -123,7 +123,7 @@ impl Target for Filesystem {
         if let Some(file) = &self.file {
             let path = relative_path(&file.render(&request.message, escape_path_segment)?);
             self.folder.save(path, request.data).await?;
-            return Ok(Response::done().with_metadata("result", "ok"));
+            return Ok(Response::ok());
         }
         let (operation, values) = request.operation(OPERATIONS, &[])?;
         let folder = relative_path(values.text("path"));

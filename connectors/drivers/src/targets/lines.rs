@@ -128,7 +128,7 @@ impl Collector {
 
         let result = |name: String| match failures.get(&name) {
             Some(failure) => Err(failure.clone()),
-            None => Ok(Response::done().with_metadata("result", "ok")),
+            None => Ok(Response::ok()),
         };
         names.into_iter().map(|name| name.and_then(result)).collect()
     }

@@ -159,7 +159,7 @@ impl Target for Mqtt {
         };
         validate_topic(&topic)?;
         self.publish(Publication { topic, qos, retain: values.flag("retain"), data, properties }).await?;
-        Ok(Response::done().with_metadata("result", "ok"))
+        Ok(Response::ok())
     }
 
     async fn probe(&self) -> Result<(), Failure> {

@@ -121,7 +121,7 @@ impl Nats {
         let (has_stream, is_cache_miss) = self.has_stream(subject).await?;
         if !has_stream {
             self.publish(subject, headers, request.data, is_cache_miss).await?;
-            return Ok(Response::done().with_metadata("result", "ok"));
+            return Ok(Response::ok());
         }
         if let Some(id) = &self.deduplicate_by {
             let id = id.render(&request.message, str::to_owned)?.parse::<HeaderValue>();
@@ -149,10 +149,9 @@ impl Nats {
             _ => Failure::unavailable(unconfirmed(&error)),
         })?;
         match serde_json::from_slice::<StreamResponse<PublishAck>>(&response.payload) {
-            Ok(StreamResponse::Ok(stored)) => Ok(Response::done()
-                .with_metadata("result", "ok")
-                .with_metadata("stream", stored.stream)
-                .with_metadata("sequence", stored.sequence)),
+            Ok(StreamResponse::Ok(stored)) => {
+                Ok(Response::ok().with_metadata("stream", stored.stream).with_metadata("sequence", stored.sequence))
+            }
             Ok(StreamResponse::Err { error }) => Err(jetstream::classify(&error, subject, self.chosen_by)),
             Err(_) => Err(self.chosen_by.failure(unconfirmed(&"a subscriber that is not a stream responded"))),
         }

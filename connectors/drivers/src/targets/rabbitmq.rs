@@ -198,7 +198,7 @@ impl Target for RabbitMq {
         };
         let chosen_by = ChosenBy::of(&self.settings.values, &["exchange", "routing_key"]);
         self.within_timeout(|publisher| async move { publisher.publish(publication, chosen_by).await }).await?;
-        Ok(Response::done().with_metadata("result", "ok"))
+        Ok(Response::ok())
     }
 
     async fn probe(&self) -> Result<(), Failure> {

@@ -335,10 +335,7 @@ impl Target for S3Target {
             let key = key.render(&request.message, escape_path_segment)?;
             let content = Content::of(&request.message, &request.data);
             let put = self.s3.put_as(bucket, &key, request.data.clone(), content).await?;
-            return Ok(Response::done()
-                .with_metadata("result", "ok")
-                .with_metadata("key", key)
-                .with_metadata("etag", put.etag()));
+            return Ok(Response::ok().with_metadata("key", key).with_metadata("etag", put.etag()));
         }
         let response = match self.flavor {
             ApiFlavor::Minio => {

@@ -188,5 +188,5 @@ fn results_in_order(list: &Value, count: usize, scope: Scope) -> Results {
 }
 
 fn confirmed() -> Result<Response, Failure> {
-    Ok(Response::done().with_metadata("result", "ok"))
+    Ok(Response::ok())
 }

@@ -176,10 +176,6 @@ fn envelope(first: &AmqpMessage, sections: Vec<Vec<u8>>) -> Sendable<Body<Value>
     Sendable { message, message_format: BATCH_FORMAT, settled: None }
 }
 
-fn confirmed() -> Response {
-    Response::done().with_metadata("result", "ok")
-}
-
 #[async_trait]
 impl Target for Entity {
     fn input_format(&self) -> InputFormat {
@@ -196,7 +192,7 @@ impl Target for Entity {
             while progress.steps < messages.len() {
                 progress.steps += self.send_some(&messages[progress.steps..]).await?;
             }
-            Ok(confirmed())
+            Ok(Response::ok())
         }
         .boxed()
     }
@@ -216,7 +212,7 @@ impl Target for Entity {
             return BatchOutcome::one_by_one(self, &requests[..requests.len().min(1)]).await;
         }
         match self.send_some(&singles).await {
-            Ok(count) => BatchOutcome::confirmed(vec![confirmed(); count]),
+            Ok(count) => BatchOutcome::confirmed(vec![Response::ok(); count]),
             // A partitioned entity with duplicate detection rejects batches. That is no outage.
             Err(failure) if failure.is_ambiguous() && requests.len() > 1 => {
                 BatchOutcome::failed(Failure::retryable(failure))

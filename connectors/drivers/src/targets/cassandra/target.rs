@@ -156,13 +156,13 @@ impl Cassandra {
             (page, next) = self.page(call, start).await?;
             let Some(page) = page else { break };
             if prefers_value && let Some(value) = rows::first_value(&page)? {
-                return Ok(Response { data: Some(value), ..done() });
+                return Ok(Response { data: Some(value), ..Response::ok() });
             }
             is_unapplied |= rows::is_unapplied(&page);
             rows::add(&mut all, &page)?;
         }
 
-        Ok(Response { data: all.finish(), ..done() }.unapplied_if(is_unapplied, "the condition was not met"))
+        Ok(Response { data: all.finish(), ..Response::ok() }.unapplied_if(is_unapplied, "the condition was not met"))
     }
 
     async fn run_action(
@@ -232,7 +232,7 @@ impl Cassandra {
         let (page, next) = self.page(&call, start).await?;
         let mut found = Rows::default();
         page.map_or(Ok(()), |page| rows::add(&mut found, &page))?;
-        let response = or_empty(Response { data: found.finish(), ..done() });
+        let response = or_empty(Response { data: found.finish(), ..Response::ok() });
         Ok(match next.as_ref().and_then(PagingState::as_bytes_slice) {
             Some(state) => response.with_metadata("next_token", URL_SAFE_NO_PAD.encode(state)),
             None => response,
@@ -274,7 +274,8 @@ impl Cassandra {
             });
         }
         let results: Vec<_> = stream::iter(writes).buffered(MAX_WRITES_IN_FLIGHT).collect().await;
-        let confirmed = vec![done(); results.iter().take_while(|result| matches!(result, Some(Ok(())))).count()];
+        let confirmed =
+            vec![Response::ok(); results.iter().take_while(|result| matches!(result, Some(Ok(())))).count()];
         Ok(match results.into_iter().nth(confirmed.len()) {
             Some(Some(Err(error))) => {
                 BatchOutcome { confirmed, ..BatchOutcome::first_failed(self.failure(&connection, &call, &error).await) }
@@ -286,10 +287,6 @@ impl Cassandra {
     fn default_table(&self) -> &str {
         self.cluster.default_table.as_deref().unwrap_or_default()
     }
-}
-
-fn done() -> Response {
-    Response::done().with_metadata("result", "ok")
 }
 
 #[async_trait]

@@ -162,7 +162,7 @@ impl Couchbase {
     /// Runs an action that is valid.
     async fn run(&self, key: &str, action: &Action, cas: u64) -> Result<Response, Failure> {
         let command = Command { key: key.as_bytes(), cas, ..Command::default() };
-        let response = Response::done().with_metadata("key", key).with_metadata("result", "ok");
+        let response = Response::ok().with_metadata("key", key);
         match action {
             Action::Get => {
                 let reply = self.bucket.send(Command { opcode: opcode::GET, ..command }).await?.check()?;

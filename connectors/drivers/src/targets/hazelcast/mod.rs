@@ -130,7 +130,7 @@ impl Hazelcast {
             None if matches!(action, Action::Get) => return Err(Failure::retryable("no data found for this key")),
             None => None,
         };
-        Ok(Response { data, ..done().with_metadata("key", key) })
+        Ok(Response { data, ..Response::ok().with_metadata("key", key) })
     }
 
     async fn list(&self, name: &str) -> Result<Response, Failure> {
@@ -146,12 +146,8 @@ impl Hazelcast {
         };
         let items: Vec<String> =
             self.values(Command::list_items(name)).await?.into_iter().map(json).collect::<Result<_, _>>()?;
-        Ok(Response { data: Some(Bytes::from(format!("[{}]", items.join(",")))), ..done() })
+        Ok(Response { data: Some(Bytes::from(format!("[{}]", items.join(",")))), ..Response::ok() })
     }
-}
-
-fn done() -> Response {
-    Response::done().with_metadata("result", "ok")
 }
 
 fn java_object(serializer: i32) -> Failure {
@@ -201,7 +197,7 @@ impl Target for Hazelcast {
             Err(failure) => return BatchOutcome::first_failed(failure),
         };
         results.map_or_else(BatchOutcome::failed, |results| {
-            let confirmed = vec![done(); results.iter().take_while(|result| result.is_ok()).count()];
+            let confirmed = vec![Response::ok(); results.iter().take_while(|result| result.is_ok()).count()];
             let failure = results.into_iter().find_map(Result::err);
             BatchOutcome { confirmed, blames_first: failure.is_some(), failure }
         })

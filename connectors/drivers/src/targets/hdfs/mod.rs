@@ -211,7 +211,7 @@ impl Target for Hdfs {
             }
             None => self.execute_request(request).await?,
         };
-        Ok(Response { data, ..Response::done().with_metadata("result", "ok") })
+        Ok(Response { data, ..Response::ok() })
     }
 
     fn batching(&self) -> Batching {

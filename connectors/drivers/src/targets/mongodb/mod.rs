@@ -237,7 +237,7 @@ impl Mongodb {
             Some(filter) => document(filter.as_bytes(), "`filter`"),
             None => Ok(Document::new()),
         };
-        let ok = Response::done().with_metadata("result", "ok");
+        let ok = Response::ok();
         let with_value = |value: Bson| Response { data: Some(text(value)), ..ok.clone() };
         let key = || values.text("key");
         let result = match operation {
@@ -352,7 +352,7 @@ impl Mongodb {
 }
 
 fn written(key: &str) -> Response {
-    Response::done().with_metadata("key", key).with_metadata("result", "ok")
+    Response::ok().with_metadata("key", key)
 }
 
 /// Encodes documents as a JSON array while they stream in.

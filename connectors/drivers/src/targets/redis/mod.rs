@@ -248,7 +248,7 @@ async fn send_all(mut connection: Connection, pipeline: &Pipeline) -> Result<usi
 }
 
 fn done(key: &str) -> Response {
-    Response::done().with_metadata("key", key).with_metadata("result", "ok")
+    Response::ok().with_metadata("key", key)
 }
 
 #[async_trait]

@@ -179,7 +179,7 @@ impl Sql {
                 .iter()
                 .any(|statement| is_one_of(words(statement.sql, quotes).next(), &["insert", "merge", "update"]));
 
-        let response = Response::done().with_metadata("result", "ok").with_metadata("rows_affected", output.affected);
+        let response = Response::ok().with_metadata("rows_affected", output.affected);
         Response { data: output.rows.finish(), ..response }.unapplied_if(is_unapplied, "the statement affected no row")
     }
 
@@ -305,7 +305,7 @@ impl Sql {
             }
             break;
         }
-        let confirmed = vec![Response::done().with_metadata("result", "ok"); written];
+        let confirmed = vec![Response::ok(); written];
         match (self.finish(lease, &[], result).await, rejection) {
             (Err(failure), _) => BatchOutcome { confirmed, ..BatchOutcome::failed(failure) },
             (Ok(()), Some(failure)) => BatchOutcome { confirmed, ..BatchOutcome::first_failed(failure) },

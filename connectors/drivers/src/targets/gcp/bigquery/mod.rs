@@ -282,7 +282,7 @@ fn size(rows: &[String]) -> usize {
 }
 
 fn inserted(rows: &[String]) -> Response {
-    Response::done().with_metadata("result", "ok").with_metadata("insert_rows", rows.len())
+    Response::ok().with_metadata("insert_rows", rows.len())
 }
 
 #[async_trait]

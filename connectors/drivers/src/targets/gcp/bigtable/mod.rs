@@ -122,7 +122,7 @@ impl Bigtable {
             let status = entry.status.unwrap_or_default();
             if let Some(result) = results.get_mut(entry.index as usize) {
                 *result = match status.code {
-                    0 => Ok(Response::done().with_metadata("result", "ok")),
+                    0 => Ok(Response::ok()),
                     code => Err(grpc::failure(&tonic::Status::new(code.into(), status.message), scope)),
                 };
             }

@@ -256,7 +256,7 @@ impl Service for Spanner {
             result = self.commit(&messages, first).await;
         }
         match result {
-            Ok(()) => BatchOutcome::confirmed(vec![Response::done().with_metadata("result", "ok"); messages.len()]),
+            Ok(()) => BatchOutcome::confirmed(vec![Response::ok(); messages.len()]),
             Err(failure) => BatchOutcome::failed(failure),
         }
     }
