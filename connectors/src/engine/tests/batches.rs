@@ -6,15 +6,11 @@ fn start(bodies: &[String], settings: &[(&str, &str)], script: ResponseScript, b
     Harness::batching(filled(bodies), "queue", settings, SECOND / 100, script, batching)
 }
 
-fn batches(harness: &Harness) -> Vec<usize> {
-    harness.target.batches.lock().unwrap().clone()
-}
-
 #[tokio::test(start_paused = true)]
 async fn waiting_messages_form_batches_and_a_lone_one_is_not_delayed() {
     let harness = start(&numbers(1200), &[], always_ok, Batching::WAITING);
     harness.memory.wait_for_count("in", 0).await;
-    assert_eq!((batches(&harness), harness.done()), (vec![500, 500, 200], numbers(1200)));
+    assert_eq!((harness.batches(), harness.done()), (vec![500, 500, 200], numbers(1200)));
     let stats = harness.worker.metrics.stats();
     assert_eq!((stats.requests.0, stats.responses.0, stats.in_flight), (1200, 1200, 0));
     harness.memory.put("in", "lone", &[]);
@@ -35,7 +31,7 @@ async fn failed_batch_is_split_until_the_bad_message_stands_alone() {
     let mut expected = numbers(400);
     expected.insert(300, "300".to_owned());
     assert_eq!((harness.dead_letters(), harness.done()), (vec!["17".to_owned(), "300".to_owned()], expected));
-    assert!(batches(&harness).len() < 40, "{:?}", batches(&harness));
+    assert!(harness.batches().len() < 40, "{:?}", harness.batches());
     assert_eq!(harness.worker.metrics.stats().errors, 3);
     harness.shutdown().await;
 }
@@ -47,7 +43,7 @@ async fn outage_does_not_split_a_batch() {
     tokio::time::sleep(60 * SECOND).await;
     harness.target.is_available.store(true, Ordering::Relaxed);
     harness.memory.wait_for_count("in", 0).await;
-    assert_eq!((batches(&harness), harness.done()), (vec![100, 100], numbers(100)));
+    assert_eq!((harness.batches(), harness.done()), (vec![100, 100], numbers(100)));
     harness.shutdown().await;
 }
 
@@ -74,9 +70,9 @@ async fn collecting_target_gets_a_batch_when_it_is_full_or_old() {
     let batching = Batching { max_messages: 2000, max_bytes: 1 << 20, max_age: 60 * SECOND };
     let harness = start(&numbers(2010), &[], always_ok, batching);
     tokio::time::sleep(59 * SECOND).await;
-    assert_eq!((batches(&harness), harness.memory.stored("in").len()), (vec![2000], 10));
+    assert_eq!((harness.batches(), harness.memory.stored("in").len()), (vec![2000], 10));
     tokio::time::sleep(2 * SECOND).await;
-    assert_eq!(batches(&harness), [2000, 10]);
+    assert_eq!(harness.batches(), [2000, 10]);
     harness.shutdown().await;
 }
 
@@ -84,14 +80,14 @@ async fn collecting_target_gets_a_batch_when_it_is_full_or_old() {
 async fn target_that_responds_at_once_gets_full_batches_in_order() {
     let harness = Harness::batching(filled(&numbers(3000)), "queue", &[], NO_LATENCY, always_ok, Batching::WAITING);
     harness.memory.wait_for_count("in", 0).await;
-    assert_eq!((batches(&harness), harness.done()), (vec![500; 6], numbers(3000)));
+    assert_eq!((harness.batches(), harness.done()), (vec![500; 6], numbers(3000)));
     harness.shutdown().await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn stop_settles_the_batch_in_flight_and_leaves_the_prefetched_messages() {
     let harness = start(&numbers(1600), &[], always_ok, Batching::WAITING);
-    while batches(&harness).len() < 2 {
+    while harness.batches().len() < 2 {
         tokio::time::sleep(SECOND / 1000).await;
     }
     let memory = harness.memory.clone();

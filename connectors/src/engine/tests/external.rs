@@ -155,7 +155,7 @@ async fn items_form_unordered_batches_only_if_they_have_no_order() {
         let harness = Harness::batching(memory(), "queue", &[], SECOND, script, Batching::WAITING);
         harness.target.is_unordered.store(true, Ordering::Relaxed);
         assert_eq!(deliver_with(&harness, OnError::DeadLetter, &bodies, KEYED, is_target_local).await, [None; 4]);
-        assert_eq!(*harness.target.batches.lock().unwrap(), batches);
+        assert_eq!(harness.batches(), batches);
         assert_eq!((harness.received().join(" "), harness.dead_letters()), (expected.to_owned(), vec!["a2".into()]));
         harness.shutdown().await;
     }
@@ -248,6 +248,6 @@ async fn source_without_a_window_does_not_wait_for_a_batch_that_it_cannot_fill()
     let start = Instant::now();
     assert_eq!(deliver(&harness, OnError::Block, &["a", "b", "c"]).await, [None; 3]);
     assert!(start.elapsed() < SECOND);
-    assert_eq!(*harness.target.batches.lock().unwrap(), [3]);
+    assert_eq!(harness.batches(), [3]);
     harness.shutdown().await;
 }

@@ -194,6 +194,10 @@ impl Harness {
         self.target.received.lock().unwrap().clone()
     }
 
+    fn batches(&self) -> Vec<usize> {
+        self.target.batches.lock().unwrap().clone()
+    }
+
     fn dead_letters(&self) -> Vec<String> {
         bodies(&self.memory.stored("b.dead-letters"))
     }

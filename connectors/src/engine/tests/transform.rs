@@ -10,10 +10,6 @@ fn start(bodies: &[&str], settings: &[(&str, &str)], script: ResponseScript, bat
     Harness::batching(filled(&bodies), "queue", &[settings, &[SPLIT]].concat(), SECOND, script, batching)
 }
 
-fn batches(harness: &Harness) -> Vec<usize> {
-    harness.target.batches.lock().unwrap().clone()
-}
-
 #[tokio::test(start_paused = true)]
 async fn message_is_acknowledged_once_all_of_its_outputs_are_confirmed() {
     let script: ResponseScript = |body, attempt| match (body, attempt) {
@@ -51,7 +47,7 @@ async fn outputs_form_batches_in_order_within_the_limits_of_the_target() {
     let harness = start(&["[1]", "[]", "[2,3]", "[4,5,6,7,8,9]", "[100]", "[200]"], &[], always_ok, batching);
     harness.memory.wait_for_count("in", 0).await;
     assert_eq!(harness.done().concat(), "123456789100200");
-    assert_eq!((batches(&harness), harness.worker.metrics.stats().dropped), (vec![4, 4, 1, 2], 1));
+    assert_eq!((harness.batches(), harness.worker.metrics.stats().dropped), (vec![4, 4, 1, 2], 1));
     harness.shutdown().await;
 
     let grow = [("transform", r#".body = "x" * .body[]"#)];
@@ -59,7 +55,7 @@ async fn outputs_form_batches_in_order_within_the_limits_of_the_target() {
     let bodies = ["[40,40,40]", "[150]", "[1]", "[2]"].map(str::to_owned);
     let harness = Harness::batching(filled(&bodies), "queue", &grow, SECOND, always_ok, batching);
     harness.memory.wait_for_count("in", 0).await;
-    assert_eq!(batches(&harness), [2, 1, 1, 2]);
+    assert_eq!(harness.batches(), [2, 1, 1, 2]);
     harness.shutdown().await;
 }
 

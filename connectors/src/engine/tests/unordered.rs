@@ -23,7 +23,7 @@ async fn only_a_binding_without_an_order_forms_them() {
     for (settings, batches) in [(CONCURRENT, &[10, 10, 5][..]), (&[], &[]), (&[("order", "key:key")], &[])] {
         let harness = start(25, settings, always_ok);
         harness.memory.wait_for_count("in", 0).await;
-        assert_eq!(*harness.target.batches.lock().unwrap(), batches, "{settings:?}");
+        assert_eq!(harness.batches(), batches, "{settings:?}");
         assert_eq!(harness.received(), numbers(25), "{settings:?}");
         harness.shutdown().await;
     }
@@ -38,7 +38,7 @@ async fn rejected_message_is_retried_alone_and_no_other_is_repeated() {
     });
     harness.memory.wait_for_count("in", 0).await;
     assert_eq!(repeated(&harness), [(3, 2), (4, 3), (15, 3)], "the attempt in the batch does not count");
-    assert_eq!(*harness.target.batches.lock().unwrap(), [10, 10]);
+    assert_eq!(harness.batches(), [10, 10]);
     let stats = harness.worker.metrics.stats();
     assert_eq!((harness.dead_letters().len(), stats.responses.0, stats.errors, stats.in_flight), (3, 17, 5, 0));
     harness.shutdown().await;
