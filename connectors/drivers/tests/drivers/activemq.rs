@@ -63,11 +63,7 @@ async fn queue_messages_are_delivered_once_and_in_order() {
         source: &sources::activemq::KIND,
         source_properties: properties(port, &[("destination", "/queue/a")]),
     };
-    brokers::all(&broker, async || {
-        server.process.kill();
-        server.process.run().await;
-    })
-    .await;
+    brokers::all(&broker, async || server.process.crash_and_restart().await).await;
 }
 
 #[tokio::test]

@@ -81,8 +81,7 @@ async fn messages_are_kept_unless_the_binding_asks_for_a_topic() {
     for address in ["auto.orders", "auto.news"] {
         target.execute(request(&[("address", address)], b"kept")).await.unwrap();
     }
-    server.process.kill();
-    server.process.run().await;
+    server.process.crash_and_restart().await;
 
     for address in ["auto.orders", "auto.news"] {
         let mut source = RunningSource::open(&sources::amqp::KIND, &queue(port, address)).await;
@@ -138,11 +137,7 @@ async fn queue_messages_are_delivered_once_and_in_order() {
         brokers::requeued_message_is_overtaken(broker).await;
     };
     tokio::join!(Box::pin(run(&broker)), Box::pin(run(&service_bus)));
-    brokers::survives_a_server_crash(&broker, async || {
-        server.process.kill();
-        server.process.run().await;
-    })
-    .await;
+    brokers::survives_a_server_crash(&broker, async || server.process.crash_and_restart().await).await;
 }
 
 #[tokio::test]

@@ -351,11 +351,7 @@ async fn records_of_a_key_are_delivered_once_and_in_order() {
         source: &sources::kafka::KIND,
         source_properties: source_properties(port, "a", &[]),
     };
-    brokers::all(&broker, async || {
-        server.process.kill();
-        server.process.run().await;
-    })
-    .await;
+    brokers::all(&broker, async || server.process.crash_and_restart().await).await;
 }
 
 #[tokio::test]

@@ -92,11 +92,7 @@ async fn stream_messages_are_delivered_once_and_in_order() {
     // A crash can lose the nacks of the messages in flight. As the kind's notes say, only this keeps the order then.
     let broker =
         Broker { source_properties: properties(port, &[("subject", "kept.*"), ("max_inflight", "1")]), ..broker };
-    brokers::survives_a_server_crash(&broker, async || {
-        server.process.kill();
-        server.process.run().await;
-    })
-    .await;
+    brokers::survives_a_server_crash(&broker, async || server.process.crash_and_restart().await).await;
 }
 
 #[tokio::test]

@@ -79,11 +79,7 @@ async fn queue_messages_are_delivered_once_and_in_order() {
         source_properties: properties(port, &[("queue", "q")]),
     };
     brokers::requeued_message_is_overtaken(&broker).await;
-    brokers::all(&broker, async || {
-        server.process.kill();
-        server.process.run().await;
-    })
-    .await;
+    brokers::all(&broker, async || server.process.crash_and_restart().await).await;
 }
 
 #[tokio::test]

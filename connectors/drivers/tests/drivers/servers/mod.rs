@@ -135,6 +135,12 @@ impl Process {
         if is_on { std::fs::write(path, "") } else { std::fs::remove_file(path) }.expect("the folder is writable");
     }
 
+    /// Kills the server and starts it again.
+    pub async fn crash_and_restart(&mut self) {
+        self.kill();
+        self.run().await;
+    }
+
     /// Kills the server, like `kill -9`.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
