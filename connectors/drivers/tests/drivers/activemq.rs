@@ -44,12 +44,8 @@ async fn passes_the_compliance_suite() {
     let host = format!("ssl://127.0.0.1:{}", server.tls_port);
     let with_client_cert =
         properties(0, &[("host", &host), ("client_certificate", &certificate), ("client_key", &key)]);
-    let trusting = [&with_client_cert[..], &[("ca_cert", server.certificates.ca.clone())]].concat();
-    compliance::certificates_are_checked(
-        &targets::activemq::KIND,
-        &TlsProperties { trusting, untrusting: with_client_cert },
-    )
-    .await;
+    let tls = TlsProperties::new(with_client_cert, &server.certificates.ca);
+    compliance::certificates_are_checked(&targets::activemq::KIND, &tls).await;
 }
 
 #[tokio::test]

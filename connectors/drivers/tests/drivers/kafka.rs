@@ -71,12 +71,8 @@ async fn passes_the_compliance_suite() {
     let more =
         [("topic", "a"), ("security_protocol", "ssl"), ("client_certificate", &*certificate), ("client_key", &*key)];
     let with_client_cert = properties(server.tls_port, &more);
-    let trusting = [&with_client_cert[..], &[("ca_cert", server.certificates.ca.clone())]].concat();
-    compliance::certificates_are_checked(
-        &targets::kafka::KIND,
-        &TlsProperties { trusting, untrusting: with_client_cert },
-    )
-    .await;
+    let tls = TlsProperties::new(with_client_cert, &server.certificates.ca);
+    compliance::certificates_are_checked(&targets::kafka::KIND, &tls).await;
     for (mechanism, user) in [("plain", "plain"), ("scram-sha-256", "scram"), ("scram-sha-512", "scram")] {
         let login = |password: &str| {
             let base = [("topic", "a"), ("security_protocol", "SASL_PLAINTEXT"), ("sasl_mechanism", mechanism)];

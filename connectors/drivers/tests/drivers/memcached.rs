@@ -38,13 +38,9 @@ async fn connections_can_use_tls() {
     let mut with_client_cert = properties(server.process.port);
     with_client_cert.push(("client_certificate", read(&certificates.certificate)));
     with_client_cert.push(("client_key", read(&certificates.key)));
-    let trusting = [&with_client_cert[..], &[("ca_cert", certificates.ca.clone())]].concat();
-    compliance::certificates_are_checked(
-        &KIND,
-        &TlsProperties { trusting: trusting.clone(), untrusting: with_client_cert },
-    )
-    .await;
-    let target = connected(&KIND, &trusting).await;
+    let tls = TlsProperties::new(with_client_cert, &certificates.ca);
+    compliance::certificates_are_checked(&KIND, &tls).await;
+    let target = connected(&KIND, &tls.trusting).await;
     let value = vec![7; 1 << 20];
     target.execute(request(&[("method", "set"), ("key", "a")], &value)).await.unwrap();
     let response = target.execute(request(&[("method", "get"), ("key", "a")], b"")).await.unwrap();

@@ -31,10 +31,9 @@ async fn passes_the_compliance_suite() {
         rejected: request(&[("method", "find"), ("filter", r#"{"a":{"$nonsense":1}}"#)], b""),
     })
     .await;
-    let untrusting: Properties =
-        properties(server.tls_port).into_iter().chain([("params", "?tls=true".into())]).collect();
-    let trusting = untrusting.iter().cloned().chain([("ca_cert", server.certificates.ca.clone())]).collect();
-    compliance::certificates_are_checked(&KIND, &TlsProperties { trusting, untrusting }).await;
+    let tls =
+        TlsProperties::new(extended(properties(server.tls_port), &[("params", "?tls=true")]), &server.certificates.ca);
+    compliance::certificates_are_checked(&KIND, &tls).await;
 }
 
 #[tokio::test]

@@ -51,9 +51,8 @@ async fn all_kinds_pass_the_compliance_suite() {
         .await;
     }
     let address = format!("{}?tls=true", Mysql::address(server.process.port));
-    let untrusting = vec![("connection", address.clone())];
-    let trusting = vec![("connection", address), ("ca_cert", server.certificates.ca.clone())];
-    compliance::certificates_are_checked(&MYSQL, &TlsProperties { trusting, untrusting }).await;
+    let tls = TlsProperties::new(vec![("connection", address)], &server.certificates.ca);
+    compliance::certificates_are_checked(&MYSQL, &tls).await;
 }
 
 #[tokio::test]

@@ -67,12 +67,8 @@ async fn passes_the_compliance_suite() {
     let certificate = std::fs::read_to_string(&server.certificates.certificate).unwrap();
     let with_client_cert =
         properties(server.process.port, &[("cert_file", &certificate), ("cert_key", &key), ("tls", "true")]);
-    let trusting = [&with_client_cert[..], &[("ca_cert", server.certificates.ca.clone())]].concat();
-    compliance::certificates_are_checked(
-        &targets::nats::KIND,
-        &TlsProperties { trusting, untrusting: with_client_cert },
-    )
-    .await;
+    let tls = TlsProperties::new(with_client_cert, &server.certificates.ca);
+    compliance::certificates_are_checked(&targets::nats::KIND, &tls).await;
 }
 
 #[tokio::test]

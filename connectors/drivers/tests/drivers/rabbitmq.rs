@@ -58,12 +58,8 @@ async fn passes_the_compliance_suite() {
     let certificate = std::fs::read_to_string(&server.certificates.certificate).unwrap();
     let url = format!("amqps://guest:guest@127.0.0.1:{}/", server.tls_port);
     let with_client_cert = vec![("url", url), ("client_certificate", certificate), ("client_key", key)];
-    let trusting = [&with_client_cert[..], &[("ca_cert", server.certificates.ca.clone())]].concat();
-    compliance::certificates_are_checked(
-        &targets::rabbitmq::KIND,
-        &TlsProperties { trusting, untrusting: with_client_cert },
-    )
-    .await;
+    let tls = TlsProperties::new(with_client_cert, &server.certificates.ca);
+    compliance::certificates_are_checked(&targets::rabbitmq::KIND, &tls).await;
 }
 
 #[tokio::test]

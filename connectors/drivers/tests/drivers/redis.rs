@@ -33,9 +33,8 @@ async fn passes_the_compliance_suite() {
     })
     .await;
     let url = format!("rediss://:{}@127.0.0.1:{}", Redis::PASSWORD, server.tls_port);
-    let untrusting = vec![("url", url.clone())];
-    let trusting = vec![("url", url), ("ca_cert", server.certificates.ca.clone())];
-    compliance::certificates_are_checked(&KIND, &TlsProperties { trusting, untrusting }).await;
+    let tls = TlsProperties::new(vec![("url", url)], &server.certificates.ca);
+    compliance::certificates_are_checked(&KIND, &tls).await;
 }
 
 #[tokio::test]

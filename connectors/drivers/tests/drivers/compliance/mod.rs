@@ -63,6 +63,13 @@ pub struct TlsProperties {
     pub untrusting: Properties,
 }
 
+impl TlsProperties {
+    /// For a kind whose properties differ only in `ca_cert`.
+    pub fn new(untrusting: Properties, ca: &str) -> Self {
+        Self { trusting: extended(untrusting.clone(), &[("ca_cert", ca)]), untrusting }
+    }
+}
+
 /// Builds a request in KubeMQ's format, whose sender waits for the response.
 pub fn request(metadata: &[(&str, &str)], data: &[u8]) -> Request {
     Request {
