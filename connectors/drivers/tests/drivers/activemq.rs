@@ -8,15 +8,13 @@ use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request};
 use crate::servers::activemq::ActiveMq;
 use crate::servers::line::FaultProxy;
 
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
-    let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
-    let password = ActiveMq::PASSWORD.to_owned();
-    let base = [("host", format!("127.0.0.1:{port}")), ("username", "tester".to_owned()), ("password", password)];
-    base.into_iter().chain(more).collect()
+    let host = format!("127.0.0.1:{port}");
+    extended(vec![("host", host), ("username", "tester".into()), ("password", ActiveMq::PASSWORD.into())], more)
 }
 
 #[tokio::test]

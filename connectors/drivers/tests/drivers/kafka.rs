@@ -22,7 +22,9 @@ use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connect, connected, request, retry_while_unavailable};
+use crate::compliance::{
+    Properties, Subject, TlsProperties, connect, connected, extended, request, retry_while_unavailable,
+};
 use crate::servers::kafka::Kafka;
 use crate::servers::line::FaultProxy;
 
@@ -40,8 +42,7 @@ async fn driver_process() {
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
     // As in the broker, each source and target gets a process of its own.
     isolation::enable(["--ignored", "--exact", "kafka::driver_process", DRIVER_MARK]);
-    let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
-    [("brokers", format!("127.0.0.1:{port}"))].into_iter().chain(more).collect()
+    extended(vec![("brokers", format!("127.0.0.1:{port}"))], more)
 }
 
 fn source_properties(port: u16, topics: &str, more: &[(&'static str, &str)]) -> Properties {

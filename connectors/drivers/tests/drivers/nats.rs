@@ -16,14 +16,13 @@ use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request};
 use crate::servers::line::FaultProxy;
 use crate::servers::nats::Nats;
 use crate::testing::MemoryBroker;
 
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
-    let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
-    [("url", Nats::url(port))].into_iter().chain(more).collect()
+    extended(vec![("url", Nats::url(port))], more)
 }
 
 async fn client(port: u16) -> async_nats::Client {

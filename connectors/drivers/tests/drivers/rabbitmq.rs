@@ -16,14 +16,13 @@ use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request};
 use crate::servers::line::FaultProxy;
 use crate::servers::rabbitmq::RabbitMq;
 use crate::testing::MemoryBroker;
 
 fn properties(port: u16, more: &[(&'static str, &str)]) -> Properties {
-    let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
-    [("url", format!("amqp://guest:guest@127.0.0.1:{port}/"))].into_iter().chain(more).collect()
+    extended(vec![("url", format!("amqp://guest:guest@127.0.0.1:{port}/"))], more)
 }
 
 async fn declare(port: u16, queues: &[&str]) -> (Connection, Channel) {

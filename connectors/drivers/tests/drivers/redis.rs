@@ -67,10 +67,7 @@ async fn requests_check_and_increment_the_etag() {
 #[ignore = "needs a real server: tests/services"]
 async fn configured_key_is_rendered_from_the_message() {
     let server = Redis::start().await;
-    let with = |more: &[(&'static str, &str)]| {
-        let more = more.iter().map(|(name, value)| (*name, (*value).to_owned()));
-        properties(server.process.port).into_iter().chain(more).collect::<Properties>()
-    };
+    let with = |more: &[(&'static str, &str)]| extended(properties(server.process.port), more);
     let set = connected(&KIND, &with(&[("key", "orders/{body.id}"), ("ttl", "100")])).await;
     assert_eq!(set.input_format(), InputFormat::Messages);
     set.execute(message("m1", br#"{"id":5}"#)).await.unwrap();

@@ -25,9 +25,7 @@ fn properties(port: u16) -> Properties {
 }
 
 fn with(port: u16, statement: &str) -> Properties {
-    let mut properties = properties(port);
-    properties.push(("statement", statement.to_owned()));
-    properties
+    extended(properties(port), &[("statement", statement)])
 }
 
 async fn query(target: &dyn Target, sql: &str) -> Value {
