@@ -5,7 +5,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::certificates::Certificates;
-use super::{Process, folder, free_port, grant_access, installed, run, unprivileged};
+use super::{Process, folder, free_port, grant_access, installed, java, run};
 
 /// An ActiveMQ broker that requires a password.
 pub struct ActiveMq {
@@ -47,8 +47,8 @@ impl ActiveMq {
         grant_access(&key_store);
         grant_access(&trust_store);
         let process = Process::start(folder.path(), port, move || {
-            let mut command = unprivileged("java".as_ref());
-            command.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx192m"]).current_dir(&data);
+            let mut command = java("192m");
+            command.current_dir(&data);
             command.arg(format!("-Dlog4j2.configurationFile={}", home.join("log4j2.properties").display()));
             for (name, file) in [("keyStore", "own.p12"), ("trustStore", "trusted.p12")] {
                 command.arg(format!("-Djavax.net.ssl.{name}={file}"));

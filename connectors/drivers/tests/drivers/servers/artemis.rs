@@ -5,7 +5,7 @@ use std::process::Command;
 use tempfile::TempDir;
 
 use super::certificates::Certificates;
-use super::{Process, folder, free_port, grant_access, installed, run, unprivileged};
+use super::{Process, folder, free_port, grant_access, installed, java, run};
 
 /// An Artemis broker that requires a password. `Artemis.java` lists its queues.
 pub struct Artemis {
@@ -38,8 +38,8 @@ impl Artemis {
             .current_dir(&data));
         grant_access(&data.join("own.p12"));
         let process = Process::start(folder.path(), port, move || {
-            let mut command = unprivileged("java".as_ref());
-            command.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256m"]).current_dir(&data);
+            let mut command = java("256m");
+            command.current_dir(&data);
             command.arg(format!("-Dlog4j2.configurationFile={}", home.join("log4j2.properties").display()));
             command.arg("-cp").arg(format!("{0}/classes:{0}/lib/*", home.display()));
             command.args(["Artemis", "tester", Self::PASSWORD]);

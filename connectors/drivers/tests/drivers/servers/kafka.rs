@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 use tempfile::TempDir;
 
 use super::certificates::Certificates;
-use super::{Process, folder, free_port, installed, run, unprivileged};
+use super::{Process, folder, free_port, installed, run};
 
 /// A Kafka broker.
 pub struct Kafka {
@@ -117,9 +117,8 @@ impl Kafka {
         let file = folder.path().join("config");
         std::fs::write(&file, config).expect("the folder is writable");
         let java = move |program: &str| -> Command {
-            let mut command = unprivileged("java".as_ref());
-            command.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xmx256m", "-cp"]);
-            command.arg(&classes).arg(program);
+            let mut command = super::java("256m");
+            command.arg("-cp").arg(&classes).arg(program);
             command
         };
         let mut format = java("kafka.tools.StorageTool");

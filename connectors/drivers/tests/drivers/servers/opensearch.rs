@@ -2,7 +2,7 @@
 
 use tempfile::TempDir;
 
-use super::{Process, folder, free_port, installed, unprivileged};
+use super::{Process, folder, free_port, installed, java};
 
 /// An OpenSearch node, without authentication or TLS.
 pub struct OpenSearch {
@@ -19,8 +19,8 @@ impl OpenSearch {
         let home = installed("opensearch");
         let data = folder.path().to_owned();
         let process = Process::start(folder.path(), port, move || {
-            let mut command = unprivileged("java".as_ref());
-            command.args(["-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xms256m", "-Xmx384m"]);
+            let mut command = java("384m");
+            command.arg("-Xms256m");
             command.arg(format!("-Dlog4j2.configurationFile={}", home.join("log4j2.properties").display()));
             command.arg("-cp").arg(format!("{0}/classes:{0}/lib/*", home.display()));
             command.arg("OpenSearch").arg(data.join("data")).arg(port.to_string()).current_dir(&data);
