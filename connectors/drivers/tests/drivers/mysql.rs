@@ -1,6 +1,6 @@
 //! `stores.mysql` and the other kinds that use its protocol, against MariaDB or MySQL.
 
-use kubemq_connectors::{FailureClass, Fault, Target};
+use kubemq_connectors::{FailureClass, Fault};
 use kubemq_drivers::targets::sql::{MYSQL, PERCONA, SINGLESTORE};
 use serde_json::{Value, json};
 use sqlx::mysql::MySqlConnectOptions;
@@ -13,7 +13,7 @@ use crate::compliance::{Properties, Subject, TlsProperties, connected, extended,
 use crate::servers::line::FaultProxy;
 use crate::servers::mysql::Mysql;
 use crate::servers::uses_current_release;
-use crate::sql::{item_text, rows};
+use crate::sql::{item_text, rows, run};
 
 fn properties(port: u16) -> Properties {
     vec![("connection", Mysql::address(port))]
@@ -102,10 +102,6 @@ async fn values_are_never_interpreted_as_sql() {
         assert_eq!(half.class(), FailureClass::Retryable, "{half}");
     }
     assert_eq!(rows(&run(&[("method", "query")], "select count(*) as n from orders").await.unwrap()), json!([{"n":1}]));
-}
-
-async fn run(target: &dyn Target, method: &str, sql: &str) -> Value {
-    rows(&target.execute(request(&[("method", method)], sql.as_bytes())).await.expect(sql))
 }
 
 #[tokio::test]

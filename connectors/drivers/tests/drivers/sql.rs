@@ -55,7 +55,8 @@ pub(crate) async fn late_write_has_no_effect(target: &dyn Target, proxy: &FaultP
     assert_eq!(rows(&run("query", "select n from late").await.unwrap()), json!([{"n": 2}]));
 }
 
-async fn run(target: &dyn Target, method: &str, sql: &str) -> Value {
+/// Runs SQL that must succeed, and returns its rows.
+pub(crate) async fn run(target: &dyn Target, method: &str, sql: &str) -> Value {
     rows(&target.execute(request(&[("method", method)], sql.as_bytes())).await.expect(sql))
 }
 

@@ -7,10 +7,10 @@ use kubemq_connectors::{Failure, FailureClass, Message, Request, Target, TargetK
 use kubemq_drivers::targets::sql::{MYSQL, POSTGRES};
 use serde_json::{Value, json};
 
-use crate::compliance::{Properties, connected, extended, request};
+use crate::compliance::{Properties, connected, extended};
 use crate::servers::mysql::Mysql;
 use crate::servers::postgres::Postgres;
-use crate::sql::rows;
+use crate::sql::run;
 
 /// Returns the recorded events of a table as a Kafka source delivers them, each with its schemas.
 fn events(recording: &str, table: &str) -> Vec<Message> {
@@ -39,10 +39,6 @@ fn events(recording: &str, table: &str) -> Vec<Message> {
     messages
 }
 
-async fn sql(admin: &dyn Target, method: &str, text: &str) -> Value {
-    rows(&admin.execute(request(&[("method", method)], text.as_bytes())).await.expect(text))
-}
-
 async fn write(target: &dyn Target, program: &str, event: &Message) -> Result<(), Failure> {
     for output in Transform::compile(program).unwrap().run_blocking(event)? {
         target.execute(Request::raw(output)).await?;
@@ -67,12 +63,12 @@ async fn postgres_table_is_mirrored_exactly_or_not_at_all() {
     let server = Postgres::start(false).await;
     let connection = vec![("connection", Postgres::url(server.process.port))];
     let admin = connected(&POSTGRES, &connection).await;
-    sql(&*admin, "exec", include_str!("postgres.sql")).await;
+    run(&*admin, "exec", include_str!("postgres.sql")).await;
 
     let contents =
-        async |table: &str| sql(&*admin, "query", &format!("select t::text from {table} t order by id")).await;
+        async |table: &str| run(&*admin, "query", &format!("select t::text from {table} t order by id")).await;
     for recording in [include_str!("postgres.jsonl"), include_str!("postgres_strings.jsonl")] {
-        sql(&*admin, "exec", "drop table if exists mirror; create table mirror (like items including all)").await;
+        run(&*admin, "exec", "drop table if exists mirror; create table mirror (like items including all)").await;
         mirror(&POSTGRES, &connection, recording).await;
         assert_eq!(contents("mirror").await, contents("items").await);
     }
@@ -102,15 +98,15 @@ async fn mariadb_table_is_mirrored_exactly() {
     let server = Mysql::start().await;
     let connection = vec![("connection", Mysql::address(server.process.port))];
     let admin = connected(&MYSQL, &connection).await;
-    sql(&*admin, "exec", include_str!("mariadb.sql")).await;
+    run(&*admin, "exec", include_str!("mariadb.sql")).await;
 
-    sql(&*admin, "exec", "create table mirror like items").await;
+    run(&*admin, "exec", "create table mirror like items").await;
     mirror(&MYSQL, &connection, include_str!("mariadb.jsonl")).await;
 
-    for column in sql(&*admin, "query", "show columns from items").await.as_array().unwrap() {
+    for column in run(&*admin, "query", "show columns from items").await.as_array().unwrap() {
         let name = column["Field"].as_str().unwrap();
         let contents = async |table: &str| {
-            sql(&*admin, "query", &format!("select hex(cast({name} as binary)) from {table} order by id")).await
+            run(&*admin, "query", &format!("select hex(cast({name} as binary)) from {table} order by id")).await
         };
         assert_eq!(contents("mirror").await, contents("items").await, "{name}");
     }
@@ -122,7 +118,7 @@ async fn postgres_stores_json_that_only_looks_typed_as_it_is() {
     let server = Postgres::start(false).await;
     let connection = vec![("connection", Postgres::url(server.process.port))];
     let admin = connected(&POSTGRES, &connection).await;
-    sql(&*admin, "exec", "create table docs (one jsonb, many jsonb[])").await;
+    run(&*admin, "exec", "create table docs (one jsonb, many jsonb[])").await;
 
     let row = json!({"one": {"$kubemq.json": "1"}, "many": [{"$kubemq.bytes": "MQ=="}, {"$kubemq.bits": "x"}]});
     let message = Message { body: row.to_string().into(), ..Message::default() };
@@ -133,7 +129,7 @@ async fn postgres_stores_json_that_only_looks_typed_as_it_is() {
     }
 
     let exact = format!("select count(*) from docs where to_jsonb(docs) = '{row}'");
-    assert_eq!(sql(&*admin, "query", &exact).await, json!([{"count": 4}]));
+    assert_eq!(run(&*admin, "query", &exact).await, json!([{"count": 4}]));
 }
 
 /// Returns an event for a row whose columns are plain strings and integers.
@@ -152,21 +148,21 @@ async fn mariadb_keeps_a_key_of_zero_and_json_that_arrives_as_text() {
     let server = Mysql::start().await;
     let connection = vec![("connection", Mysql::address(server.process.port))];
     let admin = connected(&MYSQL, &connection).await;
-    sql(&*admin, "exec", "create table docs (id int auto_increment primary key, doc json)").await;
+    run(&*admin, "exec", "create table docs (id int auto_increment primary key, doc json)").await;
 
     for setting in [("table", "docs"), ("statement", "insert into docs values (:body.id, :body.doc)")] {
         let target = connected(&MYSQL, &extended(connection.clone(), &[setting])).await;
         write(&*target, "debezium", &plain_event(&json!({"id": 0, "doc": r#"{"price": 12}"#}))).await.unwrap();
 
         let stored =
-            sql(&*admin, "query", "select id, cast(json_value(doc, '$.price') as signed) as n from docs").await;
+            run(&*admin, "query", "select id, cast(json_value(doc, '$.price') as signed) as n from docs").await;
         assert_eq!(stored, json!([{"id": 0, "n": 12}]), "{setting:?}");
-        sql(&*admin, "exec", "delete from docs").await;
+        run(&*admin, "exec", "delete from docs").await;
     }
 
     let target = connected(&MYSQL, &extended(connection, &[("table", "docs")])).await;
     target.execute(Request::raw(Message { body: r#"{"id":0}"#.into(), ..Message::default() })).await.unwrap();
-    assert_eq!(sql(&*admin, "query", "select id from docs").await, json!([{"id": 1}]), "only a copy keeps the 0");
+    assert_eq!(run(&*admin, "query", "select id from docs").await, json!([{"id": 1}]), "only a copy keeps the 0");
 }
 
 #[tokio::test]
@@ -175,7 +171,7 @@ async fn postgres_identity_gets_the_number_of_the_source_or_the_row_fails() {
     let server = Postgres::start(false).await;
     let connection = vec![("connection", Postgres::url(server.process.port))];
     let admin = connected(&POSTGRES, &connection).await;
-    sql(&*admin, "exec", "create table t (id int primary key, serial int generated always as identity, n int)").await;
+    run(&*admin, "exec", "create table t (id int primary key, serial int generated always as identity, n int)").await;
     let target = connected(&POSTGRES, &extended(connection, &[("table", "t"), ("key", "id")])).await;
 
     let same = [json!({"id": 1, "serial": 70}), json!({"id": 1, "serial": 70, "n": 2}), json!({"id": 1, "serial": 70})];
@@ -187,7 +183,7 @@ async fn postgres_identity_gets_the_number_of_the_source_or_the_row_fails() {
         assert_eq!(failure.class(), FailureClass::Permanent, "{failure}");
         assert!(failure.to_string().contains("`serial` cannot be changed to 71"), "{failure}");
     }
-    assert_eq!(sql(&*admin, "query", "select serial, n from t").await, json!([{"serial": 70, "n": 2}]));
+    assert_eq!(run(&*admin, "query", "select serial, n from t").await, json!([{"serial": 70, "n": 2}]));
 }
 
 #[test]

@@ -29,7 +29,7 @@ fn with(port: u16, statement: &str) -> Properties {
 }
 
 async fn query(target: &dyn Target, sql: &str) -> Value {
-    rows(&target.execute(request(&[("method", "query")], sql.as_bytes())).await.expect(sql))
+    crate::sql::run(target, "query", sql).await
 }
 
 #[tokio::test]
