@@ -11,7 +11,7 @@ use reqsign::hash::{hex_hmac_sha256, hex_sha256, hmac_sha256};
 use reqsign::time::Timestamp;
 use serde_json::json;
 
-use crate::clouds::{call, respond, run, send_batch, subject};
+use crate::clouds::{call, listen, respond, run, send_batch, subject};
 use crate::compliance::{self, Properties, connected, extended};
 use crate::servers::mysql::Mysql;
 use crate::servers::postgres::Postgres;
@@ -112,9 +112,7 @@ fn opensearch(port: u16) -> Properties {
 #[tokio::test]
 #[ignore = "waits for timeouts: tests/services"]
 async fn opensearch_requests_are_signed() {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let port = listener.local_addr().unwrap().port();
-    tokio::spawn(async { axum::serve(listener, axum::Router::new().fallback(domain)).await });
+    let port = listen(axum::Router::new().fallback(domain)).await;
     let kind = &elasticsearch::KIND;
     let url = format!("endpoint=http://127.0.0.1:{port}");
     let target = connected(kind, &opensearch(port)).await;

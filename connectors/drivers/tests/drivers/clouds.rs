@@ -63,7 +63,11 @@ pub async fn failure(target: &dyn Target, line: &str, data: &str) -> Failure {
 pub async fn serve(respond: impl Fn(Parts, Bytes) -> axum::response::Response + Send + Sync + 'static) -> u16 {
     let respond = Arc::new(respond);
     let handler = move |request: Parts, body: Bytes| std::future::ready(respond(request, body));
-    let router = axum::Router::new().fallback(handler).layer(axum::extract::DefaultBodyLimit::disable());
+    listen(axum::Router::new().fallback(handler).layer(axum::extract::DefaultBodyLimit::disable())).await
+}
+
+/// Serves a router on a free port, and returns the port.
+pub async fn listen(router: axum::Router) -> u16 {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     tokio::spawn(async { axum::serve(listener, router).await });

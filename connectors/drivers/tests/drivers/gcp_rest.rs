@@ -11,7 +11,7 @@ use kubemq_connectors::FailureClass;
 use kubemq_drivers::targets::gcp::{bigquery, functions};
 use serde_json::{Value, json};
 
-use crate::clouds::{call, mapped, respond, run, subject};
+use crate::clouds::{call, listen, mapped, respond, run, subject};
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::{self, Properties, connected, extended, message};
 
@@ -135,15 +135,13 @@ impl Google {
 }
 
 async fn start() -> (u16, Arc<Mutex<Google>>) {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let google = Arc::<Mutex<Google>>::default();
-    let port = listener.local_addr().unwrap().port();
     let shared = Arc::clone(&google);
     let handler = move |method: Method, uri: Uri, headers: HeaderMap, body: Bytes| {
         let (status, output) = shared.lock().unwrap().respond(method.as_str(), &uri, &headers, &body);
         std::future::ready((StatusCode::from_u16(status).unwrap(), output.to_string()))
     };
-    tokio::spawn(async { axum::serve(listener, axum::Router::new().fallback(handler)).await });
+    let port = listen(axum::Router::new().fallback(handler)).await;
     (port, google)
 }
 

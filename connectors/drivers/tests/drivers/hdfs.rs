@@ -6,7 +6,7 @@ use kubemq_connectors::{FailureClass, Target};
 use kubemq_drivers::targets::hdfs::KIND;
 use serde_json::{Value, json};
 
-use crate::clouds::{call, client, respond, run, subject};
+use crate::clouds::{call, client, listen, respond, run, subject};
 use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{
@@ -122,10 +122,9 @@ async fn operations_work_as_in_kubemq(target: &dyn Target, port: u16) {
 }
 
 async fn standby_is_skipped_and_lines_are_collected(target: &dyn Target, port: u16) {
-    let standby = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let both = format!("http://{},http://127.0.0.1:{port}", standby.local_addr().unwrap());
     let reject = async || (StatusCode::FORBIDDEN, r#"{"RemoteException":{"exception":"StandbyException"}}"#);
-    tokio::spawn(axum::serve(standby, axum::Router::new().fallback(reject)).into_future());
+    let standby = listen(axum::Router::new().fallback(reject)).await;
+    let both = format!("http://127.0.0.1:{standby},http://127.0.0.1:{port}");
     let settings = [
         ("address", both.as_str()),
         ("file_path", "/lines/{channel}.jsonl"),

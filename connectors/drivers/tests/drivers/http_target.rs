@@ -450,9 +450,7 @@ async fn messages_wait_for_a_right_a_path_or_free_space() {
         let current = std::sync::Arc::clone(&status);
         let respond =
             move || std::future::ready(axum::http::StatusCode::from_u16(current.load(Ordering::Relaxed)).unwrap());
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}/orders", listener.local_addr().unwrap());
-        tokio::spawn(axum::serve(listener, axum::Router::new().fallback(respond)).into_future());
+        let url = format!("{}/orders", serve(Router::new().fallback(respond)).await);
         let set_fault = async |is_on: bool| status.store(if is_on { code } else { 200 }, Ordering::Relaxed);
         faults::waits(&kubemq_drivers::targets::http::KIND, &vec![("url", url)], case, set_fault).await;
     };

@@ -213,9 +213,8 @@ async fn logs_in_again_when_its_token_expires(server: &Kafka) {
             [r#"{"alg":"none"}"#.to_owned(), claims.to_string()].map(|part| URL_SAFE_NO_PAD.encode(part));
         serde_json::json!({ "access_token": format!("{header}.{claims}."), "expires_in": LIFETIME_SECONDS }).to_string()
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}/token", listener.local_addr().unwrap());
-    tokio::spawn(axum::serve(listener, axum::Router::new().route("/token", axum::routing::post(issue))).into_future());
+    let port = crate::clouds::listen(axum::Router::new().route("/token", axum::routing::post(issue))).await;
+    let url = format!("http://127.0.0.1:{port}/token");
     let login = [
         ("topic", "a"),
         ("security_protocol", "sasl_plaintext"),

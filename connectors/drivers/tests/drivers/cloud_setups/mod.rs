@@ -38,10 +38,7 @@ impl Call {
 type Reply = (u16, String);
 
 async fn listen(router: axum::Router) -> String {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    tokio::spawn(async { axum::serve(listener, router).await });
-    url
+    format!("http://127.0.0.1:{}", crate::clouds::listen(router).await)
 }
 
 /// Starts a stand-in, and returns its URL. Every response has the ETag `"e"`.
