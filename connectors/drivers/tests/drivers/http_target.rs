@@ -519,12 +519,8 @@ async fn kernel_gives_up_on_a_request_that_has_timed_out() {
 
     // The sender's socket disappears without a packet. With the library's default, that takes 30 seconds.
     let sender = format!(":{:04X} 0100007F:{:04X} ", client.port(), server.port());
-    let discarded = async {
-        while std::fs::read_to_string("/proc/net/tcp").unwrap().contains(&sender) {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), discarded).await.unwrap();
+    let is_discarded = async || !std::fs::read_to_string("/proc/net/tcp").unwrap().contains(&sender);
+    crate::compliance::wait_until("the socket is discarded", Duration::from_secs(20), is_discarded).await;
 
     let mut late = Vec::new();
     connection.read_to_end(&mut late).await.ok();

@@ -16,7 +16,7 @@ use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request, wait_until};
 use crate::servers::line::FaultProxy;
 use crate::servers::nats::Nats;
 use crate::testing::MemoryBroker;
@@ -181,17 +181,11 @@ async fn rejected_message_without_a_stream_becomes_a_dead_letter() {
     let engine = Engine::new(Arc::new(memory.clone()));
     engine.apply(bindings).await;
 
-    let dead_lettered = async {
-        while engine.status()[0].phase != Phase::Running {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-        let publisher = client(server.process.port).await;
-        publisher.publish("in", "order".into()).await.unwrap();
-        while memory.stored("b.dead-letters").is_empty() {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), dead_lettered).await.unwrap();
+    let limit = Duration::from_secs(60);
+    wait_until("the binding runs", limit, async || engine.status()[0].phase == Phase::Running).await;
+    let publisher = client(server.process.port).await;
+    publisher.publish("in", "order".into()).await.unwrap();
+    wait_until("there is a dead letter", limit, async || !memory.stored("b.dead-letters").is_empty()).await;
 
     assert_eq!(memory.stored("b.dead-letters")[0].body, "order");
 }

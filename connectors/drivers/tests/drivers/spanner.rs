@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::clouds::{call, failure, mapped, respond, run, send_batch, subject};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, message};
+use crate::compliance::{self, Properties, Subject, connected, extended, message, wait_until};
 use crate::servers::clouds::Emulator;
 use crate::servers::line::FaultProxy;
 
@@ -23,12 +23,9 @@ pub fn database(port: u16) -> Properties {
 pub async fn create_table(target: &dyn Target, name: &str, columns: &str) {
     let statements = json!([format!("CREATE TABLE {name} ({columns}) PRIMARY KEY (id)")]).to_string();
     assert!(run(target, "update_database_ddl", &statements).await["name"].as_str().unwrap().contains("/operations/"));
-    let waiting = async {
-        while failure(target, &format!("read table_name={name}"), r#"["id"]"#).await.to_string() != "no rows found" {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), waiting).await.expect("the table is created");
+    let read = format!("read table_name={name}");
+    let exists = async || failure(target, &read, r#"["id"]"#).await.to_string() == "no rows found";
+    wait_until("the table is created", Duration::from_secs(60), exists).await;
 }
 
 /// Returns the values of each row.

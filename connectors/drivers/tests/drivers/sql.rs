@@ -7,7 +7,7 @@ use kubemq_connectors::{Fault, Response, Target, TargetKind};
 use serde_json::{Value, json};
 
 use crate::compliance::binding::RunningBinding;
-use crate::compliance::{Properties, extended, message, owned, request};
+use crate::compliance::{Properties, extended, message, owned, request, wait_until};
 use crate::servers::line::FaultProxy;
 
 /// Returns the rows of a response, or null if it has none.
@@ -46,12 +46,8 @@ pub(crate) async fn late_write_has_no_effect(target: &dyn Target, proxy: &FaultP
     run("exec", "update late set n = 2").await.unwrap();
     proxy.release_stranded();
 
-    let old_session_ended = async {
-        while rows(&run("query", sessions).await.unwrap()).as_array().unwrap().len() > 1 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), old_session_ended).await.unwrap();
+    let has_ended = async || rows(&run("query", sessions).await.unwrap()).as_array().unwrap().len() <= 1;
+    wait_until("the old session ends", Duration::from_secs(30), has_ended).await;
     assert_eq!(rows(&run("query", "select n from late").await.unwrap()), json!([{"n": 2}]));
 }
 
@@ -107,12 +103,7 @@ pub(crate) async fn former_owner_is_fenced(
     run(&*next, "exec", "update t set n = 40").await;
 
     // The former owner's session must end while its connection is still open.
-    let one_has_ended = async {
-        while list().await.len() == before.len() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), one_has_ended).await.unwrap();
+    wait_until("a session ends", Duration::from_secs(30), async || list().await.len() != before.len()).await;
     proxy.release_stranded();
     assert_eq!(run(&*next, "query", "select n from t").await, json!([{"n": 40}]));
 

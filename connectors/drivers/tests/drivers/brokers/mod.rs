@@ -17,7 +17,7 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::compliance::{Properties, connected, retry_while_unavailable};
+use crate::compliance::{Properties, connected, retry_while_unavailable, wait_until};
 
 /// How long to wait for something that must happen, and for something that must not.
 const EXPECT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -272,10 +272,6 @@ fn deduplicated(bodies: Vec<String>) -> Vec<String> {
 
 /// Waits until the last value that a source has saved in `memory` is this one.
 pub async fn wait_for_saved(memory: &crate::testing::MemoryBroker, body: &str) {
-    let waiting = async {
-        while memory.saves().last().is_none_or(|last| last != body) {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(EXPECT_TIMEOUT, waiting).await.expect("the source saves its state");
+    let is_saved = async || memory.saves().last().is_some_and(|last| last == body);
+    wait_until("the source saves its state", EXPECT_TIMEOUT, is_saved).await;
 }

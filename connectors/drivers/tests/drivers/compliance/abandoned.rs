@@ -1,13 +1,10 @@
 //! A write that the binding has abandoned does not reach the server when the network recovers.
 
-use std::time::Duration;
-
 use tokio::io::{AsyncReadExt as _, copy};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
 
-use super::{RECOVERY_TIMEOUT, Subject, connected};
+use super::{RECOVERY_TIMEOUT, Subject, connected, wait_until};
 
 /// The stores whose sockets we open, or whose library has an option for this.
 pub const KINDS: &[&str] = &["cache.memcached", "cache.redis", "stores.mssql"];
@@ -32,12 +29,8 @@ pub async fn write_is_discarded(subject: &Subject) {
     };
     drop(target);
 
-    let reset = async {
-        while connection.take_error().expect("the socket's state").is_none() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(RECOVERY_TIMEOUT, reset).await.expect("the target resets its connection");
+    let is_reset = async || connection.take_error().expect("the socket's state").is_some();
+    wait_until("the target resets its connection", RECOVERY_TIMEOUT, is_reset).await;
 
     let mut late = Vec::new();
     connection.read_to_end(&mut late).await.ok();

@@ -335,6 +335,16 @@ pub async fn certificates_are_checked(kind: &TargetKind, encrypted: &TlsProperti
     }
 }
 
+/// Waits until a condition holds, for at most `limit`.
+pub async fn wait_until(what: &str, limit: Duration, mut condition: impl AsyncFnMut() -> bool) {
+    let waiting = async {
+        while !condition().await {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    timeout(limit, waiting).await.unwrap_or_else(|_| panic!("timed out waiting until {what}"));
+}
+
 /// Retries until the attempt succeeds. Every failure until then must be classified as unavailable.
 pub async fn retry_while_unavailable<T>(mut attempt: impl AsyncFnMut() -> Result<T, Failure>) -> T {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
