@@ -8,7 +8,7 @@ use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request, subject};
 use crate::servers::activemq::ActiveMq;
 use crate::servers::line::FaultProxy;
 
@@ -25,16 +25,10 @@ async fn passes_the_compliance_suite() {
         metadata: request(&[("destination", "/queue/a")], b"").metadata,
         ..tagged(b"x", &[("activemq.h64.x", "?")])
     };
+    let write = |bytes: &[u8]| request(&[("destination", "/queue/a")], bytes);
     compliance::all(&Subject {
-        kind: &targets::activemq::KIND,
-        server: server.process.port,
-        properties: |port| properties(port, &[]),
         bad_credentials: Some(|port| properties(port, &[("password", "wrong-password")])),
-        prepare: Vec::new(),
-        write: |bytes| request(&[("destination", "/queue/a")], bytes),
-        read: None,
-        bytes: |_| Vec::new(),
-        rejected,
+        ..subject(&targets::activemq::KIND, server.process.port, |port| properties(port, &[]), write, rejected)
     })
     .await;
     let key = std::fs::read_to_string(&server.certificates.key).unwrap();

@@ -6,7 +6,7 @@ use kubemq_drivers::{sources, targets};
 use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{self, Broker, RunningSource, item_to_request, tagged};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{self, Properties, Subject, TlsProperties, connected, extended, request};
+use crate::compliance::{self, Properties, Subject, TlsProperties, connected, extended, request, subject};
 use crate::servers::artemis::Artemis;
 use crate::servers::line::FaultProxy;
 
@@ -25,16 +25,11 @@ async fn passes_the_compliance_and_binding_suites() {
     let server = Artemis::start().await;
     let kind = &targets::amqp::KIND;
     let port = server.process.port;
+    let write = |bytes: &[u8]| request(&[("address", "a")], bytes);
+    let rejected = request(&[("address", "missing")], b"x");
     let subject = Subject {
-        kind,
-        server: port,
-        properties: login,
         bad_credentials: Some(|port| extended(login(port), &[("password", "wrong-password")])),
-        prepare: Vec::new(),
-        write: |bytes| request(&[("address", "a")], bytes),
-        read: None,
-        bytes: |_| Vec::new(),
-        rejected: request(&[("address", "missing")], b"x"),
+        ..subject(kind, port, login, write, rejected)
     };
     let route = Route {
         target: kind,

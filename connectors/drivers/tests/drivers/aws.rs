@@ -6,9 +6,9 @@ use kubemq_drivers::targets::aws::{athena, dynamodb, events, kinesis, lambda, lo
 use serde_json::{Value, json};
 
 use crate::brokers::{self, Broker, RunningSource, tagged};
-use crate::clouds::{self, call, mapped, respond, run, send_batch, subject};
+use crate::clouds::{self, call, mapped, respond, run, send_batch};
 use crate::compliance::binding::{self, RunningBinding, Store};
-use crate::compliance::{self, Properties, connected, extended};
+use crate::compliance::{self, Properties, connected, extended, subject};
 use crate::servers::clouds::Emulator;
 use crate::servers::line::FaultProxy;
 

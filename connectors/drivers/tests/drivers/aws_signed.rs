@@ -11,8 +11,8 @@ use reqsign::hash::{hex_hmac_sha256, hex_sha256, hmac_sha256};
 use reqsign::time::Timestamp;
 use serde_json::json;
 
-use crate::clouds::{call, listen, respond, run, send_batch, subject};
-use crate::compliance::{self, Properties, connected, extended};
+use crate::clouds::{call, listen, respond, run, send_batch};
+use crate::compliance::{self, Properties, connected, extended, subject};
 use crate::servers::mysql::Mysql;
 use crate::servers::postgres::Postgres;
 

@@ -8,9 +8,9 @@ use kubemq_drivers::targets::azure::{blob, queue};
 use reqsign::hash::{base64_decode, base64_hmac_sha256};
 use serde_json::json;
 
-use crate::clouds::{self, call, mapped, respond, run, send_batch, subject};
+use crate::clouds::{self, call, mapped, respond, run, send_batch};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request, subject};
 use crate::servers::clouds::Emulator;
 
 const ACCOUNT: &str = Emulator::AZURE_ACCOUNT;

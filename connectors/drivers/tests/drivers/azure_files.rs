@@ -15,9 +15,9 @@ use percent_encoding::percent_decode_str;
 use reqsign::hash::base64_hmac_sha256;
 use serde_json::json;
 
-use crate::clouds::{call, failure, mapped, respond, serve, subject};
+use crate::clouds::{call, failure, mapped, respond, serve};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, fetch, message, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, message, request, subject};
 use crate::servers::{installed, run};
 
 const KEY: &str = "a2V5";

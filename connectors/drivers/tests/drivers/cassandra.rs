@@ -4,11 +4,11 @@ use kubemq_connectors::{Batching, FailureClass, Request, Target};
 use kubemq_drivers::targets::cassandra::{KEYSPACES, KIND};
 use serde_json::{Value, json};
 
-use crate::clouds::{call, respond, run, send_batch, subject};
+use crate::clouds::{call, respond, run, send_batch};
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{
-    self, Properties, Subject, TlsProperties, connect, connected, extended, fetch, message, request,
+    self, Properties, Subject, TlsProperties, connect, connected, extended, fetch, message, request, subject,
 };
 use crate::servers::cassandra::Cassandra;
 

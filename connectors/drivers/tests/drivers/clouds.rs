@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use axum::http::request::Parts;
 use bytes::Bytes;
-use kubemq_connectors::{Failure, Request, Response, Target, TargetKind};
+use kubemq_connectors::{Failure, Request, Response, Target};
 use serde_json::Value;
 
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance::binding::RunningBinding;
-use crate::compliance::{self, Properties, Subject, connected, extended};
+use crate::compliance::{self, Properties, connected, extended};
 use crate::servers::line::FaultProxy;
 
 /// Builds a request from a line such as `get bucket=orders object=a`.
@@ -40,18 +40,6 @@ pub async fn send_batch(target: &dyn Target, bodies: &[&str]) -> usize {
     let outcome = target.execute_batch(&requests).await;
     assert_eq!(outcome.failure, None);
     outcome.confirmed.len()
-}
-
-/// Describes a kind that cannot store and return arbitrary bytes under a key. Its own test checks its data.
-pub fn subject(
-    kind: &'static TargetKind,
-    server: u16,
-    properties: fn(u16) -> Properties,
-    write: fn(&[u8]) -> Request,
-    rejected: Request,
-) -> Subject {
-    let bytes = |response: &Response| response.data.clone().unwrap_or_default().to_vec();
-    Subject { kind, server, properties, bad_credentials: None, prepare: Vec::new(), write, read: None, bytes, rejected }
 }
 
 /// Runs a request that must fail.

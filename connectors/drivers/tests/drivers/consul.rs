@@ -6,9 +6,9 @@ use kubemq_connectors::template::escape_path_segment;
 use kubemq_drivers::targets::consul::KIND;
 use serde_json::{Value, json};
 
-use crate::clouds::{call, mapped, respond, run, subject};
+use crate::clouds::{call, mapped, respond, run};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request, subject};
 use crate::servers::clouds::Emulator;
 
 fn agent(port: u16) -> Properties {

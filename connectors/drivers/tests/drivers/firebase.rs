@@ -15,9 +15,9 @@ use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 
-use crate::clouds::{call, failure, mapped, respond, run, serve, subject};
+use crate::clouds::{call, failure, mapped, respond, run, serve};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, connect, connected, extended, fetch, message, request};
+use crate::compliance::{self, Properties, connect, connected, extended, fetch, message, request, subject};
 use crate::servers::clouds::Emulator;
 
 const KEY: &str = include_str!("../../../../server/src/auth/fixtures/rsa.key.pem");

@@ -11,9 +11,9 @@ use kubemq_drivers::targets::gcp::firestore::KIND;
 use percent_encoding::percent_decode_str;
 use serde_json::{Value, json};
 
-use crate::clouds::{call, failure, mapped, respond, run, send_batch, serve, subject};
+use crate::clouds::{call, failure, mapped, respond, run, send_batch, serve};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, connected, fetch, message, request};
+use crate::compliance::{self, Properties, connected, fetch, message, request, subject};
 
 const NESTED_ARRAY: &str = r#"{"id":"rejected","text":[[1]]}"#;
 

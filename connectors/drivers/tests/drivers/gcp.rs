@@ -7,9 +7,11 @@ use kubemq_drivers::targets::gcp::{bigtable, pubsub, storage};
 use serde_json::{Value, json};
 
 use crate::brokers::{self, Broker, RunningSource, tagged};
-use crate::clouds::{self, call, mapped, respond, run, subject};
+use crate::clouds::{self, call, mapped, respond, run};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request, retry_while_unavailable};
+use crate::compliance::{
+    self, Properties, Subject, connected, extended, fetch, request, retry_while_unavailable, subject,
+};
 use crate::servers::clouds::Emulator;
 use crate::servers::line::FaultProxy;
 

@@ -11,9 +11,9 @@ use kubemq_connectors::FailureClass;
 use kubemq_drivers::targets::gcp::{bigquery, functions};
 use serde_json::{Value, json};
 
-use crate::clouds::{call, listen, mapped, respond, run, subject};
+use crate::clouds::{call, listen, mapped, respond, run};
 use crate::compliance::binding::{self, RunningBinding, Store};
-use crate::compliance::{self, Properties, connected, extended, message};
+use crate::compliance::{self, Properties, connected, extended, message, subject};
 
 #[derive(Default)]
 struct Google {

@@ -4,9 +4,9 @@ use kubemq_connectors::FailureClass;
 use kubemq_drivers::targets::hazelcast::KIND;
 use serde_json::json;
 
-use crate::clouds::{call, respond, run, subject};
+use crate::clouds::{call, respond, run};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, request, subject};
 use crate::servers::hazelcast::Hazelcast;
 use crate::servers::line::FaultProxy;
 

@@ -6,11 +6,11 @@ use kubemq_connectors::{FailureClass, Target};
 use kubemq_drivers::targets::hdfs::KIND;
 use serde_json::{Value, json};
 
-use crate::clouds::{call, client, listen, respond, run, subject};
+use crate::clouds::{call, client, listen, respond, run};
 use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{
-    self, Properties, Subject, connected, extended, fetch, message, request, retry_while_unavailable,
+    self, Properties, Subject, connected, extended, fetch, message, request, retry_while_unavailable, subject,
 };
 use crate::servers::hdfs::Hdfs;
 

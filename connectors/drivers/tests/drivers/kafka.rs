@@ -23,7 +23,7 @@ use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{
-    Properties, Subject, TlsProperties, connect, connected, extended, request, retry_while_unavailable,
+    Properties, TlsProperties, connect, connected, extended, request, retry_while_unavailable, subject,
 };
 use crate::servers::kafka::Kafka;
 use crate::servers::line::FaultProxy;
@@ -55,18 +55,11 @@ fn source_properties(port: u16, topics: &str, more: &[(&'static str, &str)]) -> 
 #[ignore = "needs a real server: tests/services"]
 async fn passes_the_compliance_suite() {
     let server = Kafka::start().await;
-    compliance::all_without_connection_faults(&Subject {
-        kind: &targets::kafka::KIND,
-        server: server.process.port,
-        properties: |port| properties(port, &[("topic", "a")]),
-        bad_credentials: None,
-        prepare: Vec::new(),
-        write: |bytes| request(&[("key", "YQ==")], bytes),
-        read: None,
-        bytes: |_| Vec::new(),
-        rejected: request(&[("key", "YQ==")], &vec![0; 2 << 20]),
-    })
-    .await;
+    let write = |bytes: &[u8]| request(&[("key", "YQ==")], bytes);
+    let rejected = request(&[("key", "YQ==")], &vec![0; 2 << 20]);
+    let with_topic = |port| properties(port, &[("topic", "a")]);
+    let subject = subject(&targets::kafka::KIND, server.process.port, with_topic, write, rejected);
+    compliance::all_without_connection_faults(&subject).await;
     let key = std::fs::read_to_string(&server.certificates.key).unwrap();
     let certificate = std::fs::read_to_string(&server.certificates.certificate).unwrap();
     let more =

@@ -4,7 +4,7 @@ use kubemq_drivers::targets::memcached::KIND;
 
 use crate::compliance;
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, fetch, message, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, fetch, message, request, subject};
 use crate::servers::memcached::Memcached;
 
 fn properties(port: u16) -> Properties {
@@ -15,16 +15,11 @@ fn properties(port: u16) -> Properties {
 #[ignore = "needs a real server: tests/services"]
 async fn passes_the_compliance_suite() {
     let server = Memcached::start().await;
+    let write = |bytes: &[u8]| request(&[("method", "set"), ("key", "a")], bytes);
+    let rejected = request(&[("method", "set"), ("key", "a")], &vec![0; 9 << 20]);
     compliance::all(&Subject {
-        kind: &KIND,
-        server: server.process.port,
-        properties,
-        bad_credentials: None,
-        prepare: Vec::new(),
-        write: |bytes| request(&[("method", "set"), ("key", "a")], bytes),
         read: Some(|| request(&[("method", "get"), ("key", "a")], b"")),
-        bytes: |response| response.data.clone().unwrap_or_default().to_vec(),
-        rejected: request(&[("method", "set"), ("key", "a")], &vec![0; 9 << 20]),
+        ..subject(&KIND, server.process.port, properties, write, rejected)
     })
     .await;
 }

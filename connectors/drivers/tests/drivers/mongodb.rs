@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::compliance;
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, fetch, message, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, fetch, message, request, subject};
 use crate::servers::mongodb::{Mongodb, start_mongod};
 
 fn properties(port: u16) -> Properties {
@@ -19,16 +19,11 @@ fn properties(port: u16) -> Properties {
 #[ignore = "needs a real server: tests/services"]
 async fn passes_the_compliance_suite() {
     let server = Mongodb::start().await;
+    let write = |bytes: &[u8]| request(&[("method", "set_by_key"), ("key", "a")], bytes);
+    let rejected = request(&[("method", "find"), ("filter", r#"{"a":{"$nonsense":1}}"#)], b"");
     compliance::all(&Subject {
-        kind: &KIND,
-        server: server.process.port,
-        properties,
-        bad_credentials: None,
-        prepare: Vec::new(),
-        write: |bytes| request(&[("method", "set_by_key"), ("key", "a")], bytes),
         read: Some(|| request(&[("method", "get_by_key"), ("key", "a")], b"")),
-        bytes: |response| response.data.clone().unwrap_or_default().to_vec(),
-        rejected: request(&[("method", "find"), ("filter", r#"{"a":{"$nonsense":1}}"#)], b""),
+        ..subject(&KIND, server.process.port, properties, write, rejected)
     })
     .await;
     let tls =

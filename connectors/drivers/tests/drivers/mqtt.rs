@@ -12,7 +12,7 @@ use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, tagged, wait_for_saved};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request, subject};
 use crate::servers::line::FaultProxy;
 use crate::servers::mosquitto::Mosquitto;
 use crate::testing::MemoryBroker;
@@ -29,16 +29,10 @@ async fn passes_the_compliance_suite() {
     let once: fn(&[u8]) -> Request = |bytes| request(&[("topic", "a"), ("qos", "2")], bytes);
     let at_least_once: fn(&[u8]) -> Request = |bytes| request(&[("topic", "a")], bytes);
     for write in [once, at_least_once] {
+        let rejected = request(&[("topic", "a/#")], b"");
         compliance::all(&Subject {
-            kind: &targets::mqtt::KIND,
-            server: server.process.port,
-            properties: |port| properties(port, &[]),
             bad_credentials: Some(|port| properties(port, &[("password", "wrong-password")])),
-            prepare: Vec::new(),
-            write,
-            read: None,
-            bytes: |_| Vec::new(),
-            rejected: request(&[("topic", "a/#")], b""),
+            ..subject(&targets::mqtt::KIND, server.process.port, |port| properties(port, &[]), write, rejected)
         })
         .await;
     }

@@ -16,7 +16,7 @@ use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request, wait_until};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request, subject, wait_until};
 use crate::servers::line::FaultProxy;
 use crate::servers::nats::Nats;
 use crate::testing::MemoryBroker;
@@ -48,16 +48,10 @@ async fn passes_the_compliance_suite() {
     let to_stream: fn(&[u8]) -> Request = |bytes| request(&[("subject", "kept.a")], bytes);
     let to_core: fn(&[u8]) -> Request = |bytes| request(&[("subject", "a")], bytes);
     for write in [to_stream, to_core] {
+        let rejected = request(&[("subject", "denied.a")], b"");
         compliance::all(&Subject {
-            kind: &targets::nats::KIND,
-            server: server.process.port,
-            properties: |port| properties(port, &[]),
             bad_credentials: Some(|port| vec![("url", format!("nats://tester:wrong-password@127.0.0.1:{port}"))]),
-            prepare: Vec::new(),
-            write,
-            read: None,
-            bytes: |_| Vec::new(),
-            rejected: request(&[("subject", "denied.a")], b""),
+            ..subject(&targets::nats::KIND, server.process.port, |port| properties(port, &[]), write, rejected)
         })
         .await;
     }

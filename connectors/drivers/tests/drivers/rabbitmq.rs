@@ -16,7 +16,7 @@ use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{Broker, RunningSource, item_to_request, tagged};
 use crate::compliance;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, request, subject};
 use crate::servers::line::FaultProxy;
 use crate::servers::rabbitmq::RabbitMq;
 use crate::testing::MemoryBroker;
@@ -41,16 +41,11 @@ async fn declare(port: u16, queues: &[&str]) -> (Connection, Channel) {
 async fn passes_the_compliance_suite() {
     let server = RabbitMq::start().await;
     declare(server.process.port, &["q"]).await;
+    let write = |bytes: &[u8]| request(&[("queue", "q")], bytes);
+    let rejected = request(&[("queue", "not-there")], b"");
     compliance::all(&Subject {
-        kind: &targets::rabbitmq::KIND,
-        server: server.process.port,
-        properties: |port| properties(port, &[]),
         bad_credentials: Some(|port| vec![("url", format!("amqp://guest:wrong-password@127.0.0.1:{port}/"))]),
-        prepare: Vec::new(),
-        write: |bytes| request(&[("queue", "q")], bytes),
-        read: None,
-        bytes: |_| Vec::new(),
-        rejected: request(&[("queue", "not-there")], b""),
+        ..subject(&targets::rabbitmq::KIND, server.process.port, |port| properties(port, &[]), write, rejected)
     })
     .await;
     let key = std::fs::read_to_string(&server.certificates.key).unwrap();

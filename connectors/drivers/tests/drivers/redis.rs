@@ -7,7 +7,7 @@ use kubemq_drivers::targets::redis::KIND;
 use crate::compliance;
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, fetch, message, request};
+use crate::compliance::{Properties, Subject, TlsProperties, connected, extended, fetch, message, request, subject};
 use crate::servers::free_port;
 use crate::servers::line::FaultProxy;
 use crate::servers::redis::Redis;
@@ -20,16 +20,12 @@ fn properties(port: u16) -> Properties {
 #[ignore = "needs a real server: tests/services"]
 async fn passes_the_compliance_suite() {
     let server = Redis::start().await;
+    let write = |bytes: &[u8]| request(&[("method", "set"), ("key", "a")], bytes);
+    let rejected = request(&[("method", "get"), ("key", "missing")], b"");
     compliance::all(&Subject {
-        kind: &KIND,
-        server: server.process.port,
-        properties,
         bad_credentials: Some(|port| vec![("url", format!("redis://:wrong-password@127.0.0.1:{port}"))]),
-        prepare: Vec::new(),
-        write: |bytes| request(&[("method", "set"), ("key", "a")], bytes),
         read: Some(|| request(&[("method", "get"), ("key", "a")], b"")),
-        bytes: |response| response.data.clone().unwrap_or_default().to_vec(),
-        rejected: request(&[("method", "get"), ("key", "missing")], b""),
+        ..subject(&KIND, server.process.port, properties, write, rejected)
     })
     .await;
     let url = format!("rediss://:{}@127.0.0.1:{}", Redis::PASSWORD, server.tls_port);

@@ -4,10 +4,10 @@ use kubemq_connectors::Fault;
 use kubemq_drivers::targets::rethinkdb::KIND;
 use serde_json::{Value, json};
 
-use crate::clouds::{call, failure, mapped, respond, run, subject};
+use crate::clouds::{call, failure, mapped, respond, run};
 use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{self, Properties, Subject, connected, extended, fetch, message, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, fetch, message, request, subject};
 use crate::servers::clouds::Emulator;
 use crate::servers::line::FaultProxy;
 

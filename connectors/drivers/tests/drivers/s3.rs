@@ -8,7 +8,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::compliance;
 use crate::compliance::binding::{self, RunningBinding, Store};
-use crate::compliance::{Properties, Subject, connected, extended, fetch, message, request};
+use crate::compliance::{Properties, Subject, connected, extended, fetch, message, request, subject};
 use crate::kinds;
 use crate::kinds::Channel;
 use crate::servers::seaweedfs::SeaweedFs;
@@ -55,21 +55,17 @@ async fn passes_the_compliance_suite() {
     let server = SeaweedFs::start().await;
     let port = server.process.port;
     bucket(&*connected(&MINIO, &minio(port)).await, "orders").await;
+    let write = |bytes: &[u8]| request(&object("put"), bytes);
+    let rejected = request(&[("method", "get"), ("param1", "orders"), ("param2", "missing")], b"");
     compliance::all(&Subject {
-        kind: &MINIO,
-        server: port,
-        properties: minio,
         bad_credentials: Some(|port| {
             minio(port)
                 .into_iter()
                 .map(|(name, value)| (name, if name == "secret_access_key" { "wrong".into() } else { value }))
                 .collect()
         }),
-        prepare: Vec::new(),
-        write: |bytes| request(&object("put"), bytes),
         read: Some(|| request(&object("get"), b"")),
-        bytes: |response| response.data.clone().unwrap_or_default().to_vec(),
-        rejected: request(&[("method", "get"), ("param1", "orders"), ("param2", "missing")], b""),
+        ..subject(&MINIO, port, minio, write, rejected)
     })
     .await;
 }

@@ -9,9 +9,9 @@ use kubemq_connectors::{Fault, Response, Target};
 use kubemq_drivers::targets::gcp::spanner::KIND;
 use serde_json::{Value, json};
 
-use crate::clouds::{call, failure, mapped, respond, run, send_batch, subject};
+use crate::clouds::{call, failure, mapped, respond, run, send_batch};
 use crate::compliance::binding::{self, Store};
-use crate::compliance::{self, Properties, Subject, connected, extended, message, wait_until};
+use crate::compliance::{self, Properties, Subject, connected, extended, message, subject, wait_until};
 use crate::servers::clouds::Emulator;
 use crate::servers::line::FaultProxy;
 

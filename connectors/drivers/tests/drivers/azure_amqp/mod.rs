@@ -12,10 +12,10 @@ use kubemq_drivers::targets::azure::{eventhubs, servicebus};
 use self::namespace::{KEY, MAX_MESSAGE_BYTES, Namespace};
 use crate::brokers::binding::{self, Rejected, Route, Templated};
 use crate::brokers::{self, Broker, RunningSource, tagged, wait_for_saved};
-use crate::clouds::{call, respond, send_batch, subject};
+use crate::clouds::{call, respond, send_batch};
 use crate::compliance::binding::RunningBinding;
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{self, Properties, Subject, connected, extended, request};
+use crate::compliance::{self, Properties, Subject, connected, extended, request, subject};
 use crate::servers::line::FaultProxy;
 use crate::testing::MemoryBroker;
 

@@ -55,6 +55,18 @@ impl Subject {
     }
 }
 
+/// Describes a kind that needs no login and no set-up. Unless `read` is set, its own test checks its data.
+pub fn subject(
+    kind: &'static TargetKind,
+    server: u16,
+    properties: fn(u16) -> Properties,
+    write: fn(&[u8]) -> Request,
+    rejected: Request,
+) -> Subject {
+    let bytes = |response: &Response| response.data.clone().unwrap_or_default().to_vec();
+    Subject { kind, server, properties, bad_credentials: None, prepare: Vec::new(), write, read: None, bytes, rejected }
+}
+
 /// TLS settings for a server whose certificate comes from a private CA.
 pub struct TlsProperties {
     /// Properties that trust the CA.

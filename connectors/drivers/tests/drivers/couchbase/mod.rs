@@ -9,11 +9,11 @@ use kubemq_connectors::Fault;
 use kubemq_drivers::targets::couchbase::KIND;
 
 use self::stand_in::StandIn;
-use crate::clouds::{call, failure, respond, subject};
+use crate::clouds::{call, failure, respond};
 use crate::compliance::binding::{self, RunningBinding, Store};
 use crate::compliance::faults::{self, Case};
 use crate::compliance::{
-    self, Properties, Subject, TlsProperties, connect, connected, extended, fetch, message, request,
+    self, Properties, Subject, TlsProperties, connect, connected, extended, fetch, message, request, subject,
 };
 use crate::servers::clouds::Emulator;
 

@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 
 use self::stand_in::{PASSWORD, StandIn};
 use self::tds::Cell;
-use crate::clouds::{call, respond, send_batch, subject};
+use crate::clouds::{call, respond, send_batch};
 use crate::compliance::binding::{self, Store};
 use crate::compliance::faults::{self, Case};
-use crate::compliance::{self, Properties, Subject, TlsProperties, connected, extended, message, request};
+use crate::compliance::{self, Properties, Subject, TlsProperties, connected, extended, message, request, subject};
 
 fn with_options(port: u16, options: &str) -> Properties {
     vec![("connection", format!("server=127.0.0.1,{port};user id=app;password='{PASSWORD}';database=shop;{options}"))]
