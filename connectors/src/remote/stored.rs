@@ -236,7 +236,7 @@ impl StoredConsumer for StoredEvents {
 }
 
 /// Replaces the characters that some brokers reject in a client id.
-fn sanitize_client_id(text: &str) -> String {
+pub(crate) fn sanitize_client_id(text: &str) -> String {
     text.chars()
         .map(|character| if character.is_ascii_alphanumeric() || character == '_' { character } else { '-' })
         .collect()

@@ -20,7 +20,7 @@ use crate::broker::{Broker, LocalBroker, Pattern, PubSubSubscriber, Start, Store
 use crate::channel_target::{Channel, name_templates};
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
-use crate::remote::Remote;
+use crate::remote::{Remote, sanitize_client_id};
 use crate::runtime::{self, Instant};
 use crate::target::Target;
 use crate::{Failure, FailureClass, LocalChannels, Settings, Values, keep_offsets, path};
@@ -519,9 +519,7 @@ impl Worker {
 /// Returns a binding's default client id. Subscribers to stored events may not have other characters in their ids.
 #[must_use]
 pub fn default_client_id(binding: &str) -> String {
-    let character =
-        |character: char| if character.is_ascii_alphanumeric() || character == '_' { character } else { '-' };
-    format!("bindings-{}", binding.chars().map(character).collect::<String>())
+    format!("bindings-{}", sanitize_client_id(binding))
 }
 
 /// How stored events and redriven messages are fetched. There are no settings for it.
