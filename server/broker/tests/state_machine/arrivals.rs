@@ -7,19 +7,13 @@ use crate::operations::{Broker, name};
 
 const SECOND: u64 = 1_000_000_000;
 
-fn broker(level: u32) -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level });
-    broker
-}
-
 fn restored(state: &State) -> State {
     State::restore(state.snapshot().chunks().all().unwrap()).unwrap()
 }
 
 #[test]
 fn messages_with_the_same_time_keep_their_order_also_once_it_has_passed() {
-    let mut broker = broker(Feature::Arrivals.level());
+    let mut broker = Broker::at_level(Feature::Arrivals.level());
     let due = broker.state.time() + 3 * SECOND + 7;
     let send = || publish_with(0, PublishOptions { due_at: Some(due), ..PublishOptions::default() });
     // Each entry is one second later, so the last two come after their time, while the others await their release.
@@ -38,7 +32,7 @@ fn deleting_a_queue_frees_the_keys_of_its_delayed_messages() {
     let named = |number| PublishOptions { delay_key: Some(KeyHash([number, number])), ..PublishOptions::default() };
     let ordered = PublishOptions { order: DeliveryOrder::Key(1), ..PublishOptions::default() };
     let delete = Operation::Delete { kind: Kind::Queue, channel: name("q") };
-    let mut broker = broker(Feature::Rules.level());
+    let mut broker = Broker::at_level(Feature::Rules.level());
     broker.apply_all(&[publish_with(3_600_000, named(1)), delete.clone()]);
     assert!(broker.state.key_bytes() > 0, "members of the previous release keep the key");
     broker.apply(Operation::Raise { level: Feature::Arrivals.level() });

@@ -13,9 +13,7 @@ const FULL: Outcome = Outcome::Rejected(OperationError::CatalogFull);
 const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
 
 pub(crate) fn raised() -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: Feature::Catalog.level() });
-    broker
+    Broker::at_level(Feature::Catalog.level())
 }
 
 fn put(document: &str, revision: Option<u64>, value: impl Into<Bytes>) -> Operation {

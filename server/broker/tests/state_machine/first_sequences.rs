@@ -8,12 +8,6 @@ use crate::operations::{Broker, name};
 
 const GAP: u64 = 1 << 40;
 
-fn at_level(level: u32) -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level });
-    broker
-}
-
 /// Stores a message after a restart from a snapshot, and returns its sequence.
 fn store(broker: &mut Broker, kind: Kind, channel: &str) -> u64 {
     let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
@@ -52,7 +46,7 @@ fn next_sequence(broker: &Broker, channel: &str) -> u64 {
 #[test]
 fn an_idle_channel_continues_its_sequences_from_level_9_on() {
     for (level, expected) in [(Feature::KeptSequences.level() - 1, 1), (Feature::KeptSequences.level(), 3)] {
-        let mut broker = at_level(level);
+        let mut broker = Broker::at_level(level);
         use_and_delete(&mut broker);
         use_and_delete(&mut broker);
 
@@ -64,7 +58,7 @@ fn an_idle_channel_continues_its_sequences_from_level_9_on() {
 
 #[test]
 fn a_subscriber_recreates_an_idle_channel_as_a_placeholder() {
-    let mut broker = at_level(Feature::KeptSequences.level());
+    let mut broker = Broker::at_level(Feature::KeptSequences.level());
     use_and_delete(&mut broker);
 
     let subscriber = SubscriberKey::client(&name("c"));
@@ -76,7 +70,7 @@ fn a_subscriber_recreates_an_idle_channel_as_a_placeholder() {
 
 #[test]
 fn a_restore_skips_sequences_in_stored_events_of_any_age() {
-    let mut broker = at_level(Feature::KeptSequences.level());
+    let mut broker = Broker::at_level(Feature::KeptSequences.level());
     store(&mut broker, Kind::EventsStore, "saved");
     store(&mut broker, Kind::Queue, "saved");
     use_and_delete(&mut broker);
@@ -94,7 +88,7 @@ fn a_restore_skips_sequences_in_stored_events_of_any_age() {
 
 #[test]
 fn a_mirror_skips_no_sequences() {
-    let mut broker = at_level(Feature::KeptSequences.level());
+    let mut broker = Broker::at_level(Feature::KeptSequences.level());
     create_topic(&mut broker, "before", Some(true));
 
     broker.apply(Operation::SkipSequences { count: GAP });
@@ -106,7 +100,7 @@ fn a_mirror_skips_no_sequences() {
 
 #[test]
 fn a_skip_needs_its_level_and_must_leave_sequences() {
-    let skip = |level, count| at_level(level).apply(Operation::SkipSequences { count });
+    let skip = |level, count| Broker::at_level(level).apply(Operation::SkipSequences { count });
 
     assert_eq!(skip(Feature::KeptSequences.level() - 1, GAP), Outcome::Rejected(OperationError::Malformed));
     assert_eq!(skip(Feature::KeptSequences.level(), u64::MAX), Outcome::Rejected(OperationError::Exhausted));

@@ -14,9 +14,7 @@ use crate::common::Random;
 use crate::operations::{Broker, name};
 
 fn raised() -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: Feature::Kafka.level() });
-    broker
+    Broker::at_level(Feature::Kafka.level())
 }
 
 /// Replaces the state with its snapshot, which must be equal.
@@ -122,8 +120,7 @@ fn rejected(error: OperationError) -> Outcome {
 
 #[test]
 fn nothing_of_kafka_applies_below_level_5() {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: Feature::Rules.level() });
+    let mut broker = Broker::at_level(Feature::Rules.level());
     broker.apply(event("t", None));
     let malformed = rejected(OperationError::Malformed);
     assert_eq!(append(&mut broker, 0, 2, None), Err(OperationError::Malformed));
@@ -168,8 +165,7 @@ fn the_parts_of_a_batch_are_remembered_from_level_6() {
         (kubemq_broker::Feature::KafkaBatches.level(), Ok((60_001, false))),
     ];
     for (level, expected) in retries {
-        let mut broker = Broker::new();
-        broker.apply(Operation::Raise { level });
+        let mut broker = Broker::at_level(level);
         set_topic(&mut broker, "t", Some(1), None);
 
         append(&mut broker, 0, 60_000, id(7, 0, 0)).unwrap();

@@ -10,12 +10,6 @@ pub(crate) fn publish_with(delay_ms: u64, options: PublishOptions) -> Operation 
     Operation::Publish { kind: Kind::Queue, channel, delay_ms, expiration_ms: 0, options, message }
 }
 
-fn broker() -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: Feature::Rules.level() });
-    broker
-}
-
 fn snapshot(state: &State) -> Vec<u8> {
     state.snapshot().chunks().all().unwrap().concat()
 }
@@ -27,7 +21,8 @@ fn expired_keys_are_forgotten_in_bounded_steps_that_a_restored_replica_repeats()
         let dedup = Some(Dedup { key: KeyHash([number, number]), window_ms });
         publish_with(0, PublishOptions { dedup, ..PublishOptions::default() })
     };
-    let (mut original, mut restored) = (broker(), broker());
+    let mut original = Broker::at_level(Feature::Rules.level());
+    let mut restored = Broker::at_level(Feature::Rules.level());
     let sends: Vec<Operation> = (0..600).map(send).collect();
     original.apply_all(&sends);
     restored.apply_all(&sends);
@@ -52,7 +47,8 @@ fn expired_keys_are_forgotten_in_bounded_steps_that_a_restored_replica_repeats()
 fn a_named_message_is_canceled_while_its_block_is_evicted() {
     let named = |number| PublishOptions { delay_key: Some(KeyHash([number, number])), ..PublishOptions::default() };
     let sends: Vec<Operation> = (0..200).map(|number| publish_with(3_600_000, named(number))).collect();
-    let (mut resident, mut evicting) = (broker(), broker());
+    let mut resident = Broker::at_level(Feature::Rules.level());
+    let mut evicting = Broker::at_level(Feature::Rules.level());
     resident.apply_all(&sends);
     evicting.apply_all(&sends);
     let (entry, mut next) = (evicting.state.entry(), Some(EvictionCursor::default()));

@@ -22,8 +22,7 @@ fn set_mirror(broker: &mut Broker, is_mirror: bool) -> Outcome {
 }
 
 fn with_mirror(partitions: u16) -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: Feature::Mirrors.level() });
+    let mut broker = Broker::at_level(Feature::Mirrors.level());
     set_topic(&mut broker, "t", Some(partitions), None);
     set_mirror(&mut broker, true);
     broker
@@ -204,8 +203,7 @@ fn a_commit_does_not_keep_a_gap_from_expiring() {
 
 #[test]
 fn a_mirror_needs_its_level() {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: Feature::Mirrors.level() - 1 });
+    let mut broker = Broker::at_level(Feature::Mirrors.level() - 1);
     set_topic(&mut broker, "t", Some(1), None);
 
     assert_eq!(set_mirror(&mut broker, true), MALFORMED);

@@ -22,6 +22,13 @@ impl Broker {
         Self::with_limits(Limits::default())
     }
 
+    /// Returns a broker whose first entry has raised the protocol level.
+    pub(crate) fn at_level(level: u32) -> Self {
+        let mut broker = Self::new();
+        broker.apply(Operation::Raise { level });
+        broker
+    }
+
     fn with_limits(limits: Limits) -> Self {
         Self { state: State::new(limits), entry: 0, time: START }
     }

@@ -18,8 +18,7 @@ pub(crate) const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malforme
 
 /// Returns a broker whose topic `t` has `count` events.
 fn filled(level: u32, count: u16) -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level });
+    let mut broker = Broker::at_level(level);
     set_topic(&mut broker, "t", Some(1), None);
     append(&mut broker, 0, count, None).unwrap();
     broker

@@ -12,9 +12,7 @@ use crate::operations::{Broker, name, publish};
 const NO_SPACE: Outcome = Outcome::Rejected(OperationError::NoSpace);
 
 fn raised() -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: Feature::Admission.level() });
-    broker
+    Broker::at_level(Feature::Admission.level())
 }
 
 fn encode(operations: &[Operation]) -> Vec<Bytes> {

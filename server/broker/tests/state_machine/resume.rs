@@ -8,8 +8,7 @@ use crate::operations::{Broker, name};
 
 /// Returns a broker with nine events.
 fn filled(level: u32) -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level });
+    let mut broker = Broker::at_level(level);
 
     for _ in 0..9 {
         broker.apply(Operation::Publish {

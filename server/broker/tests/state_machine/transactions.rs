@@ -24,8 +24,7 @@ const OVER_LIMIT: Outcome = Outcome::Rejected(OperationError::TransactionLimit);
 
 /// Returns a broker with the topic `t`.
 fn with_topic(partitions: u16) -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: Feature::KafkaTransactions.level() });
+    let mut broker = Broker::at_level(Feature::KafkaTransactions.level());
     set_topic(&mut broker, "t", Some(partitions), None);
     broker
 }
@@ -123,8 +122,7 @@ fn time_out(broker: &mut Broker, id: &str) -> Outcome {
 
 #[test]
 fn no_transaction_begins_below_level_6() {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level: Feature::WorkControl.level() });
+    let mut broker = Broker::at_level(Feature::WorkControl.level());
     set_topic(&mut broker, "t", Some(1), None);
     let producer = ProducerEpoch { id: 1, epoch: 0 };
     let malformed = Outcome::Rejected(OperationError::Malformed);

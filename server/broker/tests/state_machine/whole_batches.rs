@@ -22,8 +22,7 @@ pub(crate) fn stored_whole(operations: &[Operation]) -> Vec<Operation> {
 }
 
 fn with_topic(level: u32, partitions: u16) -> Broker {
-    let mut broker = Broker::new();
-    broker.apply(Operation::Raise { level });
+    let mut broker = Broker::at_level(level);
     set_topic(&mut broker, "t", Some(partitions), None);
     broker
 }
