@@ -51,6 +51,13 @@ pub(crate) fn set_topic(
     broker.apply_all(&operations).0[0]
 }
 
+/// Returns a broker with the topic `t`.
+pub(crate) fn with_topic(level: u32, partitions: u16) -> Broker {
+    let mut broker = Broker::at_level(level);
+    set_topic(&mut broker, "t", Some(partitions), None);
+    broker
+}
+
 pub(crate) fn batch(topic: ChannelId, partition: u16, count: u16, id: Option<BatchId>) -> Vec<Operation> {
     let append = KafkaOperation::Append(Append {
         topic,
@@ -131,8 +138,7 @@ fn nothing_of_kafka_applies_below_level_5() {
 
 #[test]
 fn a_batch_is_stored_once_and_in_order() {
-    let mut broker = raised();
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = with_topic(Feature::Kafka.level(), 1);
     let out_of_order = Err(OperationError::OutOfOrderSequence);
     assert_eq!(append(&mut broker, 0, 2, id(7, 1, 2)), out_of_order, "the first batch is missing");
     for number in 0..6 {
@@ -165,8 +171,7 @@ fn the_parts_of_a_batch_are_remembered_from_level_6() {
         (kubemq_broker::Feature::KafkaBatches.level(), Ok((60_001, false))),
     ];
     for (level, expected) in retries {
-        let mut broker = Broker::at_level(level);
-        set_topic(&mut broker, "t", Some(1), None);
+        let mut broker = with_topic(level, 1);
 
         append(&mut broker, 0, 60_000, id(7, 0, 0)).unwrap();
         for sequence in 60_000..60_006 {
@@ -180,8 +185,7 @@ fn the_parts_of_a_batch_are_remembered_from_level_6() {
 
 #[test]
 fn a_forgotten_producer_continues_at_any_sequence_and_wraps() {
-    let mut broker = raised();
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = with_topic(Feature::Kafka.level(), 1);
     let new_id = |broker: &mut Broker, min| broker.apply(KafkaOperation::NewProducer { min }.into());
     assert_eq!([new_id(&mut broker, 50), new_id(&mut broker, 3)], [50, 51].map(|id| Outcome::ProducerId { id }));
     append(&mut broker, 0, 1, id(50, 0, 0)).unwrap();
@@ -197,8 +201,7 @@ fn a_forgotten_producer_continues_at_any_sequence_and_wraps() {
 
 #[test]
 fn the_oldest_producer_state_is_evicted_at_the_limit() {
-    let mut broker = raised();
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = with_topic(Feature::Kafka.level(), 1);
     let topic = id_of(&broker, "t").unwrap();
     let producers: Vec<u64> = (0..=MAX_PRODUCER_STATES as u64).collect();
     for some in producers.chunks(25_000) {
@@ -210,8 +213,7 @@ fn the_oldest_producer_state_is_evicted_at_the_limit() {
 
 #[test]
 fn a_batch_with_anything_but_events_is_rejected_whole() {
-    let mut broker = raised();
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = with_topic(Feature::Kafka.level(), 1);
     let mut operations = batch(id_of(&broker, "t").unwrap(), 0, 3, None);
     assert_eq!(Operation::followers(&operations[0].to_bytes()), 3);
     let malformed = rejected(OperationError::Malformed);
@@ -223,8 +225,7 @@ fn a_batch_with_anything_but_events_is_rejected_whole() {
 
 #[test]
 fn partition_0_continues_a_topic_that_grows() {
-    let mut broker = raised();
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = with_topic(Feature::Kafka.level(), 1);
     append(&mut broker, 0, 4, id(1, 0, 0)).unwrap();
     commit(&mut broker, "kafka", 0, 2, "m");
     broker.apply(Operation::OpenCursor { channel: name("t"), subscriber: key("native"), start: Start::At(4) });
@@ -329,8 +330,7 @@ fn a_commit_moves_either_way_and_voids_native_progress() {
 
 #[test]
 fn the_writes_of_an_earlier_coordinator_are_rejected() {
-    let mut broker = raised();
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = with_topic(Feature::Kafka.level(), 1);
     let fenced = rejected(OperationError::Fenced);
     let begin = |epoch| Operation::from(KafkaOperation::NewCoordinator { epoch });
     assert_eq!(
@@ -346,8 +346,7 @@ fn the_writes_of_an_earlier_coordinator_are_rejected() {
 
 #[test]
 fn the_offsets_of_a_group_with_members_are_neither_reset_nor_expired() {
-    let mut broker = raised();
-    set_topic(&mut broker, "t", Some(2), None);
+    let mut broker = with_topic(Feature::Kafka.level(), 2);
     commit(&mut broker, "g", 1, 0, "");
     commit(&mut broker, "idle", 1, 0, "");
     broker.apply(set_group("g", Some(vec!["member".into()])));
@@ -483,8 +482,7 @@ fn append_compressed(broker: &mut Broker, partition: u16, codec: BatchCodec) -> 
 
 #[test]
 fn from_level_6_a_partition_remembers_its_last_compressed_batch() {
-    let mut broker = raised();
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = with_topic(Feature::Kafka.level(), 1);
     assert_eq!(append_compressed(&mut broker, 0, BatchCodec::Gzip), rejected(OperationError::Malformed));
 
     broker.apply(Operation::Raise { level: Feature::KafkaBatches.level() });

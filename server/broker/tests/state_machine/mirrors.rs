@@ -8,7 +8,7 @@ use kubemq_broker::{
 };
 
 use crate::common::Random;
-use crate::kafka::{append, commit, event, id_of, offsets, restart, set_topic};
+use crate::kafka::{append, commit, event, id_of, offsets, restart, with_topic};
 use crate::operations::{Broker, item, name};
 use crate::packs::{MALFORMED, topic};
 use crate::quotas;
@@ -22,8 +22,7 @@ fn set_mirror(broker: &mut Broker, is_mirror: bool) -> Outcome {
 }
 
 fn with_mirror(partitions: u16) -> Broker {
-    let mut broker = Broker::at_level(Feature::Mirrors.level());
-    set_topic(&mut broker, "t", Some(partitions), None);
+    let mut broker = with_topic(Feature::Mirrors.level(), partitions);
     set_mirror(&mut broker, true);
     broker
 }
@@ -203,8 +202,7 @@ fn a_commit_does_not_keep_a_gap_from_expiring() {
 
 #[test]
 fn a_mirror_needs_its_level() {
-    let mut broker = Broker::at_level(Feature::Mirrors.level() - 1);
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = with_topic(Feature::Mirrors.level() - 1, 1);
 
     assert_eq!(set_mirror(&mut broker, true), MALFORMED);
     assert_eq!(copy(&mut broker, head(0, 0, 1)), MALFORMED);

@@ -8,7 +8,7 @@ use kubemq_broker::{
 
 use crate::common::Random;
 use crate::corrupt_bytes::{apply, corrupt, restored_after_bit_flips, snapshot_bytes};
-use crate::kafka::{append, restart, set_topic};
+use crate::kafka::{append, restart, set_topic, with_topic};
 use crate::offloading::begin;
 use crate::operations::{Broker, name};
 
@@ -18,8 +18,7 @@ pub(crate) const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malforme
 
 /// Returns a broker whose topic `t` has `count` events.
 fn filled(level: u32, count: u16) -> Broker {
-    let mut broker = Broker::at_level(level);
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = with_topic(level, 1);
     append(&mut broker, 0, count, None).unwrap();
     broker
 }

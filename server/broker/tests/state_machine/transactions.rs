@@ -13,7 +13,7 @@ use kubemq_broker::{
 
 use crate::common::Random;
 use crate::corrupt_bytes::{apply, restored_after_bit_flips, snapshot_bytes};
-use crate::kafka::{append, commit, committed, event, id_of, key, offsets, restart, set_group, set_topic};
+use crate::kafka::{self, append, commit, committed, event, id_of, key, offsets, restart, set_group, set_topic};
 use crate::operations::{Broker, name};
 use crate::whole_batches::stored_whole;
 
@@ -24,9 +24,7 @@ const OVER_LIMIT: Outcome = Outcome::Rejected(OperationError::TransactionLimit);
 
 /// Returns a broker with the topic `t`.
 fn with_topic(partitions: u16) -> Broker {
-    let mut broker = Broker::at_level(Feature::KafkaTransactions.level());
-    set_topic(&mut broker, "t", Some(partitions), None);
-    broker
+    kafka::with_topic(Feature::KafkaTransactions.level(), partitions)
 }
 
 fn topic(broker: &Broker) -> &Channel {
@@ -122,8 +120,7 @@ fn time_out(broker: &mut Broker, id: &str) -> Outcome {
 
 #[test]
 fn no_transaction_begins_below_level_6() {
-    let mut broker = Broker::at_level(Feature::WorkControl.level());
-    set_topic(&mut broker, "t", Some(1), None);
+    let mut broker = kafka::with_topic(Feature::WorkControl.level(), 1);
     let producer = ProducerEpoch { id: 1, epoch: 0 };
     let malformed = Outcome::Rejected(OperationError::Malformed);
 

@@ -9,8 +9,7 @@ use kubemq_broker::{
 };
 
 use crate::common::Random;
-use crate::kafka::{batch, id_of, offsets, restart, set_topic};
-use crate::operations::Broker;
+use crate::kafka::{batch, id_of, offsets, restart, with_topic};
 
 /// Replaces the publishes of a batch, whose events have one byte each, by one part.
 pub(crate) fn stored_whole(operations: &[Operation]) -> Vec<Operation> {
@@ -19,12 +18,6 @@ pub(crate) fn stored_whole(operations: &[Operation]) -> Vec<Operation> {
 
     let head = KafkaOperation::Append(Append { whole_bytes: Some(append.count.into()), ..append });
     vec![head.into(), PackOperation::Part("b".into()).into()]
-}
-
-fn with_topic(level: u32, partitions: u16) -> Broker {
-    let mut broker = Broker::at_level(level);
-    set_topic(&mut broker, "t", Some(partitions), None);
-    broker
 }
 
 #[test]
