@@ -1,15 +1,11 @@
 //! What level 5 added to the ways into a queue. The random operations compare moves and dead letters with the model.
 
-use kubemq_broker::{DeliveryOrder, Feature, KeyHash, Kind, Operation, Outcome, PublishOptions, State};
+use kubemq_broker::{DeliveryOrder, Feature, KeyHash, Kind, Operation, Outcome, PublishOptions};
 
 use crate::keys::publish_with;
-use crate::operations::{Broker, name};
+use crate::operations::{Broker, name, restored};
 
 const SECOND: u64 = 1_000_000_000;
-
-fn restored(state: &State) -> State {
-    State::restore(state.snapshot().chunks().all().unwrap()).unwrap()
-}
 
 #[test]
 fn messages_with_the_same_time_keep_their_order_also_once_it_has_passed() {

@@ -6,7 +6,7 @@ use kubemq_broker::{
     DecodeError, FIRST_LEVEL, Feature, Kind, NEWEST_LEVEL, Operation, OperationError, Outcome, Sequences, State, Step,
 };
 
-use crate::operations::{Broker, name, publish};
+use crate::operations::{Broker, name, publish, restored};
 
 const CONFLICT: Outcome = Outcome::Rejected(OperationError::Conflict);
 const FULL: Outcome = Outcome::Rejected(OperationError::CatalogFull);
@@ -68,7 +68,7 @@ fn the_catalog_is_bounded_and_survives_a_snapshot_when_full() {
         assert_ne!(broker.apply(put(&format!("{number}"), None, largest())), FULL);
     }
     assert_eq!(broker.apply(put("a", None, largest())), FULL);
-    let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+    let restored = restored(&broker.state);
     assert_eq!(restored.digest(), broker.state.digest());
     assert_eq!(restored.documents().get("7"), broker.state.documents().get("7"));
     broker.apply(put("0", None, ""));
@@ -93,7 +93,7 @@ fn definitions_cannot_take_the_space_of_the_clusters_own_records() {
     assert_ne!(broker.apply(put("bucket/claim", None, "x")), FULL);
     assert_eq!(broker.apply(put("users/more", None, "x")), FULL);
 
-    let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+    let restored = restored(&broker.state);
     assert_eq!(restored.digest(), broker.state.digest());
 }
 

@@ -10,6 +10,8 @@ use kubemq_broker::{
     TimerRef,
 };
 
+use crate::operations::restored;
+
 const SECOND: u64 = 1_000_000_000;
 
 fn name(text: &str) -> Name {
@@ -297,7 +299,7 @@ fn version_2_cursors_are_restored() {
     assert_eq!((queue.waiting(), queue.next_unsettled(0), queue.next_sequence()), (2, Some(2), 4));
     // This version did not store when a cursor was last used, so cursors count as being as recent as the snapshot.
     assert_eq!(events.stale_cursors(4 * SECOND), 0);
-    let again = State::restore(state.snapshot().chunks().all().unwrap()).unwrap();
+    let again = restored(&state);
     assert_eq!(again.digest(), state.digest());
 }
 
@@ -320,7 +322,7 @@ fn version_4_delayed_messages_are_restored() {
         next = state.evict(state.entry(), 0, 0, from, 99);
     }
     assert_eq!(state.sealed_blocks(), 2);
-    let again = State::restore(state.snapshot().chunks().all().unwrap()).unwrap();
+    let again = restored(&state);
     assert_eq!((again.digest(), again.index_bytes()), (state.digest(), state.index_bytes()));
 
     // The timers are released in due order. Releases in the log after such a snapshot do not include the channel, TTL

@@ -8,6 +8,8 @@ use kubemq_broker::{
     SubscriberKey,
 };
 
+use crate::operations::restored;
+
 const START: u64 = 1_700_000_000_000_000_000;
 
 /// The parameters of a history. The test changes one at a time.
@@ -108,7 +110,7 @@ impl History {
         let mut state = State::new(self.limits);
         let applied = state.apply(1, START + self.time, &[batch]);
         assert_eq!(applied.responses.len(), 1);
-        let again = State::restore(state.snapshot().chunks().all().unwrap()).unwrap();
+        let again = restored(&state);
         assert_eq!(again.digest(), state.digest());
         state.digest()
     }

@@ -1,18 +1,17 @@
 //! Tests that no sequence is assigned twice after a restore, or after an idle channel was deleted.
 
 use kubemq_broker::{
-    Feature, KafkaOperation, Kind, Operation, OperationError, Outcome, SetTopic, Start, State, SubscriberKey,
+    Feature, KafkaOperation, Kind, Operation, OperationError, Outcome, SetTopic, Start, SubscriberKey,
 };
 
+use crate::kafka::restart;
 use crate::operations::{Broker, name};
 
 const GAP: u64 = 1 << 40;
 
 /// Stores a message after a restart from a snapshot, and returns its sequence.
 fn store(broker: &mut Broker, kind: Kind, channel: &str) -> u64 {
-    let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
-    assert_eq!((restored.digest(), restored.index_bytes()), (broker.state.digest(), broker.state.index_bytes()));
-    broker.state = restored;
+    restart(broker);
 
     let channel = name(channel);
     let publish =

@@ -7,11 +7,11 @@ use kubemq_broker::limits::{
 };
 use kubemq_broker::{
     Append, BatchCodec, BatchId, Channel, ChannelId, Feature, Group, KafkaOperation, Kind, Operation, OperationError,
-    Outcome, PublishOptions, RecordOptions, SetCursor, SetTopic, Start, State, SubscriberKey,
+    Outcome, PublishOptions, RecordOptions, SetCursor, SetTopic, Start, SubscriberKey,
 };
 
 use crate::common::Random;
-use crate::operations::{Broker, name};
+use crate::operations::{Broker, name, restored};
 
 fn raised() -> Broker {
     Broker::at_level(Feature::Kafka.level())
@@ -19,7 +19,7 @@ fn raised() -> Broker {
 
 /// Replaces the state with its snapshot, which must be equal.
 pub(crate) fn restart(broker: &mut Broker) {
-    let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+    let restored = restored(&broker.state);
     assert_eq!((restored.digest(), restored.index_bytes()), (broker.state.digest(), broker.state.index_bytes()));
     assert_eq!(restored.kafka_offset_bytes(), broker.state.kafka_offset_bytes());
     broker.state = restored;

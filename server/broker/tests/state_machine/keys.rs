@@ -2,16 +2,13 @@
 
 use kubemq_broker::{Dedup, EvictionCursor, Feature, KeyHash, Kind, Operation, Outcome, PublishOptions, State};
 
+use crate::corrupt_bytes::snapshot_bytes;
 use crate::operations::{Broker, name, publish};
 
 /// Returns a publish to `q` with options.
 pub(crate) fn publish_with(delay_ms: u64, options: PublishOptions) -> Operation {
     let (channel, message, options) = (name("q"), "message".into(), Some(Box::new(options)));
     Operation::Publish { kind: Kind::Queue, channel, delay_ms, expiration_ms: 0, options, message }
-}
-
-fn snapshot(state: &State) -> Vec<u8> {
-    state.snapshot().chunks().all().unwrap().concat()
 }
 
 #[test]
@@ -28,7 +25,7 @@ fn expired_keys_are_forgotten_in_bounded_steps_that_a_restored_replica_repeats()
     restored.apply_all(&sends);
     let mut steps = 0;
     while steps == 0 || original.state.first_key_expiry().unwrap() <= original.state.time() {
-        restored.state = State::restore([snapshot(&restored.state).into()]).unwrap();
+        restored.state = State::restore([snapshot_bytes(&restored.state).into()]).unwrap();
         let before = original.state.key_bytes();
         original.apply(Operation::ForgetKeys);
         restored.apply(Operation::ForgetKeys);
@@ -72,7 +69,7 @@ fn without_rules_the_log_and_the_snapshot_keep_their_bytes() {
         let mut broker = Broker::new();
         broker.apply_all(&[Operation::Raise { level }, publish("q", 0, 5, 9), publish("q", 5_000, 0, 9)]);
         assert_eq!(broker.state.key_bytes(), 0);
-        (snapshot(&broker.state), broker.state.index_bytes())
+        (snapshot_bytes(&broker.state), broker.state.index_bytes())
     });
     // The version follows the length, the tag and the four-byte magic. Members of the previous release read version 7.
     assert_eq!((before.0[6], after.0[6]), (7, 8));

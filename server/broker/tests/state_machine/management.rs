@@ -2,11 +2,12 @@
 
 use kubemq_broker::{
     AUDIT_CHANNEL, AUDIT_ID, ChannelId, DelayedPosition, Effect, Kind, MoveItem, MoveMode, Operation, OperationError,
-    Outcome, Start, State, Step, SubscriberKey,
+    Outcome, Start, Step, SubscriberKey,
 };
 
 use crate::catalog::raised;
-use crate::operations::{Broker, name, publish};
+use crate::kafka::restart;
+use crate::operations::{Broker, name, publish, restored};
 
 const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
 
@@ -27,9 +28,7 @@ fn open(broker: &mut Broker, subscriber: &str) -> (ChannelId, u64) {
 
 /// Commits an offset, after a restart from a snapshot, and returns the cursor.
 fn commit(broker: &mut Broker, subscriber: &str, (channel, generation): (ChannelId, u64), after: u64) -> Option<u64> {
-    let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
-    assert_eq!((restored.digest(), restored.index_bytes()), (broker.state.digest(), broker.state.index_bytes()));
-    broker.state = restored;
+    restart(broker);
     let subscriber = group(subscriber);
     let moved =
         Operation::MoveCursor { channel, subscriber: subscriber.clone(), after, events: 1, bytes: 1, generation };
@@ -86,7 +85,7 @@ fn a_transfer_keeps_a_dead_letter_as_it_is_and_a_redrive_restores_its_policy() {
         let copy = target.locate(1).found().unwrap().copy.unwrap();
         assert_eq!((copy.rerouted_from.as_deref(), copy.cleared_policy), expected, "{mode:?}");
 
-        let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+        let restored = restored(&broker.state);
         for state in [&broker.state, &restored] {
             let count: u64 = state.channels(Kind::Queue).map(|queue| queue.dead_letters()).sum();
             assert_eq!(count, u64::from(expected.1), "{mode:?}");
@@ -105,7 +104,7 @@ fn the_audit_trail_is_hidden_and_needs_no_capacity() {
     };
     assert!(matches!(broker.apply(create("q")), Outcome::Created { new: true, .. }));
     assert_eq!(broker.apply(create("r")), Outcome::Rejected(OperationError::TooManyChannels));
-    let state = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+    let state = restored(&broker.state);
     let trail = state.audit_trail().unwrap();
     assert_eq!((trail.id(), trail.waiting(), trail.is_explicit()), (AUDIT_ID, 1, true));
     assert_eq!((state.channel_count(), state.channels(Kind::EventsStore).count()), (1, 0));

@@ -69,6 +69,11 @@ impl Broker {
     }
 }
 
+/// Returns what a snapshot of the state restores to.
+pub(crate) fn restored(state: &State) -> State {
+    State::restore(state.snapshot().chunks().all().unwrap()).unwrap()
+}
+
 pub(crate) fn name(text: &str) -> Name {
     Name::new(text).unwrap()
 }
@@ -270,7 +275,7 @@ fn a_failed_delivery_is_counted_and_the_message_keeps_its_position() {
     let seen = |broker: &Broker| [2, 3, 4, 5].map(|sequence| count(broker, sequence));
     assert_eq!((broker.unsettled("q"), seen(&broker)), (vec![2, 3, 4, 5], [Some(0), Some(2), Some(0), Some(3)]));
     assert_eq!(broker.state.channel_by_id(q).unwrap().totals().redelivered, 5);
-    broker.state = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+    broker.state = restored(&broker.state);
     assert_eq!(seen(&broker), [Some(0), Some(2), Some(0), Some(3)], "the counts survive a restore");
     let before = broker.state.index_bytes();
     broker.apply(Operation::Ack { channel: q, sequences: sequences(&[3, 5]) });
@@ -764,8 +769,7 @@ fn a_cursor_is_removed_when_it_is_old_and_its_next_event_is_trimmed() {
     assert_eq!(broker.apply(moved), Outcome::Advanced { after: 8 });
     let now = broker.time;
     broker.apply(Operation::Trim { channel, upto: u64::MAX });
-    let restored = kubemq_broker::State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
-    broker.state = restored;
+    broker.state = restored(&broker.state);
     assert_eq!(
         broker.apply(remove_stale(now)),
         Outcome::CursorsRemoved { count: 1 },

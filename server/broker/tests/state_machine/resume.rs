@@ -1,10 +1,9 @@
 //! Tests when a subscriber's start position wins over its cursor.
 
-use kubemq_broker::{
-    ChannelId, Feature, Kind, Operation, OperationError, Outcome, Start, StartRequest, State, SubscriberKey,
-};
+use kubemq_broker::{ChannelId, Feature, Kind, Operation, OperationError, Outcome, Start, StartRequest, SubscriberKey};
 
-use crate::operations::{Broker, name};
+use crate::kafka::restart;
+use crate::operations::{Broker, name, restored};
 
 /// Returns a broker with nine events.
 fn filled(level: u32) -> Broker {
@@ -38,9 +37,7 @@ fn resume(start: Start) -> Operation {
 
 /// Subscribes after a restart from a snapshot, and receives all events. Returns the sequence at which it started.
 fn read(broker: &mut Broker, start: Start) -> u64 {
-    let restored = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
-    assert_eq!((restored.digest(), restored.index_bytes()), (broker.state.digest(), broker.state.index_bytes()));
-    broker.state = restored;
+    restart(broker);
 
     let Outcome::Opened { channel, after } = broker.apply(resume(start)) else { panic!("it was rejected") };
     let generation = broker.state.channel_by_id(channel).unwrap().cursor_generation(&client());
@@ -102,7 +99,7 @@ fn a_reset_wins_over_a_forced_position_until_the_cursor_moves() {
     for after in [1, 7] {
         broker.apply(Operation::ResetCursor { channel, subscriber: client(), to: Some(Start::At(after + 1)) });
         for _ in 0..2 {
-            broker.state = State::restore(broker.state.snapshot().chunks().all().unwrap()).unwrap();
+            broker.state = restored(&broker.state);
             assert_eq!(broker.apply(forced()), Outcome::Opened { channel, after });
         }
 
