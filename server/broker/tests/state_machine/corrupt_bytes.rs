@@ -10,7 +10,7 @@ use kubemq_broker::{
     TimerRef,
 };
 
-use crate::operations::restored;
+use crate::operations::{publish_stored, restored};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -196,18 +196,7 @@ fn rich_state() -> State {
         Operation::Ack { channel: q, sequences: Sequences::range(4_200, 4_300) },
     ];
     apply(&mut state, &settle.map(|operation| operation.to_bytes()));
-    let stored = |_| {
-        let message = Bytes::from_static(b"event");
-        Operation::Publish {
-            kind: Kind::EventsStore,
-            channel: name("e"),
-            delay_ms: 0,
-            expiration_ms: 0,
-            options: None,
-            message,
-        }
-    };
-    apply(&mut state, &(0..90).map(stored).map(|operation| operation.to_bytes()).collect::<Vec<_>>());
+    apply(&mut state, &vec![publish_stored("e", 5).to_bytes(); 90]);
     let e = state.channel(Kind::EventsStore, "e").unwrap().id();
     let read = (0..20).map(|number| Operation::OpenCursor {
         channel: name("e"),

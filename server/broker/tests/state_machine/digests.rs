@@ -8,7 +8,7 @@ use kubemq_broker::{
     SubscriberKey,
 };
 
-use crate::operations::restored;
+use crate::operations::{publish_stored, restored};
 
 const START: u64 = 1_700_000_000_000_000_000;
 
@@ -73,14 +73,6 @@ impl History {
             options: None,
             message: Bytes::from(vec![b'm'; size]),
         };
-        let publish_stored = || Operation::Publish {
-            kind: Kind::EventsStore,
-            channel: name("stored"),
-            delay_ms: 0,
-            expiration_ms: 0,
-            options: None,
-            message: Bytes::from_static(b"event"),
-        };
         let channel = ChannelId((1 << 16) + 1);
         let mut operations: Vec<Operation> = (0..9).map(|_| publish(self.size, 0)).collect();
         operations.extend([
@@ -95,8 +87,8 @@ impl History {
                 items: vec![self.moved],
             },
             Operation::Create { kind: Kind::Queue, channel: name(self.created) },
-            publish_stored(),
-            publish_stored(),
+            publish_stored("stored", 5),
+            publish_stored("stored", 5),
             Operation::OpenCursor {
                 channel: name("stored"),
                 subscriber: SubscriberKey::client(&name(self.subscriber)),

@@ -7,14 +7,9 @@ use kubemq_broker::{
 
 use crate::catalog::raised;
 use crate::kafka::restart;
-use crate::operations::{Broker, name, publish, restored};
+use crate::operations::{Broker, name, publish, publish_stored, restored};
 
 const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
-
-fn event(channel: &str) -> Operation {
-    let (channel, message) = (name(channel), "event".into());
-    Operation::Publish { kind: Kind::EventsStore, channel, delay_ms: 0, expiration_ms: 0, options: None, message }
-}
 
 fn group(group: &str) -> SubscriberKey {
     SubscriberKey::group(&name(group))
@@ -39,7 +34,7 @@ fn commit(broker: &mut Broker, subscriber: &str, (channel, generation): (Channel
 #[test]
 fn a_late_commit_undoes_neither_a_reset_nor_a_removal() {
     let mut broker = raised();
-    broker.apply_all(&vec![event("e"); 9]);
+    broker.apply_all(&vec![publish_stored("e", 5); 9]);
     let (first, other) = (open(&mut broker, "g"), open(&mut broker, "other"));
     let reset = |subscriber: &str, to| Operation::ResetCursor { channel: first.0, subscriber: group(subscriber), to };
     assert_eq!(commit(&mut broker, "g", first, 7), Some(7));
@@ -100,7 +95,7 @@ fn the_audit_trail_is_hidden_and_needs_no_capacity() {
     broker.apply(Operation::LimitChannels { channels: 1 });
     let create = |queue| {
         let create = Operation::Create { kind: Kind::Queue, channel: name(queue) };
-        Operation::Chain { steps: vec![Step::Run(create), Step::Run(event(AUDIT_CHANNEL))] }
+        Operation::Chain { steps: vec![Step::Run(create), Step::Run(publish_stored(AUDIT_CHANNEL, 5))] }
     };
     assert!(matches!(broker.apply(create("q")), Outcome::Created { new: true, .. }));
     assert_eq!(broker.apply(create("r")), Outcome::Rejected(OperationError::TooManyChannels));

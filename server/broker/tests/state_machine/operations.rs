@@ -625,7 +625,7 @@ fn corrupt_blocks_are_rejected() {
     }
 }
 
-fn publish_stored(channel: &str, size: usize) -> Operation {
+pub(crate) fn publish_stored(channel: &str, size: usize) -> Operation {
     let message = Bytes::from(vec![b'm'; size]);
     Operation::Publish {
         kind: Kind::EventsStore,

@@ -7,7 +7,7 @@ use kubemq_broker::{
 };
 
 use crate::kafka::restart;
-use crate::operations::{Broker, name, publish};
+use crate::operations::{Broker, name, publish, publish_stored};
 
 const NO_SPACE: Outcome = Outcome::Rejected(OperationError::NoSpace);
 
@@ -22,12 +22,6 @@ fn encode(operations: &[Operation]) -> Vec<Bytes> {
 fn without_sends(operations: &[Operation]) -> Option<Vec<Operation>> {
     let replaced = Operation::reject_sends(&encode(operations))?;
     Some(replaced.iter().map(|bytes| Operation::decode(bytes).unwrap()).collect())
-}
-
-fn audit_record() -> Operation {
-    let channel = name(AUDIT_CHANNEL);
-    let message = "record".into();
-    Operation::Publish { kind: Kind::EventsStore, channel, delay_ms: 0, expiration_ms: 0, options: None, message }
 }
 
 #[test]
@@ -55,7 +49,7 @@ fn each_send_gets_its_own_rejection_and_the_rest_of_the_batch_is_applied() {
         KafkaOperation::Append(append).into(),
         publish("t", 0, 0, 1),
         Operation::Chain { steps: vec![Step::Run(ack(2)), Step::Run(publish("q", 0, 0, 1))] },
-        audit_record(),
+        publish_stored(AUDIT_CHANNEL, 6),
     ];
 
     let replaced = without_sends(&batch).unwrap();
@@ -77,9 +71,9 @@ fn each_send_gets_its_own_rejection_and_the_rest_of_the_batch_is_applied() {
 #[test]
 fn a_batch_without_sends_stays_as_it_is() {
     let delete = Operation::Delete { kind: Kind::Queue, channel: name("q") };
-    let audited = Operation::Chain { steps: vec![Step::Run(delete), Step::Run(audit_record())] };
+    let audited = Operation::Chain { steps: vec![Step::Run(delete), Step::Run(publish_stored(AUDIT_CHANNEL, 6))] };
 
-    assert_eq!(without_sends(&[Operation::Tick, audited, audit_record()]), None);
+    assert_eq!(without_sends(&[Operation::Tick, audited, publish_stored(AUDIT_CHANNEL, 6)]), None);
 }
 
 #[test]

@@ -3,21 +3,14 @@
 use kubemq_broker::{ChannelId, Feature, Kind, Operation, OperationError, Outcome, Start, StartRequest, SubscriberKey};
 
 use crate::kafka::restart;
-use crate::operations::{Broker, name, restored};
+use crate::operations::{Broker, name, publish_stored, restored};
 
 /// Returns a broker with nine events.
 fn filled(level: u32) -> Broker {
     let mut broker = Broker::at_level(level);
 
     for _ in 0..9 {
-        broker.apply(Operation::Publish {
-            kind: Kind::EventsStore,
-            channel: name("e"),
-            delay_ms: 0,
-            expiration_ms: 0,
-            options: None,
-            message: "event".into(),
-        });
+        broker.apply(publish_stored("e", 5));
     }
     broker
 }
