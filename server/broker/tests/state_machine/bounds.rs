@@ -7,17 +7,31 @@ use kubemq_broker::limits::{
     DUE_WINDOW_TIMERS, Limits, MAX_CURSORS_PER_CHANNEL, MAX_MOVE_ITEMS, MAX_RELEASE_TIMERS, MAX_SEQUENCE_RANGES,
 };
 use kubemq_broker::{
-    BatchOutcome, BatchView, ChannelId, DecodeError, EvictionCursor, Kind, MoveItem, MoveMode, Name, Operation,
-    OperationError, Outcome, Sequences, SnapshotLoader, Start, State, SubscriberKey, TimerRef, WalkStep,
+    BatchOutcome, BatchView, ChannelId, DecodeError, EvictionCursor, Kind, MoveMode, Operation, OperationError,
+    Outcome, Sequences, SnapshotLoader, Start, State, SubscriberKey, TimerRef, WalkStep,
 };
 
-fn name(text: &str) -> Name {
-    Name::new(text).unwrap()
+use crate::operations::{SECOND, item, name, publish};
+
+/// Applies one batch as the next entry, and returns its outcomes.
+fn apply(state: &mut State, time: u64, operations: &[Operation]) -> Vec<Outcome> {
+    let operations: Vec<Bytes> = operations.iter().map(Operation::to_bytes).collect();
+    let entry = state.entry() + 1;
+    let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
+
+    let applied = state.apply(entry, time, &[batch]);
+    assert_eq!(applied.responses.len(), 1);
+    let BatchOutcome::Results(results) = &applied.responses[0].outcome else { panic!("{applied:?}") };
+    results.to_vec()
+}
+
+/// Returns a delayed message. All are due within half a minute, in shuffled order.
+fn send(number: u64) -> Operation {
+    publish("q", 30_000 + number * 7_919 % 30_000, 0, 1)
 }
 
 #[test]
 fn lists_over_their_limit_are_malformed() {
-    let item = |sequence| MoveItem { sequence, receive_count: 1, expires_at: 0, stored: None, arrival: None };
     let moved = |count: usize| Operation::Move {
         from: ChannelId(1),
         to: (Kind::Queue, name("q")),
@@ -57,11 +71,8 @@ fn a_channel_rejects_cursors_over_its_limit() {
             subscriber: SubscriberKey::client(&name(&format!("c{number}"))),
             start: Start::New,
         };
-        let operations: Vec<Bytes> = (from..to).map(|number| open(number).to_bytes()).collect();
-        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
-        let applied = state.apply(entry, entry, &[batch]);
-        let BatchOutcome::Results(results) = &applied.responses[0].outcome else { panic!("{applied:?}") };
-        results.to_vec()
+        let operations: Vec<Operation> = (from..to).map(open).collect();
+        apply(&mut state, entry, &operations)
     };
     for from in (0..MAX_CURSORS_PER_CHANNEL).step_by(1000) {
         assert!(open(from, from + 1000).iter().all(|outcome| matches!(outcome, Outcome::Opened { .. })));
@@ -75,31 +86,19 @@ fn a_channel_rejects_cursors_over_its_limit() {
 /// number of due messages, and releasing them reveals the rest, each exactly once and in order.
 #[test]
 fn due_timers_are_returned_in_bounded_batches() {
-    const SECOND: u64 = 1_000_000_000;
     let mut state = State::default();
-    let apply = |state: &mut State, operations: &[Operation]| {
-        let operations: Vec<Bytes> = operations.iter().map(Operation::to_bytes).collect();
-        let entry = state.entry() + 1;
-        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
-        assert_eq!(state.apply(entry, 1000 * SECOND, &[batch]).responses.len(), 1);
-    };
-    let send = |number: u64| Operation::Publish {
-        kind: Kind::Queue,
-        channel: name("q"),
-        // All are due within half a minute, in shuffled order.
-        delay_ms: 30_000 + number * 7_919 % 30_000,
-        expiration_ms: 0,
-        options: None,
-        message: Bytes::from_static(b"m"),
-    };
     let pieces = |count: u64| (0..count / 1000).map(|piece| (piece * 1000..(piece + 1) * 1000).map(send).collect());
     let sent: Vec<Vec<Operation>> = pieces(3 * DUE_WINDOW_TIMERS as u64).collect();
-    sent.iter().for_each(|operations| apply(&mut state, operations));
+    for operations in &sent {
+        apply(&mut state, 1000 * SECOND, operations);
+    }
     let later = 2000 * SECOND;
     let due = state.due(later, SECOND, usize::MAX).timers;
     assert_eq!(due.len(), DUE_WINDOW_TIMERS, "one poll returns at most a full window");
     // Many of these new messages are due before most of the earlier ones.
-    sent.iter().for_each(|operations| apply(&mut state, operations));
+    for operations in &sent {
+        apply(&mut state, 1000 * SECOND, operations);
+    }
     let due = state.due(later, SECOND, usize::MAX).timers;
     assert!((DUE_WINDOW_TIMERS..=2 * DUE_WINDOW_TIMERS).contains(&due.len()), "the poll returned {} timers", due.len());
 
@@ -107,10 +106,7 @@ fn due_timers_are_returned_in_bounded_batches() {
     while state.timer_count() > 0 {
         let timers = state.due(later, SECOND, MAX_RELEASE_TIMERS).timers;
         released.extend(&timers);
-        let operations = [Operation::Release { timers }.to_bytes()];
-        let entry = state.entry() + 1;
-        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
-        assert_eq!(state.apply(entry, later, &[batch]).responses.len(), 1);
+        apply(&mut state, later, &[Operation::Release { timers }]);
     }
     assert_eq!(released.len(), 2 * sent.iter().map(Vec::len).sum::<usize>());
     assert!(released.is_sorted_by(|a, b| a < b), "timers are released in order and without duplicates");
@@ -121,22 +117,10 @@ fn due_timers_are_returned_in_bounded_batches() {
 fn the_head_of_each_channel_is_resident_after_a_restore() {
     const CHANNELS: u64 = 50;
     let mut state = State::default();
-    let channel = |number: u64| name(&format!("q{number}"));
+    let channel = |number: u64| format!("q{number}");
+    let operations: Vec<Operation> = (0..CHANNELS).map(|number| publish(&channel(number), 0, 0, 1)).collect();
     for entry in 1..=64 * 6 + 1 {
-        let publish = |number| {
-            let (delay_ms, expiration_ms, message) = (0, 0, Bytes::from_static(b"m"));
-            Operation::Publish {
-                kind: Kind::Queue,
-                channel: channel(number),
-                delay_ms,
-                expiration_ms,
-                options: None,
-                message,
-            }
-        };
-        let operations: Vec<Bytes> = (0..CHANNELS).map(|number| publish(number).to_bytes()).collect();
-        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations: &operations };
-        assert_eq!(state.apply(entry, entry, &[batch]).responses.len(), 1);
+        apply(&mut state, entry, &operations);
     }
     let mut loader = SnapshotLoader::new(state.sealed_bytes() * 2 / 3);
     let mut chunks = state.snapshot().chunks();
@@ -153,23 +137,11 @@ fn the_head_of_each_channel_is_resident_after_a_restore() {
 /// Every block has timers from all over the same half minute, and yet no two have to be in memory together.
 #[test]
 fn timers_are_released_in_order_with_one_block_in_memory() {
-    const SECOND: u64 = 1_000_000_000;
     let mut state = State::default();
-    let apply = |state: &mut State, time: u64, operations: &[Bytes]| {
-        let entry = state.entry() + 1;
-        let batch = BatchView { origin: 1, epoch: 1, number: entry, first_part: 1, operations };
-        assert_eq!(state.apply(entry, time, &[batch]).responses.len(), 1);
-    };
-    let send = |number: u64| Operation::Publish {
-        kind: Kind::Queue,
-        channel: name("q"),
-        delay_ms: 30_000 + number * 7_919 % 30_000,
-        expiration_ms: 0,
-        options: None,
-        message: Bytes::from_static(b"m"),
-    };
-    let sends: Vec<Bytes> = (0..DUE_WINDOW_TIMERS as u64 * 3 / 2).map(|number| send(number).to_bytes()).collect();
-    sends.chunks(1000).for_each(|operations| apply(&mut state, 1000 * SECOND, operations));
+    let sends: Vec<Operation> = (0..DUE_WINDOW_TIMERS as u64 * 3 / 2).map(send).collect();
+    for operations in sends.chunks(1000) {
+        apply(&mut state, 1000 * SECOND, operations);
+    }
     let blocks: BTreeMap<_, _> = state.snapshot().sealed_blocks().collect();
 
     let mut released: Vec<TimerRef> = Vec::new();
@@ -182,7 +154,7 @@ fn timers_are_released_in_order_with_one_block_in_memory() {
             assert!(state.reload(due.evicted[0], &blocks[&due.evicted[0]]));
         } else {
             released.extend(&due.timers);
-            apply(&mut state, 2000 * SECOND, &[Operation::Release { timers: due.timers }.to_bytes()]);
+            apply(&mut state, 2000 * SECOND, &[Operation::Release { timers: due.timers }]);
         }
     }
     assert_eq!(released.len(), sends.len());

@@ -7,7 +7,7 @@ use kubemq_broker::{
     decode_run_block,
 };
 
-const SECOND: u64 = 1_000_000_000;
+pub(crate) const SECOND: u64 = 1_000_000_000;
 const START: u64 = 1_700_000_000 * SECOND;
 
 /// A state with one origin, and one second between entries.
