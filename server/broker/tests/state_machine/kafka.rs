@@ -58,18 +58,23 @@ pub(crate) fn with_topic(level: u32, partitions: u16) -> Broker {
     broker
 }
 
-pub(crate) fn batch(topic: ChannelId, partition: u16, count: u16, id: Option<BatchId>) -> Vec<Operation> {
-    let append = KafkaOperation::Append(Append {
+/// Returns the head of an uncompressed batch without a producer or a timestamp.
+pub(crate) fn plain_head(topic: ChannelId, partition: u16, count: u16) -> Append {
+    Append {
         topic,
         partition,
         count,
         whole_bytes: None,
-        timestamp_ms: Some(5),
-        id,
+        timestamp_ms: None,
+        id: None,
         codec: None,
         is_transactional: false,
         applied: 0,
-    });
+    }
+}
+
+pub(crate) fn batch(topic: ChannelId, partition: u16, count: u16, id: Option<BatchId>) -> Vec<Operation> {
+    let append = KafkaOperation::Append(Append { timestamp_ms: Some(5), id, ..plain_head(topic, partition, count) });
     std::iter::once(append.into()).chain(vec![event("t", None); count.into()]).collect()
 }
 
@@ -465,17 +470,7 @@ fn random_step(broker: &mut Broker, random: &mut Random) -> String {
 /// Appends two records to the topic `t`.
 fn append_compressed(broker: &mut Broker, partition: u16, codec: BatchCodec) -> Outcome {
     let topic = id_of(broker, "t").unwrap();
-    let append = Append {
-        topic,
-        partition,
-        count: 2,
-        whole_bytes: None,
-        timestamp_ms: None,
-        id: None,
-        codec: Some(codec),
-        is_transactional: false,
-        applied: 0,
-    };
+    let append = Append { codec: Some(codec), ..plain_head(topic, partition, 2) };
 
     broker.apply_all(&[KafkaOperation::Append(append).into(), event("t", None), event("t", None)]).0[0]
 }

@@ -2,11 +2,11 @@
 
 use bytes::Bytes;
 use kubemq_broker::{
-    AUDIT_CHANNEL, Append, BatchOutcome, BatchView, ChannelId, Feature, KafkaOperation, Kind, Operation,
-    OperationError, Outcome, Sequences, Step,
+    AUDIT_CHANNEL, BatchOutcome, BatchView, ChannelId, Feature, KafkaOperation, Kind, Operation, OperationError,
+    Outcome, Sequences, Step,
 };
 
-use crate::kafka::restart;
+use crate::kafka::{plain_head, restart};
 use crate::operations::{Broker, name, publish, publish_stored};
 
 const NO_SPACE: Outcome = Outcome::Rejected(OperationError::NoSpace);
@@ -29,17 +29,7 @@ fn each_send_gets_its_own_rejection_and_the_rest_of_the_batch_is_applied() {
     let mut broker = raised();
     let channel = broker.publish("q", &[1, 1]);
     let ack = |sequence| Operation::Ack { channel, sequences: Sequences::range(sequence, sequence) };
-    let append = Append {
-        topic: ChannelId(9),
-        partition: 0,
-        count: 1,
-        whole_bytes: None,
-        timestamp_ms: None,
-        id: None,
-        codec: None,
-        is_transactional: false,
-        applied: 0,
-    };
+    let append = plain_head(ChannelId(9), 0, 1);
     let batch = [
         publish("q", 0, 0, 1000),
         Operation::AllOrNone { count: 2 },

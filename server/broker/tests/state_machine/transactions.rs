@@ -13,7 +13,9 @@ use kubemq_broker::{
 
 use crate::common::Random;
 use crate::corrupt_bytes::{apply, restored_after_bit_flips, snapshot_bytes};
-use crate::kafka::{self, append, commit, committed, event, id_of, key, offsets, restart, set_group, set_topic};
+use crate::kafka::{
+    self, append, commit, committed, event, id_of, key, offsets, plain_head, restart, set_group, set_topic,
+};
 use crate::operations::{Broker, name};
 use crate::whole_batches::stored_whole;
 
@@ -68,17 +70,7 @@ fn open(broker: &mut Broker, id: &str) -> ProducerEpoch {
 
 fn batch(topic: ChannelId, partition: u16, producer: ProducerEpoch, sequence: u32, count: u16) -> Vec<Operation> {
     let id = Some(BatchId { producer: producer.id, epoch: producer.epoch, sequence });
-    let head = Append {
-        topic,
-        partition,
-        count,
-        whole_bytes: None,
-        timestamp_ms: None,
-        id,
-        codec: None,
-        is_transactional: true,
-        applied: u64::MAX,
-    };
+    let head = Append { id, is_transactional: true, applied: u64::MAX, ..plain_head(topic, partition, count) };
 
     [vec![KafkaOperation::Append(head).into()], vec![event("t", None); count.into()]].concat()
 }
@@ -430,17 +422,7 @@ fn the_producer_states_of_open_transactions_are_limited_and_never_evicted() {
 
     let idempotent = |producer: u64| {
         let batch = Some(BatchId { producer, epoch: 0, sequence: 0 });
-        let head = Append {
-            topic: id,
-            partition: 0,
-            count: 1,
-            whole_bytes: None,
-            timestamp_ms: None,
-            id: batch,
-            codec: None,
-            is_transactional: false,
-            applied: 0,
-        };
+        let head = Append { id: batch, ..plain_head(id, 0, 1) };
         [KafkaOperation::Append(head).into(), event("t", None)]
     };
     let others: Vec<Operation> =
