@@ -3,9 +3,7 @@
 use kubemq_broker::{DeliveryOrder, Feature, KeyHash, Kind, Operation, Outcome, PublishOptions};
 
 use crate::keys::publish_with;
-use crate::operations::{Broker, name, restored};
-
-const SECOND: u64 = 1_000_000_000;
+use crate::operations::{Broker, SECOND, name, restored};
 
 #[test]
 fn messages_with_the_same_time_keep_their_order_also_once_it_has_passed() {

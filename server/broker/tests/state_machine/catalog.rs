@@ -7,10 +7,9 @@ use kubemq_broker::{
 };
 
 use crate::operations::{Broker, name, publish, restored};
+use crate::packs::{CONFLICT, MALFORMED};
 
-const CONFLICT: Outcome = Outcome::Rejected(OperationError::Conflict);
 const FULL: Outcome = Outcome::Rejected(OperationError::CatalogFull);
-const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
 
 pub(crate) fn raised() -> Broker {
     Broker::at_level(Feature::Catalog.level())

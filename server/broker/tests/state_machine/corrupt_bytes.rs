@@ -6,17 +6,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 use kubemq_broker::limits::MAX_SNAPSHOT_RECORD_BYTES;
 use kubemq_broker::{
     BatchView, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, Feature, KeyHash, Kind, MoveItem,
-    MoveMode, Name, Operation, PublishOptions, RestoreError, Sequences, Start, StartRequest, State, SubscriberKey,
-    TimerRef,
+    MoveMode, Operation, PublishOptions, RestoreError, Sequences, Start, StartRequest, State, SubscriberKey, TimerRef,
 };
 
-use crate::operations::{publish_stored, restored};
-
-const SECOND: u64 = 1_000_000_000;
-
-fn name(text: &str) -> Name {
-    Name::new(text).unwrap()
-}
+use crate::operations::{SECOND, name, publish_stored, restored};
 
 fn publish(channel: &str, delay_ms: u64) -> Operation {
     let message = Bytes::from_static(b"message");

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    BatchView, ChannelId, DropReason, Kind, Limits, MoveItem, MoveMode, Name, Operation, Sequences, Start, State,
+    BatchView, ChannelId, DropReason, Kind, Limits, MoveItem, MoveMode, Operation, Sequences, Start, State,
     SubscriberKey,
 };
 
-use crate::operations::{publish_stored, restored};
+use crate::operations::{name, publish_stored, restored};
 
 const START: u64 = 1_700_000_000_000_000_000;
 
@@ -64,7 +64,6 @@ impl History {
     }
 
     fn digest(&self) -> u64 {
-        let name = |text: &str| Name::new(text).unwrap();
         let publish = |size: usize, delay_ms: u64| Operation::Publish {
             kind: self.kind,
             channel: name(self.name),

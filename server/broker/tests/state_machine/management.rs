@@ -2,29 +2,24 @@
 
 use kubemq_broker::{
     AUDIT_CHANNEL, AUDIT_ID, ChannelId, DelayedPosition, Effect, Kind, MoveItem, MoveMode, Operation, OperationError,
-    Outcome, Start, Step, SubscriberKey,
+    Outcome, Start, Step,
 };
 
 use crate::catalog::raised;
-use crate::kafka::restart;
+use crate::kafka::{key, restart};
 use crate::operations::{Broker, name, publish, publish_stored, restored};
-
-const MALFORMED: Outcome = Outcome::Rejected(OperationError::Malformed);
-
-fn group(group: &str) -> SubscriberKey {
-    SubscriberKey::group(&name(group))
-}
+use crate::packs::MALFORMED;
 
 fn open(broker: &mut Broker, subscriber: &str) -> (ChannelId, u64) {
-    broker.apply(Operation::OpenCursor { channel: name("e"), subscriber: group(subscriber), start: Start::First });
+    broker.apply(Operation::OpenCursor { channel: name("e"), subscriber: key(subscriber), start: Start::First });
     let channel = broker.state.channel(Kind::EventsStore, "e").unwrap();
-    (channel.id(), channel.cursor_generation(&group(subscriber)))
+    (channel.id(), channel.cursor_generation(&key(subscriber)))
 }
 
 /// Commits an offset, after a restart from a snapshot, and returns the cursor.
 fn commit(broker: &mut Broker, subscriber: &str, (channel, generation): (ChannelId, u64), after: u64) -> Option<u64> {
     restart(broker);
-    let subscriber = group(subscriber);
+    let subscriber = key(subscriber);
     let moved =
         Operation::MoveCursor { channel, subscriber: subscriber.clone(), after, events: 1, bytes: 1, generation };
     broker.apply(moved);
@@ -36,7 +31,7 @@ fn a_late_commit_undoes_neither_a_reset_nor_a_removal() {
     let mut broker = raised();
     broker.apply_all(&vec![publish_stored("e", 5); 9]);
     let (first, other) = (open(&mut broker, "g"), open(&mut broker, "other"));
-    let reset = |subscriber: &str, to| Operation::ResetCursor { channel: first.0, subscriber: group(subscriber), to };
+    let reset = |subscriber: &str, to| Operation::ResetCursor { channel: first.0, subscriber: key(subscriber), to };
     assert_eq!(commit(&mut broker, "g", first, 7), Some(7));
     let applied = broker.apply_all(&[reset("g", Some(Start::At(3)))]);
     assert_eq!(applied, (vec![Outcome::Advanced { after: 2 }], vec![Effect::CursorReset { channel: first.0 }]));
@@ -58,7 +53,7 @@ fn a_late_commit_undoes_neither_a_reset_nor_a_removal() {
 fn resets_and_the_moves_of_jobs_need_the_level() {
     let mut broker = Broker::new();
     let ((channel, _), from) = (open(&mut broker, "g"), broker.publish("q", &[1]));
-    assert_eq!(broker.apply(Operation::ResetCursor { channel, subscriber: group("g"), to: None }), MALFORMED);
+    assert_eq!(broker.apply(Operation::ResetCursor { channel, subscriber: key("g"), to: None }), MALFORMED);
     for mode in [MoveMode::Redrive, MoveMode::Transfer] {
         let items = vec![MoveItem { sequence: 1, receive_count: 0, expires_at: 0, stored: None, arrival: None }];
         assert_eq!(broker.apply(Operation::Move { from, to: (Kind::Queue, name("t")), mode, items }), MALFORMED);

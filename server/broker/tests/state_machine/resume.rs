@@ -1,8 +1,8 @@
 //! Tests when a subscriber's start position wins over its cursor.
 
-use kubemq_broker::{ChannelId, Feature, Kind, Operation, OperationError, Outcome, Start, StartRequest, SubscriberKey};
+use kubemq_broker::{Feature, Operation, OperationError, Outcome, Start, StartRequest, SubscriberKey};
 
-use crate::kafka::restart;
+use crate::kafka::{id_of, restart};
 use crate::operations::{Broker, name, publish_stored, restored};
 
 /// Returns a broker with nine events.
@@ -17,10 +17,6 @@ fn filled(level: u32) -> Broker {
 
 fn client() -> SubscriberKey {
     SubscriberKey::client(&name("c"))
-}
-
-fn channel_id(broker: &Broker) -> ChannelId {
-    broker.state.channel(Kind::EventsStore, "e").unwrap().id()
 }
 
 fn resume(start: Start) -> Operation {
@@ -67,7 +63,7 @@ fn an_older_offset_takes_the_lowest_sequence_as_its_constant_start() {
 #[test]
 fn a_reconnect_does_not_undo_a_reset() {
     let mut broker = filled(Feature::StartPositions.level());
-    let channel = channel_id(&broker);
+    let channel = id_of(&broker, "e").unwrap();
     let reset = |to| Operation::ResetCursor { channel, subscriber: client(), to };
     read(&mut broker, Start::First);
 
@@ -84,7 +80,7 @@ fn a_reconnect_does_not_undo_a_reset() {
 #[test]
 fn a_reset_wins_over_a_forced_position_until_the_cursor_moves() {
     let mut broker = filled(Feature::StartPositions.level());
-    let channel = channel_id(&broker);
+    let channel = id_of(&broker, "e").unwrap();
     let request = StartRequest { start: Start::At(6), is_sequence: true, is_forced: true };
     let forced = || Operation::ResumeCursor { channel: name("e"), subscriber: client(), request };
     broker.apply(forced());
@@ -121,7 +117,7 @@ fn a_rewind_only_moves_back_and_never_undoes_a_reset() {
     assert_eq!(rewind(&mut broker, 4), Some(4));
     assert_eq!(rewind(&mut broker, 6), Some(4));
 
-    let channel = channel_id(&broker);
+    let channel = id_of(&broker, "e").unwrap();
     broker.apply(Operation::ResetCursor { channel, subscriber: client(), to: Some(Start::New) });
     assert_eq!(rewind(&mut broker, 4), Some(9));
 }

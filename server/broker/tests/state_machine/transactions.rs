@@ -17,6 +17,7 @@ use crate::kafka::{
     self, append, commit, committed, event, id_of, key, offsets, plain_head, restart, set_group, set_topic,
 };
 use crate::operations::{Broker, name};
+use crate::packs::topic;
 use crate::whole_batches::stored_whole;
 
 const ORIGIN: RequestOrigin = RequestOrigin { connection: 77, applied: 0 };
@@ -27,10 +28,6 @@ const OVER_LIMIT: Outcome = Outcome::Rejected(OperationError::TransactionLimit);
 /// Returns a broker with the topic `t`.
 fn with_topic(partitions: u16) -> Broker {
     kafka::with_topic(Feature::KafkaTransactions.level(), partitions)
-}
-
-fn topic(broker: &Broker) -> &Channel {
-    broker.state.topic("t").unwrap()
 }
 
 fn init_operation(id: &str, stated: Option<ProducerEpoch>) -> Operation {
