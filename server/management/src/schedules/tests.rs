@@ -9,7 +9,7 @@ use serde_json::json;
 
 use super::documents::PROGRESS;
 use super::*;
-use crate::start::tests::start;
+use crate::start::tests::{start, wait_until};
 
 /// Returns a schedule that is not due during a test, unless its progress is moved back.
 fn schedule(name: &str) -> Schedule {
@@ -25,16 +25,6 @@ async fn put(schedules: &Schedules, schedule: &Schedule, expected: Option<u64>) 
     schedules.definitions.put(&admin(&schedules.gateway), schedule.name(), &json!(schedule.spec()), expected).await?;
     schedules.wait_for_leader_to_adopt(schedule).await;
     Ok(())
-}
-
-async fn wait_until(gateway: &Gateway, condition: impl Fn() -> bool) {
-    let clock = &gateway.runtime().clock;
-    let polling = async {
-        while !condition() {
-            clock.sleep(Duration::from_millis(2)).await;
-        }
-    };
-    clock.timeout(Duration::from_secs(60), polling).await.unwrap();
 }
 
 /// Makes it look as if the schedule had been running without a leader since 1970.
@@ -61,12 +51,12 @@ async fn a_rejected_tick_is_reported_and_sent_once_there_is_room() {
     assert_eq!((management.schedules.all()[0].last_tick, stored(gateway)), (None, 1), "nothing is sent for the past");
 
     miss_ticks(gateway, &leap).await;
-    wait_until(gateway, || management.schedules.all()[0].state == ScheduleState::Waiting("the queue is full".into()))
+    wait_until(async || management.schedules.all()[0].state == ScheduleState::Waiting("the queue is full".into()))
         .await;
     let due = management.schedules.all()[0].next_tick;
     assert_eq!(due, leap.timing().latest(0, management.schedules.now().seconds));
     session.receiver().purge("c", "q").await.unwrap();
-    wait_until(gateway, || management.schedules.all()[0].last_tick == due).await;
+    wait_until(async || management.schedules.all()[0].last_tick == due).await;
     assert_eq!((&management.schedules.all()[0].state, stored(gateway)), (&ScheduleState::Active, 2));
     let tick = management.browser.message(&session, Kind::Queue, "q", 2.into(), None).await.unwrap().stored.message;
     assert_eq!(Message { channel: "q".into(), ..tick }, leap.message(due.unwrap()).message);
@@ -88,11 +78,11 @@ async fn nothing_fires_on_hold_and_a_removed_schedule_leaves_no_documents() {
     );
     assert_eq!(stored(gateway), 0);
     catalog.put::<()>(HOLD, None, None).await.unwrap();
-    wait_until(gateway, || stored(gateway) == 1).await;
+    wait_until(async || stored(gateway) == 1).await;
 
     management.schedules.pause(&admin(gateway), "leap", true).await.unwrap();
     management.schedules.file.send(Vec::new());
-    wait_until(gateway, || catalog.documents().list("schedule").count() == 0).await;
+    wait_until(async || catalog.documents().list("schedule").count() == 0).await;
     node.stop().await;
 }
 
@@ -119,7 +109,7 @@ async fn the_progress_of_a_schedule_that_only_a_newer_version_can_read_is_kept()
     catalog.put("schedules/newer", None, Some(&json!({"cron": "every blue moon"}))).await.unwrap();
     miss_ticks(gateway, &schedule("newer")).await;
     miss_ticks(gateway, &schedule("removed")).await;
-    wait_until(gateway, || Progress::read(&applied_documents(gateway), "removed") == Ok(None)).await;
+    wait_until(async || Progress::read(&applied_documents(gateway), "removed") == Ok(None)).await;
     assert!(Progress::read(&applied_documents(gateway), "newer").unwrap().is_some());
     node.stop().await;
 }

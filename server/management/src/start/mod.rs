@@ -114,6 +114,7 @@ impl Management {
 #[cfg(test)]
 pub(crate) mod tests {
     use std::sync::Arc;
+    use std::time::Duration;
 
     use kubemq_node::node::{self, NodeResources};
     use kubemq_raft::network::NoPeers;
@@ -137,5 +138,15 @@ pub(crate) mod tests {
         let index = IndexWriter::start(|| Ok((MemoryIndex::default(), OpenOutcome::Fresh)), &runtime);
         let resources = NodeResources { runtime, disk: Arc::new(disk.clone()), peers: Arc::new(NoPeers), index };
         Management::start(Node::open(node, resources).await.unwrap(), options).await.unwrap()
+    }
+
+    pub(crate) async fn wait_until(condition: impl AsyncFn() -> bool) {
+        let clock = Runtime::real().clock;
+        let waiting = async {
+            while !condition().await {
+                clock.sleep(Duration::from_millis(5)).await;
+            }
+        };
+        clock.timeout(Duration::from_secs(60), waiting).await.unwrap();
     }
 }

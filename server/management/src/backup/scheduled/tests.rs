@@ -20,7 +20,7 @@ use crate::Options;
 use crate::backup::manifest::{parse_piece_name, piece_name};
 use crate::backup::tests::{scratch, send};
 use crate::backup::{Download, verify};
-use crate::start::tests::{options, start_with};
+use crate::start::tests::{options, start_with, wait_until};
 
 const DISK_BYTES: u64 = 1 << 30;
 const OFTEN: Option<Duration> = Some(Duration::from_millis(20));
@@ -169,16 +169,6 @@ impl Site {
 
 fn has_reached(status: &BackupStatus, number: u32) -> bool {
     status.last.as_ref().is_some_and(|last| last.id.number >= number)
-}
-
-async fn wait_until(condition: impl AsyncFn() -> bool) {
-    let clock = Runtime::real().clock;
-    let waiting = async {
-        while !condition().await {
-            clock.sleep(Duration::from_millis(5)).await;
-        }
-    };
-    clock.timeout(Duration::from_secs(60), waiting).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -14,7 +14,7 @@ use kubemq_storage::fs::MemoryDisk;
 use serde_json::{Value, json};
 
 use super::Management;
-use super::tests::{options, start_with};
+use super::tests::{options, start_with, wait_until};
 use crate::browse::Browse;
 use crate::correct::{Correction, correct};
 use crate::jobs::{self, JobAction, JobSpec};
@@ -64,15 +64,6 @@ impl Fixture {
         Self { session: node.session(), node, management }
     }
 
-    async fn wait_until(&self, condition: impl AsyncFn() -> bool) {
-        let clock = &self.session.runtime().clock;
-        let deadline = clock.now() + TIMEOUT;
-        while !condition().await {
-            assert!(clock.now() < deadline, "the condition never held");
-            clock.sleep(Duration::from_millis(5)).await;
-        }
-    }
-
     /// Sets the rule of `queue`, and those of the queues that messages come from.
     fn set_rule(&self, queue: &str, spec: Value) {
         let rules = [
@@ -113,7 +104,7 @@ impl Fixture {
     async fn run(&self, action: JobAction, from: &str, to: Option<&str>) -> u64 {
         let spec = JobSpec { action, channel: from.to_owned(), to: to.map(str::to_owned), ..JobSpec::default() };
         let id = jobs::start(&self.session, spec).await.unwrap().id;
-        self.wait_until(async || jobs::get(&self.session, &id).await.unwrap().finished_at.is_some()).await;
+        wait_until(async || jobs::get(&self.session, &id).await.unwrap().finished_at.is_some()).await;
         jobs::get(&self.session, &id).await.unwrap().done
     }
 
@@ -181,7 +172,7 @@ impl Fixture {
                     session.receiver().peek(Take::new("expiring", 1, session.after(Duration::ZERO))).await.unwrap();
                     self.ids("expiring").await.is_empty()
                 };
-                self.wait_until(is_removed).await;
+                wait_until(is_removed).await;
             }
             Way::Binding => {
                 _ = session.sender().send_dead_letter(message.into(), &record(None, "topic")).await.result?

@@ -70,7 +70,7 @@ async fn only_a_dead_letter_is_never_dropped_as_the_oldest() {
     for_each_way(json!({"maxMessages": 1, "overflow": "drop_oldest"}), async |fixture, way, case| {
         fixture.arrive(way, message("q", "old", &[])).await.unwrap();
         fixture.send(message("q", "new", &[])).await;
-        fixture.wait_until(async || fixture.ids("q").await.len() == 1).await;
+        wait_until(async || fixture.ids("q").await.len() == 1).await;
         assert_eq!(fixture.ids("q").await, [if case == Case::DeadLetter { "old" } else { "new" }], "{way:?}");
     })
     .await;
