@@ -134,4 +134,4 @@ impl BackupError {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -30,7 +30,11 @@ pub(super) async fn send(node: &Node, channel: &str, body: &str, delay_seconds: 
     assert!(!node.session().kubemq().send(message).await.unwrap().is_error);
 }
 
-async fn bytes_of(node: &Node) -> Vec<u8> {
+pub(crate) fn directory_on(disk: &MemoryDisk) -> Directory {
+    Directory { disk: Arc::new(disk.clone()), data: options().data, log: options().log, runtime: Runtime::real() }
+}
+
+pub(crate) async fn bytes_of(node: &Node) -> Vec<u8> {
     let (mut pieces, saving) = save(node.gateway()).await.unwrap();
     let mut all = Vec::new();
     while let Some(piece) = pieces.recv().await {
@@ -61,9 +65,7 @@ async fn small_backup() -> Vec<u8> {
 async fn a_restored_node_has_the_messages_a_new_id_and_is_on_hold() {
     let backup = small_backup().await;
     let disk = MemoryDisk::default();
-    let data = options().data;
-    let log = options().log;
-    let directory = Directory { disk: Arc::new(disk.clone()), data, log, runtime: Runtime::real() };
+    let directory = directory_on(&disk);
     let (summary, id) = restore(&mut &backup[..], &directory).await.unwrap();
     assert_eq!(summary.queues, KindTotals { channels: 1, messages: 3 });
     assert!(summary.header.cluster_id.is_some_and(|old| old != id));
@@ -179,8 +181,7 @@ async fn bodies_that_are_repeated_and_out_of_order_are_restored() {
     old.extend(encoder.end());
 
     let disk = MemoryDisk::default();
-    let directory =
-        Directory { disk: Arc::new(disk.clone()), data: options().data, log: options().log, runtime: Runtime::real() };
+    let directory = directory_on(&disk);
     restore(&mut &old[..], &directory).await.unwrap();
 
     let (node, _) = start(&disk).await;

@@ -1,6 +1,5 @@
 //! Where Kafka topics and groups meet what operators do: browsing, offset resets, backups and holds.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{Kind, OperationError};
@@ -8,11 +7,11 @@ use kubemq_node::catalog::CatalogError;
 use kubemq_node::kafka::KafkaSession;
 use kubemq_node::node::Node;
 use kubemq_node::types::kafka::*;
-use kubemq_runtime::Runtime;
 use kubemq_storage::fs::MemoryDisk;
 
-use super::tests::{options, start};
-use crate::backup::{Directory, Summary, restore, save};
+use super::tests::start;
+use crate::backup::tests::{bytes_of, directory_on};
+use crate::backup::{Summary, restore};
 use crate::browse::Browse;
 use crate::error::ManagementError;
 use crate::offsets::{self, ResetTo, SubscriberName};
@@ -158,16 +157,9 @@ async fn a_restore_aborts_the_transactions_that_were_open_in_the_backup() {
 
 /// Takes a backup, and restores it to a new disk.
 async fn restored_copy(node: &Node) -> (MemoryDisk, Summary) {
-    let (mut pieces, saving) = save(node.gateway()).await.unwrap();
-    let mut backup = Vec::new();
-    while let Some(piece) = pieces.recv().await {
-        backup.extend(piece);
-    }
-    saving.await.unwrap().unwrap();
+    let backup = bytes_of(node).await;
 
     let disk = MemoryDisk::default();
-    let directory =
-        Directory { disk: Arc::new(disk.clone()), data: options().data, log: options().log, runtime: Runtime::real() };
-    let (summary, _) = restore(&mut &backup[..], &directory).await.unwrap();
+    let (summary, _) = restore(&mut &backup[..], &directory_on(&disk)).await.unwrap();
     (disk, summary)
 }
