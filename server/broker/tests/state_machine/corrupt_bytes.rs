@@ -1,7 +1,5 @@
 //! Decoding arbitrary bytes as an operation or a snapshot never panics, and corrupt snapshots are rejected.
 
-use crate::common::Random;
-use crate::keys::publish_with;
 use bytes::{BufMut, Bytes, BytesMut};
 use kubemq_broker::limits::MAX_SNAPSHOT_RECORD_BYTES;
 use kubemq_broker::{
@@ -9,6 +7,8 @@ use kubemq_broker::{
     MoveMode, Operation, PublishOptions, RestoreError, Sequences, Start, StartRequest, State, SubscriberKey, TimerRef,
 };
 
+use crate::common::Random;
+use crate::keys::publish_with;
 use crate::operations::{SECOND, name, publish_stored, restored};
 
 fn publish(channel: &str, delay_ms: u64) -> Operation {
