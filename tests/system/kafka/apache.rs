@@ -1,7 +1,6 @@
 //! Runs the scenarios and the clients against Apache Kafka, so that they test its behavior and not our reading of it.
 //! Also tests the migration from it.
 
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::records::Record;
 use kubemq_tests::api::Api;
 use kubemq_tests::manual::examples;
@@ -54,8 +53,7 @@ async fn the_migration_in_the_manual_keeps_records_and_resumes_consumers() {
     let old_address = format!("127.0.0.1:{}", kafka.process.port);
     let mut old = Connection::open(&old_address).await;
     // The records have fixed timestamps, at which Kafka's default retention would delete them.
-    let forever = CreatableTopicConfig::default().with_name(text("retention.ms")).with_value(Some(text("-1")));
-    assert_eq!(old.try_create(new_topic("orders", 3).with_configs(vec![forever])).await, 0);
+    assert_eq!(old.try_create(configured_topic("orders", 3, &[("retention.ms", "-1")])).await, 0);
     // 2026-01-31T12:00:00Z, which the page's command names, is in the middle.
     let first_time = 1_769_860_800_000 - RECORDS as i64 / 2;
     let sent = |partition: i32| -> Vec<Record> {

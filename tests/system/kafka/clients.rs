@@ -5,7 +5,6 @@ use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::records::Record;
 use kubemq_tests::api::Api;
 use kubemq_tests::operator::{kubemq, printed};
@@ -16,8 +15,8 @@ use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
 use kubemq_tests::{Options, Server, wait_until};
 use serde_json::Value;
 
-use super::connection::{Connection, text};
-use super::raw::{Member, batch, new_topic, record};
+use super::connection::Connection;
+use super::raw::{Member, batch, configured_topic, record};
 use super::{KafkaCluster, address, with_kafka};
 
 const RUN_TIMEOUT_SECONDS: &str = "600";
@@ -105,12 +104,9 @@ impl KafkaClient {
         };
 
         let mut kafka = Connection::open(&addresses[0]).await;
-        let configs =
-            [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0"), ("compression.type", self.codec())]
-                .map(|(name, value)| {
-                    CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value)))
-                });
-        assert_eq!(kafka.try_create(new_topic(TOPIC, 1).with_configs(configs.into())).await, 0);
+        let settings =
+            [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0"), ("compression.type", self.codec())];
+        assert_eq!(kafka.try_create(configured_topic(TOPIC, 1, &settings)).await, 0);
         assert_eq!(kafka.produce(TOPIC, 0, batch((0..2000).map(keyed).collect())).await, Ok(0));
         assert_eq!(kafka.commit(&Member::outside(TOPIC), TOPIC, 0, COMMITTED).await, 0);
         for node in &cluster.nodes {

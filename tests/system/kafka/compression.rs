@@ -4,7 +4,6 @@ use std::io::{Read as _, Write as _};
 
 use bytes::Bytes;
 use kafka_protocol::messages::ApiVersionsRequest;
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::records::{Compression, RecordBatchDecoder};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
@@ -113,8 +112,7 @@ async fn a_fetch_has_the_codec_of_the_producers_unless_the_topic_or_the_client_n
 
     for (name, codec) in CODECS.into_iter().chain([("uncompressed", Compression::None)]) {
         let topic = format!("always-{name}");
-        let config = CreatableTopicConfig::default().with_name(text("compression.type")).with_value(Some(text(name)));
-        assert_eq!(kafka.try_create(new_topic(&topic, 1).with_configs(vec![config])).await, 0);
+        assert_eq!(kafka.try_create(configured_topic(&topic, 1, &[("compression.type", name)])).await, 0);
         produce(kafka, &topic, Compression::Lz4).await;
         produce(kafka, &topic, Compression::None).await;
 
@@ -150,9 +148,7 @@ async fn a_consumer_gets_a_codec_only_if_its_software_has_it_or_the_topic_sets_i
 
     for (setting, expected) in [("producer", Compression::None), ("gzip", Compression::Gzip)] {
         let topic = format!("set-{setting}");
-        let config =
-            CreatableTopicConfig::default().with_name(text("compression.type")).with_value(Some(text(setting)));
-        assert_eq!(unnamed.try_create(new_topic(&topic, 1).with_configs(vec![config])).await, 0);
+        assert_eq!(unnamed.try_create(configured_topic(&topic, 1, &[("compression.type", setting)])).await, 0);
 
         produce(unnamed, &topic, Compression::Snappy).await;
         assert_eq!(fetched_codec(unnamed, 11, &topic, 0).await, expected);

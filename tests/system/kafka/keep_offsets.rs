@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::{CreatePartitionsRequest, DeleteRecordsRequest, DeleteTopicsRequest};
 use kafka_protocol::records::Record;
@@ -14,7 +13,7 @@ use kubemq_tests::wait_until;
 use serde_json::{Value, json};
 
 use super::connection::{Connection, text};
-use super::raw::{EARLIEST, LATEST, batch, batch_of, new_topic, record};
+use super::raw::{EARLIEST, LATEST, batch, batch_of, configured_topic, record};
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
 use super::{KafkaCluster, address, start};
 
@@ -31,8 +30,7 @@ fn spec(brokers: &str, topics: &str) -> Value {
 }
 
 pub(super) async fn create_mirror(kafka: &mut Connection, topic: &str, partitions: i32) {
-    let setting = CreatableTopicConfig::default().with_name(text("kubemq.mirror")).with_value(Some(text("true")));
-    let topic = new_topic(topic, partitions).with_configs(vec![setting]);
+    let topic = configured_topic(topic, partitions, &[("kubemq.mirror", "true")]);
 
     wait_until("a mirror", TIMEOUT, async || (kafka.try_create(topic.clone()).await == 0).then_some(())).await;
 }

@@ -6,7 +6,6 @@ use std::process::Output;
 use std::time::Duration;
 
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::messages::{CreatePartitionsRequest, LeaveGroupRequest};
 use kafka_protocol::records::Record;
 use kubemq_tests::api::Api;
@@ -20,7 +19,7 @@ use serde_json::{Value, json};
 use super::connection::{Connection, text};
 use super::error_codes::POLICY_VIOLATION;
 use super::keep_offsets::{delete, trim};
-use super::raw::{LATEST, Member, batch, batch_of, new_topic, offset_fetch_request, record, values};
+use super::raw::{LATEST, Member, batch, batch_of, configured_topic, offset_fetch_request, record, values};
 use super::security::{token, with_policy};
 use super::transactions::Producer;
 use super::{address, start, with_kafka};
@@ -98,8 +97,7 @@ impl Sites {
         let source = start(&[]).await;
         let here = Connection::open(&address(&target)).await;
         let mut there = Connection::open(&address(&source)).await;
-        let config = CreatableTopicConfig::default().with_name(text("preallocate")).with_value(Some(text("true")));
-        assert_eq!(there.try_create(new_topic("orders", 2).with_configs(vec![config])).await, 0);
+        assert_eq!(there.try_create(configured_topic("orders", 2, &[("preallocate", "true")])).await, 0);
         there.produce("orders", 0, batch_of(&["a", "b", "c"])).await.unwrap();
 
         Some(Self { source, target, there, here })
@@ -236,10 +234,8 @@ async fn a_cutover_stops_if_the_mirror_has_deleted_what_a_group_has_not_read() {
 #[tokio::test]
 async fn a_cutover_stops_at_a_key_that_the_source_has_trimmed() {
     let Some(Sites { source, target, mut there, mut here }) = Sites::start().await else { return };
-    let policy =
-        CreatableTopicConfig::default().with_name(text("cleanup.policy")).with_value(Some(text("compact,delete")));
     let keyed = |key: &'static str| Record { key: Some(key.into()), ..record("value") };
-    assert_eq!(there.try_create(new_topic("customers", 1).with_configs(vec![policy])).await, 0);
+    assert_eq!(there.try_create(configured_topic("customers", 1, &[("cleanup.policy", "compact,delete")])).await, 0);
     there.produce("customers", 0, batch(vec![keyed("ada"), keyed("bob")])).await.unwrap();
     succeeds(&target, &format!("start --from {}", address(&source))).await;
     succeeds(&target, "status --wait").await;
@@ -263,11 +259,9 @@ async fn a_cutover_stops_at_a_key_whose_tombstone_the_source_has_removed() {
     let source = start(&["store.packAfter=1s"]).await;
     let mut there = Connection::open(&address(&source)).await;
     let settings = [("cleanup.policy", "compact"), ("delete.retention.ms", "0"), ("min.cleanable.dirty.ratio", "0")];
-    let config = settings
-        .map(|(name, value)| CreatableTopicConfig::default().with_name(text(name)).with_value(Some(text(value))));
     let keyed = |key: &'static str| Record { key: Some(key.into()), ..record("value") };
     for topic in ["deleted", "updated"] {
-        assert_eq!(there.try_create(new_topic(topic, 1).with_configs(config.to_vec())).await, 0);
+        assert_eq!(there.try_create(configured_topic(topic, 1, &settings)).await, 0);
         there.produce(topic, 0, batch(vec![keyed("ada"), keyed("bob")])).await.unwrap();
     }
     succeeds(&target, &format!("start --from {}", address(&source))).await;

@@ -1,6 +1,5 @@
 //! Guarantee: a topic is a channel of stored events, which native clients and operators see too.
 
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::*;
 use kafka_protocol::records::Record;
@@ -85,8 +84,8 @@ async fn operators_see_partitions_groups_clients_and_connections() {
 #[tokio::test]
 async fn the_settings_of_a_channel_show_the_retention_of_its_topic() {
     let server = start(&[]).await;
-    let config = CreatableTopicConfig::default().with_name(text("retention.ms")).with_value(Some(text("3600000")));
-    let request = CreateTopicsRequest::default().with_topics(vec![new_topic("orders", 2).with_configs(vec![config])]);
+    let request =
+        CreateTopicsRequest::default().with_topics(vec![configured_topic("orders", 2, &[("retention.ms", "3600000")])]);
     assert_eq!(Connection::open(&address(&server)).await.call(7, &request).await.topics[0].error_code, 0);
     for channel in ["orders", "orders~1"] {
         let settings = Api::of(&server).get(&format!("/channels/events_store/{channel}/settings")).await;
@@ -125,9 +124,10 @@ async fn settings_reach_the_clients_and_the_ready_line() {
 async fn a_rejected_configuration_of_a_new_topic_is_logged_with_its_consequence() {
     let server = start(&[]).await;
     let mut kafka = Connection::open(&address(&server)).await;
-    let config =
-        CreatableTopicConfig::default().with_name(text("confluent.tier.enable")).with_value(Some(text("true")));
-    assert_eq!(kafka.try_create(new_topic("users", 3).with_configs(vec![config])).await, INVALID_CONFIG);
+    assert_eq!(
+        kafka.try_create(configured_topic("users", 3, &[("confluent.tier.enable", "true")])).await,
+        INVALID_CONFIG
+    );
     let is_warning =
         |line: &str| ["users", "confluent.tier.enable", "the default retention"].iter().all(|part| line.contains(part));
     wait_until("the warning", WAIT_TIMEOUT, async || server.log().lines().any(is_warning).then_some(())).await;

@@ -1,7 +1,7 @@
 //! Builds common requests, and sends them in their newest versions.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use kafka_protocol::messages::create_topics_request::CreatableTopic;
+use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::join_group_request::JoinGroupRequestProtocol;
@@ -120,6 +120,13 @@ pub(super) fn metadata_request(topic: &str) -> MetadataRequest {
 
 pub(super) fn new_topic(name: &str, partitions: i32) -> CreatableTopic {
     CreatableTopic::default().with_name(text(name)).with_num_partitions(partitions).with_replication_factor(-1)
+}
+
+pub(super) fn configured_topic(name: &str, partitions: i32, settings: &[(&str, &str)]) -> CreatableTopic {
+    let config = |(key, value): &(&str, &str)| {
+        CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)))
+    };
+    new_topic(name, partitions).with_configs(settings.iter().map(config).collect())
 }
 
 pub(super) fn list_offsets_request(topic: &str, partition: i32, timestamp: i64) -> ListOffsetsRequest {

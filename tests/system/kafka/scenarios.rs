@@ -2,7 +2,6 @@
 
 use bytes::Bytes;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::leave_group_request::MemberIdentity;
@@ -255,8 +254,7 @@ async fn records_are_deleted_only_if_the_cleanup_policy_allows_it(address: &str)
     for (topic, policy, error_code, start) in
         [("table", "compact", POLICY_VIOLATION, 0), ("window", "compact,delete", 0, 1)]
     {
-        let config = CreatableTopicConfig::default().with_name(text("cleanup.policy")).with_value(Some(text(policy)));
-        assert_eq!(kafka.try_create(new_topic(topic, 1).with_configs(vec![config])).await, 0);
+        assert_eq!(kafka.try_create(configured_topic(topic, 1, &[("cleanup.policy", policy)])).await, 0);
         wait_until("a leader", WAIT_TIMEOUT, async || kafka.offset(topic, 0, LATEST).await.ok()).await;
         kafka.produce(topic, 0, batch(vec![Record { key: Some("key".into()), ..record("value") }])).await.unwrap();
 
@@ -286,10 +284,7 @@ async fn wait_for_config(kafka: &mut Connection, key: &str, value: Option<&str>)
 
 async fn topic_configuration_is_changed_and_takes_effect(address: &str) {
     let mut kafka = Connection::open(address).await;
-    let with = |key: &str, value: &str| {
-        let config = CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value)));
-        new_topic("configured", 1).with_configs(vec![config])
-    };
+    let with = |key: &str, value: &str| configured_topic("configured", 1, &[(key, value)]);
     assert_eq!(kafka.try_create(with("no.such.key", "1")).await, INVALID_CONFIG);
     assert_eq!(kafka.try_create(with("retention.ms", "soon")).await, INVALID_CONFIG);
     assert_eq!(kafka.try_create(with("retention.ms", "86400000")).await, 0);

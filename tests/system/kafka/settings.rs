@@ -1,6 +1,5 @@
 //! The defaults of topics, and the addresses that clients learn.
 
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::{ApiVersionsRequest, DescribeConfigsRequest, FindCoordinatorRequest, MetadataRequest};
 use kubemq_tests::api::Api;
@@ -37,8 +36,7 @@ async fn advertised(address: &str) -> Vec<String> {
 async fn topics_get_the_configured_partitions_and_batch_size() {
     let server = start(&["kafka.defaultPartitions=3", "kafka.maxMessageBytes=1500000"]).await;
     let mut kafka = Connection::open(&address(&server)).await;
-    let limit = CreatableTopicConfig::default().with_name(text("max.message.bytes")).with_value(Some(text("1000")));
-    assert_eq!(kafka.try_create(new_topic("explicit", 1).with_configs(vec![limit])).await, 0);
+    assert_eq!(kafka.try_create(configured_topic("explicit", 1, &[("max.message.bytes", "1000")])).await, 0);
     assert_eq!(kafka.try_create(new_topic("created", -1)).await, 0);
 
     for (topic, partitions, max_bytes) in [("used", 3, "1500000"), ("created", 3, "1500000"), ("explicit", 1, "1000")] {
@@ -113,9 +111,7 @@ async fn a_topic_setting_without_effect_is_reported() {
         ("retention.ms", "60000"),
         ("local.retention.ms", "-2"),
     ];
-    let configs =
-        settings.map(|(key, value)| CreatableTopicConfig::default().with_name(text(key)).with_value(Some(text(value))));
-    assert_eq!(kafka.try_create(new_topic("tiered", 1).with_configs(configs.to_vec())).await, 0);
+    assert_eq!(kafka.try_create(configured_topic("tiered", 1, &settings)).await, 0);
 
     let resource = DescribeConfigsResource::default().with_resource_type(2).with_resource_name(text("tiered"));
     let request = DescribeConfigsRequest::default().with_resources(vec![resource]).with_include_documentation(true);

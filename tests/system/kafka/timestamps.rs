@@ -1,6 +1,5 @@
 //! Guarantee: the timestamp of a stored record, event or message never changes, on any node.
 
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kubemq_proto::kubemq::Subscribe;
 use kubemq_proto::kubemq::subscribe::EventsStoreType::StartAtTime;
 use kubemq_tests::api::Api;
@@ -13,7 +12,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, message, shell, wait_until};
 use serde_json::{Value, json};
 
-use super::connection::{Connection, text};
+use super::connection::Connection;
 use super::raw::*;
 use super::{address, with_kafka};
 
@@ -40,10 +39,7 @@ fn options(clock: &Shim) -> Options {
 
 async fn create(server: &Server, topic: &str) {
     let mut kafka = Connection::open(&address(server)).await;
-    let config = CreatableTopicConfig::default().with_name(text("message.timestamp.type"));
-    let config = config.with_value(Some(text("LogAppendTime")));
-
-    assert_eq!(kafka.try_create(new_topic(topic, 1).with_configs(vec![config])).await, 0);
+    assert_eq!(kafka.try_create(configured_topic(topic, 1, &[("message.timestamp.type", "LogAppendTime")])).await, 0);
 }
 
 /// Stores a record that is large enough to be packed, and a message. Returns the times in the responses.

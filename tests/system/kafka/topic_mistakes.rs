@@ -1,7 +1,6 @@
 //! Guarantee: a tool that does not know this broker's topic settings loses no records by its mistakes.
 
 use kafka_protocol::messages::alter_configs_request::AlterConfigsResource;
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kafka_protocol::messages::{
     AlterConfigsRequest, IncrementalAlterConfigsRequest, incremental_alter_configs_request as incremental,
 };
@@ -9,7 +8,7 @@ use kafka_protocol::messages::{
 use super::connection::{Connection, text};
 use super::error_codes::{INVALID_CONFIG, UNKNOWN_TOPIC_OR_PARTITION};
 use super::keep_offsets::{create_mirror, delete};
-use super::raw::{batch_of, metadata_request, new_topic};
+use super::raw::{batch_of, configured_topic, metadata_request};
 use super::{address, start};
 
 const TOPIC_RESOURCE: i8 = 2;
@@ -24,8 +23,7 @@ async fn a_topic_whose_configuration_was_rejected_is_not_created_with_the_defaul
         kafka.call(12, &metadata_request("t").with_allow_auto_topic_creation(true)).await.topics[0].error_code
     };
 
-    let unknown = CreatableTopicConfig::default().with_name(text("vendor.key")).with_value(Some(text("true")));
-    assert_eq!(kafka.try_create(new_topic("t", 1).with_configs(vec![unknown])).await, INVALID_CONFIG);
+    assert_eq!(kafka.try_create(configured_topic("t", 1, &[("vendor.key", "true")])).await, INVALID_CONFIG);
     assert_eq!(use_topic(&mut kafka).await, UNKNOWN_TOPIC_OR_PARTITION);
 
     kafka.create("t", 1).await;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use kafka_protocol::messages::create_topics_request::CreatableTopicConfig;
 use kubemq_proto::kubemq::subscribe::EventsStoreType::{StartAtSequence, StartAtTime};
 use kubemq_proto::kubemq::{Event, Subscribe};
 use kubemq_tests::api::Api;
@@ -16,8 +15,8 @@ use serde_json::{Value, json};
 use super::log_files::wait_until_packed;
 use super::{assert_events, body, label, options, store};
 use crate::kafka::address;
-use crate::kafka::connection::{Connection, text};
-use crate::kafka::raw::{new_topic, values};
+use crate::kafka::connection::Connection;
+use crate::kafka::raw::{configured_topic, values};
 
 const CHANNEL: &str = "prices";
 /// The last event of each key. The long gap is larger than a block, and than a group's window.
@@ -43,11 +42,9 @@ fn rule() -> Value {
 /// Creates a channel in which any new event makes a pass due. By default, a pass that starts while the last events are too
 /// young would leave them until many more follow.
 async fn create_channel(server: &Server, channel: &str) {
-    let ratio =
-        CreatableTopicConfig::default().with_name(text("min.cleanable.dirty.ratio")).with_value(Some(text("0")));
     let mut kafka = Connection::open(&address(server)).await;
 
-    assert_eq!(kafka.try_create(new_topic(channel, 1).with_configs(vec![ratio])).await, 0);
+    assert_eq!(kafka.try_create(configured_topic(channel, 1, &[("min.cleanable.dirty.ratio", "0")])).await, 0);
 }
 
 async fn wait_for_count(server: &Server, channel: &str, count: usize) {
