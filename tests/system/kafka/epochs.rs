@@ -1,9 +1,8 @@
 //! Guarantee: leader epochs show a consumer where a restore or a deletion has cut each partition, and when
 //! to follow a new leader.
 
-use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::OffsetForLeaderEpochRequest;
 use kafka_protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
-use kafka_protocol::messages::{CreatePartitionsRequest, OffsetForLeaderEpochRequest};
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, Server, wait_until};
@@ -104,8 +103,7 @@ async fn a_restore_starts_an_epoch_and_a_restart_does_not() {
     check_id_of_new_topic(&mut kafka, saved_id.as_u64_pair().0).await;
     check_epochs_of_commits(&mut kafka, epoch, end).await;
 
-    let growth = CreatePartitionsTopic::default().with_name(text(TOPIC)).with_count(2).with_assignments(None);
-    kafka.call(3, &CreatePartitionsRequest::default().with_topics(vec![growth])).await;
+    kafka.grow(TOPIC, 2).await;
     let first = kafka.produce(TOPIC, 1, batch_of(&["new"])).await.unwrap();
     restored.kill();
     restored.restart().await;

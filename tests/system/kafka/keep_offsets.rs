@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
-use kafka_protocol::messages::{CreatePartitionsRequest, DeleteRecordsRequest, DeleteTopicsRequest};
+use kafka_protocol::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
 use kafka_protocol::records::Record;
 use kubemq_tests::api::Api;
 use kubemq_tests::process::free_port;
@@ -41,11 +40,6 @@ pub(super) async fn trim(kafka: &mut Connection, topic: &str, offset: i64) {
 
     let response = kafka.call(2, &DeleteRecordsRequest::default().with_topics(topics)).await;
     assert_eq!(response.topics[0].partitions[0].error_code, 0);
-}
-
-async fn grow(kafka: &mut Connection, topic: &str, count: i32) {
-    let topics = vec![CreatePartitionsTopic::default().with_name(text(topic)).with_count(count).with_assignments(None)];
-    assert_eq!(kafka.call(3, &CreatePartitionsRequest::default().with_topics(topics)).await.results[0].error_code, 0);
 }
 
 pub(super) async fn delete(kafka: &mut Connection, topic: &str) {
@@ -195,14 +189,14 @@ async fn topic_that_no_longer_matches_waits_while_the_others_continue() {
     api.ok("POST", &format!("{BINDING}/resume"), &json!({})).await;
     wait_for_end(&mut mirror, "trimmed", 0, 20).await;
 
-    grow(&mut source, "grown", 2).await;
+    source.grow("grown", 2).await;
     source.produce("grown", 1, varied(7)).await.unwrap();
     wait_for_status(&api, "waiting", &["deleted and created again", "add partitions to the mirror"]).await;
     api.get_when(BINDING, |binding| binding["status"]["lag"] == 7).await;
     assert_eq!(mirror.offset("recreated", 0, LATEST).await, Ok(10));
 
     source.produce("grown", 0, varied(3)).await.unwrap();
-    grow(&mut mirror, "grown", 2).await;
+    mirror.grow("grown", 2).await;
     delete(&mut mirror, "recreated").await;
     create_mirror(&mut mirror, "recreated", 1).await;
     for (topic, partition) in [("grown", 0), ("grown", 1), ("recreated", 0)] {

@@ -5,8 +5,7 @@ use std::io::{BufRead as _, BufReader};
 use std::process::Output;
 use std::time::Duration;
 
-use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
-use kafka_protocol::messages::{CreatePartitionsRequest, LeaveGroupRequest};
+use kafka_protocol::messages::LeaveGroupRequest;
 use kafka_protocol::records::Record;
 use kubemq_tests::api::Api;
 use kubemq_tests::operator::{kubemq, printed};
@@ -16,7 +15,7 @@ use kubemq_tests::wait::runtime;
 use kubemq_tests::{Server, wait_until};
 use serde_json::{Value, json};
 
-use super::connection::{Connection, text};
+use super::connection::Connection;
 use super::error_codes::POLICY_VIOLATION;
 use super::keep_offsets::{delete, trim};
 use super::raw::{LATEST, Member, batch, batch_of, configured_topic, offset_fetch_request, record, values};
@@ -126,8 +125,7 @@ async fn a_migration_is_planned_repeated_and_finished_after_an_interruption() {
     fails(&target, &format!("start {from} --name second"), "migrate-kafka-1 copies to this topic").await;
     fails(&target, "cutover --name second", "there is no migration").await;
 
-    let growth = CreatePartitionsTopic::default().with_name(text("orders")).with_count(3).with_assignments(None);
-    there.call(3, &CreatePartitionsRequest::default().with_topics(vec![growth])).await;
+    there.grow("orders", 3).await;
     there.produce("orders", 2, batch_of(&["d"])).await.unwrap();
     there.create("later", 1).await;
     there.create("last", 1).await;

@@ -1,9 +1,8 @@
 //! Guarantee: tools find the producers of a partition, and through them its open transactions.
 
-use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::describe_producers_request::TopicRequest;
 use kafka_protocol::messages::describe_producers_response::PartitionResponse;
-use kafka_protocol::messages::{CreatePartitionsRequest, DescribeProducersRequest, ListTransactionsRequest};
+use kafka_protocol::messages::{DescribeProducersRequest, ListTransactionsRequest};
 use kubemq_tests::wait::wall;
 
 use super::connection::{Connection, text};
@@ -33,8 +32,7 @@ async fn a_sink_finds_the_transaction_that_its_last_run_left_open() {
 
     let mut job = Producer::init(&address(&server), "job", LONG_TIMEOUT_MS).await;
     job.send("sink", 0, &["before the topic grows"]).await;
-    let grown = CreatePartitionsTopic::default().with_name(text("sink")).with_count(3).with_assignments(None);
-    kafka.call(3, &CreatePartitionsRequest::default().with_topics(vec![grown])).await;
+    kafka.grow("sink", 3).await;
     job.send("sink", 0, &["d"]).await;
     job.send("sink", 1, &["e"]).await;
 

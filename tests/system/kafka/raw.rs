@@ -1,6 +1,7 @@
 //! Builds common requests, and sends them in their newest versions.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use kafka_protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
@@ -222,6 +223,13 @@ impl Connection {
         for partition in 0..partitions {
             wait_until("a leader", WAIT_TIMEOUT, async || self.offset(topic, partition, LATEST).await.ok()).await;
         }
+    }
+
+    /// Adds partitions to a topic, so that it has `count` of them.
+    pub(super) async fn grow(&mut self, topic: &str, count: i32) {
+        let topic = CreatePartitionsTopic::default().with_name(text(topic)).with_count(count).with_assignments(None);
+        let request = CreatePartitionsRequest::default().with_topics(vec![topic]);
+        assert_eq!(self.call(3, &request).await.results[0].error_code, 0);
     }
 
     pub(super) async fn produce(&mut self, topic: &str, partition: i32, batch: Bytes) -> Result<i64, i16> {

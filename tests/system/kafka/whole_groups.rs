@@ -1,13 +1,11 @@
 //! Guarantee: operators see, reset and delete a group's offsets in all partitions of a topic at once.
 
-use kafka_protocol::messages::CreatePartitionsRequest;
-use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kubemq_tests::api::Api;
 use kubemq_tests::operator::printed;
 use kubemq_tests::shell::run;
 use serde_json::{Value, json};
 
-use super::connection::{Connection, text};
+use super::connection::Connection;
 use super::raw::*;
 use super::{address, start};
 
@@ -23,9 +21,7 @@ async fn fill(kafka: &mut Connection) {
     kafka.create("orders", 1).await;
     kafka.produce("orders", 0, batch_of(&["a", "b"])).await.unwrap();
 
-    let grown = CreatePartitionsTopic::default().with_name(text("orders")).with_count(PARTITIONS);
-    let request = CreatePartitionsRequest::default().with_topics(vec![grown.with_assignments(None)]);
-    assert_eq!(kafka.call(3, &request).await.results[0].error_code, 0);
+    kafka.grow("orders", PARTITIONS).await;
 
     for partition in [0, 1, LAST] {
         kafka.produce("orders", partition, batch_of(&["c"])).await.unwrap();
