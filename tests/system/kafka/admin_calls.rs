@@ -9,14 +9,13 @@ use super::error_codes::{
     ELECTION_NOT_NEEDED, INVALID_REPLICA_ASSIGNMENT, INVALID_REQUEST, MISMATCHED_ENDPOINT_TYPE,
     NO_REASSIGNMENT_IN_PROGRESS, SECURITY_DISABLED, UNKNOWN_TOPIC_OR_PARTITION, UNSUPPORTED_VERSION,
 };
-use super::raw::{LATEST, batch_of, metadata_request};
+use super::raw::{LATEST, batch_of, metadata_request, with_topic};
 use super::{address, start};
 
 #[tokio::test]
 async fn the_cluster_is_described_as_in_the_metadata() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 2).await;
+    let mut kafka = with_topic(&address(&server), "orders", 2).await;
 
     let metadata = kafka.call(12, &metadata_request("orders")).await;
     let cluster = kafka.call(0, &DescribeClusterRequest::default()).await;
@@ -31,8 +30,7 @@ async fn the_cluster_is_described_as_in_the_metadata() {
 #[tokio::test]
 async fn log_directories_show_the_size_of_each_partition() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 2).await;
+    let mut kafka = with_topic(&address(&server), "orders", 2).await;
     kafka.produce("orders", 1, batch_of(&[&"x".repeat(5000)])).await.unwrap();
 
     let all = kafka.call(1, &DescribeLogDirsRequest::default().with_topics(None)).await.results.remove(0).topics;
@@ -47,8 +45,7 @@ async fn log_directories_show_the_size_of_each_partition() {
 #[tokio::test]
 async fn calls_for_missing_features_get_a_response() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&server), "orders", 1).await;
 
     let create = CreateAclsRequest::default().with_creations(vec![Default::default()]);
     let delete = DeleteAclsRequest::default().with_filters(vec![Default::default()]);

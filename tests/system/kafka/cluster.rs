@@ -45,8 +45,7 @@ async fn a_failover_keeps_producer_sequences_groups_and_waiting_fetches() {
     let expected = Some((sorted, addresses[leader].clone()));
     wait_until("three brokers", WAIT_TIMEOUT, async || (brokers(survivor).await == expected).then_some(())).await;
 
-    let mut before = Connection::open(&addresses[leader]).await;
-    before.create("orders", 2).await;
+    let mut before = with_topic(&addresses[leader], "orders", 2).await;
     let id = before.producer_id().await;
     let member = before.join_alone("billing", "orders", &[0, 1]).await;
     assert_eq!(before.produce("orders", 1, idempotent_batch(id, 0, 0, &["a", "b"])).await, Ok(0));
@@ -157,8 +156,7 @@ async fn a_join_that_waits_during_a_failover_is_told_that_the_coordinator_has_mo
     let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&[]).await;
     let leader = cluster.leader().await;
     let survivor = &addresses[(leader + 1) % 3];
-    let mut first = Connection::open(survivor).await;
-    first.create("orders", 1).await;
+    let mut first = with_topic(survivor, "orders", 1).await;
     let member = first.join_alone("billing", "orders", &[0]).await;
     let mut second = Connection::open(survivor).await;
     second.send(3, &join_request("billing", "orders")).await;
@@ -173,8 +171,7 @@ async fn a_join_that_waits_during_a_failover_is_told_that_the_coordinator_has_mo
 async fn a_node_without_a_majority_closes_its_connections_and_serves_again_later() {
     let shared = ["kafka.advertisedHost=balancer.example", "kafka.advertisedPort=9092"];
     let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&shared).await;
-    let mut kafka = Connection::open(&addresses[0]).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&addresses[0], "orders", 1).await;
     assert_eq!(brokers(&addresses[0]).await.unwrap().0, ["balancer.example:9092"], "one broker for each address");
     cluster.nodes[1].kill();
     cluster.nodes[2].kill();

@@ -82,8 +82,7 @@ async fn groups_are_listed_for_the_channels_that_the_caller_may_see() {
 async fn any_of_many_groups_is_found_in_its_topic_also_after_a_reset() {
     let server = start(&[]).await;
     let api = Api::of(&server);
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("t", 1).await;
+    let mut kafka = with_topic(&address(&server), "t", 1).await;
     for number in 100..=200 {
         assert_eq!(kafka.commit(&Member::outside(&format!("g{number}")), "t", 0, 0).await, 0);
     }

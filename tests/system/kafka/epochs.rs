@@ -12,6 +12,7 @@ use super::error_codes::{FENCED_LEADER_EPOCH, UNKNOWN_TOPIC_ID};
 use super::keep_offsets::delete;
 use super::raw::{
     LATEST, Member, batch_of, fetch_request, fetched, list_offsets_request, metadata_request, offset_fetch_request,
+    with_topic,
 };
 use super::{KafkaCluster, address, start, with_kafka};
 
@@ -70,8 +71,7 @@ async fn a_restore_starts_an_epoch_and_a_restart_does_not() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("backup").display().to_string();
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create(TOPIC, 1).await;
+    let mut kafka = with_topic(&address(&server), TOPIC, 1).await;
     kafka.produce(TOPIC, 0, batch_of(&["saved"; 2])).await.unwrap();
     server.manage(&["backup", "save", &file]).await;
 
@@ -131,8 +131,7 @@ async fn leader_in_later_epoch(kafka: &mut Connection, in_sync: usize, earlier: 
 async fn a_failover_raises_the_epoch_in_metadata_and_keeps_every_position_valid() {
     let KafkaCluster { cluster, addresses, .. } = &mut KafkaCluster::start(&[]).await;
     let leader = cluster.leader().await;
-    let mut kafka = Connection::open(&addresses[(leader + 1) % 3]).await;
-    kafka.create(TOPIC, 1).await;
+    let mut kafka = with_topic(&addresses[(leader + 1) % 3], TOPIC, 1).await;
     kafka.produce(TOPIC, 0, batch_of(&["before"; 2])).await.unwrap();
     let (old_leader, old_epoch) = leader_in_later_epoch(&mut kafka, 3, 0).await;
 

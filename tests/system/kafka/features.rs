@@ -34,8 +34,7 @@ async fn a_schedule_and_a_binding_write_and_read_a_topic_as_native_clients() {
 #[tokio::test]
 async fn the_lag_of_a_group_is_reported_for_each_partition() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 2).await;
+    let mut kafka = with_topic(&address(&server), "orders", 2).await;
     kafka.produce("orders", 0, batch_of(&["a", "b"])).await.unwrap();
     kafka.produce("orders", 1, batch_of(&["c", "d", "e"])).await.unwrap();
     let member = kafka.join_alone("billing", "orders", &[0, 1]).await;

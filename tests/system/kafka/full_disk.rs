@@ -10,6 +10,7 @@ use kubemq_tests::{Client, Options, Server, connected_with, shell, test_on_file_
 
 use super::connection::Connection;
 use super::error_codes::KAFKA_STORAGE_ERROR;
+use super::raw::with_topic;
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
 use super::{address, with_kafka};
 
@@ -58,8 +59,7 @@ async fn new_consumers_read_a_full_disk_and_the_advice_frees_it(disk: SmallDisk)
 async fn transactions_end_and_producers_are_fenced_on_a_full_disk(disk: SmallDisk) {
     let options = Options { data: Some(disk.path().join("data")), errors_expected: true, ..Options::default() };
     let server = Server::start_with(with_kafka(options, &["store.segmentSize=1MiB"])).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("t", 1).await;
+    let mut kafka = with_topic(&address(&server), "t", 1).await;
     Producer::init(&address(&server), "fenced", LONG_TIMEOUT_MS).await.send("t", 0, &["aborted"]).await;
     let mut producer = Producer::init(&address(&server), "committed", LONG_TIMEOUT_MS).await;
     producer.send("t", 0, &["kept"]).await;

@@ -12,7 +12,7 @@ use kubemq_tests::wait_until;
 use serde_json::{Value, json};
 
 use super::connection::{Connection, text};
-use super::raw::{EARLIEST, LATEST, batch, batch_of, configured_topic, record};
+use super::raw::{EARLIEST, LATEST, batch, batch_of, configured_topic, record, with_topic};
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
 use super::{KafkaCluster, address, start};
 
@@ -206,8 +206,7 @@ async fn topic_that_no_longer_matches_waits_while_the_others_continue() {
 
     // Another source has no saved topic id, so only its records show that it is the wrong one.
     let other = start(&[]).await;
-    let mut source = Connection::open(&address(&other)).await;
-    source.create("trimmed", 1).await;
+    let mut source = with_topic(&address(&other), "trimmed", 1).await;
     source.produce("trimmed", 0, batch_of(&["other"; 30])).await.unwrap();
     api.ok("PUT", BINDING, &json!({"spec": spec(&address(&other), "trimmed,absent")})).await;
     wait_for_status(&api, "waiting", &["different records at offset 15", "does not exist in the source"]).await;

@@ -49,8 +49,7 @@ async fn malformed_and_oversized_requests_close_the_connection() {
         kafka.write(&[&(100 * MIB as u32).to_be_bytes()[..], &[0; 100]].concat()).await;
         announcing.push(kafka);
     }
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&server), "orders", 1).await;
     assert_eq!(kafka.produce("orders", 0, batch_of(&[&"x".repeat(MIB / 2)])).await, Ok(0));
     assert!(server.peak_memory() < before + 48 * MIB as u64, "from {before} to {}", server.peak_memory());
     server.wait_for_log("closed the connection of a Kafka client").await;
@@ -59,8 +58,7 @@ async fn malformed_and_oversized_requests_close_the_connection() {
 #[tokio::test]
 async fn a_partition_that_a_request_repeats_is_read_once() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&server), "orders", 1).await;
     kafka.produce("orders", 0, batch_of(&["a"])).await.unwrap();
     let mut fetch = fetch_request("orders", 0, 0);
     fetch.topics[0].partitions = vec![fetch.topics[0].partitions[0].clone(); 1000];
@@ -89,8 +87,7 @@ fn gzip_batch(value_bytes: usize, copies: usize) -> Bytes {
 #[tokio::test]
 async fn batches_that_expand_too_much_are_rejected_within_the_memory_budget() {
     let server = start(&["limits.ingest=32MiB"]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&server), "orders", 1).await;
     let before = server.peak_memory();
     let request = produce_request("orders", 0, gzip_batch(MIB, 500));
     let mut senders = Vec::new();
@@ -139,8 +136,7 @@ async fn timing_kafka_connection_is_closed_as_soon_as_a_hung_disk_is_detected() 
     let options = Options { environment, errors_expected: true, ..Options::default() };
     let options = |node| with_kafka(if node == 0 { options.clone() } else { Options::default() }, &[]);
     let cluster = Cluster::start_each(options).await;
-    let mut kafka = Connection::open(&address(&cluster.nodes[0])).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&cluster.nodes[0]), "orders", 1).await;
 
     disk.set(1);
     cluster.nodes[1].fill("work", &["a"]).await;
@@ -154,8 +150,7 @@ async fn produce_requests_beyond_the_limit_are_not_read() {
     let disk = hung_disk();
     let options = Options { environment: disk.environment(), ..Options::default() };
     let server = Server::start_with(with_kafka(options, &["health.stallTimeoutSeconds=3600"])).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&server), "orders", 1).await;
     let pending_operations = || -> usize {
         let (_, metrics) = http_get(&server.http(), "/metrics").unwrap();
         let name = "kubemq_buffer_used{buffer=\"outbox_operations\"} ";

@@ -54,8 +54,7 @@ fn open_connections(server: &Server) -> u64 {
 async fn operators_see_partitions_groups_clients_and_connections() {
     let server = start(&[]).await;
     let api = Api::of(&server);
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 2).await;
+    let mut kafka = with_topic(&address(&server), "orders", 2).await;
     kafka.produce("orders", 1, batch_of(&["a", "b", "c"])).await.unwrap();
     let member = kafka.join_alone("billing", "orders", &[0, 1]).await;
     assert_eq!(kafka.commit(&member, "orders", 1, 1).await, 0);
@@ -146,8 +145,7 @@ async fn asking_for_the_offsets_topic_does_not_create_it() {
 #[tokio::test]
 async fn a_shutdown_ends_waiting_fetches_and_keeps_records_and_offsets() {
     let mut server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 2).await;
+    let mut kafka = with_topic(&address(&server), "orders", 2).await;
     kafka.produce("orders", 1, batch_of(&["kept"])).await.unwrap();
     assert_eq!(kafka.commit(&Member::outside("billing"), "orders", 1, 1).await, 0);
     kafka.send(12, &fetch_request("orders", 1, 1)).await;

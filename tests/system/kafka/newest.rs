@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::connection::Connection;
 use super::keep_offsets::delete;
-use super::raw::{batch, record};
+use super::raw::{batch, record, with_topic};
 use super::{address, start, with_kafka};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -44,8 +44,7 @@ async fn topics_that_appear_or_are_recreated_during_a_pause_are_read_from_their_
     let server = start(&[]).await;
     let api = Api::of(&server);
     let client = Client::connect(&server.grpc()).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&server), "orders", 1).await;
     write(&mut kafka, "orders", "older than the binding", LONG_AGO_MS).await;
 
     define(&api, &address(&server)).await;
@@ -78,8 +77,7 @@ async fn records_from_before_the_first_connection_are_read() {
     api.get_when("/bindings/copy", |binding| binding["status"]["state"] == "paused").await;
 
     let source = Server::start_with(with_kafka(Options::default(), &[&format!("kafka.port={port}")])).await;
-    let mut kafka = Connection::open(&address(&source)).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&source), "orders", 1).await;
     write(&mut kafka, "orders", "older than the binding", LONG_AGO_MS).await;
     write(&mut kafka, "orders", "newer", now_ms()).await;
 

@@ -4,7 +4,6 @@ use kafka_protocol::records::RecordBatchDecoder;
 use kubemq_tests::Client;
 use kubemq_tests::stored::stored;
 
-use super::connection::Connection;
 use super::raw::*;
 use super::{address, start};
 
@@ -17,8 +16,7 @@ const ROUNDS: u64 = 32;
 async fn a_fetch_of_scattered_records_keeps_no_read_buffers() {
     let server = start(&["limits.tailCache=1MiB"]).await;
     let client = Client::connect(&server.grpc()).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", PARTITIONS).await;
+    let mut kafka = with_topic(&address(&server), "orders", PARTITIONS).await;
 
     let value = |partition: i32, round: u64| format!("{partition}-{round}");
     for round in 0..ROUNDS {

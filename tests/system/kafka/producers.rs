@@ -7,7 +7,7 @@ use kubemq_tests::wait::wall;
 
 use super::connection::{Connection, text};
 use super::error_codes::UNKNOWN_TOPIC_OR_PARTITION;
-use super::raw::idempotent_batch;
+use super::raw::{idempotent_batch, with_topic};
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
 use super::{address, start};
 
@@ -25,8 +25,7 @@ fn positions(partition: &PartitionResponse) -> Vec<(i32, i64)> {
 #[tokio::test]
 async fn a_sink_finds_the_transaction_that_its_last_run_left_open() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("sink", 1).await;
+    let mut kafka = with_topic(&address(&server), "sink", 1).await;
     let idempotent = kafka.producer_id().await;
     kafka.produce("sink", 0, idempotent_batch(idempotent, 4, 0, &["a", "b", "c"])).await.unwrap();
 

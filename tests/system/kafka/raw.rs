@@ -211,6 +211,13 @@ pub(super) fn offset_fetch_request(group: &str, topic: &str, partition: i32) -> 
     OffsetFetchRequest::default().with_group_id(text(group)).with_topics(Some(vec![topic]))
 }
 
+/// Opens a connection, and creates a topic.
+pub(super) async fn with_topic(address: &str, topic: &str, partitions: i32) -> Connection {
+    let mut kafka = Connection::open(address).await;
+    kafka.create(topic, partitions).await;
+    kafka
+}
+
 impl Connection {
     /// Returns the error code.
     pub(super) async fn try_create(&mut self, topic: CreatableTopic) -> i16 {

@@ -54,12 +54,6 @@ scenarios! {
     the_greatest_timestamp_is_found,
 }
 
-async fn with_topic(address: &str, topic: &str, partitions: i32) -> Connection {
-    let mut kafka = Connection::open(address).await;
-    kafka.create(topic, partitions).await;
-    kafka
-}
-
 async fn a_newer_request_for_versions_gets_the_oldest_format(address: &str) {
     let mut kafka = Connection::open(address).await;
     kafka.write_frame(&[0, 18, 0, 99, 0, 0, 0, 7, 0, 0, 0, 1, 1, 0]).await;

@@ -178,8 +178,7 @@ async fn permission_and_size_are_checked_before_a_batch_is_decoded() {
 #[tokio::test]
 async fn the_overview_and_the_metrics_show_groups_near_their_limit() {
     let server = super::start(&["limits.index=1MiB"]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&server), "orders", 1).await;
     let port = Rest::new(server.http());
     let is_reported = async || port.call("GET", "/api/v1/overview", &[], "").await.text.contains("too_many_groups");
     assert!(!is_reported().await);

@@ -213,8 +213,7 @@ async fn a_transaction_outlives_its_leader_and_ends_through_another_node() {
 #[tokio::test]
 async fn a_fenced_producer_gets_the_error_that_its_version_knows() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("t", 1).await;
+    let mut kafka = with_topic(&address(&server), "t", 1).await;
     let found = kafka.call(3, &FindCoordinatorRequest::default().with_key(text("a")).with_key_type(1)).await;
     assert_eq!(format!("{}:{}", found.host, found.port), address(&server));
 
@@ -241,8 +240,7 @@ async fn a_fenced_producer_gets_the_error_that_its_version_knows() {
 #[tokio::test]
 async fn a_client_that_reconnects_without_a_handshake_needs_no_retry() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("t", 1).await;
+    let mut kafka = with_topic(&address(&server), "t", 1).await;
     kafka.wait_for_coordinator("g").await;
     let mut producer = Producer::init(&address(&server), "a", LONG_TIMEOUT_MS).await;
 
@@ -260,8 +258,7 @@ async fn a_client_that_reconnects_without_a_handshake_needs_no_retry() {
 #[tokio::test]
 async fn batches_after_an_abort_on_another_connection_need_no_retry() {
     let server = start(&[]).await;
-    let mut coordinator = Connection::open(&address(&server)).await;
-    coordinator.create("t", 1).await;
+    let mut coordinator = with_topic(&address(&server), "t", 1).await;
     let mut producer = Producer::init(&address(&server), "a", LONG_TIMEOUT_MS).await;
 
     // librdkafka does not resend a batch once the application aborts, and waits for it until the timeout.
@@ -274,8 +271,7 @@ async fn batches_after_an_abort_on_another_connection_need_no_retry() {
 #[tokio::test]
 async fn a_fetch_lists_the_transaction_of_its_abort_marker() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("t", 1).await;
+    let mut kafka = with_topic(&address(&server), "t", 1).await;
     let mut producer = Producer::init(&address(&server), "a", LONG_TIMEOUT_MS).await;
     producer.send("t", 0, &["aborted"; 3]).await;
     assert_eq!(producer.end(false).await, 0);
@@ -293,8 +289,7 @@ async fn a_fetch_lists_the_transaction_of_its_abort_marker() {
 #[tokio::test]
 async fn a_transaction_is_aborted_after_its_timeout_which_the_broker_limits() {
     let server = start(&["kafka.maxTransactionTimeout=2s"]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("t", 1).await;
+    let mut kafka = with_topic(&address(&server), "t", 1).await;
     assert_eq!(kafka.call(4, &init_request("a", 2_001)).await.error_code, INVALID_TRANSACTION_TIMEOUT);
 
     let mut producer = Producer::init(&address(&server), "a", 2_000).await;
@@ -315,8 +310,7 @@ async fn a_transaction_is_aborted_after_its_timeout_which_the_broker_limits() {
 #[tokio::test]
 async fn a_consumer_that_needs_stable_offsets_retries_while_one_is_pending() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("t", 1).await;
+    let mut kafka = with_topic(&address(&server), "t", 1).await;
     let mut producer = Producer::init(&address(&server), "a", LONG_TIMEOUT_MS).await;
     producer.send_offset("g", "t", 3).await;
 
@@ -356,8 +350,7 @@ async fn every_node_behind_one_address_lists_the_transactions() {
 #[tokio::test]
 async fn kafkas_tools_list_and_describe_transactions() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("t", 2).await;
+    let mut kafka = with_topic(&address(&server), "t", 2).await;
     Producer::init(&address(&server), "idle", LONG_TIMEOUT_MS).await;
     Producer::init(&address(&server), "open", LONG_TIMEOUT_MS).await.send("t", 1, &["x"]).await;
 
@@ -408,8 +401,7 @@ async fn an_sdk_and_a_binding_get_only_committed_records_also_after_a_restart() 
 async fn in_transaction_version_2_no_delayed_request_reaches_the_next_transaction() {
     let KafkaCluster { cluster, addresses, _reserved_ports } = KafkaCluster::start(&[]).await;
     let leader = cluster.leader().await;
-    let mut kafka = Connection::open(&addresses[leader]).await;
-    kafka.create("t", 1).await;
+    let mut kafka = with_topic(&addresses[leader], "t", 1).await;
 
     let feature = wait_until("the newest protocol level", WAIT_TIMEOUT, async || {
         kafka.call(3, &ApiVersionsRequest::default()).await.finalized_features.pop()

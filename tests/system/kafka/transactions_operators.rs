@@ -145,8 +145,7 @@ async fn readers_that_wait_behind_an_old_transaction_are_named() {
     let server = start(&[]).await;
     let api = Api::of(&server);
     let client = Client::connect(&server.grpc()).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 2).await;
+    let mut kafka = with_topic(&address(&server), "orders", 2).await;
     kafka.produce("orders", 1, batch_of(&["before"])).await.unwrap();
 
     let end = |channel: &str| json!({"kind": "kubemq.events-store", "properties": {"channel": channel}});
@@ -203,8 +202,7 @@ async fn readers_that_wait_behind_an_old_transaction_are_named() {
 async fn searches_stop_at_an_open_transaction_and_count_what_waits() {
     let server = start(&[]).await;
     let api = Api::of(&server);
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 2).await;
+    let mut kafka = with_topic(&address(&server), "orders", 2).await;
     let search = async |route: &str, request: Value| api.ok("POST", &format!("{ORDERS}/{route}"), &request).await;
 
     kafka.produce("orders", 0, batch_of(&["1"])).await.unwrap();
@@ -246,8 +244,7 @@ async fn searches_stop_at_an_open_transaction_and_count_what_waits() {
 #[tokio::test]
 async fn a_tail_shows_committed_events_and_takes_no_abort_for_lag() {
     let server = start(&[]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 1).await;
+    let mut kafka = with_topic(&address(&server), "orders", 1).await;
     let mut tail = Tail::open(&server, "events_store/orders", &json!({})).await;
 
     // The first update is full before the aborted records, which outnumber the lag that a tail tolerates.

@@ -201,8 +201,7 @@ async fn without_peers_a_corrupt_batch_costs_only_its_own_records() {
 #[tokio::test]
 async fn size_limits_apply_to_the_records_in_a_compressed_batch() {
     let server = start(&["grpc.bodyLimit=100000"]).await;
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("t", 1).await;
+    let mut kafka = with_topic(&address(&server), "t", 1).await;
 
     for (name, codec) in CODECS {
         let batch = compressed_batch(vec![record("small"), record(&"x".repeat(200_000))], codec);

@@ -12,7 +12,7 @@ use super::log_files::{blocks, wait_for_blocks, wait_until_packed};
 use super::{assert_events, body, label, options, store};
 use crate::kafka::address;
 use crate::kafka::connection::Connection;
-use crate::kafka::raw::{LATEST, idempotent_batch, values};
+use crate::kafka::raw::{LATEST, idempotent_batch, values, with_topic};
 
 /// Their bodies are twice the size from which a channel is packed.
 const COUNT: u64 = 32;
@@ -96,8 +96,7 @@ async fn repeated_sends_are_recognized_after_their_events_were_packed() {
     };
     let sales: Vec<Event> = (1..=COUNT).map(sale).collect();
 
-    let mut kafka = Connection::open(&address(&server)).await;
-    kafka.create("orders", 2).await;
+    let mut kafka = with_topic(&address(&server), "orders", 2).await;
     let producer = kafka.producer_id().await;
     let orders = all_bodies("orders");
     let batch = idempotent_batch(producer, 0, 0, &orders.iter().map(String::as_str).collect::<Vec<_>>());
