@@ -10,6 +10,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::wait_until;
 use tokio::net::TcpSocket;
 
+use super::compression::open_as;
 use super::connection::{Connection, text};
 use super::error_codes::{NOT_COORDINATOR, REBALANCE_IN_PROGRESS};
 use super::raw::*;
@@ -197,8 +198,7 @@ async fn only_the_producers_and_consumers_of_librdkafka_still_see_a_dead_broker(
 
     let for_tools = MetadataRequest::default().with_topics(Some(Vec::new()));
     for (software, expected) in [("librdkafka", 3), ("confluent-kafka-python", 3), ("kgo", 2)] {
-        let mut kafka = Connection::open(survivor).await;
-        kafka.call(3, &ApiVersionsRequest::default().with_client_software_name(text(software))).await;
+        let mut kafka = open_as(software, survivor).await;
 
         assert_eq!(kafka.call(12, &metadata_request("orders")).await.brokers.len(), expected, "{software}");
         assert_eq!(kafka.call(12, &for_tools).await.brokers.len(), 2, "{software}");

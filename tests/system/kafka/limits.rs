@@ -1,6 +1,5 @@
 //! Guarantee: malformed and oversized requests get an error or a closed connection, within the memory budget.
 
-use std::io::Write as _;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -12,6 +11,7 @@ use kubemq_tests::shim::hung_disk;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, Server, sleep, timed, wait_until};
 
+use super::compression::compress;
 use super::connection::Connection;
 #[cfg(target_os = "linux")]
 use super::error_codes::MESSAGE_TOO_LARGE;
@@ -70,16 +70,14 @@ async fn a_partition_that_a_request_repeats_is_read_once() {
 
 /// Returns a batch of one record whose bytes are `copies` times those of a record of this size.
 fn gzip_batch(value_bytes: usize, copies: usize) -> Bytes {
-    let compress = |records: &mut BytesMut, output: &mut BytesMut, _: Compression| {
-        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
-        encoder.write_all(records)?;
-        output.extend(encoder.finish()?.repeat(copies));
+    let compressor = |records: &mut BytesMut, output: &mut BytesMut, codec: Compression| {
+        output.extend(compress(records, codec).repeat(copies));
         Ok(())
     };
     let options = RecordEncodeOptions { version: 2, compression: Compression::Gzip };
     let mut bytes = BytesMut::new();
     let records = [record(&"0".repeat(value_bytes))];
-    RecordBatchEncoder::encode_with_custom_compression(&mut bytes, &records, &options, Some(compress)).unwrap();
+    RecordBatchEncoder::encode_with_custom_compression(&mut bytes, &records, &options, Some(compressor)).unwrap();
     bytes.freeze()
 }
 

@@ -6,7 +6,7 @@ use kafka_protocol::records::Record;
 use kubemq_tests::api::Api;
 use kubemq_tests::cluster::take_all;
 use kubemq_tests::process::free_port;
-use kubemq_tests::wait::runtime;
+use kubemq_tests::wait::wall;
 use kubemq_tests::{Client, Options, Server, wait_until};
 use serde_json::json;
 
@@ -35,7 +35,7 @@ async fn write(kafka: &mut Connection, topic: &str, value: &str, timestamp: i64)
 }
 
 fn now_ms() -> i64 {
-    (runtime().clock.wall().0 / 1_000_000).cast_signed()
+    wall() / 1_000_000
 }
 
 #[tokio::test]

@@ -1,13 +1,14 @@
 //! The defaults of topics, and the addresses that clients learn.
 
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
-use kafka_protocol::messages::{ApiVersionsRequest, DescribeConfigsRequest, FindCoordinatorRequest, MetadataRequest};
+use kafka_protocol::messages::{DescribeConfigsRequest, FindCoordinatorRequest, MetadataRequest};
 use kubemq_tests::api::Api;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::process::free_port;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Options, wait_until};
 
+use super::compression::open_as;
 use super::connection::{Connection, text};
 use super::error_codes::MESSAGE_TOO_LARGE;
 use super::raw::*;
@@ -85,8 +86,7 @@ async fn java_clients_of_a_single_address_get_spare_brokers_that_lead_nothing() 
     let server = start(&["kafka.advertisedHost=balancer.example", "kafka.advertisedPort=9092"]).await;
 
     for (software, expected) in [("apache-kafka-java", &[1, 1001, 1002, 1003][..]), ("librdkafka", &[1])] {
-        let mut kafka = Connection::open(&address(&server)).await;
-        kafka.call(3, &ApiVersionsRequest::default().with_client_software_name(text(software))).await;
+        let mut kafka = open_as(software, &address(&server)).await;
 
         let metadata = kafka.call(12, &metadata_request("orders")).await;
         let ids: Vec<i32> = metadata.brokers.iter().map(|broker| broker.node_id.0).collect();
