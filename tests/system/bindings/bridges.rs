@@ -19,9 +19,8 @@ use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, sleep, wait_until};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 
-use super::wait_for_bodies;
+use super::{BindingsFile, wait_for_bodies};
 use crate::servers::line::FaultProxy;
 
 const PATTERNS: [&str; 5] = ["queue", "events", "events-store", "command", "query"];
@@ -29,22 +28,19 @@ const PATTERNS: [&str; 5] = ["queue", "events", "events-store", "command", "quer
 /// A broker whose bindings can be replaced while it runs.
 struct Bridge {
     server: Server,
-    directory: TempDir,
+    file: BindingsFile,
 }
 
 impl Bridge {
     async fn start(bindings: &str) -> Self {
-        let directory = tempfile::tempdir().unwrap();
-        let file = directory.path().join("bindings.yaml");
-        std::fs::write(&file, format!("bindings:\n{bindings}")).unwrap();
-        let arguments = vec!["--bindings".to_owned(), file.display().to_string()];
-        let server = Server::start_with(Options { arguments, ..Options::default() }).await;
-        Self { server, directory }
+        let file = BindingsFile::new(&format!("bindings:\n{bindings}"));
+        let server = Server::start_with(Options { errors_expected: false, ..file.options() }).await;
+        Self { server, file }
     }
 
     /// Rewrites the bindings file, which the broker reloads shortly.
     fn set_bindings(&self, bindings: &str) {
-        std::fs::write(self.directory.path().join("bindings.yaml"), format!("bindings:\n{bindings}")).unwrap();
+        self.file.write(&format!("bindings:\n{bindings}"));
     }
 }
 

@@ -15,23 +15,20 @@ use kubemq_tests::http::http_get;
 use kubemq_tests::process::Options;
 use kubemq_tests::{Client, Server, sleep, wait_until};
 use serde_json::{Value, json};
-use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::{endpoint, wait_for_bodies};
+use super::{BindingsFile, endpoint, wait_for_bodies};
 
 const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Starts a server that writes the queue `orders` to a topic, and reads that topic into the queue `back`.
-async fn start(port: u16, back: &str) -> (Server, TempDir) {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = folder.path().join("bindings.yaml");
-    std::fs::write(&file, bindings(port, back)).expect("to write the file");
-    let arguments = vec!["--bindings".to_owned(), file.display().to_string()];
+async fn start(port: u16, back: &str) -> (Server, BindingsFile) {
+    let file = BindingsFile::new(&bindings(port, back));
     let rule = r#"[{"kind": "queues", "pattern": "back", "dedupBy": "message_id", "dedupWindow": "1h"}]"#;
-    let options = Options { arguments, errors_expected: true, ..Options::of(&[&format!("KUBEMQ_CHANNELS={rule}")]) };
-    (Server::start_with(options).await, folder)
+    let mut options = file.options();
+    options.set(&[&format!("KUBEMQ_CHANNELS={rule}")]);
+    (Server::start_with(options).await, file)
 }
 
 fn bindings(port: u16, back: &str) -> String {
@@ -61,7 +58,7 @@ fn forwarded(server: &Server) -> [u64; 2] {
 #[ignore = "needs a real server: tests/services"]
 async fn message_returning_from_kafka_does_not_loop() {
     let kafka = Kafka::start().await;
-    let (server, _folder) = start(kafka.process.port, "orders").await;
+    let (server, _file) = start(kafka.process.port, "orders").await;
     let client = Client::connect(&server.grpc()).await;
     let wait_for_counts = async |expected: [u64; 2]| {
         let what = format!("{expected:?}");
@@ -209,7 +206,7 @@ fn children(server: &Server) -> Vec<String> {
 #[ignore = "needs a real server: tests/services"]
 async fn killed_drivers_lose_nothing_and_none_outlives_the_broker() {
     let kafka = Kafka::start().await;
-    let (mut server, _folder) = start(kafka.process.port, "back").await;
+    let (mut server, _file) = start(kafka.process.port, "back").await;
     let client = Client::connect(&server.grpc()).await;
     let (mut missing, mut records, mut killed) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
     for round in 0..3 {
@@ -257,7 +254,7 @@ async fn crash_clients(listener: TcpListener) {
 #[ignore = "needs the Kafka driver: tests/services"]
 async fn response_that_crashes_the_driver_is_an_outage() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let (server, _folder) = start(listener.local_addr().expect("an address").port(), "back").await;
+    let (server, _file) = start(listener.local_addr().expect("an address").port(), "back").await;
     let (client, api) = (Client::connect(&server.grpc()).await, Api::of(&server));
     client.send(message("orders", "kept")).await;
     let has_crashed = |it: &Value| it["status"]["error"].to_string().contains("driver ended (signal");

@@ -23,10 +23,39 @@ mod strict;
 mod transform;
 mod waiting;
 
+use std::path::PathBuf;
+
 use kubemq_tests::api::Api;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::wait_until;
+use kubemq_tests::{Options, wait_until};
 use serde_json::{Value, json};
+use tempfile::TempDir;
+
+/// A bindings file that the server reads.
+struct BindingsFile {
+    directory: TempDir,
+}
+
+impl BindingsFile {
+    fn new(text: &str) -> Self {
+        let file = Self { directory: tempfile::tempdir().unwrap() };
+        file.write(text);
+        file
+    }
+
+    fn path(&self) -> PathBuf {
+        self.directory.path().join("bindings.yaml")
+    }
+
+    fn write(&self, text: &str) {
+        std::fs::write(self.path(), text).unwrap();
+    }
+
+    fn options(&self) -> Options {
+        let arguments = vec!["--bindings".to_owned(), self.path().display().to_string()];
+        Options { arguments, errors_expected: true, ..Options::default() }
+    }
+}
 
 /// Returns a source or target that is a channel of the broker itself.
 fn endpoint(pattern: &str, channel: &str) -> Value {

@@ -7,10 +7,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kubemq_tests::process::Options;
 use kubemq_tests::settings::setting;
 use kubemq_tests::{Client, Server, wait_until};
 
+use super::BindingsFile;
 use crate::servers::postgres::Postgres;
 
 const WRITERS: usize = 4;
@@ -59,11 +59,8 @@ async fn no_row_is_lost_when_broker_and_database_are_killed() {
 ",
         Postgres::url(port)
     );
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = folder.path().join("bindings.yaml");
-    std::fs::write(&file, binding).expect("to write the file");
-    let arguments = vec!["--bindings".to_owned(), file.display().to_string()];
-    let mut server = Server::start_with(Options { arguments, errors_expected: true, ..Options::default() }).await;
+    let file = BindingsFile::new(&binding);
+    let mut server = Server::start_with(file.options()).await;
 
     let writers: Vec<_> = (0..WRITERS).map(|writer| std::thread::spawn(move || write(port, writer, count))).collect();
     let relayed = async |rows: usize| {

@@ -12,6 +12,8 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, sleep, wait_until};
 use serde_json::Value;
 
+use super::BindingsFile;
+
 /// Enough bindings that every node gets some, whatever the node ids are.
 const QUEUES: usize = 30;
 const EVENTS: u64 = 500;
@@ -67,14 +69,8 @@ async fn assert_all_bindings_work(client: &Client, round: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_binding_runs_on_one_node_and_fails_over() {
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = folder.path().join("bindings.yaml");
-    std::fs::write(&file, bindings()).expect("to write the file");
-    let mut cluster = Cluster::start_with(&Options {
-        arguments: vec!["--bindings".to_owned(), file.display().to_string()],
-        ..Options::default()
-    })
-    .await;
+    let file = BindingsFile::new(&bindings());
+    let mut cluster = Cluster::start_with(&Options { errors_expected: false, ..file.options() }).await;
     let nodes = |all: &BTreeMap<String, usize>| all.values().copied().collect::<BTreeSet<_>>();
     let all = wait_until("all bindings", WAIT_TIMEOUT, async || running(&cluster)).await;
     assert_eq!(nodes(&all), [0, 1, 2].into(), "bindings must be spread over all nodes: {all:?}");

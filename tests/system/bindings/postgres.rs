@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use super::BindingsFile;
 use crate::servers::line::FaultProxy;
 use crate::servers::postgres::Postgres;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagesBatchRequest};
@@ -64,11 +65,8 @@ async fn no_message_is_lost_when_broker_and_database_are_killed() {
     let (rounds, count) = (setting::<usize>("KUBEMQ_KILL_ROUNDS", 3), setting::<usize>("KUBEMQ_KILL_MESSAGES", 6000));
     let mut database = Postgres::start(true).await;
     wait_until("tables", Duration::from_secs(30), async || database.query(TABLES)).await;
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = folder.path().join("bindings.yaml");
-    std::fs::write(&file, binding(&Postgres::url(database.process.port))).expect("to write the file");
-    let arguments = vec!["--bindings".to_owned(), file.display().to_string()];
-    let mut server = Server::start_with(Options { arguments, errors_expected: true, ..Options::default() }).await;
+    let file = BindingsFile::new(&binding(&Postgres::url(database.process.port)));
+    let mut server = Server::start_with(file.options()).await;
 
     let (address, sent) = (server.grpc(), Arc::new(AtomicUsize::new(0)));
     let sender = runtime().tasks.spawn("sender", OnFailure::Log, {
@@ -118,11 +116,8 @@ async fn binding_ends_the_session_of_its_earlier_run_but_not_that_of_another_bro
     wait_until("tables", WAIT_TIMEOUT, async || database.query(&tables)).await;
 
     let proxy = FaultProxy::to(database.process.port).await;
-    let folder = tempfile::tempdir().expect("a temporary directory");
-    let file = folder.path().join("bindings.yaml");
-    std::fs::write(&file, binding(&Postgres::url(proxy.port))).expect("to write the file");
-    let options =
-        || Options { arguments: vec!["--bindings".to_owned(), file.display().to_string()], ..Options::default() };
+    let file = BindingsFile::new(&binding(&Postgres::url(proxy.port)));
+    let options = || Options { errors_expected: false, ..file.options() };
     let write = async |server: &Server, id: &str| {
         deliver(&server.grpc(), vec![QueueMessage { message_id: id.to_owned(), ..message("orders", "order") }]).await;
         let written = format!("SELECT id FROM orders WHERE id = '{id}'");

@@ -1,8 +1,6 @@
 //! Guarantee: every message given to a binding reaches its target or is dead-lettered, even if the broker is killed.
 //! The configuration can change while the broker runs.
 
-use std::path::PathBuf;
-
 use kubemq_proto::kubemq::Response;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
@@ -11,40 +9,15 @@ use kubemq_tests::client::{bodies, message};
 use kubemq_tests::connected_with;
 use kubemq_tests::http::http_get;
 use kubemq_tests::operator::kubemq;
-use kubemq_tests::process::{Options, free_port};
+use kubemq_tests::process::free_port;
 use kubemq_tests::pubsub::{executed, request};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::secured::SecurityFiles;
 use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, wait_until};
 use serde_json::Value;
-use tempfile::TempDir;
 
-/// A bindings file that the server reads.
-struct BindingsFile {
-    directory: TempDir,
-}
-
-impl BindingsFile {
-    fn new(text: &str) -> Self {
-        let file = Self { directory: tempfile::tempdir().unwrap() };
-        file.write(text);
-        file
-    }
-
-    fn path(&self) -> PathBuf {
-        self.directory.path().join("bindings.yaml")
-    }
-
-    fn write(&self, text: &str) {
-        std::fs::write(self.path(), text).unwrap();
-    }
-
-    fn options(&self) -> Options {
-        let arguments = vec!["--bindings".to_owned(), self.path().display().to_string()];
-        Options { arguments, errors_expected: true, ..Options::default() }
-    }
-}
+use super::BindingsFile;
 
 const ECHO: &str = "
 bindings:
