@@ -65,6 +65,16 @@ fn binding(channel: &str, from: &BridgeSide<'_>, to: &BridgeSide<'_>, extra_prop
     )
 }
 
+/// Returns a binding that copies the stored events `sales` of another broker to the local queue `sales`.
+fn copy_sales(address: &str, start_from: &str) -> String {
+    format!(
+        "  - name: copy
+    source: {{kind: kubemq.events-store, properties: {{address: '{address}', channel: sales, start_from: '{start_from}'}}}}
+    target: {{kind: kubemq.queue, properties: {{channel: sales}}}}
+"
+    )
+}
+
 /// Subscribes to a channel and returns a future that resolves to the next message's body.
 async fn listen<'a>(client: &'a Client, pattern: &str, channel: &'a str) -> LocalBoxFuture<'a, Bytes> {
     let kind = match pattern {
@@ -206,14 +216,7 @@ async fn brokers_with_the_same_binding_each_read_all_stored_events() {
     Client::connect(&hub.grpc()).await.store("sales", 0..10).await;
 
     for start in ["first", "first", "time_delta:3600"] {
-        let site = Bridge::start(&format!(
-            "  - name: copy
-    source: {{kind: kubemq.events-store, properties: {{address: '{}', channel: sales, start_from: '{start}'}}}}
-    target: {{kind: kubemq.queue, properties: {{channel: sales}}}}
-",
-            hub.grpc()
-        ))
-        .await;
+        let site = Bridge::start(&copy_sales(&hub.grpc(), start)).await;
 
         let to = Client::connect(&site.server.grpc()).await;
         assert_eq!(receive_distinct(&to, "sales", 10).await, numbers(0..10));
@@ -223,13 +226,7 @@ async fn brokers_with_the_same_binding_each_read_all_stored_events() {
 #[tokio::test]
 async fn bridges_that_start_at_the_last_event_skip_none_that_another_one_has_read() {
     let hub = Server::start().await;
-    let binding = format!(
-        "  - name: copy
-    source: {{kind: kubemq.events-store, properties: {{address: '{}', channel: sales, start_from: last}}}}
-    target: {{kind: kubemq.queue, properties: {{channel: sales}}}}
-",
-        hub.grpc()
-    );
+    let binding = copy_sales(&hub.grpc(), "last");
 
     // The first one finds the channel empty, and is down when the events arrive.
     let mut first = Bridge::start(&binding).await;
@@ -279,14 +276,7 @@ async fn bridge_that_has_delivered_nothing_notices_whether_its_channel_was_creat
 async fn bridge_reads_a_channel_that_was_created_again_from_its_start() {
     let hub = Server::start().await;
     let from = Client::connect(&hub.grpc()).await;
-    let mut site = Bridge::start(&format!(
-        "  - name: copy
-    source: {{kind: kubemq.events-store, properties: {{address: '{}', channel: sales, start_from: first}}}}
-    target: {{kind: kubemq.queue, properties: {{channel: sales}}}}
-",
-        hub.grpc()
-    ))
-    .await;
+    let mut site = Bridge::start(&copy_sales(&hub.grpc(), "first")).await;
     let to = Client::connect(&site.server.grpc()).await;
     from.store("sales", 0..10).await;
     receive_distinct(&to, "sales", 10).await;
@@ -432,17 +422,9 @@ async fn message_may_return_to_another_channel_of_its_broker() {
 
 #[tokio::test]
 async fn broker_that_was_set_up_again_is_read_from_its_start() {
-    let port = |server: &Server| server.grpc().rsplit(':').next().unwrap().parse().unwrap();
     let first = Server::start().await;
-    let proxy = FaultProxy::to(port(&first)).await;
-    let bridge = Bridge::start(&format!(
-        "  - name: copy
-    source: {{kind: kubemq.events-store, properties: {{address: '127.0.0.1:{}', channel: sales, start_from: first}}}}
-    target: {{kind: kubemq.queue, properties: {{channel: sales}}}}
-",
-        proxy.port
-    ))
-    .await;
+    let proxy = FaultProxy::to(first.grpc_port()).await;
+    let bridge = Bridge::start(&copy_sales(&format!("127.0.0.1:{}", proxy.port), "first")).await;
     let to = Client::connect(&bridge.server.grpc()).await;
     Client::connect(&first.grpc()).await.store("sales", 0..10).await;
     assert_eq!(receive_distinct(&to, "sales", 10).await, numbers(0..10));
@@ -451,7 +433,7 @@ async fn broker_that_was_set_up_again_is_read_from_its_start() {
     for events in [100..120, 200..203] {
         let next = Server::start().await;
         Client::connect(&next.grpc()).await.store("sales", events.clone()).await;
-        proxy.redirect(port(&next));
+        proxy.redirect(next.grpc_port());
         let expected = numbers(events);
         assert_eq!(receive_distinct(&to, "sales", expected.len()).await, expected);
         servers.push(next);
