@@ -1,7 +1,6 @@
 //! Guarantee: bindings carry messages between brokers, from any pattern to any pattern. No stored message is lost when
 //! a broker dies, and messages do not loop.
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -12,7 +11,7 @@ use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
 use kubemq_tests::api::Api;
-use kubemq_tests::client::{bodies, message, numbers};
+use kubemq_tests::client::{message, numbers};
 use kubemq_tests::process::Options;
 use kubemq_tests::pubsub::{event, executed, request};
 use kubemq_tests::stored::{from_first, stored};
@@ -20,6 +19,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Server, sleep, wait_until};
 use serde_json::{Value, json};
 
+use super::strict::receive_until;
 use super::{BindingsFile, wait_for_bodies};
 use crate::servers::line::FaultProxy;
 
@@ -121,14 +121,8 @@ async fn send(client: &Client, pattern: &'static str, channel: &str) -> Infallib
 
 /// Receives from a queue until `count` distinct messages have arrived, and returns all bodies, including duplicates.
 async fn receive_distinct(client: &Client, channel: &str, count: usize) -> Vec<String> {
-    let (mut received, mut distinct) = (Vec::new(), BTreeSet::new());
-    wait_until("all messages", 3 * WAIT_TIMEOUT, async || {
-        let batch = bodies(&client.receive(channel, 1000, 1).await.messages);
-        distinct.extend(batch.clone());
-        received.extend(batch);
-        (distinct.len() >= count).then_some(())
-    })
-    .await;
+    let mut received = Vec::new();
+    receive_until(client, channel, count, &mut received).await;
     received
 }
 

@@ -26,7 +26,7 @@ fn remote(pattern: &str, channel: &str, address: &str) -> Value {
 }
 
 /// Receives from a queue until `count` distinct messages have arrived, and appends their bodies to `received`.
-async fn receive_until(client: &Client, queue: &str, count: usize, received: &mut Vec<String>) {
+pub(super) async fn receive_until(client: &Client, queue: &str, count: usize, received: &mut Vec<String>) {
     wait_until(&format!("{count} messages in {queue}"), 3 * WAIT_TIMEOUT, async || {
         received.extend(bodies(&client.receive(queue, 1000, 1).await.messages));
         (received.iter().collect::<BTreeSet<_>>().len() >= count).then_some(())
