@@ -17,7 +17,7 @@ use super::{bind, endpoint};
 const SEND_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Calls `send` with consecutive numbers until `change` is done, and returns them.
-async fn send_during(change: impl Future<Output = ()>, send: impl AsyncFn(&str)) -> Vec<String> {
+pub(super) async fn send_during(change: impl Future<Output = ()>, send: impl AsyncFn(&str)) -> Vec<String> {
     let is_done = Cell::new(false);
     let changing = async {
         change.await;

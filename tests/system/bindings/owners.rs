@@ -1,6 +1,5 @@
 //! Guarantee: a binding keeps its order when it moves, and queries get their responses while nodes restart.
 
-use std::cell::Cell;
 use std::time::Duration;
 
 use kubemq_proto::kubemq::request::RequestType;
@@ -9,9 +8,10 @@ use kubemq_tests::client::bodies;
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::pubsub::request;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, now, sleep, wait_until};
+use kubemq_tests::{Client, Options, Server, now, wait_until};
 use serde_json::{Value, json};
 
+use super::moves::send_during;
 use super::{bind, endpoint};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -62,21 +62,12 @@ async fn queries_get_responses_throughout_a_rolling_restart() {
     for index in 0..3 {
         let client = Client::connect(&cluster.nodes[(index + 1) % 3].grpc()).await;
         let node = &mut cluster.nodes[index];
-        let is_back = Cell::new(false);
         let restart = async {
             node.stop().await;
             node.restart().await;
             api.get_when("/bindings/lookup", runs_everywhere).await;
-            is_back.set(true);
         };
-        let queries = async {
-            while !is_back.get() {
-                assert!(client.send_request(query()).await.unwrap().executed);
-                sleep(Duration::from_millis(20)).await;
-            }
-        };
-
-        tokio::join!(restart, queries);
+        send_during(restart, async |_| assert!(client.send_request(query()).await.unwrap().executed)).await;
     }
 }
 
