@@ -35,7 +35,7 @@ async fn wait_for_copies(api: &Api, name: &str, bodies: &[&str]) {
     wait_for_lag(api, name, 0).await;
 }
 
-async fn pause(server: &Server, name: &str) {
+pub(super) async fn pause(server: &Server, name: &str) {
     server.manage(&["bindings", "pause", name]).await;
     Api::of(server).get_when(&format!("/bindings/{name}"), |binding| binding["status"]["state"] == "paused").await;
 }

@@ -9,6 +9,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, sleep, wait_until};
 use serde_json::{Value, json};
 
+use super::shared_offsets::pause;
 use super::{endpoint, wait_for_bodies};
 
 fn folder(path: &Path) -> Value {
@@ -60,8 +61,7 @@ async fn timing_the_offset_of_a_paused_binding_does_not_lapse() {
     let server = Server::start_with(Options::of(&["store.readerRetention=1m"])).await;
     let api = Api::of(&server);
     define_archive(&api, "new").await;
-    server.manage(&["bindings", "pause", "archive"]).await;
-    api.get_when("/bindings/archive", |binding| binding["status"]["state"] == "paused").await;
+    pause(&server, "archive").await;
 
     // This offset is younger than the binding's, and is removed when it lapses.
     let client = Client::connect(&server.grpc()).await;
@@ -95,8 +95,7 @@ async fn a_paused_binding_gets_the_events_of_a_channel_that_was_created_again() 
         client.store(name, [1]).await;
         wait_for_bodies(&api, name, &expected).await;
 
-        server.manage(&["bindings", "pause", name]).await;
-        api.get_when(&path, |binding| binding["status"]["state"] == "paused").await;
+        pause(&server, name).await;
         assert!(api.call("DELETE", &format!("/channels/events_store/{name}"), &Value::Null).await.status < 300);
         client.store(name, [2, 3]).await;
         server.manage(&["bindings", "resume", name]).await;
@@ -117,8 +116,7 @@ async fn sources_that_were_changed_during_a_pause_get_the_events_of_a_channel_th
     client.store("orders", [1]).await;
     wait_for_bodies(&api, "copies", &["1"]).await;
 
-    server.manage(&["bindings", "pause", "copy"]).await;
-    api.get_when("/bindings/copy", |binding| binding["status"]["state"] == "paused").await;
+    pause(&server, "copy").await;
     let connections = json!([
         {"channel": "orders", "group": "a", "start_from": "last"},
         {"channel": "orders", "group": "b", "start_from": "sequence:2"},
@@ -146,8 +144,7 @@ async fn a_source_with_a_client_id_gets_the_events_of_a_channel_that_was_created
     let client = Client::connect(&server.grpc()).await;
 
     api.get_when("/bindings/copy", |binding| binding["status"]["state"] == "running").await;
-    server.manage(&["bindings", "pause", "copy"]).await;
-    api.get_when("/bindings/copy", |binding| binding["status"]["state"] == "paused").await;
+    pause(&server, "copy").await;
 
     assert!(api.call("DELETE", "/channels/events_store/orders", &Value::Null).await.status < 300);
     client.store("orders", [1, 2]).await;
