@@ -16,7 +16,7 @@ use kubemq_tests::wait::WAIT_TIMEOUT;
 use kubemq_tests::{Client, Options, Server, connected_with, sleep, wait_until};
 use tonic::Code;
 
-use super::faults::make_leader;
+use super::health::make_leader;
 
 const MIB: u64 = 1 << 20;
 

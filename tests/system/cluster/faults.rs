@@ -9,9 +9,8 @@ use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{QueueMessagePolicy, Response};
 use kubemq_tests::client::message_with;
-use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_all, take_sent};
+use kubemq_tests::cluster::{Cluster, send_until, take_all, take_sent};
 use kubemq_tests::ledger::Ledger;
-use kubemq_tests::process::binary;
 use kubemq_tests::proxy::Fault;
 use kubemq_tests::pubsub::{event, executed, request};
 use kubemq_tests::shim::{Shim, slow_disk, wall_clock};
@@ -20,6 +19,8 @@ use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, timeout};
 use kubemq_tests::{Client, Options, message, now, sleep, wait_until};
 
+use super::health::make_leader;
+
 /// How long a fault lasts: longer than an election takes.
 const FAULT_DURATION: Duration = Duration::from_millis(1500);
 /// A sender gives up after this timeout, and the outcome of its send is unknown.
@@ -27,17 +28,6 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn options_with(shim: &Shim) -> Options {
     Options { environment: shim.environment(), ..Options::default() }
-}
-
-/// Transfers leadership to a node.
-pub(super) async fn make_leader(cluster: &Cluster, node: usize) {
-    wait_until("the node to become leader", WAIT_TIMEOUT, async || {
-        let mut command = tokio::process::Command::new(binary());
-        command.args(["cluster", "--management", &cluster.nodes[node].http(), "transfer", NAMES[node]]);
-        command.output().await.expect("to run the program");
-        (cluster.leader().await == node).then_some(())
-    })
-    .await;
 }
 
 /// The traffic on one channel.

@@ -9,7 +9,7 @@ use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::{Client, Options, Server};
 use serde_json::Value;
 
-use super::faults::make_leader;
+use super::health::make_leader;
 
 const MIB: u64 = 1 << 20;
 /// With the reserves and the next segment, this fills 80% of the disk.

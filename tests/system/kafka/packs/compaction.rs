@@ -8,12 +8,12 @@ use kubemq_tests::api::Api;
 use kubemq_tests::client::{bodies, unique};
 use kubemq_tests::cluster::Cluster;
 use kubemq_tests::stored::{from, from_first, stored};
-use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Server, shell, sleep, wait_until};
+use kubemq_tests::{Client, Server, shell, sleep};
 use serde_json::{Value, json};
 
 use super::log_files::wait_until_packed;
 use super::{assert_events, body, label, options, store};
+use crate::cluster::health::make_leader;
 use crate::kafka::address;
 use crate::kafka::connection::Connection;
 use crate::kafka::raw::{configured_topic, values};
@@ -186,11 +186,7 @@ async fn a_rule_compacts_only_once_all_members_have_it() {
     };
     let cluster = Cluster::start_each(with_file_rule).await;
     let leader = &cluster.nodes[0];
-    wait_until("a leader that has the rule", WAIT_TIMEOUT, async || {
-        let transfer = ["cluster", "transfer", "a", "--management", &leader.http()];
-        shell::run(leader, &transfer, "").await.status.success().then_some(())
-    })
-    .await;
+    make_leader(&cluster, 0).await;
 
     let api = Api::of(leader);
     let client = Client::connect(&leader.grpc()).await;
