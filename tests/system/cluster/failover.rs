@@ -5,19 +5,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::SubscribeType;
 use kubemq_proto::kubemq::{
-    Event, EventReceive, QueueMessage, QueueMessagePolicy, QueuesDownstreamRequest,
-    QueuesDownstreamRequestType as Kind, ReceiveQueueMessagesRequest, Request, Response, Subscribe,
+    EventReceive, QueueMessage, QueueMessagePolicy, QueuesDownstreamRequest, QueuesDownstreamRequestType as Kind,
+    ReceiveQueueMessagesRequest, Response, Subscribe,
 };
 use kubemq_runtime::{OnFailure, Random};
 use kubemq_tests::client::receive_request;
 use kubemq_tests::cluster::{Cluster, NAMES, send_until, take_all, take_sent};
-use kubemq_tests::http::http_get;
 use kubemq_tests::process::{Options, binary, free_port};
+use kubemq_tests::pubsub::{event, executed, request};
 use kubemq_tests::rest::Rest;
 use kubemq_tests::settings::{kill_rounds_and_seed, setting};
 use kubemq_tests::shim::slow_disk;
+use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, runtime, timeout, wait_until};
 use kubemq_tests::workload::{
     LEGACY, SHARED, SINGLE, Workload, assert_no_violations, consume, consume_legacy, drain, publish_by_stream,
@@ -53,49 +55,22 @@ async fn messages_sent_to_one_node_are_received_at_any_node() {
     }
     // Events and requests reach subscribers on any node as soon as the subscription is confirmed.
     for (at, subscriber) in clients.iter().enumerate() {
-        let subscribe = |kind: SubscribeType| Subscribe {
-            subscribe_type_data: kind.into(),
-            client_id: "subscriber".to_owned(),
-            channel: format!("live-{at}.*"),
-            ..Subscribe::default()
-        };
-        let mut events =
-            subscriber.api.clone().subscribe_to_events(subscribe(SubscribeType::Events)).await.unwrap().into_inner();
-        let mut requests =
-            subscriber.api.clone().subscribe_to_requests(subscribe(SubscribeType::Queries)).await.unwrap().into_inner();
+        let pattern = format!("live-{at}.*");
+        let mut events = subscriber.events(&pattern, "").await;
+        let mut requests = subscriber.requests(SubscribeType::Queries, &pattern, "").await;
         for (from, sender) in clients.iter().enumerate() {
             let channel = format!("live-{at}.{from}");
-            let event =
-                Event { client_id: "c".to_owned(), channel: channel.clone(), body: "x".into(), ..Event::default() };
-            assert!(sender.api.clone().send_event(event).await.unwrap().into_inner().sent);
-            let delivered_event =
-                timeout(WAIT_TIMEOUT, events.message()).await.expect("an event in time").unwrap().unwrap();
-            assert_eq!(delivered_event.channel, channel);
-            let request = Request {
-                request_type_data: 2,
-                client_id: "c".to_owned(),
-                channel,
-                body: "x".into(),
-                timeout: 30_000,
-                ..Request::default()
-            };
+            assert!(sender.send_event(event(&channel, "x")).await.unwrap().sent);
+            assert_eq!(events.next().await.channel, channel);
+
+            let query = request(RequestType::Query, &channel, "x", 30_000);
             let responding = async {
-                let delivered =
-                    timeout(WAIT_TIMEOUT, requests.message()).await.expect("a request in time").unwrap().unwrap();
-                let response = Response {
-                    client_id: "subscriber".to_owned(),
-                    request_id: delivered.request_id,
-                    reply_channel: delivered.reply_channel,
-                    body: "yes".into(),
-                    executed: true,
-                    ..Response::default()
-                };
+                let response = Response { body: "yes".into(), ..executed(&requests.next().await) };
                 // Respond through a different node than the one that delivered the request.
-                clients[(at + 1) % clients.len()].api.clone().send_response(response).await.unwrap();
+                clients[(at + 1) % clients.len()].send_response(response).await.unwrap();
             };
-            let mut api = sender.api.clone();
-            let (response, ()) = tokio::join!(api.send_request(request), responding);
-            assert_eq!(response.unwrap().into_inner().body, "yes");
+            let (response, ()) = tokio::join!(sender.send_request(query), responding);
+            assert_eq!(response.unwrap().body, "yes");
         }
     }
 }
@@ -104,13 +79,7 @@ async fn messages_sent_to_one_node_are_received_at_any_node() {
 async fn every_node_lists_a_channel_until_it_is_deleted() {
     let cluster = Cluster::start().await;
     let clients = clients(&cluster).await;
-    let event = Event {
-        client_id: "sender".to_owned(),
-        channel: "live".to_owned(),
-        metadata: "x".to_owned(),
-        ..Event::default()
-    };
-    clients[0].api.clone().send_event(event).await.unwrap();
+    clients[0].send_event(event("live", "x")).await.unwrap();
     let listed = async |client: &Client| {
         let list = client.manage("list-channels", &[("channel_type", "events")]).await.unwrap();
         let channels: Vec<serde_json::Value> = serde_json::from_slice(&list.body).unwrap();
@@ -209,26 +178,12 @@ async fn in_flight_messages_on_surviving_nodes_outlive_the_leader() {
 
 /// Subscribes to stored events as a member of a consumer group, starting at the first event.
 async fn join_group(client: &Client) -> Streaming<EventReceive> {
-    let subscribe = Subscribe {
-        subscribe_type_data: SubscribeType::EventsStore.into(),
-        client_id: "member".to_owned(),
-        channel: "shared".to_owned(),
-        group: "group".to_owned(),
-        events_store_type_data: 2,
-        ..Subscribe::default()
-    };
+    let subscribe = Subscribe { group: "group".to_owned(), ..from_first("shared", "member") };
     client.api.clone().subscribe_to_events(subscribe).await.expect("a subscription").into_inner()
 }
 
 async fn store_for_group(client: &Client) {
-    let event = Event {
-        client_id: "c".to_owned(),
-        channel: "shared".to_owned(),
-        body: "x".into(),
-        store: true,
-        ..Event::default()
-    };
-    assert!(client.api.clone().send_event(event).await.expect("a response").into_inner().sent);
+    assert!(client.store_event(stored("shared", "x")).await.sent);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -593,9 +548,7 @@ async fn replica_serves_clients_and_is_not_part_of_the_quorum() {
     let mut replica = Server::start_with(Options { arguments, ..Options::default() }).await;
     let role = async |cluster: &Cluster, at: usize| {
         wait_until("the replica to be shown", WAIT_TIMEOUT, async || {
-            let (_, text) = http_get(&cluster.nodes[at].http(), "/cluster").ok()?;
-            let status: serde_json::Value = serde_json::from_str(&text).ok()?;
-            let members = status["members"].as_array()?;
+            let members = cluster.members(at)?;
             let member = members.iter().find(|member| member["address"] == format!("127.0.0.1:{port}"))?;
             let role = member["role"].as_str()?;
             // Right after joining, a replica is briefly reported as an ordinary learner.
