@@ -206,10 +206,7 @@ async fn cluster_wide_power_loss_resumes_from_the_longest_log() {
     client.fill("q", all_bodies().into_iter().skip(MESSAGES / 2)).await;
     lose_power(&mut cluster, 1);
     lose_power(&mut cluster, 0);
-    cluster.nodes.iter_mut().for_each(kubemq_tests::Server::launch);
-    for node in &mut cluster.nodes {
-        node.wait_ready().await;
-    }
+    cluster.start_all().await;
     let after = [
         wait_for_healthy(&cluster, 0, 0).await,
         wait_for_healthy(&cluster, 0, 1).await,

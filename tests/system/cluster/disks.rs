@@ -1,7 +1,6 @@
 //! Guarantee: a full disk stops sends and nothing else, and every node returns by itself once the backlog is consumed. A
 //! copy fits where the original did. No acknowledged message is lost when a log loses its end.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,6 +8,7 @@ use kubemq_proto::strings::Rejection;
 use kubemq_tests::api::Api;
 use kubemq_tests::client::{get, message};
 use kubemq_tests::cluster::{Cluster, take_all};
+use kubemq_tests::corruption::find;
 use kubemq_tests::http::http_get;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::small_disk::SmallDisk;
@@ -236,16 +236,6 @@ async fn a_backlog_of_small_messages_is_copied_and_restored_to_an_equal_disk() {
     );
 }
 
-/// Returns the log file that holds `text`, and its offset there.
-fn find_in_log(server: &Server, text: &str) -> (PathBuf, usize) {
-    let locate = |path: PathBuf| {
-        let offset = std::fs::read(&path).unwrap().windows(text.len()).position(|window| window == text.as_bytes())?;
-        Some((path, offset))
-    };
-
-    std::fs::read_dir(server.data().join("log")).unwrap().find_map(|file| locate(file.unwrap().path())).unwrap()
-}
-
 /// Node `a` has the only complete log, and returns last.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_whose_log_has_lost_its_end_elects_no_leader() {
@@ -264,11 +254,11 @@ async fn a_node_whose_log_has_lost_its_end_elects_no_leader() {
         cluster.nodes[1].stop().await;
         cluster.nodes[0].stop().await;
 
-        let (path, offset) = find_in_log(&cluster.nodes[1], "order 19");
+        let (path, bytes, offset) = find(&cluster.nodes[1], "order 19");
         if is_deleted {
             std::fs::remove_file(path).unwrap();
         } else {
-            std::fs::write(&path, &std::fs::read(&path).unwrap()[..offset]).unwrap();
+            std::fs::write(&path, &bytes[..offset]).unwrap();
         }
 
         cluster.nodes[1].launch();
