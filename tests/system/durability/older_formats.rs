@@ -26,7 +26,7 @@ pub(crate) fn unpack(name: &str) -> TempDir {
     directory
 }
 
-pub(super) fn options(data: &Path) -> Options {
+pub(crate) fn options(data: &Path) -> Options {
     // Disable retention, because the stored events and offsets get older every day.
     let settings = ["store.maxRetention=0", "store.readerRetention=0"];
     with_kafka(Options { data: Some(data.to_owned()), ..Options::default() }, &settings)

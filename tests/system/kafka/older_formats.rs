@@ -11,13 +11,13 @@ use std::path::Path;
 use kubemq_tests::client::{bodies, unique};
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::stored::from_first;
-use kubemq_tests::{Client, Options, Server};
+use kubemq_tests::{Client, Server};
 
+use super::address;
 use super::connection::Connection;
 use super::raw::values;
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
-use super::{address, with_kafka};
-use crate::durability::older_formats::unpack;
+use crate::durability::older_formats::{options, unpack};
 
 const ROUNDS: usize = 300;
 
@@ -61,9 +61,7 @@ pub(crate) async fn assert_recorded_topics(server: &Server, clicks: &[&str], has
 
 /// Starts a server on a directory twice, and checks its contents each time.
 async fn serve(data: &Path) -> Server {
-    let options = Options { data: Some(data.to_owned()), ..Options::default() };
-    // Disable retention, because the stored events get older every day.
-    let mut server = Server::start_with(with_kafka(options, &["store.maxRetention=0"])).await;
+    let mut server = Server::start_with(options(data)).await;
     assert_contents(&server).await;
 
     server.kill();
@@ -105,8 +103,7 @@ async fn a_backup_of_format_5_is_restored() {
 #[tokio::test]
 async fn transactions_in_format_6_keep_their_outcomes() {
     let directory = unpack("format-6-transactions");
-    let options = Options { data: Some(directory.path().join("data")), ..Options::default() };
-    let mut server = Server::start_with(with_kafka(options, &["store.maxRetention=0"])).await;
+    let mut server = Server::start_with(options(&directory.path().join("data"))).await;
     let numbered = [sent("packed", 0..100), sent("second", 0..100), sent("last", 0..1)].concat();
     let expected: Vec<String> = numbered.iter().map(|name| format!("{name} {}", "x".repeat(200))).collect();
 

@@ -16,7 +16,7 @@ use super::error_codes::MESSAGE_TOO_LARGE;
 use super::raw::*;
 use super::transactions::{LONG_TIMEOUT_MS, Producer};
 use super::{KafkaCluster, address, start, with_kafka};
-use crate::durability::older_formats::unpack;
+use crate::durability::older_formats::{options, unpack};
 
 /// So many records stay a batch when they are packed.
 const BATCH: usize = 70;
@@ -108,8 +108,7 @@ async fn batches_and_single_records_survive_a_crash_a_backup_and_packing() {
 #[tokio::test]
 async fn a_batch_continues_the_records_of_an_older_format() {
     let directory = unpack("format-6-packs");
-    let options = Options { data: Some(directory.path().join("data")), ..Options::default() };
-    let server = Server::start_with(with_kafka(options, &["store.maxRetention=0"])).await;
+    let server = Server::start_with(options(&directory.path().join("data"))).await;
     let mut kafka = open_as("kgo", &address(&server)).await;
     let mut expected = values(&kafka.fetch("grown", 0, 100).await.unwrap());
     assert_eq!(expected.len(), 100);

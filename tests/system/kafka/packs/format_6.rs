@@ -15,13 +15,13 @@ use std::path::Path;
 use kubemq_tests::client::unique;
 use kubemq_tests::operator::{kubemq, printed};
 use kubemq_tests::stored::from_first;
-use kubemq_tests::{Client, Options, Server};
+use kubemq_tests::{Client, Server};
 
-use crate::durability::older_formats::unpack;
+use crate::durability::older_formats::{options, unpack};
+use crate::kafka::address;
 use crate::kafka::connection::Connection;
 use crate::kafka::raw::{EARLIEST, LATEST, values};
 use crate::kafka::transactions::{LONG_TIMEOUT_MS, Producer};
-use crate::kafka::{address, with_kafka};
 
 fn sent(topic: &str, numbers: impl Iterator<Item = usize>) -> Vec<String> {
     numbers.map(|number| format!("{topic}-{number}{}", ".".repeat(200))).collect()
@@ -76,10 +76,7 @@ async fn assert_contents(server: &Server, is_restored: bool) {
 
 /// Starts a server on a directory twice, and checks its contents each time.
 async fn serve(data: &Path, is_restored: bool) {
-    let options = Options { data: Some(data.to_owned()), ..Options::default() };
-    // Disable retention, because the stored events and offsets get older every day.
-    let mut server =
-        Server::start_with(with_kafka(options, &["store.maxRetention=0", "store.readerRetention=0"])).await;
+    let mut server = Server::start_with(options(data)).await;
     assert_contents(&server, is_restored).await;
     assert!(server.metric("kubemq_events_stored_bytes") < server.metric("kubemq_events_original_bytes") / 2.0);
 
