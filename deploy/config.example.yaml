@@ -109,9 +109,8 @@ store:
   readerRetention: 30d
 
   # The maximum number of queues and events store channels. 0 means one for every 2 KiB of `limits.index`, which
-  # follows the memory limit, and at least 100000. In a cluster the leader's value applies, once all nodes are
-  # upgraded. Lowering it removes no channel. Values: 0 to 9223372036854775807 channels. Environment:
-  # STORE_MAX_QUEUES. Since 0.3.
+  # follows the memory limit, and at least 100000. In a cluster the leader's value applies. Lowering it removes no
+  # channel. Values: 0 to 9223372036854775807 channels. Environment: STORE_MAX_QUEUES. Since 0.3.
   maxQueues: 0
 
   # How long an empty, unused queue or events store channel is kept; 0 means forever. A channel is never removed
@@ -643,7 +642,7 @@ cluster:
   electionTimeoutMilliseconds: 500
 
   # The highest version of the peer protocol that this node uses. A version's features are enabled only once all
-  # members support it, so a lower value on one node holds back the whole cluster. Values: 1 to 9 (a version).
+  # members support it, so a lower value on one node holds back the whole cluster. Values: 8 to 9 (a version).
   # Environment: CLUSTER_PROTOCOL. Since 0.3.
   # protocol: 9
 

@@ -1188,6 +1188,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/unreadable-documents/{name}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /** Deletes a stored document that the node cannot read. What it has stopped continues as if it had never existed. */
+        delete: operations["delete_unreadable_document"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/user-groups": {
         parameters: {
             query?: never;
@@ -1754,16 +1771,16 @@ export interface components {
             ready: number;
             /**
              * Format: int64
-             * @description Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
+             * @description Their size in the log of each node.
              */
-            storedBytes?: number | null;
+            storedBytes: number;
             /** @description Counters since the channel was created. */
             totals: components["schemas"]["ChannelTotals"];
             /**
              * Format: int64
              * @description The size of those that are not compressed yet.
              */
-            unpackedBytes?: number | null;
+            unpackedBytes: number;
         };
         /** @description A client that consumes from a channel. */
         ChannelClient: {
@@ -2366,7 +2383,7 @@ export interface components {
          * @description The kinds of problem.
          * @enum {string}
          */
-        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "backup_incomplete" | "objects_missing" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "clients_throttled" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "expires_before_offload" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "workers_saturated" | "retention_held";
+        FindingCode: "no_leader" | "unhealthy_node" | "disk_full" | "clocks_differ" | "certificate_expiring" | "on_hold" | "backup_failing" | "backup_late" | "backup_incomplete" | "objects_missing" | "settings_differ" | "reload_failed" | "schedule_warning" | "binding_waiting" | "dead_letters" | "no_consumers" | "queue_paused" | "sends_rejected" | "messages_dropped" | "consumers_stuck" | "group_behind" | "schedule_waiting" | "job_waiting" | "too_many_groups" | "quota_nearly_full" | "clients_throttled" | "packing_behind" | "bucket_failing" | "bucket_not_owned" | "compaction_unconfirmed" | "transaction_blocking" | "topic_setting_ignored" | "expires_before_offload" | "unauthenticated_source" | "diverged_data" | "rule_cannot_act" | "workers_saturated" | "retention_held" | "unreadable_document";
         /** @description A Kafka or native consumer group on one channel of stored events. */
         Group: {
             /** @description The channel, which is a topic to Kafka clients. */
@@ -2976,9 +2993,9 @@ export interface components {
             sent: number;
             /**
              * Format: int64
-             * @description Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
+             * @description Their size in the log of each node.
              */
-            storedBytes?: number | null;
+            storedBytes: number;
         };
         /** @description One page of a list. */
         Page_AuditRecord: {
@@ -3115,16 +3132,16 @@ export interface components {
                 ready: number;
                 /**
                  * Format: int64
-                 * @description Their size in the log of each node. Null from nodes of version 0.4.0, for which it equals `bytes`.
+                 * @description Their size in the log of each node.
                  */
-                storedBytes?: number | null;
+                storedBytes: number;
                 /** @description Counters since the channel was created. */
                 totals: components["schemas"]["ChannelTotals"];
                 /**
                  * Format: int64
                  * @description The size of those that are not compressed yet.
                  */
-                unpackedBytes?: number | null;
+                unpackedBytes: number;
             }[];
             /** @description The names of the nodes that did not respond. Their part is not included. */
             missing: string[];
@@ -3731,7 +3748,7 @@ export interface components {
         RuleStatus: {
             /** @description Why it is not `active`. */
             error?: string | null;
-            /** @description `active`; `waiting` until all nodes are upgraded; or `differs` if the nodes' files disagree about it. */
+            /** @description `active`, or `differs` if the nodes' files disagree about it. */
             state: string;
             /** @description Which settings of this rule, or of the rule for its dead-letter queue, cannot act on dead letters. */
             warnings?: string[];
@@ -7437,6 +7454,36 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["Transaction"];
                 };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
+    delete_unreadable_document: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The subject of an `unreadable_document` problem. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description It was deleted. */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
             /** @description The request failed. */
             default: {
