@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use kubemq_proto::kubemq::QueueMessagePolicy;
+use kubemq_tests::api::Api;
 use kubemq_tests::client::{attributes, message_with};
 use kubemq_tests::process::Options;
 use kubemq_tests::{Client, connected_with, now, wait_until};
@@ -83,4 +84,20 @@ async fn delayed_messages_beyond_the_memory_limit_arrive_in_order_and_never_earl
     assert_eq!(server.metric("kubemq_timers"), 0.0);
     let reloaded = server.metric("kubemq_index_came_back_total");
     assert!(reloaded > 100.0, "{reloaded} blocks were reloaded");
+}
+
+#[tokio::test]
+async fn the_overview_says_when_memory_makes_delayed_messages_late() {
+    let (server, client) = connected_with(Options::of(&["limits.index=1MiB"])).await;
+    let policy = QueueMessagePolicy { delay_seconds: 1, ..Default::default() };
+    for _ in 0..12 {
+        let results = client.batch((0..BATCH_SIZE).map(|_| message_with("unread", "m", policy.clone()))).await.results;
+        assert!(results.iter().all(|result| !result.is_error));
+    }
+
+    let api = Api::of(&server);
+    api.get_when("/overview", |overview| overview.to_string().contains("delivers delayed messages late")).await;
+
+    server.manage(&["queues", "delete", "unread", "--yes"]).await;
+    api.get_when("/overview", |overview| !overview.to_string().contains("delivers delayed messages late")).await;
 }

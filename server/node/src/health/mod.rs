@@ -118,7 +118,7 @@ impl Monitor {
             is_disk_full: self.replica.raft().is_disk_full(),
             lacks_keys_or_policy: self.replica.protections().report().is_incomplete,
             lacks_quorum: status.is_leader() && !status.quorum_contact,
-            is_catching_up: self.replica.why_not_serving() == Some(Outage::CatchingUp),
+            is_catching_up: matches!(self.replica.why_not_serving(), Some(Outage::CatchingUp | Outage::OldProtocol)),
             unreachable: self.peers.unreachable(),
             connected: self.peers.connected(),
             lagging: self.lag.update(status, self.replica.runtime().clock.now()),

@@ -72,8 +72,8 @@ pub enum Incompatible {
     },
     /// The other node is older than the previous release, or its setting makes it act like that.
     #[error(
-        "a node uses protocol version {0}, and this release needs at least {MIN_LEVEL}: finalize the upgrade to 0.7.0 \
-         on all nodes first, or stop all nodes and start the new program on each"
+        "a node uses protocol version {0}, and this release needs at least {MIN_LEVEL}: upgrade the older nodes to \
+         0.7.0 and finalize, or stop all nodes and start the new program on each"
     )]
     TooOld(u32),
     /// The other node could not apply this cluster's log.

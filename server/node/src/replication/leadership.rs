@@ -414,10 +414,7 @@ impl Leadership {
         if !is_raised(&self.documents.borrow()) {
             let mut documents = self.documents.clone();
             while !matches!(self.clock.timeout(LEADER_TIMEOUT, documents.wait_for(is_raised)).await, Ok(Ok(_))) {
-                tracing::warn!(
-                    "this node serves no clients until the cluster uses protocol version {MIN_LEVEL}: finalize the upgrade \
-                     to 0.7.0 on all nodes, or stop all nodes and start the new program on each"
-                );
+                tracing::warn!("this node serves no clients, because {}", Outage::OldProtocol);
                 self.clock.sleep(LEADER_RETRY_BACKOFF).await;
             }
         }

@@ -93,9 +93,11 @@ impl From<Outage> for Unavailable {
             Outage::NoLeader => Self::NotLeader,
             Outage::DiskStalled => Self::DiskStalled,
             Outage::CatchingUp | Outage::Lagging => Self::CatchingUp,
-            Outage::DiskFull | Outage::Corrupt | Outage::NoPeerConnection | Outage::NoKeysOrPolicy => {
-                Self::OutOfService(outage)
-            }
+            Outage::DiskFull
+            | Outage::Corrupt
+            | Outage::NoPeerConnection
+            | Outage::NoKeysOrPolicy
+            | Outage::OldProtocol => Self::OutOfService(outage),
         }
     }
 }
@@ -395,9 +397,13 @@ impl Replica {
         Some(self.cause_of(outage))
     }
 
-    /// A node that is behind because of its disk or its files reports that fault instead.
+    /// A node that is behind because of its disk, its files or the protocol level reports that fault instead.
     fn cause_of(&self, outage: Outage) -> Outage {
         let is_behind = matches!(outage, Outage::CatchingUp | Outage::Lagging);
+        // The outbox opens once the node has applied all that the leader has.
+        if is_behind && self.outbox().is_open() && self.0.documents.borrow().level() < kubemq_broker::MIN_LEVEL {
+            return Outage::OldProtocol;
+        }
 
         match self.0.health.lock().reports.get(&self.0.node) {
             Some(own) if is_behind && own.is_disk_full => Outage::DiskFull,

@@ -27,6 +27,8 @@ pub struct NodeReport {
     pub lacks_inodes: bool,
     /// Whether the index is so large that sends are rejected.
     pub is_index_full: bool,
+    /// Whether it leads, and has no memory to release the delayed messages that are due.
+    pub holds_back_delayed: bool,
     /// Whether keys use so much memory that sends with a key are rejected.
     pub is_full_of_keys: bool,
     /// How long its worker threads have been fully busy.

@@ -39,6 +39,8 @@ pub enum Outage {
     NoPeerConnection,
     /// It cannot check tokens or permissions yet.
     NoKeysOrPolicy,
+    /// Its leader runs the previous release, and cannot raise the protocol level.
+    OldProtocol,
 }
 
 impl fmt::Display for Outage {
@@ -52,6 +54,10 @@ impl fmt::Display for Outage {
             Self::NoPeerConnection => HealthProblem::NoPeerConnection.description(),
             Self::NoKeysOrPolicy => HealthProblem::NoKeysOrPolicy.description(),
             Self::Corrupt => HealthProblem::Corrupt.description(),
+            Self::OldProtocol => {
+                "its cluster uses a protocol version below 8: upgrade the older nodes to 0.7.0 and finalize, or stop all \
+                 nodes and start the new program on each"
+            }
         })
     }
 }

@@ -139,6 +139,11 @@ fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
             "rejects sends with a key or a priority: keys have reached their memory limit".to_owned(),
             "Raise `limits.keys`, shorten `dedupWindow`, or consume the queues that have such messages.",
         ),
+        _ if report.holds_back_delayed => (
+            Severity::Warning,
+            "delivers delayed messages late: those that are due already fill half of its index".to_owned(),
+            "Consume or purge the queues with many delayed messages, or raise `limits.index`.",
+        ),
         Some(free) if report.is_disk_low => {
             (Severity::Warning, format!("has only {} of disk space left", format_size(free >> 20 << 20)), free_space)
         }

@@ -266,7 +266,7 @@ async fn an_unreadable_document_stops_its_work_and_is_reported_with_a_remedy_tha
         let body = if body.is_null() { String::new() } else { body.to_string() };
         let operation =
             Operation { method: method.to_owned(), path: format!("{PREFIX}{path}"), body, needs: Vec::new() };
-        port.call(&operation, "127.0.0.1:1", &[("host", "localhost")]).await.as_u16()
+        port.call(&operation, "127.0.0.1", &[]).await.as_u16()
     };
     let send = async |queue: &str| {
         let message =

@@ -206,7 +206,7 @@ keys! {
         name: "cluster.protocol",
         aliases: &[],
         env: &["CLUSTER_PROTOCOL"],
-        kind: Kind::Number { min: MIN_LEVEL as u64, max: NEWEST_LEVEL as u64, unit: "(a version)" },
+        kind: Kind::Number { min: MIN_LEVEL as u64, max: NEWEST_LEVEL as u64, unit: "(a version; a cluster at a lower one must be finalized on 0.7.0 first, or upgraded by a stop)" },
         default: "9",
         doc: "The highest version of the peer protocol that this node uses. A version's features are enabled only \
              once all members support it, so a lower value on one node holds back the whole cluster.",

@@ -36,6 +36,8 @@ pub(crate) async fn release_when_due(replica: Replica) {
             |state| memory.can_release_delayed(state),
             |state| memory.max_timer_reloads(state),
         );
+        memory.set_holds_back_delayed(!due.timers.is_empty() && !has_capacity);
+
         if !due.timers.is_empty() {
             let release = Operation::Release { timers: due.timers }.to_bytes();
             if !has_capacity {

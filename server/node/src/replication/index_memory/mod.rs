@@ -48,6 +48,7 @@ struct IndexMemoryInner {
     /// The entry of the newest durable snapshot.
     durable: AtomicU64,
     is_full: AtomicBool,
+    holds_back_delayed: AtomicBool,
     wants_snapshot: AtomicBool,
     evictions: AtomicU64,
     reloads: AtomicU64,
@@ -64,6 +65,7 @@ impl IndexMemory {
             is_full_of_keys: AtomicBool::new(false),
             durable: AtomicU64::new(0),
             is_full: AtomicBool::new(false),
+            holds_back_delayed: AtomicBool::new(false),
             wants_snapshot: AtomicBool::new(false),
             evictions: AtomicU64::new(0),
             reloads: AtomicU64::new(0),
@@ -109,6 +111,15 @@ impl IndexMemory {
     #[must_use]
     pub fn can_release_delayed(&self, state: &State) -> bool {
         state.index_bytes() < self.0.max_bytes / 2 || state.copy_bytes() < self.0.max_bytes / 8
+    }
+
+    /// Returns whether delayed messages were due but could not be released, when this node last tried as the leader.
+    pub(crate) fn holds_back_delayed(&self) -> bool {
+        self.0.holds_back_delayed.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_holds_back_delayed(&self, holds_back: bool) {
+        self.0.holds_back_delayed.store(holds_back, Ordering::Relaxed);
     }
 
     /// Returns how many blocks of delayed messages may be loaded at once: those that fit into a quarter of the free

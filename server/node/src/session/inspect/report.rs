@@ -55,6 +55,7 @@ impl Inspector<'_> {
             is_disk_low: replica.log().is_disk_low(),
             lacks_inodes: replica.log().inodes() != Inodes::Enough,
             is_index_full: replica.index_memory().is_full(),
+            holds_back_delayed: replica.leadership().is_leader() && replica.index_memory().holds_back_delayed(),
             is_full_of_keys: replica.index_memory().is_full_of_keys(),
             workers_saturated_for: self.gateway.runtime().tasks.load().saturated_for,
             certificates: replica.certificates().all(),
