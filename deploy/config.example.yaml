@@ -642,8 +642,9 @@ cluster:
   electionTimeoutMilliseconds: 500
 
   # The highest version of the peer protocol that this node uses. A version's features are enabled only once all
-  # members support it, so a lower value on one node holds back the whole cluster. Values: 8 to 9 (a version).
-  # Environment: CLUSTER_PROTOCOL. Since 0.3.
+  # members support it, so a lower value on one node holds back the whole cluster. Values: 8 to 9 (a version; a
+  # cluster at a lower one must be finalized on 0.7.0 first, or upgraded by a stop). Environment:
+  # CLUSTER_PROTOCOL. Since 0.3.
   # protocol: 9
 
 metrics:
@@ -760,9 +761,9 @@ limits:
   # message. `auto` means an eighth of the memory available to the process, and at least 32 MiB. Index entries
   # that will not be read or due soon are kept on disk instead. If the parts that must stay in memory do not fit
   # (channels, about one byte for each run on disk, released messages, and delayed messages that have become due),
-  # sends are rejected; settlements never are. If many delayed messages become due at once and fill this memory,
-  # the next ones wait until consumers have caught up. Values: auto, or 1MiB to 1024GiB. Environment:
-  # LIMITS_INDEX. Since 0.1.
+  # sends are rejected; settlements never are. If many delayed messages become due at once and fill half of this
+  # memory, the next ones wait, in all queues, until consumers have caught up. Values: auto, or 1MiB to 1024GiB.
+  # Environment: LIMITS_INDEX. Since 0.1.
   index: auto
 
   # Memory for what channel rules add: de-duplication keys, named delayed messages, and messages with an ordering

@@ -102,7 +102,7 @@ fn a_reset_wins_over_a_forced_position_until_the_cursor_moves() {
 #[test]
 fn a_rewind_only_moves_back_and_never_undoes_a_reset() {
     let rewind = |broker: &mut Broker, after| {
-        let channel = channel_id(broker);
+        let channel = id_of(broker, "e").unwrap();
         broker.apply(Operation::RewindCursor { channel, subscriber: client(), after, generation: 0 });
         broker.state.channel_by_id(channel).unwrap().cursor(&client())
     };
