@@ -21,13 +21,19 @@ func (s *soak) upgradeFrom(previous, program string) {
 
 	var backups []*ledger.Backup
 	save := func(s *soak) { backups = s.saveBackup() }
+	// Compaction can be checked only while nothing is sent.
+	check := func(s *soak) {
+		s.senders.stop()
+		checkReplays(s)
+		s.senders.start(s.cluster)
+	}
 	restore := func(s *soak) { s.restore(backups) }
 
 	faults := []fault{killFollower, save}
 	for _, index := range s.random.Perm(len(s.cluster)) {
 		faults = append(faults, upgrade(s.cluster[index], program), killLeader)
 	}
-	faults = append(faults, killAll, checkReplays, restore)
+	faults = append(faults, killAll, check, restore)
 
 	s.runTraffic(faults, upgradeDuration)
 	s.checkDeliveries()
