@@ -98,6 +98,6 @@ async fn the_overview_says_when_memory_makes_delayed_messages_late() {
     let api = Api::of(&server);
     api.get_when("/overview", |overview| overview.to_string().contains("delivers delayed messages late")).await;
 
-    server.manage(&["queues", "delete", "unread", "--yes"]).await;
+    api.ok("DELETE", "/channels/queues/unread", &serde_json::Value::Null).await;
     api.get_when("/overview", |overview| !overview.to_string().contains("delivers delayed messages late")).await;
 }
