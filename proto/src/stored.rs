@@ -2,12 +2,20 @@
 //!
 //! The stored form is an encoded [`QueueMessage`] without the channel and the attributes, because the broker's index
 //! already has both. Delivery adds them back. A body is copied only where encoding requires it.
+//!
+//! [`deliver`] builds a message, and [`deliver_all`] writes the same bytes straight into a response.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message as _};
 
-use crate::kubemq::{QueueMessage, QueueMessageAttributes, QueueMessagePolicy};
+use crate::fields::{delimited, put_nested_header};
+use crate::framed::{Framed, FramedWriter, PREFIX_BYTES};
+use crate::kubemq::{QueueMessage, QueueMessageAttributes, QueueMessagePolicy, QueuesDownstreamResponse};
 use crate::validate::QueueLimits;
+use crate::view::{MessageView, PolicyView};
+
+/// The key of the messages in a `QueuesDownstreamResponse`.
+const MESSAGE: u8 = delimited(4);
 
 /// The broker's data about one delivery of a stored message, from which the wire attributes are built.
 #[derive(Clone, Copy, Debug, Default)]
@@ -55,7 +63,55 @@ pub fn deliver(stored: Bytes, channel: &str, attributes: &Attributes<'_>) -> Res
     Ok(message)
 }
 
-pub(crate) fn wire_attributes(attributes: &Attributes<'_>) -> QueueMessageAttributes {
+/// Encodes `response` with `messages`, which are stored messages of `channel`. Each body is copied once, into a buffer
+/// with `message_bytes` for them.
+///
+/// # Errors
+///
+/// The sequence of a message that does not decode, and the error.
+pub fn deliver_all<'a>(
+    response: &QueuesDownstreamResponse,
+    channel: &str,
+    messages: impl Iterator<Item = (&'a Bytes, Attributes<'a>)>,
+    message_bytes: usize,
+) -> Result<Framed, (u64, DecodeError)> {
+    let mut writer = FramedWriter::with_capacity(PREFIX_BYTES + response.encoded_len() + message_bytes);
+    writer.message(|out| {
+        response.encode_raw(out);
+        for (stored, attributes) in messages {
+            put_message(out, stored, channel, &attributes).map_err(|error| (attributes.sequence, error))?;
+        }
+        Ok(())
+    })?;
+    Ok(writer.finish())
+}
+
+/// Appends the message that [`deliver`] returns.
+fn put_message(
+    out: &mut Vec<u8>,
+    stored: &Bytes,
+    channel: &str,
+    attributes: &Attributes<'_>,
+) -> Result<(), DecodeError> {
+    let Some(mut view) = MessageView::parse(stored) else {
+        let message = deliver(stored.clone(), channel, attributes)?;
+        put_nested_header(out, MESSAGE, message.encoded_len());
+        message.encode_raw(out);
+        return Ok(());
+    };
+    view.channel = channel;
+    if attributes.cleared_policy {
+        view.policy = Some(PolicyView::default());
+    } else if let Some(policy) = &mut view.policy {
+        policy.delay_seconds = 0;
+    }
+    let attributes = wire_attributes(attributes);
+    put_nested_header(out, MESSAGE, view.encoded_len(Some(&attributes)));
+    view.encode(Some(&attributes), out);
+    Ok(())
+}
+
+fn wire_attributes(attributes: &Attributes<'_>) -> QueueMessageAttributes {
     QueueMessageAttributes {
         timestamp: nanos(attributes.time),
         sequence: attributes.sequence,
@@ -93,7 +149,10 @@ pub fn policy(stored: &[u8]) -> Result<QueueMessagePolicy, DecodeError> {
 mod tests {
     use std::collections::BTreeMap;
 
+    use kubemq_runtime::Random;
+
     use super::*;
+    use crate::view::tests::{SEEDS, any_bytes, number, text};
 
     fn sent() -> QueueMessage {
         QueueMessage {
@@ -160,5 +219,43 @@ mod tests {
         let delivered = deliver(stored.clone(), "q", &Attributes::default()).unwrap();
         let range = stored.as_ptr_range();
         assert!(range.contains(&delivered.body.as_ptr()));
+    }
+
+    #[test]
+    fn a_response_has_the_bytes_of_the_generated_encoder() {
+        let mut failures = 0;
+        for seed in 0..SEEDS {
+            let random = Random::from_seed(seed);
+            let channel = text(&random);
+            let origin = text(&random);
+            let message = |_| {
+                let attributes = Attributes {
+                    sequence: number(&random),
+                    time: number(&random),
+                    receive_count: number(&random) as u32,
+                    expires_at: number(&random),
+                    rerouted_from: (random.below(3) == 0).then_some(origin.as_str()),
+                    cleared_policy: random.below(3) == 0,
+                };
+                (Bytes::from(any_bytes(&random)), attributes)
+            };
+            let stored: Vec<_> = (0..random.below(3)).map(message).collect();
+            let response = QueuesDownstreamResponse {
+                transaction_id: text(&random),
+                ref_request_id: text(&random),
+                request_type_data: 1,
+                ..QueuesDownstreamResponse::default()
+            };
+            let deliver_one = |(bytes, attributes): &(Bytes, Attributes<'_>)| {
+                deliver(bytes.clone(), &channel, attributes).map_err(|error| (attributes.sequence, error))
+            };
+            let messages: Result<Vec<_>, _> = stored.iter().map(deliver_one).collect();
+            let expected =
+                messages.map(|messages| Framed::of(&QueuesDownstreamResponse { messages, ..response.clone() }));
+            let messages = stored.iter().map(|(bytes, attributes)| (bytes, *attributes));
+            assert_eq!(deliver_all(&response, &channel, messages, 0), expected, "seed {seed}");
+            failures += u64::from(expected.is_err());
+        }
+        assert!((SEEDS / 20..SEEDS / 2).contains(&failures), "{failures} responses have a malformed message");
     }
 }

@@ -4,6 +4,7 @@
 //! clients and tests compare them byte for byte, including the odd spaces. Our own few messages state plainly what
 //! happened. They avoid words like "connection" and "transport", which make SDKs assume that the connection was lost.
 
+#[cfg(feature = "grpc")]
 use tonic::{Code, Status};
 
 /// Why a client's request was rejected. [`Display`](std::fmt::Display) writes the error message.
@@ -377,6 +378,7 @@ impl std::fmt::Display for SettleAction {
 impl Rejection {
     /// Returns the gRPC status code to use when the error fails the call instead of being reported inside a response.
     #[must_use]
+    #[cfg(feature = "grpc")]
     pub fn code(&self) -> Code {
         match self {
             Self::EmptyBatch | Self::Crashed => Code::Unknown,
@@ -413,6 +415,7 @@ impl Rejection {
     }
 }
 
+#[cfg(feature = "grpc")]
 impl From<Rejection> for Status {
     fn from(rejection: Rejection) -> Self {
         Self::new(rejection.code(), rejection.to_string())

@@ -19,7 +19,8 @@ fn the_generated_code_matches_the_proto_file() {
     let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut descriptors = protox::compile([crate_dir.join("kubemq.proto")], [crate_dir]).unwrap();
     let encoded = descriptors.encode_to_vec();
-    let client = generate(descriptors.clone(), config(), tonic_prost_build::configure().build_server(false));
+    let builder = tonic_prost_build::configure().client_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#);
+    let client = generate(descriptors.clone(), config(), builder.build_server(false));
     stream_frames(&mut descriptors);
     let mut config = config();
     config.extern_path(".kubemq", "crate::kubemq").extern_path(".kubemq.Frame", "crate::frame::Frame");

@@ -195,8 +195,13 @@ impl Admit for Admission {
 
     fn release(&self, bytes: u64) {
         let mut state = self.state.lock();
+        debug_assert!(state.in_flight_bytes >= bytes, "only reserved space can be released");
         state.in_flight_bytes -= bytes;
         state.in_flight_cost -= self.cost(bytes);
+        debug_assert!(
+            (state.in_flight_bytes..=2 * state.in_flight_bytes).contains(&state.in_flight_cost),
+            "the entries in flight cost at least their size, and at most twice that"
+        );
     }
 }
 

@@ -27,7 +27,10 @@ impl Backlog {
     }
 
     pub(crate) fn remove(&self, bytes: usize) {
-        if self.0.bytes.fetch_sub(bytes, Ordering::SeqCst) >= MAX_UNWRITTEN_BYTES {
+        let before = self.0.bytes.fetch_sub(bytes, Ordering::SeqCst);
+        debug_assert!(before >= bytes, "more bytes were written than appended");
+
+        if before >= MAX_UNWRITTEN_BYTES {
             self.0.drained.notify_waiters();
         }
     }

@@ -1,8 +1,8 @@
 //! Raft consensus.
 //!
 //! One Raft group replicates one log and applies it to identical state machines. openraft implements the consensus
-//! algorithm; this crate wraps it. [`start`] returns a [`Node`] that accepts [`batch`]es, combines them into entries,
-//! and passes committed entries to a [`StateMachine`]. The log is stored by `kubemq_storage`, and peers are reached
+//! algorithm; this crate wraps it. [`start`] returns a [`Node`], whose [`Batcher`] combines [`batch`]es into entries.
+//! The node passes committed entries to a [`StateMachine`]. The log is stored by `kubemq_storage`, and peers are reached
 //! through [`network`].
 //!
 //! This crate deals with entries and nodes only. It knows nothing about queues.
@@ -59,6 +59,7 @@ mod types;
 mod walk;
 
 pub use batch::{Batch, Envelope, Origin};
+pub use batcher::{Batcher, OnError};
 pub use body_reader::BodyReader;
 pub use error::{Error, LeftBehind, PeerError, ProposeError, Unavailable};
 pub use leader_check::Mismatch;

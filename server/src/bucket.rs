@@ -3,12 +3,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kubemq_node::types::bucket::BucketOptions;
+use kubemq_replica::bucket::BucketOptions;
 use kubemq_runtime::Runtime;
 use kubemq_storage::bucket::{Bucket, DirectoryBucket};
 use kubemq_storage::fs::RealDisk;
 
-use crate::config::bucket::{BucketSettings, Location};
+use crate::config::bucket::BucketSettings;
+use crate::config::urls::Location;
 use crate::data_dir::origin::directory_id;
 
 /// Returns whether an argument is meant as a URL rather than a path.
@@ -42,7 +43,7 @@ pub fn open(url: &str, settings: &BucketSettings, runtime: &Runtime) -> Result<A
                 stall_timeout: kubemq_storage::bucket::BUCKET_STALL_TIMEOUT,
             };
 
-            crate::auth::crypto_provider().install_default().ok();
+            kubemq_security::crypto_provider().install_default().ok();
             kubemq_bucket::open(&options, runtime).map_err(|error| error.to_string())
         }
         #[cfg(not(feature = "cloud-buckets"))]

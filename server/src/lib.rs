@@ -1,7 +1,8 @@
 //! The `kubemq` program, built as a library so that `main` and the tests can share it.
 //!
-//! The node itself is in [`kubemq_node`], and clients and peers reach it through [`kubemq_wire`]. This crate is not
-//! optimized, so nothing in it may run once per message.
+//! This crate reads the configuration, and assembles a process from the crates below it: a node ([`kubemq_node`]), its
+//! ports for clients, its peers and its management port. It is not optimized, so nothing in it may run once per message.
+//! Start-up names no protocol: it gets the list of ports from `ports`.
 //!
 //! The modules are layers, listed here from the top. A module may use only the layers below its own, which
 //! `tests/layers` checks.
@@ -11,17 +12,16 @@
 //! | [`commands`] | The command line and the operator commands |
 //! | [`serve`], [`offline`], [`reference`](mod@reference) | What a process needs around a node; the commands for a stopped node's files; the reference pages of the manual |
 //! | `temporary_dir`, `upgrade` | The directory of a temporary broker; the steps of an upgrade from the previous release |
-//! | [`admin`] | The management port: probes, metrics, the API and the dashboard |
-//! | [`bindings`], [`bucket`] | Decides which bindings run on this node; opens a bucket by its URL |
-//! | [`config`], `viewer` | The settings; what a caller of the management port may see |
-//! | [`cluster`] | The credentials and the administration of a cluster |
-//! | [`auth`], [`data_dir`] | Loads certificates, keys and the policy; locks and checks the data directory |
+//! | `ports` | Turns the configuration into the list of ports for clients |
+//! | [`bucket`] | Opens a bucket by its URL |
+//! | [`config`] | The settings |
+//! | [`cluster`] | The settings and the credentials of a cluster |
+//! | [`data_dir`] | Locks and checks the data directory |
 //! | `allocator`, `host`, `permissions` | Small helpers |
+//!
+//! Start reading at [`commands`], then [`serve`].
 
-pub mod admin;
 mod allocator;
-pub mod auth;
-pub mod bindings;
 pub mod bucket;
 pub mod cluster;
 pub mod commands;
@@ -32,8 +32,8 @@ mod host;
 mod limits;
 pub mod offline;
 mod permissions;
+mod ports;
 pub mod reference;
 pub mod serve;
 mod temporary_dir;
 mod upgrade;
-mod viewer;

@@ -18,7 +18,7 @@ pub mod page_cache {
 }
 
 pub mod reader {
-    pub use crate::log::reader::read_ahead::{MAX_READ_AHEAD_BYTES, SEQUENTIAL_READ_BYTES};
+    pub use crate::log::read_ahead::{MAX_READ_AHEAD_BYTES, SEQUENTIAL_READ_BYTES};
     pub use crate::log::rows::cache::MAX_ROW_CACHE_BYTES;
 }
 

@@ -129,14 +129,7 @@ impl<'a> ConfigReader<'a> {
             self.report(Location::Binding, "not a valid binding: it needs `name`, `source` and `target`", "");
             return None;
         };
-        let name = match find_entry(entries, "name").map(|entry| &entry.tree) {
-            Some(Tree::Value(name)) if !name.trim().is_empty() => name.trim().to_owned(),
-            _ => {
-                let line = entries.first().map_or(0, |entry| entry.line);
-                self.problem(line, "binding must have name");
-                return None;
-            }
-        };
+        let name = self.name(entries)?;
         self.context = format!("binding `{name}`");
         for names in [&["name"][..], &["properties"], &["source", "sources"], &["target", "targets"]] {
             self.reject_repeated(entries, names);
@@ -197,6 +190,17 @@ impl<'a> ConfigReader<'a> {
             self.problem(line_of(entries, "target"), problem);
         }
         (self.problems.len() == before).then_some(binding)
+    }
+
+    fn name(&mut self, entries: &[Entry]) -> Option<String> {
+        match find_entry(entries, "name").map(|entry| &entry.tree) {
+            Some(Tree::Value(name)) if !name.trim().is_empty() => Some(name.trim().to_owned()),
+            _ => {
+                let line = entries.first().map_or(0, |entry| entry.line);
+                self.problem(line, "binding must have name");
+                None
+            }
+        }
     }
 
     fn transform(&mut self, code: &str, entries: &[Entry]) -> Option<Arc<Transform>> {

@@ -7,6 +7,9 @@ use crate::Batching;
 use crate::binding::Order;
 use crate::runtime::Instant;
 
+/// Fetching stops while this many messages are backing off or waiting to be settled.
+pub const MAX_PENDING_MESSAGES: usize = 1024;
+
 pub(super) struct Backlog<P> {
     order: Order,
     batching: Batching,

@@ -13,12 +13,12 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 
+use super::backlog::MAX_PENDING_MESSAGES;
 use super::context::SourceContext;
 use super::dead_letters::Failed;
 use super::job::{Payload, RetryRule};
 use super::pubsub::unsubscribe;
 use super::scheduler::{Schedule, Scheduler, Verdict};
-use super::stored::MAX_PENDING_MESSAGES;
 use crate::broker::{IncomingMessage, Policy, PubSubSubscriber};
 use crate::request::failure_to_json;
 use crate::source::OnError;

@@ -4,6 +4,7 @@
 //! `scheduler`, which decides what a failure means.
 
 mod backlog;
+mod batches;
 mod breaker;
 mod context;
 mod copier;
@@ -40,12 +41,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join, join_all};
 use kubemq_runtime::Task;
 
-use self::standby::Standbys;
-use self::worker::Worker;
-use crate::broker::LocalBroker;
-use crate::middleware::{log, metadata, rate_limit, retry};
-use crate::{Binding, Field, channel_target, runtime};
-
+pub use self::backlog::MAX_PENDING_MESSAGES;
 pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::copier::MAX_STUCK_TOPICS;
 pub use self::events::{MAX_BUFFERED_EVENT_BYTES, MAX_BUFFERED_EVENTS};
@@ -55,10 +51,14 @@ pub(crate) use self::placeholders::{colliding_placeholder, unfilled_placeholders
 pub use self::rejections::REJECTIONS_OF_A_FAULT;
 pub use self::report::{Status, error_response};
 pub use self::skip::{Skip, SkipOutcome};
+use self::standby::Standbys;
 pub use self::state::{DROPPED_EVENT, Phase};
-pub use self::stored::MAX_PENDING_MESSAGES;
+use self::worker::Worker;
 pub(crate) use self::worker::{EndpointProblem, Role, dry_run};
 pub use self::worker::{default_client_id, shared_offsets};
+use crate::broker::LocalBroker;
+use crate::middleware::{log, metadata, rate_limit, retry};
+use crate::{Binding, Field, channel_target, runtime};
 
 /// A binding's `properties`: the middleware settings, how messages are distributed among several targets, and what a
 /// message keeps when it moves between channels.

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::batches::{Batches, confirmed_first};
 use super::job::{Job, Payload};
-use super::scheduler::{Batches, confirmed_first};
 use super::turns::{self, Turn};
 use crate::middleware::Chain;
 use crate::source::IDEMPOTENCY_KEY_TAG;

@@ -10,9 +10,9 @@ use futures_util::{FutureExt as _, StreamExt as _};
 use tokio::task::coop::unconstrained;
 use tokio_util::sync::CancellationToken;
 
+use super::backlog::MAX_PENDING_MESSAGES;
 use super::context::SourceContext;
 use super::outputs;
-use super::stored::MAX_PENDING_MESSAGES;
 use crate::broker::{IncomingMessage, Pattern, PubSubSubscriber, RpcResponse};
 use crate::channel_target::RESPONSE_METADATA_KEY;
 use crate::request::failure_to_json;

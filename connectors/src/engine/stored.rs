@@ -13,7 +13,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
-use super::backlog::Volume;
+use super::backlog::{MAX_PENDING_MESSAGES, Volume};
 use super::context::{SourceContext, StoredMessage};
 use super::job::{Job, RetryRule};
 use super::priorities::Priorities;
@@ -24,8 +24,6 @@ use crate::broker::{Delivery, LocalQueue, RemoteQueue, StoredConsumer};
 use crate::runtime::{self, Instant};
 use crate::{Batching, Failure};
 
-/// Fetching stops while this many messages are backing off or waiting to be settled.
-pub const MAX_PENDING_MESSAGES: usize = 1024;
 /// Fetching stops while this many bytes are backing off.
 const MAX_BACKING_OFF_BYTES: usize = 64 << 20;
 /// Fetching stops while this many bytes are prefetched, unless the target takes larger batches.
@@ -61,34 +59,12 @@ pub(super) async fn forward(
     accept: &(dyn Fn(Delivery) -> (StoredMessage, RetryRule) + Sync),
     stop: &CancellationToken,
 ) -> Result<(), Failure> {
-    let mut batching = context.chain.batching(&context.order);
-    if fetching.is_explicit && batching.max_age.is_zero() {
-        batching.max_messages = batching.max_messages.min(fetching.batch_size);
-    }
-
-    // One message of each key would never fill a batch, so the binding takes more and keeps their order itself.
-    let may_take_successors = batching.is_collecting() && context.binding.on_error != crate::OnError::Requeue;
-    let order = if may_take_successors && consumer.is_ordered_by_key() { Order::Strict } else { context.order.clone() };
-    let takes_successors = may_take_successors && order == Order::Strict;
-
-    let concurrency = context.concurrency;
-    let transform = context.binding.transform.clone();
-    let schedule =
-        Schedule { order, concurrency, batching, resumes_in_order: concurrency == 1, transform, calls_in_order: false };
-    let mut pipeline = Pipeline {
-        context: Arc::clone(context),
-        scheduler: Scheduler::new(&context.binding.name, &context.chain, &context.state, schedule),
-        settler: Settler::new(Arc::clone(context), Arc::clone(consumer), stop.clone()),
-        consumer: Arc::clone(consumer),
-        priorities: Priorities::default(),
-        is_fetch_urgent: false,
-        batching,
-        window: fetching.batch_size.max(2 * concurrency).max(2 * batching.max_messages),
-    };
+    let mut pipeline = Pipeline::new(context, consumer, fetching, stop);
     let mut fetch: Option<BoxFuture<'static, Result<Vec<Delivery>, Failure>>> = None;
     let mut stopped = pin!(stop.cancelled());
     let mut is_stopping = false;
     let mut review = pin!(runtime::sleep(Duration::ZERO));
+
     loop {
         if pipeline.release_if_paused() {
             // What it has already received would overtake the released messages.
@@ -116,7 +92,7 @@ pub(super) async fn forward(
             let wait = if is_outranked { Duration::ZERO } else { fetching.wait };
             pipeline.is_fetch_urgent = is_outranked;
             pipeline.priorities.begin_fetch();
-            fetch = Some(receive(consumer, max_messages, wait, takes_successors).boxed());
+            fetch = Some(receive(consumer, max_messages, wait, pipeline.takes_successors).boxed());
         }
         pipeline.settler.flush();
         tokio::select! {
@@ -168,6 +144,8 @@ struct Pipeline {
     settler: Settler,
     consumer: Arc<dyn StoredConsumer>,
     batching: Batching,
+    /// Whether it fetches several messages of one key, whose order it then keeps itself.
+    takes_successors: bool,
     /// How many messages are prefetched.
     window: usize,
     priorities: Priorities,
@@ -176,6 +154,46 @@ struct Pipeline {
 }
 
 impl Pipeline {
+    fn new(
+        context: &Arc<SourceContext>,
+        consumer: &Arc<dyn StoredConsumer>,
+        fetching: Fetching,
+        stop: &CancellationToken,
+    ) -> Self {
+        let mut batching = context.chain.batching(&context.order);
+        if fetching.is_explicit && batching.max_age.is_zero() {
+            batching.max_messages = batching.max_messages.min(fetching.batch_size);
+        }
+
+        // One message of each key would never fill a batch, so the binding takes more and keeps their order itself.
+        let may_take_successors = batching.is_collecting() && context.binding.on_error != crate::OnError::Requeue;
+        let order =
+            if may_take_successors && consumer.is_ordered_by_key() { Order::Strict } else { context.order.clone() };
+        let takes_successors = may_take_successors && order == Order::Strict;
+
+        let concurrency = context.concurrency;
+        let transform = context.binding.transform.clone();
+        let schedule = Schedule {
+            order,
+            concurrency,
+            batching,
+            resumes_in_order: concurrency == 1,
+            transform,
+            calls_in_order: false,
+        };
+        Self {
+            context: Arc::clone(context),
+            scheduler: Scheduler::new(&context.binding.name, &context.chain, &context.state, schedule),
+            settler: Settler::new(Arc::clone(context), Arc::clone(consumer), stop.clone()),
+            consumer: Arc::clone(consumer),
+            priorities: Priorities::default(),
+            is_fetch_urgent: false,
+            batching,
+            takes_successors,
+            window: fetching.batch_size.max(2 * concurrency).max(2 * batching.max_messages),
+        }
+    }
+
     /// Passes fetched messages to the scheduler, and returns those that they displace to their queue.
     fn add(&mut self, deliveries: Vec<Delivery>, accept: &(dyn Fn(Delivery) -> (StoredMessage, RetryRule) + Sync)) {
         self.priorities.end_fetch(deliveries.last().map_or(0, |delivery| delivery.priority));

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use kubemq_proto::kubemq::{QueueMessagesBatchRequest, QueueMessagesBatchResponse};
+use kubemq_proto::{ENQUEUE_IN_ORDER, STORE_EVENTS_IN_ORDER};
 use tonic::Status;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic_prost::ProstCodec;
@@ -13,12 +14,6 @@ use tonic_prost::ProstCodec;
 use super::{Remote, classify_error};
 use crate::broker::{Pattern, Policy, StoredPrefix};
 use crate::{Failure, FailureClass, Message};
-
-/// The gRPC method that stores a prefix of a `QueueMessagesBatchRequest` in a queue. Its response has the results of that
-/// prefix, followed by at most one error.
-pub const ENQUEUE_IN_ORDER: &str = "/kubemq.kubemq/SendQueueMessagesInOrder";
-/// The same method for stored events.
-pub const STORE_EVENTS_IN_ORDER: &str = "/kubemq.kubemq/StoreEventsInOrder";
 
 /// How long a broker gets single messages after such a call has failed. A proxy may be what rejects the method, with any
 /// status.

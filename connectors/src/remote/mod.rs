@@ -28,7 +28,6 @@ use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity
 use tonic::{Code, Status, Streaming};
 
 pub use self::abortive::abortive_channel;
-pub use self::in_order::{ENQUEUE_IN_ORDER, STORE_EVENTS_IN_ORDER};
 pub(crate) use self::stored::sanitize_client_id;
 use crate::broker::{
     Broker, IncomingMessage, LocalBroker, Pattern, Policy, PubSubSubscriber, ReplyTo, RpcResponse, Start,

@@ -36,11 +36,10 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore};
 
 use self::budget::{Budget, Exceeded};
-use self::program::Program;
-use crate::{Failure, Field, Message};
-
 pub use self::budget::{MAX_ALLOCATED_BYTES, MAX_DEPTH, MAX_OUTPUTS, MAX_STACK_BYTES, MAX_STEPS};
-pub use self::program::MAX_PROGRAM_BYTES;
+use self::program::Program;
+pub use self::program::{CompileError, MAX_PROGRAM_BYTES};
+use crate::{Failure, Field, Message};
 
 /// The setting that holds the program.
 pub const FIELD: Field = Field::text(
@@ -81,7 +80,7 @@ impl Transform {
     /// # Errors
     ///
     /// Its first mistake, with the line and column.
-    pub fn compile(code: &str) -> Result<Self, String> {
+    pub fn compile(code: &str) -> Result<Self, CompileError> {
         let growth = Arc::new(Semaphore::new(MAX_GROWTH_BYTES));
         Ok(Self { program: Program::compile(code)?, long_run: Mutex::default(), growth })
     }

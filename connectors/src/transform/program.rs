@@ -26,15 +26,28 @@ pub(super) struct Program {
     pub(super) warnings: Vec<String>,
 }
 
+/// Why a program was not compiled.
+#[derive(Debug, thiserror::Error)]
+pub enum CompileError {
+    /// It is longer than [`MAX_PROGRAM_BYTES`].
+    #[error("the program is longer than {MAX_PROGRAM_BYTES} bytes")]
+    TooLong,
+    /// Its first mistake, with the line and column.
+    #[error("{0}")]
+    Mistake(String),
+    /// The compiler's thread failed.
+    #[error("the compiler could not run: {0}")]
+    CouldNotRun(String),
+}
+
 impl Program {
-    /// An error says what is wrong and where.
-    pub(super) fn compile(code: &str) -> Result<Self, String> {
+    pub(super) fn compile(code: &str) -> Result<Self, CompileError> {
         if code.len() > MAX_PROGRAM_BYTES {
-            return Err(format!("the program is longer than {MAX_PROGRAM_BYTES} bytes"));
+            return Err(CompileError::TooLong);
         }
         let stack_bytes = BASE_STACK_BYTES + code.len() * STACK_PER_PROGRAM_BYTE;
         let compiled = budget::with_stack(stack_bytes, || compile(code).map_err(|mistake| mistake.describe(code)));
-        compiled.map_err(|error| format!("the compiler could not run: {error}"))?
+        compiled.map_err(|error| CompileError::CouldNotRun(error.to_string()))?.map_err(CompileError::Mistake)
     }
 
     /// Passes each output to `emit`. Call this within a budget.

@@ -690,6 +690,7 @@ impl QueuesDownstreamRequestType {
     }
 }
 /// Generated client implementations.
+#[cfg(feature = "grpc")]
 pub mod kubemq_client {
     #![allow(
         unused_variables,

@@ -1,4 +1,5 @@
-//! Queue messages that stay encoded: their fields are slices of the bytes that were received or stored.
+//! Queue messages that stay encoded: their fields are slices of the bytes that were received or stored. The requests
+//! and responses of `QueuesUpstream`, which carry them, are not built as values either.
 //!
 //! A view accepts a subset of what the generated decoder accepts, and writes exactly the bytes that the generated
 //! encoder would. For anything else, such as unknown fields or malformed input, parsing returns `None` and the caller
@@ -16,7 +17,7 @@ use prost::Message as _;
 use crate::fields::{
     Reader, bytes_len, delimited, nested_len, number_len, put_bytes, put_nested_header, put_number, varint,
 };
-use crate::kubemq::{QueueMessageAttributes, QueueMessagePolicy};
+use crate::kubemq::{QueueMessageAttributes, QueueMessagePolicy, SendQueueMessageResult};
 use crate::validate::QueueLimits;
 
 // The keys of the fields of a `QueueMessage`.
@@ -39,6 +40,63 @@ const EXPIRATION: u8 = varint(1);
 const DELAY: u8 = varint(2);
 const MAX_RECEIVE_COUNT: u8 = varint(3);
 const MAX_RECEIVE_QUEUE: u8 = delimited(4);
+// Of a `QueuesUpstreamRequest` and its response.
+const REQUEST_ID: u8 = delimited(1);
+const MESSAGE: u8 = delimited(2);
+const RESULT: u8 = delimited(2);
+
+/// A `QueuesUpstreamRequest`.
+#[derive(Debug, Default)]
+pub struct RequestView<'a> {
+    /// The id.
+    pub id: &'a str,
+    /// Most requests have one message, which needs no list.
+    first: Option<MessageView<'a>>,
+    rest: Vec<MessageView<'a>>,
+}
+
+impl<'a> RequestView<'a> {
+    /// Parses a request. Returns `None` unless a view accepts every message.
+    #[must_use]
+    pub fn parse(source: &'a [u8]) -> Option<Self> {
+        let mut request = Self::default();
+        let mut reader = Reader(source);
+        while let Some(key) = reader.peek_key() {
+            reader.skip_key();
+            match key {
+                REQUEST_ID => request.id = reader.text()?,
+                MESSAGE if request.first.is_none() => request.first = Some(MessageView::parse(reader.bytes()?)?),
+                MESSAGE => request.rest.push(MessageView::parse(reader.bytes()?)?),
+                _ => return None,
+            }
+        }
+        Some(request)
+    }
+
+    /// Returns the number of messages.
+    #[must_use]
+    pub fn message_count(&self) -> usize {
+        usize::from(self.first.is_some()) + self.rest.len()
+    }
+
+    /// Returns the messages in order.
+    pub fn messages(&self) -> impl Iterator<Item = &MessageView<'a>> {
+        self.first.iter().chain(&self.rest)
+    }
+}
+
+/// Appends a `QueuesUpstreamResponse` that is not an error.
+pub fn put_upstream_response(
+    out: &mut Vec<u8>,
+    request_id: &str,
+    results: impl Iterator<Item = SendQueueMessageResult>,
+) {
+    put_bytes(out, REQUEST_ID, request_id.as_bytes());
+    for result in results {
+        put_nested_header(out, RESULT, result.encoded_len());
+        result.encode_raw(out);
+    }
+}
 
 /// A `QueueMessage`.
 #[derive(Clone, Debug, Default)]

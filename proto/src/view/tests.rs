@@ -5,7 +5,7 @@ use kubemq_runtime::Random;
 use prost::encoding::encode_varint;
 
 use super::*;
-use crate::kubemq::QueueMessage;
+use crate::kubemq::{QueueMessage, QueuesUpstreamRequest, QueuesUpstreamResponse};
 
 pub(crate) const SEEDS: u64 = 20_000;
 
@@ -64,7 +64,7 @@ fn put_any_varint(random: &Random, out: &mut Vec<u8>, value: u64) {
 }
 
 /// Writes a field, even if it is empty.
-pub(crate) fn put_any_field(random: &Random, out: &mut Vec<u8>, key: u8, value: &[u8]) {
+fn put_any_field(random: &Random, out: &mut Vec<u8>, key: u8, value: &[u8]) {
     out.push(key);
     put_any_varint(random, out, value.len() as u64);
     out.extend_from_slice(value);
@@ -104,7 +104,7 @@ fn any_tag(random: &Random) -> Vec<u8> {
 }
 
 /// Changes, removes or cuts off a few bytes.
-pub(crate) fn corrupt(random: &Random, bytes: &mut Vec<u8>) {
+fn corrupt(random: &Random, bytes: &mut Vec<u8>) {
     for _ in 0..=random.below(2) {
         let at = random.below(bytes.len() as u64) as usize;
         match random.below(4) {
@@ -190,4 +190,48 @@ fn every_string_must_be_utf8() {
         assert!(MessageView::parse(bytes).is_none(), "{bytes:?}");
     }
     assert!(MessageView::parse(&text(BODY)).is_some());
+}
+
+#[test]
+fn a_view_of_any_request_agrees_with_the_generated_decoder() {
+    let mut parsed = 0;
+    for seed in 0..SEEDS {
+        let random = Random::from_seed(seed);
+        let mut bytes = Vec::new();
+        for _ in 0..random.below(5) {
+            match random.below(3) {
+                0 => put_any_field(&random, &mut bytes, REQUEST_ID, text(&random).as_bytes()),
+                _ => put_any_field(&random, &mut bytes, MESSAGE, &any_bytes(&random)),
+            }
+        }
+        if random.below(4) == 0 {
+            corrupt(&random, &mut bytes);
+        }
+        let Some(view) = RequestView::parse(&bytes) else { continue };
+        parsed += 1;
+        let messages = view.messages().map(|message| QueueMessage::decode(message.source()).unwrap()).collect();
+        let request = QueuesUpstreamRequest { request_id: view.id.to_owned(), messages };
+        assert_eq!(view.message_count(), request.messages.len(), "seed {seed}");
+        assert_eq!(QueuesUpstreamRequest::decode(bytes.as_slice()), Ok(request), "seed {seed}");
+    }
+    assert!((SEEDS / 4..SEEDS * 9 / 10).contains(&parsed), "{parsed} requests were parsed");
+}
+
+#[test]
+fn a_response_has_the_bytes_of_the_generated_encoder() {
+    for seed in 0..SEEDS / 10 {
+        let random = Random::from_seed(seed);
+        let result = |_| SendQueueMessageResult {
+            message_id: text(&random),
+            sent_at: number(&random).cast_signed(),
+            error: text(&random),
+            ..SendQueueMessageResult::default()
+        };
+        let results: Vec<_> = (0..random.below(4)).map(result).collect();
+        let ref_request_id = text(&random);
+        let mut bytes = Vec::new();
+        put_upstream_response(&mut bytes, &ref_request_id, results.iter().cloned());
+        let expected = QueuesUpstreamResponse { ref_request_id, results, ..QueuesUpstreamResponse::default() };
+        assert_eq!(bytes, expected.encode_to_vec(), "seed {seed}");
+    }
 }

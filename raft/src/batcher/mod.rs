@@ -44,7 +44,7 @@ pub const MAX_QUEUED_BYTES: usize = 64 * 1024 * 1024;
 const LEASE_RETRY_BACKOFF: Duration = Duration::from_millis(2);
 
 /// Receives the reason why a batch failed. Not called if the batch was committed.
-pub(crate) type OnError = Box<dyn FnOnce(ProposeError) + Send>;
+pub type OnError = Box<dyn FnOnce(ProposeError) + Send>;
 
 /// The result of a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,9 +110,9 @@ pub(crate) struct DiskLimits {
     pub(crate) reject_sends: RejectSends,
 }
 
-/// Combines batches into log entries.
+/// Combines batches into log entries. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Batcher(Arc<BatcherInner>);
+pub struct Batcher(Arc<BatcherInner>);
 
 /// Reports the outcome of one entry, exactly once. Dropping it reports that consensus has stopped.
 pub(crate) struct Completion {
@@ -161,8 +161,16 @@ impl Batcher {
         Self(Arc::new(BatcherInner { state: Mutex::new(state), proposer, disk, parked: Notify::new(), time, runtime }))
     }
 
-    /// Queues a batch after all earlier ones.
-    pub(crate) fn submit(&self, batch: Batch, deadline: Instant, on_error: OnError) -> Result<(), ProposeError> {
+    /// Queues a batch to be proposed after all earlier ones.
+    ///
+    /// The state machine reports the result of a committed batch through its own channels. `on_error` is called at most
+    /// once, for any other outcome. It may run on any thread and before this function returns, so it must not block on
+    /// anything that the caller holds. If the leader has no lease, the batch waits until `deadline`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the batch was not accepted. `on_error` is not called in that case.
+    pub fn submit(&self, batch: Batch, deadline: Instant, on_error: OnError) -> Result<(), ProposeError> {
         let bytes = batch.bytes();
         let count = batch.operations.len();
         if count == 0 || count > batch::MAX_ATOMIC_OPERATIONS || bytes > batch::MAX_OPERATION_BYTES {
@@ -256,6 +264,10 @@ impl Batcher {
         loop {
             let entry = {
                 let mut state = self.0.state.lock();
+                debug_assert!(
+                    !state.stopped || state.queue.is_empty(),
+                    "a batch that is queued after the stop gets no outcome"
+                );
                 if state.may_examine_parked() {
                     self.0.parked.notify_one();
                 }
@@ -279,6 +291,33 @@ impl Batcher {
         }
     }
 
+    /// Dequeues the batches of the next entry and counts its space, or parks it.
+    fn take_admitted(&self, state: &mut BatcherState) -> Option<Vec<QueuedBatch>> {
+        let count = match std::mem::replace(&mut state.parking, Parking::None) {
+            Parking::Admitted(count) => count.min(state.queue.len()),
+            Parking::None | Parking::Parked => {
+                let entry = state.next_entry();
+                if !entry.is_empty() && !self.0.disk.admission.fits(entry_bytes(entry), &|| self.has_sends(entry)) {
+                    state.parking = Parking::Parked;
+                    self.0.parked.notify_one();
+                    return None;
+                }
+                entry.len()
+            }
+        };
+        if count == 0 {
+            return None;
+        }
+
+        let entry: Vec<QueuedBatch> = state.queue.drain(..count).collect();
+        self.0.disk.admission.reserve(entry_bytes(&entry));
+        Some(entry)
+    }
+
+    fn has_sends(&self, entry: &[QueuedBatch]) -> bool {
+        entry.iter().any(|queued| (self.0.disk.reject_sends)(&queued.batch.operations).is_some())
+    }
+
     /// Proposes nothing until the backlog of the local disk is below its limit.
     fn hold_until_written(&self) {
         // Not a `Hold`: if the runtime dropped it together with the task, it would spawn the task again.
@@ -291,17 +330,35 @@ impl Batcher {
     }
 
     fn release_hold(&self) {
-        self.0.state.lock().holds -= 1;
+        let mut state = self.0.state.lock();
+        debug_assert!(state.holds > 0, "a hold was released twice");
+        state.holds -= 1;
+        drop(state);
+
         self.propose_queued();
     }
 
     /// Passes one entry to consensus. Returns whether the next may follow immediately.
     fn propose_entry(&self, entry: Vec<QueuedBatch>) -> bool {
         debug_assert!(entry.is_sorted_by(|a, b| a.sequence < b.sequence), "batches must stay in submission order");
-        self.0.state.lock().last_proposed = self.0.runtime.clock.now();
+        {
+            let mut state = self.0.state.lock();
+            debug_assert!(state.proposing, "only the entry whose turn it is may get a timestamp");
+            state.last_proposed = self.0.runtime.clock.now();
+        }
 
         let stamp = self.0.time.stamp();
         let parts: Parts = batch::encode(stamp.offset, entry.iter().map(|queued| &queued.batch));
+        debug_assert!(
+            batch::Envelope::from_parts(&parts).is_ok(),
+            "the envelope must list all operations of its entry"
+        );
+        debug_assert_eq!(
+            Log::append_bytes([parts.as_bytes().len()]),
+            entry_bytes(&entry),
+            "an entry must take the space that was reserved for it"
+        );
+
         let proposal = Proposal { time: stamp.time, parts };
         let done = Completion { batcher: self.clone(), entry: Some(entry) };
 
@@ -330,7 +387,7 @@ impl Batcher {
             Outcome::Stopped => Some(ProposeError::Stopped),
         };
 
-        self.0.state.lock().in_flight -= 1;
+        self.0.state.lock().record_outcome();
         if let Some(error) = error {
             for queued in entry {
                 (queued.on_error)(error);
@@ -350,11 +407,15 @@ impl Batcher {
         let (retried, expired): (Vec<_>, Vec<_>) = entry.into_iter().partition(|queued| queued.deadline > now);
 
         let mut state = self.0.state.lock();
-        state.in_flight -= 1;
+        state.record_outcome();
         for queued in retried {
             let at = state.queue.partition_point(|other| other.sequence < queued.sequence);
             state.queue.insert(at, queued);
         }
+        debug_assert!(
+            state.queue.iter().is_sorted_by(|a, b| a.sequence < b.sequence),
+            "a batch must return to its own position, and only once"
+        );
 
         let stopped = if state.stopped { std::mem::take(&mut state.queue) } else { VecDeque::new() };
         let starts_backoff = !std::mem::replace(&mut state.backing_off, true);
@@ -373,7 +434,7 @@ impl Batcher {
             let backoff = self.0.runtime.clock.sleep(LEASE_RETRY_BACKOFF);
             self.0.runtime.tasks.spawn("batcher-retry", OnFailure::StopNode, async move {
                 backoff.await;
-                batcher.0.state.lock().backing_off = false;
+                batcher.0.state.lock().end_backoff();
                 batcher.propose_queued();
             });
         }
@@ -406,6 +467,16 @@ impl BatcherState {
     fn end_proposal(&mut self) {
         debug_assert!(self.proposing, "two entries were passed to consensus at once");
         self.proposing = false;
+    }
+
+    fn record_outcome(&mut self) {
+        debug_assert!(self.in_flight > 0, "an entry had two outcomes");
+        self.in_flight -= 1;
+    }
+
+    fn end_backoff(&mut self) {
+        debug_assert!(self.backing_off, "two backoffs ran at once");
+        self.backing_off = false;
     }
 
     fn may_propose(&self) -> bool {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Batcher, BatcherState, QueuedBatch, entry_bytes};
+use super::{Batcher, BatcherState, entry_bytes};
 use crate::error::ProposeError;
 
 /// The state of the next entry.
@@ -34,6 +34,7 @@ impl Batcher {
                 let mut state = self.0.state.lock();
                 if state.may_examine_parked() {
                     let entry = state.next_entry();
+                    debug_assert!(!entry.is_empty(), "a parked entry must keep its batches");
                     return ParkedEntry {
                         batches: entry.len(),
                         bytes: entry_bytes(entry),
@@ -85,33 +86,6 @@ impl Batcher {
         for queued in queue {
             (queued.on_error)(error);
         }
-    }
-
-    /// Dequeues the batches of the next entry and counts its space, or parks it.
-    pub(super) fn take_admitted(&self, state: &mut BatcherState) -> Option<Vec<QueuedBatch>> {
-        let count = match std::mem::replace(&mut state.parking, Parking::None) {
-            Parking::Admitted(count) => count.min(state.queue.len()),
-            Parking::None | Parking::Parked => {
-                let entry = state.next_entry();
-                if !entry.is_empty() && !self.0.disk.admission.fits(entry_bytes(entry), &|| self.has_sends(entry)) {
-                    state.parking = Parking::Parked;
-                    self.0.parked.notify_one();
-                    return None;
-                }
-                entry.len()
-            }
-        };
-        if count == 0 {
-            return None;
-        }
-
-        let entry: Vec<QueuedBatch> = state.queue.drain(..count).collect();
-        self.0.disk.admission.reserve(entry_bytes(&entry));
-        Some(entry)
-    }
-
-    fn has_sends(&self, entry: &[QueuedBatch]) -> bool {
-        entry.iter().any(|queued| (self.0.disk.reject_sends)(&queued.batch.operations).is_some())
     }
 }
 

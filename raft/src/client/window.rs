@@ -64,6 +64,7 @@ impl Window {
             let changed = self.changed.notified();
             {
                 let mut state = self.state.lock();
+                debug_assert!(!state.input_closed, "a request follows the last one of its stream");
                 if state.in_flight.is_empty() || state.bytes + size <= self.max_bytes {
                     let at = clock.now();
                     if state.in_flight.is_empty() {
@@ -86,8 +87,13 @@ impl Window {
         state.has_response = true;
         state.last_progress = clock.now();
         self.changed.notify_waiters();
+        debug_assert!(
+            state.in_flight.len() <= 1 || state.bytes <= self.max_bytes,
+            "only a single request may exceed the window"
+        );
         let (size, sent) = state.in_flight.pop_front()?;
         state.bytes -= size;
+        debug_assert!(!state.in_flight.is_empty() || state.bytes == 0, "an idle stream must have its whole window");
         Some(sent)
     }
 

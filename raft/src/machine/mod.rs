@@ -115,6 +115,7 @@ impl SnapshotTracker {
     fn lease(&mut self, index: u64) -> u64 {
         let number = self.next_lease;
         self.next_lease += 1;
+        debug_assert!(!self.leases.contains_key(&number), "two transfers would share a lease");
         self.leases.insert(number, Retained { entries_after: index, bodies_from: 0 });
         number
     }
@@ -310,6 +311,10 @@ impl<R: AsyncRuntime> MachineAdapter<R> {
     }
 
     fn apply_chunk(&self, chunk: &mut Chunk<R>) -> Result<(), io::Error> {
+        debug_assert!(
+            chunk.leader_changes.last().map(|id| id.leader_id) == chunk.last.map(|id| id.leader_id),
+            "the history needs the first entry of each leader"
+        );
         let committed = std::mem::take(&mut chunk.committed);
         let written = WritesSinceSnapshot {
             bytes: chunk.bytes as u64,
@@ -406,7 +411,8 @@ pub(crate) struct RetentionLease {
 
 impl Drop for RetentionLease {
     fn drop(&mut self) {
-        self.shared.tracker.lock().leases.remove(&self.number);
+        let retained = self.shared.tracker.lock().leases.remove(&self.number);
+        debug_assert!(retained.is_some(), "a lease must retain its bodies until it is dropped");
     }
 }
 
@@ -438,6 +444,7 @@ impl<R: AsyncRuntime> Chunk<R> {
     }
 
     fn push(&mut self, (entry, responder): EntryResponder<Types<R>>) {
+        debug_assert!(!self.is_full(), "a full chunk would hold the lock of the state for too long");
         let Entry { log_id, payload } = entry;
         match payload {
             EntryPayload::Blank => {}

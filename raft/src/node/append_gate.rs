@@ -68,6 +68,10 @@ impl AppendGate {
 
         let in_progress = self.requests.saturating_sub(*self.responses.borrow());
         self.unanswered.drain(..self.unanswered.len().saturating_sub(in_progress));
+        debug_assert!(
+            self.unanswered.len() == in_progress,
+            "every request without a response must count against the space"
+        );
 
         // A new leader's blank entry always passes: nothing that would free space is committed without it.
         let is_blank = frame.bodies.iter().all(|body| body.len() == Parts::encoded_bytes(0, 0));

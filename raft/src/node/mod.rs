@@ -16,17 +16,16 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use kubemq_runtime::sync::{SyncArc, mpsc, oneshot, watch};
 use kubemq_runtime::task::{AbortOnDrop, abort_all};
-use kubemq_runtime::{Instant, OnFailure, Runtime};
+use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::snapshot::OpenSnapshot;
 use parking_lot::Mutex;
 
 use self::reads::Barrier;
 use crate::admission::Admission;
-use crate::batch::Batch;
 use crate::batcher::Batcher;
 use crate::core::Engine;
 use crate::elections::election_state::ElectionState;
-use crate::error::{Error, PeerError, ProposeError};
+use crate::error::{Error, PeerError};
 use crate::leader_check::Mismatch;
 use crate::machine::reclaim::SnapshotRequest;
 use crate::machine::snapshot::{Install, Receiver};
@@ -84,22 +83,10 @@ impl Node {
         Self(self.0.clone(), SyncArc::new(Mutex::default()))
     }
 
-    /// Queues a batch to be proposed after all earlier ones.
-    ///
-    /// The state machine reports the result of a committed batch through its own channels. `on_error` is called at most
-    /// once, for any other outcome. It may run on any thread and before this function returns, so it must not block on
-    /// anything that the caller holds. If the leader has no lease, the batch waits until `deadline`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the batch was not accepted. `on_error` is not called in that case.
-    pub fn submit(
-        &self,
-        batch: Batch,
-        deadline: Instant,
-        on_error: impl FnOnce(ProposeError) + Send + 'static,
-    ) -> Result<(), ProposeError> {
-        self.0.batcher.submit(batch, deadline, Box::new(on_error))
+    /// Returns the batcher, which accepts the batches to propose.
+    #[must_use]
+    pub fn batcher(&self) -> &Batcher {
+        &self.0.batcher
     }
 
     /// Returns the number of queued operations and their bytes, each paired with its limit.

@@ -56,6 +56,7 @@ impl NodeInner {
         loop {
             let waiting = {
                 let mut barrier = self.barrier.lock();
+                debug_assert!(barrier.running, "two tasks confirm the leader at once");
                 if barrier.waiting.is_empty() {
                     barrier.running = false;
                     return;

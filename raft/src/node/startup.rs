@@ -1,7 +1,7 @@
 //! Starts a node: recovers its state, builds openraft around it, and spawns its tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures_util::future::BoxFuture;
 use kubemq_runtime::sync::{SyncArc, mpsc, watch};
@@ -11,7 +11,7 @@ use kubemq_storage::LogId;
 use kubemq_storage::log::Log;
 use kubemq_storage::snapshot::{Reserve, Snapshots};
 use openraft::impls::TokioRuntime;
-use openraft::{AsyncRuntime, Raft, StorageHelper};
+use openraft::{AsyncRuntime, Config, Raft, StorageHelper};
 use parking_lot::Mutex;
 
 use super::disk_space::ParkedEntries;
@@ -34,7 +34,7 @@ use crate::membership::MembershipChanges;
 use crate::network::{LogEnd, Peers};
 use crate::options::Options;
 use crate::restore::{apply_committed, restore};
-use crate::state_machine::StateMachine;
+use crate::state_machine::{RejectSends, StateMachine};
 use crate::status::{Member, Status};
 use crate::time::{ClusterTime, Stamp, TimeFile, save_time_loop};
 use crate::types;
@@ -86,35 +86,47 @@ pub fn start_on<R: AsyncRuntime>(
     peers: Arc<dyn Peers>,
     runtime: Runtime,
 ) -> Starting {
-    Box::pin(recover::<R>(options, store, machine, peers, runtime))
+    Box::pin(async move {
+        let config = options.config()?;
+        let recovered = recover::<R>(&options, store, machine, &peers, &runtime).await?;
+        join_group(recovered, config, Arc::new(options), peers, runtime).await
+    })
 }
 
+/// A node whose committed entries are applied, and that does not take part in its group yet.
+struct Recovered<R> {
+    machine: MachineAdapter<R>,
+    store: LogStore<R>,
+    time: ClusterTime,
+    time_file: TimeFile,
+    elections: ElectionState,
+    candidacy: Candidacy,
+    term_skip: TermSkip,
+    reject_sends: RejectSends,
+    reclaim_plan: ReclaimPlan,
+}
+
+/// Restores the state from the snapshot and the log.
 async fn recover<R: AsyncRuntime>(
-    options: Options,
+    options: &Options,
     store: Store,
     machine: Box<dyn StateMachine>,
-    peers: Arc<dyn Peers>,
-    runtime: Runtime,
-) -> Result<Node, Error> {
+    peers: &Arc<dyn Peers>,
+    runtime: &Runtime,
+) -> Result<Recovered<R>, Error> {
     let Store { log, snapshots, time: time_file } = store;
-    let config = options.config()?;
-    let options = Arc::new(options);
     log.disregard(snapshots.lent_space());
     make_space_for_votes(&log, &snapshots).await?;
     check_node_id(&log, options.node).await?;
 
     let reject_sends = machine.reject_sends();
-    let mut machine = MachineAdapter::<R>::new(machine, log.clone(), snapshots.clone(), runtime.clone(), &options);
+    let mut machine = MachineAdapter::<R>::new(machine, log.clone(), snapshots.clone(), runtime.clone(), options);
     let reclaim_plan = restore(&machine).await?;
     // Do this before the first message is stored, or a disk that fills up right away could never be reclaimed.
     reserve_space(&machine.shared, Reserve::Normal).await;
 
     let restored = machine.state.lock().meta.last;
-    let last = last_stamp(&log).await?.filter(|last| last.time > restored.time).unwrap_or(restored);
-    let saved_time = time_file.read(&runtime).await;
-    let transport = Arc::clone(&peers);
-    let peer_clock = Box::new(move || transport.earliest_wall_time());
-    let time = ClusterTime::new(runtime.clock.clone(), peer_clock, last, saved_time.as_ref());
+    let time = resume_time(&log, restored, &time_file, peers, runtime).await?;
 
     let vote = types::raft_vote(log.state().vote);
     let elections = ElectionState::new(options.node, vote, options.election_timeout_max, runtime.clock.clone());
@@ -122,20 +134,32 @@ async fn recover<R: AsyncRuntime>(
     let append_bytes = options.max_append_bytes.min(log.segment_bytes() / 4);
     let mut store = LogStore::<R>::new(log.clone(), time.clone(), elections.clone(), append_bytes);
     let corruption = store.corruption();
-    let backlog = store.backlog();
-    // openraft reports corruption only as text, so recover the typed error.
-    let typed_error = |error| corruption.get().map_or(error, |corruption| Error::Storage(corruption.clone()));
+    let typed_error = |error| corruption_or(&corruption, error);
     apply_committed(&mut machine, &mut store).await.map_err(typed_error)?;
 
-    let required_end = required_log_end(&mut machine, &mut store, &options, &*peers).await;
+    let required_end = required_log_end(&mut machine, &mut store, options, &**peers).await;
     let candidacy = Candidacy::new(required_end.map_err(typed_error)?);
-    let contact = Arc::new(FollowerContact::new(options.node));
-    let term_skip = match log.state().last {
-        Some(_) => TermSkip::new(vote.leader_id.term, &runtime.random.branch("term")),
-        // A node that starts without a log has nothing to forget.
-        None => TermSkip::default(),
-    };
+    let term_skip = term_skip(&log, vote.leader_id.term, runtime);
 
+    Ok(Recovered { machine, store, time, time_file, elections, candidacy, term_skip, reject_sends, reclaim_plan })
+}
+
+/// Builds openraft around the recovered state, and spawns the node's tasks.
+async fn join_group<R: AsyncRuntime>(
+    recovered: Recovered<R>,
+    config: Arc<Config>,
+    options: Arc<Options>,
+    peers: Arc<dyn Peers>,
+    runtime: Runtime,
+) -> Result<Node, Error> {
+    let Recovered { machine, store, time, time_file, elections, candidacy, term_skip, reject_sends, reclaim_plan } =
+        recovered;
+    let log = machine.shared.log.clone();
+    let backlog = store.backlog();
+    let corruption = store.corruption();
+    let typed_error = |error| corruption_or(&corruption, error);
+
+    let contact = Arc::new(FollowerContact::new(options.node));
     let admission =
         Admission::new(options.node, log.clone(), Arc::clone(&contact), runtime.clock.clone(), options.max_lease());
     let admission = Arc::new(admission);
@@ -168,18 +192,8 @@ async fn recover<R: AsyncRuntime>(
     let batcher = Batcher::new(Box::new(RaftProposer(Arc::clone(&core))), limits, time.clone(), runtime.clone());
     let time_saver = save_time_loop(time.clone(), time_file, runtime.clone());
     let time_saver = runtime.tasks.spawn("raft-time", OnFailure::StopNode, time_saver).abort_on_drop();
-    let campaign = Arc::clone(&core).campaign();
-    let watch = Arc::clone(&core).watch_for_cut_off_leader(Arc::clone(&peers));
-    let campaign = runtime.tasks.spawn("raft-elections", OnFailure::StopNode, async move {
-        tokio::select! {
-            biased;
-            () = campaign => {}
-            () = watch => {}
-        }
-    });
-    let announcer = clients.announce_wins::<R>(Arc::clone(&core) as Arc<dyn Engine>);
-    let announcer = runtime.tasks.spawn("raft-wins", OnFailure::StopNode, announcer);
-    let tasks = [time_saver, campaign.abort_on_drop(), announcer.abort_on_drop()];
+    let [campaign, announcer] = spawn_elections(&core, clients);
+    let tasks = [time_saver, campaign, announcer];
 
     Ok(assemble(NodeParts {
         engine: core,
@@ -194,6 +208,54 @@ async fn recover<R: AsyncRuntime>(
         reclaim_plan,
         tasks,
     }))
+}
+
+/// Returns the corruption that caused `error`, if any did. openraft reports it only as text.
+fn corruption_or(corruption: &OnceLock<kubemq_storage::Error>, error: Error) -> Error {
+    corruption.get().map_or(error, |corruption| Error::Storage(corruption.clone()))
+}
+
+/// Continues cluster time from the newest timestamp of the restored state and the log.
+async fn resume_time(
+    log: &Log,
+    restored: Stamp,
+    file: &TimeFile,
+    peers: &Arc<dyn Peers>,
+    runtime: &Runtime,
+) -> Result<ClusterTime, Error> {
+    let last = last_stamp(log).await?.filter(|last| last.time > restored.time).unwrap_or(restored);
+    let saved_time = file.read(runtime).await;
+
+    let peers = Arc::clone(peers);
+    let peer_clock = Box::new(move || peers.earliest_wall_time());
+    Ok(ClusterTime::new(runtime.clock.clone(), peer_clock, last, saved_time.as_ref()))
+}
+
+fn term_skip(log: &Log, term: u64, runtime: &Runtime) -> TermSkip {
+    match log.state().last {
+        Some(_) => TermSkip::new(term, &runtime.random.branch("term")),
+        // A node that starts without a log has nothing to forget.
+        None => TermSkip::default(),
+    }
+}
+
+/// Spawns the task that campaigns and the one that announces a win.
+fn spawn_elections<R: AsyncRuntime>(core: &Arc<Core<R>>, clients: Arc<ClientContext>) -> [AbortOnDrop<()>; 2] {
+    let tasks = clients.tasks.clone();
+
+    let campaign = Arc::clone(core).campaign();
+    let watch = Arc::clone(core).watch_for_cut_off_leader(Arc::clone(&clients.peers));
+    let campaign = tasks.spawn("raft-elections", OnFailure::StopNode, async move {
+        tokio::select! {
+            biased;
+            () = campaign => {}
+            () = watch => {}
+        }
+    });
+
+    let announcer = clients.announce_wins::<R>(Arc::clone(core) as Arc<dyn Engine>);
+    let announcer = tasks.spawn("raft-wins", OnFailure::StopNode, announcer);
+    [campaign.abort_on_drop(), announcer.abort_on_drop()]
 }
 
 /// If this node's log may be incomplete, returns the entry that a candidate's log must reach.
@@ -332,10 +394,15 @@ fn assemble(parts: NodeParts) -> Node {
     });
 
     let node = Node(inner, SyncArc::new(Mutex::new(tasks)));
+    spawn_disk_tasks(&node);
+    node
+}
+
+/// Spawns the tasks that react to a full or blocked disk. They need the assembled node.
+fn spawn_disk_tasks(node: &Node) {
     let parked = ParkedEntries::new(node.without_tasks()).run();
     let parked = node.0.runtime.tasks.spawn("raft-admission", OnFailure::StopNode, parked);
     let blocked = node.without_tasks().resign_while_blocked();
     let blocked = node.0.runtime.tasks.spawn("raft-blocked", OnFailure::StopNode, blocked);
     node.1.lock().extend([parked.abort_on_drop(), blocked.abort_on_drop()]);
-    node
 }

@@ -142,6 +142,7 @@ impl ClusterTime {
     #[must_use]
     pub(crate) fn stamp(&self) -> Stamp {
         let mut timeline = self.0.timeline.lock();
+        debug_assert!(timeline.running || !timeline.is_leader, "a leader's time must be running");
         if !timeline.running {
             // This node may be the leader without knowing it yet. If it is not, the entry and its timestamp are
             // rejected.
@@ -256,6 +257,7 @@ impl ClusterTime {
 
 impl Timeline {
     fn current_time(&mut self, now: Instant) -> u64 {
+        debug_assert!(self.max_returned >= self.max_stamp, "cluster time must not be behind the last timestamp");
         self.max_returned = self.max_returned.max(self.base.saturating_add(nanos(now.since(self.base_instant))));
         self.max_returned
     }

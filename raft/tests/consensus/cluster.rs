@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::harness::{self, Cluster, Recorder, TEST_TIMEOUT};
 use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_raft::memory_network::{MemoryNetwork, NetworkConditions, PartitionMode, Traffic};
@@ -17,6 +16,8 @@ use kubemq_storage::fs::faulty::{Fault, Operation};
 use kubemq_storage::fs::{Disk, FaultyDisk, MemoryDisk};
 use kubemq_storage::log::{self, Log};
 use kubemq_storage::snapshot::Snapshots;
+
+use crate::harness::{self, Cluster, Recorder, TEST_TIMEOUT};
 
 fn default_options(_: &mut Options) {}
 
@@ -184,7 +185,11 @@ async fn a_follower_that_is_elected_on_a_full_disk_stores_entries_once_space_is_
     }
     let operations = vec![vec![7; 16 << 20].into()].into();
     let batch = Batch { origin: Origin { node: 8, epoch: 1 }, number: 1, operations };
-    cluster.running[&1].node.submit(batch, cluster.runtime.clock.now() + TEST_TIMEOUT, drop).unwrap();
+    cluster.running[&1]
+        .node
+        .batcher()
+        .submit(batch, cluster.runtime.clock.now() + TEST_TIMEOUT, Box::new(drop))
+        .unwrap();
 
     let are_full = || [2, 3].iter().all(|id| cluster.running[id].node.is_disk_full());
     cluster.until("two full followers", || are_full().then_some(())).await;

@@ -375,7 +375,8 @@ impl Cluster {
             let error_slot = Arc::new(Mutex::new(None::<ProposeError>));
             let callback_slot = Arc::clone(&error_slot);
             let deadline = self.runtime.clock.now() + TEST_TIMEOUT;
-            if voter.node.submit(batch, deadline, move |error| *callback_slot.lock() = Some(error)).is_err() {
+            let on_error = Box::new(move |error| *callback_slot.lock() = Some(error));
+            if voter.node.batcher().submit(batch, deadline, on_error).is_err() {
                 continue;
             }
             let applied = || voter.recorder.0.lock().order.contains(&number);

@@ -60,7 +60,10 @@ mod transactions;
 pub mod wildcard;
 
 pub use catalog::{BACKUPS, Document, Documents, TOPIC_PREFIX};
-pub use channel::{BatchSlice, CertainSize, Channel, Location, Lookup, MessageRange, Piece, PieceKind, Totals};
+pub use channel::{
+    BatchSlice, CertainSize, Channel, ChannelKafka, ChannelPacks, Location, Lookup, MessageRange, Piece, PieceKind,
+    Totals,
+};
 pub use clock_history::{ClockChange, ClockHistory};
 pub use codec::DecodeError;
 pub use copies::MessageCopy;
@@ -88,13 +91,16 @@ pub use sequences::Sequences;
 pub use state::State;
 pub use state::audit::AUDIT_ID;
 pub use state::expiries::ExpiryKey;
+pub use state::kafka::KafkaView;
 pub use state::kafka::active_producers::ActiveProducer;
 pub use state::kafka::partition::Partition;
 pub use state::kafka::sources::{Cutover, MirrorSource};
 pub use state::memory::EvictionCursor;
+pub use state::packs::PackView;
 pub use state::referenced::{ReferenceWalk, ReferencedRange};
-pub use state::restore::{RestoreError, SnapshotLoader};
+pub use state::restore::SnapshotLoader;
 pub use state::snapshot::{Snapshot, SnapshotChunks};
+pub use state::snapshot_format::RestoreError;
 pub use state::snapshot_reader::{SnapshotBlocks, WalkStep};
 pub use time_index::{EventTimes, TimeSpan};
 pub use timer::{Scheduled, TimerRef};

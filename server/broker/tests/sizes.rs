@@ -281,7 +281,7 @@ fn add_pack(broker: &mut Broker, name: &Name) {
         }]);
     }
 
-    let channel = broker.state.topic(name.as_str()).unwrap();
+    let channel = broker.state.kafka().topic(name.as_str()).unwrap();
     let topic = channel.id();
     let end = channel.next_sequence();
     let last_body = Reference::new(broker.state.entry(), 1);
@@ -290,7 +290,7 @@ fn add_pack(broker: &mut Broker, name: &Name) {
     let add = AddPack { topic, first_body, pack, shares: vec![PackShare { channel: topic, end, size }] };
     broker.apply([PackOperation::Add(add).into(), PackOperation::Part("block".into()).into()]);
 
-    assert_eq!(broker.state.topic(name.as_str()).unwrap().unpacked_count(), 0);
+    assert_eq!(broker.state.kafka().topic(name.as_str()).unwrap().unpacked_count(), 0);
 }
 
 /// Measures the failed delivery and the backoff of `count` messages.

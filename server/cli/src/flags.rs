@@ -11,29 +11,55 @@ use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::Offset;
 use kubemq_runtime::Clock;
+use kubemq_schema::quantities::QuantityError;
 use kubemq_schema::{home, quantities};
 
 use crate::output;
+
+/// Why the value of a flag is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum FlagError {
+    /// It is not a number or a duration.
+    #[error(transparent)]
+    Quantity(#[from] QuantityError),
+    /// It is too small or too large.
+    #[error("{text} is out of range; it must be between {min} and {max}")]
+    OutOfRange {
+        /// The value as it was written.
+        text: String,
+        /// The smallest valid value.
+        min: String,
+        /// The largest valid value, with its unit.
+        max: String,
+    },
+    /// It is not a tag.
+    #[error("expected NAME=VALUE")]
+    NotTag,
+}
 
 /// Returns a parser for a whole number of `unit`. If the unit is `seconds`, other units of time are accepted too.
 /// Always specify the flag's type, as in `integer::<u32>(…)`, because a mismatch is detected only when the command runs.
 pub fn integer<T>(
     unit: &'static str,
     range: RangeInclusive<T>,
-) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
+) -> impl Fn(&str) -> Result<T, FlagError> + Clone + Send + Sync + 'static
 where
     T: TryFrom<u64> + PartialOrd + Display + Clone + Send + Sync + 'static,
 {
     move |text| {
         let number = T::try_from(quantities::integer(text, unit)?).ok().filter(|number| range.contains(number));
-        number.ok_or_else(|| {
-            format!("{text} is out of range; it must be between {} and {} {unit}", range.start(), range.end())
+        number.ok_or_else(|| FlagError::OutOfRange {
+            text: text.to_owned(),
+            min: range.start().to_string(),
+            max: format!("{} {unit}", range.end()),
         })
     }
 }
 
 /// Returns a parser for a duration that the broker acts on, such as a delay. A bare number means seconds, with a warning.
-pub(crate) fn seconds<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
+pub(crate) fn seconds<T>(
+    range: RangeInclusive<T>,
+) -> impl Fn(&str) -> Result<T, FlagError> + Clone + Send + Sync + 'static
 where
     T: TryFrom<u64> + PartialOrd + Display + Clone + Send + Sync + 'static,
 {
@@ -42,12 +68,15 @@ where
 }
 
 /// Returns a parser for a TTL in seconds. It needs a unit, unless it is 0.
-pub(crate) fn ttl<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, String> + Clone + Send + Sync + 'static
+pub(crate) fn ttl<T>(range: RangeInclusive<T>) -> impl Fn(&str) -> Result<T, FlagError> + Clone + Send + Sync + 'static
 where
     T: TryFrom<u64> + PartialOrd + Display + Clone + Send + Sync + 'static,
 {
     let parse = integer("seconds", range);
-    move |text| quantities::require_unit(text, "seconds").and_then(|()| parse(text))
+    move |text| {
+        quantities::require_unit(text, "seconds")?;
+        parse(text)
+    }
 }
 
 /// Warns that a bare number is read as seconds.
@@ -60,7 +89,7 @@ pub fn warn_if_no_unit(text: &str) {
 /// Returns a parser for how long a command waits or runs. A bare number means seconds, with a warning on a terminal.
 pub fn time(
     range: RangeInclusive<Duration>,
-) -> impl Fn(&str) -> Result<Duration, String> + Clone + Send + Sync + 'static {
+) -> impl Fn(&str) -> Result<Duration, FlagError> + Clone + Send + Sync + 'static {
     move |text| match quantities::duration(text, "seconds")? {
         time if range.contains(&time) => {
             if io::stderr().is_terminal() {
@@ -68,7 +97,11 @@ pub fn time(
             }
             Ok(time)
         }
-        _ => Err(format!("{text} is out of range; it must be between {:?} and {:?}", range.start(), range.end())),
+        _ => Err(FlagError::OutOfRange {
+            text: text.to_owned(),
+            min: format!("{:?}", range.start()),
+            max: format!("{:?}", range.end()),
+        }),
     }
 }
 

@@ -10,9 +10,12 @@
 
 pub mod accept;
 pub mod bind;
+#[cfg(feature = "http")]
 pub mod body;
+#[cfg(feature = "http")]
 pub mod browser;
 pub mod disconnect;
+#[cfg(feature = "http")]
 pub mod http;
 pub mod ingest;
 pub mod loopback;

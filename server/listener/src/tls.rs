@@ -64,11 +64,11 @@ pub enum ClientAuth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
     /// HTTP/2 only.
-    Grpc,
+    Http2,
     /// HTTP/1.1 and HTTP/2.
     Http,
-    /// Kafka's protocol, which has no name in the handshake.
-    Kafka,
+    /// A protocol that has no name in the handshake.
+    Unnamed,
     /// The protocol between nodes, which needs TLS 1.3.
     Peer,
 }
@@ -105,9 +105,9 @@ pub fn server_config(
     };
     let tls13 = [&rustls::version::TLS13];
     let (versions, application_protocols): (&[&SupportedProtocolVersion], _) = match protocol {
-        Protocol::Grpc => (rustls::DEFAULT_VERSIONS, vec![b"h2".to_vec()]),
+        Protocol::Http2 => (rustls::DEFAULT_VERSIONS, vec![b"h2".to_vec()]),
         Protocol::Http => (rustls::DEFAULT_VERSIONS, vec![b"h2".to_vec(), b"http/1.1".to_vec()]),
-        Protocol::Kafka => (rustls::DEFAULT_VERSIONS, Vec::new()),
+        Protocol::Unnamed => (rustls::DEFAULT_VERSIONS, Vec::new()),
         Protocol::Peer => (&tls13, Vec::new()),
     };
     let builder =

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use kubemq_broker::{Operation, Outcome, Step};
-use kubemq_node::catalog::{CatalogError, put_operation};
-use kubemq_node::session::Session;
-pub use kubemq_node::session::{AuditEvent, AuditRecord};
+use kubemq_gateway::Session;
+pub use kubemq_gateway::audit::{AuditEvent, AuditRecord};
+use kubemq_replica::catalog::{CatalogError, put_operation};
 use serde::Serialize;
 
 /// How long a call waits for a record that stands alone to be committed.
@@ -47,7 +47,7 @@ pub(crate) fn chain(session: &Session, mut steps: Vec<Step>, event: AuditEvent) 
 pub(crate) async fn store(session: &Session, record: AuditRecord) {
     let gateway = session.gateway();
     let runtime = session.runtime();
-    let can_store = gateway.full_index_error().is_none();
+    let can_store = gateway.arrivals().full_index_error().is_none();
     if can_store && let Some(publish) = record.to_operation(&runtime.random) {
         let outcomes = runtime.clock.timeout(COMMIT_TIMEOUT, gateway.proposer().submit(vec![publish.to_bytes()])).await;
         if matches!(&outcomes, Ok(Ok(outcomes)) if matches!(outcomes[..], [Outcome::Stored { .. }])) {
@@ -60,7 +60,9 @@ pub(crate) async fn store(session: &Session, record: AuditRecord) {
 #[cfg(test)]
 mod tests {
     use kubemq_broker::{AUDIT_CHANNEL, Kind};
-    use kubemq_node::session::{Caller, Error, Position, Subscriber};
+    use kubemq_formats::Subscriber;
+    use kubemq_gateway::{Caller, Error};
+    use kubemq_proto::subscribe::Position;
     use kubemq_storage::fs::MemoryDisk;
 
     use super::*;
@@ -84,7 +86,7 @@ mod tests {
         let mut trail = node.session().stored_events().subscribe_stored(&subscriber, first).await.unwrap();
         let stored = std::future::poll_fn(|cx| trail.poll_next(cx)).await.unwrap().into_event().unwrap();
         assert_eq!(serde_json::from_slice::<AuditRecord>(&stored.message.body).unwrap().event, event);
-        let records = node.replica().shared_state().read(|state| state.audit_trail().unwrap().waiting());
+        let records = node.gateway().state().read_local(|state| state.audit_trail().unwrap().waiting());
         assert_eq!(records, 1, "a rejected change has no record");
         drop(trail);
         node.stop().await;

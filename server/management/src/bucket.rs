@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_broker::{Kind, OBJECT_FOLDER, ObjectId, PackObject, State};
-use kubemq_node::backups::{BackupId, Inventory};
-use kubemq_node::session::{Error, Gateway, Session, Unavailable};
-use kubemq_node::types::bucket::{BucketHandle, NotOwner};
+use kubemq_gateway::{Error, Gateway, Session};
+use kubemq_maintenance::backups::{BackupId, Inventory};
+use kubemq_replica::Unavailable;
+use kubemq_replica::bucket::{BucketHandle, NotOwner};
 use kubemq_runtime::chain;
 use kubemq_storage::bucket::{Bucket, BucketError, list_all};
 
@@ -194,15 +195,15 @@ impl KnownObjects {
     fn of(state: &State) -> Self {
         let mut needed = Vec::new();
         for channel in state.channels(Kind::EventsStore) {
-            for pack in channel.packs() {
+            for pack in channel.packs().list() {
                 if let Some(object) = pack.object {
                     let sequences = pack.summary.first..pack.summary.end;
                     needed.push(NeededObject { object, channel: Arc::clone(channel.name()), sequences });
                 }
             }
         }
-        debug_assert_eq!(needed.len(), state.objects().count());
+        debug_assert_eq!(needed.len(), state.packs().objects().count());
 
-        Self { needed, unused: state.unused_objects().ids().collect() }
+        Self { needed, unused: state.packs().unused_objects().ids().collect() }
     }
 }

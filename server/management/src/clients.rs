@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use kubemq_node::session::{Disconnected, Session};
-use kubemq_node::status::report::ClientReport;
-use kubemq_node::types::names::full_client_name;
+use kubemq_formats::names::full_client_name;
+use kubemq_gateway::Session;
+use kubemq_gateway::sockets::Disconnected;
+use kubemq_status::report::ClientReport;
 
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;

@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
 use kubemq_broker::{Channel, ChannelId, DeliveryOrder, Feature, Kind, MessageCopy, MoveItem};
-use kubemq_node::Reserved;
-use kubemq_node::policy::access::Action;
-use kubemq_node::session::{AsOf, DeadLetter, Delivery, Enqueue, Error, Message, Original, Session, validate};
+use kubemq_formats::{Enqueue, Message};
+use kubemq_gateway::send::{DeadLetter, Original};
+use kubemq_gateway::{AsOf, Delivery, Error, Session, validate};
+use kubemq_policy::access::Action;
 use kubemq_proto::kafka::is_record;
+use kubemq_replica::dispatch::Reserved;
 
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;

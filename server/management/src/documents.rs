@@ -1,8 +1,8 @@
 //! Finds and deletes the stored documents that this version cannot read.
 
 use kubemq_broker::{Documents, QUOTA_PREFIX};
-use kubemq_node::catalog::UnreadableDocument;
-use kubemq_node::session::Session;
+use kubemq_formats::document::UnreadableDocument;
+use kubemq_gateway::Session;
 
 use crate::audit::{self, AuditEvent};
 use crate::definitions::Definitions;
@@ -15,7 +15,7 @@ use crate::{backup, jobs, schedules};
 ///
 /// If the document is unreadable.
 pub fn check_document(documents: &Documents, name: &str) -> Result<(), UnreadableDocument> {
-    kubemq_node::node::check_document(documents, name)?;
+    kubemq_node::check_document(documents, name)?;
     backup::check_document(documents, name)?;
     jobs::check_document(documents, name)?;
     schedules::check_document(documents, name)

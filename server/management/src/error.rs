@@ -1,8 +1,9 @@
 //! The error of most operations.
 
 use kubemq_broker::Kind;
-use kubemq_node::catalog::CatalogError;
-use kubemq_node::session::{Error, Unavailable};
+use kubemq_gateway::Error;
+use kubemq_replica::Unavailable;
+use kubemq_replica::catalog::CatalogError;
 
 /// Why an operation failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use kubemq_broker::{Name, OperationError, Step};
-use kubemq_node::catalog::{CatalogError, HOLD, put_operation};
-use kubemq_node::session::{Caller, Gateway, Session};
+use kubemq_gateway::{Caller, Gateway, Session};
+use kubemq_replica::catalog::{CatalogError, HOLD, put_operation};
 
 use crate::audit::{self, AuditEvent};
 

@@ -1,8 +1,9 @@
 //! What operators do with a node. No message passes through this crate on its way from a sender to a consumer, so it is
 //! optimized for size.
 //!
-//! An operation takes the caller's [`Session`](kubemq_node::session::Session), which makes the permission checks. Most
-//! are plain functions. Those that need state of their own are methods of a part of [`Management`].
+//! An operation takes the caller's [`Session`](kubemq_gateway::Session), which makes the permission checks, and knows
+//! nothing of HTTP. Most are plain functions. Those that need state of their own are methods of a part of [`Management`].
+//! Start reading there.
 //!
 //! The modules are layers, listed here from the top. A module may use only the layers below its own, which
 //! `tests/layers` checks.

@@ -1,10 +1,10 @@
 //! Pausing and resuming the deliveries of a queue. The node's dispatcher follows the documents that are written here.
 
 use kubemq_broker::{ChannelId, Kind, OperationError, Sequences, Step};
-use kubemq_node::catalog::{CatalogError, put_operation};
-use kubemq_node::policy::access::Action;
-use kubemq_node::session::Session;
-use kubemq_node::{PAUSE_PREFIX, paused_queues};
+use kubemq_gateway::Session;
+use kubemq_policy::access::Action;
+use kubemq_replica::catalog::{CatalogError, put_operation};
+use kubemq_replica::dispatch::{PAUSE_PREFIX, paused_queues};
 
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;

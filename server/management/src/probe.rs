@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_node::session::{Error, Session};
-use kubemq_node::types::bucket::{BucketHandle, NotOwner};
+use kubemq_gateway::{Error, Session};
+use kubemq_replica::bucket::{BucketHandle, NotOwner};
 use kubemq_runtime::{Instant, Runtime};
 use kubemq_storage::bucket::{Bucket as _, BucketError};
 

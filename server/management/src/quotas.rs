@@ -4,12 +4,12 @@ use kubemq_broker::limits::{MAX_QUOTA_NAME_BYTES, MAX_QUOTAS};
 use kubemq_broker::{
     ChannelLimits, Kind as ChannelKind, Operation, OperationError, QUOTA_PREFIX, QuotaName, QuotaUsage, SetQuota,
 };
-use kubemq_node::catalog::decode;
-use kubemq_node::policy::access::Access;
-use kubemq_node::policy::quotas::QuotaSpec;
-use kubemq_node::policy::rules::Spec;
-use kubemq_node::session::Gateway;
-use kubemq_node::status::report::ThrottledClient;
+use kubemq_formats::document::decode;
+use kubemq_gateway::Gateway;
+use kubemq_policy::access::Access;
+use kubemq_policy::quotas::QuotaSpec;
+use kubemq_policy::rules::Spec;
+use kubemq_status::report::ThrottledClient;
 use serde_json::Value;
 
 use crate::definitions::{Definitions, Kind};

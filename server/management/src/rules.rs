@@ -5,8 +5,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kubemq_node::policy::rules::{DOCUMENT_PREFIX, Rule};
-use kubemq_node::session::{Gateway, Session};
+use kubemq_gateway::{Gateway, Session};
+use kubemq_policy::rules::{DOCUMENT_PREFIX, Rule};
 use serde::Deserialize as _;
 use serde_json::json;
 
@@ -106,8 +106,8 @@ pub(crate) async fn publish_and_compare(rules: Definitions, gateway: Gateway) {
 mod tests {
     use futures_util::future::try_join_all;
     use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
-    use kubemq_node::node::Node;
-    use kubemq_node::session::{Caller, Role};
+    use kubemq_gateway::{Caller, Role};
+    use kubemq_node::Node;
     use kubemq_storage::fs::MemoryDisk;
     use serde_json::Value;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kubemq_broker::{AUDIT_ID, ChannelId, Documents, Feature, Kind};
-use kubemq_node::session::{AsOf, Error, Gateway, Session};
+use kubemq_gateway::{AsOf, Error, Gateway, Session};
 use kubemq_schema::spelling;
 
 use crate::error::ManagementError;
@@ -87,7 +87,7 @@ pub(crate) fn unknown_channel(session: &Session, kind: Kind, name: &str) -> Mana
 pub fn partition_count(session: &Session, kind: Kind, name: &str) -> u16 {
     let state_reader = session.gateway().state();
     let topic = state_reader.topic_of(name);
-    let count = state_reader.read_local(|state| Some(state.topic(topic)?.partition_count()));
+    let count = state_reader.read_local(|state| Some(state.kafka().topic(topic)?.kafka().partition_count()));
 
     count.filter(|_| kind == Kind::EventsStore).unwrap_or(1)
 }

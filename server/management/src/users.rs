@@ -1,8 +1,8 @@
 //! Users and their groups as [definitions](crate::definitions). They come only from the API, and the ports check their logins.
 
 use kubemq_broker::Feature;
-use kubemq_node::catalog::{USER_GROUP_PREFIX, USER_PREFIX};
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
+use kubemq_replica::catalog::{USER_GROUP_PREFIX, USER_PREFIX};
 use serde_json::{Value, json};
 
 use crate::definitions::{Definitions, Kind};

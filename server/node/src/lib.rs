@@ -1,50 +1,43 @@
-//! A whole node without its network listeners: everything between a client's request and storage.
+//! A whole node: a replica with its maintenance, a gateway, membership and health checks. It starts them in dependency
+//! order and stops them in reverse.
 //!
-//! Nothing here depends on sockets, real disks or the surrounding program. A process runs one node, and the simulation
-//! runs several. What only operators do, such as jobs, schedules and backups, is in `kubemq-management`.
+//! A node opens no socket, names no client protocol and has no global state: a process runs one node, and the simulation
+//! runs several. Ports add their tasks and link requests to an [`OpenedNode`].
+//!
+//! Start reading at [`Node::open`].
 //!
 //! The modules are layers, listed here from the top. A module may use only the layers below its own, which
 //! `tests/layers` checks.
 //!
 //! | Layer | Job |
 //! |---|---|
-//! | [`limits`] | Re-exports the fixed limits of all layers, for the manual |
-//! | [`node`] | Assembles, starts and stops a node, and serves the links that other nodes open |
-//! | [`kubemq`], [`kafka`] | KubeMQ's stream protocols and message mapping; the calls of Kafka clients |
-//! | [`session`] | Sending, receiving and settling for an authenticated caller, with every permission check |
-//! | `health` | Detects stalled disks, lagging followers and broken connections; hands over leadership, and takes the node out of service |
-//! | [`maintenance`], [`pubsub`], [`membership`] | Background work; messages that bypass the log; founding and joining |
-//! | [`coordinator`] | Runs the coordinator of Kafka groups on the leader, and takes requests to it from any node |
-//! | [`ownership`] | Whether this cluster may write to its bucket and delete from it |
-//! | [`catalog`], [`backups`] | Replicated documents, with a watch; the backups in the bucket, which hold back deletions |
-//! | [`replication`] | The outbox, the state machine, leader changes, and the local or remote leader |
-//! | [`links`] | Links to the other nodes, typed requests and broadcasts |
-//! | `dispatch` | The [`SharedState`]: the replicated state with its deliveries and polls, behind a private lock |
-//! | [`policy`] | Permissions, channel rules, routes and filters |
-//! | [`types`], [`packs`] | Small types that several layers share; the format of compressed events |
-//! | [`batches`] | Kafka's record batches, and how they are stored |
-//! | [`status`] | What a node knows about its health, traffic and clients |
+//! | [`limits`], `testing` | The limits, for the manual; a node in memory, for tests |
+//! | `start` | Opens the files and starts the components |
+//! | `node` | A running node, and how it stops |
+//! | `endpoint`, `options` | Receives the calls of other nodes; the settings |
+//! | `serve`, `health` | Serves the links of other nodes; detects a node that does not do its work |
+//! | [`membership`] | Which cluster the node belongs to, and how it becomes and stays a member |
+//! | `documents`, `error` | Checks replicated documents; why a node did not start |
 
-pub mod backups;
-pub mod batches;
-pub mod catalog;
-pub mod coordinator;
-mod dispatch;
+mod documents;
+mod endpoint;
+mod error;
 mod health;
-pub mod kafka;
-pub mod kubemq;
 pub mod limits;
-pub mod links;
-pub mod maintenance;
 pub mod membership;
-pub mod node;
-pub mod ownership;
-pub mod packs;
-pub mod policy;
-pub mod pubsub;
-pub mod replication;
-pub mod session;
-pub mod status;
-pub mod types;
+mod node;
+mod options;
+mod serve;
+mod start;
+#[doc(hidden)]
+pub mod testing;
+#[cfg(test)]
+mod tests;
 
-pub use dispatch::{PAUSE_PREFIX, Reserved, SharedState, View, paused_queues};
+pub use self::documents::check_document;
+pub use self::endpoint::Endpoint;
+pub use self::error::StartError;
+pub use self::node::Node;
+pub use self::options::{Formation, NodeResources, Options};
+pub use self::serve::RequestHandler;
+pub use self::start::OpenedNode;

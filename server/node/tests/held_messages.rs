@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_node::node::{Node, NodeResources, Options};
-use kubemq_node::session::Take;
-use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy, QueueMessagesBatchRequest};
+use kubemq_formats::{Enqueue, Message, Policy};
+use kubemq_gateway::receive::Take;
+use kubemq_node::{Node, NodeResources, Options};
 use kubemq_raft::network::NoPeers;
 use kubemq_runtime::Runtime;
 use kubemq_storage::fs::MemoryDisk;
@@ -32,23 +32,12 @@ async fn a_held_message_takes_at_most_64_bytes() {
     let node = Node::start(Options::new("/data"), environment).await.unwrap();
     let session = node.session();
 
-    let policy = QueueMessagePolicy {
-        max_receive_count: 3,
-        max_receive_queue: "dead".to_owned(),
-        ..QueueMessagePolicy::default()
-    };
-    let message = QueueMessage {
-        client_id: "c".to_owned(),
-        channel: "q".to_owned(),
-        body: "x".into(),
-        policy: Some(policy),
-        ..QueueMessage::default()
-    };
+    let policy = Policy { max_receive_count: 3, dead_letter_queue: "dead".to_owned(), ..Policy::default() };
+    let message = Message { client: "c".to_owned(), channel: "q".to_owned(), body: "x".into(), ..Message::default() };
+    let message = Enqueue { policy: Some(policy), ..message.into() };
     for _ in 0..=OPEN_TRANSACTIONS {
-        let messages = vec![message.clone(); MESSAGES_PER_TRANSACTION];
-        let batch = QueueMessagesBatchRequest { batch_id: "b".to_owned(), messages };
-        let sent = session.kubemq().send_batch(batch).await.unwrap().unwrap();
-        assert!(!sent.have_errors);
+        let sent = session.sender().send_all(vec![message.clone(); MESSAGES_PER_TRANSACTION]).await;
+        assert!(sent.iter().all(|sent| sent.result.is_ok()));
     }
 
     let hold = || async {

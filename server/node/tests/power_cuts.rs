@@ -18,10 +18,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kubemq_broker::{Channel, Kind, Operation, State};
-use kubemq_node::node::{Node, NodeResources, Options};
-use kubemq_node::session::Take;
-use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
-use kubemq_proto::kubemq::{Event, QueueMessage, QueueMessagePolicy, QueueMessagesBatchRequest, Subscribe};
+use kubemq_formats::{Enqueue, Message, Policy, Subscriber};
+use kubemq_gateway::receive::Take;
+use kubemq_node::{Node, NodeResources, Options};
+use kubemq_proto::kubemq::QueueMessage;
+use kubemq_proto::subscribe::Position;
 use kubemq_raft::network::NoPeers;
 use kubemq_runtime::{Random, Runtime};
 use kubemq_storage::fs::{Disk as _, MemoryDisk};
@@ -205,43 +206,27 @@ fn body(number: usize) -> Bytes {
     format!("<{number}>").repeat(60).into()
 }
 
+fn message(channel: &str, number: usize) -> Message {
+    Message { client: "c".to_owned(), channel: channel.to_owned(), body: body(number), ..Message::default() }
+}
+
 async fn send(node: &Node, number: usize) {
-    let message = QueueMessage {
-        client_id: "c".to_owned(),
-        channel: "q".to_owned(),
-        body: body(number),
-        ..QueueMessage::default()
-    };
-    let sent = node.session().kubemq().send(message).await.unwrap();
-    assert!(!sent.is_error, "{sent:?}");
+    node.session().sender().send(message("q", number).into()).await.result.unwrap();
 }
 
 /// Sends messages that are due in a second.
 async fn delay(harness: &Harness, node: &Node, numbers: std::ops::Range<usize>) {
-    let message = |number| QueueMessage {
-        client_id: "c".to_owned(),
-        channel: "d".to_owned(),
-        body: body(number),
-        policy: Some(QueueMessagePolicy { delay_seconds: 1, ..QueueMessagePolicy::default() }),
-        ..QueueMessage::default()
-    };
-    let messages = numbers.clone().map(message).collect();
-    let batch = QueueMessagesBatchRequest { messages, ..QueueMessagesBatchRequest::default() };
-    let response = node.session().kubemq().send_batch(batch).await.unwrap().unwrap();
-    assert!(response.results.iter().all(|result| !result.is_error));
+    let policy = Some(Policy { delay_seconds: 1, ..Policy::default() });
+    let delayed = |number| Enqueue { policy: policy.clone(), ..message("d", number).into() };
+    let messages: Vec<Enqueue> = numbers.clone().map(delayed).collect();
+
+    let sent = node.session().sender().send_all(messages).await;
+    assert!(sent.iter().all(|sent| sent.result.is_ok()));
     numbers.for_each(|number| harness.record(Fact::Delayed(number)));
 }
 
 async fn store(node: &Node, number: usize) {
-    let event = Event {
-        client_id: "c".to_owned(),
-        channel: "e".to_owned(),
-        body: body(number),
-        store: true,
-        ..Event::default()
-    };
-    let stored = node.session().kubemq().send_event(event).await.unwrap();
-    assert!(stored.sent, "{stored:?}");
+    node.session().events().store_event(message("e", number)).await.unwrap().result.unwrap();
 }
 
 /// Sends queue messages and stores events.
@@ -270,11 +255,20 @@ async fn settle(harness: &Harness, node: &Node) {
 
 /// Removes events as retention does.
 async fn trim(harness: &Harness, node: &Node, last: usize) {
-    let id =
-        node.replica().read(|state| state.channel(Kind::EventsStore, "e").map(Channel::id)).await.unwrap().unwrap();
+    let id = node
+        .gateway()
+        .state()
+        .read(|state| state.channel(Kind::EventsStore, "e").map(Channel::id))
+        .await
+        .unwrap()
+        .unwrap();
     let upto = last.saturating_sub(RETAINED_EVENTS);
     harness.record(Fact::Trimming(upto));
-    node.replica().submit(vec![Operation::Trim { channel: id, upto: upto as u64 }.to_bytes()]).await.unwrap();
+    node.gateway()
+        .proposer()
+        .submit(vec![Operation::Trim { channel: id, upto: upto as u64 }.to_bytes()])
+        .await
+        .unwrap();
 }
 
 /// Runs a node through all stages, and records its crash points and facts in `harness`.
@@ -407,7 +401,7 @@ async fn peek(node: &Node, channel: &str) -> Result<Vec<(usize, Bytes)>, String>
 async fn delayed(node: &Node, count: usize) -> Result<(), String> {
     let clock = &node.gateway().runtime().clock;
     let deadline = clock.now() + TEST_TIMEOUT;
-    while node.replica().read(State::timer_count).await.map_err(|error| error.to_string())? > 0 {
+    while node.gateway().state().read(State::timer_count).await.map_err(|error| error.to_string())? > 0 {
         if clock.now() > deadline {
             return Err("delayed messages are not released".to_owned());
         }
@@ -428,19 +422,14 @@ async fn events(node: &Node, expected: &Expected) -> Result<(), String> {
     if expected.events == 0 {
         return Ok(());
     }
-    let next = node.replica().read(|state| state.channel(Kind::EventsStore, "e").map(Channel::next_sequence)).await;
+    let next =
+        node.gateway().state().read(|state| state.channel(Kind::EventsStore, "e").map(Channel::next_sequence)).await;
     let next = usize::try_from(next.map_err(|error| error.to_string())?.unwrap_or(1)).unwrap();
     if next <= expected.events {
         return Err(format!("the next event is {next}, although {} were acknowledged", expected.events));
     }
-    let subscribe = Subscribe {
-        subscribe_type_data: SubscribeType::EventsStore.into(),
-        client_id: "reader".to_owned(),
-        channel: "e".to_owned(),
-        events_store_type_data: EventsStoreType::StartFromFirst.into(),
-        ..Subscribe::default()
-    };
-    let subscribed = node.session().kubemq().subscribe_stored(&subscribe).await;
+    let subscriber = Subscriber { client: "reader".to_owned(), channel: "e".to_owned(), group: String::new() };
+    let subscribed = node.session().stored_events().subscribe_stored(&subscriber, Position::First).await;
     let mut subscription = subscribed.map_err(|error| error.to_string())?;
     let mut last = None;
     while last < Some(expected.events) {

@@ -7,6 +7,7 @@
 //! assert_eq!(TIMEOUT.parse("2m"), Ok(Value::Number(120)));
 //! ```
 
+use crate::quantities::QuantityError;
 use crate::{InvalidValue, Kind, Value, quantities};
 
 /// One setting: a key of the server, a property of a binding, source or target, or a key of a request's metadata.
@@ -206,7 +207,7 @@ impl Field {
     /// # Errors
     ///
     /// A message that shows how to write the value.
-    pub fn require_unit(&self, text: &str) -> Result<(), String> {
+    pub fn require_unit(&self, text: &str) -> Result<(), QuantityError> {
         let unit = if let Kind::Number { .. } = self.kind { self.implicit_unit() } else { Some("seconds") };
 
         unit.filter(|_| self.deletes_data).map_or(Ok(()), |unit| quantities::require_unit(text, unit))

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use crate::quantities::{self, format_size};
+use crate::quantities::{self, QuantityError, format_size};
 use crate::{Tree, file, spelling};
 
 /// Lets the program choose a value. It is represented as 0.
@@ -164,12 +164,12 @@ impl Kind {
         name: &str,
         text: &str,
         range: std::ops::RangeInclusive<u64>,
-        parse: impl Fn(&str) -> Result<u64, String>,
+        parse: impl Fn(&str) -> Result<u64, QuantityError>,
     ) -> Result<Value, InvalidValue> {
         let (is_negative, digits) = text.strip_prefix('-').map_or((false, text), |digits| (true, digits));
         // Plain integers need no further parsing, and the metadata of every request passes through here.
         let number = digits.parse().or_else(|_| parse(digits));
-        let number = number.map_err(|message| InvalidValue { expected: self.syntax(), message })?;
+        let number = number.map_err(|error| InvalidValue { expected: self.syntax(), message: error.to_string() })?;
         let message = if is_negative && number > 0 {
             // KubeMQ's wording.
             let mut letters = spelling::leaf(name).chars();

@@ -27,18 +27,64 @@ const SIZE_UNITS: [(u128, &[&str]); 5] = [
     (1 << 40, &["t", "tb", "ti", "tib"]),
 ];
 
+/// Why a text is not the quantity that was expected.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum QuantityError {
+    /// It is not a duration.
+    #[error("{text:?} is not a number of {unit} or a duration, such as 90s, 15m, 12h, 7d or 1h30m")]
+    NotDuration {
+        /// The text.
+        text: String,
+        /// The unit of a bare number.
+        unit: String,
+    },
+    /// The duration is too long.
+    #[error("{0} is longer than a hundred years")]
+    TooLong(String),
+    /// It is not a whole number.
+    #[error("{text:?} is not a whole number of {unit}")]
+    NotInteger {
+        /// The text.
+        text: String,
+        /// What is counted.
+        unit: String,
+    },
+    /// It is not a size.
+    #[error("{0:?} is not a size, such as 1048576, 512KiB, 64MiB or 2GiB")]
+    NotSize(String),
+    /// It is a bare number, but the duration deletes data.
+    #[error(
+        "{text} needs a unit, because this duration deletes data: write {text}{suffix} for {unit}, {text}h for hours or \
+         {text}d for days"
+    )]
+    MissingUnit {
+        /// The number.
+        text: String,
+        /// The unit that it most likely has.
+        unit: String,
+        /// The shortest spelling of that unit.
+        suffix: &'static str,
+    },
+}
+
+/// For callers that make it part of a message of their own.
+impl From<QuantityError> for String {
+    fn from(error: QuantityError) -> Self {
+        error.to_string()
+    }
+}
+
 /// Parses a duration: `5s`, `250ms`, `15m`, `12h`, `7d`, `1h30m`, or a bare number of `unit`, such as `seconds`.
 ///
 /// # Errors
 ///
 /// Fails if the text is not a duration, or the duration is longer than a hundred years.
-pub fn duration(text: &str, unit: &str) -> Result<Duration, String> {
-    let nanos = nanos(text, unit).ok_or_else(|| {
-        format!("{text:?} is not a number of {unit} or a duration, such as 90s, 15m, 12h, 7d or 1h30m")
-    })?;
+pub fn duration(text: &str, unit: &str) -> Result<Duration, QuantityError> {
+    let nanos =
+        nanos(text, unit).ok_or_else(|| QuantityError::NotDuration { text: text.to_owned(), unit: unit.to_owned() })?;
     match u64::try_from(nanos).map(Duration::from_nanos) {
         Ok(duration) if duration <= MAX_DURATION => Ok(duration),
-        _ => Err(format!("{text} is longer than a hundred years")),
+        _ => Err(QuantityError::TooLong(text.to_owned())),
     }
 }
 
@@ -48,14 +94,14 @@ pub fn duration(text: &str, unit: &str) -> Result<Duration, String> {
 /// # Errors
 ///
 /// Fails if the text is not a whole number, or the duration is not a whole number of units.
-pub fn integer(text: &str, unit: &str) -> Result<u64, String> {
+pub fn integer(text: &str, unit: &str) -> Result<u64, QuantityError> {
     let count = match time(unit) {
         _ if has_bare_fraction(text) => None,
         Some(one) => Some(duration(text, unit)?.as_nanos()).filter(|nanos| nanos % one == 0).map(|nanos| nanos / one),
         None => Number::read(text).filter(|(_, rest)| rest.is_empty()).and_then(|(number, _)| number.times(1)),
     };
     let count = count.and_then(|count| u64::try_from(count).ok());
-    count.ok_or_else(|| format!("{text:?} is not a whole number of {unit}"))
+    count.ok_or_else(|| QuantityError::NotInteger { text: text.to_owned(), unit: unit.to_owned() })
 }
 
 /// Parses a size in bytes: `1048576`, `512KiB`, `64MiB`, `2GiB`. Units are powers of 1024, however they are spelled.
@@ -63,11 +109,11 @@ pub fn integer(text: &str, unit: &str) -> Result<u64, String> {
 /// # Errors
 ///
 /// Fails if the text is not a size.
-pub fn size(text: &str) -> Result<u64, String> {
+pub fn size(text: &str) -> Result<u64, QuantityError> {
     let (number, unit) = Number::read(text).filter(|_| !has_bare_fraction(text)).unzip();
     let bytes = unit.and_then(|unit| factor(&SIZE_UNITS, unit)).and_then(|unit| number?.times(unit));
     let bytes = bytes.and_then(|bytes| u64::try_from(bytes).ok());
-    bytes.ok_or_else(|| format!("{text:?} is not a size, such as 1048576, 512KiB, 64MiB or 2GiB"))
+    bytes.ok_or_else(|| QuantityError::NotSize(text.to_owned()))
 }
 
 /// Formats a size with the largest unit that divides it.
@@ -107,17 +153,14 @@ pub fn missing_unit(text: &str, unit: &str) -> Option<String> {
 /// # Errors
 ///
 /// A message that shows how to write the duration.
-pub fn require_unit(text: &str, unit: &str) -> Result<(), String> {
+pub fn require_unit(text: &str, unit: &str) -> Result<(), QuantityError> {
     let text = text.trim();
     if !is_bare_number(text) {
         return Ok(());
     }
 
     let suffix = time_suffix(unit).unwrap_or("s");
-    Err(format!(
-        "{text} needs a unit, because this duration deletes data: write {text}{suffix} for {unit}, {text}h for hours or \
-         {text}d for days"
-    ))
+    Err(QuantityError::MissingUnit { text: text.to_owned(), unit: unit.to_owned(), suffix })
 }
 
 /// Returns whether `text` is a number other than zero, and nothing else.
@@ -280,7 +323,11 @@ mod tests {
             ("soon", "minutes", Err("is not a number of minutes or a duration, such as 90s, 15m, 12h, 7d or 1h30m")),
         ];
         for (text, unit, expected) in rows {
-            assert_eq!(integer(text, unit), expected.map_err(|message| format!("{text:?} {message}")), "{text}");
+            assert_eq!(
+                integer(text, unit).map_err(String::from),
+                expected.map_err(|message| format!("{text:?} {message}")),
+                "{text}"
+            );
         }
     }
 

@@ -115,7 +115,8 @@ impl Resolver {
             let as_written = self.directory.join(path.trim());
             let path = if as_written.exists() { as_written } else { self.directory.join(self.in_home(path.trim())) };
             self.files_read.borrow_mut().push(path.clone());
-            let contents = file::read_value(&path).map_err(|reason| ReferenceError::Unreadable { path, reason })?;
+            let contents = file::read_value(&path)
+                .map_err(|reason| ReferenceError::Unreadable { path, reason: reason.to_string() })?;
             // Editors and `echo` end a file with a line break, which is never part of a password.
             return Ok(contents.trim_end_matches(['\n', '\r']).to_owned());
         }

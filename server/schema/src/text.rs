@@ -3,15 +3,40 @@
 //! Each file is decoded once, where it is read. No character is ever replaced.
 
 use encoding_rs::DecoderResult;
-
 pub use encoding_rs::{Encoding, UTF_8};
+
+/// Why bytes are not text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum TextError {
+    /// The text would not fit in memory.
+    #[error("the file is too large")]
+    TooLarge,
+    /// This line has a zero byte.
+    #[error("line {0} has a zero byte, which is not text; save the file as UTF-8")]
+    ZeroByte(u64),
+    /// A line is invalid in the file's encoding.
+    #[error("line {line} is not text in {encoding}; save the file as UTF-8")]
+    Malformed {
+        /// Its number, from 1.
+        line: u64,
+        /// The name of the encoding.
+        encoding: &'static str,
+    },
+}
+
+/// For callers that make it part of a message of their own.
+impl From<TextError> for String {
+    fn from(error: TextError) -> Self {
+        error.to_string()
+    }
+}
 
 /// Decodes a whole file, without its byte order mark.
 ///
 /// # Errors
 ///
 /// The first line that is not text, and how to save the file.
-pub fn decode(bytes: &[u8]) -> Result<String, String> {
+pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     Decoder::default().decode(bytes, true)
 }
 
@@ -39,21 +64,20 @@ impl Decoder {
     /// # Errors
     ///
     /// As [`decode`].
-    pub fn decode(&mut self, bytes: &[u8], is_last: bool) -> Result<String, String> {
+    pub fn decode(&mut self, bytes: &[u8], is_last: bool) -> Result<String, TextError> {
         let capacity = self.inner.max_utf8_buffer_length_without_replacement(bytes.len());
-        let mut text = String::with_capacity(capacity.ok_or("the file is too large")?);
+        let mut text = String::with_capacity(capacity.ok_or(TextError::TooLarge)?);
         let (result, _) = self.inner.decode_to_string_without_replacement(bytes, &mut text, is_last);
 
         // Zero bytes are valid UTF-8, but only binary files and UTF-16 without a mark have them.
         let valid = &text[..text.find('\0').unwrap_or(text.len())];
         self.line = self.line.saturating_add(valid.matches('\n').count() as u64);
 
-        let cause = match result {
-            _ if valid.len() < text.len() => "has a zero byte, which is not text".to_owned(),
-            DecoderResult::InputEmpty => return Ok(text),
-            _ => format!("is not text in {}", self.inner.encoding().name()),
-        };
-        Err(format!("line {} {cause}; save the file as UTF-8", self.line))
+        match result {
+            _ if valid.len() < text.len() => Err(TextError::ZeroByte(self.line)),
+            DecoderResult::InputEmpty => Ok(text),
+            _ => Err(TextError::Malformed { line: self.line, encoding: self.inner.encoding().name() }),
+        }
     }
 }
 
@@ -81,7 +105,7 @@ mod tests {
             (&little[..little.len() - 1], "line 2 is not text in UTF-16LE"),
         ];
         for (bytes, expected) in rows {
-            assert_eq!(decode(bytes), Err(format!("{expected}; save the file as UTF-8")));
+            assert_eq!(decode(bytes).map_err(String::from), Err(format!("{expected}; save the file as UTF-8")));
         }
     }
 }

@@ -7,7 +7,8 @@
 use std::sync::Arc;
 
 use kubemq_listener::tls::{ClientAuth, Protocol, server_config};
-use kubemq_wire::peers::PeerTls;
+use kubemq_peers::PeerTls;
+use kubemq_security::{TlsMaterial, crypto_provider};
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::crypto::WebPkiSupportedAlgorithms;
@@ -15,8 +16,6 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{ClientConfig, DistinguishedName, RootCertStore};
-
-use crate::auth::{TlsMaterial, crypto_provider};
 
 /// Verifies a node's certificate by its issuer only.
 #[derive(Debug)]

@@ -1,24 +1,22 @@
-//! The cluster as the program sees it: its settings, the credentials of its nodes ([`secret`]), and the requests that
-//! administer it ([`control`], [`members`]).
+//! The cluster as the program sees it: its settings, and the credentials of its nodes ([`secret`]).
 //!
-//! The transport is in [`kubemq_wire::peers`]. How a node finds its cluster is in [`kubemq_node::membership`].
+//! The transport and the administration are in `kubemq_peers`. How a node finds its cluster is in `kubemq_node`.
 
 mod certificates;
-pub mod control;
 #[cfg(feature = "fuzzing")]
 pub mod fuzzing;
-pub mod members;
-pub(crate) mod pods;
 pub mod secret;
-pub(crate) mod startup;
 
 use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_node::membership::Identity;
-pub use kubemq_node::membership::Topology;
-use kubemq_runtime::Runtime;
-use kubemq_wire::peers::{ClusterSettings, Secret, Sockets};
+use kubemq_node::membership::{Identity, Topology};
+use kubemq_peers::{ClusterSettings, Secret, Sockets, pods};
+use kubemq_runtime::{Runtime, chain};
+use kubemq_status::{CertificateExpiries, ProtectionStatus};
+use kubemq_storage::fs::RealDisk;
 
 pub use self::secret::PeerAuth;
 
@@ -52,5 +50,24 @@ impl Cluster {
             election_timeout: self.election_timeout,
         };
         Sockets::new(settings, identity, secret, runtime.clone())
+    }
+
+    /// Asks the running nodes for the members' addresses, as the node with the directory `data`. An error says why none
+    /// listed them.
+    pub(crate) async fn running_members(&self, data: &Path, runtime: &Runtime) -> Result<Vec<String>, String> {
+        let secret = secret::load(
+            &self.protection,
+            &self.name,
+            &CertificateExpiries::default(),
+            &ProtectionStatus::default(),
+            runtime,
+        )
+        .await;
+        let secret = secret.map_err(|error| chain(&error).to_string())?;
+        let identity = Identity::load(Arc::new(RealDisk), data.to_owned(), runtime).await;
+        let identity = identity.map_err(|error| chain(&error).to_string())?;
+        let sockets = self.clone().into_sockets(identity, secret, runtime);
+
+        pods::running_members(&sockets, &self.plan).await.map_err(|error| error.to_string())
     }
 }

@@ -11,19 +11,18 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 
 use kubemq_listener::tls::{ClientAuth, Protocol, server_config};
-use kubemq_node::status::certificates::CertificateExpiries;
-use kubemq_node::status::protections::ProtectionStatus;
+use kubemq_peers::{PeerTls, Secret};
 use kubemq_runtime::Runtime;
-use kubemq_wire::peers::{PeerTls, Secret};
+use kubemq_security::{
+    Certificates, ExpiryNames, FILE_POLL_INTERVAL, Reload, Source, WatchedSources, crypto_provider, read,
+};
+use kubemq_status::{CertificateExpiries, ProtectionStatus};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
 use ring::pbkdf2;
 use rustls::pki_types::{PrivateKeyDer, PrivatePkcs8KeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
 use super::certificates;
-use crate::auth::{
-    Certificates, ExpiryNames, FILE_POLL_INTERVAL, Reload, Source, WatchedSources, crypto_provider, read,
-};
 
 /// The min length of a secret. Anyone who can reach the port can test guesses against a node's certificate, at the cost
 /// of [`PBKDF2_ITERATIONS`] iterations each.
@@ -205,11 +204,11 @@ mod tests {
 
     use kubemq_listener::{Stream as PeerStream, accept};
     use kubemq_runtime::Clock;
+    use kubemq_security::{CertificateAndKey, CertificateAuthority};
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
-    use crate::auth::{CertificateAndKey, CertificateAuthority};
 
     /// Sends a message from a node with the first credentials to one with the second, and returns what arrived.
     async fn transfer(from: &Secret, to: &Secret, timeout: Duration) -> io::Result<Vec<u8>> {

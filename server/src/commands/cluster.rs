@@ -6,11 +6,11 @@ use std::process::ExitCode;
 use kubemq_cli::client::Connection;
 use kubemq_cli::management::{self, Management, Method};
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
-use kubemq_node::status::resync::Resync;
+use kubemq_peers::{Added, ClusterStatus};
+use kubemq_status::Resync;
 use serde_json::{Value, json};
 
 use super::{help, local_cluster};
-use crate::cluster::control::{Added, ClusterStatus};
 use crate::offline::recover::Recover;
 
 /// Manage a cluster through any of its nodes

@@ -5,10 +5,11 @@ use std::process::ExitCode;
 
 use kubemq_cli::client;
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
+use kubemq_peers::pods;
 use kubemq_runtime::Runtime;
+use kubemq_schema::listing::Line;
 use kubemq_storage::fs::RealDisk;
 
-use crate::cluster::pods;
 use crate::config::flags::{self, Settings};
 use crate::config::{Config, example, listing};
 use crate::{data_dir, reference, serve, upgrade};
@@ -107,7 +108,7 @@ async fn check(
     config.warnings.extend(warnings);
 
     if checks_members && let Some(cluster) = &config.cluster {
-        match Box::pin(pods::running_members(cluster, &config.data, &runtime)).await {
+        match Box::pin(cluster.running_members(&config.data, &runtime)).await {
             Ok(members) => problems.extend(pods::missing(&cluster.plan, &members)),
             // The cluster may be new, or this configuration may be what repairs it.
             Err(why) => config.warnings.push(format!("the members were not checked: {why}")),
@@ -128,7 +129,7 @@ fn text(text: &str) -> ExitCode {
     output::finish(output::line(text.trim_end()).map(|()| CommandOutcome::Done).map_err(Failure::Output))
 }
 
-fn print(lines: &[crate::config::Line], warnings: &[String], format: Format) -> Result<CommandOutcome, Failure> {
+fn print(lines: &[Line], warnings: &[String], format: Format) -> Result<CommandOutcome, Failure> {
     output::warn_of(warnings);
     match format {
         Format::Json => output::json(&lines)?,

@@ -3,10 +3,11 @@
 use std::io::IsTerminal as _;
 use std::process::ExitCode;
 
+use kubemq_bindings::run_driver;
 use kubemq_cli::output;
 use kubemq_connectors::isolation;
-use kubemq_wire::bindings::run_driver;
-use kubemq_wire::telemetry::{self, LogFormat, Logging};
+use kubemq_telemetry as telemetry;
+use kubemq_telemetry::{LogFormat, Logging};
 
 /// Run one source or target of a binding; only the server starts this command
 #[derive(Debug, clap::Args)]

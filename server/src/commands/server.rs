@@ -7,8 +7,8 @@ use kubemq_cli::output;
 use kubemq_listener::{bind, loopback};
 use kubemq_runtime::workers::Executor;
 use kubemq_runtime::{Runtime, chain};
-use kubemq_wire::telemetry;
-use kubemq_wire::telemetry::lines::{LogBuffer, LogWriterThread};
+use kubemq_telemetry as telemetry;
+use kubemq_telemetry::{LogBuffer, LogWriterThread};
 
 use super::driver::Driver;
 use crate::config::Config;

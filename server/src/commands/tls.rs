@@ -9,12 +9,11 @@ use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_listener::tls::certificate_hosts;
 use kubemq_runtime::{Clock, Random};
 use kubemq_schema::file;
+use kubemq_security::{CertificateAndKey, CertificateAuthority};
 use rustix::fs::Mode;
 use rustix::process::umask;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-
-use crate::auth::{CertificateAndKey, CertificateAuthority};
 
 /// The length of the token-signing secret, in bytes.
 const SECRET_BYTES: usize = 32;
@@ -128,7 +127,7 @@ impl CreateCertificates {
                     existing.display()
                 ))
             };
-            let pem = file::read_value(&existing).map_err(unreadable)?;
+            let pem = file::read_value(&existing).map_err(|error| unreadable(error.to_string()))?;
             let certificate = CertificateDer::from_pem_slice(pem.as_bytes());
             certificate_hosts(&certificate.map_err(|error| unreadable(error.to_string()))?)
         } else {

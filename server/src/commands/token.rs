@@ -4,11 +4,12 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use kubemq_access::tokens::SignatureAlgorithm;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_runtime::{Clock, Random};
 use kubemq_schema::{file, quantities};
+use kubemq_security::{Grant, Source, issue};
 
-use crate::auth::{Grant, SignatureAlgorithm, Source, issue};
 use crate::config::flags::{self, Settings};
 use crate::config::keys;
 
@@ -78,7 +79,8 @@ impl CreateToken {
         if name.is_empty() {
             return Err(Failure::Usage("the client name must not be empty".to_owned()));
         }
-        let ttl_seconds = quantities::integer(&self.ttl, "seconds").map_err(Failure::Usage)?;
+        let ttl_seconds =
+            quantities::integer(&self.ttl, "seconds").map_err(|error| Failure::Usage(error.to_string()))?;
         kubemq_cli::flags::warn_if_no_unit(&self.ttl);
         let config = self.settings.without_cluster().load().map_err(|invalid| {
             flags::print_errors(&invalid);

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use kubemq_management::backup::BackupSchedule;
 
-use super::bucket::{BucketSettings, Location};
-use super::check::Checked;
+use super::bucket::BucketSettings;
+use super::checked::Checked;
 use super::keys;
 use super::load::Problem;
+use super::urls::Location;
 
 pub(super) fn schedule(checked: &Checked) -> BackupSchedule {
     BackupSchedule {

@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use kubemq_connectors::Binding;
-use kubemq_connectors::config;
+use kubemq_connectors::{Binding, config};
 use kubemq_drivers::REGISTRY;
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
+use kubemq_runtime::sync::watch;
 use kubemq_schema::{Entry, Resolver, Tree, file};
 
 use super::key::Key;
@@ -18,9 +19,6 @@ use super::load::{DEFAULT_FILES, Origin, Problem, is_top_level_name, sets_protec
 use super::reload::{Reloader, published_error};
 use super::watched::WatchedFiles;
 use super::{Config, InvalidConfig, keys, legacy};
-
-/// How many sections of an applied file can cause a warning. Each check searches the whole file for aliases.
-const MAX_CHECKED_SECTIONS: usize = 100;
 
 /// The bindings and their sources. Debug output shows only their number, because the environment contains secrets.
 #[derive(Clone, Default)]
@@ -105,8 +103,9 @@ impl Bindings {
         Self { main_file, files: vec![path.to_owned()], environment, ..Self::default() }.load_valid().all_valid()
     }
 
-    /// Starts a task that calls `apply` with the bindings after each valid change. It does not pass the current ones.
-    pub(crate) fn watch(mut self, gateway: &Gateway, apply: impl Fn(Vec<Binding>) + Send + 'static) {
+    /// Starts a task that reloads the files. Returns the bindings, which follow each valid change.
+    pub(crate) fn watch(mut self, gateway: &Gateway) -> watch::Receiver<Arc<[Binding]>> {
+        let (reloading, current) = watch::channel(Arc::<[Binding]>::from(self.all.clone()));
         let items = std::mem::take(&mut self.all);
         let files = std::mem::take(&mut self.watched);
 
@@ -126,7 +125,9 @@ impl Bindings {
             new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
             Ok(new.all)
         };
+        let apply = move |reloaded: Vec<Binding>| reloading.send(reloaded.into());
         Reloader { name: keys::BINDINGS.name, items, files, error, load }.start(gateway, apply);
+        current
     }
 
     /// Returns the bindings if none has a problem, or else all problems.
@@ -163,8 +164,8 @@ impl Bindings {
             let problem = |text| Problem { location: location.clone(), text };
             let tree = match tree {
                 Ok(tree) => tree,
-                Err(text) => {
-                    problems.push(problem(text));
+                Err(error) => {
+                    problems.push(problem(error.to_string()));
                     continue;
                 }
             };
@@ -225,20 +226,6 @@ fn missing_protection(binding: &Binding, server_authenticates: bool) -> Option<S
         let text = (about.missing_protection)(&source.values, server_authenticates)?;
         Some(format!("binding `{}`: source {}: {text}", binding.name, about.name))
     })
-}
-
-/// Returns a warning for each section beside `bindings` in a file that is applied through the API.
-pub(crate) fn unapplied_sections(contents: &Tree) -> Vec<String> {
-    let is_list = |entry: &Entry| entry.name.eq_ignore_ascii_case(keys::BINDINGS.name);
-    if !contents.entries().iter().any(is_list) {
-        return Vec::new();
-    }
-
-    let entries = contents.entries().iter().take(MAX_CHECKED_SECTIONS);
-    let others = entries.filter(|entry| !is_list(entry) && !contents.holds_anchors(entry));
-    others
-        .map(|Entry { name, line, .. }| format!("`{name}` (line {line}) has no effect: only `bindings` is applied"))
-        .collect()
 }
 
 /// Returns those bindings of an invalid file that are valid by themselves. Of several with one name, the first counts.

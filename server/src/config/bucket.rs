@@ -4,20 +4,10 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use axum::http::Uri;
-
-use super::check::Checked;
-use super::key::Kind;
+use super::checked::Checked;
 use super::keys;
 use super::load::Problem;
-
-pub(super) const URL_KIND: Kind = Kind::Custom { values: "an s3://, gs://, az:// or file:// URL", parse: parse_url };
-pub(super) const ENDPOINT_KIND: Kind = Kind::Custom { values: "an http:// or https:// URL", parse: parse_endpoint };
-
-const URL_FORMS: &str =
-    "the URL must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, az://CONTAINER/PREFIX or file:///DIRECTORY";
-/// URLs are logged and displayed.
-const NO_CREDENTIALS: &str = "the URL must not contain a login or a query: use bucket.key and bucket.secret";
+use super::urls::{Location, is_plain_name};
 
 /// The values of the `bucket` keys.
 #[derive(Clone, Default)]
@@ -48,54 +38,6 @@ impl fmt::Debug for BucketSettings {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("BucketSettings").field("url", &self.url).finish_non_exhaustive()
     }
-}
-
-/// What a bucket's URL names.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Location {
-    /// A directory, by its absolute path.
-    Directory(PathBuf),
-    /// A part of a bucket in a service.
-    Cloud {
-        /// `s3`, `gs` or `az`.
-        scheme: String,
-        /// The bucket or container.
-        bucket: String,
-        /// The prefix, without a `/` at either end.
-        prefix: String,
-    },
-}
-
-impl Location {
-    /// No error quotes the URL, which may contain credentials.
-    fn parse(url: &str) -> Result<Self, &'static str> {
-        let (scheme, rest) = url.split_once("://").ok_or(URL_FORMS)?;
-        let scheme = scheme.to_ascii_lowercase();
-        match scheme.as_str() {
-            "file" if rest.starts_with('/') => return Ok(Self::Directory(PathBuf::from(rest))),
-            "file" => return Err("the URL must have an absolute path, and so three slashes: file:///mnt/kubemq"),
-            "s3" | "gs" | "az" => {}
-            _ => return Err(URL_FORMS),
-        }
-        if rest.contains(['@', '?']) {
-            return Err(NO_CREDENTIALS);
-        }
-
-        let path = rest.trim_end_matches('/');
-        if !path.split('/').all(is_plain_name) {
-            return Err(
-                "each name in the URL must consist of letters, digits and `-_.=`; a server's address belongs in \
-                        bucket.endpoint",
-            );
-        }
-
-        let (bucket, prefix) = path.split_once('/').unwrap_or((path, ""));
-        Ok(Self::Cloud { scheme, bucket: bucket.to_owned(), prefix: prefix.to_owned() })
-    }
-}
-
-fn is_plain_name(name: &str) -> bool {
-    !matches!(name, "" | "." | "..") && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte))
 }
 
 impl BucketSettings {
@@ -190,25 +132,6 @@ pub(crate) fn missing_feature(scheme: &str) -> String {
     )
 }
 
-fn parse_url(text: &str) -> Result<String, String> {
-    if !text.is_empty() {
-        Location::parse(text)?;
-    }
-    Ok(text.to_owned())
-}
-
-fn parse_endpoint(text: &str) -> Result<String, String> {
-    if text.contains(['@', '?', '#']) {
-        return Err(NO_CREDENTIALS.to_owned());
-    }
-
-    let has_scheme = text.starts_with("http://") || text.starts_with("https://");
-    if text.is_empty() || has_scheme && text.parse::<Uri>().is_ok() && reqwest::Url::parse(text).is_ok() {
-        return Ok(text.trim_end_matches('/').to_owned());
-    }
-    Err("must be an http:// or https:// URL, such as https://minio.example.com:9000".to_owned())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -263,7 +186,7 @@ mod tests {
         let config = load("URL=file:///b KEY=hush SECRET=hush").unwrap();
 
         assert_eq!(config.bucket.secret.as_deref(), Some("hush"));
-        assert_eq!(config.bucket.delete_delay, kubemq_node::types::bucket::DEFAULT_DELETE_DELAY);
+        assert_eq!(config.bucket.delete_delay, kubemq_replica::bucket::DEFAULT_DELETE_DELAY);
         assert!(!format!("{config:?}").contains("hush"));
     }
 }

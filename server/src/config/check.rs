@@ -1,23 +1,23 @@
 //! Validation: parses every raw value and checks its range, or reports all errors together.
 
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kubemq_node::maintenance::repair::scrub::ScrubOptions;
-use kubemq_node::maintenance::retention::{Retention, RetentionLimits};
-use kubemq_node::pubsub;
+use kubemq_gateway::pubsub;
+use kubemq_maintenance::ScrubOptions;
+use kubemq_maintenance::retention::{Retention, RetentionLimits};
+use kubemq_port_kubemq::Origins;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_runtime::workers::WorkerOptions;
 use kubemq_schema::{Tree, reference};
 use kubemq_storage::log::SyncPolicy;
-use kubemq_wire::rest::{self, Origins};
-use kubemq_wire::telemetry::{LogFormat, Logging};
+use kubemq_telemetry::{LogFormat, Logging};
 
 use super::bindings::Bindings;
 use super::bucket::BucketSettings;
+use super::checked::{Checked, node_name};
 use super::key::{self, Key, Kind, Value};
 use super::list::FileList;
 use super::load::{Origin, Problem, RawConfig};
@@ -25,7 +25,6 @@ use super::{
     Api, Config, Grpc, InvalidConfig, Memory, RestListener, Setting, cluster, keys, memory, mistakes, retention,
     security,
 };
-use crate::auth;
 
 /// The max delay and expiration in KubeMQ 2.4, in seconds.
 const STRICT_MAX_SECONDS: u64 = 12 * 3600;
@@ -92,11 +91,6 @@ pub(super) fn check(raw: RawConfig, host_name: &str, available_memory: Option<u6
 
     warnings.extend(mistakes::unused_keys(&checked));
     Ok(Config { security, cluster, kafka, ..checked.config(warnings, file) })
-}
-
-/// Values that have been validated against their keys.
-pub(super) struct Checked {
-    settings: Vec<Setting>,
 }
 
 impl Checked {
@@ -180,7 +174,7 @@ impl Checked {
             retention: self.retention(),
             subscriptions: self.compatibility_mode(&keys::SUBSCRIPTIONS),
             compatibility: self.compatibility_mode(&keys::COMPATIBILITY),
-            security: auth::Options::default(),
+            security: kubemq_security::Options::default(),
             routing: super::routing::options(&self),
             cluster: None,
             starts_on_hold: self.is_on(&keys::HOLD),
@@ -236,7 +230,7 @@ impl Checked {
             enable: self.is_on(&keys::REST_ENABLE),
             address: self.address(&keys::GRPC_BIND, &keys::REST_PORT),
             port_is_explicit: port.is_some_and(|setting| setting.origin != Origin::Default),
-            options: rest::RestOptions {
+            options: kubemq_port_kubemq::RestOptions {
                 body_limit: self.size(&keys::REST_BODY),
                 read_timeout: Duration::from_secs(match self.number(&keys::REST_READ_TIMEOUT) {
                     0 => 86_400,
@@ -310,77 +304,15 @@ impl Checked {
             named_clients: self.size(&keys::CLIENT_LABELS),
         }
     }
-
-    fn value(&self, key: &Key) -> Option<&Value> {
-        self.settings.iter().find(|setting| setting.key.name == key.name).map(|setting| &setting.value)
-    }
-
-    pub(super) fn text(&self, key: &Key) -> String {
-        self.value(key).map(ToString::to_string).unwrap_or_default()
-    }
-
-    /// Returns a key's text, unless it is empty.
-    pub(super) fn optional(&self, key: &Key) -> Option<String> {
-        Some(self.text(key)).filter(|text| !text.is_empty())
-    }
-
-    /// Returns whether a key was given a value other than its default.
-    pub(super) fn is_changed(&self, key: &Key) -> bool {
-        !self.text(key).is_empty() && self.value(key) != key.parse(key.default).ok().as_ref()
-    }
-
-    pub(super) fn is_on(&self, key: &Key) -> bool {
-        self.text(key) == "true"
-    }
-
-    /// Returns the non-empty items of a list.
-    pub(super) fn list(&self, key: &Key) -> Vec<String> {
-        let text = self.text(key);
-        text.split(',').map(str::trim).filter(|one| !one.is_empty()).map(str::to_owned).collect()
-    }
-
-    pub(super) fn number(&self, key: &Key) -> u64 {
-        match self.value(key) {
-            Some(Value::Number(number)) => *number,
-            _ => 0,
-        }
-    }
-
-    pub(super) fn size(&self, key: &Key) -> usize {
-        usize::try_from(self.number(key)).unwrap_or(usize::MAX)
-    }
-
-    /// Returns the origin of a key's value.
-    pub(super) fn origin(&self, key: &Key) -> Option<&Origin> {
-        self.settings.iter().find(|setting| setting.key.name == key.name).map(|setting| &setting.origin)
-    }
-
-    pub(super) fn address(&self, bind: &Key, port: &Key) -> SocketAddr {
-        let bind: IpAddr = self.text(bind).parse().unwrap_or(IpAddr::V6(Ipv6Addr::UNSPECIFIED));
-        SocketAddr::new(bind, u16::try_from(self.number(port)).unwrap_or_default())
-    }
-}
-
-/// Returns a checked part of the configuration. If it is invalid, appends the error to `problems` instead.
-pub(super) fn or_report<T>(result: Result<Option<T>, (&Key, String)>, problems: &mut Vec<Problem>) -> Option<T> {
-    result.unwrap_or_else(|(key, text)| {
-        problems.push(Problem::of_key(key, text));
-        None
-    })
-}
-
-/// Returns a node name without dots or a leading digit, for use where those are not allowed.
-pub(super) fn node_name(host: &str) -> String {
-    let name = host.trim().replace('.', "_");
-    if name.starts_with(|first: char| first.is_ascii_digit()) { format!("kubemq-{name}") } else { name }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+
     use super::*;
     use crate::config::Sources;
     use crate::config::load::load;
-    use std::collections::BTreeMap;
 
     fn with(environment: &[(&str, &str)]) -> Result<Config, InvalidConfig> {
         let environment: BTreeMap<_, _> =
@@ -396,7 +328,7 @@ mod tests {
         assert_eq!(config.grpc.address.to_string(), "[::]:50000");
         assert_eq!(config.api.address.to_string(), "[::]:8080");
         assert_eq!(config.grpc.body_limit, 104_857_600);
-        assert_eq!(config.grpc.version, kubemq_wire::grpc::server::GrpcOptions::default().version);
+        assert_eq!(config.grpc.version, kubemq_port_kubemq::GrpcOptions::default().version);
         assert_eq!(
             (config.subscriptions, config.compatibility),
             (CompatibilityMode::default(), CompatibilityMode::default())
@@ -405,7 +337,7 @@ mod tests {
         assert_eq!(config.pubsub, pubsub::Limits::default());
         assert_eq!(config.retention, Retention::default());
         assert_eq!(config.scrub, ScrubOptions::default());
-        assert_eq!(config.pack_after, Some(kubemq_node::maintenance::packing::DEFAULT_PACK_AFTER));
+        assert_eq!(config.pack_after, Some(kubemq_maintenance::DEFAULT_PACK_AFTER));
         assert_eq!(config.snapshot_idle, kubemq_raft::Options::new(0).snapshot_idle);
         assert_eq!(config.log, Logging { level: "info".to_owned(), format: LogFormat::Auto });
         assert_eq!(config.grace, Duration::from_secs(10));

@@ -5,15 +5,16 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use kubemq_broker::MIN_LEVEL;
+use kubemq_node::membership::Topology;
 use kubemq_schema::address::Address;
+use kubemq_security::{Certificates, Source};
 
-use super::check::{Checked, node_name, or_report};
+use super::checked::{Checked, node_name, or_report};
 use super::key::Key;
 use super::keys;
 use super::load::{Origin, Problem};
 use super::security::source;
-use crate::auth::{Certificates, Source};
-use crate::cluster::{Cluster, PeerAuth, Topology};
+use crate::cluster::{Cluster, PeerAuth};
 
 /// The default cluster size.
 const DEFAULT_CLUSTER_SIZE: u64 = 3;

@@ -1,55 +1,29 @@
 //! The configuration of the Kafka port.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::time::Duration;
 
-use kubemq_node::types::kafka::TopicDefaults;
+use kubemq_port_kafka::types::TopicDefaults;
+use kubemq_port_kafka::{KafkaEndpoint, KafkaSettings};
 use kubemq_schema::address::Address;
 
-use super::check::Checked;
+use super::checked::Checked;
 use super::cluster::is_loopback;
 use super::key::Key;
 use super::keys;
 use super::load::Problem;
-use crate::auth;
 use crate::cluster::Cluster;
 
 /// The max length of a host name.
 const MAX_HOST_BYTES: usize = 253;
 
-/// The Kafka ports.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KafkaListener {
-    /// `kafka.port`.
-    pub main: KafkaEndpoint,
-    /// `kafka.externalPort`, if it is set.
-    pub external: Option<KafkaEndpoint>,
-    /// Whether a topic is created on first use.
-    pub auto_create_topics: bool,
-    /// The defaults of topics.
-    pub topic_defaults: TopicDefaults,
-    /// The longest timeout that a producer may ask for its transactions.
-    pub max_transaction_timeout: Duration,
-}
-
-/// The addresses of one Kafka port.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct KafkaEndpoint {
-    /// The listen address.
-    pub address: SocketAddr,
-    /// The host that clients are told to use, without brackets. `None` means the one at which a client reached the node.
-    pub advertised_host: Option<String>,
-    /// The port that clients are told to use. `None` means the one that was bound.
-    pub advertised_port: Option<u16>,
-}
-
 /// Returns `None` if the port is off.
 pub(super) fn listener(
     checked: &Checked,
     cluster: Option<&Cluster>,
-    security: &auth::Options,
+    security: &kubemq_security::Options,
     problems: &mut Vec<Problem>,
-) -> Option<KafkaListener> {
+) -> Option<KafkaSettings> {
     if !checked.is_on(&keys::KAFKA_ENABLE) {
         return None;
     }
@@ -72,7 +46,7 @@ pub(super) fn listener(
         advertised_port: port(checked, &keys::KAFKA_ADVERTISED_PORT),
     };
 
-    Some(KafkaListener {
+    Some(KafkaSettings {
         main,
         external: external(checked, problems),
         auto_create_topics: checked.is_on(&keys::KAFKA_AUTO_CREATE),

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
 use kubemq_schema::{Entry, Resolver, Tree};
 use serde_json::{Map, Value as Json};
 

@@ -445,7 +445,9 @@ fn find_file(
             raw.warnings.extend(unquoted::warnings(&location, &text));
             file::parse(&text, path)
         });
-        return tree.map(|tree| Some((location.clone(), tree))).map_err(|text| Problem { location, text });
+        return tree
+            .map(|tree| Some((location.clone(), tree)))
+            .map_err(|error| Problem { location, text: error.to_string() });
     }
     let files = default_files(sources).map(|path| (path.display().to_string(), path, None));
     let variable =
@@ -461,7 +463,7 @@ fn find_file(
         });
     for (location, path, bytes) in variable.into_iter().chain(files) {
         let text = bytes.map_or_else(|| file::read(&path), |bytes| file::read_from(&bytes[..]));
-        let text = text.map_err(|text| Problem { location: location.clone(), text })?;
+        let text = text.map_err(|error| Problem { location: location.clone(), text: error.to_string() })?;
 
         match parse_ours(&text, &path) {
             Ok(Some(tree)) => {
@@ -469,18 +471,18 @@ fn find_file(
                 return Ok(Some((location, tree)));
             }
             Ok(None) => raw.report_foreign_file(&location, &file::parse(&text, &path).unwrap_or(Tree::Null)),
-            Err(text) => return Err(Problem { location, text }),
+            Err(error) => return Err(Problem { location, text: error.to_string() }),
         }
     }
     Ok(None)
 }
 
 /// Parses the text, or returns `None` if it was written for another program.
-fn parse_ours(text: &str, path: &Path) -> Result<Option<Tree>, String> {
+fn parse_ours(text: &str, path: &Path) -> Result<Option<Tree>, file::FileError> {
     match file::parse(text, path) {
         Ok(tree) => Ok(Some(tree).filter(is_ours)),
         Err(_) if !mentions_ours(text) => Ok(None),
-        Err(message) => Err(message),
+        Err(error) => Err(error),
     }
 }
 

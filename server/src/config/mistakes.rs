@@ -3,7 +3,7 @@
 use kubemq_proto::validate::wildcard_hint;
 use kubemq_schema::{Tree, home, quantities, secret};
 
-use super::check::Checked;
+use super::checked::Checked;
 use super::key::{Key, Value};
 use super::load::Origin;
 use super::{keys, retention};

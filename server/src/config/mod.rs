@@ -14,32 +14,32 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kubemq_gateway::pubsub;
+use kubemq_maintenance::ScrubOptions;
+use kubemq_maintenance::retention::Retention;
 use kubemq_management::backup::BackupSchedule;
 use kubemq_management::schedules::Schedule;
-use kubemq_node::maintenance::repair::scrub::ScrubOptions;
-use kubemq_node::maintenance::retention::Retention;
-use kubemq_node::policy::rules::Rule;
-use kubemq_node::pubsub;
+use kubemq_policy::rules::Rule;
+use kubemq_port_kafka::KafkaSettings;
 use kubemq_proto::subscribe::CompatibilityMode;
 use kubemq_proto::validate::QueueLimits;
 use kubemq_runtime::workers::WorkerOptions;
 use kubemq_schema::Tree;
 use kubemq_storage::log::SyncPolicy;
-use kubemq_wire::rest;
-use kubemq_wire::telemetry::Logging;
-use kubemq_wire::telemetry::traces::TraceOptions;
+use kubemq_telemetry::{Logging, TraceOptions};
 
 use self::bindings::Bindings;
 use self::bucket::BucketSettings;
 use self::key::{Key, Value};
 use self::list::FileList;
-use crate::auth;
 use crate::cluster::Cluster;
 
+pub(crate) mod admin_keys;
 mod backup;
 pub mod bindings;
 pub mod bucket;
 mod check;
+mod checked;
 mod cluster;
 mod environment;
 mod foreign;
@@ -53,7 +53,7 @@ mod log_level;
 pub(crate) mod memory;
 mod mistakes;
 mod near_miss;
-pub(crate) mod reload;
+mod reload;
 pub(crate) mod retention;
 mod routing;
 mod rules;
@@ -63,13 +63,13 @@ mod show;
 mod temporary;
 mod traces;
 pub(crate) mod unquoted;
+pub mod urls;
 pub(crate) mod watched;
 
 pub use foreign::advise;
-pub use kafka::{KafkaEndpoint, KafkaListener};
 pub use load::{Origin, Problem, Sources};
 pub use routing::RoutingOptions;
-pub use show::{Line, example, listing};
+pub use show::{example, listing};
 
 /// A validated configuration.
 #[derive(Clone, Debug)]
@@ -97,7 +97,7 @@ pub struct Config {
     /// The REST interface.
     pub rest: RestListener,
     /// The Kafka port; `None` if it is off.
-    pub kafka: Option<KafkaListener>,
+    pub kafka: Option<KafkaSettings>,
     /// The HTTP management API.
     pub api: Api,
     /// Logging.
@@ -115,7 +115,7 @@ pub struct Config {
     /// The compatibility mode for everything else: whether to behave exactly like KubeMQ 2.4.
     pub compatibility: CompatibilityMode,
     /// TLS, authentication and authorization.
-    pub security: auth::Options,
+    pub security: kubemq_security::Options,
     /// How one message is sent to several channels; `None` if routing is off.
     pub routing: Option<RoutingOptions>,
     /// The cluster that the node belongs to, if any.
@@ -185,7 +185,7 @@ pub struct RestListener {
     /// Whether the port was set explicitly. If so, the node does not start unless it can bind the port.
     pub port_is_explicit: bool,
     /// Limits, timeouts and CORS settings.
-    pub options: rest::RestOptions,
+    pub options: kubemq_port_kubemq::RestOptions,
 }
 
 /// Memory and disk limits.

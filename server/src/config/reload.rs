@@ -3,15 +3,12 @@
 //! If a changed file is invalid, the current items stay in force. The error is logged, and published in the catalog so
 //! that every node's overview shows it.
 
-use std::collections::BTreeMap;
-
-use kubemq_node::catalog::Catalog;
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
+use kubemq_management::definitions::reload_errors;
 use kubemq_runtime::OnFailure;
 
-use super::key::Kind;
 use super::watched::WatchedFiles;
-use super::{InvalidConfig, Problem, keys};
+use super::{InvalidConfig, Problem};
 
 /// The max length of a published reload error. The log has all of it.
 const MAX_PUBLISHED_ERROR_CHARS: usize = 1000;
@@ -44,7 +41,7 @@ where
             tokio::select! {
                 biased;
                 () = self.files.changed(&gateway.runtime().clock), if !self.files.is_empty() => {}
-                () = publish_error(&catalog, gateway.node_id(), name, error.as_deref()) => {}
+                () = reload_errors::publish(&catalog, gateway.node_id(), name, error.as_deref()) => {}
             }
             error = match (self.load)(&mut self.files) {
                 Ok(items) if items == self.items && error.is_none() => None,
@@ -67,33 +64,4 @@ where
 pub(super) fn published_error(problems: &[Problem]) -> Option<String> {
     let Problem { location, text } = problems.first()?;
     Some(format!("{location}: {text}").chars().take(MAX_PUBLISHED_ERROR_CHARS).collect())
-}
-
-/// Keeps this node's reload error published, or its absence. Never returns.
-async fn publish_error(catalog: &Catalog, node: u64, list: &str, error: Option<&str>) {
-    let kind = error_document(list);
-    if error.is_none() {
-        // A node that has never had an error writes nothing. One from before a restart may appear only as it catches up.
-        let mut documents = catalog.watch();
-        while catalog.of_member::<String>(node, &kind).is_none() {
-            if documents.changed().await.is_err() {
-                std::future::pending::<()>().await;
-            }
-        }
-    }
-    catalog.keep_published(&kind, &error).await;
-}
-
-/// Returns why lists could not be reloaded, by node id and by the name of the list.
-pub(crate) fn reload_errors(catalog: &Catalog) -> BTreeMap<(u64, &'static str), String> {
-    let mut errors = BTreeMap::new();
-    for list in keys::all().filter(|key| matches!(key.kind, Kind::Sections)) {
-        let of_members = catalog.of_members::<String>(&error_document(list.name));
-        errors.extend(of_members.into_iter().map(|(node, error)| ((node, list.name), error)));
-    }
-    errors
-}
-
-fn error_document(list: &str) -> String {
-    format!("reload-error-{list}")
 }

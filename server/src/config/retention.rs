@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kubemq_node::maintenance::retention::RetentionLimits;
+use kubemq_maintenance::retention::RetentionLimits;
 use kubemq_schema::quantities;
 
 use super::key::Kind;

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::check::Checked;
+use kubemq_security::Source;
+
+use super::checked::Checked;
 use super::keys;
 use super::security::source;
-use crate::auth::Source;
 
 /// The settings of a node that routes.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! The rules in the `channels` list of the configuration.
 
-use kubemq_node::policy::rules::{Rule, RuleError, RuleSet, SETTINGS, check_file_rules};
+use kubemq_policy::rules::{Rule, RuleError, RuleSet, SETTINGS, check_file_rules};
 use kubemq_schema::quantities;
 use serde_json::{Map, Value};
 

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use kubemq_formats::Policy;
 use kubemq_management::schedules::{Schedule, ScheduleError, ScheduleSpec, ScheduledMessage, check_file_schedules};
-use kubemq_node::session::Policy;
 use kubemq_schema::quantities;
 use serde_json::{Map, Value};
 
@@ -114,7 +114,7 @@ impl Section {
 
     fn number(&mut self, key: &str, unit: &'static str) -> Result<u32, Problem> {
         let Some(text) = self.text(key)? else { return Ok(0) };
-        let number = quantities::integer(&text, unit).map_err(|problem| self.problem(key, &problem))?;
+        let number = quantities::integer(&text, unit).map_err(|error| self.problem(key, &error.to_string()))?;
         u32::try_from(number).map_err(|_| self.problem(key, "is too large"))
     }
 

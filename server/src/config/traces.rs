@@ -1,41 +1,14 @@
 //! The settings for exporting traces.
 
 use axum::http::Uri;
-use kubemq_wire::telemetry::traces::{Protocol, TraceOptions};
+use kubemq_telemetry::{Protocol, TraceOptions};
 
-use super::check::Checked;
-use super::key::Kind;
+use super::checked::Checked;
 use super::keys;
+use super::urls::with_scheme;
 
 /// The registered port of OTLP over gRPC.
 const GRPC_PORT: u16 = 4317;
-
-/// The address of a collector. OpenTelemetry and KubeMQ both allow it without a scheme.
-pub(super) const ENDPOINT_KIND: Kind =
-    Kind::Custom { values: "an http:// or https:// URL, or HOST:PORT", parse: parse_endpoint };
-
-fn parse_endpoint(text: &str) -> Result<String, String> {
-    if text.contains('@') {
-        // Endpoints are logged and displayed.
-        return Err("must not contain a login: put credentials into OTEL_EXPORTER_OTLP_HEADERS".to_owned());
-    }
-    let is_valid = |uri: Uri| {
-        let has_host = uri.host().is_some_and(|host| !host.is_empty());
-        has_host && uri.query().is_none() && matches!(uri.scheme_str(), Some("http" | "https"))
-    };
-    if text.is_empty() || with_scheme(text, true).parse::<Uri>().is_ok_and(is_valid) {
-        return Ok(text.to_owned());
-    }
-    Err("is not the address of a collector, such as http://localhost:4318".to_owned())
-}
-
-fn with_scheme(endpoint: &str, is_insecure: bool) -> String {
-    match endpoint.split_once("://") {
-        Some((scheme, rest)) => format!("{}://{rest}", scheme.to_ascii_lowercase()),
-        None if is_insecure => format!("http://{endpoint}"),
-        None => format!("https://{endpoint}"),
-    }
-}
 
 /// Returns where to export traces, or `None` if tracing is off.
 pub(super) fn options(checked: &Checked) -> Option<TraceOptions> {

@@ -1,6 +1,6 @@
-//! Warns of text that YAML reads as a hex or octal number.
+//! Warns of text that YAML reads as a hex or octal number, unless its key takes a number.
 
-use kubemq_schema::{Entry, file, spelling};
+use kubemq_schema::{spelling, unquoted};
 
 use super::key::Kind;
 use super::keys;
@@ -8,26 +8,16 @@ use super::keys;
 /// Keys that take a number, although no setting declares them as one.
 const OTHER_NUMBERS: [&str; 2] = ["level", "factor"];
 
-/// Returns the warnings for a file's text. They do not quote the value, which may be a secret.
+/// Returns the warnings for a file's text.
 pub(crate) fn warnings(location: &str, text: &str) -> Vec<String> {
-    let mut warnings = Vec::new();
-
-    for Entry { name, line, .. } in file::converted_numbers(text) {
-        if !takes_number(spelling::leaf(&name)) {
-            warnings.push(format!(
-                "{location}: `{name}` (line {line}) is read as a number, the way 0x1f becomes 31: write it in decimal \
-                 to keep that value, or quote it to use it as written"
-            ));
-        }
-    }
-    warnings.dedup();
-    warnings
+    unquoted::warnings(location, text, &number_keys())
 }
 
-fn takes_number(name: &str) -> bool {
+/// Returns the last segment of each key that takes a number.
+pub(crate) fn number_keys() -> Vec<&'static str> {
     let numbers = keys::all().filter(|key| {
         matches!(key.kind, Kind::Port | Kind::Number { .. } | Kind::Bytes { .. } | Kind::BytesOrAuto { .. })
     });
 
-    numbers.map(|key| spelling::leaf(key.name)).chain(OTHER_NUMBERS).any(|known| known.eq_ignore_ascii_case(name))
+    numbers.map(|key| spelling::leaf(key.name)).chain(OTHER_NUMBERS).collect()
 }

@@ -6,7 +6,7 @@
 
 use std::path::{Path, PathBuf};
 
-use kubemq_node::status::quarantine::Quarantine;
+use kubemq_status::Quarantine;
 use kubemq_storage::Error;
 use kubemq_storage::fs::{Disk, small};
 use kubemq_storage::snapshot::Reserve;

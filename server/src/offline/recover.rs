@@ -7,10 +7,9 @@ use futures_util::future::join_all;
 use kubemq_cli::output::{self, CommandOutcome, Failure};
 use kubemq_management::backup::{self, Directory, Survivor};
 use kubemq_node::membership::{Discovery as _, Identity, Topology};
-use kubemq_node::status::certificates::CertificateExpiries;
-use kubemq_node::status::protections::ProtectionStatus;
+use kubemq_peers::Sockets;
 use kubemq_runtime::Runtime;
-use kubemq_wire::peers::Sockets;
+use kubemq_status::{CertificateExpiries, ProtectionStatus};
 
 use super::doctor::recovery::removals_of_released;
 use crate::cluster::{Cluster, PeerAuth, secret};
@@ -114,7 +113,7 @@ async fn check_peers(config: &Config, directory: &Directory, survivor: &Survivor
     let stored = survivor.members.iter().filter(|(id, _)| **id != survivor.node).map(|(_, member)| &*member.address);
     let addresses: BTreeSet<String> =
         stored.chain(cluster.plan.others().map(|(_, at)| at)).map(str::to_owned).collect();
-    crate::auth::crypto_provider().install_default().ok();
+    kubemq_security::crypto_provider().install_default().ok();
     let secret = secret::load(
         &cluster.protection,
         &cluster.name,

@@ -1,10 +1,9 @@
 //! `kubemq backup restore`. The `FORMAT` file is written last, so no server starts on an interrupted restore. Another
 //! restore replaces its files.
 
-use std::fs;
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use kubemq_cli::output::{self, Failure, Format};
 use kubemq_management::backup::{self, BackupError, Directory, Summary};

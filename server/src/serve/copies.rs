@@ -6,14 +6,14 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kubemq_gateway::Gateway;
 use kubemq_management::hold;
-use kubemq_node::catalog::HOLD;
-use kubemq_node::session::Gateway;
+use kubemq_peers::Members;
+use kubemq_replica::catalog::HOLD;
 use kubemq_runtime::OnFailure;
 
 use super::ServerError;
 use super::environment::NodeEnvironment;
-use crate::cluster::members::Members;
 use crate::data_dir::origin::Origin;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -67,7 +67,8 @@ impl Suspicion {
                 break;
             };
 
-            let is_leader_active = members.status().await.is_ok_and(|view| view.problem.is_none() && !view.on_hold);
+            let view = members.status().await;
+            let is_leader_active = view.problem.is_none() && !view.on_hold;
             if is_leader_active || catalog.documents().get(HOLD).is_some() {
                 catalog.set_local_hold(false);
                 break;

@@ -5,16 +5,16 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 use kubemq_management::backup::{Directory, Survivor};
-use kubemq_node::node::NodeResources;
-use kubemq_node::status::certificates::CertificateExpiries;
+use kubemq_node::NodeResources;
+use kubemq_peers::StartupProgress;
 use kubemq_raft::Peers;
 use kubemq_runtime::{OnFailure, Runtime};
+use kubemq_status::CertificateExpiries;
 use kubemq_storage::fs::{Disk, RealDisk, SpareInodes};
 use kubemq_storage::index::{IndexWriter, SledIndex, SledOptions};
 use kubemq_storage::log::SyncPolicy;
 
 use super::ServerError;
-use crate::cluster::startup::StartupProgress;
 use crate::config::Config;
 use crate::data_dir::power::{self, RunningMarker};
 use crate::data_dir::{self, DataDir, DataDirError};

@@ -4,12 +4,12 @@ use std::error::Error as _;
 use std::io;
 
 use kubemq_listener::bind::BindError;
+use kubemq_node::StartError;
 use kubemq_node::membership::Refusal;
-use kubemq_node::node::StartError;
+use kubemq_security::SecurityError;
 use kubemq_storage::Error as StorageError;
 
 use super::routing::RoutingError;
-use crate::auth::SecurityError;
 use crate::cluster::secret::SecretError;
 use crate::data_dir::DataDirError;
 

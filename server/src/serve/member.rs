@@ -4,19 +4,21 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_bindings::BindingRequests;
 use kubemq_management::Management;
 use kubemq_node::membership::{
     ClusterSetup, HEALTH_CORRUPT, HEALTH_MAY_HAVE_LOST_WRITES, Identity, Membership, Resync, Verdict,
 };
-use kubemq_node::node::{Formation, Node, Options};
+use kubemq_node::{Formation, Node, Options};
+use kubemq_peers as peers;
+use kubemq_peers::{Members, Sockets};
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, chain};
-use kubemq_wire::peers::{self, Sockets};
 use tokio::net::TcpListener;
 
 use super::ServerError;
 use super::environment::NodeEnvironment;
-use crate::cluster::members::Members;
+use super::layers::Layers;
 use crate::cluster::{Cluster, secret};
 use crate::data_dir::power::RunningMarker;
 use crate::data_dir::quarantine::{self, Keep};
@@ -29,6 +31,7 @@ const REOPEN_INTERVAL: Duration = Duration::from_secs(20);
 #[derive(Clone)]
 pub(super) struct Member {
     pub(super) members: Members,
+    pub(super) binding_requests: Arc<BindingRequests>,
     verdict: watch::Receiver<Option<Verdict>>,
 }
 
@@ -53,7 +56,7 @@ pub(super) async fn start(
     listener: TcpListener,
     environment: &NodeEnvironment,
     options: Options,
-    management: kubemq_management::Options,
+    layers: &Layers<'_>,
     may_lack_entries: bool,
 ) -> Result<(Node, Management, Member, RunningMarker), ServerError> {
     let runtime = &environment.runtime;
@@ -74,7 +77,7 @@ pub(super) async fn start(
     options.raft.may_lack_entries = may_lack_entries;
     let (node, management) = tokio::select! {
         biased;
-        node = start_node(options, management, environment, &sockets) => node?,
+        node = start_node(options, layers, environment, &sockets) => node?,
         () = peers::serve_during_startup(&listener, &sockets, runtime) => {
             return Err(ServerError::Task { task: "peers" });
         }
@@ -82,13 +85,15 @@ pub(super) async fn start(
     let membership = node.membership().cloned().ok_or(ServerError::Task { task: "membership" })?;
     environment.startup.set_membership(membership.clone());
     let members = Members::new(node.replica(), membership.clone(), Arc::clone(&sockets));
-    let serving = peers::serve(listener, sockets, node.endpoint().clone(), Arc::new(members.clone()), runtime.clone());
+    let binding_requests = Arc::new(BindingRequests::new(node.replica(), members.clone()));
+    let handler = Arc::clone(&binding_requests);
+    let serving = peers::serve(listener, sockets, node.endpoint().clone(), members.clone(), handler, runtime.clone());
     drop(runtime.tasks.spawn("peers", OnFailure::StopNode, serving));
     drop(runtime.tasks.spawn("resync", OnFailure::Log, end_quarantine(&node, membership.clone(), environment)));
     let (conclude, verdict) = watch::channel(None);
     let supervising = async move { conclude.send(Some(membership.supervise().await)) };
     drop(runtime.tasks.spawn("membership", OnFailure::StopNode, supervising));
-    let member = Member { members, verdict };
+    let member = Member { members, binding_requests, verdict };
     let running = match running {
         Some(running) => running,
         None => {
@@ -109,16 +114,14 @@ pub(super) async fn start(
 /// the node restarts empty once the others have a leader. The old files are quarantined until it has resynced.
 async fn start_node(
     mut options: Options,
-    management: kubemq_management::Options,
+    layers: &Layers<'_>,
     environment: &NodeEnvironment,
     sockets: &Arc<Sockets>,
 ) -> Result<(Node, Management), ServerError> {
-    let start =
-        async |options, resources| Management::start(Node::open(options, resources).await?, management.clone()).await;
     loop {
         let resources = environment.resources(Arc::clone(sockets) as _, options.raft.may_lack_entries);
         let index = resources.index.clone();
-        let cause = match start(options.clone(), resources).await {
+        let cause = match layers.start(options.clone(), resources).await {
             Err(cause) if cause.is_corruption() || cause.is_left_behind() => cause,
             started => return Ok(started?),
         };
@@ -142,7 +145,7 @@ async fn start_node(
     }
     quarantine_files(environment, Keep::UntilResynced).await?;
     options.raft.may_lack_entries = false;
-    Ok(start(options, environment.resources(Arc::clone(sockets) as _, true)).await?)
+    Ok(layers.start(options, environment.resources(Arc::clone(sockets) as _, true)).await?)
 }
 
 /// Empties the data directory of a node that has stopped in order to resync.
@@ -181,14 +184,16 @@ fn end_quarantine(
     membership: Membership,
     environment: &NodeEnvironment,
 ) -> impl Future<Output = ()> + Send + use<> {
-    let replica = node.replica().clone();
+    let replica = node.replica();
+    let leadership = replica.leadership().clone();
+    let raft = replica.raft().clone();
     let environment = environment.clone();
     async move {
         membership.joined().await;
-        replica.leadership().wait_until_serving().await;
+        leadership.wait_until_serving().await;
         // Writing a snapshot checks for missing message bodies.
-        let written = replica.raft().snapshot().await;
-        if written.is_err() || replica.raft().missing_bodies() > 0 {
+        let written = raft.snapshot().await;
+        if written.is_err() || raft.missing_bodies() > 0 {
             return;
         }
         let cleanup =

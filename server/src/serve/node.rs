@@ -6,21 +6,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use kubemq_access::Security;
 use kubemq_management::Management;
-use kubemq_node::node::{Node, Options};
-use kubemq_node::policy::routing::Routing;
+use kubemq_node::{Node, Options};
+use kubemq_policy::routing::Routing;
 use kubemq_raft::network::NoPeers;
-use kubemq_runtime::OnFailure;
-use kubemq_wire::auth::Security;
+use kubemq_runtime::{OnFailure, Runtime};
 use tokio::net::TcpListener;
 
 use super::environment::{NodeEnvironment, OpenedDataDir, open};
+use super::layers::Layers;
 use super::member::{self, Member};
 use super::{ServerError, copies, profile, quarantines};
 use crate::cluster::Cluster;
 use crate::config::{Config, memory};
 use crate::data_dir::DataDir;
 use crate::data_dir::power::RunningMarker;
+use crate::ports::Ports;
 
 /// A temporary broker writes a snapshot, which lets it reclaim disk space, whenever this many segments have filled up.
 const TEMPORARY_SNAPSHOT_SEGMENTS: u64 = 2;
@@ -43,6 +45,7 @@ pub(super) async fn start(
     environment: &NodeEnvironment,
     security: &Security,
     routing: Routing,
+    ports: &Ports,
 ) -> Result<StartedNode, ServerError> {
     let runtime = &environment.runtime;
     let membership = cluster.as_ref().map(|(cluster, _)| (cluster.name.clone(), cluster.is_explicit));
@@ -57,51 +60,34 @@ pub(super) async fn start(
     };
     let suspicion = copies::examine(environment, peers).await?;
 
-    let certificates = environment.certificates.clone();
-    let protections = security.status().clone();
     let election_timeout = cluster.as_ref().map(|(cluster, _)| cluster.election_timeout);
-    let access = security.access().clone();
-    let bucket = crate::bucket::of_node(&config.bucket, &environment.data, runtime).map_err(ServerError::Bucket)?;
     let options = Options {
         routing,
-        bucket,
-        certificates,
-        protections,
-        access,
+        bucket: crate::bucket::of_node(&config.bucket, &environment.data, runtime).map_err(ServerError::Bucket)?,
+        certificates: environment.certificates.clone(),
+        protections: security.status().clone(),
+        access: security.access().clone(),
         key_removed: security.key_removed(),
         ..options(config, election_timeout, environment.data.clone())
     };
-    let management = kubemq_management::Options {
-        access: security.access().clone(),
-        schedules: config.schedules.items.clone(),
-        starts_on_hold: config.starts_on_hold,
-        starts_on_local_hold: suspicion.is_some(),
-        backups: config.backups,
-    };
+    let layers = Layers { ports, management: management_options(config, security, suspicion.is_some()) };
+
     let starting = Box::pin(async {
         if let Some((cluster, listener)) = cluster.filter(|_| is_in_cluster) {
             let options = Options { profile: profile::profile(config, &cluster.plan.name), ..options };
             let (node, management, member, running) =
-                member::start(cluster, listener, environment, options, management, may_lack_entries).await?;
+                member::start(cluster, listener, environment, options, &layers, may_lack_entries).await?;
             return Ok((node, management, Some(member), running));
         }
+
         let running = environment.mark_running().await?;
         // The index may refer to messages that were lost.
-        let node = Node::open(options, environment.resources(Arc::new(NoPeers), may_lack_entries)).await?;
-        let (node, management) = Management::start(node, management).await?;
+        let resources = environment.resources(Arc::new(NoPeers), may_lack_entries);
+        let (node, management) = layers.start(options, resources).await?;
         node.ready().await;
         Ok((node, management, None, running))
     });
-    let node = tokio::select! {
-        biased;
-        task = runtime.tasks.failure() => Err(ServerError::Task { task }),
-        started = starting => started,
-    };
-    // A failed task is the root cause, so report it rather than the errors that follow from it.
-    let (node, management, member, running) = match runtime.tasks.failure().now_or_never() {
-        Some(task) => Err(ServerError::Task { task }),
-        None => node,
-    }?;
+    let (node, management, member, running) = unless_a_task_fails(starting, runtime).await?;
 
     if let Some(suspicion) = suspicion {
         // With `cluster.hold`, the leader's state does not matter.
@@ -110,18 +96,49 @@ pub(super) async fn start(
         drop(runtime.tasks.spawn("copy", OnFailure::Log, settling));
     }
 
+    report_problems(&node, config, environment);
+    Ok(StartedNode { node, management, member, data_dir, running })
+}
+
+/// Runs `starting` until it ends or a critical task fails.
+async fn unless_a_task_fails<T>(
+    starting: impl Future<Output = Result<T, ServerError>>,
+    runtime: &Runtime,
+) -> Result<T, ServerError> {
+    let started = tokio::select! {
+        biased;
+        task = runtime.tasks.failure() => Err(ServerError::Task { task }),
+        started = starting => started,
+    };
+
+    // A failed task is the root cause, so report it rather than the errors that follow from it.
+    match runtime.tasks.failure().now_or_never() {
+        Some(task) => Err(ServerError::Task { task }),
+        None => started,
+    }
+}
+
+/// Tells the operator about events that the node cannot read, and about quarantined files.
+fn report_problems(node: &Node, config: &Config, environment: &NodeEnvironment) {
     if config.bucket.url.is_none()
         && let Some(problem) = node.gateway().bucket_owner().problem()
     {
         tracing::warn!("{}, so this node cannot read them", problem.cause);
     }
 
-    drop(runtime.tasks.spawn(
-        "quarantines",
-        OnFailure::Log,
-        quarantines::report(node.replica().clone(), environment.clone()),
-    ));
-    Ok(StartedNode { node, management, member, data_dir, running })
+    let replica = node.replica();
+    let reporting = quarantines::report(replica.status(), replica.raft().clone(), environment.clone());
+    drop(environment.runtime.tasks.spawn("quarantines", OnFailure::Log, reporting));
+}
+
+fn management_options(config: &Config, security: &Security, may_be_copy: bool) -> kubemq_management::Options {
+    kubemq_management::Options {
+        access: security.access().clone(),
+        schedules: config.schedules.items.clone(),
+        starts_on_hold: config.starts_on_hold,
+        starts_on_local_hold: may_be_copy,
+        backups: config.backups,
+    }
 }
 
 fn options(config: &Config, election_timeout: Option<Duration>, data: PathBuf) -> Options {

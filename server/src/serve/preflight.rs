@@ -3,14 +3,16 @@
 use std::net::SocketAddr;
 use std::path::Path;
 
-use kubemq_node::status::certificates::CertificateExpiries;
-use kubemq_node::status::protections::ProtectionStatus;
+use kubemq_access::port::Priority;
+use kubemq_bindings as bindings;
 use kubemq_runtime::{Runtime, chain};
+use kubemq_status::{CertificateExpiries, ProtectionStatus};
 
 use super::{routing, warnings};
 use crate::cluster::secret;
 use crate::config::Config;
-use crate::{auth, bindings};
+use crate::ports;
+use crate::ports::Ports;
 
 /// The result of [`preflight`].
 #[derive(Debug, Default)]
@@ -54,32 +56,38 @@ pub async fn preflight(config: &Config, runtime: &Runtime) -> Preflight {
     }
 
     found.check_bindings(config);
-    found.warnings.extend(warnings::of_ports(&config.security, config.grpc.address, config.api.address));
-    found.problems.extend(shared_ports(config));
+    found.warnings.extend(warnings::of_ports(&config.security, ports::main_address(config), config.api.address));
+    found.problems.extend(shared_ports(config, runtime));
     found.problems.extend(unusable_directory(&config.data));
     found
 }
 
 impl Preflight {
-    async fn check_security(&mut self, options: &auth::Options, expiries: &CertificateExpiries, runtime: &Runtime) {
-        let auth::Options { certificates, tokens, local_tokens, policy, .. } = options.clone();
-        let none = auth::Options::default;
+    async fn check_security(
+        &mut self,
+        options: &kubemq_security::Options,
+        expiries: &CertificateExpiries,
+        runtime: &Runtime,
+    ) {
+        let kubemq_security::Options { certificates, tokens, local_tokens, policy, .. } = options.clone();
+        let none = kubemq_security::Options::default;
         // One at a time, so that all problems are reported together.
         let parts = [
-            auth::Options { certificates, ..none() },
-            auth::Options { tokens: tokens.filter(|tokens| tokens.key.url().is_none()), ..none() },
-            auth::Options { local_tokens, ..none() },
-            auth::Options { policy: policy.filter(|policy| policy.source.url().is_none()), ..none() },
+            kubemq_security::Options { certificates, ..none() },
+            kubemq_security::Options { tokens: tokens.filter(|tokens| tokens.key.url().is_none()), ..none() },
+            kubemq_security::Options { local_tokens, ..none() },
+            kubemq_security::Options { policy: policy.filter(|policy| policy.source.url().is_none()), ..none() },
         ];
 
         for part in parts {
-            match auth::start(&part, expiries, runtime).await.map(|security| security.access().policy()) {
+            match kubemq_security::start(&part, expiries, runtime).await.map(|security| security.access().policy()) {
                 Ok(Some(policy)) => self.warnings.extend_from_slice(policy.warnings()),
                 Ok(None) => {}
                 Err(error) => self.problems.push(chain(&error).to_string()),
             }
         }
-        self.problems.extend(auth::check_provider_files(options, runtime).await.err().map(|error| error.to_string()));
+        self.problems
+            .extend(kubemq_security::check_provider_files(options, runtime).await.err().map(|error| error.to_string()));
     }
 
     fn check_bindings(&mut self, config: &Config) {
@@ -87,7 +95,7 @@ impl Preflight {
         self.problems.extend(bindings::check(&config.bindings.all));
 
         if config.security.authenticates() {
-            for name in bindings::open_to_anyone(config.bindings.all.iter(), Some(config.grpc.address.ip())) {
+            for name in bindings::open_to_anyone(config.bindings.all.iter(), Some(ports::main_address(config).ip())) {
                 self.warnings.push(format!(
                     "the binding {name} accepts messages from the network without authentication, although the broker \
                      requires it: set `auth`, or listen on 127.0.0.1"
@@ -97,17 +105,17 @@ impl Preflight {
     }
 }
 
-fn shared_ports(config: &Config) -> Vec<String> {
-    let rest = config.rest.enable && config.rest.port_is_explicit;
-    let ports = [
-        Some(("api.port", config.api.address)),
-        Some(("grpc.port", config.grpc.address)),
-        rest.then_some(("rest.port", config.rest.address)),
-        config.kafka.as_ref().map(|kafka| ("kafka.port", kafka.main.address)),
-        config.kafka.as_ref().and_then(|kafka| Some(("kafka.externalPort", kafka.external.as_ref()?.address))),
-        config.cluster.as_ref().map(|cluster| ("cluster.port", cluster.address)),
-    ];
-    let ports: Vec<(&str, SocketAddr)> = ports.into_iter().flatten().filter(|(_, it)| it.port() != 0).collect();
+/// Returns a problem for each two listeners that the node needs and that have the same address.
+fn shared_ports(config: &Config, runtime: &Runtime) -> Vec<String> {
+    let for_clients = Ports::new(config, config.api.address.port(), &runtime.clock);
+    let listeners = for_clients.all().into_iter().flat_map(|port| port.listeners());
+    let required = listeners.filter(|listener| listener.priority != Priority::Optional);
+
+    let mut ports: Vec<(&str, SocketAddr)> = vec![("api.port", config.api.address)];
+    ports.extend(required.map(|listener| (listener.setting, listener.address)));
+    ports.extend(config.cluster.as_ref().map(|cluster| ("cluster.port", cluster.address)));
+    ports.retain(|(_, address)| address.port() != 0);
+
     let mut problems = Vec::new();
     for (at, (name, one)) in ports.iter().enumerate() {
         for (other_name, other) in &ports[..at] {
@@ -133,7 +141,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_would_prevent_a_start_is_found() {
-        let tokens = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_FILE_PATH=src/auth/fixtures/rsa.pub.pem \
+        let tokens = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_FILE_PATH=security/src/fixtures/rsa.pub.pem \
              AUTHENTICATION_JWT_CONFIG_SIGNATURE_TYPE";
         let provider = "AUTHENTICATION_ENABLE=1 AUTHENTICATION_JWT_CONFIG_JWKS_URL=https://a \
              AUTHENTICATION_JWT_CONFIG_AUDIENCE=b AUTHENTICATION_PROVIDER";

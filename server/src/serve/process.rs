@@ -1,33 +1,31 @@
 //! The ports of the process: they open before the node starts, and close when it stops.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{OptionFuture, join_all, join3};
-use kubemq_listener::bind::{BindError, listen};
+use futures_util::future::OptionFuture;
+use kubemq_access::limits::DRAIN_TIMEOUT;
+use kubemq_access::port::{BoundPorts, Listening, ServingPorts};
+use kubemq_access::{Admission, Phase, Security};
+use kubemq_admin as admin;
+use kubemq_admin::NodeHandles;
+use kubemq_listener::bind::listen;
 use kubemq_listener::http::{CLOSE_TIMEOUT, PrivateSocket};
+use kubemq_listener::ingest::IngestBudget;
+use kubemq_node::Node;
 use kubemq_node::membership::Verdict;
-use kubemq_node::node::Node;
-use kubemq_node::types::kafka::Listener;
 use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, Runtime, Task};
 use kubemq_storage::Error as StorageError;
-use kubemq_wire::admission::{Admission, IngestBudget, Phase};
-use kubemq_wire::auth::Security;
-use kubemq_wire::grpc::server as grpc;
-use kubemq_wire::rest;
 use tokio::net::TcpListener;
 
 use super::environment::NodeEnvironment;
-use super::kafka::KafkaPort;
 use super::member::Member;
 use super::ready::Addresses;
 use super::signals::Signals;
-use super::warnings;
-use super::{ServerError, grpc_services};
-use crate::admin::{self, NodeHandles};
+use super::{ServerError, warnings};
 use crate::config::Config;
+use crate::ports::{MAIN_LISTENER, Ports};
 
 /// The part of the shutdown grace period that is reserved for the process to exit.
 pub(super) const EXIT_MARGIN: Duration = Duration::from_millis(300);
@@ -38,69 +36,46 @@ pub(super) enum StopReason {
     Verdict(Verdict),
 }
 
-/// The bound sockets of the client-facing ports.
+/// The bound sockets of the ports for clients and for operators.
 pub(super) struct Listeners {
     http: TcpListener,
     admin_socket: Option<PrivateSocket>,
-    grpc: TcpListener,
-    rest: Option<TcpListener>,
-    kafka: Vec<KafkaPort>,
+    ports: Ports,
+    bound: BoundPorts,
     addresses: Addresses,
 }
 
 impl Listeners {
     /// Binds the ports, and warns if they are insecure.
-    pub(super) fn bind(config: &Config) -> Result<Self, ServerError> {
+    pub(super) fn bind(config: &Config, runtime: &Runtime) -> Result<Self, ServerError> {
         let (http, http_address) = listen("HTTP", config.api.address, "--http-port")?;
-        let (grpc, grpc_address) = listen("gRPC", config.grpc.address, "--grpc-port")?;
-        for warning in warnings::of_ports(&config.security, grpc_address, http_address) {
-            tracing::warn!("{warning}");
-        }
-        // Before REST, which gives way if it is on its default port.
-        let kafka = KafkaPort::bind(config, Listener::Main)?;
-        let kafka_external = KafkaPort::bind(config, Listener::External)?;
-        let (rest, rest_address) = rest_listener(config)?.unzip();
-        let addresses = Addresses {
-            grpc: grpc_address,
-            rest: rest_address,
-            kafka: kafka.as_ref().map(|port| port.addresses.clone()),
-            kafka_external: kafka_external.as_ref().map(|port| port.addresses.clone()),
-            http: http_address,
+
+        let warn_if_insecure = |listener: &Listening| {
+            if listener.key == MAIN_LISTENER {
+                for warning in warnings::of_ports(&config.security, listener.address, http_address) {
+                    tracing::warn!("{warning}");
+                }
+            }
         };
-        let kafka = kafka.into_iter().chain(kafka_external).collect();
+        let ports = Ports::new(config, http_address.port(), &runtime.clock);
+        let bound = kubemq_access::port::bind(&ports.all(), warn_if_insecure)?;
+        let addresses = Addresses { clients: bound.addresses(), http: http_address };
 
         let admin_socket = config.api.socket.as_deref().map(PrivateSocket::bind).transpose();
         let admin_socket = admin_socket.map_err(ServerError::AdminSocket)?;
-        Ok(Self { http, admin_socket, grpc, rest, kafka, addresses })
-    }
-}
-
-/// Binds the REST port. If that fails and the port was not set explicitly, the node runs without REST.
-fn rest_listener(config: &Config) -> Result<Option<(TcpListener, SocketAddr)>, BindError> {
-    if !config.rest.enable {
-        return Ok(None);
-    }
-    match listen("REST", config.rest.address, "--rest-port") {
-        Ok(listening) => Ok(Some(listening)),
-        Err(error) if !config.rest.port_is_explicit => {
-            tracing::warn!("REST is disabled: {error}");
-            Ok(None)
-        }
-        Err(error) => Err(error),
+        Ok(Self { http, admin_socket, ports, bound, addresses })
     }
 }
 
 /// The listeners and shared state around a node.
 pub(super) struct Process {
     pub(super) runtime: Runtime,
+    pub(super) ports: Ports,
     pub(super) addresses: Addresses,
     pub(super) admission: Arc<Admission>,
-    pub(super) grpc_options: grpc::GrpcOptions,
     pub(super) phase: watch::Sender<Phase>,
     pub(super) handles: NodeHandles,
-    grpc: Task<()>,
-    rest: Option<Task<()>>,
-    kafka: Vec<Task<()>>,
+    serving: ServingPorts,
     http: Task<()>,
 }
 
@@ -113,39 +88,18 @@ impl Process {
         listeners: Listeners,
     ) -> Self {
         let runtime = environment.runtime.clone();
-        let Listeners { http, admin_socket, grpc, rest, kafka, addresses } = listeners;
-        let grpc_options = grpc::GrpcOptions {
-            max_message_bytes: config.grpc.body_limit,
-            ingest: IngestBudget::new(config.memory.ingest_bytes),
-            host: config.host.clone(),
-            version: config.grpc.version.clone(),
-            management_port: addresses.http.port(),
-            keepalive_interval: config.grpc.keepalive_interval,
-            keepalive_timeout: config.grpc.keepalive_timeout,
-            completes_go_polls: config.grpc.completes_go_polls,
-            responder_drain_timeout: config.grace / 4,
-            ..grpc::GrpcOptions::default()
-        };
-        let setup = admin::Setup {
-            grpc_port: addresses.grpc.port(),
-            rest_port: addresses.rest.map(|address| address.port()),
-            settings: crate::config::listing(config),
-            retention: config.retention.clone(),
-        };
+        let Listeners { http, admin_socket, ports, bound, addresses } = listeners;
         let (phase, phases) = watch::channel(Phase::Starting);
-        let admission = grpc::new_admission(&grpc_options, runtime.clone(), security.clone(), phases);
+        let ingest = IngestBudget::new(config.memory.ingest_bytes);
+        let admission = Admission::new(runtime.clone(), security.clone(), ingest, phases);
+
+        let setup = ports.admin_setup(config, &addresses.clients);
         let handles = NodeHandles { startup: environment.startup.clone(), ..NodeHandles::default() };
-        let serving = admin::serve(http, admin_socket, Arc::clone(&admission), handles.clone(), setup);
-        let http = runtime.tasks.spawn("http", OnFailure::Log, serving);
-        let rest = rest.map(|listener| {
-            let serving = rest::serve(listener, Arc::clone(&admission), config.rest.options.clone());
-            runtime.tasks.spawn("rest", OnFailure::StopNode, serving)
-        });
-        let kafka = kafka.into_iter().filter_map(|port| port.start(&admission)).collect();
-        let services = grpc_services::routes(Arc::clone(&admission));
-        let serving = grpc::serve(grpc, grpc_options.clone(), Arc::clone(&admission), services);
-        let grpc = runtime.tasks.spawn("grpc", OnFailure::StopNode, serving);
-        Self { runtime, addresses, admission, grpc_options, phase, handles, grpc, rest, kafka, http }
+        let managing = admin::serve(http, admin_socket, Arc::clone(&admission), handles.clone(), setup);
+        let http = runtime.tasks.spawn("http", OnFailure::Log, managing);
+
+        let serving = bound.serve(&admission, config.grace / 4);
+        Self { runtime, ports, addresses, admission, phase, handles, serving, http }
     }
 
     /// Serves until the node must stop, which is only `delay` after a SIGTERM.
@@ -192,7 +146,7 @@ impl Process {
             Some(verdict) = OptionFuture::from(member.map(Member::verdict)) => Ok(StopReason::Verdict(verdict)),
             error = failed => Err(ServerError::Log(error)),
             task = self.runtime.tasks.failure() => Err(ServerError::Task { task }),
-            _ = &mut self.grpc => Err(ServerError::Task { task: "grpc" }),
+            task = self.serving.first_ended() => Err(ServerError::Task { task }),
             _ = &mut self.http => Err(ServerError::Task { task: "http" }),
         }
     }
@@ -201,27 +155,18 @@ impl Process {
     /// fsynced. Returns whether it finished in time.
     pub(super) async fn stop(&mut self, node: Node, grace: Duration) -> bool {
         let began = self.runtime.clock.now();
-        let mut departure = None;
-        if let Some((bindings, members)) = self.handles.bindings.get().zip(self.handles.members.get()) {
-            let moves = bindings.moves();
-            departure = Some(moves.finish_departure(members, moves.begin_departure(members, grace / 6).await));
-        }
+        let bindings = self.handles.bindings.get();
+        let departure = OptionFuture::from(bindings.map(|bindings| bindings.begin_departure(grace / 6))).await;
 
         self.phase.send(Phase::Stopping(node.gateway().clone()));
-        let grpc = &mut self.grpc;
-        let engine = self.handles.bindings.get().map(|bindings| bindings.engine());
-        let rest = OptionFuture::from(self.rest.take());
-        let kafka = join_all(std::mem::take(&mut self.kafka));
-        let bindings = async {
-            if let Some(engine) = engine {
-                engine.stop(grace / 2).await;
-            }
-            OptionFuture::from(departure).await;
-        };
+        let closed = self.serving.closed();
+        let bindings = OptionFuture::from(
+            bindings.zip(departure).map(|(bindings, departure)| bindings.stop(departure, grace / 2)),
+        );
         let ports = async {
             // The node needs the rest of the period to hand over the leadership.
-            let timeout = (grace * 3 / 4).max(grpc::DRAIN_TIMEOUT + CLOSE_TIMEOUT);
-            if self.runtime.clock.timeout(timeout, join3(grpc, rest, kafka)).await.is_err() {
+            let timeout = (grace * 3 / 4).max(DRAIN_TIMEOUT + CLOSE_TIMEOUT);
+            if self.runtime.clock.timeout(timeout, closed).await.is_err() {
                 tracing::warn!("shutdown cut off responses to slow clients; raise shutdown.graceSeconds to avoid this");
             }
         };

@@ -3,10 +3,11 @@
 use kubemq_node::membership::Profile;
 
 use crate::config::{self, Config};
+use crate::ports;
 
 /// The keys, or prefixes of keys, whose values clients can observe or that must not depend on the leader. None of
-/// them is secret.
-const COMPARED: [&str; 31] = [
+/// them is secret. The ports add their own.
+const COMPARED: [&str; 25] = [
     "backup.",
     "durability",
     "compatibility",
@@ -20,12 +21,6 @@ const COMPARED: [&str; 31] = [
     "store.readerRetention",
     "store.maxPurgeInactive",
     "store.subscriptions",
-    "grpc.bodyLimit",
-    "rest.bodyLimit",
-    "kafka.autoCreateTopics",
-    "kafka.defaultPartitions",
-    "kafka.maxMessageBytes",
-    "kafka.maxTransactionTimeout",
     "routing.enable",
     "routing.data",
     "api.admins",
@@ -44,7 +39,8 @@ const MAX_VALUE_BYTES: usize = 80;
 
 /// Returns what a node with this configuration publishes about itself.
 pub(super) fn profile(config: &Config, name: &str) -> Profile {
-    let is_compared = |key: &str| COMPARED.iter().any(|own| key == *own || own.ends_with('.') && key.starts_with(own));
+    let compared = || COMPARED.iter().chain(&ports::COMPARED_SETTINGS);
+    let is_compared = |key: &str| compared().any(|own| key == *own || own.ends_with('.') && key.starts_with(own));
     let lines = config::listing(config).into_iter().filter(|line| is_compared(line.key));
     let shorten = |value: String| match value.len() {
         0..=MAX_VALUE_BYTES => value,

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_node::replication::replica::Replica;
-use kubemq_node::status::quarantine::Quarantine;
+use kubemq_raft::Node as Raft;
+use kubemq_replica::NodeStatus;
 use kubemq_runtime::{OnFailure, chain};
+use kubemq_status::Quarantine;
 
 use super::environment::NodeEnvironment;
 use crate::data_dir::quarantine;
@@ -13,12 +14,12 @@ use crate::data_dir::quarantine;
 /// How often the node checks whether the directories have been deleted.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Keeps [`Replica::quarantines`] up to date. It ends when there are none, because only a start adds one.
-pub(super) async fn report(replica: Replica, environment: NodeEnvironment) {
+/// Keeps [`NodeStatus::quarantines`] up to date. It ends when there are none, because only a start adds one.
+pub(super) async fn report(status: NodeStatus, raft: Raft, environment: NodeEnvironment) {
     let mut was_disk_full = false;
     loop {
         if let Some(quarantines) = list(&environment).await {
-            let is_disk_full = replica.raft().is_disk_full();
+            let is_disk_full = raft.is_disk_full();
             for Quarantine { path, .. } in quarantines.iter().filter(|_| is_disk_full && !was_disk_full) {
                 tracing::error!(
                     path,
@@ -29,7 +30,7 @@ pub(super) async fn report(replica: Replica, environment: NodeEnvironment) {
             was_disk_full = is_disk_full;
 
             let is_done = quarantines.is_empty();
-            replica.quarantines().set(quarantines);
+            status.quarantines().set(quarantines);
             if is_done {
                 return;
             }

@@ -6,15 +6,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_access::Admission;
+use kubemq_access::port::Listening;
 use kubemq_cli::output;
-use kubemq_node::catalog::Catalog;
-use kubemq_node::node::Node;
+use kubemq_node::Node;
+use kubemq_replica::catalog::Catalog;
 use kubemq_runtime::{Instant, OnFailure, Runtime};
-use kubemq_wire::admission::Admission;
-use kubemq_wire::telemetry::{self, LogFormat};
-use serde::Serialize;
+use kubemq_telemetry as telemetry;
+use kubemq_telemetry::LogFormat;
+use serde::{Serialize, Serializer};
 
-use super::kafka::KafkaAddresses;
 use crate::config::Config;
 
 /// What the ready line and `bench` say in a debug build.
@@ -29,35 +30,39 @@ const SECURITY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Announces readiness once the token keys and the policy are loaded, and a leader is known.
 pub(super) fn announce_when_ready(node: &Node, admission: Arc<Admission>, config: &Config, addresses: Addresses) {
-    let replica = node.replica().clone();
+    let replica = node.replica();
+    let runtime = replica.runtime().clone();
+    let status = replica.status();
+    let leadership = replica.leadership().clone();
+    let catalog = Catalog::new(replica);
     let config = config.clone();
-    let tasks = replica.runtime().tasks.clone();
+
     let task = async move {
         while admission.security.why_not_ready().is_some() {
-            replica.protections().set_incomplete(true);
-            replica.runtime().clock.sleep(SECURITY_POLL_INTERVAL).await;
+            status.protections().set_incomplete(true);
+            runtime.clock.sleep(SECURITY_POLL_INTERVAL).await;
         }
-        replica.protections().set_incomplete(false);
+        status.protections().set_incomplete(false);
 
         if let Some(membership) = admission.membership.get() {
             membership.admitted().await;
         }
-        replica.leadership().wait_until_serving().await;
+        leadership.wait_until_serving().await;
         // A node that waited long for its first leader has closed them.
         admission.wait_for_open_ports().await;
 
-        if Catalog::new(&replica).is_on_hold() {
+        if catalog.is_on_hold() {
             tracing::warn!(
                 "the broker is on hold: bindings, schedules, jobs, retention and expiry are suspended until you \
                  run `kubemq cluster resume`"
             );
         }
-        let ready = Ready::new(&config, addresses, replica.runtime());
+        let ready = Ready::new(&config, addresses, &runtime);
         // Print on a separate thread, because standard output may block.
         let printing = async move { ready.announce(config.log.format) };
-        drop(replica.runtime().tasks.spawn_thread("ready-line", OnFailure::Log, printing));
+        drop(runtime.tasks.spawn_thread("ready-line", OnFailure::Log, printing));
     };
-    drop(tasks.spawn("ready", OnFailure::Log, task));
+    drop(replica.runtime().tasks.spawn("ready", OnFailure::Log, task));
 }
 
 /// The contents of the ready line.
@@ -66,17 +71,8 @@ struct Ready {
     level: &'static str,
     message: &'static str,
     version: &'static str,
-    grpc: SocketAddr,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    rest: Option<SocketAddr>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kafka: Option<SocketAddr>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kafka_advertised: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kafka_external: Option<SocketAddr>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    kafka_external_advertised: Option<String>,
+    #[serde(flatten, serialize_with = "serialize_listeners")]
+    clients: Vec<Listening>,
     http: SocketAddr,
     dashboard: String,
     data: String,
@@ -90,10 +86,9 @@ struct Ready {
 /// The addresses that the server listens on.
 #[derive(Clone)]
 pub(super) struct Addresses {
-    pub(super) grpc: SocketAddr,
-    pub(super) rest: Option<SocketAddr>,
-    pub(super) kafka: Option<KafkaAddresses>,
-    pub(super) kafka_external: Option<KafkaAddresses>,
+    /// The listeners for clients.
+    pub(super) clients: Vec<Listening>,
+    /// The management port.
     pub(super) http: SocketAddr,
 }
 
@@ -107,26 +102,34 @@ fn dashboard_url(config: &Config, http: SocketAddr) -> String {
     }
 }
 
-/// Returns the part of the ready line for a Kafka port, which is empty if the port is off.
-fn kafka_text(bound: Option<SocketAddr>, advertised: Option<&str>) -> String {
-    let advertised = advertised.map(|address| format!(" (advertised as {address})")).unwrap_or_default();
-    bound.map(|bound| format!("Kafka {bound}{advertised}, ")).unwrap_or_default()
+/// Writes the address of each listener under its key, and the one that it advertises under `KEY_advertised`.
+fn serialize_listeners<S: Serializer>(listeners: &[Listening], serializer: S) -> Result<S::Ok, S::Error> {
+    let mut fields = Vec::new();
+    for Listening { key, address, advertised, .. } in listeners {
+        fields.push(((*key).to_owned(), address.to_string()));
+        fields.extend(advertised.clone().map(|advertised| (format!("{key}_advertised"), advertised)));
+    }
+
+    serializer.collect_map(fields)
+}
+
+/// Returns a listener's part of the ready line.
+fn listener_text(listener: &Listening) -> String {
+    let Listening { name, address, advertised, .. } = listener;
+    let advertised = advertised.as_ref().map(|address| format!(" (advertised as {address})")).unwrap_or_default();
+
+    format!("{name} {address}{advertised}, ")
 }
 
 impl Ready {
     fn new(config: &Config, addresses: Addresses, runtime: &Runtime) -> Self {
-        let Addresses { grpc, rest, kafka, kafka_external, http } = addresses;
+        let Addresses { clients, http } = addresses;
         let data = std::path::absolute(&config.data).unwrap_or_else(|_| config.data.clone());
         Self {
             level: "INFO",
             message: "ready",
             version: env!("CARGO_PKG_VERSION"),
-            grpc,
-            rest,
-            kafka: kafka.as_ref().map(|kafka| kafka.bound),
-            kafka_advertised: kafka.and_then(|kafka| kafka.advertised()),
-            kafka_external: kafka_external.as_ref().map(|kafka| kafka.bound),
-            kafka_external_advertised: kafka_external.and_then(|kafka| kafka.advertised()),
+            clients,
             http,
             dashboard: dashboard_url(config, http),
             data: data.display().to_string(),
@@ -141,14 +144,12 @@ impl Ready {
         // Notify systemd first, because printing may block.
         super::systemd::notify("ready");
         let printed = if telemetry::is_text(format, io::stdout().is_terminal()) {
-            let rest = self.rest.map(|rest| format!("REST {rest}, ")).unwrap_or_default();
-            let mut kafka = kafka_text(self.kafka, self.kafka_advertised.as_deref());
-            kafka.push_str(&kafka_text(self.kafka_external, self.kafka_external_advertised.as_deref()));
+            let clients: String = self.clients.iter().map(listener_text).collect();
             let notice = self.notice.map(|notice| format!(" ({notice})")).unwrap_or_default();
 
             output::line(format_args!(
-                "kubemq {} is ready: gRPC {}, {rest}{kafka}HTTP {}, data in {}, durability {}, dashboard at {}{notice}",
-                self.version, self.grpc, self.http, self.data, self.durability, self.dashboard
+                "kubemq {} is ready: {clients}HTTP {}, data in {}, durability {}, dashboard at {}{notice}",
+                self.version, self.http, self.data, self.durability, self.dashboard
             ))
         } else {
             output::json(self)

@@ -1,11 +1,11 @@
 //! Loads the routing table, and reloads it when it changes.
 
-use kubemq_node::policy::routing::{RouteTable, Routing, TableError};
-use kubemq_node::status::protections::ProtectionStatus;
+use kubemq_access::tokens::decode_json_list;
+use kubemq_policy::routing::{RouteTable, Routing, TableError};
 use kubemq_runtime::Runtime;
-use kubemq_wire::auth::decode_json_list;
+use kubemq_security::{Reload, Source, WatchedSources};
+use kubemq_status::ProtectionStatus;
 
-use crate::auth::{Reload, Source, WatchedSources};
 use crate::config::RoutingOptions;
 
 /// The routing table is unusable, so the node does not start.

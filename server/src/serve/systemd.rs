@@ -6,10 +6,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kubemq_peers::StartupProgress;
 use kubemq_runtime::{OnFailure, Runtime};
 use sd_notify::NotifyState;
-
-use crate::cluster::startup::StartupProgress;
 
 /// How often a starting node checks whether it depends on others.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);

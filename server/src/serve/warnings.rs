@@ -4,10 +4,8 @@ use std::net::SocketAddr;
 
 use kubemq_listener::bind;
 
-use crate::auth;
-
-/// Returns the warnings for a node whose gRPC port is at `grpc`, and whose management port is at `http`.
-pub(super) fn of_ports(security: &auth::Options, grpc: SocketAddr, http: SocketAddr) -> Vec<String> {
+/// Returns the warnings for a node whose main port for clients is at `main`, and whose management port is at `http`.
+pub(super) fn of_ports(security: &kubemq_security::Options, main: SocketAddr, http: SocketAddr) -> Vec<String> {
     let mut warnings = Vec::new();
 
     if security.policy_trusts_client_ids() {
@@ -22,17 +20,17 @@ pub(super) fn of_ports(security: &auth::Options, grpc: SocketAddr, http: SocketA
     }
 
     let has_tls = security.certificates.is_some();
-    let serves_remote_clients = bind::is_reachable_remotely(grpc) && !security.local_only.clients;
+    let serves_remote_clients = bind::is_reachable_remotely(main) && !security.local_only.clients;
     let serves_remote_operators = bind::is_reachable_remotely(http) && !security.local_only.management;
     if serves_remote_clients && !security.authenticates() {
         let missing = if has_tls { "no authentication" } else { "neither TLS nor authentication" };
         warnings.push(format!(
-            "{grpc} has {missing}: anyone who can reach it can read and write every message; keep the network \
+            "{main} has {missing}: anyone who can reach it can read and write every message; keep the network \
              private, or turn on authentication"
         ));
     } else if serves_remote_clients && !has_tls {
         let secrets = if security.users.is_some() { "passwords" } else { "tokens" };
-        warnings.push(format!("{grpc} has no TLS: {secrets} can be intercepted and reused"));
+        warnings.push(format!("{main} has no TLS: {secrets} can be intercepted and reused"));
     } else if serves_remote_operators && !has_tls && security.users.is_some() {
         warnings.push(format!("{http} has no TLS: passwords can be intercepted and reused"));
     }

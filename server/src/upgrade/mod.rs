@@ -6,9 +6,9 @@
 mod bindings;
 mod settings;
 
+use kubemq_bindings::LocalBindings;
 use kubemq_connectors::Binding;
 
-use crate::bindings::LocalBindings;
 use crate::config::Config;
 
 /// What precedes each step when it is shown.

@@ -4,9 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
+use kubemq_access::Phase;
 use kubemq_broker::{Kind, Limits, State};
-use kubemq_node::maintenance::retention::Retention;
-use kubemq_node::node::{Node, NodeResources, Options};
+use kubemq_maintenance::retention::Retention;
+use kubemq_node::{Node, NodeResources, Options};
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
@@ -20,7 +22,6 @@ use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::fs::MemoryDisk;
 use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};
-use kubemq_wire::admission::Phase;
 use tonic::Streaming;
 use tonic::transport::{Channel, Endpoint};
 
@@ -116,7 +117,7 @@ impl Client {
 /// Returns the names of all channels of a kind, sorted.
 async fn names(node: &Node, kind: Kind) -> Vec<String> {
     let names = |state: &State| state.channels(kind).map(|channel| channel.name().to_string()).collect();
-    let mut names: Vec<String> = node.replica().read(names).await.unwrap();
+    let mut names: Vec<String> = node.gateway().state().read(names).await.unwrap();
     names.sort();
     names
 }
@@ -171,14 +172,12 @@ async fn only_idle_channels_are_removed_to_free_the_limit() {
     let runtime = Runtime::real();
     let node = start(&runtime).await;
     node.ready().await;
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = format!("http://{}", listener.local_addr().unwrap());
     let (phase, phases) = watch::channel(Phase::Serving(node.gateway().clone()));
-    let serving = crate::serve_grpc(listener, &runtime, phases);
-    let serving = runtime.tasks.spawn("grpc", OnFailure::Log, serving);
+    let (mut serving, address) = crate::serve_grpc(&runtime, phases);
     let client = KubemqClient::new(Endpoint::from_shared(address).unwrap().connect().await.unwrap());
     runtime.clock.timeout(TIMEOUT, run_scenario(&node, &runtime, Client(client))).await.expect("the test timed out");
     phase.send(Phase::Stopping(node.gateway().clone()));
-    serving.await.unwrap();
+    serving.closed().await;
+    assert!(runtime.tasks.failure().now_or_never().is_none());
     node.stop().await;
 }

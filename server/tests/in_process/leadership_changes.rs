@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kubemq_node::node::{Formation, Node, NodeResources, Options};
+use kubemq_access::Phase;
+use kubemq_node::{Formation, Node, NodeResources, Options};
 use kubemq_proto::kubemq::kubemq_client::KubemqClient;
 use kubemq_proto::kubemq::request::RequestType;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
@@ -26,7 +27,6 @@ use kubemq_runtime::sync::watch;
 use kubemq_runtime::{OnFailure, Runtime};
 use kubemq_storage::fs::MemoryDisk;
 use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};
-use kubemq_wire::admission::Phase;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
@@ -61,17 +61,11 @@ async fn start(id: u64, network: &MemoryNetwork) -> Node {
     let index = IndexWriter::start(|| Ok((MemoryIndex::default(), OpenOutcome::Fresh)), &runtime);
     let peers = network.peers(id, runtime.clone());
     let resources = NodeResources { runtime: runtime.clone(), disk: Arc::new(MemoryDisk::default()), peers, index };
-    let node = Node::start(options, resources).await.unwrap();
+    let mut opened = Node::open(options, resources).await.unwrap();
+    kubemq_port_kubemq::api::attach(&mut opened);
+    let node = opened.start().await.unwrap();
     network.join(id, node.raft().clone(), runtime);
     node
-}
-
-/// Serves a node over gRPC and returns its address.
-async fn serve(runtime: &Runtime, phase: watch::Receiver<Phase>) -> String {
-    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = format!("http://{}", listener.local_addr().unwrap());
-    runtime.tasks.spawn("grpc", OnFailure::Log, crate::serve_grpc(listener, runtime, phase));
-    address
 }
 
 async fn connect(address: &str) -> Api {
@@ -526,7 +520,7 @@ async fn streams_survive_leadership_changes() {
         .timeout(TIMEOUT, wait_until_first_is_ready([&first, &second], &runtime))
         .await
         .expect("timed out waiting for node 1");
-    let address = serve(&runtime, phases).await;
+    let (_serving, address) = crate::serve_grpc(&runtime, phases);
     let elections = std::env::var("KUBEMQ_SOAK_ELECTIONS").map_or(ELECTIONS, |times| times.parse().expect("a number"));
 
     let stop_flag = StopFlag::default();

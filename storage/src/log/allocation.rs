@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
-use super::file_manager::FileJob;
+use super::jobs::FileJob;
 use super::spares::SpareSegment;
 use super::{Log, callback};
 use crate::Error;

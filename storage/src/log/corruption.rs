@@ -5,7 +5,7 @@ use std::path::Path;
 
 use kubemq_runtime::sync::watch;
 
-use super::reader::{Caches, ReadJob};
+use super::jobs::{Caches, ReadJob};
 use super::{Log, PartRead, PartSpan, segment};
 use crate::Error;
 

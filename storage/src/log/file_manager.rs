@@ -6,46 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use kubemq_runtime::sync::oneshot;
-
-use super::allocation::Need;
 use super::bodies::file::UnsealedFile;
 use super::bodies::writer::BodyWriter;
 use super::disk_status::{DiskStatus, SendCapacity};
 use super::flushed::FlushedWriter;
+use super::jobs::FileJob;
 use super::page_cache::FileRange;
+use super::release;
 use super::segment::SegmentKind;
 use super::shared::{Segment, Shared};
 use super::spares::{RECYCLE_TIMEOUT, SpareFiles, SpareSegment};
 use super::types::SegmentInfo;
-use super::{Body, release};
 use crate::Error;
 use crate::fs::Inodes;
-
-/// A job for the file manager.
-pub(crate) enum FileJob {
-    /// Check the free disk space, record how far the log is synced, and remove recyclable files that have been unused
-    /// for too long.
-    CheckDisk,
-    /// Replace a spare segment that the writer has taken, if the disk allows it.
-    Refill,
-    /// Allocate space now, and check the free disk space.
-    Allocate { need: Need, reply: oneshot::Sender<Result<(), Error>> },
-    /// Remove the second spare segment, unless queued appends may need it.
-    ReleaseSpare { reply: oneshot::Sender<Result<(), Error>> },
-    /// Record how far the log is synced.
-    RecordFlushed { reply: oneshot::Sender<Result<(), Error>> },
-    /// Remove segments that are known to be removable, unless they have changed.
-    Remove { segments: Vec<SegmentInfo>, reply: oneshot::Sender<Result<(), Error>> },
-    /// Advise the kernel to evict these file ranges from the page cache.
-    EvictFromCache { ranges: Vec<FileRange> },
-    /// Write bodies and sync them.
-    Insert { bodies: Vec<Body>, reply: oneshot::Sender<Result<(), Error>> },
-    /// Seal the body file that is being written.
-    FinishBodyFile { reply: oneshot::Sender<Result<(), Error>> },
-    /// Save the release mark, unless a higher one is saved.
-    SetReleaseMark { entry: u64, reply: oneshot::Sender<Result<(), Error>> },
-}
 
 /// One measurement of the disk.
 struct Space {

@@ -2,8 +2,9 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
-use super::entry::{LogId, Vote};
+use super::entry::{LogId, Parts, Vote};
 use super::frame::{Frame, Kind};
+use super::position::{Positions, Sampler};
 
 /// The hard state as of some frame of the log.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -94,6 +95,45 @@ impl HardState {
         let name = String::from_utf8(bytes.split_to(length).to_vec()).ok()?;
         let snapshot = snapshot.map(|id| (id, name));
         Some(Self { node_id: has_node.then_some(node), vote, last, purged, committed, snapshot })
+    }
+}
+
+/// Applies the frame at `offset` in segment `number` to the state and the sparse index. Returns the index from which it
+/// discards entries, if it does. The writer and recovery both call this, and so arrive at the same state.
+pub(crate) fn apply_frame(
+    state: &mut HardState,
+    sampler: &mut Sampler,
+    positions: &mut Positions,
+    number: u64,
+    offset: u64,
+    frame: &Frame,
+) -> Result<Option<u64>, &'static str> {
+    let truncated = truncation_point(state, frame);
+    if let Some(truncated) = truncated {
+        sampler.truncate_from(truncated);
+        positions.truncate_from(truncated);
+    }
+    if let Kind::Entry(_) = frame.header.kind {
+        sampler.parts += u64::from(Parts::count_of(&frame.payload).saturating_sub(1));
+    }
+    if let Kind::Entry(_) = frame.header.kind
+        && let Some(sample) = sampler.entry(frame.header.id.index, number, offset, frame.header.time)
+    {
+        positions.insert(frame.header.id.index, sample);
+    }
+    state.apply_frame(frame)?;
+    Ok(truncated)
+}
+
+/// Returns the index from which a frame discards entries, if it is a truncation or a purge beyond the last entry.
+pub(crate) fn truncation_point(state: &HardState, frame: &Frame) -> Option<u64> {
+    let id = frame.header.id;
+    let next = state.last.map_or(0, |last| last.index + 1);
+    match frame.header.kind {
+        Kind::Truncate if frame.header.flag => Some(id.index + 1),
+        Kind::Truncate => Some(0),
+        Kind::Purge if next <= id.index => Some(next),
+        _ => None,
     }
 }
 

@@ -23,22 +23,26 @@ use parking_lot::Mutex;
 
 mod allocation;
 mod bodies;
-mod cached_entry;
+mod cache;
+mod chunk;
 mod corruption;
 mod disk_status;
 pub mod entry;
+mod extents;
 mod file_manager;
 pub(crate) mod files;
 mod flushed;
 mod frame;
 mod group;
 mod hard_state;
+mod jobs;
 pub(crate) mod page_cache;
 mod part_table;
 mod position;
 mod queue;
 mod range_reads;
-pub(crate) mod reader;
+pub(crate) mod read_ahead;
+mod reader;
 mod recovery;
 mod release;
 pub(crate) mod rows;
@@ -51,14 +55,13 @@ pub(crate) mod spares;
 mod stall;
 mod stats;
 pub(crate) mod sync_lag;
-mod tail;
 #[cfg(test)]
 mod tests;
 mod tolerant_scan;
 mod types;
 mod writer;
 
-pub use cached_entry::CachedEntry;
+pub use cache::CachedEntry;
 pub use disk_status::SendCapacity;
 pub use range_reads::{PartsRead, TimeBracket};
 pub use recovery::has_failed_sync;
@@ -68,12 +71,13 @@ pub use stats::Stats;
 pub use types::{Body, Holder, Location, Options, PartRead, PartSpan, SegmentInfo, State, SyncPolicy};
 
 use self::entry::{Entry, LogId, Vote};
-use self::file_manager::{FileJob, FileManager};
+use self::file_manager::FileManager;
 use self::files::OpenFiles;
 use self::frame::{Frame, Kind};
+use self::group::{Command, Inbox, RejectedCommand};
+use self::jobs::{FileJob, ReadJob};
 use self::page_cache::PageCache;
-use self::queue::{Command, Inbox, Queue, RejectedCommand};
-use self::reader::ReadJob;
+use self::queue::Queue;
 use self::shared::{LogIndex, Shared};
 use self::stall::StallTimer;
 use self::stats::LogCounters;
@@ -514,7 +518,7 @@ impl Log {
             tail_bytes,
             max_tail_bytes: shared.options.tail_cache_bytes,
             read_ahead_bytes,
-            max_read_ahead_bytes: reader::read_ahead::MAX_READ_AHEAD_BYTES,
+            max_read_ahead_bytes: read_ahead::MAX_READ_AHEAD_BYTES,
             page_cache_bytes: shared.page_cache.lock().bytes(),
             max_page_cache_bytes: shared.options.page_cache_bytes + page_cache::MAX_READ_CACHE_BYTES,
             ..shared.counters.stats()

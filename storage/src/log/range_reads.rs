@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::reader::{Caches, ReadJob};
+use super::jobs::{Caches, ReadJob};
 use super::{Location, Log, PartRead, PartSpan};
 use crate::Error;
 

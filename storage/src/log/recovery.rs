@@ -10,14 +10,14 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
-use super::bodies::Extents;
 use super::bodies::file::UnsealedFile;
-use super::entry::{LogId, Parts};
+use super::entry::LogId;
+use super::extents::Extents;
 use super::files::{OpenFiles, SegmentFile};
 use super::flushed::{self, LOST_END};
-use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
-use super::hard_state::HardState;
-use super::position::{Positions, Sampler};
+use super::frame::{GROUP_HEADER_BYTES, Kind};
+use super::hard_state::{HardState, apply_frame};
+use super::position::Sampler;
 use super::rows::Rows;
 use super::scan::{self, BufferedFile, Scan};
 use super::segment::{
@@ -478,45 +478,6 @@ async fn erase(file: &dyn File, range: Range<u64>) -> Result<(), Error> {
         file.write_at(offset, &[zeros.slice(..length)]).await?;
     }
     Ok(())
-}
-
-/// Applies the frame at `offset` in segment `number` to the state and the sparse index. Returns the index from which it
-/// discards entries, if it does. The writer also calls this for every frame that it writes.
-pub(crate) fn apply_frame(
-    state: &mut HardState,
-    sampler: &mut Sampler,
-    positions: &mut Positions,
-    number: u64,
-    offset: u64,
-    frame: &Frame,
-) -> Result<Option<u64>, &'static str> {
-    let truncated = truncation_point(state, frame);
-    if let Some(truncated) = truncated {
-        sampler.truncate_from(truncated);
-        positions.truncate_from(truncated);
-    }
-    if let Kind::Entry(_) = frame.header.kind {
-        sampler.parts += u64::from(Parts::count_of(&frame.payload).saturating_sub(1));
-    }
-    if let Kind::Entry(_) = frame.header.kind
-        && let Some(sample) = sampler.entry(frame.header.id.index, number, offset, frame.header.time)
-    {
-        positions.insert(frame.header.id.index, sample);
-    }
-    state.apply_frame(frame)?;
-    Ok(truncated)
-}
-
-/// Returns the index from which a frame discards entries, if it is a truncation or a purge beyond the last entry.
-pub(crate) fn truncation_point(state: &HardState, frame: &Frame) -> Option<u64> {
-    let id = frame.header.id;
-    let next = state.last.map_or(0, |last| last.index + 1);
-    match frame.header.kind {
-        Kind::Truncate if frame.header.flag => Some(id.index + 1),
-        Kind::Truncate => Some(0),
-        Kind::Purge if next <= id.index => Some(next),
-        _ => None,
-    }
 }
 
 /// The position at which the log stopped because a sync failed.

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use super::Log;
-use super::file_manager::FileJob;
+use super::jobs::FileJob;
 use super::shared::Shared;
 use crate::Error;
 use crate::fs::{Disk, small};

@@ -6,7 +6,7 @@
 use kubemq_runtime::sync::oneshot;
 
 use super::Log;
-use super::reader::ReadJob;
+use super::jobs::ReadJob;
 use super::scan::{BufferedFile, read_group};
 use super::segment::{self, Header, HeaderStatus, SEGMENT_HEADER_BYTES, SegmentKind};
 use super::shared::Shared;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
-use super::bodies::Extents;
 use super::entry::u32_at;
+use super::extents::Extents;
 use super::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader, GROUP_HEADER_BYTES, GroupHeader, Kind};
 use super::group::GroupBuilder;
 use super::hard_state::HardState;

@@ -10,8 +10,6 @@ use std::time::Duration;
 
 use kubemq_runtime::{Clock, Instant, Task};
 
-use super::frame::Kind;
-use super::group::GroupBuilder;
 use super::types::SyncPolicy;
 use crate::Error;
 use crate::fs::File;
@@ -43,12 +41,9 @@ impl SyncLag {
         Self { policy, synced_offset, unsynced_since: None, unsynced_bytes: 0, running_sync: None, has_failed: false }
     }
 
-    /// Returns whether a group may be acknowledged before it is synced.
-    pub(crate) fn may_defer_sync(&self, group: &GroupBuilder) -> bool {
-        let is_deferrable = |kind| matches!(kind, Kind::Entry(_) | Kind::Mark | Kind::Committed);
+    /// Returns whether the policy lets entries be acknowledged before they are synced.
+    pub(crate) fn may_defer_sync(&self) -> bool {
         self.policy != SyncPolicy::EveryGroup
-            && group.close.is_none()
-            && group.frames.iter().all(|placed| is_deferrable(placed.frame.header.kind))
     }
 
     /// Records that a group of `bytes` was written without a sync.

@@ -18,15 +18,14 @@ use bytes::Bytes;
 use kubemq_runtime::{Instant, OnFailure};
 
 use super::allocation::{Need, SegmentSpace};
-use super::file_manager::FileJob;
 use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
-use super::group::{GroupBuilder, GroupFrame, Item, mark};
-use super::hard_state::HardState;
+use super::group::{Command, GroupBuilder, GroupFrame, Item, mark};
+use super::hard_state::{HardState, apply_frame};
+use super::jobs::FileJob;
 use super::position::Sampler;
-use super::queue::Command;
-use super::recovery::{ActiveSegment, SYNC_FAILURE_FILE, SyncFailureMarker, apply_frame};
+use super::recovery::{ActiveSegment, SYNC_FAILURE_FILE, SyncFailureMarker};
 use super::segment::{self, FOOTER_RESERVE_BYTES, Footer, Header, SEGMENT_HEADER_BYTES, SegmentKind};
-use super::shared::{Segment, Shared};
+use super::shared::{LogIndex, Segment, Shared};
 use super::spares::SpareSegment;
 use super::stats::LogCounters;
 use super::sync_lag::{SegmentOffset, SyncLag};
@@ -412,7 +411,7 @@ impl LogWriter {
 
         active.file.write_at(offset, &group.buffers).await?;
         let end = active.offset + GROUP_HEADER_BYTES as u64 + group.length;
-        if self.sync_lag.may_defer_sync(group) {
+        if self.sync_lag.may_defer_sync() && !group.needs_sync() {
             let now = self.shared.clock.now();
             if !group.is_only_mark() {
                 self.sync_lag.record_write(group.bytes, now);
@@ -454,32 +453,7 @@ impl LogWriter {
         counters.unsynced.store(self.sync_lag.bytes(active.offset), Ordering::Relaxed);
 
         let mut index = self.shared.index.lock();
-        let mut entries = 0;
-        for GroupFrame { frame, offset: relative_offset, epoch } in &group.frames {
-            entries += u64::from(matches!(frame.header.kind, Kind::Entry(_)));
-            match apply_frame(
-                &mut self.state,
-                &mut active.sampler,
-                &mut index.positions,
-                active.number,
-                start + relative_offset,
-                frame,
-            ) {
-                Ok(None) => {}
-                Ok(Some(truncated)) => index.invalidate_read_ahead(truncated),
-                Err(reason) => tracing::error!(reason, "cannot decode a frame that was just written"),
-            }
-
-            if *epoch == Some(index.epoch) {
-                // There has been no truncation since, so these are the entries that callers see.
-                let before = if frame.header.flag || frame.header.kind != Kind::Truncate {
-                    frame.header.id.index + 1
-                } else {
-                    0
-                };
-                index.synced_before = index.synced_before.max(before);
-            }
-        }
+        let entries = apply_group(&mut self.state, &mut index, active, group, start);
         LogCounters::add(&counters.entries, entries);
 
         index.state.vote = self.state.vote;
@@ -488,24 +462,7 @@ impl LogWriter {
         index.state.committed = self.state.committed;
         let has_purged = std::mem::replace(&mut index.durable_purged, self.state.purged) != self.state.purged;
 
-        let number = active.number;
-        let end = active.offset;
-        let range = active.sampler.range;
-        let parts = active.sampler.parts;
-        let segment = index.segments.entry(number).or_insert_with(|| Segment {
-            number,
-            file: self.shared.files.add(active.path.clone(), &active.file),
-            kind: SegmentKind::Log,
-            range,
-            parts,
-            end,
-            sealed: false,
-            rows: active.sampler.rows.clone(),
-        });
-        segment.end = end;
-        segment.range = range;
-        segment.parts = parts;
-        index.allocation.active = active.space();
+        publish_segment(&self.shared, &mut index, active);
 
         let synced = index.synced_before;
         index.tail.evict(synced, self.shared.options.tail_cache_bytes);
@@ -710,4 +667,60 @@ async fn write_failure_marker(shared: &Shared, marker: SyncFailureMarker) {
     if let Err(error) = written.await {
         tracing::warn!(error = %kubemq_runtime::chain(&error), "failed to write the sync failure marker; the next start will rewrite the last write group instead");
     }
+}
+
+/// Applies the frames of a group, which were written from the offset `start` on. Returns how many of them are entries.
+fn apply_group(
+    state: &mut HardState,
+    index: &mut LogIndex,
+    active: &mut ActiveSegment,
+    group: &GroupBuilder,
+    start: u64,
+) -> u64 {
+    let mut entries = 0;
+    for GroupFrame { frame, offset: relative_offset, epoch } in &group.frames {
+        entries += u64::from(matches!(frame.header.kind, Kind::Entry(_)));
+        match apply_frame(
+            state,
+            &mut active.sampler,
+            &mut index.positions,
+            active.number,
+            start + relative_offset,
+            frame,
+        ) {
+            Ok(None) => {}
+            Ok(Some(truncated)) => index.invalidate_read_ahead(truncated),
+            Err(reason) => tracing::error!(reason, "cannot decode a frame that was just written"),
+        }
+
+        if *epoch == Some(index.epoch) {
+            // There has been no truncation since, so these are the entries that callers see.
+            let before =
+                if frame.header.flag || frame.header.kind != Kind::Truncate { frame.header.id.index + 1 } else { 0 };
+            index.synced_before = index.synced_before.max(before);
+        }
+    }
+    entries
+}
+
+/// Makes the current end of the active segment visible to readers.
+fn publish_segment(shared: &Shared, index: &mut LogIndex, active: &ActiveSegment) {
+    let number = active.number;
+    let end = active.offset;
+    let range = active.sampler.range;
+    let parts = active.sampler.parts;
+    let segment = index.segments.entry(number).or_insert_with(|| Segment {
+        number,
+        file: shared.files.add(active.path.clone(), &active.file),
+        kind: SegmentKind::Log,
+        range,
+        parts,
+        end,
+        sealed: false,
+        rows: active.sampler.rows.clone(),
+    });
+    segment.end = end;
+    segment.range = range;
+    segment.parts = parts;
+    index.allocation.active = active.space();
 }

@@ -4,11 +4,11 @@
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kubemq_drivers::fuzzing::{read_memcached_reply, reencode_stomp_frame};
+use kubemq_port_kubemq::testing::{ClientFrame, Scanner};
 use kubemq_raft::network::PeerFrame;
 use kubemq_runtime::Random;
 use kubemq_server::cluster::fuzzing::decode_connection;
 use kubemq_storage::Parts;
-use kubemq_wire::grpc::frames::{ClientFrame, Scanner};
 use tokio::io::BufReader;
 
 use crate::targets::Verdict;
@@ -198,7 +198,7 @@ pub(crate) fn read_peer(bytes: &[u8]) -> Verdict {
     for (_, frame) in messages {
         match reencode(&frame) {
             Some(encoded) => assert_eq!(reencode(&encoded), Some(encoded.clone())),
-            None if kubemq_node::links::fuzzing::decode(&frame) => {}
+            None if kubemq_replica::links::fuzzing::decode(&frame) => {}
             None => verdict = Verdict::Rejected,
         }
     }
@@ -206,19 +206,19 @@ pub(crate) fn read_peer(bytes: &[u8]) -> Verdict {
 }
 
 pub(crate) fn kafka_request(random: &Random) -> Vec<u8> {
-    kubemq_kafka::fuzzing::request(|| random.below(u64::MAX))
+    kubemq_port_kafka::fuzzing::request(|| random.below(u64::MAX))
 }
 
 /// An accepted request survives a round trip.
 pub(crate) fn read_kafka_request(bytes: &[u8]) -> Verdict {
-    kubemq_kafka::fuzzing::read_request(bytes).map_or(Verdict::Rejected, Verdict::accepted)
+    kubemq_port_kafka::fuzzing::read_request(bytes).map_or(Verdict::Rejected, Verdict::accepted)
 }
 
 pub(crate) fn kafka_batch(random: &Random) -> Vec<u8> {
-    kubemq_kafka::fuzzing::batch(|| random.below(u64::MAX))
+    kubemq_port_kafka::fuzzing::batch(|| random.below(u64::MAX))
 }
 
 /// The records of an accepted batch survive a round trip.
 pub(crate) fn read_kafka_batch(bytes: &[u8]) -> Verdict {
-    kubemq_kafka::fuzzing::read_batch(bytes).map_or(Verdict::Rejected, Verdict::accepted)
+    kubemq_port_kafka::fuzzing::read_batch(bytes).map_or(Verdict::Rejected, Verdict::accepted)
 }

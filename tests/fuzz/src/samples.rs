@@ -229,7 +229,7 @@ fn kafka_operation(random: &Random, topic: ChannelId, name: Name) -> KafkaOperat
 fn pack_operation(random: &Random, topic: ChannelId, channel: Option<&Channel>) -> PackOperation {
     let first = channel.map_or_else(|| random.below(9), Channel::first_unpacked);
     let end = channel.map_or(first + random.below(9), Channel::next_sequence);
-    let last_pack = channel.and_then(|channel| channel.packs().back());
+    let last_pack = channel.and_then(|channel| channel.packs().list().back());
     let last_body = Reference::new(end, 1);
     let summary = PackSummary { first, end, last_body, tombstone_time: random.below(2), ..PackSummary::default() };
     let size = Size { count: random.below(3), bytes: random.below(40), stored: random.below(9) };
@@ -247,7 +247,7 @@ fn pack_operation(random: &Random, topic: ChannelId, channel: Option<&Channel>) 
         },
         8 => PackOperation::SplitSpan(SplitSpan {
             channel: topic,
-            held: channel.map_or(0, |channel| channel.packed_size().count),
+            held: channel.map_or(0, |channel| channel.packs().size().count),
             sequences: 1..random.below(end + 1),
             count: size.count,
             bytes: size.bytes,
@@ -275,7 +275,7 @@ pub(crate) fn state(random: &Random) -> State {
     let mut state = State::new(Limits::default());
     for entry in 1..=1 + random.below(30) {
         let mut operations: Vec<Operation> = (0..1 + random.below(8)).map(|_| operation(random)).collect();
-        if let Some(topic) = state.topic(NAMES[below(random, NAMES.len())]) {
+        if let Some(topic) = state.kafka().topic(NAMES[below(random, NAMES.len())]) {
             operations.insert(0, pack_operation(random, topic.id(), Some(topic)).into());
         }
 
@@ -407,7 +407,8 @@ mod tests {
     #[test]
     fn many_sample_states_have_packs() {
         let random = Random::from_seed(1);
-        let has_packs = |state: State| state.channels(Kind::EventsStore).any(|channel| !channel.packs().is_empty());
+        let has_packs =
+            |state: State| state.channels(Kind::EventsStore).any(|channel| !channel.packs().list().is_empty());
 
         let count = (0..100).filter(|_| has_packs(state(&random))).count();
 

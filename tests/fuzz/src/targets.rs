@@ -67,13 +67,13 @@ pub const TARGETS: [Target; 16] = [
 ];
 
 fn pack(random: &Random) -> Vec<u8> {
-    let mut samples = kubemq_node::packs::fuzzing::samples();
+    let mut samples = kubemq_formats::packs::fuzzing::samples();
 
     samples.swap_remove(random.below(samples.len() as u64) as usize)
 }
 
 fn read_pack(bytes: &[u8]) -> Verdict {
-    if kubemq_node::packs::fuzzing::decode(bytes) { Verdict::Accepted } else { Verdict::Rejected }
+    if kubemq_formats::packs::fuzzing::decode(bytes) { Verdict::Accepted } else { Verdict::Rejected }
 }
 
 fn operation(random: &Random) -> Vec<u8> {

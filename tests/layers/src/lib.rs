@@ -8,7 +8,11 @@
 
 #![cfg(test)]
 
+mod cycles;
+mod dependencies;
 mod selects;
+mod sizes;
+mod workspace;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,12 +24,17 @@ const CRATES: &[&str] = &[
     "connectors/drivers",
     "raft",
     "server",
+    "server/admin",
+    "server/bindings",
     "server/broker",
     "server/cli",
-    "server/kafka",
+    "server/gateway",
+    "server/maintenance",
     "server/management",
     "server/node",
-    "server/wire",
+    "server/ports/kafka",
+    "server/ports/kubemq",
+    "server/replica",
     "storage",
 ];
 
@@ -82,16 +91,21 @@ fn sources(directory: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// Returns the source without comment lines and without top-level items that are marked `#[cfg(test)]`. It relies on
-/// rustfmt: such an item ends with the first unindented line that ends in `;` or `}`.
-fn production_code(source: &str) -> String {
+/// Returns the lines outside top-level items that are marked `#[cfg(test)]`. It relies on rustfmt: such an item ends with
+/// the first unindented line that ends in `;` or `}`.
+fn lines_without_tests(source: &str) -> impl Iterator<Item = &str> {
     let mut is_test = false;
-    let lines = source.lines().filter(|line| {
+    source.lines().filter(move |line| {
         is_test |= *line == "#[cfg(test)]";
-        let is_kept = !is_test && !line.trim_start().starts_with("//");
+        let is_kept = !is_test;
         is_test &= line.starts_with(' ') || !line.ends_with([';', '}']);
         is_kept
-    });
+    })
+}
+
+/// Returns the source without tests and without comment lines.
+fn production_code(source: &str) -> String {
+    let lines = lines_without_tests(source).filter(|line| !line.trim_start().starts_with("//"));
     lines.collect::<Vec<_>>().join("\n")
 }
 

@@ -20,7 +20,7 @@ use crate::compliance::binding::{self, Store};
 use crate::compliance::{self, Properties, connect, connected, extended, fetch, message, request, subject};
 use crate::servers::clouds::Emulator;
 
-const KEY: &str = include_str!("../../../../server/src/auth/fixtures/rsa.key.pem");
+const KEY: &str = include_str!("../../../../server/security/src/fixtures/rsa.key.pem");
 
 fn project(port: u16, switch: &'static str) -> Properties {
     let url = format!("http://127.0.0.1:{port}");

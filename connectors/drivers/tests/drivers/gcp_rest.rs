@@ -227,7 +227,7 @@ async fn functions_are_found_and_called() {
 
     let key = json!({
         "type": "service_account", "client_email": "a@example.com", "token_uri": format!("http://127.0.0.1:{port}/token"),
-        "private_key": include_str!("../../../../server/src/auth/fixtures/rsa.key.pem"),
+        "private_key": include_str!("../../../../server/security/src/fixtures/rsa.key.pem"),
     });
     let url = vec![("url", format!("http://127.0.0.1:{port}/private?a=b"))];
     let anonymous = connected(&functions::KIND, &url).await;

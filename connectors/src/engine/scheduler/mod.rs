@@ -17,6 +17,7 @@ use kubemq_runtime::Backoff;
 use tokio::sync::watch;
 
 use super::backlog::Backlog;
+use super::batches::{Batches, confirmed_first};
 use super::breaker::{Breaker, OUTAGE_BACKOFF};
 use super::job::{Job, Payload, RetryRule};
 use super::outputs;
@@ -46,14 +47,6 @@ pub(super) struct Schedule {
     pub(super) transform: Option<Arc<Transform>>,
     /// Whether the order of the messages depends only on the order in which concurrent calls of the target start.
     pub(super) calls_in_order: bool,
-}
-
-/// The batches that the target gets from a source.
-#[derive(Clone, Copy)]
-pub(super) struct Batches {
-    pub(super) size: Batching,
-    /// Whether their messages succeed or fail independently.
-    pub(super) are_unordered: bool,
 }
 
 /// The end of a message's attempts.
@@ -450,36 +443,4 @@ async fn send<P: Payload>(chain: &Chain, batches: Batches, jobs: &mut Vec<Job<P>
             Err(failure) => BatchOutcome::failed(failure),
         }
     }
-}
-
-/// Moves the failed messages of an unordered batch to its end, so that no confirmed one is sent again.
-pub(super) fn confirmed_first<P>(
-    jobs: &mut Vec<Job<P>>,
-    results: Vec<Result<Response, Failure>>,
-    accepts_others: bool,
-) -> BatchOutcome {
-    let mut outcome = BatchOutcome::confirmed(Vec::with_capacity(jobs.len()));
-    let mut results = results.into_iter();
-    let has_failed = |job: &mut Job<P>| match results.next() {
-        Some(Ok(response)) => {
-            outcome.confirmed.push(response);
-            false
-        }
-        Some(Err(failure)) if failure.class() == FailureClass::Unavailable => {
-            outcome.failure = Some(failure);
-            true
-        }
-        Some(Err(failure)) => {
-            job.max_batch = 1;
-            // The rejected messages are retried one after another, which must not look like a run of rejections.
-            job.is_at_fault |= accepts_others;
-            outcome.blames_first = true;
-            outcome.failure.get_or_insert(failure);
-            true
-        }
-        None => true,
-    };
-    let failed: Vec<Job<P>> = jobs.extract_if(.., has_failed).collect();
-    jobs.extend(failed);
-    outcome
 }

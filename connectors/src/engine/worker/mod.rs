@@ -23,7 +23,7 @@ use crate::middleware::metrics::Metrics;
 use crate::remote::{Remote, sanitize_client_id};
 use crate::runtime::{self, Instant};
 use crate::target::Target;
-use crate::{Failure, FailureClass, LocalChannels, Settings, Values, keep_offsets, path};
+use crate::{Failure, FailureClass, LocalChannels, Settings, SourceKind, Values, keep_offsets, path};
 
 mod baseline;
 mod dry_run;
@@ -397,38 +397,14 @@ impl Worker {
         let endpoint = &self.binding.sources[index];
         let pattern = match endpoint.kind {
             SourceType::Channel(pattern) => pattern,
-            SourceType::External(kind) => {
-                let mut settings = self.settings(&endpoint.values, self.stored_event_targets());
-                let window = external::fit_window(kind, &mut settings.values, chain.batching(&Order::Unordered));
-                let Some(source) = stop.run_until_cancelled(self.open_source(kind, settings)).await else {
-                    return Ok(());
-                };
-                let source = source?;
-                self.state.source_opened();
-                let intake = external::Intake {
-                    binding: Arc::clone(&self.binding),
-                    kind,
-                    index,
-                    window,
-                    chain: Arc::clone(chain),
-                    metrics: Arc::clone(&self.metrics),
-                    state: Arc::clone(&self.state),
-                    broker: self.local_client(),
-                    stop: stop.clone(),
-                    is_target_local: self.binding.targets.iter().all(|target| {
-                        matches!(
-                            target.kind,
-                            TargetType::Channel(Pattern::Queue | Pattern::EventsStore | Pattern::Events)
-                        ) && self.is_local(&target.values)
-                    }),
-                };
-                return external::forward(source, intake).await;
-            }
+            SourceType::External(kind) => return self.forward_external(index, kind, chain, stop).await,
         };
+
         let values = &endpoint.values;
         let broker = self.broker(values)?;
         let context = Arc::new(self.channel_context(pattern, values, chain, &broker)?);
         let subscription = self.subscription(index, pattern).await?;
+
         match pattern {
             Pattern::Queue | Pattern::EventsStore => {
                 let consumer: Arc<dyn StoredConsumer> =
@@ -464,6 +440,39 @@ impl Worker {
                 }
             }
         }
+    }
+
+    async fn forward_external(
+        self: &Arc<Self>,
+        index: usize,
+        kind: &'static SourceKind,
+        chain: &Arc<Chain>,
+        stop: &CancellationToken,
+    ) -> Result<(), Failure> {
+        let mut settings = self.settings(&self.binding.sources[index].values, self.stored_event_targets());
+        let window = external::fit_window(kind, &mut settings.values, chain.batching(&Order::Unordered));
+        let Some(source) = stop.run_until_cancelled(self.open_source(kind, settings)).await else {
+            return Ok(());
+        };
+        let source = source?;
+        self.state.source_opened();
+
+        let intake = external::Intake {
+            binding: Arc::clone(&self.binding),
+            kind,
+            index,
+            window,
+            chain: Arc::clone(chain),
+            metrics: Arc::clone(&self.metrics),
+            state: Arc::clone(&self.state),
+            broker: self.local_client(),
+            stop: stop.clone(),
+            is_target_local: self.binding.targets.iter().all(|target| {
+                matches!(target.kind, TargetType::Channel(Pattern::Queue | Pattern::EventsStore | Pattern::Events))
+                    && self.is_local(&target.values)
+            }),
+        };
+        external::forward(source, intake).await
     }
 
     fn channel_context(

@@ -205,7 +205,7 @@ fn program_that_does_not_compile_is_reported_with_its_position() {
         (r#"split("(") | test("a"; "q")"#, 1, 14, "invalid regular expression: the flags"),
         ("tostream", 1, 1, "there is no function `tostream/0`"),
     ] {
-        let text = Transform::compile(code).unwrap_err();
+        let text = Transform::compile(code).unwrap_err().to_string();
         assert!(
             text.starts_with(&format!("at line {line}, column {column} of the program: {error}")),
             "{code}: {text}"

@@ -91,6 +91,7 @@ impl Sweep {
 
     /// Returns the plan for the segments that were judged since the last call.
     pub(super) fn take_plan(&mut self) -> ReclaimPlan {
+        debug_assert!(self.listed_ranges <= self.options.max_ranges, "the list of ranges to copy exceeds its limit");
         let mut plan = std::mem::take(&mut self.plan);
         for sparse in &plan.sparse {
             self.listed_ranges -= sparse.referenced.len();
@@ -139,6 +140,7 @@ impl Sweep {
     }
 
     fn judge(&mut self, usage: SegmentUsage) {
+        debug_assert!(usage.segment.sealed, "the segment that is being written must not be reclaimed");
         self.options.preferred.remove(&usage.segment.number);
         let threshold = if self.options.is_disk_low { LOW_DISK_PERCENT } else { SPARSE_PERCENT };
 

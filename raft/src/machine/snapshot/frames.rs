@@ -32,6 +32,7 @@ impl StateFrameBuilder {
             return None;
         }
         self.bytes = 0;
+        debug_assert!(self.chunks.len() <= MAX_FRAME_CHUNKS, "a frame has too many chunks");
         Some(Writer::new(self.kind).finish_with_bodies(std::mem::take(&mut self.chunks)))
     }
 }
@@ -55,6 +56,7 @@ impl BodyFrameBuilder {
             return None;
         }
         self.bytes = 0;
+        debug_assert!(self.bodies.len() <= MAX_FRAME_CHUNKS, "a frame has too many bodies");
         let mut writer = Writer::new(Kind::SnapshotBodies);
         writer.u32(types::length(self.bodies.len()));
         let mut chunks = Vec::with_capacity(self.bodies.len());

@@ -2,6 +2,7 @@
 //! messages; [`crate::state`] handles moves, timers and limits.
 
 mod batches;
+mod kafka;
 mod mirror;
 mod packs;
 mod quotas;
@@ -12,6 +13,8 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub use self::batches::BatchSlice;
+pub use self::kafka::ChannelKafka;
+pub use self::packs::ChannelPacks;
 use self::quotas::QuotaState;
 pub use self::sizes::{CertainSize, Piece, PieceKind};
 use crate::copies::{Copies, MessageCopy, RemovedCopies};
@@ -269,7 +272,7 @@ impl Channel {
     /// The sequence below which the events of an events-store channel were trimmed.
     #[must_use]
     pub fn start(&self) -> u64 {
-        self.own_start().or_else(|| Some(self.packed_sequences()?.start)).unwrap_or(self.settled.floor())
+        self.own_start().or_else(|| Some(self.packs().sequences()?.start)).unwrap_or(self.settled.floor())
     }
 
     /// The lowest sequence that is unsettled or packed. Compaction may have removed its event.
@@ -281,7 +284,7 @@ impl Channel {
     /// The highest sequence that is unsettled or packed.
     #[must_use]
     pub fn last_sequence(&self) -> Option<u64> {
-        self.previous_unsettled(u64::MAX).or_else(|| Some(self.packed_sequences()?.end - 1))
+        self.previous_unsettled(u64::MAX).or_else(|| Some(self.packs().sequences()?.end - 1))
     }
 
     /// The last stored sequence at or before `from` that is unsettled.
@@ -293,13 +296,13 @@ impl Channel {
     /// The number of unsettled messages, including those in flight, and of packed events.
     #[must_use]
     pub fn waiting(&self) -> u64 {
-        self.waiting.saturating_add(self.packed_size().count)
+        self.waiting.saturating_add(self.packs().size().count)
     }
 
     /// The original size of those messages.
     #[must_use]
     pub fn waiting_bytes(&self) -> u64 {
-        self.waiting_bytes.saturating_add(self.packed_size().bytes)
+        self.waiting_bytes.saturating_add(self.packs().size().bytes)
     }
 
     /// The number of unsettled messages that are dead letters.
@@ -456,6 +459,31 @@ impl Channel {
         Lookup::Found(first.max(self.first_unpacked()))
     }
 
+    /// Returns the lowest unpacked sequence whose body is at this position in the log or after it, or the next sequence if there
+    /// is none. Intended for channels that contain no copies.
+    #[must_use]
+    pub fn first_from_body(&self, entry: u64, part: u16) -> Lookup<u64> {
+        let mut sequence = match self.first_from_entry(entry) {
+            Lookup::Found(sequence) => sequence,
+            other => return other,
+        };
+        loop {
+            let range = match self.next_range(sequence) {
+                Lookup::Found(range) if range.entry == entry => range,
+                Lookup::Evicted(block) => return Lookup::Evicted(block),
+                Lookup::Found(_) | Lookup::Missing => return Lookup::Found(sequence),
+            };
+            let earlier = match part.saturating_sub(range.first_part) {
+                1.. if range.batch.is_some() => range.count,
+                parts => parts.min(range.count),
+            };
+            sequence = range.first_sequence + u64::from(earlier);
+            if earlier < range.count {
+                return Lookup::Found(sequence);
+            }
+        }
+    }
+
     /// Returns the count and total size of a run's unsettled messages.
     pub(crate) fn unsettled_in(&self, run: &Run) -> (u64, u64) {
         unsettled_in(&self.settled, run)
@@ -470,7 +498,7 @@ impl Channel {
     /// Whether the channel has no stored messages, no delayed messages and no cursors.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.waiting == 0 && self.packed_sequences().is_none() && self.totals.delayed == 0 && self.cursors.len() == 0
+        self.waiting == 0 && self.packs().sequences().is_none() && self.totals.delayed == 0 && self.cursors.len() == 0
     }
 
     /// Returns the memory used by this channel, except its [`Channel::key_bytes`].

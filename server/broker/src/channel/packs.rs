@@ -9,79 +9,77 @@ use crate::objects::{ObjectId, PackObject};
 use crate::pack::{CleanPoint, Pack, PackedRange, Size};
 use crate::packed::{Offloaded, Packed};
 use crate::packed_sizes::SizeSpan;
-use crate::topic::Layout;
 
-impl Channel {
+/// The packs of a channel, and the sizes of the events in them.
+#[derive(Clone, Copy, Debug)]
+pub struct ChannelPacks<'a> {
+    pub(super) channel: &'a Channel,
+}
+
+impl<'a> ChannelPacks<'a> {
     /// Returns the packs of a topic's channel, oldest events first. A partition's events are in those of its topic.
     #[must_use]
-    pub fn packs(&self) -> &VecDeque<Pack> {
+    pub fn list(self) -> &'a VecDeque<Pack> {
         static NONE: VecDeque<Pack> = VecDeque::new();
 
-        self.packed.as_ref().map_or(&NONE, |packed| packed.packs())
+        self.channel.packed.as_ref().map_or(&NONE, |packed| packed.packs())
     }
 
-    /// Returns the size of [`Channel::packs`] in the log.
+    /// Returns the size of [`ChannelPacks::list`] in the log.
     #[must_use]
-    pub fn pack_bytes(&self) -> u64 {
-        self.packed.as_ref().map_or(0, |packed| packed.pack_bytes())
+    pub fn stored_bytes(self) -> u64 {
+        self.channel.packed.as_ref().map_or(0, |packed| packed.pack_bytes())
     }
 
     /// Returns the objects of the packs that are offloaded.
-    pub fn objects(&self) -> impl Iterator<Item = PackObject> + '_ {
-        self.packs().iter().filter_map(|pack| pack.object)
+    pub fn objects(self) -> impl Iterator<Item = PackObject> + 'a {
+        self.list().iter().filter_map(|pack| pack.object)
     }
 
-    /// Returns the number of [`Channel::objects`].
+    /// Returns the number of [`ChannelPacks::objects`].
     #[must_use]
-    pub fn object_count(&self) -> u64 {
+    pub fn object_count(self) -> u64 {
         self.offloaded().map_or(0, |offloaded| offloaded.count)
     }
 
-    /// Returns the size of [`Channel::objects`] in the bucket.
+    /// Returns the size of [`ChannelPacks::objects`] in the bucket.
     #[must_use]
-    pub fn offloaded_bytes(&self) -> u64 {
+    pub fn offloaded_bytes(self) -> u64 {
         self.offloaded().map_or(0, |offloaded| offloaded.bytes)
     }
 
-    fn offloaded(&self) -> Option<&Offloaded> {
-        self.packed.as_ref()?.offloaded.as_deref()
-    }
-
-    /// Returns the objects whose packs were removed since the last call, if there are any.
-    #[inline]
-    pub(crate) fn take_released_objects(&mut self) -> Option<Vec<ObjectId>> {
-        if self.offloaded()?.released.is_empty() {
-            return None;
-        }
-        Some(std::mem::take(&mut self.packed_mut().offloaded.as_mut()?.released))
+    fn offloaded(self) -> Option<&'a Offloaded> {
+        self.channel.packed.as_ref()?.offloaded.as_deref()
     }
 
     /// Returns the amount of the retained events that are packed.
     #[must_use]
-    pub fn packed_size(&self) -> Size {
-        self.packed.as_ref().map_or(Size::default(), |packed| packed.sizes.total())
+    #[inline]
+    pub fn size(self) -> Size {
+        self.channel.packed.as_ref().map_or(Size::default(), |packed| packed.sizes.total())
     }
 
     /// Estimates the amount of the retained events among `sequences` that are packed.
     #[must_use]
-    pub fn packed_size_of(&self, sequences: Range<u64>) -> Size {
-        self.packed_spans(sequences).fold(Size::default(), |sum, span| sum + span.size)
+    pub fn size_of(self, sequences: Range<u64>) -> Size {
+        self.spans(sequences).fold(Size::default(), |sum, span| sum + span.size)
     }
 
     /// Returns the sequences from the first retained one that is packed to the last, unless there are none.
     #[must_use]
-    pub fn packed_sequences(&self) -> Option<Range<u64>> {
-        let spans = self.packed.as_ref()?.sizes.spans();
+    #[inline]
+    pub fn sequences(self) -> Option<Range<u64>> {
+        let spans = self.channel.packed.as_ref()?.sizes.spans();
 
         Some(spans.front()?.sequences.start..spans.back()?.sequences.end)
     }
 
     /// Returns the retained parts of `sequences` that are packed. A pack may still hold events outside of them.
     #[must_use]
-    pub fn retained_packed(&self, sequences: Range<u64>) -> Vec<Range<u64>> {
+    pub fn retained(self, sequences: Range<u64>) -> Vec<Range<u64>> {
         let mut ranges: Vec<Range<u64>> = Vec::new();
 
-        for span in self.packed_spans(sequences) {
+        for span in self.spans(sequences) {
             match ranges.last_mut() {
                 Some(last) if last.end == span.sequences.start => last.end = span.sequences.end,
                 _ => ranges.push(span.sequences),
@@ -92,36 +90,79 @@ impl Channel {
 
     /// Returns the sequences at which the spans among `sequences` end. A rewrite states what it frees in each span.
     #[must_use]
-    pub fn span_ends(&self, sequences: &Range<u64>) -> Vec<u64> {
+    pub fn span_ends(self, sequences: &Range<u64>) -> Vec<u64> {
         self.whole_spans(sequences).map(|span| span.sequences.end).collect()
     }
 
     /// If a trim up to the sequence before `at` would cut a span, returns the sequences and the count of that span.
     #[must_use]
-    pub fn span_cut_by(&self, at: u64) -> Option<(Range<u64>, u64)> {
+    pub fn span_cut_by(self, at: u64) -> Option<(Range<u64>, u64)> {
         let span = self.whole_spans(&(at..at.saturating_add(1))).next()?;
 
         (span.sequences.start < at).then(|| (span.sequences.clone(), span.size.count))
     }
 
-    pub(super) fn whole_spans(&self, sequences: &Range<u64>) -> impl Iterator<Item = &SizeSpan> + use<'_> {
-        self.packed.as_ref().map(|packed| packed.sizes.touching(sequences)).into_iter().flatten()
+    pub(super) fn whole_spans(self, sequences: &Range<u64>) -> impl Iterator<Item = &'a SizeSpan> + use<'a> {
+        self.channel.packed.as_ref().map(|packed| packed.sizes.touching(sequences)).into_iter().flatten()
     }
 
     /// Returns the first packed events among `sequences`, up to about `max_count` of them or `max_bytes`.
     #[must_use]
-    pub fn plan_packed(&self, sequences: Range<u64>, max_count: u64, max_bytes: u64) -> Option<PackedRange> {
-        let sizes = &self.packed.as_ref()?.sizes;
+    pub fn plan(self, sequences: Range<u64>, max_count: u64, max_bytes: u64) -> Option<PackedRange> {
+        let sizes = &self.channel.packed.as_ref()?.sizes;
         let range = sizes.plan(sequences, max_count, max_bytes)?;
 
-        Some(if self.has_aborts() { sizes.allow_for_gaps(range, max_count, max_bytes) } else { range })
+        Some(if self.channel.has_aborts() { sizes.allow_for_gaps(range, max_count, max_bytes) } else { range })
+    }
+
+    /// Returns how far a topic is compacted.
+    #[must_use]
+    pub fn clean_point(self) -> CleanPoint {
+        self.channel.packed.as_ref().map_or(CleanPoint::default(), |packed| packed.clean_point)
+    }
+
+    /// Returns how many events compaction has removed from this channel.
+    #[must_use]
+    pub fn compacted(self) -> u64 {
+        self.channel.packed.as_ref().map_or(0, |packed| packed.compacted)
+    }
+
+    pub(crate) fn spans(self, sequences: Range<u64>) -> impl Iterator<Item = SizeSpan> + 'a {
+        self.channel.packed.as_ref().map(|packed| packed.sizes.within(sequences)).into_iter().flatten()
+    }
+
+    /// Returns where the gap of aborted records before `first` starts, if packed events precede it. It joins the next
+    /// span, so that the number of spans does not grow with that of aborts.
+    fn gap_before(self, first: u64) -> Option<u64> {
+        let gap = self.sequences().filter(|_| self.channel.has_aborts())?.end..=first;
+
+        // A gap at the split may have been trimmed, and the packs may still hold its events for the partitions.
+        self.channel.kafka().split().is_none_or(|split| !gap.contains(&split)).then_some(*gap.start())
+    }
+}
+
+impl Channel {
+    /// Returns the channel's packs.
+    #[inline]
+    #[must_use]
+    pub fn packs(&self) -> ChannelPacks<'_> {
+        ChannelPacks { channel: self }
+    }
+
+    /// Returns the objects whose packs were removed since the last call, if there are any.
+    #[inline]
+    pub(crate) fn take_released_objects(&mut self) -> Option<Vec<ObjectId>> {
+        if self.packs().offloaded()?.released.is_empty() {
+            return None;
+        }
+        Some(std::mem::take(&mut self.packed_mut().offloaded.as_mut()?.released))
     }
 
     /// Returns the first sequence at or after `from` that is stored and was not trimmed. Compaction may have removed
     /// its event.
     #[must_use]
     pub fn next_retained(&self, from: u64) -> Option<u64> {
-        let packed = self.packed_spans(from..u64::MAX).next().map(|span| span.sequences.start);
+        let packed = self.packs().spans(from..u64::MAX).next().map(|span| span.sequences.start);
 
         packed.or_else(|| self.next_unsettled(from))
     }
@@ -144,22 +185,6 @@ impl Channel {
         self.waiting
     }
 
-    /// Returns how far a topic is compacted.
-    #[must_use]
-    pub fn clean_point(&self) -> CleanPoint {
-        self.packed.as_ref().map_or(CleanPoint::default(), |packed| packed.clean_point)
-    }
-
-    /// Returns how many events compaction has removed from this channel.
-    #[must_use]
-    pub fn compacted(&self) -> u64 {
-        self.packed.as_ref().map_or(0, |packed| packed.compacted)
-    }
-
-    pub(crate) fn packed_spans(&self, sequences: Range<u64>) -> impl Iterator<Item = SizeSpan> + '_ {
-        self.packed.as_ref().map(|packed| packed.sizes.within(sequences)).into_iter().flatten()
-    }
-
     pub(crate) fn packed_mut(&mut self) -> &mut Packed {
         Arc::make_mut(self.packed.get_or_insert_default())
     }
@@ -176,14 +201,14 @@ impl Channel {
             let before = removed.count;
             self.settle_unpacked(first, end - 1, &mut removed);
 
-            let first = self.gap_before(first).unwrap_or(first);
+            let first = self.packs().gap_before(first).unwrap_or(first);
             let size = size_of_first(removed.count).saturating_sub(size_of_first(before));
             let span = SizeSpan { sequences: first..end, size };
 
             // Retention measures the events before the split apart from the others.
-            let may_join = self.split() != Some(first);
+            let may_join = self.kafka().split() != Some(first);
             // Only the size of the whole pack is exact, so it stays in one span.
-            if before > 0 && may_join && self.packed_sequences().is_some_and(|packed| packed.end == first) {
+            if before > 0 && may_join && self.packs().sequences().is_some_and(|packed| packed.end == first) {
                 self.packed_mut().sizes.extend_last(&span);
             } else {
                 self.packed_mut().sizes.push(span, may_join);
@@ -198,19 +223,10 @@ impl Channel {
         removed.dropped
     }
 
-    /// Returns where the gap of aborted records before `first` starts, if packed events precede it. It joins the next
-    /// span, so that the number of spans does not grow with that of aborts.
-    fn gap_before(&self, first: u64) -> Option<u64> {
-        let gap = self.packed_sequences().filter(|_| self.has_aborts())?.end..=first;
-
-        // A gap at the split may have been trimmed, and the packs may still hold its events for the partitions.
-        self.split().is_none_or(|split| !gap.contains(&split)).then_some(*gap.start())
-    }
-
     /// Stops retaining the packed events among `sequences`.
     #[cold]
     pub(super) fn settle_packed(&mut self, sequences: &Range<u64>, removed: &mut Removed) {
-        if self.packed_spans(sequences.clone()).next().is_none() {
+        if self.packs().spans(sequences.clone()).next().is_none() {
             return;
         }
 
@@ -221,17 +237,8 @@ impl Channel {
         }
 
         // Which packs the partitions still need is known only from the packs' directories.
-        if self.split().is_none() {
+        if self.kafka().split().is_none() {
             self.packed_mut().remove_trimmed_packs();
-        }
-    }
-
-    /// For a topic with several partitions, returns the first sequence that is indexed in a partition channel too.
-    #[must_use]
-    pub fn split(&self) -> Option<u64> {
-        match self.topic.as_ref()?.layout {
-            Layout::Partitioned { split, .. } => Some(split),
-            Layout::Single | Layout::PartitionOf(_) => None,
         }
     }
 }

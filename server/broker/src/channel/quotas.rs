@@ -32,7 +32,7 @@ impl Channel {
             return QuotaUsage { bytes: 0, channels: 1 };
         }
 
-        let stored = self.pack_bytes().saturating_add(self.unpacked_stored_bytes());
+        let stored = self.packs().stored_bytes().saturating_add(self.unpacked_stored_bytes());
         QuotaUsage { bytes: stored.saturating_add(state.delayed_bytes), channels: 1 }
     }
 

@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use super::{Channel, MessageRange};
+use super::{Channel, ChannelPacks, MessageRange};
 use crate::pack::Size;
 use crate::runs::{Run, RunLookup};
 
@@ -43,16 +43,14 @@ pub struct CertainSize {
     pub evicted: Option<u64>,
 }
 
-impl Channel {
+impl<'a> ChannelPacks<'a> {
     /// Returns the packed events among `sequences`, oldest first.
-    pub fn packed_pieces(&self, sequences: Range<u64>) -> impl Iterator<Item = Piece> + '_ {
-        self.packed_spans(sequences).map(|span| Piece {
-            sequences: span.sequences,
-            size: span.size,
-            kind: PieceKind::Packed,
-        })
+    pub fn pieces(self, sequences: Range<u64>) -> impl Iterator<Item = Piece> + 'a {
+        self.spans(sequences).map(|span| Piece { sequences: span.sequences, size: span.size, kind: PieceKind::Packed })
     }
+}
 
+impl Channel {
     /// Returns the unpacked messages among `sequences`, oldest first.
     pub fn unpacked_pieces(&self, sequences: Range<u64>) -> impl Iterator<Item = Piece> + '_ {
         let end = sequences.end.min(self.next);
@@ -137,7 +135,7 @@ impl Channel {
     pub fn waiting_after(&self, sequence: u64) -> u64 {
         let from = sequence.saturating_add(1).min(self.next);
         let unpacked = self.settled.count_unsettled(from, self.next);
-        let spans = self.whole_spans(&(from..self.next));
+        let spans = self.packs().whole_spans(&(from..self.next));
         let packed = spans.map(|span| span.size.count.min(span.sequences.end.saturating_sub(from)));
 
         packed.fold(unpacked, u64::saturating_add)

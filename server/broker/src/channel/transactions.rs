@@ -6,9 +6,36 @@
 
 use std::ops::Range;
 
-use super::{Channel, Removed};
+use super::{Channel, ChannelKafka, Removed};
 use crate::reference::Reference;
 use crate::topic::FirstRecord;
+
+impl ChannelKafka<'_> {
+    /// Returns where in the log the first record of the oldest open transaction is.
+    #[must_use]
+    pub fn first_open_body(self) -> Option<Reference> {
+        self.channel.oldest_open().map(|(_, first)| first.body)
+    }
+
+    /// Returns the producer id of the transaction behind which readers wait.
+    #[must_use]
+    pub fn blocking_producer(self) -> Option<u64> {
+        self.channel
+            .oldest_open()
+            .filter(|_| self.channel.stable_sequence() < self.channel.next)
+            .map(|(_, first)| first.producer)
+    }
+
+    /// Returns whether the channel holds nothing but a gap, and that is older than `time` (in nanoseconds).
+    #[must_use]
+    pub fn is_expired_gap(self, time: u64) -> bool {
+        // The last activity is a poor substitute, because each commit of an offset renews it.
+        let left_at =
+            self.channel.topic.as_ref().and_then(|topic| topic.last_gap_at).unwrap_or(self.channel.last_activity);
+
+        self.channel.start() < self.channel.next && self.channel.first_sequence().is_none() && left_at < time
+    }
+}
 
 impl Channel {
     /// Returns the sequence below which no event belongs to an open transaction. It never decreases.
@@ -17,22 +44,10 @@ impl Channel {
         self.oldest_open().map_or(self.next, |(sequence, _)| sequence.max(self.start()))
     }
 
-    /// Returns where in the log the first record of the oldest open transaction is.
-    #[must_use]
-    pub fn first_open_body(&self) -> Option<Reference> {
-        self.oldest_open().map(|(_, first)| first.body)
-    }
-
-    /// Returns the producer id of the transaction behind which readers wait.
-    #[must_use]
-    pub fn blocking_producer(&self) -> Option<u64> {
-        self.oldest_open().filter(|_| self.stable_sequence() < self.next).map(|(_, first)| first.producer)
-    }
-
     /// Returns the last sequence before the stable one that is unsettled or packed.
     #[must_use]
     pub fn last_stable_event(&self) -> Option<u64> {
-        self.previous_unsettled(self.stable_sequence() - 1).or_else(|| Some(self.packed_sequences()?.end - 1))
+        self.previous_unsettled(self.stable_sequence() - 1).or_else(|| Some(self.packs().sequences()?.end - 1))
     }
 
     /// Returns whether records were ever aborted in this channel, so that it may have gaps where nothing was trimmed.
@@ -48,26 +63,6 @@ impl Channel {
             Some(start) => start.max(from),
             None => self.next_retained(from).unwrap_or_else(|| self.start().max(from)),
         }
-    }
-
-    /// Returns whether the channel holds nothing but a gap, and that is older than `time` (in nanoseconds).
-    #[must_use]
-    pub fn is_expired_gap(&self, time: u64) -> bool {
-        // The last activity is a poor substitute, because each commit of an offset renews it.
-        let left_at = self.topic.as_ref().and_then(|topic| topic.last_gap_at).unwrap_or(self.last_activity);
-
-        self.start() < self.next && self.first_sequence().is_none() && left_at < time
-    }
-
-    /// Returns whether an open transaction has sent an offset for this group.
-    #[must_use]
-    pub fn has_pending_offset(&self, group: &str) -> bool {
-        self.topic.as_ref().is_some_and(|topic| topic.pending.contains(group))
-    }
-
-    /// Returns the groups for which [`Channel::has_pending_offset`] holds, by name.
-    pub fn pending_groups(&self) -> impl Iterator<Item = &str> {
-        self.topic.iter().flat_map(|topic| topic.pending.groups())
     }
 
     pub(super) fn own_start(&self) -> Option<u64> {

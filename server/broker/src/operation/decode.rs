@@ -87,17 +87,9 @@ impl Operation {
             }
             ACK => Self::Ack { channel: take_id(&mut rest)?, sequences: Sequences::decode(&mut rest)? },
             MOVE => decode_move(&mut rest, version)?,
-            DROP => {
-                let reason = if version < DROP_VERSION { DropReason::Expired } else { take_reason(&mut rest)? };
-                Self::Drop { channel: take_id(&mut rest)?, sequences: Sequences::decode(&mut rest)?, reason }
-            }
+            DROP => decode_drop(&mut rest, version)?,
             RELEASE => Self::Release { timers: take_timers(&mut rest, version)? },
-            END_DELAYS => match take_byte(&mut rest)? {
-                flag @ (0 | 1) => {
-                    Self::EndDelays { timers: take_timers(&mut rest, RELEASE_VERSION)?, cancels: flag == 1 }
-                }
-                _ => return Err(DecodeError::Number),
-            },
+            END_DELAYS => decode_end_delays(&mut rest)?,
             CREATE => {
                 let (kind, channel) = take_channel(&mut rest)?;
                 Self::Create { kind, channel }
@@ -106,83 +98,33 @@ impl Operation {
                 let (kind, channel) = take_channel(&mut rest)?;
                 Self::Delete { kind, channel }
             }
-            PURGE => {
-                let (kind, channel) = take_channel(&mut rest)?;
-                let upto = take_number(&mut rest)?;
-                Self::Purge { kind, channel, upto, in_flight: Sequences::decode(&mut rest)? }
-            }
+            PURGE => decode_purge(&mut rest)?,
             DELETE_IF_IDLE => {
                 Self::DeleteIfIdle { channel: take_id(&mut rest)?, last_activity: take_number(&mut rest)? }
             }
             TRIM => Self::Trim { channel: take_id(&mut rest)?, upto: take_number(&mut rest)? },
-            OPEN_CURSOR => {
-                let channel = Name::from_bytes(take_bytes(&mut rest)?)?;
-                let subscriber = SubscriberKey::decode(&mut rest)?;
-                let start = Start::decode(take_byte(&mut rest)?, take_number(&mut rest)?)?;
-                Self::OpenCursor { channel, subscriber, start }
-            }
-            RECORD_START => {
-                let channel = take_id(&mut rest)?;
-                let subscriber = SubscriberKey::decode(&mut rest)?;
-                Self::RecordStart { channel, subscriber, sequence: take_number(&mut rest)? }
-            }
-            RESUME_CURSOR => {
-                let channel = Name::from_bytes(take_bytes(&mut rest)?)?;
-                let subscriber = SubscriberKey::decode(&mut rest)?;
-                Self::ResumeCursor { channel, subscriber, request: StartRequest::decode(&mut rest)? }
-            }
-            MOVE_CURSOR => {
-                let channel = take_id(&mut rest)?;
-                let subscriber = SubscriberKey::decode(&mut rest)?;
-                let after = take_number(&mut rest)?;
-                let events = take_number(&mut rest)?;
-                let bytes = take_number(&mut rest)?;
-                let generation = if version < MOVE_CURSOR_VERSION { 0 } else { take_number(&mut rest)? };
-                Self::MoveCursor { channel, subscriber, after, events, bytes, generation }
-            }
-            REWIND_CURSOR => {
-                let channel = take_id(&mut rest)?;
-                let subscriber = SubscriberKey::decode(&mut rest)?;
-                let after = take_number(&mut rest)?;
-                Self::RewindCursor { channel, subscriber, after, generation: take_number(&mut rest)? }
-            }
-            RESET_CURSOR => {
-                let channel = take_id(&mut rest)?;
-                let subscriber = SubscriberKey::decode(&mut rest)?;
-                let to = match take_byte(&mut rest)? {
-                    0 => None,
-                    tag => Some(Start::decode(tag, take_number(&mut rest)?)?),
-                };
-                Self::ResetCursor { channel, subscriber, to }
-            }
+            OPEN_CURSOR => decode_open_cursor(&mut rest)?,
+            RECORD_START => decode_record_start(&mut rest)?,
+            RESUME_CURSOR => decode_resume_cursor(&mut rest)?,
+            MOVE_CURSOR => decode_move_cursor(&mut rest, version)?,
+            REWIND_CURSOR => decode_rewind_cursor(&mut rest)?,
+            RESET_CURSOR => decode_reset_cursor(&mut rest)?,
             REMOVE_STALE_CURSORS => {
                 Self::RemoveStaleCursors { channel: take_id(&mut rest)?, before: take_number(&mut rest)? }
             }
             FAIL_DELIVERY => {
                 Self::FailDelivery { channel: take_id(&mut rest)?, sequences: Sequences::decode(&mut rest)? }
             }
-            RAISE => match take_number_u32(&mut rest)? {
-                level @ ..=NEWEST_LEVEL => Self::Raise { level },
-                level => return Err(DecodeError::UnknownLevel(level)),
-            },
-            PUT => {
-                let name = Name::from_bytes(take_bytes(&mut rest)?)?;
-                let revision = Some(take_number(&mut rest)?).filter(|revision| *revision != u64::MAX);
-                Self::Put { name, revision, value: take_bytes(&mut rest)? }
-            }
+            RAISE => decode_raise(&mut rest)?,
+            PUT => decode_put(&mut rest)?,
             CHAIN => Self::Chain { steps: chain::decode(&mut rest)? },
             LIMIT_CHANNELS => Self::LimitChannels { channels: take_number(&mut rest)? },
             DEFER => decode_defer(&mut rest)?,
-            CANCEL => {
-                Self::Cancel { channel: Name::from_bytes(take_bytes(&mut rest)?)?, key: KeyHash::decode(&mut rest)? }
-            }
+            CANCEL => decode_cancel(&mut rest)?,
             SET_QUOTA => Self::SetQuota(Box::new(SetQuota::decode(&mut rest)?)),
             SKIP_SEQUENCES => Self::SkipSequences { count: take_number(&mut rest)? },
             FORGET_KEYS => Self::ForgetKeys,
-            ALL_OR_NONE => match take_number_u16(&mut rest)? {
-                count @ ..=MAX_ATOMIC_PUBLISHES => Self::AllOrNone { count },
-                _ => return Err(DecodeError::TooMany),
-            },
+            ALL_OR_NONE => decode_all_or_none(&mut rest)?,
             IN_ORDER => Self::InOrder { count: take_number_u16(&mut rest)? },
             REJECT => Self::Reject { count: take_number_u16(&mut rest)?.try_into().map_err(|_| DecodeError::Number)? },
             APPEND..=SET_GROUP | TRIM_AFTER_SPLIT | COPY_RECORDS | SET_SOURCE_STARTS => {
@@ -221,6 +163,94 @@ fn take_reason(from: &mut Bytes) -> Result<DropReason, DecodeError> {
     let number = take_byte(from)?;
     let reason = DropReason::ALL.into_iter().find(|reason| *reason as u8 == number);
     reason.ok_or(DecodeError::UnknownReason(number))
+}
+
+fn decode_drop(from: &mut Bytes, version: u8) -> Result<Operation, DecodeError> {
+    let reason = if version < DROP_VERSION { DropReason::Expired } else { take_reason(from)? };
+    Ok(Operation::Drop { channel: take_id(from)?, sequences: Sequences::decode(from)?, reason })
+}
+
+fn decode_end_delays(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    match take_byte(from)? {
+        flag @ (0 | 1) => Ok(Operation::EndDelays { timers: take_timers(from, RELEASE_VERSION)?, cancels: flag == 1 }),
+        _ => Err(DecodeError::Number),
+    }
+}
+
+fn decode_purge(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let (kind, channel) = take_channel(from)?;
+    let upto = take_number(from)?;
+    Ok(Operation::Purge { kind, channel, upto, in_flight: Sequences::decode(from)? })
+}
+
+fn decode_open_cursor(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let channel = Name::from_bytes(take_bytes(from)?)?;
+    let subscriber = SubscriberKey::decode(from)?;
+    let start = Start::decode(take_byte(from)?, take_number(from)?)?;
+    Ok(Operation::OpenCursor { channel, subscriber, start })
+}
+
+fn decode_record_start(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let channel = take_id(from)?;
+    let subscriber = SubscriberKey::decode(from)?;
+    Ok(Operation::RecordStart { channel, subscriber, sequence: take_number(from)? })
+}
+
+fn decode_resume_cursor(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let channel = Name::from_bytes(take_bytes(from)?)?;
+    let subscriber = SubscriberKey::decode(from)?;
+    Ok(Operation::ResumeCursor { channel, subscriber, request: StartRequest::decode(from)? })
+}
+
+fn decode_move_cursor(from: &mut Bytes, version: u8) -> Result<Operation, DecodeError> {
+    let channel = take_id(from)?;
+    let subscriber = SubscriberKey::decode(from)?;
+    let after = take_number(from)?;
+    let events = take_number(from)?;
+    let bytes = take_number(from)?;
+    let generation = if version < MOVE_CURSOR_VERSION { 0 } else { take_number(from)? };
+    Ok(Operation::MoveCursor { channel, subscriber, after, events, bytes, generation })
+}
+
+fn decode_rewind_cursor(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let channel = take_id(from)?;
+    let subscriber = SubscriberKey::decode(from)?;
+    let after = take_number(from)?;
+    Ok(Operation::RewindCursor { channel, subscriber, after, generation: take_number(from)? })
+}
+
+fn decode_reset_cursor(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let channel = take_id(from)?;
+    let subscriber = SubscriberKey::decode(from)?;
+    let to = match take_byte(from)? {
+        0 => None,
+        tag => Some(Start::decode(tag, take_number(from)?)?),
+    };
+    Ok(Operation::ResetCursor { channel, subscriber, to })
+}
+
+fn decode_raise(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    match take_number_u32(from)? {
+        level @ ..=NEWEST_LEVEL => Ok(Operation::Raise { level }),
+        level => Err(DecodeError::UnknownLevel(level)),
+    }
+}
+
+fn decode_put(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let name = Name::from_bytes(take_bytes(from)?)?;
+    let revision = Some(take_number(from)?).filter(|revision| *revision != u64::MAX);
+    Ok(Operation::Put { name, revision, value: take_bytes(from)? })
+}
+
+fn decode_cancel(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    Ok(Operation::Cancel { channel: Name::from_bytes(take_bytes(from)?)?, key: KeyHash::decode(from)? })
+}
+
+fn decode_all_or_none(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    match take_number_u16(from)? {
+        count @ ..=MAX_ATOMIC_PUBLISHES => Ok(Operation::AllOrNone { count }),
+        _ => Err(DecodeError::TooMany),
+    }
 }
 
 fn decode_move(from: &mut Bytes, version: u8) -> Result<Operation, DecodeError> {

@@ -199,33 +199,9 @@ impl KafkaOperation {
             numbers.iter().for_each(|number| put_number(out, *number));
         };
         match self {
-            Self::Append(Append {
-                topic,
-                partition,
-                count,
-                whole_bytes,
-                timestamp_ms,
-                id,
-                codec,
-                is_transactional,
-                applied,
-            }) => {
-                put_head(APPEND, &[topic.0, (*partition).into(), (*count).into()]);
-                put_optional(out, *timestamp_ms, put_number);
-                put_optional(out, *id, |out, id| {
-                    put_number(out, id.producer);
-                    put_number(out, id.epoch.into());
-                    put_number(out, id.sequence.into());
-                });
-                if version >= APPEND_VERSION {
-                    out.put_u8(codec.map_or(NO_CODEC, |codec| codec as u8));
-                }
-                if let Some(bytes) = whole_bytes {
-                    put_number(out, (*bytes).into());
-                    put_optional(out, is_transactional.then_some(*applied), put_number);
-                } else if *is_transactional {
-                    put_number(out, *applied);
-                }
+            Self::Append(append) => {
+                put_head(APPEND, &[append.topic.0, append.partition.into(), append.count.into()]);
+                put_append_details(out, append, version);
             }
             Self::CopyRecords(copy) => copy.encode(out),
             Self::SetSourceStarts { topic, starts } => {
@@ -306,6 +282,26 @@ fn take_starts(from: &mut Bytes) -> Result<Vec<u64>, DecodeError> {
         starts.push(take_number(from)?);
     }
     Ok(starts)
+}
+
+/// Writes what follows the topic, the partition and the count.
+fn put_append_details(out: &mut BytesMut, append: &Append, version: u8) {
+    put_optional(out, append.timestamp_ms, put_number);
+    put_optional(out, append.id, |out, id| {
+        put_number(out, id.producer);
+        put_number(out, id.epoch.into());
+        put_number(out, id.sequence.into());
+    });
+
+    if version >= APPEND_VERSION {
+        out.put_u8(append.codec.map_or(NO_CODEC, |codec| codec as u8));
+    }
+    if let Some(bytes) = append.whole_bytes {
+        put_number(out, bytes.into());
+        put_optional(out, append.is_transactional.then_some(append.applied), put_number);
+    } else if append.is_transactional {
+        put_number(out, append.applied);
+    }
 }
 
 fn take_append(from: &mut Bytes, version: u8) -> Result<Append, DecodeError> {

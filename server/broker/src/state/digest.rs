@@ -1,12 +1,11 @@
 //! A hash of the state, for comparing replicas. It does not need evicted blocks, and costs one traversal of everything
 //! else.
 
-use super::State;
 use super::kafka::transactions::records as transactions;
 use super::kafka::{generations, sources};
 use super::records::Records;
 use super::snapshot::{outcome_as_numbers, totals_as_list};
-use super::{clock, first_sequences, packs, quotas};
+use super::{State, clock, first_sequences, packs, quotas};
 use crate::channel::Channel;
 use crate::codec::Checksum;
 use crate::levels::Feature;
@@ -54,11 +53,11 @@ pub(crate) fn digest(state: &State) -> u64 {
     add_records(&mut sum, sources::records(state));
     state.keys.add_to(&mut sum);
     add_records(&mut sum, Records::of_producers(state));
-    for (name, group) in state.groups().iter() {
+    for (name, group) in state.kafka().groups().iter() {
         add_records(&mut sum, Records::of_group(name, group));
     }
-    add_records(&mut sum, transactions::of_endings(state.transactions()));
-    for id in state.transactions().iter() {
+    add_records(&mut sum, transactions::of_endings(state.kafka().transactions()));
+    for id in state.kafka().transactions().iter() {
         add_records(&mut sum, transactions::of_id(id));
     }
     sum.value()
@@ -83,6 +82,33 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
     if channel.totals().unprocessed > 0 {
         sum.word(channel.totals().unprocessed);
     }
+
+    add_messages(sum, channel);
+    add_cursors(sum, channel);
+    add_records(sum, Records::of_channel(channel));
+    add_records(sum, packs::records::of_channel(channel));
+    add_records(sum, transactions::of_channel(channel));
+    for (sequence, deliveries) in channel.failed_deliveries.iter() {
+        sum.word(sequence);
+        sum.word(u64::from(deliveries));
+    }
+    for (sequence, not_before) in channel.failed_deliveries.backoffs() {
+        sum.word(sequence);
+        sum.word(not_before);
+    }
+    for copy in channel.copies.iter() {
+        let flags = u64::from(copy.cleared_policy) | u64::from(copy.fresh) << 1 | u64::from(copy.has_expired) << 2;
+        let flags = flags | u64::from(copy.arrival_tag) << 8 | u64::from(copy.arrival_value) << 32;
+        let numbers = [copy.sequence, copy.body.word(), copy.time, copy.expires_at, u64::from(copy.receive_count)];
+        for number in numbers.into_iter().chain([u64::from(copy.bytes), flags]) {
+            sum.word(number);
+        }
+        sum.slice(copy.rerouted_from.as_deref().unwrap_or_default().as_bytes());
+    }
+}
+
+/// Adds the settled set and the runs.
+fn add_messages(sum: &mut Checksum, channel: &Channel) {
     sum.word(channel.settled.floor());
     for (first, end) in channel.settled.full() {
         sum.word(first);
@@ -105,6 +131,9 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
         let counts = [run.part_and_units(), u64::from(run.count), u64::from(run.bytes)];
         [run.first_sequence, run.body.entry()].into_iter().chain(counts).for_each(|number| sum.word(number));
     }
+}
+
+fn add_cursors(sum: &mut Checksum, channel: &Channel) {
     sum.word(channel.cursors.len() as u64);
     for (subscriber, cursor) in channel.cursors.iter() {
         sum.slice(subscriber);
@@ -120,25 +149,5 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
         for number in history.numbers() {
             sum.word(number);
         }
-    }
-    add_records(sum, Records::of_channel(channel));
-    add_records(sum, packs::records::of_channel(channel));
-    add_records(sum, transactions::of_channel(channel));
-    for (sequence, deliveries) in channel.failed_deliveries.iter() {
-        sum.word(sequence);
-        sum.word(u64::from(deliveries));
-    }
-    for (sequence, not_before) in channel.failed_deliveries.backoffs() {
-        sum.word(sequence);
-        sum.word(not_before);
-    }
-    for copy in channel.copies.iter() {
-        let flags = u64::from(copy.cleared_policy) | u64::from(copy.fresh) << 1 | u64::from(copy.has_expired) << 2;
-        let flags = flags | u64::from(copy.arrival_tag) << 8 | u64::from(copy.arrival_value) << 32;
-        let numbers = [copy.sequence, copy.body.word(), copy.time, copy.expires_at, u64::from(copy.receive_count)];
-        for number in numbers.into_iter().chain([u64::from(copy.bytes), flags]) {
-            sum.word(number);
-        }
-        sum.slice(copy.rerouted_from.as_deref().unwrap_or_default().as_bytes());
     }
 }

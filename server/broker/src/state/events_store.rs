@@ -3,7 +3,7 @@
 //! read.
 
 use super::queue::Destination;
-use super::{ApplyContext, State};
+use super::{ApplyContext, State, kafka};
 use crate::channel::{Channel, Removed};
 use crate::cursors::{Cursor, CursorInfo, Start, SubscriberKey};
 use crate::effect::{Effect, OperationError, Outcome};
@@ -56,7 +56,7 @@ impl State {
         start: Start,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
-        self.check_no_kafka_client(name.as_str(), subscriber)?;
+        self.kafka().check_no_client(name.as_str(), subscriber)?;
         if self.channel(Kind::EventsStore, name.as_str()).is_some_and(|channel| !channel.has_space_for(subscriber)) {
             return Err(OperationError::TooManyCursors);
         }
@@ -69,7 +69,7 @@ impl State {
             // Skip the events that have been trimmed since the cursor was saved.
             let after = after.max(channel.start() - 1);
             channel.cursors.set(subscriber.as_bytes(), Cursor { after, last_used: context.time });
-            channel.forget_commit(subscriber);
+            kafka::forget_commit(channel, subscriber);
             after
         });
         Ok(Outcome::Opened { channel: id, after: after.unwrap_or_default() })
@@ -95,7 +95,7 @@ impl State {
         self.update_channel(id, |channel| {
             channel.last_activity = context.time;
             channel.count_settled(events, bytes);
-            channel.forget_commit(subscriber);
+            kafka::forget_commit(channel, subscriber);
             channel.cursors.set(subscriber.as_bytes(), Cursor { after, last_used: context.time });
         });
         Ok(Outcome::Advanced { after })
@@ -112,7 +112,7 @@ impl State {
         self.documents.require(Feature::GroupRewinds)?;
         let channel = self.stored_events(id).ok_or(OperationError::Conflict)?;
         let saved = channel.cursor(subscriber).ok_or(OperationError::Conflict)?;
-        self.check_no_kafka_client(channel.name(), subscriber)?;
+        self.kafka().check_no_client(channel.name(), subscriber)?;
 
         let after = after.max(channel.start() - 1);
         if after >= saved || generation < channel.cursor_generation(subscriber) {
@@ -120,7 +120,7 @@ impl State {
         }
 
         self.update_channel(id, |channel| {
-            channel.forget_commit(subscriber);
+            kafka::forget_commit(channel, subscriber);
             channel.cursors.set(subscriber.as_bytes(), Cursor { after, last_used: context.time });
         });
         Ok(Outcome::Advanced { after })
@@ -137,14 +137,14 @@ impl State {
         self.documents.require(Feature::OffsetResets)?;
         let channel = self.stored_events(id).filter(|channel| channel.cursor(subscriber).is_some());
         let channel = channel.ok_or(OperationError::Conflict)?;
-        self.check_no_kafka_client(channel.name(), subscriber)?;
+        self.kafka().check_no_client(channel.name(), subscriber)?;
 
         let keeps_history = self.documents.supports(Feature::StartPositions);
         let cursor = to.map(|start| Cursor { after: channel.initial_cursor(start), last_used: context.time });
         self.update_channel(id, |channel| {
             channel.last_activity = context.time;
             channel.cursors.reset(subscriber.as_bytes(), cursor, at.word());
-            channel.forget_commit(subscriber);
+            kafka::forget_commit(channel, subscriber);
 
             if keeps_history && let Some(cursor) = cursor {
                 let history =
@@ -158,14 +158,14 @@ impl State {
     }
 
     pub(crate) fn remove_stale_cursors(&mut self, id: ChannelId, before: u64) -> Outcome {
-        self.touch_active_cursors(id, self.time);
+        kafka::touch_active_cursors(self, id, self.time);
         let count = self.stored_events(id).map_or(0, |channel| channel.stale_cursors(before));
         if count > 0 {
             // Removing stale cursors does not count as using the channel.
             self.update_channel(id, |channel| {
                 let first = channel.first_retained();
                 channel.cursors.remove_stale(first, before);
-                channel.forget_commits_without_cursor();
+                kafka::forget_commits_without_cursor(channel);
             });
         }
         Outcome::CursorsRemoved { count }
@@ -208,7 +208,7 @@ impl Channel {
 
         self.cursors.len() + reserved < MAX_CURSORS_PER_CHANNEL
             || self.cursor(subscriber).is_some()
-            || (subscriber.is_group() && self.has_pending_offset(subscriber.name()))
+            || (subscriber.is_group() && self.kafka().has_pending_offset(subscriber.name()))
     }
 
     /// Returns the initial cursor for a start position: the sequence just before the first event to deliver.

@@ -22,7 +22,8 @@ impl State {
 
         // A mirror's offsets are those of its source.
         let is_own = |channel: &&Channel| {
-            channel.kind() == Kind::EventsStore && self.pack_owner(channel).is_some_and(|(topic, _)| !topic.is_mirror())
+            channel.kind() == Kind::EventsStore
+                && self.packs().owner(channel).is_some_and(|(topic, _)| !topic.kafka().is_mirror())
         };
         let channels = self.channels.values().map(|channel| &**channel).filter(is_own);
         let ends: Vec<(ChannelId, u64)> = channels.map(|channel| (channel.id(), channel.next_sequence())).collect();

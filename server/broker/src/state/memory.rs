@@ -37,7 +37,7 @@ impl ChannelMemory {
             total: channel.index_bytes(),
             sealed,
             copies,
-            offsets: channel.kafka_offset_bytes(),
+            offsets: channel.kafka().offset_bytes(),
             keyed: channel.key_bytes(),
         }
     }
@@ -79,7 +79,7 @@ impl State {
         self.channel_memory.total
             + self.timers.index_bytes()
             + self.expiries.index_bytes()
-            + self.transactions().index_bytes()
+            + self.kafka().transactions().index_bytes()
     }
 
     /// Returns the part of the index's memory used by messages that were stored again or released after a delay. These

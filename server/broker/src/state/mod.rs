@@ -22,6 +22,8 @@ pub(crate) mod referenced;
 pub(crate) mod restore;
 mod resume;
 pub(crate) mod snapshot;
+mod snapshot_blocks;
+pub(crate) mod snapshot_format;
 pub(crate) mod snapshot_reader;
 
 use std::collections::BTreeMap;
@@ -36,11 +38,12 @@ use self::kafka::KafkaState;
 use self::memory::ChannelMemory;
 use self::publish::Incoming;
 use self::queue::Destination;
-use self::restore::{RestoreError, SnapshotLoader};
+use self::restore::SnapshotLoader;
 use self::snapshot::Snapshot;
+use self::snapshot_format::RestoreError;
 use crate::catalog::Documents;
-use crate::channel::Channel;
-use crate::effect::{Applied, BatchOutcome, BatchResponse, Effect, OperationError, Outcome};
+use crate::channel::{Channel, Removed};
+use crate::effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 use crate::first_sequences::FirstSequences;
 use crate::keys::Keys;
 use crate::levels::Feature;
@@ -87,6 +90,38 @@ pub(crate) struct ApplyContext {
     pub(crate) due: Option<u64>,
     /// The channel that was created last.
     pub(crate) created: Option<ChannelId>,
+}
+
+impl ApplyContext {
+    /// Returns the effects, with one `Ready` for each channel that has new messages.
+    pub(crate) fn finish(mut self) -> Vec<Effect> {
+        self.ready.sort_unstable();
+        self.ready.dedup();
+        self.effects.extend(self.ready.into_iter().map(|channel| Effect::Ready { channel }));
+        self.effects.extend(self.due.map(|due| Effect::TimerSet { due }));
+        self.effects
+    }
+
+    pub(crate) fn mark_ready(&mut self, id: ChannelId) {
+        if self.ready.last() != Some(&id) {
+            self.ready.push(id);
+        }
+    }
+
+    pub(crate) fn report_removed(&mut self, id: ChannelId, removed: Removed) {
+        if removed.count > 0 {
+            self.effects.push(Effect::Settled { channel: id, sequences: removed.sequences });
+        }
+        self.report_dropped(id, removed.dropped);
+    }
+
+    /// Reports the sealed blocks of runs that start at these sequences as no longer needed.
+    pub(crate) fn report_dropped(&mut self, id: ChannelId, blocks: Vec<u64>) {
+        for first_sequence in blocks {
+            let key = BlockKey::Runs { channel: id, first_sequence };
+            self.effects.push(Effect::Dropped { key });
+        }
+    }
 }
 
 impl Default for State {
@@ -185,10 +220,10 @@ impl State {
                     ordered_parts = results.len() - extra_outcomes + following.len().min(count.into());
                 }
                 Ok(Operation::Kafka(operation)) => {
-                    self.apply_kafka(Reference::new(entry, part), *operation, following, &mut results, context);
+                    kafka::apply(self, Reference::new(entry, part), *operation, following, &mut results, context);
                 }
                 Ok(Operation::Pack(operation)) => {
-                    self.apply_pack(Reference::new(entry, part), &operation, following, &mut results, context);
+                    packs::apply(self, Reference::new(entry, part), &operation, following, &mut results, context);
                 }
                 Ok(Operation::Reject { count }) if self.may_reject(results.len() + usize::from(count.get())) => {
                     results.extend(std::iter::repeat_n(Outcome::Rejected(OperationError::NoSpace), count.get().into()));
@@ -241,7 +276,7 @@ impl State {
             }
             Operation::Create { kind, channel } => self.create(at, kind, &channel, context),
             Operation::Delete { kind, channel } => {
-                self.reject_partition(kind, channel.as_bytes())?;
+                self.kafka().reject_partition(kind, channel.as_bytes())?;
                 Ok(self.delete(kind, &channel, context))
             }
             Operation::DeleteIfIdle { channel, last_activity } => {
@@ -271,28 +306,32 @@ impl State {
             Operation::FailDelivery { channel, sequences } => Ok(self.fail_delivery(channel, &sequences, context)),
             Operation::Raise { level } => Ok(self.raise(level)),
             Operation::Put { name, revision, value } => self.documents.put(at.entry(), name.as_str(), revision, &value),
-            Operation::LimitChannels { channels } => {
-                self.documents.require(crate::Feature::Catalog)?;
-                self.limits.channels = channels;
-                Ok(Outcome::Recorded)
-            }
+            Operation::LimitChannels { channels } => self.limit_channels(channels),
             Operation::SkipSequences { count } => self.skip_sequences(count, context),
             Operation::SetQuota(change) => self.set_quota(at.entry(), *change),
             Operation::Chain { steps } => self.run_chain(at, steps, context),
             Operation::Defer { channel, items } => self.defer(channel, &items, context.time),
             Operation::Cancel { channel, key } => self.cancel(&channel, key, context),
-            Operation::ForgetKeys => {
-                self.documents.require(Feature::Rules)?;
-                self.keys.dedup.forget_expired(context.time);
-                Ok(Outcome::Recorded)
-            }
-            Operation::Kafka(operation) => self.run_kafka(at, *operation, &[], context),
-            Operation::Pack(operation) => self.run_pack(at, &operation, &[], context),
+            Operation::ForgetKeys => self.forget_keys(context.time),
+            Operation::Kafka(operation) => kafka::run(self, at, *operation, &[], context),
+            Operation::Pack(operation) => packs::run(self, at, &operation, &[], context),
             // These apply to the parts of a batch, so they cannot be steps of a chain.
             Operation::AllOrNone { .. } | Operation::InOrder { .. } | Operation::Reject { .. } => {
                 Err(OperationError::Malformed)
             }
         }
+    }
+
+    fn limit_channels(&mut self, channels: u64) -> Result<Outcome, OperationError> {
+        self.documents.require(Feature::Catalog)?;
+        self.limits.channels = channels;
+        Ok(Outcome::Recorded)
+    }
+
+    fn forget_keys(&mut self, time: u64) -> Result<Outcome, OperationError> {
+        self.documents.require(Feature::Rules)?;
+        self.keys.dedup.forget_expired(time);
+        Ok(Outcome::Recorded)
     }
 
     /// The protocol level and the catalog.
@@ -334,6 +373,26 @@ impl State {
     /// The id of the channel with this kind and name.
     pub(crate) fn find(&self, kind: Kind, name: &str) -> Option<ChannelId> {
         self.names.get(kind.index())?.get(name)
+    }
+
+    /// Runs a function with exclusive access to a channel, and updates the accounting of memory and quotas.
+    pub(crate) fn update_channel<T>(&mut self, id: ChannelId, change: impl FnOnce(&mut Channel) -> T) -> Option<T> {
+        let channel = Arc::make_mut(self.channels.get_mut(&id)?);
+        let before = ChannelMemory::of(channel);
+        let usage = channel.quota_usage();
+
+        let result = change(channel);
+
+        let after = ChannelMemory::of(channel);
+        self.channel_memory.replace(before, after);
+        self.quotas.replace(channel.quotas(), usage, channel.quota_usage());
+
+        if let Some(released) = channel.take_released_objects() {
+            for id in released {
+                self.unused_objects.retire(id, self.time);
+            }
+        }
+        Some(result)
     }
 
     /// All channels of a kind, in the order in which they were created, except the audit trail and partitions.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::queue::Destination;
-use super::{ApplyContext, State};
+use super::{ApplyContext, State, kafka};
 use crate::channel::Channel;
 use crate::copies::MessageCopy;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
@@ -106,7 +106,7 @@ impl State {
         };
 
         if kind == Kind::EventsStore {
-            self.index_event(id, at, bytes, message.options.and_then(|options| options.record), context);
+            kafka::index_event(self, id, at, bytes, message.options.and_then(|options| options.record), context);
         }
         context.mark_ready(id);
         sequence.map(|sequence| Outcome::Stored { sequence, time }).ok_or(OperationError::TooManyChannels)
@@ -145,7 +145,7 @@ impl State {
         if !kind.is_stored() {
             return Err(OperationError::NotStored);
         }
-        self.check_writable(message.to)?;
+        self.kafka().check_writable(message.to.kind, message.to.name)?;
 
         let Some(options) = message.options else { return Ok(None) };
         self.documents.require(options.feature())?;

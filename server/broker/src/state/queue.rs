@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use super::audit::AUDIT_ID;
 use super::memory::ChannelMemory;
-use super::{ApplyContext, State};
+use super::{ApplyContext, State, kafka};
+use crate::catalog::Documents;
 use crate::channel::{Channel, Removed};
 use crate::copies::MessageCopy;
-use crate::effect::{BlockKey, Effect, OperationError, Outcome};
+use crate::effect::{Effect, OperationError, Outcome};
 use crate::levels::Feature;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{Deferral, DropReason, MoveItem, MoveMode};
@@ -25,26 +26,6 @@ pub(crate) struct Destination<'a> {
 }
 
 impl State {
-    /// Runs a function with exclusive access to a channel, and updates the accounting of memory and quotas.
-    pub(crate) fn update_channel<T>(&mut self, id: ChannelId, change: impl FnOnce(&mut Channel) -> T) -> Option<T> {
-        let channel = Arc::make_mut(self.channels.get_mut(&id)?);
-        let before = ChannelMemory::of(channel);
-        let usage = channel.quota_usage();
-
-        let result = change(channel);
-
-        let after = ChannelMemory::of(channel);
-        self.channel_memory.replace(before, after);
-        self.quotas.replace(channel.quotas(), usage, channel.quota_usage());
-
-        if let Some(released) = channel.take_released_objects() {
-            for id in released {
-                self.unused_objects.retire(id, self.time);
-            }
-        }
-        Some(result)
-    }
-
     pub(crate) fn find_or_create(
         &mut self,
         at: Reference,
@@ -230,16 +211,8 @@ impl State {
         if !kind.is_stored() {
             return Err(OperationError::NotStored);
         }
-        self.check_writable(to)?;
-
-        match mode {
-            MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => {}
-            MoveMode::Redrive | MoveMode::Transfer => self.documents.require(Feature::Redrives)?,
-            MoveMode::Expired => self.documents.require(Feature::Rules)?,
-        }
-        if items.iter().any(|item| item.arrival.is_some()) {
-            self.documents.require(Feature::Arrivals)?;
-        }
+        self.kafka().check_writable(to.kind, to.name)?;
+        require_move_features(&self.documents, mode, items)?;
 
         let Some(source) = self.channels.get(&from) else { return Ok(Outcome::Moved { count: 0 }) };
         // A move with nothing to move does not create the destination channel.
@@ -384,11 +357,11 @@ impl State {
             names.remove(channel.name());
         }
         self.keys.dedup.forget_channel(id);
-        for object in channel.objects() {
+        for object in channel.packs().objects() {
             self.unused_objects.retire(object.id, self.time);
         }
         if channel.kind() == Kind::EventsStore {
-            self.remove_topic(&channel, context);
+            kafka::remove_topic(self, &channel, context);
         }
         if channel.totals().delayed > 0 {
             self.forget_deleted_delays();
@@ -414,36 +387,17 @@ impl State {
     }
 }
 
-impl ApplyContext {
-    /// Returns the effects, with one `Ready` for each channel that has new messages.
-    pub(crate) fn finish(mut self) -> Vec<Effect> {
-        self.ready.sort_unstable();
-        self.ready.dedup();
-        self.effects.extend(self.ready.into_iter().map(|channel| Effect::Ready { channel }));
-        self.effects.extend(self.due.map(|due| Effect::TimerSet { due }));
-        self.effects
+/// Checks that the protocol level allows a move.
+fn require_move_features(documents: &Documents, mode: MoveMode, items: &[MoveItem]) -> Result<(), OperationError> {
+    match mode {
+        MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => {}
+        MoveMode::Redrive | MoveMode::Transfer => documents.require(Feature::Redrives)?,
+        MoveMode::Expired => documents.require(Feature::Rules)?,
     }
-
-    pub(crate) fn mark_ready(&mut self, id: ChannelId) {
-        if self.ready.last() != Some(&id) {
-            self.ready.push(id);
-        }
+    if items.iter().any(|item| item.arrival.is_some()) {
+        documents.require(Feature::Arrivals)?;
     }
-
-    pub(crate) fn report_removed(&mut self, id: ChannelId, removed: Removed) {
-        if removed.count > 0 {
-            self.effects.push(Effect::Settled { channel: id, sequences: removed.sequences });
-        }
-        self.report_dropped(id, removed.dropped);
-    }
-
-    /// Reports the sealed blocks of runs that start at these sequences as no longer needed.
-    pub(crate) fn report_dropped(&mut self, id: ChannelId, blocks: Vec<u64>) {
-        for first_sequence in blocks {
-            let key = BlockKey::Runs { channel: id, first_sequence };
-            self.effects.push(Effect::Dropped { key });
-        }
-    }
+    Ok(())
 }
 
 /// Returns the inclusive ranges from 1 to `upto`, excluding the messages in flight.

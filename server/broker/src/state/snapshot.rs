@@ -13,15 +13,17 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::State;
 use super::expiries::ExpiryKey;
 use super::kafka::transactions::records as transactions;
 use super::kafka::{generations, sources};
 use super::records::Records;
 use super::referenced::ReferenceWalk;
-use super::restore::RestoreError;
+use super::snapshot_format::{
+    BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL,
+    GENERATIONS, HEADER, MAGIC, ORIGIN, PARTIAL, RESULTS, RUNS, RestoreError, START_HISTORIES, TIMER_BLOCK, VERSION,
+};
 use super::snapshot_reader::{PreviousSnapshot, WalkStep};
-use super::{clock, first_sequences, packs, quotas};
+use super::{State, clock, first_sequences, packs, quotas};
 use crate::channel::{Channel, Totals};
 use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
@@ -36,32 +38,6 @@ use crate::reference::Reference;
 use crate::runs::Run;
 use crate::state::legacy;
 use crate::timer::{BUCKET_NANOS, Timer};
-
-pub(crate) const MAGIC: &[u8; 4] = b"KMQB";
-pub(crate) const VERSION: u8 = 8;
-
-pub(crate) const HEADER: u8 = 1;
-pub(crate) const CHANNEL: u8 = 2;
-pub(crate) const FULL: u8 = 3;
-pub(crate) const PARTIAL: u8 = 4;
-pub(crate) const RUNS: u8 = 5;
-pub(crate) const COPIES: u8 = 6;
-pub(crate) const TIMERS: u8 = 7;
-pub(crate) const ORIGIN: u8 = 8;
-pub(crate) const RESULTS: u8 = 9;
-pub(crate) const END: u8 = 10;
-pub(crate) const CURSORS: u8 = 11;
-pub(crate) const TIMER_BLOCK: u8 = 12;
-pub(crate) const FAILED_DELIVERIES: u8 = 13;
-pub(crate) const EXPIRIES: u8 = 14;
-pub(crate) const DOCUMENT: u8 = 15;
-pub(crate) const GENERATIONS: u8 = 16;
-pub(crate) const BACKOFFS: u8 = 17;
-pub(crate) const DEDUP_KEYS: u8 = 18;
-pub(crate) const DELAYED_OPTIONS: u8 = 19;
-// The tags from 20 to 28 are in `kafka::records`, 30 to 32 and 49 to 51 in `packs::records`, 33 to 39 in
-// `kafka::transactions::records`, 48 in `clock`, 52 in `quotas`, and 56 and 57 in `first_sequences`.
-pub(crate) const START_HISTORIES: u8 = 29;
 
 /// Max number of items in one record.
 const ITEMS_PER_RECORD: usize = 1024;
@@ -103,14 +79,14 @@ impl Snapshot {
 
     /// Returns the objects of all offloaded packs.
     pub fn objects(&self) -> impl Iterator<Item = PackObject> + '_ {
-        self.state.objects()
+        self.state.packs().objects()
     }
 
     /// Estimates the number of bodies that are referenced: those of unpacked and delayed messages, and the parts of packs.
     #[must_use]
     pub fn bodies(&self) -> u64 {
         let of_channel = |channel: &Channel| {
-            let pack_parts: u64 = channel.packs().iter().map(|pack| u64::from(pack.parts)).sum();
+            let pack_parts: u64 = channel.packs().list().iter().map(|pack| u64::from(pack.parts)).sum();
             channel.unpacked_parts() + channel.totals().delayed + pack_parts
         };
 
@@ -256,14 +232,7 @@ impl SnapshotChunks {
             }
             Stage::Channels => match self.channels.next() {
                 Some((_, channel)) => {
-                    self.channel_header(&channel);
-                    self.settled_set(&channel);
-                    self.cursors(&channel);
-                    self.start_histories(&channel);
-                    self.records(Records::of_channel(&channel));
-                    self.records(packs::records::of_channel(&channel));
-                    self.records(transactions::of_channel(&channel));
-                    self.failed_deliveries(&channel);
+                    self.channel_records(&channel);
                     Stage::Runs(channel, 0)
                 }
                 None => Stage::Timers(0, Reference::default()),
@@ -294,17 +263,17 @@ impl SnapshotChunks {
                 self.records(Records::of_producers(&self.state));
                 Stage::Groups(Arc::default())
             }
-            Stage::Groups(after) => match self.state.groups().after(&after) {
+            Stage::Groups(after) => match self.state.kafka().groups().after(&after) {
                 Some((name, group)) => {
                     self.records(Records::of_group(&name, &group));
                     Stage::Groups(name)
                 }
                 None => {
-                    self.records(transactions::of_endings(self.state.transactions()));
+                    self.records(transactions::of_endings(self.state.kafka().transactions()));
                     Stage::Transactions(0)
                 }
             },
-            Stage::Transactions(after) => match self.state.transactions().after(after) {
+            Stage::Transactions(after) => match self.state.kafka().transactions().after(after) {
                 Some(id) => {
                     self.records(transactions::of_id(&id));
                     Stage::Transactions(id.producer.id)
@@ -318,6 +287,18 @@ impl SnapshotChunks {
             }
             Stage::Done => Stage::Done,
         }
+    }
+
+    /// Writes the records of a channel that precede its runs.
+    fn channel_records(&mut self, channel: &Channel) {
+        self.channel_header(channel);
+        self.settled_set(channel);
+        self.cursors(channel);
+        self.start_histories(channel);
+        self.records(Records::of_channel(channel));
+        self.records(packs::records::of_channel(channel));
+        self.records(transactions::of_channel(channel));
+        self.failed_deliveries(channel);
     }
 
     /// Writes the next block of runs. Returns the next stage, and whether more of the previous snapshot is needed

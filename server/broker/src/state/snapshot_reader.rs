@@ -5,8 +5,8 @@ use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
-use super::restore::{EncodedRuns, RestoreError, read_timers};
-use super::snapshot::{CHANNEL, END, HEADER, MAGIC, RUNS, TIMER_BLOCK};
+use super::snapshot_blocks::{EncodedRuns, read_timers};
+use super::snapshot_format::{CHANNEL, END, HEADER, MAGIC, RUNS, RestoreError, TIMER_BLOCK};
 use crate::codec::take_number;
 use crate::effect::BlockKey;
 use crate::limits::MAX_SNAPSHOT_RECORD_BYTES;

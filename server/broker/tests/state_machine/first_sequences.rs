@@ -64,7 +64,7 @@ fn a_subscriber_recreates_an_idle_channel_as_a_placeholder() {
     let opened = broker.apply(Operation::OpenCursor { channel: name("idle"), subscriber, start: Start::At(2) });
 
     assert!(matches!(opened, Outcome::Opened { after: 1, .. }), "{opened:?}");
-    assert!(broker.state.topic("idle").unwrap().is_placeholder());
+    assert!(broker.state.kafka().topic("idle").unwrap().kafka().is_placeholder());
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_restore_skips_sequences_in_stored_events_of_any_age() {
     assert_eq!(store(&mut broker, Kind::EventsStore, "lost"), GAP + 1);
     assert_eq!(store(&mut broker, Kind::Queue, "saved"), 2);
 
-    let saved = broker.state.topic("saved").unwrap();
+    let saved = broker.state.kafka().topic("saved").unwrap();
     assert_eq!((saved.start(), saved.waiting(), saved.waiting_after(1)), (1, 2, 1));
 }
 

@@ -21,7 +21,7 @@ fn raised() -> Broker {
 pub(crate) fn restart(broker: &mut Broker) {
     let restored = restored(&broker.state);
     assert_eq!((restored.digest(), restored.index_bytes()), (broker.state.digest(), broker.state.index_bytes()));
-    assert_eq!(restored.kafka_offset_bytes(), broker.state.kafka_offset_bytes());
+    assert_eq!(restored.kafka().offset_bytes(), broker.state.kafka().offset_bytes());
     broker.state = restored;
 }
 
@@ -100,12 +100,12 @@ fn id(producer: u64, epoch: u16, sequence: u32) -> Option<BatchId> {
 }
 
 pub(crate) fn offsets(broker: &Broker) -> Vec<(u64, u64)> {
-    let partitions = broker.state.partitions(broker.state.topic("t").unwrap());
+    let partitions = broker.state.kafka().partitions(broker.state.kafka().topic("t").unwrap());
     partitions.map(|partition| (partition.offsets().start, partition.offsets().end)).collect()
 }
 
 pub(crate) fn commit(broker: &mut Broker, group: &str, partition: u16, offset: u64, metadata: &str) -> Outcome {
-    let epoch = broker.state.groups().epoch();
+    let epoch = broker.state.kafka().groups().epoch();
     let topic = id_of(broker, "t").unwrap_or_default();
     let commit =
         SetCursor { epoch, topic, partition, group: name(group), offset, metadata: metadata.to_owned(), sender: None };
@@ -113,7 +113,7 @@ pub(crate) fn commit(broker: &mut Broker, group: &str, partition: u16, offset: u
 }
 
 pub(crate) fn committed(broker: &Broker, group: &str, partition: u16) -> Option<(u64, String)> {
-    let partition = broker.state.partition(broker.state.topic("t")?, partition)?;
+    let partition = broker.state.kafka().partition(broker.state.kafka().topic("t")?, partition)?;
     partition.committed(&key(group)).map(|(offset, metadata)| (offset, metadata.to_owned()))
 }
 
@@ -239,14 +239,14 @@ fn partition_0_continues_a_topic_that_grows() {
     restart(&mut broker);
     assert_eq!(committed(&broker, "kafka", 0), Some((2, "m".to_owned())));
     assert_eq!(committed(&broker, "native", 0), None);
-    let topic = broker.state.topic("t").unwrap();
+    let topic = broker.state.kafka().topic("t").unwrap();
     assert_eq!((topic.cursor(&key("kafka")), topic.cursor(&key("native"))), (None, Some(3)));
     assert_eq!(append(&mut broker, 0, 4, id(1, 0, 0)), Ok((1, false)));
     assert_eq!(append(&mut broker, 2, 2, id(1, 0, 0)), Ok((1, true)));
     assert_eq!(append(&mut broker, 0, 1, id(1, 0, 4)), Ok((5, true)));
     broker.apply_all(&[event("t", None), event("t", Some(RecordOptions { partition: 7, timestamp_ms: None }))]);
     assert_eq!(offsets(&broker), [(0, 6), (0, 1), (0, 2)]);
-    assert_eq!(broker.state.topic("t").unwrap().waiting(), 9);
+    assert_eq!(broker.state.kafka().topic("t").unwrap().waiting(), 9);
     broker.apply(Operation::Trim { channel: id_of(&broker, "t").unwrap(), upto: 3 });
     assert_eq!(offsets(&broker)[0], (3, 6));
     broker.apply(Operation::Trim { channel: id_of(&broker, "t~0").unwrap(), upto: 5 });
@@ -307,7 +307,7 @@ fn a_partition_is_written_and_deleted_only_through_its_topic() {
     broker.apply(delete("t"));
     let state = &broker.state;
     assert_eq!(
-        (state.channel_count(), state.oldest_producer_use(), state.documents().get("topics/t")),
+        (state.channel_count(), state.kafka().oldest_producer_use(), state.documents().get("topics/t")),
         (0, None, None)
     );
     assert!(matches!(broker.apply(event("t~1", None)), Outcome::Stored { .. }));
@@ -328,7 +328,7 @@ fn a_commit_moves_either_way_and_voids_native_progress() {
     assert_eq!(committed(&broker, "g", 0), Some((1, "back".to_owned())));
     assert_eq!(broker.apply(open), Outcome::Opened { channel, after: 1 });
     assert_eq!(committed(&broker, "g", 0), Some((1, String::new())));
-    assert!(broker.state.topic("t").unwrap().is_explicit());
+    assert!(broker.state.kafka().topic("t").unwrap().is_explicit());
     let too_long = "m".repeat(MAX_COMMIT_METADATA_BYTES + 1);
     assert_eq!(commit(&mut broker, "g", 0, 1, &too_long), rejected(OperationError::Malformed));
 }
@@ -369,7 +369,7 @@ fn the_offsets_of_a_group_with_members_are_neither_reset_nor_expired() {
     assert_eq!((committed(&broker, "g", 1).is_some(), committed(&broker, "idle", 1)), (true, None));
     broker.apply(Operation::OpenCursor { channel: name("native"), subscriber: key("g"), start: Start::First });
     assert_eq!(broker.apply(set_group("g", None)), Outcome::CursorsRemoved { count: 1 });
-    assert!(broker.state.topic("native").unwrap().cursor(&key("g")).is_some());
+    assert!(broker.state.kafka().topic("native").unwrap().cursor(&key("g")).is_some());
 }
 
 #[test]
@@ -382,7 +382,7 @@ fn stored_groups_are_bounded() {
     let members = vec![Bytes::from(in_parts), Bytes::new(), largest.clone()];
     assert_eq!(broker.apply(set_group("g", Some(members.clone()))), Outcome::Recorded);
     restart(&mut broker);
-    assert!(broker.state.groups().get("g").unwrap().members == members);
+    assert!(broker.state.kafka().groups().get("g").unwrap().members == members);
     assert_eq!(broker.apply(set_group("g", Some(vec![largest.clone(); 2]))), Outcome::Recorded);
     restart(&mut broker);
     let members = 50;
@@ -396,7 +396,7 @@ fn stored_groups_are_bounded() {
     let empty: Vec<Operation> =
         (0..MAX_GROUPS).map(|number| set_group(&number.to_string(), Some(Vec::new()))).collect();
     assert_eq!(broker.apply_all(&empty).0.last(), Some(&full));
-    assert_eq!(broker.state.groups().iter().count(), MAX_GROUPS);
+    assert_eq!(broker.state.kafka().groups().iter().count(), MAX_GROUPS);
 }
 
 #[test]
@@ -410,7 +410,7 @@ fn level_6_stores_more_empty_groups() {
     }
     restart(&mut broker);
 
-    assert_eq!(broker.state.groups().count(), MAX_STORED_GROUPS);
+    assert_eq!(broker.state.kafka().groups().count(), MAX_STORED_GROUPS);
     assert_eq!(broker.apply(empty(MAX_STORED_GROUPS)), rejected(OperationError::GroupLimit));
     assert_eq!(broker.apply(empty(0)), Outcome::Recorded);
 }
@@ -427,7 +427,7 @@ fn random_kafka_operations_survive_snapshots_and_index_each_event_once() {
                 restart(&mut replicas[0]);
                 assert_eq!(replicas[0].state.digest(), replicas[1].state.digest(), "seed {seed}, step {step}");
             }
-            if let Some(topic) = replicas[0].state.topic("t") {
+            if let Some(topic) = replicas[0].state.kafka().topic("t") {
                 let records: u64 = offsets(&replicas[0]).iter().map(|(_, end)| end).sum();
                 assert_eq!(records, topic.next_sequence() - 1, "seed {seed}, step {step}");
             }
@@ -488,7 +488,8 @@ fn from_level_6_a_partition_remembers_its_last_compressed_batch() {
     append_compressed(&mut broker, 1, BatchCodec::Zstd);
     restart(&mut broker);
 
-    let codec = |channel, sequence| broker.state.channel(Kind::EventsStore, channel).unwrap().codec_from(sequence);
+    let codec =
+        |channel, sequence| broker.state.channel(Kind::EventsStore, channel).unwrap().kafka().codec_from(sequence);
     assert_eq!([1, 4, 5].map(|sequence| codec("t", sequence)), [Some(BatchCodec::Lz4), Some(BatchCodec::Lz4), None]);
     assert_eq!(codec("t~0", 6), None);
     assert_eq!(codec("t~1", 1), Some(BatchCodec::Zstd));
@@ -497,7 +498,8 @@ fn from_level_6_a_partition_remembers_its_last_compressed_batch() {
 #[test]
 fn a_recreated_topic_has_a_higher_generation_and_other_topics_keep_theirs() {
     let mut broker = raised();
-    let generation = |broker: &Broker, topic: &str| broker.state.topic_generation(id_of(broker, topic).unwrap());
+    let generation =
+        |broker: &Broker, topic: &str| broker.state.kafka().topic_generation(id_of(broker, topic).unwrap());
     let recreate = |broker: &mut Broker, topic: &str| {
         broker.apply_all(&[Operation::Delete { kind: Kind::EventsStore, channel: name(topic) }, event(topic, None)]);
         restart(broker);

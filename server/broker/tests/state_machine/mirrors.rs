@@ -52,7 +52,7 @@ fn the_start_of_a_source_and_the_cutover_survive_a_restart_but_not_the_topic() {
     let id = id_of(&broker, "t").unwrap();
     let report =
         |broker: &mut Broker| broker.apply(KafkaOperation::SetSourceStarts { topic: id, starts: vec![3, 4, 5] }.into());
-    let source = |broker: &Broker, partition| broker.state.mirror_source(topic(broker), partition);
+    let source = |broker: &Broker, partition| broker.state.kafka().mirror_source(topic(broker), partition);
     assert_eq!(report(&mut broker), MALFORMED);
     assert_eq!(source(&broker, 0), None);
 
@@ -70,7 +70,7 @@ fn the_start_of_a_source_and_the_cutover_survive_a_restart_but_not_the_topic() {
 
     let deleted = topic(&broker).clone();
     broker.apply(Operation::Delete { kind: Kind::EventsStore, channel: name("t") });
-    assert_eq!(broker.state.mirror_source(&deleted, 0), None);
+    assert_eq!(broker.state.kafka().mirror_source(&deleted, 0), None);
 }
 
 /// What a partition should hold.
@@ -83,7 +83,7 @@ struct Model {
 
 impl Model {
     fn of(broker: &Broker, partition: u16) -> Self {
-        let partition = broker.state.partition(topic(broker), partition).unwrap();
+        let partition = broker.state.kafka().partition(topic(broker), partition).unwrap();
         let mut records = Vec::new();
         let mut next = 1;
         while let Some(range) = partition.channel().next_range(next).found() {
@@ -137,7 +137,7 @@ fn random_copies_and_trims_agree_with_a_model_and_survive_restarts() {
 
             if !model.records.is_empty() && random.once_in(80) {
                 let upto = random.pick(&model.records) + 1;
-                let channel = broker.state.partition(topic(&broker), partition).unwrap().channel().id();
+                let channel = broker.state.kafka().partition(topic(&broker), partition).unwrap().channel().id();
                 broker.apply(Operation::Trim { channel, upto });
                 model.start = upto;
                 model.records.retain(|offset| *offset >= upto);
@@ -196,8 +196,8 @@ fn a_commit_does_not_keep_a_gap_from_expiring() {
     let copied_at = broker.time;
     commit(&mut broker, "g", 0, 9, "");
 
-    assert!(!topic(&broker).is_expired_gap(copied_at));
-    assert!(topic(&broker).is_expired_gap(copied_at + 1));
+    assert!(!topic(&broker).kafka().is_expired_gap(copied_at));
+    assert!(topic(&broker).kafka().is_expired_gap(copied_at + 1));
 }
 
 #[test]

@@ -30,7 +30,7 @@ pub(crate) fn begin(broker: &mut Broker, time: u64, indexes: Range<usize>) -> Pa
     PackOperation::Offload(Offload {
         topic: topic(broker).id(),
         revision: 0,
-        replaced: topic(broker).packs().range(indexes).map(|pack| pack.body).collect(),
+        replaced: topic(broker).packs().list().range(indexes).map(|pack| pack.body).collect(),
         object: PackObject::new(id(time), OBJECT_BYTES).unwrap(),
     })
 }
@@ -41,23 +41,23 @@ fn offload(broker: &mut Broker, time: u64, indexes: Range<usize>) -> Outcome {
 }
 
 fn retired(broker: &Broker) -> Vec<u64> {
-    broker.state.unused_objects().retired().iter().map(|object| object.id.time).collect()
+    broker.state.packs().unused_objects().retired().iter().map(|object| object.id.time).collect()
 }
 
 /// redpanda-data/redpanda#4072: metadata filled memory.
 #[test]
 fn an_object_is_one_row_and_only_its_directory_stays_in_the_log() {
     let mut broker = upgraded();
-    let size = topic(&broker).packed_size();
+    let size = topic(&broker).packs().size();
     let index_bytes = broker.state.index_bytes();
 
     assert_eq!(offload(&mut broker, 1, 0..3), Outcome::Recorded);
 
-    let summary = topic(&broker).packs()[0].summary;
+    let summary = topic(&broker).packs().list()[0].summary;
     assert_eq!(summary.first..summary.end, 1..31);
     assert_eq!(figures(&broker), [1, 31, 40, 1]);
-    assert_eq!(topic(&broker).packed_size(), size);
-    assert_eq!(topic(&broker).offloaded_bytes(), OBJECT_BYTES);
+    assert_eq!(topic(&broker).packs().size(), size);
+    assert_eq!(topic(&broker).packs().offloaded_bytes(), OBJECT_BYTES);
     assert!(broker.state.index_bytes() < index_bytes);
 
     let referenced = broker.state.snapshot().referenced().all().unwrap();
@@ -82,7 +82,7 @@ fn offloading_needs_its_level_a_running_upload_and_an_unchanged_topic() {
     assert_eq!(commit(&mut broker, reconfigured), CONFLICT);
 
     assert_eq!(retired(&broker), [1]);
-    assert_eq!(broker.state.unused_objects().uploads().len(), 2);
+    assert_eq!(broker.state.packs().unused_objects().uploads().len(), 2);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_trim_a_rewrite_and_the_deletion_of_a_topic_retire_objects() {
 
     trim(&mut broker, 19);
     assert_eq!(retired(&broker), [0]);
-    assert_eq!(broker.state.unused_objects().retired()[0].time, broker.state.time());
+    assert_eq!(broker.state.packs().unused_objects().retired()[0].time, broker.state.time());
 
     let rewrite = plan_rewrite(&broker, 0..1, 0);
     commit(&mut broker, PackOperation::Replace(rewrite));
@@ -142,7 +142,7 @@ fn the_state_lists_each_object_exactly_once_until_it_is_deleted() {
     let mut offloaded = 0;
 
     for time in 10..600 {
-        let packs = topic(&broker).packs().len();
+        let packs = topic(&broker).packs().list().len();
         match random.below(10) {
             0..3 if packs > 1 => {
                 uploads.push(begin(&mut broker, time, packs - 1 - random.below(2) as usize..packs));
@@ -168,9 +168,9 @@ fn the_state_lists_each_object_exactly_once_until_it_is_deleted() {
             }
         }
 
-        let mut listed: Vec<ObjectId> = broker.state.objects().map(|object| object.id).collect();
-        assert_eq!(topic(&broker).offloaded_bytes(), listed.len() as u64 * OBJECT_BYTES);
-        listed.extend(broker.state.unused_objects().ids());
+        let mut listed: Vec<ObjectId> = broker.state.packs().objects().map(|object| object.id).collect();
+        assert_eq!(topic(&broker).packs().offloaded_bytes(), listed.len() as u64 * OBJECT_BYTES);
+        listed.extend(broker.state.packs().unused_objects().ids());
         listed.sort_unstable();
         assert!(listed.iter().eq(&in_bucket), "at {time}");
     }

@@ -24,7 +24,7 @@ fn filled(level: u32, count: u16) -> Broker {
 }
 
 pub(crate) fn topic(broker: &Broker) -> &Channel {
-    broker.state.topic("t").unwrap()
+    broker.state.kafka().topic("t").unwrap()
 }
 
 fn body_of(channel: &Channel, sequence: u64) -> Reference {
@@ -45,7 +45,8 @@ fn plan(broker: &Broker, end: u64) -> AddPack {
     let topic = topic(broker);
     let first = topic.first_unpacked();
     let summary = PackSummary { first, end, last_body: body_of(topic, end - 1), ..PackSummary::default() };
-    let partitions = broker.state.partition_channels(topic).map(|channel| (channel.id(), channel.next_sequence()));
+    let partitions =
+        broker.state.kafka().partition_channels(topic).map(|channel| (channel.id(), channel.next_sequence()));
     let shares = [(topic.id(), end)].into_iter().chain(partitions);
 
     AddPack {
@@ -59,14 +60,14 @@ fn plan(broker: &Broker, end: u64) -> AddPack {
 /// Plans to merge neighboring packs, without `count` of their events.
 pub(crate) fn plan_rewrite(broker: &Broker, indexes: std::ops::Range<usize>, count: u64) -> ReplacePacks {
     let topic = topic(broker);
-    let first = topic.packs()[indexes.start].summary.first;
-    let summary = PackSummary { first, ..topic.packs()[indexes.end - 1].summary };
+    let first = topic.packs().list()[indexes.start].summary.first;
+    let summary = PackSummary { first, ..topic.packs().list()[indexes.end - 1].summary };
     let size = Size { count, bytes: count, stored: count };
 
     ReplacePacks {
         topic: topic.id(),
         revision: None,
-        replaced: topic.packs().range(indexes).map(|pack| pack.body).collect(),
+        replaced: topic.packs().list().range(indexes).map(|pack| pack.body).collect(),
         pack: Some(NewPack { parts: PARTS, summary }),
         freed: vec![Freed { channel: topic.id(), sequences: first..summary.end, size }],
     }
@@ -81,7 +82,8 @@ fn with_parts(operation: PackOperation) -> Vec<Operation> {
 
 /// Applies an operation. The state must survive a restart, and a rejection must leave the topic as it was.
 pub(crate) fn commit(broker: &mut Broker, operation: PackOperation) -> Outcome {
-    let describe = |broker: &Broker| broker.state.topic("t").map(|it| (it.packs().clone(), it.packed_size()));
+    let describe =
+        |broker: &Broker| broker.state.kafka().topic("t").map(|it| (it.packs().list().clone(), it.packs().size()));
     let before = describe(broker);
     let operations = with_parts(operation);
 
@@ -112,7 +114,7 @@ pub(crate) fn packed() -> Broker {
 /// Returns the topic's start, its first unpacked sequence, and its numbers of events and of packs.
 pub(crate) fn figures(broker: &Broker) -> [u64; 4] {
     let topic = topic(broker);
-    [topic.start(), topic.first_unpacked(), topic.waiting(), topic.packs().len() as u64]
+    [topic.start(), topic.first_unpacked(), topic.waiting(), topic.packs().list().len() as u64]
 }
 
 #[test]
@@ -206,7 +208,7 @@ fn a_trim_counts_packed_events_and_drops_a_pack_with_its_last_event() {
         restart(&mut broker);
         assert_eq!(figures(&broker), expected);
     }
-    assert_eq!((topic(&broker).pack_bytes(), topic(&broker).packed_size()), (0, Size::default()));
+    assert_eq!((topic(&broker).packs().stored_bytes(), topic(&broker).packs().size()), (0, Size::default()));
 }
 
 #[test]
@@ -224,7 +226,7 @@ fn a_rewrite_needs_the_same_neighboring_packs_and_the_same_configuration() {
     assert_eq!(commit(&mut broker, PackOperation::Replace(compaction.clone())), Outcome::Recorded);
     assert_eq!(commit(&mut broker, PackOperation::Replace(compaction)), CONFLICT);
     assert_eq!(commit(&mut broker, PackOperation::Replace(overlapping)), CONFLICT);
-    assert_eq!((figures(&broker), topic(&broker).compacted()), ([1, 31, 25, 2], 15));
+    assert_eq!((figures(&broker), topic(&broker).packs().compacted()), ([1, 31, 25, 2], 15));
 
     let reconfigured = ReplacePacks { revision: Some(0), ..plan_rewrite(&broker, 1..2, 1) };
     set_topic(&mut broker, "t", None, Some("{}"));
@@ -239,7 +241,7 @@ fn the_clean_point_stays_among_the_packed_events_and_is_part_of_the_digest() {
         let operation = PackOperation::SetCleanPoint { topic: topic(&broker).id(), point };
 
         assert_eq!(commit(&mut broker, operation), expected);
-        assert_eq!(topic(&broker).clean_point() == point, expected == Outcome::Recorded);
+        assert_eq!(topic(&broker).packs().clean_point() == point, expected == Outcome::Recorded);
         broker.state.digest()
     };
 
@@ -253,7 +255,7 @@ fn the_walk_lists_packs_in_log_order_instead_of_their_events() {
     let rewrite = plan_rewrite(&broker, 0..1, 1);
     commit(&mut broker, PackOperation::Replace(rewrite));
 
-    let packs = topic(&broker).packs();
+    let packs = topic(&broker).packs().list();
     let expected = [1, 2, 0].map(|index| (packs[index].body, PARTS));
     let ranges = broker.state.snapshot().referenced().all().unwrap();
     let listed: Vec<_> =
@@ -288,11 +290,12 @@ fn a_pack_stays_referenced_while_only_a_partition_retains_its_events() {
         Outcome::Trimmed { count: 10 }
     );
     restart(&mut broker);
-    assert_eq!(topic(&broker).retained_packed(1..23), [1..11, 21..23]);
+    assert_eq!(topic(&broker).packs().retained(1..23), [1..11, 21..23]);
 
     trim(&mut broker, u64::MAX);
     restart(&mut broker);
-    let offsets: Vec<_> = broker.state.partitions(topic(&broker)).map(|partition| partition.offsets()).collect();
+    let offsets: Vec<_> =
+        broker.state.kafka().partitions(topic(&broker)).map(|partition| partition.offsets()).collect();
     assert_eq!(offsets, [10..15, 0..7]);
     assert_eq!(broker.state.snapshot().referenced().all().unwrap().len(), 2);
 }
@@ -325,13 +328,13 @@ fn state_and_batches() -> (State, Vec<Vec<Bytes>>) {
 /// Runs the queries of retention and of readers, and checks that the state survives a snapshot.
 fn check_works(state: &State) {
     for topic in state.channels(Kind::EventsStore) {
-        for channel in state.partition_channels(topic).chain([topic]) {
-            let pieces = channel.packed_pieces(2..u64::MAX).chain(channel.unpacked_pieces(2..u64::MAX)).count();
+        for channel in state.kafka().partition_channels(topic).chain([topic]) {
+            let pieces = channel.packs().pieces(2..u64::MAX).chain(channel.unpacked_pieces(2..u64::MAX)).count();
             std::hint::black_box((
                 pieces,
                 channel.may_exceed(5),
                 channel.waiting_after(4),
-                channel.plan_packed(2..u64::MAX, 7, 7),
+                channel.packs().plan(2..u64::MAX, 7, 7),
             ));
         }
     }

@@ -58,8 +58,8 @@ fn partitions_count_under_their_topic_and_its_records_count_once() {
 fn packed_events_count_with_their_stored_size() {
     let mut broker = packed();
     set(&mut broker, change("shop", ">", 1, 1));
-    let stored = topic(&broker).pack_bytes() + topic(&broker).unpacked_bytes();
-    assert!(topic(&broker).pack_bytes() > 0);
+    let stored = topic(&broker).packs().stored_bytes() + topic(&broker).unpacked_bytes();
+    assert!(topic(&broker).packs().stored_bytes() > 0);
     assert_eq!(usage(&mut broker).bytes, stored);
 
     let last = topic(&broker).next_sequence() - 1;

@@ -93,7 +93,7 @@ fn offset_of(broker: &Broker, group: &str) -> Option<u64> {
 }
 
 fn stable_offsets(broker: &Broker) -> Vec<u64> {
-    broker.state.partitions(topic(broker)).map(|partition| partition.stable_offset()).collect()
+    broker.state.kafka().partitions(topic(broker)).map(|partition| partition.stable_offset()).collect()
 }
 
 fn sequences(channel: &Channel) -> Vec<u64> {
@@ -101,7 +101,7 @@ fn sequences(channel: &Channel) -> Vec<u64> {
 }
 
 fn time_out(broker: &mut Broker, id: &str) -> Outcome {
-    let id = broker.state.transactions().get(id).unwrap();
+    let id = broker.state.kafka().transactions().get(id).unwrap();
     let first_entry = id.open.as_ref().unwrap().first_entry;
 
     broker.apply(TransactionOperation::Abort { producer: id.producer.id, first_entry, is_timeout: true }.into())
@@ -132,7 +132,7 @@ fn records_and_offsets_take_effect_together_or_not_at_all() {
         restart(&mut broker);
 
         assert_eq!((stable_offsets(&broker), topic(&broker).stable_sequence()), (vec![1, 0], 2));
-        assert_eq!((offset_of(&broker, "g"), topic(&broker).blocking_producer()), (None, Some(producer.id)));
+        assert_eq!((offset_of(&broker, "g"), topic(&broker).kafka().blocking_producer()), (None, Some(producer.id)));
         assert_eq!([Start::New, Start::Last].map(|start| topic(&broker).initial_cursor(start)), [1, 0]);
 
         let (outcomes, effects) = broker.apply_all(&[end(producer, commits)]);
@@ -166,7 +166,7 @@ fn a_new_producer_aborts_the_transaction_of_the_old_one_and_fences_it() {
     assert_eq!((new, sequences(topic(&broker))), (ProducerEpoch { epoch: 1, ..old }, vec![]));
     assert_eq!(broker.apply_all(&[begin(old), end(old, true), init_operation("a", Some(old))]).0, [FENCED; 3]);
     assert_eq!([send(&mut broker, old, 0, 2, 1), send_offset(&mut broker, old, "g", 1)], [FENCED; 2]);
-    assert_eq!(broker.state.transactions().ended(Ending::Fenced), 1);
+    assert_eq!(broker.state.kafka().transactions().ended(Ending::Fenced), 1);
 
     let outside = Some(BatchId { producer: old.id, epoch: old.epoch, sequence: 2 });
     assert_eq!(append(&mut broker, 0, 1, outside), Err(OperationError::NoTransaction));
@@ -182,7 +182,7 @@ fn a_producer_that_repeats_its_initialization_or_has_timed_out_gets_the_current_
     let second = init(&mut broker, "a", Some(first)).unwrap();
     broker.apply(begin(second));
     assert_eq!(init(&mut broker, "a", Some(first)), Ok(second));
-    assert_eq!(broker.state.transactions().open_count(), 1, "a delayed request aborts nothing");
+    assert_eq!(broker.state.kafka().transactions().open_count(), 1, "a delayed request aborts nothing");
 
     let stale = TransactionOperation::Abort { producer: first.id, first_entry: 1, is_timeout: true };
     assert_eq!(broker.apply(stale.into()), Outcome::Rejected(OperationError::Conflict));
@@ -208,7 +208,7 @@ fn the_last_epoch_is_followed_by_a_new_producer_id() {
 
         let next = Ok(ProducerEpoch { id: last.id + 1, epoch: 0 });
         assert_eq!([init(&mut broker, "a", Some(last)), init(&mut broker, "a", Some(last))], [next; 2]);
-        assert_eq!(broker.state.transactions().count(), 1);
+        assert_eq!(broker.state.kafka().transactions().count(), 1);
     }
 }
 
@@ -239,7 +239,7 @@ fn from_level_8_a_trim_can_end_in_a_gap() {
         restart(&mut broker);
 
         assert_eq!(offsets(&broker), [(start, 5)]);
-        assert_eq!(topic(&broker).is_expired_gap(u64::MAX), start < 5);
+        assert_eq!(topic(&broker).kafka().is_expired_gap(u64::MAX), start < 5);
     }
 }
 
@@ -253,7 +253,7 @@ fn the_start_moves_only_behind_trimmed_records() {
     send(&mut broker, producer, 0, 2, 2);
     broker.apply(end(producer, false));
     assert_eq!((offsets(&broker), topic(&broker).first_untrimmed(1)), (vec![(0, 5)], 1));
-    assert_eq!(broker.state.partition(topic(&broker), 0).unwrap().records_from(0), 1);
+    assert_eq!(broker.state.kafka().partition(topic(&broker), 0).unwrap().records_from(0), 1);
 
     broker.apply(Operation::Trim { channel, upto: 5 });
     restart(&mut broker);
@@ -285,7 +285,7 @@ fn a_topic_grows_during_a_transaction() {
         assert_eq!(stable_offsets(&broker), [0, 1]);
 
         broker.apply(end(producer, commits));
-        let first = broker.state.partition(topic(&broker), 0).unwrap();
+        let first = broker.state.kafka().partition(topic(&broker), 0).unwrap();
         assert_eq!((first.offsets(), first.stable_offset()), (0..4, 4));
         assert_eq!((first.records_from(0), offset_of(&broker, "g")), if commits { (4, Some(1)) } else { (1, None) });
     }
@@ -301,11 +301,11 @@ fn the_offset_that_was_sent_last_wins() {
     restart(&mut broker);
 
     broker.apply_all(&[end(second, true), end(first, true)]);
-    assert_eq!((offset_of(&broker, "g"), topic(&broker).has_pending_offset("g")), (Some(2), true));
+    assert_eq!((offset_of(&broker, "g"), topic(&broker).kafka().has_pending_offset("g")), (Some(2), true));
 
     commit(&mut broker, "g", 0, 9, "");
     broker.apply(end(third, true));
-    assert_eq!((offset_of(&broker, "g"), topic(&broker).has_pending_offset("g")), (Some(9), false));
+    assert_eq!((offset_of(&broker, "g"), topic(&broker).kafka().has_pending_offset("g")), (Some(9), false));
 }
 
 #[test]
@@ -340,7 +340,7 @@ fn the_rest_commits_after_a_topic_or_a_group_is_deleted() {
 
     assert_eq!(broker.apply(end(producer, true)), Outcome::Recorded);
     assert_eq!([offset_of(&broker, "kept"), offset_of(&broker, "deleted")], [Some(1), None]);
-    assert_eq!((stable_offsets(&broker), broker.state.topic("u").unwrap().next_sequence()), (vec![1], 1));
+    assert_eq!((stable_offsets(&broker), broker.state.kafka().topic("u").unwrap().next_sequence()), (vec![1], 1));
 }
 
 #[test]
@@ -349,14 +349,14 @@ fn a_restore_aborts_every_transaction_and_frees_its_memory() {
     let producer = open(&mut broker, "a");
     send(&mut broker, producer, 0, 0, 1);
     send_offset(&mut broker, producer, "g", 1);
-    assert!(broker.state.kafka_offset_bytes() > 0);
+    assert!(broker.state.kafka().offset_bytes() > 0);
 
     broker.apply(TransactionOperation::ForgetAll.into());
     restart(&mut broker);
 
     assert_eq!(broker.apply(end(producer, true)), Outcome::Rejected(OperationError::UnknownProducer));
     assert_eq!((sequences(topic(&broker)), stable_offsets(&broker)), (vec![], vec![1]));
-    assert_eq!((broker.state.kafka_offset_bytes(), broker.state.index_bytes()), (0, topic(&broker).index_bytes()));
+    assert_eq!((broker.state.kafka().offset_bytes(), broker.state.index_bytes()), (0, topic(&broker).index_bytes()));
 }
 
 #[test]
@@ -370,13 +370,13 @@ fn idle_ids_are_forgotten_oldest_first_and_open_transactions_are_limited() {
     assert_eq!(outcomes[MAX_OPEN_TRANSACTIONS - 1..], [Outcome::Recorded, OVER_LIMIT]);
 
     init(&mut broker, "new", None).unwrap();
-    let transactions = broker.state.transactions();
+    let transactions = broker.state.kafka().transactions();
     assert_eq!(transactions.count(), MAX_TRANSACTIONAL_IDS);
     assert!(transactions.get("0").is_some() && transactions.get(&MAX_OPEN_TRANSACTIONS.to_string()).is_none());
 
     broker.apply(TransactionOperation::ForgetIdle { before: broker.state.time() }.into());
     restart(&mut broker);
-    assert_eq!(broker.state.transactions().count(), MAX_OPEN_TRANSACTIONS + 1);
+    assert_eq!(broker.state.kafka().transactions().count(), MAX_OPEN_TRANSACTIONS + 1);
 }
 
 #[test]
@@ -401,9 +401,9 @@ fn a_transaction_at_its_limits_rejects_more_and_commits_what_it_has() {
     restart(&mut broker);
 
     broker.apply_all(&[end(producer, true), end(other, false)]);
-    let partition = broker.state.partition(topic(&broker), 0).unwrap();
+    let partition = broker.state.kafka().partition(topic(&broker), 0).unwrap();
     assert_eq!((partition.records_from(0), topic(&broker).waiting()), (count.into(), count.into()));
-    assert_eq!(partition.channel().kafka_offset_count(), MAX_TRANSACTION_OFFSETS);
+    assert_eq!(partition.channel().kafka().offset_count(), MAX_TRANSACTION_OFFSETS);
 }
 
 #[test]
@@ -429,7 +429,7 @@ fn the_producer_states_of_open_transactions_are_limited_and_never_evicted() {
     assert!(matches!(send(&mut broker, producers[1], 0, 0, 1), Outcome::AlreadyAppended { .. }));
 
     broker.apply(end(producers[1], true));
-    assert!(broker.state.oldest_producer_use().is_some());
+    assert!(broker.state.kafka().oldest_producer_use().is_some());
     assert!(matches!(send(&mut broker, producers[0], 0, 0, 1), Outcome::Stored { .. }));
 }
 
@@ -462,10 +462,10 @@ fn an_id_remembers_the_first_topics_of_its_last_transaction_with_records() {
 
     let producer = open(&mut broker, "a");
     restart(&mut broker);
-    assert_eq!(broker.state.transactions().get("a").unwrap().topics.len(), MAX_PROTECTING_TOPICS);
+    assert_eq!(broker.state.kafka().transactions().get("a").unwrap().topics.len(), MAX_PROTECTING_TOPICS);
 
     send(&mut broker, producer, 0, 0, 1);
-    assert_eq!(broker.state.transactions().get("a").unwrap().topics, [topic(&broker).id()]);
+    assert_eq!(broker.state.kafka().transactions().get("a").unwrap().topics, [topic(&broker).id()]);
 }
 
 /// One producer of [`random_transactions_match_a_model`], with the sequences of its open records in the topic's channel.
@@ -488,7 +488,7 @@ fn random_transactions_match_a_model() {
 
         for _ in 0..300 {
             let (id, own) = &mut all[random.below(3) as usize];
-            let partition = random.below(topic(&broker).partition_count().into()) as u16;
+            let partition = random.below(topic(&broker).kafka().partition_count().into()) as u16;
             let next = topic(&broker).next_sequence();
 
             match random.below(20) {

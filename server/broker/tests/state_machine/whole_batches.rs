@@ -41,7 +41,7 @@ fn a_whole_batch_needs_its_level_and_a_valid_part_and_is_stored_once() {
         assert!(matches!(broker.apply_all(&retry).0[0], Outcome::AlreadyAppended { sequence: 1, .. }));
     }
 
-    let topic = broker.state.topic("t").unwrap();
+    let topic = broker.state.kafka().topic("t").unwrap();
     assert_eq!(offsets(&broker), [(0, 100)]);
     assert_eq!([topic.waiting_bytes(), topic.unpacked_stored_bytes(), broker.state.snapshot().bodies()], [100, 3, 1]);
 }

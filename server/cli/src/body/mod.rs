@@ -12,6 +12,7 @@ use kubemq_schema::home;
 
 use self::rows::{Format, Rows};
 use super::client::MAX_MESSAGE_BYTES;
+use super::flags::FlagError;
 use super::output::Failure;
 
 /// Max number of messages in one request.
@@ -150,9 +151,9 @@ fn unreadable(name: &str, error: &dyn Display) -> Failure {
 /// # Errors
 ///
 /// Fails if it has another form.
-pub fn parse_tag(text: &str) -> Result<(String, String), String> {
+pub fn parse_tag(text: &str) -> Result<(String, String), FlagError> {
     let pair = text.split_once('=').filter(|(name, _)| !name.is_empty());
-    pair.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| "expected NAME=VALUE".to_owned())
+    pair.map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or(FlagError::NotTag)
 }
 
 #[cfg(test)]

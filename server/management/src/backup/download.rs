@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use kubemq_node::backups::{BackupId, list};
+use kubemq_maintenance::backups::{BackupId, list};
 use kubemq_runtime::{Clock, OnFailure, Runtime, Task};
 use kubemq_storage::bucket::{Bucket, ObjectInfo};
 

@@ -1,6 +1,6 @@
 //! How a backup lies in a bucket: the bytes of a backup file in numbered pieces, and a manifest that describes them.
 
-use kubemq_node::backups::BackupId;
+use kubemq_maintenance::backups::BackupId;
 use kubemq_storage::bucket::{Bucket, ObjectInfo};
 use serde::{Deserialize, Serialize};
 

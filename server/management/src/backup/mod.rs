@@ -18,10 +18,10 @@ mod save;
 mod scheduled;
 mod spool;
 
-pub use kubemq_node::backups::{BackupId, list};
-use kubemq_node::catalog::CatalogError;
-use kubemq_node::session::Unavailable;
-use kubemq_node::types::bucket::NotOwner;
+pub use kubemq_maintenance::backups::{BackupId, list};
+use kubemq_replica::Unavailable;
+use kubemq_replica::bucket::NotOwner;
+use kubemq_replica::catalog::CatalogError;
 use kubemq_storage::bucket::BucketError;
 
 pub use self::check::{KindTotals, Summary, verify};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kubemq_broker::State;
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
 use kubemq_storage::bucket::{Bucket, BucketError, ObjectInfo};
 use serde::{Deserialize, Serialize};
 
@@ -26,7 +26,7 @@ impl OffloadedTotals {
     #[must_use]
     pub fn of(state: &State) -> Option<Self> {
         let mut totals = Self { objects: 0, bytes: 0 };
-        for object in state.objects() {
+        for object in state.packs().objects() {
             totals.objects += 1;
             totals.bytes += object.bytes();
         }
@@ -36,7 +36,7 @@ impl OffloadedTotals {
 }
 
 pub(super) fn objects(state: &State) -> Vec<ObjectInfo> {
-    state.objects().map(|object| ObjectInfo { name: object.id.name(), bytes: object.bytes() }).collect()
+    state.packs().objects().map(|object| ObjectInfo { name: object.id.name(), bytes: object.bytes() }).collect()
 }
 
 /// Returns the names of those `objects` that the bucket lacks, or has with another size. They must be in one folder.

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_node::catalog::{self, CLUSTER_ID};
-use kubemq_node::session::{Gateway, Unavailable};
+use kubemq_gateway::Gateway;
 use kubemq_raft::{BodyReader, Export, PartRange};
+use kubemq_replica::Unavailable;
+use kubemq_replica::catalog::CLUSTER_ID;
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Instant, OnFailure, Task};
 use kubemq_storage::Error as StorageError;
@@ -38,7 +39,8 @@ pub(super) async fn start_saving(
     gateway: &Gateway,
     stall_timeout: Option<Duration>,
 ) -> Result<(mpsc::Receiver<Bytes>, Task<Result<Header, BackupError>>), Unavailable> {
-    let cluster_id = gateway.state().read(|state| catalog::decode(state.documents(), CLUSTER_ID)).await??;
+    let cluster_id =
+        gateway.state().read(|state| kubemq_formats::document::decode(state.documents(), CLUSTER_ID)).await??;
     let runtime = gateway.runtime();
     let export = gateway.backup_source().export();
     let header = Header {

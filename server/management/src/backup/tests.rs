@@ -1,9 +1,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_node::node::Node;
-use kubemq_node::session::Take;
-use kubemq_proto::kubemq::{QueueMessage, QueueMessagePolicy};
+use kubemq_formats::{Enqueue, Message, Policy};
+use kubemq_gateway::receive::Take;
+use kubemq_node::Node;
 use kubemq_runtime::Runtime;
 use kubemq_storage::fs::{Disk as _, MemoryDisk};
 
@@ -21,13 +21,13 @@ async fn verify(mut backup: &[u8]) -> Result<Summary, BackupError> {
     super::verify(&mut backup, scratch().await).await
 }
 
-pub(super) async fn send(node: &Node, channel: &str, body: &str, delay_seconds: i32) {
-    let policy = Some(QueueMessagePolicy { delay_seconds, ..QueueMessagePolicy::default() });
-    let client_id = "c".to_owned();
+pub(super) async fn send(node: &Node, channel: &str, body: &str, delay_seconds: u32) {
+    let policy = Some(Policy { delay_seconds, ..Policy::default() });
+    let client = "c".to_owned();
     let channel = channel.to_owned();
     let body = body.to_owned().into();
-    let message = QueueMessage { client_id, channel, body, policy, ..QueueMessage::default() };
-    assert!(!node.session().kubemq().send(message).await.unwrap().is_error);
+    let message = Message { client, channel, body, ..Message::default() };
+    node.session().sender().send(Enqueue { policy, ..message.into() }).await.result.unwrap();
 }
 
 pub(crate) fn directory_on(disk: &MemoryDisk) -> Directory {

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use kubemq_broker::Kind;
-use kubemq_node::session::{AsOf, Session};
+use kubemq_gateway::{AsOf, Session};
 
 use super::{Browse, Browser, readable};
 use crate::audit::AuditEvent;
@@ -105,7 +105,7 @@ impl Browser {
 
 #[cfg(test)]
 mod tests {
-    use kubemq_node::session::DeadLetter;
+    use kubemq_gateway::send::DeadLetter;
 
     use super::*;
 

@@ -1,7 +1,7 @@
 //! Reads the matches of a search whole, a page at a time.
 
 use kubemq_broker::Kind;
-use kubemq_node::session::{AsOf, Session};
+use kubemq_gateway::{AsOf, Session};
 
 use super::{Browse, Browser, add_positions, readable};
 use crate::audit::AuditEvent;

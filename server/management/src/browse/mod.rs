@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{AUDIT_CHANNEL, AUDIT_ID, ChannelId, Kind};
-use kubemq_node::Reserved;
-use kubemq_node::policy::access::Action;
-use kubemq_node::policy::filter::Filter;
-use kubemq_node::session::{AsOf, Session};
+use kubemq_gateway::{AsOf, Session};
+use kubemq_policy::access::Action;
+use kubemq_policy::filter::Filter;
+use kubemq_replica::dispatch::Reserved;
 use kubemq_runtime::Instant;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -320,7 +320,7 @@ fn cut(mut stored: StoredMessage) -> StoredMessage {
 
 #[cfg(test)]
 mod tests {
-    use kubemq_node::session::Message;
+    use kubemq_formats::Message;
     use kubemq_storage::fs::MemoryDisk;
 
     use super::*;

@@ -1,7 +1,8 @@
 //! Tells why each of some queue messages is not being delivered.
 
 use kubemq_broker::ChannelId;
-use kubemq_node::session::{Holder, Role, Session};
+use kubemq_gateway::{Role, Session};
+use kubemq_status::report::Holder;
 
 use crate::scan::StoredMessage;
 

@@ -8,8 +8,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kubemq_broker::{Channel, ChannelId, Kind};
-use kubemq_node::policy::access::Action;
-use kubemq_node::session::{Encoded, Session, Subscriber, Subscription, validate};
+use kubemq_formats::Subscriber;
+use kubemq_formats::codec::Encoded;
+use kubemq_gateway::events::Subscription;
+use kubemq_gateway::{Session, validate};
+use kubemq_policy::access::Action;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Browse, Browser, add_positions, cut};
@@ -221,7 +224,7 @@ fn end_of(session: &Session, name: &str) -> Result<Option<(ChannelId, u64)>, Man
 
 #[cfg(test)]
 mod tests {
-    use kubemq_node::session::Message;
+    use kubemq_formats::Message;
     use kubemq_storage::fs::MemoryDisk;
 
     use super::*;

@@ -2,8 +2,9 @@
 
 use kubemq_broker::limits::MAX_DOCUMENT_BYTES;
 use kubemq_broker::{Operation, OperationError, Step};
-use kubemq_node::catalog::{CatalogError, decode, put_operation};
-use kubemq_node::session::Session;
+use kubemq_formats::document::decode;
+use kubemq_gateway::Session;
+use kubemq_replica::catalog::{CatalogError, put_operation};
 use serde_json::Value;
 
 use super::{Definitions, Kind, Origin};

@@ -10,18 +10,19 @@
 //! - A pause is a document of its own, so it also applies to a definition from a file.
 //!
 //! To add a kind, describe it as a [`Kind`] and create its [`Definitions`]. For its routes, implement `Resource`
-//! (`server/src/admin/api/definitions.rs`).
+//! (`server/admin/src/api/definitions.rs`).
 
 mod change;
 mod difference;
+pub mod reload_errors;
 mod view;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kubemq_broker::{Documents, Feature, Operation, OperationError};
-use kubemq_node::catalog::put_operation;
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
+use kubemq_replica::catalog::put_operation;
 use kubemq_runtime::sync::watch;
 use serde_json::Value;
 

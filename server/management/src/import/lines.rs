@@ -6,7 +6,7 @@
 use std::fmt;
 
 use kubemq_schema::json;
-use kubemq_schema::text::{Decoder, Encoding, UTF_8};
+use kubemq_schema::text::{Decoder, Encoding, TextError, UTF_8};
 use serde_json::value::RawValue;
 
 use super::MAX_IMPORTED_MESSAGES;
@@ -35,6 +35,25 @@ pub struct Part<'a> {
     pub is_last: bool,
     /// The lines before this one are skipped.
     pub first_line: u64,
+}
+
+/// Why a part cannot be read.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LineError {
+    /// A line is not text.
+    #[error(transparent)]
+    NotText(#[from] TextError),
+    /// A line is not a JSON object.
+    #[error("line {line} {reason}")]
+    NotMessage {
+        /// Its number.
+        line: u64,
+        /// What is wrong with it, and how to correct that.
+        reason: String,
+    },
+    /// This line is too long.
+    #[error("line {0} is longer than any message")]
+    TooLong(u64),
 }
 
 /// The messages at the start of a part.
@@ -75,7 +94,7 @@ impl Part<'_> {
     /// # Errors
     ///
     /// If a line is not text, is no JSON object, or is longer than `max_line_bytes`. The error names the line.
-    pub fn read(self, max_line_bytes: usize) -> Result<Batch, String> {
+    pub fn read(self, max_line_bytes: usize) -> Result<Batch, LineError> {
         let encoding = Encoding::for_bom(self.bytes).map_or(UTF_8, |(encoding, _)| encoding);
         let mut cursor = self.cursor.unwrap_or(Cursor { encoding, line: 1 });
         let text = Decoder::at(cursor.encoding, cursor.line).decode(self.bytes, self.is_last)?;
@@ -90,7 +109,7 @@ impl Part<'_> {
 
             let message = json::source_text(line).trim();
             if cursor.line >= self.first_line && !message.is_empty() {
-                messages.push(parse(message).map_err(|error| format!("line {} {error}", cursor.line))?);
+                messages.push(parse(message).map_err(|reason| LineError::NotMessage { line: cursor.line, reason })?);
                 numbers.push(cursor.line);
             }
             consumed += if cursor.encoding == UTF_8 { line.len() } else { 2 * line.encode_utf16().count() };
@@ -99,9 +118,7 @@ impl Part<'_> {
 
         let next_bytes = match consumed {
             _ if self.is_last && consumed == self.bytes.len() => None,
-            0 if self.bytes.len() >= max_line_bytes => {
-                return Err(format!("line {} is longer than any message", cursor.line));
-            }
+            0 if self.bytes.len() >= max_line_bytes => return Err(LineError::TooLong(cursor.line)),
             0 => Some((2 * self.bytes.len()).max(MIN_PART_BYTES).min(max_line_bytes)),
             // What a batch does not take is sent again, so a part should not be much larger.
             _ => Some((2 * consumed).clamp(MIN_PART_BYTES, BATCH_BYTES)),
@@ -137,7 +154,8 @@ mod tests {
         loop {
             let bytes = &file[..size.min(file.len())];
             let cursor = all.last().map(|batch| batch.cursor);
-            let batch = Part { bytes, cursor, is_last: bytes.len() == file.len(), first_line }.read(3 * BATCH_BYTES)?;
+            let part = Part { bytes, cursor, is_last: bytes.len() == file.len(), first_line };
+            let batch = part.read(3 * BATCH_BYTES).map_err(|error| error.to_string())?;
             let next_bytes = batch.next_bytes;
 
             file = &file[batch.consumed..];

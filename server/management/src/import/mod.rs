@@ -3,8 +3,9 @@
 pub mod lines;
 
 use kubemq_broker::Kind;
-use kubemq_node::policy::access::Action;
-use kubemq_node::session::{Enqueue, Error, Session, validate};
+use kubemq_formats::Enqueue;
+use kubemq_gateway::{Error, Session, validate};
+use kubemq_policy::access::Action;
 
 use crate::audit::{self, AuditEvent};
 use crate::error::ManagementError;

@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kubemq_broker::{Channel, ChannelId, Kind, Lookup, Name, Reference, SubscriberKey, Totals};
-use kubemq_node::View;
-use kubemq_node::session::inspect::lag;
-use kubemq_node::session::{AsOf, Error, Gateway, Session};
-use kubemq_node::status::report::ChannelActivity;
-use kubemq_node::status::sizes::Sizes;
+use kubemq_gateway::inspect::lag;
+use kubemq_gateway::{AsOf, Error, Gateway, Session};
+use kubemq_replica::dispatch::View;
+use kubemq_status::Sizes;
+use kubemq_status::report::ChannelActivity;
 
 use self::packed_times::PackedTimes;
 pub use self::reports::{ReportCache, Reports};
@@ -97,12 +97,12 @@ enum Since {
 
 impl Since {
     fn of(channel: &Channel, sequence: u64) -> Self {
-        let packs = channel.packs();
+        let packs = channel.packs().list();
         let pack = packs.get(packs.partition_point(|pack| pack.summary.end <= sequence));
 
         match (pack, channel.locate(sequence)) {
             // With several partitions, a pack may start with an event that only its partition retains.
-            (Some(pack), _) if sequence <= pack.summary.first && channel.split().is_none() => {
+            (Some(pack), _) if sequence <= pack.summary.first && channel.kafka().split().is_none() => {
                 Self::Time(pack.summary.first_time)
             }
             (Some(pack), _) => Self::Pack(pack.body),
@@ -331,9 +331,9 @@ impl ChannelFigures {
             backing_off: channel.backing_off(now),
             ordered: channel.has_ordered().then(|| channel.id()),
             is_paused: view.is_paused(channel.id()),
-            is_mirror: view.state().pack_owner(channel).is_some_and(|(topic, _)| topic.is_mirror()),
+            is_mirror: view.state().packs().owner(channel).is_some_and(|(topic, _)| topic.kafka().is_mirror()),
             sizes: Sizes::of(channel),
-            compacted: channel.compacted(),
+            compacted: channel.packs().compacted(),
             totals: *channel.totals(),
             oldest,
             last_sequence: last,

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_node::session::Gateway;
-use kubemq_node::status::report::NodeReport;
+use kubemq_gateway::Gateway;
 use kubemq_runtime::Instant;
+use kubemq_status::report::NodeReport;
 use parking_lot::Mutex;
 
 use super::packed_times::PackedTimes;

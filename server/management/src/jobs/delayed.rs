@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use kubemq_broker::{Delayed, DelayedPosition, Kind, Operation, OperationError, Outcome, Sequences, Step, TimerRef};
-use kubemq_node::Reserved;
-use kubemq_node::session::{Gateway, Session, Unavailable};
+use kubemq_gateway::{Gateway, Session};
+use kubemq_replica::Unavailable;
+use kubemq_replica::dispatch::Reserved;
 
 use super::Matches;
 use super::document::{Job, JobAction, JobState};

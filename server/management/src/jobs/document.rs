@@ -10,9 +10,9 @@
 //! canceling is a document of its own.
 
 use kubemq_broker::{ChannelId, Documents, Name, Operation, OperationError, Step};
-use kubemq_node::catalog::{UnreadableDocument, check};
-use kubemq_node::policy::filter::Filter;
-use kubemq_node::session::AsOf;
+use kubemq_formats::document::{UnreadableDocument, check};
+use kubemq_gateway::AsOf;
+use kubemq_policy::filter::Filter;
 use serde::{Deserialize, Serialize};
 
 use crate::error::ManagementError;

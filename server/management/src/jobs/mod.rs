@@ -14,9 +14,10 @@ mod tests;
 use std::cmp::Reverse;
 
 use kubemq_broker::{Channel, Feature, Kind, Operation, OperationError};
-use kubemq_node::catalog::CatalogError;
-use kubemq_node::policy::access::Action;
-use kubemq_node::session::{AsOf, Gateway, Holder, Role, Session, validate};
+use kubemq_gateway::{AsOf, Gateway, Role, Session, validate};
+use kubemq_policy::access::Action;
+use kubemq_replica::catalog::CatalogError;
+use kubemq_status::report::Holder;
 
 pub(crate) use self::document::check_document;
 pub use self::document::{Job, JobAction, JobSpec, JobState, MAX_ENDED_JOBS};

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use kubemq_broker::{Channel, Kind, MoveItem, MoveMode};
-use kubemq_node::Reserved;
-use kubemq_node::policy::access::{Access, Action};
-use kubemq_node::session::{Gateway, Unavailable};
+use kubemq_gateway::Gateway;
+use kubemq_policy::access::{Access, Action};
+use kubemq_replica::Unavailable;
+use kubemq_replica::dispatch::Reserved;
 use serde_json::json;
 
 use super::document::{Job, JobAction};

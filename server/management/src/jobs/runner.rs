@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kubemq_broker::{Documents, Operation};
-use kubemq_node::policy::access::Access;
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
+use kubemq_policy::access::Access;
 use kubemq_runtime::Instant;
 
 use super::document::{self, Job, JobState};

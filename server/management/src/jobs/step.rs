@@ -12,7 +12,8 @@ use kubemq_broker::{
     ChannelId, DropReason, Kind, MoveItem, MoveMode, Name, Operation, OperationError, Outcome, Quota, Sequences, State,
     Step, wildcard,
 };
-use kubemq_node::session::{Gateway, Unavailable};
+use kubemq_gateway::Gateway;
+use kubemq_replica::Unavailable;
 
 use super::document::{Job, JobAction, JobState};
 use super::plan::{Planner, Verdict};

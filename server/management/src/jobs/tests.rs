@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use kubemq_broker::Limits;
-use kubemq_node::catalog::HOLD;
-use kubemq_node::node::Options;
-use kubemq_node::policy::access::{Access, Matching, Policy};
-use kubemq_node::policy::grants::UserRights;
-use kubemq_node::session::{Caller, Error, Identity, Message, Take};
+use kubemq_formats::Message;
+use kubemq_gateway::receive::Take;
+use kubemq_gateway::{Caller, Error, Identity};
+use kubemq_node::Options;
+use kubemq_policy::access::{Access, Matching, Policy, UserRights};
+use kubemq_replica::catalog::HOLD;
 use kubemq_storage::fs::MemoryDisk;
 
 use super::*;
@@ -60,7 +61,7 @@ async fn a_job_skips_messages_in_flight() {
     assert_eq!((job.state, job.total, job.scanned, job.done, job.skipped), (JobState::Done, 2500, 2500, 2497, 3));
     assert_eq!((waiting(&session, "q"), waiting(&session, "t")), (3, 2497));
     drop(held);
-    assert_eq!(node.replica().shared_state().view(|view| view.in_flight().0), 0);
+    assert_eq!(node.gateway().state().view(|view| view.in_flight().0), 0);
     node.stop().await;
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use kubemq_broker::{Channel, ChannelId, Kind, Name, State, SubscriberKey};
-use kubemq_node::session::Session;
+use kubemq_gateway::Session;
 use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
 
 use super::{COUNT_TIMEOUT, Offset, Saved, partitioned};
@@ -34,8 +34,9 @@ impl GroupFigures {
     fn read(state: &State, channel: ChannelId, name: String) -> Option<Self> {
         let topic = state.channel_by_id(channel)?;
         let key = SubscriberKey::group(&Name::new(&name).ok()?);
-        let active = state.groups().get(&name).filter(|group| group.consumes(topic.name()));
-        let is_kafka = active.is_some() || state.partitions(topic).any(|it| it.channel().has_kafka_commit(&name));
+        let active = state.kafka().groups().get(&name).filter(|group| group.consumes(topic.name()));
+        let is_kafka =
+            active.is_some() || state.kafka().partitions(topic).any(|it| it.channel().kafka().has_commit(&name));
 
         let mut figures = Self {
             name,
@@ -46,7 +47,7 @@ impl GroupFigures {
             members: None,
         };
         if is_kafka {
-            let uncommitted = state.partitions(topic).filter(|it| it.committed(&key).is_none());
+            let uncommitted = state.kafka().partitions(topic).filter(|it| it.committed(&key).is_none());
             figures.uncommitted_partitions = uncommitted.filter(|it| it.records_from(0) > 0).count() as u64;
             figures.members = Some(active.map_or(0, |group| group.members.len() as u64));
         }
@@ -118,7 +119,7 @@ pub async fn count_native_members(session: &Session, groups: &mut [GroupFigures]
 /// Returns the Kafka groups that have members, by topic.
 fn active_kafka_groups(state: &State) -> BTreeMap<String, Vec<String>> {
     let mut by_topic = BTreeMap::<String, Vec<String>>::new();
-    for (name, group) in state.groups().iter().filter(|(_, group)| !group.members.is_empty()) {
+    for (name, group) in state.kafka().groups().iter().filter(|(_, group)| !group.members.is_empty()) {
         for topic in &group.topics {
             by_topic.entry(topic.clone()).or_default().push(name.to_owned());
         }

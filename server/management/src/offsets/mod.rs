@@ -10,10 +10,10 @@ use kubemq_broker::{
     Channel, ChannelId, KafkaOperation, Kind, Name, Operation, OperationError, Outcome, SetCursor, Start, State, Step,
     SubscriberKey,
 };
-use kubemq_node::catalog::CatalogError;
-use kubemq_node::policy::access::Action;
-use kubemq_node::session::{AsOf, Error, Session};
+use kubemq_gateway::{AsOf, Error, Session};
+use kubemq_policy::access::Action;
 use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
+use kubemq_replica::catalog::CatalogError;
 
 use self::partitioned::PartitionedGroup;
 use crate::audit::{self, AuditEvent};
@@ -192,7 +192,7 @@ pub fn get(session: &Session, name: &str, subscriber: &SubscriberName) -> Option
 }
 
 /// Moves a subscriber's offset, unless this is a dry run. Returns the offsets before and after. The subscriber's
-/// subscriptions end with [`Unavailable::OffsetReset`](kubemq_node::session::Unavailable::OffsetReset).
+/// subscriptions end with `Unavailable::OffsetReset`.
 ///
 /// # Errors
 ///
@@ -246,13 +246,13 @@ pub async fn reset(
 /// Returns the reset of a Kafka group in a topic with one partition. A reset alone would remove its commit, after which it
 /// would be listed as a native group.
 fn kafka_reset(state: &State, name: &str, key: &SubscriberKey, start: Start) -> Option<Vec<Operation>> {
-    let topic = state.topic(name).filter(|it| it.partition_count() == 1)?;
-    let group = Name::new(key.name()).ok().filter(|_| key.is_group() && topic.has_kafka_commit(key.name()))?;
+    let topic = state.kafka().topic(name).filter(|it| it.kafka().partition_count() == 1)?;
+    let group = Name::new(key.name()).ok().filter(|_| key.is_group() && topic.kafka().has_commit(key.name()))?;
     let offset = topic.initial_cursor(start);
 
     let reset =
         Operation::ResetCursor { channel: topic.id(), subscriber: key.clone(), to: Some(Start::At(offset + 1)) };
-    let epoch = state.groups().epoch();
+    let epoch = state.kafka().groups().epoch();
     let commit =
         SetCursor { epoch, topic: topic.id(), partition: 0, group, offset, metadata: String::new(), sender: None };
     Some(vec![reset, KafkaOperation::SetCursor(commit).into()])
@@ -351,7 +351,7 @@ async fn find(
         let channel = state.channel_by_id(id)?;
         let key = subscriber.key()?;
         let saved = Saved::read(state, channel, &key)?;
-        Some((state.check_no_kafka_client(name, &key), key, saved))
+        Some((state.kafka().check_no_client(name, &key), key, saved))
     });
 
     match found.ok_or_else(|| subscriber.not_found(name))? {

@@ -6,8 +6,8 @@ use kubemq_broker::limits::MAX_CHAIN_STEPS;
 use kubemq_broker::{
     Channel, ChannelId, KafkaOperation, Name, Operation, Partition, SetCursor, Start, State, SubscriberKey,
 };
-use kubemq_node::session::Session;
-use kubemq_node::session::inspect::lag::reads_by_partition;
+use kubemq_gateway::Session;
+use kubemq_gateway::inspect::lag::reads_by_partition;
 
 use super::{Offset, ResetTo};
 use crate::error::ManagementError;
@@ -18,7 +18,7 @@ const PARTITIONS_PER_CHAIN: usize = MAX_CHAIN_STEPS - 3;
 
 /// Returns the name of a group for each offset that it has in a topic's partition channels.
 pub(super) fn group_names<'a>(state: &'a State, topic: &'a Channel) -> impl Iterator<Item = &'a str> {
-    let cursors = state.partition_channels(topic).flat_map(|channel| channel.cursor_infos());
+    let cursors = state.kafka().partition_channels(topic).flat_map(|channel| channel.cursor_infos());
 
     cursors.filter(|cursor| cursor.is_group).map(|cursor| cursor.name)
 }
@@ -57,16 +57,16 @@ impl PartitionedGroup {
             return None;
         }
 
-        let is_kafka = state.partition_channels(topic).any(|channel| channel.has_kafka_commit(key.name()));
-        let positions = (0..topic.partition_count())
-            .filter_map(|number| Some(Position::read(number, &state.partition(topic, number)?, key, is_kafka)))
+        let is_kafka = state.kafka().partition_channels(topic).any(|channel| channel.kafka().has_commit(key.name()));
+        let positions = (0..topic.kafka().partition_count())
+            .filter_map(|number| Some(Position::read(number, &state.kafka().partition(topic, number)?, key, is_kafka)))
             .filter(|position| is_kafka || position.saved.is_some());
 
         Some(Self {
             name: Name::new(key.name()).ok()?,
             topic: topic.id(),
             last_sequence: topic.next_sequence() - 1,
-            kafka_epoch: is_kafka.then_some(state.groups().epoch()),
+            kafka_epoch: is_kafka.then_some(state.kafka().groups().epoch()),
             positions: positions.collect(),
         })
     }
@@ -95,7 +95,8 @@ impl PartitionedGroup {
 
             position.cursor = Some(next - 1);
             position.lag = session.gateway().state().read_local(|state| {
-                position.count_lag(&state.partition(state.topic_by_id(self.topic)?, position.partition)?)
+                position
+                    .count_lag(&state.kafka().partition(state.kafka().topic_by_id(self.topic)?, position.partition)?)
             });
         }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{ChannelId, Kind, Lookup};
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
 use tokio::sync::Mutex;
 
 use super::{Position, Scan, Scanner, Start, StoredMessage};

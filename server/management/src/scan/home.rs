@@ -1,8 +1,9 @@
 //! Where a dead letter goes when it is redriven or corrected.
 
 use kubemq_broker::Kind;
-use kubemq_node::session::{Gateway, Origin, validate};
-use kubemq_node::types::names;
+use kubemq_formats::names;
+use kubemq_gateway::send::Origin;
+use kubemq_gateway::{Gateway, validate};
 
 /// Returns the queue that takes a dead letter of this origin back, if there is one: the queue that it came from, or else
 /// the return queue of its binding. The caller checks the permission to write to it, because any sender can set the tags

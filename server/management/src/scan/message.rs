@@ -1,9 +1,11 @@
 //! Stored messages as operators see them, and the selection of messages by filter and text.
 
 use kubemq_broker::{Delayed, DelayedPosition, Kind};
-use kubemq_node::policy::filter::{Fields, Filter};
-use kubemq_node::session::{DeadLetter, Delivery, Enqueue, Gateway, Message, Partition, Policy};
-use kubemq_node::types::kafka::RecordPosition;
+use kubemq_formats::topics::RecordPosition;
+use kubemq_formats::{Enqueue, Message, Partition, Policy};
+use kubemq_gateway::send::DeadLetter;
+use kubemq_gateway::{Delivery, Gateway};
+use kubemq_policy::filter::{Fields, Filter};
 
 use super::home::is_queue;
 use super::record::RecordView;

@@ -16,8 +16,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{ChannelId, Delayed, DelayedPosition, Kind};
-use kubemq_node::Reserved;
-use kubemq_node::session::{AuditEvent, Gateway, Unavailable};
+use kubemq_gateway::Gateway;
+use kubemq_gateway::audit::AuditEvent;
+use kubemq_replica::Unavailable;
+use kubemq_replica::dispatch::Reserved;
 use kubemq_runtime::sync::Semaphore;
 
 pub(crate) use self::home::home_queue;

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 
-use kubemq_node::session::Message;
+use kubemq_formats::Message;
 use regex::bytes::{Regex, RegexBuilder};
 
 use super::record::{RecordView, TAG_PREFIX};

@@ -7,7 +7,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kubemq_broker::Kind;
-use kubemq_node::session::{Enqueue, Message, Policy, validate};
+use kubemq_formats::{Enqueue, Message, Policy};
+use kubemq_gateway::validate;
 use serde::{Deserialize, Serialize};
 
 use super::timing::{Timing, format_tick};

@@ -1,7 +1,7 @@
 //! What the catalog holds about schedules.
 
 use kubemq_broker::{Documents, Name, Operation, OperationError, Step};
-use kubemq_node::catalog::{UnreadableDocument, decode};
+use kubemq_formats::document::{UnreadableDocument, decode};
 use serde::{Deserialize, Serialize};
 
 use super::sent::SentTicks;

@@ -1,6 +1,7 @@
 //! Sends a schedule's message at an operator's request.
 
-use kubemq_node::session::{Caller, Error, Published, Session};
+use kubemq_gateway::send::Published;
+use kubemq_gateway::{Caller, Error, Session};
 
 use super::Schedules;
 use crate::audit::{self, AuditEvent};

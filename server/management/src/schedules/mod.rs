@@ -18,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{Documents, Kind};
-use kubemq_node::catalog::{CatalogError, HOLD};
-use kubemq_node::policy::rules::RuleSet;
-use kubemq_node::session::{Error, Gateway, Session, validate};
+use kubemq_gateway::{Error, Gateway, Session, validate};
+use kubemq_policy::rules::RuleSet;
+use kubemq_replica::catalog::{CatalogError, HOLD};
 use kubemq_runtime::sync::watch;
 use parking_lot::Mutex;
 

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use kubemq_broker::Documents;
-use kubemq_node::catalog::{UnreadableDocument, decode_with};
+use kubemq_formats::document::{UnreadableDocument, decode_with};
 use serde_json::{Value, json};
 
 use super::documents::{DEFINITIONS, PAUSES, PROGRESS, Progress};

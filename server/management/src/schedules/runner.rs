@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kubemq_broker::{Documents, Operation, OperationError, Outcome, Step};
-use kubemq_node::session::{Caller, Error, PendingSend, Session};
+use kubemq_gateway::send::PendingSend;
+use kubemq_gateway::{Caller, Error, Session};
 use kubemq_runtime::Instant;
 
 use super::documents::{self, PAUSES, PROGRESS, Progress, Rewind};

@@ -2,8 +2,9 @@
 
 use futures_util::future::try_join_all;
 use kubemq_broker::{Name, Operation, Step};
-use kubemq_node::policy::rules::Rule;
-use kubemq_node::session::{Caller, Message, Role};
+use kubemq_formats::Message;
+use kubemq_gateway::{Caller, Role};
+use kubemq_policy::rules::Rule;
 use kubemq_storage::fs::MemoryDisk;
 use serde_json::json;
 
@@ -44,7 +45,7 @@ async fn a_rejected_tick_is_reported_and_sent_once_there_is_room() {
     let session = admin(node.gateway());
     let leap = schedule("leap");
     let bound = json!({"maxMessages": 1}).as_object().cloned().unwrap();
-    node.replica().rules().set_file_rules(vec![Rule::new("queues", "q", bound).unwrap()]);
+    node.gateway().state().rules().set_file_rules(vec![Rule::new("queues", "q", bound).unwrap()]);
     let filler = Message { client: "c".into(), channel: "q".into(), body: "x".into(), ..Message::default() };
     session.sender().send(filler.into()).await.result.unwrap();
     put(&management.schedules, &leap, Some(0)).await.unwrap();
@@ -95,7 +96,7 @@ async fn a_chain_that_misses_the_start_of_a_hold_has_no_effect() {
     let chain = documents::guarded(&applied_documents(gateway), "leap", vec![Step::Run(put)]).unwrap().to_bytes();
     for (hold, is_applied) in [(Some(&true), false), (None, true)] {
         catalog.put(HOLD, None, hold).await.unwrap();
-        node.replica().submit(vec![chain.clone()]).await.unwrap();
+        node.gateway().proposer().submit(vec![chain.clone()]).await.unwrap();
         assert_eq!(applied_documents(gateway).get("marker").is_some(), is_applied);
     }
     node.stop().await;

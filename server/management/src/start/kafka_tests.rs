@@ -3,18 +3,31 @@
 use std::time::Duration;
 
 use kubemq_broker::{Kind, OperationError};
-use kubemq_node::catalog::CatalogError;
-use kubemq_node::kafka::KafkaSession;
-use kubemq_node::node::Node;
-use kubemq_node::types::kafka::*;
+use kubemq_formats::batches::ProducerSequence;
+use kubemq_node::Node;
+use kubemq_port_kafka::types::*;
+use kubemq_port_kafka::{Kafka, KafkaSession};
+use kubemq_proto::kafka::Record;
+use kubemq_replica::catalog::CatalogError;
 use kubemq_storage::fs::MemoryDisk;
 
-use super::tests::start;
+use super::tests::{open, options};
+use super::{Management, Options};
 use crate::backup::tests::{bytes_of, directory_on};
 use crate::backup::{Summary, restore};
 use crate::browse::Browse;
 use crate::error::ManagementError;
 use crate::offsets::{self, ResetTo, SubscriberName};
+
+/// Starts a node, and opens a Kafka connection without restrictions.
+async fn start(disk: &MemoryDisk) -> (Node, Management, KafkaSession) {
+    let mut opened = open(options(), disk).await;
+    let kafka = Kafka::attach(&mut opened);
+    let (node, management) = Management::start(opened, Options::default()).await.unwrap();
+
+    let connection = kafka.session(&node.session(), "test");
+    (node, management, connection)
+}
 
 fn at(partition: i32) -> TopicPartition {
     TopicPartition { topic: "t".to_owned(), partition }
@@ -66,9 +79,8 @@ async fn fill(kafka: &KafkaSession) -> (i64, Membership) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_operator_browses_a_topic_but_resets_a_kafka_group_only_without_members() {
-    let (node, management) = start(&MemoryDisk::default()).await;
+    let (node, management, kafka) = start(&MemoryDisk::default()).await;
     let session = node.session();
-    let kafka = session.kafka("test");
     let (_, membership) = fill(&kafka).await;
     for (channel, expected) in [("t", 2), ("t~0", 0), ("t~1", 2)] {
         let page = management.browser.search(&session, Kind::EventsStore, channel, &Browse::default()).await.unwrap();
@@ -90,8 +102,7 @@ async fn an_operator_browses_a_topic_but_resets_a_kafka_group_only_without_membe
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restored_node_has_the_topics_and_offsets_but_not_the_members() {
-    let (node, _) = start(&MemoryDisk::default()).await;
-    let kafka = node.session().kafka("test");
+    let (node, _, kafka) = start(&MemoryDisk::default()).await;
     let (id, membership) = fill(&kafka).await;
     let (disk, summary) = restored_copy(&node).await;
     produce(&kafka, id, 2).await.unwrap();
@@ -99,8 +110,7 @@ async fn a_restored_node_has_the_topics_and_offsets_but_not_the_members() {
     node.stop().await;
 
     assert_eq!((summary.events_store.channels, summary.events_store.messages), (1, 2));
-    let (node, _) = start(&disk).await;
-    let kafka = node.session().kafka("test");
+    let (node, _, kafka) = start(&disk).await;
     assert_eq!(kafka.groups().heartbeat(membership).await.unwrap_err().code, ErrorCode::UnknownMemberId);
     assert_eq!(
         kafka.offsets().all_committed_offsets("g").await,
@@ -138,16 +148,15 @@ async fn begin(kafka: &KafkaSession, name: &str) -> TransactionalProducer {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_aborts_the_transactions_that_were_open_in_the_backup() {
-    let (node, _) = start(&MemoryDisk::default()).await;
-    let kafka = node.session().kafka("test");
+    let (node, _, kafka) = start(&MemoryDisk::default()).await;
     fill(&kafka).await;
     let producer = begin(&kafka, "open").await;
     kafka.transactions().end_transaction(&begin(&kafka, "committed").await, true).await.unwrap();
     let (disk, _) = restored_copy(&node).await;
     node.stop().await;
 
-    let (node, management) = start(&disk).await;
-    let ended = node.session().kafka("test").transactions().end_transaction(&producer, true).await;
+    let (node, management, kafka) = start(&disk).await;
+    let ended = kafka.transactions().end_transaction(&producer, true).await;
     let page = management.browser.search(&node.session(), Kind::EventsStore, "t", &Browse::default()).await.unwrap();
 
     assert_eq!(ended.unwrap_err().code, ErrorCode::InvalidProducerIdMapping);

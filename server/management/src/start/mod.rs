@@ -7,8 +7,8 @@ mod kafka_tests;
 
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use kubemq_node::node::{ExtraTasks, Node, OpenedNode, StartError};
-use kubemq_node::policy::access::Access;
+use kubemq_node::{Node, OpenedNode, StartError};
+use kubemq_policy::access::Access;
 
 use crate::backup::{BackupSchedule, ScheduledBackups, run_backups};
 use crate::browse::Browser;
@@ -66,28 +66,26 @@ impl Management {
     /// # Errors
     ///
     /// As [`OpenedNode::start`].
-    pub fn start(node: OpenedNode, options: Options) -> BoxFuture<'static, Result<(Node, Self), StartError>> {
+    pub fn start(mut node: OpenedNode, options: Options) -> BoxFuture<'static, Result<(Node, Self), StartError>> {
         let gateway = node.gateway().clone();
         let rules = rules::definitions(&gateway);
         let quotas = quotas::definitions(&gateway);
         let schedules = Schedules::new(gateway.clone(), options.schedules);
-        let mut tasks = ExtraTasks {
-            always: vec![
-                ("jobs", run_jobs(gateway.clone(), options.access).boxed()),
-                ("schedules", schedules.clone().run().boxed()),
-            ],
-            in_cluster: vec![
-                ("shared-rules", rules::publish_and_compare(rules.clone(), gateway.clone()).boxed()),
-                ("shared-schedules", schedules.definitions.clone().publish_file(schedules.file.subscribe()).boxed()),
-            ],
-        };
+
+        node.add_task("jobs", run_jobs(gateway.clone(), options.access).boxed());
+        node.add_task("schedules", schedules.clone().run().boxed());
         if options.starts_on_hold {
-            tasks.always.push(("hold", hold::start(&gateway).boxed()));
+            node.add_task("hold", hold::start(&gateway).boxed());
         } else if options.starts_on_local_hold {
             gateway.catalog().set_local_hold(true);
         }
         if let Some(bucket) = gateway.bucket() {
-            tasks.always.push(("backups", run_backups(gateway.clone(), bucket.clone(), options.backups).boxed()));
+            node.add_task("backups", run_backups(gateway.clone(), bucket.clone(), options.backups).boxed());
+        }
+        if !node.is_standalone() {
+            node.add_task("shared-rules", rules::publish_and_compare(rules.clone(), gateway.clone()).boxed());
+            let publishing = schedules.definitions.clone().publish_file(schedules.file.subscribe());
+            node.add_task("shared-schedules", publishing.boxed());
         }
 
         let backups = ScheduledBackups::new(&gateway, options.backups);
@@ -107,7 +105,7 @@ impl Management {
             user_groups,
             backups,
         };
-        Box::pin(async { Ok((node.start(tasks).await?, management)) })
+        Box::pin(async { Ok((node.start().await?, management)) })
     }
 }
 
@@ -116,7 +114,7 @@ pub(crate) mod tests {
     use std::sync::Arc;
     use std::time::Duration;
 
-    use kubemq_node::node::{self, NodeResources};
+    use kubemq_node::NodeResources;
     use kubemq_raft::network::NoPeers;
     use kubemq_runtime::Runtime;
     use kubemq_storage::fs::MemoryDisk;
@@ -124,8 +122,8 @@ pub(crate) mod tests {
 
     use super::*;
 
-    pub(crate) fn options() -> node::Options {
-        node::Options::new("/data")
+    pub(crate) fn options() -> kubemq_node::Options {
+        kubemq_node::Options::new("/data")
     }
 
     /// Starts a standalone node in memory.
@@ -133,11 +131,19 @@ pub(crate) mod tests {
         start_with(options(), Options::default(), disk).await
     }
 
-    pub(crate) async fn start_with(node: node::Options, options: Options, disk: &MemoryDisk) -> (Node, Management) {
+    pub(crate) async fn start_with(
+        node: kubemq_node::Options,
+        options: Options,
+        disk: &MemoryDisk,
+    ) -> (Node, Management) {
+        Management::start(open(node, disk).await, options).await.unwrap()
+    }
+
+    pub(crate) async fn open(node: kubemq_node::Options, disk: &MemoryDisk) -> OpenedNode {
         let runtime = Runtime::real();
         let index = IndexWriter::start(|| Ok((MemoryIndex::default(), OpenOutcome::Fresh)), &runtime);
         let resources = NodeResources { runtime, disk: Arc::new(disk.clone()), peers: Arc::new(NoPeers), index };
-        Management::start(Node::open(node, resources).await.unwrap(), options).await.unwrap()
+        Node::open(node, resources).await.unwrap()
     }
 
     pub(crate) async fn wait_until(condition: impl AsyncFn() -> bool) {

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{Channel, Kind, Name, OpenTransaction, Partition, State, SubscriberKey};
-use kubemq_node::session::Session;
-use kubemq_node::session::inspect::lag::reads_by_partition;
+use kubemq_gateway::Session;
+use kubemq_gateway::inspect::lag::reads_by_partition;
 use kubemq_proto::subscribe::ONE_OFF_CLIENT_PREFIX;
 
 use super::{TransactionKey, age_of, open_keys};
@@ -68,10 +68,10 @@ pub fn blockers(session: &Session) -> Vec<Blocker> {
 fn blocked_topics(state: &State, producer: u64, open: &OpenTransaction) -> BTreeSet<Arc<str>> {
     let mut topics = BTreeSet::new();
     for (topic_id, number) in open.partitions() {
-        if let Some(topic) = state.topic_by_id(topic_id)
-            && let Some(partition) = state.partition(topic, number)
+        if let Some(topic) = state.kafka().topic_by_id(topic_id)
+            && let Some(partition) = state.kafka().partition(topic, number)
             && let Some(channel) = partition.blocked_channel()
-            && channel.blocking_producer() == Some(producer)
+            && channel.kafka().blocking_producer() == Some(producer)
         {
             topics.insert(Arc::clone(topic.name()));
         }
@@ -97,8 +97,11 @@ fn pending_groups(state: &State, open: &OpenTransaction) -> BTreeMap<Arc<str>, S
     let mut groups = BTreeMap::new();
     for (topic, partition, group) in open.offsets() {
         // An ordinary commit replaces a pending offset.
-        if let Some(topic) = state.topic_by_id(topic)
-            && state.partition(topic, partition).is_some_and(|it| it.channel().has_pending_offset(group))
+        if let Some(topic) = state.kafka().topic_by_id(topic)
+            && state
+                .kafka()
+                .partition(topic, partition)
+                .is_some_and(|it| it.channel().kafka().has_pending_offset(group))
         {
             groups.entry(Arc::clone(topic.name())).or_insert_with(|| group.to_owned());
         }
@@ -116,13 +119,13 @@ pub fn blocker_of(session: &Session, name: &str, subscriber: &SubscriberName) ->
 
     let key = session.gateway().state().read_local(|state| {
         let channel = state.channel(Kind::EventsStore, name)?;
-        let producer = channel.blocking_producer()?;
+        let producer = channel.kafka().blocking_producer()?;
         let offset = channel.cursor(&subscriber)?;
         if !is_waiting(channel, offset) {
             return None;
         }
 
-        TransactionKey::of(state.transactions().of_producer(producer)?)
+        TransactionKey::of(state.kafka().transactions().of_producer(producer)?)
     })?;
 
     Blocker::new(session, key, name.into()).filter(|blocker| blocker.age >= MIN_BLOCKING_AGE)
@@ -132,10 +135,10 @@ pub fn blocker_of(session: &Session, name: &str, subscriber: &SubscriberName) ->
 /// the position of a Kafka consumer without a group.
 #[must_use]
 pub fn waiting_readers(session: &Session, blocker: &Blocker) -> BTreeSet<SubscriberName> {
-    let is_blocked = |channel: &Channel| channel.blocking_producer() == Some(blocker.producer);
+    let is_blocked = |channel: &Channel| channel.kafka().blocking_producer() == Some(blocker.producer);
 
     session.gateway().state().read_local(|state| {
-        let Some(topic) = state.topic(&blocker.channel) else { return BTreeSet::new() };
+        let Some(topic) = state.kafka().topic(&blocker.channel) else { return BTreeSet::new() };
 
         // A reader may wait in many partitions, so its name is copied only at the end.
         let mut readers = BTreeSet::new();
@@ -143,9 +146,9 @@ pub fn waiting_readers(session: &Session, blocker: &Blocker) -> BTreeSet<Subscri
             readers.extend(waiting_cursors(topic, topic));
         }
 
-        let groups = state.groups().iter().filter(|(_, group)| group.consumes(topic.name()));
+        let groups = state.kafka().groups().iter().filter(|(_, group)| group.consumes(topic.name()));
         let groups: Vec<&str> = groups.map(|(name, _)| name).collect();
-        for partition in state.partitions(topic) {
+        for partition in state.kafka().partitions(topic) {
             let Some(blocked) = partition.blocked_channel() else { continue };
             if !is_blocked(blocked) {
                 continue;
@@ -154,7 +157,7 @@ pub fn waiting_readers(session: &Session, blocker: &Blocker) -> BTreeSet<Subscri
             readers.extend(waiting_cursors(partition.channel(), blocked));
 
             // A group that is blocked at its first record has committed nothing, so it has no cursor to be found by.
-            let uncommitted = groups.iter().filter(|group| !partition.channel().has_kafka_commit(group));
+            let uncommitted = groups.iter().filter(|group| !partition.channel().kafka().has_commit(group));
             readers.extend(uncommitted.map(|&name| Reader { is_group: true, name }));
         }
 
@@ -190,7 +193,7 @@ fn is_waiting(channel: &Channel, offset: u64) -> bool {
 /// Counts the events of a channel from the first record of its oldest open transaction on.
 #[must_use]
 pub fn withheld_events(channel: &Channel) -> u64 {
-    if channel.blocking_producer().is_none() {
+    if channel.kafka().blocking_producer().is_none() {
         return 0;
     }
 
@@ -211,6 +214,7 @@ pub fn withheld_from_group(state: &State, channel: &Channel, group: &str) -> u64
         partition.channel().cursor(&group).is_some_and(|offset| offset <= partition.stable_offset())
     };
     state
+        .kafka()
         .partitions(channel)
         .filter(is_held_back)
         .map(|partition| partition.records_from(partition.stable_offset()))

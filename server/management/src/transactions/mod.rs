@@ -13,9 +13,9 @@ use kubemq_broker::limits::MAX_NAME_BYTES;
 use kubemq_broker::{
     ChannelId, Kind, OpenTransaction, OperationError, State, Step, TransactionOperation, TransactionalId,
 };
-use kubemq_node::catalog::CatalogError;
-use kubemq_node::policy::access::Action;
-use kubemq_node::session::{Error, Session};
+use kubemq_gateway::{Error, Session};
+use kubemq_policy::access::Action;
+use kubemq_replica::catalog::CatalogError;
 
 pub use self::blocking::{
     Blocker, MIN_BLOCKING_AGE, blocker_of, blockers, offset_blockers, waiting_readers, withheld_events,
@@ -89,7 +89,7 @@ impl TransactionKey {
         read: impl FnOnce(&State, &TransactionalId, &OpenTransaction) -> T,
     ) -> Option<T> {
         session.gateway().state().read_local(|state| {
-            let id = state.transactions().of_producer(self.producer)?;
+            let id = state.kafka().transactions().of_producer(self.producer)?;
             let open = id.open.as_ref().filter(|open| open.first_entry == self.first_entry)?;
             Some(read(state, id, open))
         })
@@ -170,7 +170,7 @@ pub async fn abort(
 
     // An id that the caller may not see gets the same response as an unknown one.
     let not_found = || ManagementError::NotFound(format!("the transactional id {id:?} has no open transaction"));
-    let key = session.gateway().state().read(|state| TransactionKey::of(state.transactions().get(id)?)).await?;
+    let key = session.gateway().state().read(|state| TransactionKey::of(state.kafka().transactions().get(id)?)).await?;
     let key = key.ok_or_else(not_found)?;
     for topic in key.visible_topics(session).ok_or_else(not_found)? {
         session.check("", Kind::EventsStore, &topic, Action::Write)?;
@@ -201,7 +201,7 @@ fn open_keys(session: &Session, min_age: Duration) -> Vec<TransactionKey> {
     let now = gateway.time().now().0;
 
     let mut keys: Vec<TransactionKey> = gateway.state().read_local(|state| {
-        let old = state.transactions().open().filter(|(_, open)| age_of(open, now) >= min_age);
+        let old = state.kafka().transactions().open().filter(|(_, open)| age_of(open, now) >= min_age);
         old.filter_map(|(id, _)| TransactionKey::of(id)).collect()
     });
     keys.sort_unstable();
@@ -218,7 +218,7 @@ fn name_of(state: &State, topic: ChannelId) -> Option<Arc<str>> {
 }
 
 fn uses_topic(state: &State, open: &OpenTransaction, name: &str) -> bool {
-    state.topic(state.documents().topic_of(name)).is_some_and(|topic| {
+    state.kafka().topic(state.documents().topic_of(name)).is_some_and(|topic| {
         open.partitions().any(|(id, _)| id == topic.id()) || open.offsets().any(|(id, ..)| id == topic.id())
     })
 }

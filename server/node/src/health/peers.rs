@@ -6,13 +6,14 @@ use std::time::Duration;
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use kubemq_runtime::Instant;
+use kubemq_raft::Node as Raft;
+use kubemq_replica::Replica;
+use kubemq_replica::links::wire::ReadHealth;
+use kubemq_replica::links::{Links, Transport as _};
+use kubemq_runtime::{Clock, Instant};
+use kubemq_status::health::{ClusterHealth, HealthReport};
 
-use crate::links::request::Transport as _;
-use crate::links::requests::ReadHealth;
 use crate::membership::Membership;
-use crate::replication::replica::Replica;
-use crate::status::health::{ClusterHealth, HealthReport};
 
 /// One check waits for this fraction of the stall timeout, so that several must fail before a member is unreachable.
 const CHECKS_PER_TIMEOUT: u32 = 3;
@@ -48,21 +49,27 @@ struct Outcome {
 }
 
 impl PeerChecks {
-    pub(super) fn new(replica: Replica, membership: Option<Membership>, stall_timeout: Duration) -> Self {
-        let checker = Checker { replica, membership, timeout: stall_timeout / CHECKS_PER_TIMEOUT };
+    pub(super) fn new(replica: &Replica, membership: Option<Membership>, stall_timeout: Duration) -> Self {
+        let checker = Checker {
+            clock: replica.runtime().clock.clone(),
+            raft: replica.raft().clone(),
+            links: replica.links().clone(),
+            membership,
+            timeout: stall_timeout / CHECKS_PER_TIMEOUT,
+        };
         Self { checker, stall_timeout, peers: BTreeMap::new(), running: FuturesUnordered::new() }
     }
 
     /// Starts a check of each member that has none in progress, and records the outcomes that arrive within `duration`.
     pub(super) async fn run_for(&mut self, duration: Duration) {
-        let status = self.checker.replica.raft().status();
+        let status = self.checker.raft.status();
         self.peers.retain(|id, _| status.member(*id).is_some());
         for (member, _) in status.members().filter(|(id, _)| *id != status.node) {
             if !std::mem::replace(&mut self.peers.entry(member).or_default().is_being_checked, true) {
                 self.running.push(Box::pin(self.checker.clone().check(member)));
             }
         }
-        let clock = self.checker.replica.runtime().clock.clone();
+        let clock = self.checker.clock.clone();
         let deadline = clock.now() + duration;
         while let Ok(Some(outcome)) = clock.timeout_at(deadline, self.running.next()).await {
             let Some(peer) = self.peers.get_mut(&outcome.member) else { continue };
@@ -87,7 +94,7 @@ impl PeerChecks {
     }
 
     fn lasting(&self, since: impl Fn(&PeerState) -> Option<Instant>) -> Vec<u64> {
-        let now = self.checker.replica.runtime().clock.now();
+        let now = self.checker.clock.now();
         let has_lasted = |since: Instant| now.since(since) >= self.stall_timeout;
         self.peers.iter().filter(|(_, peer)| since(peer).is_some_and(has_lasted)).map(|(id, _)| *id).collect()
     }
@@ -104,7 +111,9 @@ impl PeerChecks {
 
 #[derive(Clone)]
 struct Checker {
-    replica: Replica,
+    clock: Clock,
+    raft: Raft,
+    links: Links,
     membership: Option<Membership>,
     timeout: Duration,
 }
@@ -117,8 +126,8 @@ impl Checker {
     }
 
     async fn request_report(&self, member: u64) -> Option<Response> {
-        let link = self.replica.links().get(member)?;
-        let clock = &self.replica.runtime().clock;
+        let link = self.links.get(member)?;
+        let clock = &self.clock;
         let sent = clock.wall().0;
         let report = clock.timeout(self.timeout, link.call(ReadHealth)).await.ok()?.ok()?;
         let clock_offset = clock_offset(sent, report.wall_time, clock.wall().0);
@@ -126,7 +135,7 @@ impl Checker {
     }
 
     async fn is_reachable(&self, member: u64) -> bool {
-        let links = self.replica.links();
+        let links = &self.links;
         if !links.is_open(member) {
             return false;
         }

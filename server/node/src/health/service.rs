@@ -5,9 +5,10 @@
 
 use std::time::Duration;
 
+use kubemq_status::health::ClusterHealth;
+use kubemq_status::{Outage, ServiceState};
+
 use super::CHECK_INTERVAL;
-use crate::status::health::ClusterHealth;
-use crate::status::service::{Outage, ServiceState};
 
 /// How long a node without a leader stays ready, and its receives may return empty. It outlasts a failover.
 pub const FAILOVER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -108,8 +109,9 @@ impl ServiceRule {
 
 #[cfg(test)]
 mod tests {
+    use kubemq_status::health::HealthReport;
+
     use super::*;
-    use crate::status::health::HealthReport;
 
     /// Returns the health of three nodes, of which node 1 leads.
     fn cluster(report: impl Fn(u64) -> HealthReport) -> ClusterHealth {

@@ -4,17 +4,21 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kubemq_raft::Status;
-use kubemq_runtime::Instant;
-
-use crate::replication::replica::Replica;
-use crate::status::health::{ClusterHealth, HealthProblem};
+use kubemq_replica::links::Links;
+use kubemq_replica::{NodeStatus, Replica};
+use kubemq_runtime::{Clock, Instant};
+use kubemq_status::health::{ClusterHealth, HealthProblem};
+use kubemq_storage::log::Log;
 
 /// The interval between log lines about the progress of a resync.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What has been logged.
 pub(super) struct Warnings {
-    replica: Replica,
+    clock: Clock,
+    log: Log,
+    links: Links,
+    node_status: NodeStatus,
     problems: BTreeMap<u64, HealthProblem>,
     has_clock_skew: bool,
     certificates: Vec<String>,
@@ -22,9 +26,12 @@ pub(super) struct Warnings {
 }
 
 impl Warnings {
-    pub(super) fn new(replica: Replica) -> Self {
+    pub(super) fn new(replica: &Replica) -> Self {
         Self {
-            replica,
+            clock: replica.runtime().clock.clone(),
+            log: replica.log().clone(),
+            links: replica.links().clone(),
+            node_status: replica.status(),
             problems: BTreeMap::new(),
             has_clock_skew: false,
             certificates: Vec::new(),
@@ -41,7 +48,7 @@ impl Warnings {
 
     /// Logs this node's resync, and on the leader those of all members.
     fn log_resyncs(&mut self, health: &ClusterHealth, status: &Status) {
-        let now = self.replica.runtime().clock.now();
+        let now = self.clock.now();
         if now < self.next_progress {
             return;
         }
@@ -49,7 +56,7 @@ impl Warnings {
         for (member, _) in status.members().filter(|(id, _)| *id == status.node || status.is_leader()) {
             let Some(resync) = health.resync_of(member) else { continue };
             tracing::info!(
-                node = self.replica.name_of(member),
+                node = self.links.name_of(member),
                 messages = resync.messages,
                 total_messages = resync.total_messages,
                 "a node is resyncing"
@@ -70,17 +77,17 @@ impl Warnings {
                 continue;
             }
             match problem {
-                None => tracing::info!(node = self.replica.name_of(member), "a node is healthy again"),
+                None => tracing::info!(node = self.links.name_of(member), "a node is healthy again"),
                 Some(HealthProblem::DiskStalled) if member == status.node && !is_write_stalled => tracing::error!(
-                    seconds = self.replica.log().read_stalled_for().as_secs(),
+                    seconds = self.log.read_stalled_for().as_secs(),
                     "a read of the log does not return. Check the disk"
                 ),
                 Some(HealthProblem::DiskStalled) if member == status.node => tracing::error!(
-                    seconds = self.replica.log().stalled_for().as_secs(),
+                    seconds = self.log.stalled_for().as_secs(),
                     "a write to the log does not return; this node is not ready until it does. Check the disk"
                 ),
                 Some(problem) => {
-                    tracing::warn!(node = self.replica.name_of(member), "a node is not healthy: {problem}")
+                    tracing::warn!(node = self.links.name_of(member), "a node is not healthy: {problem}")
                 }
             }
         }
@@ -90,8 +97,8 @@ impl Warnings {
         let skew = health.clock_skew();
         if skew.is_excessive() && !self.has_clock_skew {
             tracing::warn!(
-                ahead = self.replica.name_of(skew.ahead),
-                behind = self.replica.name_of(skew.behind),
+                ahead = self.links.name_of(skew.ahead),
+                behind = self.links.name_of(skew.behind),
                 seconds = skew.amount.as_secs_f64(),
                 "the clocks of two nodes differ, so timestamps and schedules depend on which one leads; synchronize them"
             );
@@ -100,9 +107,9 @@ impl Warnings {
     }
 
     fn log_certificates(&mut self) {
-        let now = self.replica.runtime().clock.wall();
+        let now = self.clock.wall();
         let before = std::mem::take(&mut self.certificates);
-        for expiry in self.replica.certificates().all().iter().filter(|expiry| expiry.needs_renewal(now)) {
+        for expiry in self.node_status.certificates().all().iter().filter(|expiry| expiry.needs_renewal(now)) {
             let description = expiry.describe(now);
             if !before.contains(&description) {
                 tracing::warn!("{description}; renew it, because new connections fail with an expired certificate");

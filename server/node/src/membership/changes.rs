@@ -124,7 +124,7 @@ impl Membership {
     /// [`ChangeError`] if the removal is unsafe, or was not completed.
     pub async fn remove(&self, member: u64) -> Result<(), ChangeError> {
         let _guard = self.lock().await?;
-        let raft = self.0.replica.raft();
+        let raft = &self.0.raft;
         let status = self.status();
         if status.learners.contains_key(&member) {
             return Ok(raft.remove_learners(BTreeSet::from([member])).await?);
@@ -143,7 +143,7 @@ impl Membership {
         if voters.is_empty() {
             return Err(ChangeError::LastVoter);
         }
-        let health = self.0.replica.health();
+        let health = self.0.node_status.health();
         let is_up = async |id: u64| {
             let is_healthy = |report: Report| report.node == id && report.health_problem.is_empty();
             // Only the leader sees that a node lags. Writes would wait until it has caught up.
@@ -158,7 +158,7 @@ impl Membership {
 
     /// Returns whether a member stores the log up to `end` soon. Its health shows a lag only once that has lasted.
     async fn reaches(&self, member: u64, end: Option<u64>) -> bool {
-        let clock = &self.0.replica.runtime().clock;
+        let clock = &self.0.clock;
         let deadline = clock.now() + CATCH_UP_TIMEOUT;
         while self.status().matched.get(&member).copied().flatten() < end {
             if clock.now() >= deadline {
@@ -172,13 +172,13 @@ impl Membership {
     /// Waits until no other membership change is in progress.
     async fn lock(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, ChangeError> {
         let locking = self.0.change_lock.lock();
-        self.0.replica.runtime().clock.timeout(CHANGE_LOCK_TIMEOUT, locking).await.map_err(|_| ChangeError::Busy)
+        self.0.clock.timeout(CHANGE_LOCK_TIMEOUT, locking).await.map_err(|_| ChangeError::Busy)
     }
 
     /// Adds or moves the node that sent `report`. It catches up on most of the log as a learner before it becomes a
     /// voter, unless it is a replica.
     async fn add_member(&self, address: String, report: &Report, replaces: Option<u64>) -> Result<(), ChangeError> {
-        let raft = self.0.replica.raft();
+        let raft = &self.0.raft;
         let status = self.status();
         let Report { node, is_replica, .. } = *report;
         if let Err(incompatible) = self.0.identity.check(report.version, report.cluster_id) {
@@ -200,7 +200,7 @@ impl Membership {
             self.check_name(&status, &report.name, &replaced)?;
         }
 
-        let replaced_names: Vec<String> = replaced.iter().map(|id| self.0.replica.name_of(*id)).collect();
+        let replaced_names: Vec<String> = replaced.iter().map(|id| self.0.links.name_of(*id)).collect();
         tracing::info!(
             node = report.name,
             address = member.address,

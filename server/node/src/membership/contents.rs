@@ -1,10 +1,9 @@
 //! What a node that ran standalone has stored, which decides whether it may be emptied to join a cluster.
 
 use kubemq_broker::{Channel, Kind, State};
+use kubemq_formats::topics::{EPOCH_PREFIX, LEADER_CHANGES};
+use kubemq_replica::catalog::{CLUSTER_ID, DEFAULT_RECEIVE_LIMITS, KAFKA_BROKERS, MEMBERS, REJECTED_TOPICS};
 use serde::{Deserialize, Serialize};
-
-use crate::catalog::{CLUSTER_ID, DEFAULT_RECEIVE_LIMITS, KAFKA_BROKERS, MEMBERS, REJECTED_TOPICS};
-use crate::types::kafka::epochs::{EPOCH_PREFIX, LEADER_CHANGES};
 
 /// The documents that a broker writes by itself. All others count as data, so that a new kind is safe by default.
 const BOOKKEEPING: [&str; 9] = [

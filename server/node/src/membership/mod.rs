@@ -28,20 +28,23 @@ use std::fmt;
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use kubemq_raft::{PeerError, Status};
-use kubemq_runtime::Runtime;
+use kubemq_raft::{Node as Raft, PeerError, Status};
+use kubemq_replica::catalog::Catalog;
+use kubemq_replica::dispatch::SharedState;
+use kubemq_replica::links::Links;
+use kubemq_replica::{Leadership, NodeStatus, Replica};
 use kubemq_runtime::sync::{Mutex, SyncArc, watch};
+use kubemq_runtime::{Clock, Runtime, Tasks};
+use kubemq_storage::log::Log;
 
 pub use self::changes::ChangeError;
-pub use self::contents::Contents;
+pub(crate) use self::contents::Contents;
 pub use self::decide::{Refusal, Resync, Verdict};
 pub use self::identity::{ClusterId, Identity, Incompatible};
 pub use self::profile::{Difference, Profile};
-pub use self::report::{HEALTH_CORRUPT, HEALTH_MAY_HAVE_LOST_WRITES, JoinRequest, Report, Stage};
+pub(crate) use self::report::Stage;
+pub use self::report::{HEALTH_CORRUPT, HEALTH_MAY_HAVE_LOST_WRITES, JoinRequest, Report};
 use self::routes::Routes;
-pub use self::survey::Survey;
-use crate::catalog::Catalog;
-use crate::replication::replica::Replica;
 
 /// The max number of unlisted nodes that a node remembers for having called it.
 const MAX_CALLERS: usize = 8;
@@ -108,13 +111,14 @@ impl fmt::Debug for ClusterSetup {
 }
 
 /// Returns a random node id.
+#[must_use]
 pub fn new_node_id(runtime: &Runtime) -> u64 {
     runtime.random.branch("node id").u64() >> 1 | 1
 }
 
 /// What a node may do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Standing {
+pub struct Standing {
     /// Until this is [`Stage::Cleared`], the node responds only to probes.
     stage: Stage,
     /// Whether it has asked a leader to add it.
@@ -141,7 +145,16 @@ impl Standing {
 pub struct Membership(SyncArc<Inner>);
 
 struct Inner {
-    replica: Replica,
+    node: u64,
+    clock: Clock,
+    tasks: Tasks,
+    raft: Raft,
+    log: Log,
+    links: Links,
+    leadership: SyncArc<Leadership>,
+    shared_state: SharedState,
+    catalog: Catalog,
+    node_status: NodeStatus,
     topology: Topology,
     discovery: Arc<dyn Discovery>,
     identity: Identity,
@@ -155,7 +168,7 @@ struct Inner {
 
 impl Membership {
     pub(crate) fn new(
-        replica: Replica,
+        replica: &Replica,
         setup: ClusterSetup,
         routes: Routes,
         standing: watch::Sender<Standing>,
@@ -164,7 +177,16 @@ impl Membership {
         replica.links().set_configured_names(topology.nodes.clone());
 
         Self(SyncArc::new(Inner {
-            replica,
+            node: replica.node(),
+            clock: replica.runtime().clock.clone(),
+            tasks: replica.runtime().tasks.clone(),
+            raft: replica.raft().clone(),
+            log: replica.log().clone(),
+            links: replica.links().clone(),
+            leadership: replica.leadership().clone(),
+            shared_state: replica.shared_state().clone(),
+            catalog: Catalog::new(replica),
+            node_status: replica.status(),
             topology,
             discovery,
             identity,
@@ -212,7 +234,7 @@ impl Membership {
 
     /// Waits until [`Self::is_admitted`] is true.
     pub async fn admitted(&self) {
-        let mut status = self.0.replica.raft().watch();
+        let mut status = self.0.raft.watch();
         let mut standing = self.0.standing.subscribe();
         while !self.is_admitted() {
             let changed = tokio::select! {
@@ -229,7 +251,7 @@ impl Membership {
     /// Returns the name of each member that has published one, or whose address is configured here.
     #[must_use]
     pub fn names(&self) -> BTreeMap<u64, String> {
-        let catalog = Catalog::new(&self.0.replica);
+        let catalog = &self.0.catalog;
         let status = self.status();
         let name = |id: u64, address: &str| match catalog.of_member::<Profile>(id, profile::DOCUMENT) {
             Some(profile) => Some(profile.name),
@@ -241,7 +263,7 @@ impl Membership {
     /// Returns the settings in which the members differ.
     #[must_use]
     pub fn differences(&self) -> Vec<Difference> {
-        profile::differences(&Catalog::new(&self.0.replica))
+        profile::differences(&self.0.catalog)
     }
 
     /// Returns the address at which to reach a member, which differs from the stored one just after it has moved.
@@ -275,7 +297,7 @@ impl Membership {
 
     /// Takes the node through its leader changes while it may serve clients. Runs until the node stops.
     pub(crate) async fn follow_leadership(self) {
-        let leadership = self.0.replica.leadership();
+        let leadership = &self.0.leadership;
         let mut standing = self.0.standing.subscribe();
         while standing.wait_for(Standing::may_serve).await.is_ok() {
             tokio::select! {
@@ -293,6 +315,6 @@ impl Membership {
     }
 
     fn status(&self) -> Status {
-        self.0.replica.raft().status()
+        self.0.raft.status()
     }
 }

@@ -2,10 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kubemq_replica::catalog::Catalog;
+use kubemq_replica::links::Links;
+use kubemq_replica::{Leadership, Replica};
+use kubemq_runtime::sync::SyncArc;
 use serde::{Deserialize, Serialize};
-
-use crate::catalog::Catalog;
-use crate::replication::replica::Replica;
 
 /// The kind of member document that holds a [`Profile`].
 pub(super) const DOCUMENT: &str = "profile";
@@ -48,29 +49,46 @@ pub(super) fn differences(catalog: &Catalog) -> Vec<Difference> {
     differing.map(|(setting, values)| Difference { setting, values }).collect()
 }
 
-/// Publishes this node's profile and logs each new difference, until the node stops.
-pub(crate) async fn publish_and_compare(replica: Replica, own: Profile) {
-    let catalog = Catalog::new(&replica);
-    let compare = async {
-        let mut changes = catalog.watch();
-        let mut logged = Vec::new();
-        replica.leadership().wait_until_serving().await;
-        loop {
-            let profiles = catalog.of_members::<Profile>(DOCUMENT);
-            replica.links().set_published_names(profiles.into_iter().map(|(id, it)| (id, it.name)).collect());
+/// Compares the profiles of the members.
+pub(crate) struct ProfileExchange {
+    links: Links,
+    leadership: SyncArc<Leadership>,
+    catalog: Catalog,
+}
 
-            // The published profile may still be that of this node's previous start.
-            if catalog.of_member::<Profile>(replica.node(), DOCUMENT).is_some_and(|published| published == own) {
-                let current = differences(&catalog);
-                for difference in current.iter().filter(|difference| !logged.contains(*difference)) {
-                    tracing::warn!("{difference}; give it the same value on all of them");
-                }
-                logged = current;
-            }
-            if changes.changed().await.is_err() {
-                return;
-            }
+impl ProfileExchange {
+    pub(crate) fn new(replica: &Replica) -> Self {
+        Self {
+            links: replica.links().clone(),
+            leadership: replica.leadership().clone(),
+            catalog: Catalog::new(replica),
         }
-    };
-    tokio::join!(catalog.keep_published(DOCUMENT, &own), compare);
+    }
+
+    /// Publishes this node's profile and logs each new difference, until the node stops.
+    pub(crate) async fn run(self, own: Profile) {
+        let catalog = &self.catalog;
+        let compare = async {
+            let mut changes = catalog.watch();
+            let mut logged = Vec::new();
+            self.leadership.wait_until_serving().await;
+            loop {
+                let profiles = catalog.of_members::<Profile>(DOCUMENT);
+                self.links.set_published_names(profiles.into_iter().map(|(id, it)| (id, it.name)).collect());
+
+                // The published profile may still be that of this node's previous start.
+                if catalog.of_member::<Profile>(catalog.node(), DOCUMENT).is_some_and(|published| published == own) {
+                    let current = differences(catalog);
+                    for difference in current.iter().filter(|difference| !logged.contains(*difference)) {
+                        tracing::warn!("{difference}; give it the same value on all of them");
+                    }
+                    logged = current;
+                }
+                if changes.changed().await.is_err() {
+                    return;
+                }
+            }
+        };
+        tokio::join!(catalog.keep_published(DOCUMENT, &own), compare);
+    }
 }

@@ -1,9 +1,9 @@
 //! What a node says about itself in a handshake. The JSON is part of the peer protocol.
 
+use kubemq_status::health::HealthProblem;
 use serde::{Deserialize, Serialize};
 
 use super::{ClusterId, Contents, Membership};
-use crate::status::health::HealthProblem;
 
 /// The health problem reported by a node with corrupt files.
 pub const HEALTH_CORRUPT: &str = HealthProblem::Corrupt.description();
@@ -114,19 +114,18 @@ impl Membership {
     /// Returns this node's response to a handshake.
     #[must_use]
     pub fn report(&self) -> Report {
-        let replica = &self.0.replica;
         let status = self.status();
         let standing = self.0.standing.borrow().clone();
-        let last = replica.log().state().last;
+        let last = self.0.log.state().last;
         let leads = status.is_leader() && standing.stage == Stage::Cleared;
         let leader = status.leader.and_then(|leader| status.voters.get(&leader));
-        let health_problem = match replica.raft().mismatches().into_values().next() {
-            _ if replica.corruption().repairs().is_corrupt => HEALTH_CORRUPT.to_owned(),
-            _ if replica.health().problem_of(status.node) == Some(HealthProblem::DiskStalled) => {
+        let health_problem = match self.0.raft.mismatches().into_values().next() {
+            _ if self.0.node_status.corruption().repairs().is_corrupt => HEALTH_CORRUPT.to_owned(),
+            _ if self.0.node_status.health().problem_of(status.node) == Some(HealthProblem::DiskStalled) => {
                 HealthProblem::DiskStalled.to_string()
             }
             // A node that works with the current leader is healthy, even if it rejected another one.
-            Some(mismatch) if !replica.leadership().is_serving() => mismatch.to_string(),
+            Some(mismatch) if !self.0.leadership.is_serving() => mismatch.to_string(),
             _ => String::new(),
         };
         Report {

@@ -13,7 +13,6 @@ use super::decide::{Decision, Situation};
 use super::startup::{MIN_LEADER_TENURE, RETRY_INTERVAL};
 use super::survey::Survey;
 use super::{Contents, JoinRequest, Membership, Report, Stage, Standing, Verdict};
-use crate::catalog::Catalog;
 
 /// How long a member may hear nothing from a leader before it asks its peers. Also how often it checks that.
 const LEADER_SILENCE: Duration = Duration::from_secs(1);
@@ -40,8 +39,8 @@ impl Membership {
         Box::pin(async move {
             let mut supervisor = Supervisor {
                 membership: self,
-                clock: &self.0.replica.runtime().clock,
-                started: self.0.replica.runtime().clock.now(),
+                clock: &self.0.clock,
+                started: self.0.clock.now(),
                 was_admitted: false,
                 waiting: None,
                 resyncing_since: None,
@@ -58,7 +57,7 @@ impl Membership {
 
     /// Waits until the log lists this node under its configured address and role.
     pub async fn joined(&self) {
-        self.0.replica.raft().watch().wait_for(|status| self.has_joined(status)).await.ok();
+        self.0.raft.watch().wait_for(|status| self.has_joined(status)).await.ok();
     }
 
     fn has_joined(&self, status: &Status) -> bool {
@@ -133,7 +132,7 @@ impl<'a> Supervisor<'a> {
             has_joined: membership.has_joined(&membership.status()),
             // A node records the cluster id only once it has served as a member.
             was_admitted: self.was_admitted || own.cluster_id.is_some(),
-            mismatches: membership.0.replica.raft().mismatches(),
+            mismatches: membership.0.raft.mismatches(),
             own,
         }
     }
@@ -148,13 +147,13 @@ impl<'a> Supervisor<'a> {
         let stored = situation.stored_address()?;
         if situation.is_alone() {
             // A killed node does not know which of its entries are committed until it has elected itself.
-            if let Err(error) = membership.0.replica.raft().start_standalone(REPLAY_TIMEOUT).await {
+            if let Err(error) = membership.0.raft.start_standalone(REPLAY_TIMEOUT).await {
                 tracing::error!(error = %chain(&error), "could not apply the log");
-                membership.0.replica.runtime().tasks.fail("membership");
+                membership.0.tasks.fail("membership");
                 return std::future::pending().await;
             }
             if stored.is_empty() {
-                let stage = Stage::Founding(membership.0.replica.shared_state().read(Contents::of));
+                let stage = Stage::Founding(membership.0.shared_state.read(Contents::of));
                 membership.update(|standing| standing.stage = stage);
             } else if stored != topology.address() {
                 self.warn_about_copy();
@@ -200,7 +199,7 @@ impl<'a> Supervisor<'a> {
     }
 
     fn warn_about_copy(&self) {
-        if !Catalog::new(&self.membership.0.replica).is_on_hold() {
+        if !self.membership.0.catalog.is_on_hold() {
             tracing::warn!(
                 "this cluster has moved, or is a copy. A copy's bindings and schedules repeat the work of the \
                  original, and take messages from its sources: if this is a copy, stop it and start it with --hold"
@@ -210,7 +209,7 @@ impl<'a> Supervisor<'a> {
 
     async fn stay_member(&mut self) -> Verdict {
         let membership = self.membership;
-        let raft = membership.0.replica.raft();
+        let raft = &membership.0.raft;
         let routes = &membership.0.routes;
         let mut changes = raft.watch();
         loop {
@@ -253,7 +252,7 @@ impl<'a> Supervisor<'a> {
 
     /// Makes the log list this leader under its configured address and role.
     async fn correct_own_entry(&self, status: &Status) -> Decision {
-        let raft = self.membership.0.replica.raft();
+        let raft = &self.membership.0.raft;
         let topology = &self.membership.0.topology;
         let result = match status.member(status.node) {
             Some(own) if own.address != topology.address() => {
@@ -288,7 +287,7 @@ impl<'a> Supervisor<'a> {
     async fn carry_out(&mut self, decision: Decision) -> Option<Verdict> {
         let membership = self.membership;
         let now = self.clock.now();
-        let raft = membership.0.replica.raft();
+        let raft = &membership.0.raft;
         let topology = &membership.0.topology;
         let resyncing_since = self.resyncing_since.take().unwrap_or(now);
         membership.update(|standing| standing.is_joining = matches!(decision, Decision::Join(_)));
@@ -312,7 +311,7 @@ impl<'a> Supervisor<'a> {
             }
             Decision::Proceed => None,
             Decision::Join(leader) => {
-                let node = membership.0.replica.node();
+                let node = membership.0.node;
                 let address = topology.address().to_owned();
                 let request = JoinRequest { node, address, is_replica: topology.is_replica };
                 let ignored = || format!("the leader at {leader} has not added this node yet; its log says why");
@@ -376,7 +375,7 @@ impl<'a> Supervisor<'a> {
         if self.leading_since.is_none_or(|since| now.since(since) < VOTER_SILENCE) {
             return;
         }
-        let raft = self.membership.0.replica.raft();
+        let raft = &self.membership.0.raft;
         let others = status.voters.keys().copied().filter(|id| *id != status.node);
         let silent: BTreeSet<u64> = others.filter(|id| !raft.responded_within(*id, VOTER_SILENCE)).collect();
         if !silent.is_subset(&self.silent_voters) {

@@ -4,10 +4,11 @@
 #![expect(clippy::disallowed_types, reason = "reads the user's files, which are not on the simulated disk")]
 
 use std::fs::File;
-use std::io::Read;
+use std::io::{self, Read};
 use std::path::Path;
 
-use crate::{Tree, text};
+use crate::Tree;
+use crate::text::{self, TextError};
 
 mod comments;
 mod toml;
@@ -21,13 +22,40 @@ pub(crate) use self::yaml::value as yaml_value;
 /// file.
 pub const MAX_FILE_BYTES: usize = 1024 * 1024;
 
+/// Why a file cannot be read or parsed. The caller adds its path.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// Opening or reading it failed.
+    #[error("the file cannot be read: {0}")]
+    Unreadable(io::Error),
+    /// Opening the file of a single value failed.
+    #[error("{0}")]
+    Unopenable(io::Error),
+    /// It is larger than [`MAX_FILE_BYTES`].
+    #[error("the file is too large: it may have at most {MAX_FILE_BYTES} bytes")]
+    TooLarge,
+    /// It is not text.
+    #[error(transparent)]
+    NotText(#[from] TextError),
+    /// It is not valid YAML or TOML. The parser's message names the line.
+    #[error("{0}")]
+    Syntax(String),
+}
+
+/// For callers that make it part of a message of their own.
+impl From<FileError> for String {
+    fn from(error: FileError) -> Self {
+        error.to_string()
+    }
+}
+
 /// Reads a configuration file.
 ///
 /// # Errors
 ///
 /// If the file cannot be read, or is not text.
-pub fn read(path: &Path) -> Result<String, String> {
-    read_from(File::open(path).map_err(|error| format!("the file cannot be read: {error}"))?)
+pub fn read(path: &Path) -> Result<String, FileError> {
+    read_from(File::open(path).map_err(FileError::Unreadable)?)
 }
 
 /// Reads a configuration. All of its lines then end with a line feed.
@@ -35,7 +63,7 @@ pub fn read(path: &Path) -> Result<String, String> {
 /// # Errors
 ///
 /// As [`read`].
-pub fn read_from(input: impl Read) -> Result<String, String> {
+pub fn read_from(input: impl Read) -> Result<String, FileError> {
     Ok(read_text(input)?.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
@@ -44,16 +72,16 @@ pub fn read_from(input: impl Read) -> Result<String, String> {
 /// # Errors
 ///
 /// As [`read`].
-pub fn read_value(path: &Path) -> Result<String, String> {
-    read_text(File::open(path).map_err(|error| error.to_string())?)
+pub fn read_value(path: &Path) -> Result<String, FileError> {
+    read_text(File::open(path).map_err(FileError::Unopenable)?)
 }
 
-fn read_text(input: impl Read) -> Result<String, String> {
+fn read_text(input: impl Read) -> Result<String, FileError> {
     let mut bytes = Vec::new();
     match input.take(MAX_FILE_BYTES as u64 + 1).read_to_end(&mut bytes) {
-        Ok(0..=MAX_FILE_BYTES) => text::decode(&bytes),
-        Ok(_) => Err(format!("the file is too large: it may have at most {MAX_FILE_BYTES} bytes")),
-        Err(error) => Err(format!("the file cannot be read: {error}")),
+        Ok(0..=MAX_FILE_BYTES) => Ok(text::decode(&bytes)?),
+        Ok(_) => Err(FileError::TooLarge),
+        Err(error) => Err(FileError::Unreadable(error)),
     }
 }
 
@@ -63,7 +91,7 @@ fn read_text(input: impl Read) -> Result<String, String> {
 /// # Errors
 ///
 /// The syntax error, with its line.
-pub fn parse(text: &str, path: &Path) -> Result<Tree, String> {
+pub fn parse(text: &str, path: &Path) -> Result<Tree, FileError> {
     let extension = path.extension().and_then(|extension| extension.to_str()).map(str::to_ascii_lowercase);
     let is_toml = match extension.as_deref() {
         Some("toml") => true,
@@ -79,12 +107,12 @@ pub fn parse(text: &str, path: &Path) -> Result<Tree, String> {
     };
     let is_suspect =
         |line: &str| line.split_once('\u{a0}').is_some_and(|(start, _)| tree.is_err() || is_before_value(start));
-    let Some(index) = text.lines().position(is_suspect) else { return tree };
+    let Some(index) = text.lines().position(is_suspect) else { return tree.map_err(FileError::Syntax) };
 
     let advice = format!("line {} has a no-break space; replace it with a space", index + 1);
     match tree {
-        Ok(_) => Err(advice),
-        Err(message) => Err(format!("{message}; {advice}")),
+        Ok(_) => Err(FileError::Syntax(advice)),
+        Err(message) => Err(FileError::Syntax(format!("{message}; {advice}"))),
     }
 }
 
@@ -227,12 +255,12 @@ mod tests {
         for (name, text) in [("x.yaml", yaml), ("x.TOML", toml), ("-", yaml), ("x.conf", toml)] {
             for ending in ["\n", "\r\n", "\r"] {
                 let tree = parse(&read_from(text.replace('\n', ending).as_bytes()).unwrap(), Path::new(name));
-                assert_eq!(tree.map(|tree| listed(&tree)).as_deref(), Ok("2 /a=b=c; 4 /b/c=2"), "{name} {ending:?}");
+                assert_eq!(listed(&tree.unwrap()), "2 /a=b=c; 4 /b/c=2", "{name} {ending:?}");
             }
         }
 
         for text in ["[a]\nb\u{a0}= 1\n", "a:\n  b:\u{a0}1\n", "a:\n\u{a0}b: 1\n"] {
-            let error = parse(text, Path::new("-")).unwrap_err();
+            let error = parse(text, Path::new("-")).unwrap_err().to_string();
             assert!(error.contains("line 2 has a no-break space"), "{error}");
         }
         assert_eq!(listed(&parse("a: b:\u{a0}5\u{a0}€", Path::new("-")).unwrap()), "1 /a=b:\u{a0}5\u{a0}€");

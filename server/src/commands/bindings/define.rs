@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use kubemq_api::{Binding, BindingOrigin, NewBinding};
+use kubemq_bindings::text::{list, to_json, unapplied_sections};
 use kubemq_cli::definitions::{Mode, ONLY_SHADOWED};
 use kubemq_cli::management::{Management, RequestError};
 use kubemq_cli::output::{self, Failure, Progress, units};
@@ -10,23 +11,21 @@ use kubemq_schema::file;
 use serde_json::json;
 
 use super::named;
-use crate::bindings::text::{list, to_json};
-use crate::config::bindings::unapplied_sections;
 use crate::config::unquoted;
 
 /// Reads a file, or standard input for `-`.
 pub(in crate::commands) fn read_text(path: &Path) -> Result<String, String> {
-    if path == Path::new("-") { file::read_from(std::io::stdin()) } else { file::read(path) }
+    Ok(if path == Path::new("-") { file::read_from(std::io::stdin())? } else { file::read(path)? })
 }
 
 /// Reads the definitions in a bindings file, with their names. References are left for the broker to judge.
 pub(super) fn read(path: &Path) -> Result<Vec<(String, NewBinding)>, Failure> {
     let invalid = |text: String| Failure::Failed(format!("{}: {text}", path.display()));
     let text = read_text(path).map_err(invalid)?;
-    let tree = file::parse(&text, path).map_err(invalid)?;
+    let tree = file::parse(&text, path).map_err(|error| invalid(error.to_string()))?;
     output::warn_of([unapplied_sections(&tree), unquoted::warnings(&path.display().to_string(), &text)].concat());
 
-    let document = to_json(&tree).map_err(invalid)?;
+    let document = to_json(&tree).map_err(|error| invalid(error.to_string()))?;
     let list = list(&document).ok_or_else(|| invalid("it has no list under the key `bindings`".to_owned()))?;
     let mut all: Vec<(String, NewBinding)> = Vec::new();
     for (index, item) in list.iter().enumerate() {

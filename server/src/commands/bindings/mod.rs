@@ -17,6 +17,8 @@ use super::help;
 use crate::config::bindings::Bindings as Configured;
 use crate::config::flags;
 
+#[cfg(test)]
+mod check_tests;
 pub(super) mod define;
 mod transform;
 
@@ -135,7 +137,7 @@ impl BindingsArguments {
             BindingsCommand::Check { file } => match Configured::from_file(&file) {
                 Ok(bindings) => {
                     let file = file.display().to_string();
-                    let mut problems = crate::bindings::check(&bindings.all);
+                    let mut problems = kubemq_bindings::check(&bindings.all);
                     problems
                         .extend(kubemq_connectors::circles::endless(bindings.all.iter(), &str::is_empty).into_values());
 

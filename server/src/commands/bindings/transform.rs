@@ -7,6 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use kubemq_api::{TransformMessage, TransformResult, TransformTest};
+use kubemq_bindings::sample;
 use kubemq_cli::client::Connection;
 use kubemq_cli::output::{self, CommandOutcome, Failure, Format};
 use kubemq_cli::{management, parse_tag, read_body};
@@ -16,7 +17,6 @@ use serde_json::json;
 use serde_json::value::RawValue;
 
 use super::named;
-use crate::bindings::sample;
 use crate::config::bindings::Bindings as Configured;
 use crate::config::flags;
 
@@ -82,7 +82,8 @@ impl TransformArguments {
     }
 
     fn run_program(&self, body: Bytes) -> Result<TransformResult, Failure> {
-        let transform = Transform::compile(self.program.as_deref().unwrap_or_default()).map_err(Failure::Failed)?;
+        let transform = Transform::compile(self.program.as_deref().unwrap_or_default())
+            .map_err(|error| Failure::Failed(error.to_string()))?;
         output::warn_of(transform.warnings());
         Ok(sample::result(transform.run_blocking(&sample::message(self.sample(), body, None))))
     }

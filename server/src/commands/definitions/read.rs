@@ -6,14 +6,14 @@
 use std::path::Path;
 
 use kubemq_api::{Definition, DefinitionSet, DefinitionType, FieldError};
+use kubemq_bindings::text::to_json;
 use kubemq_cli::output::{self, Failure, units};
 use kubemq_management::schedules::Schedule;
-use kubemq_node::policy::rules::Rule;
+use kubemq_policy::rules::Rule;
 use kubemq_schema::spelling::did_you_mean;
 use kubemq_schema::{Entry, Field, Resolver, Tree, file, reference};
 use serde_json::{Map, Value, json};
 
-use crate::bindings::text::to_json;
 use crate::commands::bindings::define::read_text;
 use crate::config::list::ListItem;
 use crate::config::{process_environment, unquoted};
@@ -55,7 +55,7 @@ impl File {
         let name = if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() };
         let unreadable = |text: String| Failure::Failed(format!("{name}: {text}"));
         let text = read_text(path).map_err(unreadable)?;
-        let tree = file::parse(&text, path).map_err(unreadable)?;
+        let tree = file::parse(&text, path).map_err(|error| unreadable(error.to_string()))?;
         output::warn_of(unquoted::warnings(&name, &text));
 
         let resolver = Resolver::new(process_environment(), path.parent().unwrap_or(Path::new("")).to_owned());
@@ -195,7 +195,7 @@ fn unknown_key(entry: &Entry) -> Mistake {
 }
 
 fn parse_item(kind: DefinitionType, tree: &Tree, resolver: &Resolver) -> Result<Definition, InvalidKey> {
-    let mut fields = match to_json(tree).map_err(|problem| (String::new(), problem))? {
+    let mut fields = match to_json(tree).map_err(|problem| (String::new(), problem.to_string()))? {
         Value::Object(fields) => fields,
         _ => Map::new(),
     };

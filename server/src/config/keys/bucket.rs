@@ -1,13 +1,14 @@
 //! Keys for the bucket. Their variables have our prefix, because other programs use names such as `BUCKET_URL`.
 
 use crate::config::key::Kind;
+use crate::config::urls;
 
 keys! {
     BUCKET_URL {
         name: "bucket.url",
         aliases: &[],
         env: &["KUBEMQ_BUCKET_URL"],
-        kind: crate::config::bucket::URL_KIND,
+        kind: urls::BUCKET_URL,
         default: "",
         doc: "The bucket for scheduled backups and offloaded events: s3://BUCKET/PREFIX, gs://BUCKET/PREFIX, \
              az://CONTAINER/PREFIX or file:///DIRECTORY. Each cluster needs its own prefix. In a cluster, a directory \
@@ -19,7 +20,7 @@ keys! {
         name: "bucket.endpoint",
         aliases: &[],
         env: &["KUBEMQ_BUCKET_ENDPOINT"],
-        kind: crate::config::bucket::ENDPOINT_KIND,
+        kind: urls::BUCKET_ENDPOINT,
         default: "",
         doc: "The address of a compatible store, such as https://minio.example.com:9000. If empty, the provider's own \
              service is used.",

@@ -1,6 +1,7 @@
 //! Keys for metrics, traces and logging.
 
 use crate::config::key::Kind;
+use crate::config::urls;
 
 keys! {
     CLIENT_LABELS {
@@ -29,7 +30,7 @@ keys! {
         name: "telemetry.exporter.endpoint",
         aliases: &[],
         env: &["TELEMETRY_EXPORTER_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"],
-        kind: crate::config::traces::ENDPOINT_KIND,
+        kind: urls::COLLECTOR,
         default: "",
         doc: "The OpenTelemetry collector that receives traces over OTLP, such as http://localhost:4318. If empty, \
              tracing is off.",

@@ -7,16 +7,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use axum::http::{HeaderMap, header};
+use kubemq_access::tokens::{SignatureAlgorithm, sign};
+use kubemq_access::{Authenticated, ConnectionInfo, Credentials, Security};
 use kubemq_broker::Kind;
-use kubemq_node::policy::access::Action;
+use kubemq_policy::access::Action;
 use kubemq_runtime::Runtime;
-use kubemq_wire::auth::{Authenticated, ConnectionInfo, Security, sign};
+use kubemq_security::testing::start_provider;
+use kubemq_security::{CertificateAuthority, ProviderFiles, Source};
 use serde_json::{Value, json};
 
 use super::tests::with;
-use crate::auth::tests::start_provider;
-use crate::auth::{self, CertificateAuthority, ProviderFiles, SignatureAlgorithm, Source};
 
 const LOCAL_SECRET: &str = "the-secret-of-local-tokens";
 const ADMIN_PASSWORD: &str = "the-admins-password";
@@ -128,13 +128,17 @@ fn tokens(issuer: &str, key: &str) -> Vec<(Token, String)> {
 
 /// Makes the first login of the admin, after which its password is recognized.
 async fn log_in_as_admin(security: &Security) {
-    let headers = HeaderMap::from_iter([(header::AUTHORIZATION, format!("admin:{ADMIN_PASSWORD}").parse().unwrap())]);
+    let credentials = Credentials::password("admin", ADMIN_PASSWORD);
     let peer = ConnectionInfo { certificate: Some("admin".into()), ..ConnectionInfo::default() };
 
-    security.retry(&headers, &peer, || security.authenticate(&headers, &peer)).await.unwrap();
+    security.retry(&credentials, &peer, || security.authenticate(&credentials, &peer)).await.unwrap();
 }
 
-fn successful_attempts(security: &Security, options: &auth::Options, tokens: &[(Token, String)]) -> BTreeSet<Attempt> {
+fn successful_attempts(
+    security: &Security,
+    options: &kubemq_security::Options,
+    tokens: &[(Token, String)],
+) -> BTreeSet<Attempt> {
     // A caller whose credentials name no client claims the name that suits it.
     let may_read = |caller: Authenticated| {
         security.access_of(&caller).allows(
@@ -147,15 +151,15 @@ fn successful_attempts(security: &Security, options: &auth::Options, tokens: &[(
 
     let mut successful = BTreeSet::new();
     for (token, text) in tokens {
-        let headers = HeaderMap::from_iter([(header::AUTHORIZATION, text.parse().unwrap())]);
+        let credentials = Credentials::parse(text);
         for certificate in [None, Some("billing"), Some("orders")] {
             let presented = certificate.filter(|_| options.requires_client_certificate());
             let peer = ConnectionInfo { certificate: presented.map(Arc::from), ..ConnectionInfo::default() };
 
-            if security.authenticate(&headers, &peer).is_ok_and(may_read) {
+            if security.authenticate(&credentials, &peer).is_ok_and(may_read) {
                 successful.insert(Attempt { token: *token, certificate, is_management_port: false });
             }
-            if security.authenticate_operator(&headers, &peer).is_ok_and(may_read) {
+            if security.authenticate_operator(&credentials, &peer).is_ok_and(may_read) {
                 successful.insert(Attempt { token: *token, certificate, is_management_port: true });
             }
         }
@@ -164,7 +168,7 @@ fn successful_attempts(security: &Security, options: &auth::Options, tokens: &[(
 }
 
 /// Checks what must hold whichever other settings there are.
-fn assert_protected(options: &auth::Options, successful: &BTreeSet<Attempt>, given: &str) {
+fn assert_protected(options: &kubemq_security::Options, successful: &BTreeSet<Attempt>, given: &str) {
     let owner = Attempt { token: Token::Billing, certificate: Some("billing"), is_management_port: false };
     assert!(successful.contains(&owner), "{given}");
 
@@ -212,7 +216,7 @@ async fn adding_a_setting_admits_only_the_callers_that_it_is_for() {
         options.tokens.as_mut().unwrap().key = Source::Text(keys.clone());
         options.login_ca = Some(directory.path().join("ca.pem"));
 
-        let security = auth::start(&options, &Default::default(), &runtime).await.unwrap();
+        let security = kubemq_security::start(&options, &Default::default(), &runtime).await.unwrap();
         if has_admin {
             log_in_as_admin(&security).await;
         }

@@ -8,15 +8,16 @@ mod users;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kubemq_access::{LocalOnlyPorts, LoginOptions};
 use kubemq_listener::browser;
 use kubemq_listener::tls::NameField;
-use kubemq_node::policy::access::Matching;
+use kubemq_policy::access::Matching;
+use kubemq_security::{Certificates, Options, PolicyOptions, Source};
 
-use super::check::{Checked, or_report};
+use super::checked::{Checked, or_report};
 use super::key::Key;
 use super::keys;
 use super::load::{Origin, Problem};
-use crate::auth::{Certificates, LocalOnlyPorts, LoginOptions, Options, PolicyOptions, Source};
 
 const ENCODING_ADVICE: &str = "in a user name or password, write `/` as %2F, `?` as %3F and `#` as %23";
 
@@ -252,7 +253,9 @@ fn policy(checked: &Checked) -> CheckResult<PolicyOptions> {
 
 #[cfg(test)]
 mod tests {
-    use crate::auth::{LocalOnlyPorts, Options, Source};
+    use kubemq_access::LocalOnlyPorts;
+    use kubemq_security::{Options, Source};
+
     use crate::config::{Config, Sources};
 
     pub(super) fn with(given: &str) -> Result<Options, String> {

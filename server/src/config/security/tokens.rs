@@ -1,12 +1,12 @@
 //! The settings of tokens: where the keys come from, and which claims are required. The one never changes the other.
 
+use kubemq_access::tokens::{SignatureAlgorithm, TokenRules, decode_if_base64};
 use kubemq_schema::{file, secret};
-use kubemq_wire::auth::decode_if_base64;
+use kubemq_security::{Options, ProviderFiles, Source, TokenOptions, key_list_mistake};
 use serde::Deserialize;
 
 use super::{CheckResult, is_any_invalid, path, source};
-use crate::auth::{Options, ProviderFiles, SignatureAlgorithm, Source, TokenOptions, TokenRules, key_list_mistake};
-use crate::config::check::Checked;
+use crate::config::checked::Checked;
 use crate::config::key::Key;
 use crate::config::keys;
 

@@ -1,10 +1,10 @@
 //! The settings of users.
 
-use kubemq_wire::auth::users::Password;
+use kubemq_access::users::Password;
+use kubemq_security::{Options, UserOptions};
 
 use super::CheckResult;
-use crate::auth::{Options, UserOptions};
-use crate::config::check::Checked;
+use crate::config::checked::Checked;
 use crate::config::keys;
 use crate::config::load::Origin;
 
@@ -23,7 +23,7 @@ pub(super) fn options(checked: &Checked) -> CheckResult<UserOptions> {
         return Ok(Some(UserOptions { admin_password: None }));
     }
 
-    let password = Password::new(&password).map_err(|rule| (&keys::ADMIN_PASSWORD, rule))?;
+    let password = Password::new(&password).map_err(|rule| (&keys::ADMIN_PASSWORD, rule.to_string()))?;
     Ok(Some(UserOptions { admin_password: Some(password) }))
 }
 

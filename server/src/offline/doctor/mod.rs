@@ -295,7 +295,7 @@ impl Diagnosis {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use kubemq_node::node::{Node, NodeResources, Options};
+    use kubemq_node::{Node, NodeResources, Options};
     use kubemq_raft::network::NoPeers;
     use kubemq_storage::fs::MemoryDisk;
     use kubemq_storage::index::{IndexWriter, MemoryIndex, OpenOutcome};

@@ -24,7 +24,7 @@ const STORED: ChannelKind[] = ["queues", "events_store"];
 const inGroup = (group: string, fields: Omit<SettingField, "group">[]): SettingField[] =>
   fields.map((field) => ({ ...field, group }));
 
-/** Mirrors `SETTINGS` in server/node/src/policy/rules/settings.rs. Only the broker validates the values. */
+/** Mirrors `SETTINGS` in server/policy/src/rules/settings.rs. Only the broker validates the values. */
 const FIELDS = [
   ...inGroup("Retries", [
     { name: "maxReceiveCount", kinds: QUEUES, type: "number", hint: "Max deliveries of a message." },

@@ -5,7 +5,7 @@ import { fieldsOf, RULE_KINDS, ruleForm, specOf } from "../../src/lib/rules";
 import { diagnose } from "../../src/screens/channel/diagnose";
 
 test("the form has a field for every setting of the broker, or saving a rule would drop that setting", () => {
-  const source = readFileSync("../node/src/policy/rules/settings.rs", "utf8");
+  const source = readFileSync("../policy/src/rules/settings.rs", "utf8");
   const table = source.match(/pub const SETTINGS\b.*?\n\];/s)?.[0] ?? "";
   const inBroker = [...table.matchAll(/\("(\w+)",/g)].map(([, name]) => name);
   const inForm = RULE_KINDS.flatMap(fieldsOf).map(({ name }) => name.split(".")[0]);

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::Extents;
 use crate::Error;
 use crate::fs::File;
+use crate::log::extents::Extents;
 use crate::log::files::SegmentFile;
 use crate::log::frame::Frame;
 use crate::log::group::GroupBuilder;

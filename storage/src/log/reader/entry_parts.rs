@@ -5,18 +5,19 @@
 
 use std::ops::Range;
 
+use super::entries;
 use super::locate::Piece;
 use super::parts::MAX_PART_GAP_BYTES;
-use super::read_ahead::MIN_CHUNK_BYTES;
+use super::row_cursor::RowCursor;
 use super::window::Window;
-use super::{Caches, SpanResults, chunk, copy_if_small};
 use crate::Error;
 use crate::log::PartsRead;
+use crate::log::chunk::{MIN_CHUNK_BYTES, copy_if_small};
 use crate::log::entry::PARTS_HEADER_BYTES;
 use crate::log::frame::{FRAME_HEADER_BYTES, Kind};
+use crate::log::jobs::{Caches, SpanResults};
 use crate::log::part_table::PartsLayout;
 use crate::log::position::ROW_INTERVAL_BYTES;
-use crate::log::rows::cursor::RowCursor;
 use crate::log::shared::Shared;
 
 /// An entry of up to this size is read with one call.
@@ -76,7 +77,7 @@ impl<'a> EntryReader<'a> {
             return Ok(results);
         }
 
-        let chunk = chunk::read(self.shared, entry, budget.unwrap_or(MIN_CHUNK_BYTES)).await?;
+        let chunk = entries::read(self.shared, entry, budget.unwrap_or(MIN_CHUNK_BYTES)).await?;
         Ok(pieces.iter().map(|piece| chunk.parts(entry, piece.parts.clone())).collect())
     }
 

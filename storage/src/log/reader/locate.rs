@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
+use super::row_cursor::{RowCursor, rebuild};
 use crate::Error;
-use crate::log::bodies::BodyFiles;
+use crate::log::extents::BodyFiles;
 use crate::log::rows::Row;
-use crate::log::rows::cursor::{RowCursor, rebuild};
 use crate::log::shared::{Segment, Shared};
 use crate::log::{Holder, Location, PartSpan};
 

@@ -8,10 +8,11 @@ use bytes::Bytes;
 use super::entry_parts::EntryReader;
 use super::locate::{Piece, Splitter};
 use super::window::Window;
-use super::{Caches, SpanResults, copy_if_small};
 use crate::Error;
-use crate::log::bodies::BodyFiles;
+use crate::log::chunk::copy_if_small;
+use crate::log::extents::BodyFiles;
 use crate::log::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader};
+use crate::log::jobs::{Caches, SpanResults};
 use crate::log::shared::{Segment, Shared};
 use crate::log::{PartSpan, PartsRead};
 

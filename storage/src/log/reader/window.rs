@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::read_ahead::SEQUENTIAL_READ_BYTES;
 use crate::Error;
 use crate::fs::File;
 use crate::log::frame::{FRAME_HEADER_BYTES, FrameHeader, GROUP_HEADER_BYTES, is_group};
+use crate::log::read_ahead::SEQUENTIAL_READ_BYTES;
 use crate::log::shared::{Segment, Shared};
 use crate::log::stats::LogCounters;
 

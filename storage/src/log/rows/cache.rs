@@ -21,11 +21,11 @@ pub(crate) struct RowCache {
 }
 
 impl RowCache {
-    pub(super) fn get(&self, id: PageId) -> Option<Arc<[Row]>> {
+    pub(crate) fn get(&self, id: PageId) -> Option<Arc<[Row]>> {
         self.pages.get(&id).cloned()
     }
 
-    pub(super) fn insert(&mut self, id: PageId, page: &Arc<[Row]>) {
+    pub(crate) fn insert(&mut self, id: PageId, page: &Arc<[Row]>) {
         if self.pages.insert(id, Arc::clone(page)).is_some() {
             return;
         }

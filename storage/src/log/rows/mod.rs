@@ -8,12 +8,11 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::frame::Frame;
 
 pub(crate) mod cache;
-pub(super) mod cursor;
 pub(super) mod page;
 
 /// A row of bodies covers at most this many bytes, unless it has only one frame.
@@ -71,7 +70,7 @@ pub(crate) fn push_bodies(rows: &mut Vec<Row>, offset: u64, frame: &Frame) {
 
 /// Where a segment's rows are.
 #[derive(Debug)]
-enum Storage {
+pub(super) enum Storage {
     Memory(BTreeMap<Key, Row>),
     /// In the file, with the directory at this offset.
     Footer(u64),
@@ -102,6 +101,11 @@ impl Rows {
         *self.0.lock() = directory.map_or_else(Storage::default, Storage::Footer);
     }
 
+    /// Returns where the rows are now, and locks them.
+    pub(super) fn storage(&self) -> MutexGuard<'_, Storage> {
+        self.0.lock()
+    }
+
     pub(crate) fn are_in_footer(&self) -> bool {
         !matches!(*self.0.lock(), Storage::Memory(_))
     }
@@ -118,7 +122,7 @@ impl Rows {
     }
 
     /// Replaces the rows in a corrupt footer.
-    fn replace(&self, new: &[Row]) {
+    pub(super) fn replace(&self, new: &[Row]) {
         let mut rows = BTreeMap::new();
         new.iter().for_each(|row| insert(&mut rows, *row));
 

@@ -64,7 +64,7 @@ fn encode(segment: u64, rows: &[Row]) -> Frame {
 }
 
 /// Decodes a page or a directory, and adds `base` to its offsets.
-pub(super) fn decode(segment: u64, frame: Frame, base: u64) -> Option<Arc<[Row]>> {
+pub(crate) fn decode(segment: u64, frame: Frame, base: u64) -> Option<Arc<[Row]>> {
     if frame.header.kind != Kind::Rows || frame.header.id.index != segment {
         return None;
     }

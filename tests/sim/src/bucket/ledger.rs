@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use kubemq_broker::{OBJECT_FOLDER, ObjectId, State};
-use kubemq_node::ownership::MARKER;
+use kubemq_maintenance::ownership::MARKER;
 
 use super::objects::{Objects, folder_of};
 
@@ -90,9 +90,9 @@ impl Ledger {
         }
 
         self.entry = state.entry();
-        self.unused = state.unused_objects().ids().collect();
-        self.ever_retired.extend(state.unused_objects().retired().iter().map(|retired| retired.id));
-        self.set_named(state.objects().map(|object| object.id).collect())
+        self.unused = state.packs().unused_objects().ids().collect();
+        self.ever_retired.extend(state.packs().unused_objects().retired().iter().map(|retired| retired.id));
+        self.set_named(state.packs().objects().map(|object| object.id).collect())
     }
 
     fn set_named(&mut self, named: BTreeSet<ObjectId>) -> Result<(), String> {

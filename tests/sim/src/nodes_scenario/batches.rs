@@ -1,9 +1,9 @@
 //! Does what the Kafka port does to batches, for clients that call a session directly.
 
 use kubemq_broker::BatchCodec;
-use kubemq_node::batches::NewBatch;
-use kubemq_node::kafka::Fetched;
-use kubemq_node::types::kafka::{ErrorCode, FetchedPartition, KafkaResult, ProduceBatch};
+use kubemq_formats::batches::NewBatch;
+use kubemq_port_kafka::Fetched;
+use kubemq_port_kafka::types::{ErrorCode, FetchedPartition, KafkaResult, ProduceBatch};
 
 /// Gives a batch one of the codecs or none, and has most batches stored whole. The choice depends on the batch alone.
 pub(super) fn in_some_form(batch: ProduceBatch) -> ProduceBatch {

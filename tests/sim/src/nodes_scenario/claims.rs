@@ -4,7 +4,11 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use futures_util::join;
-use kubemq_node::session::{Error, Message, Position, Subscriber, Take, Unavailable};
+use kubemq_formats::{Message, Subscriber};
+use kubemq_gateway::Error;
+use kubemq_gateway::receive::Take;
+use kubemq_proto::subscribe::Position;
+use kubemq_replica::Unavailable;
 
 use super::clients::CLIENT;
 use super::scripted::{get_after_ack, next_leader, scripted, send, take};
@@ -16,7 +20,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 impl Scenario {
     /// Returns how many messages `node` knows to be in flight.
     fn in_flight(&self, node: usize) -> usize {
-        self.cluster.running(node).unwrap().node.replica().shared_state().view(|view| view.in_flight().0)
+        self.cluster.running(node).unwrap().node.gateway().state().view(|view| view.in_flight().0)
     }
 
     pub(super) async fn transfer_leader(&self, from: usize, to: usize) {
@@ -313,7 +317,7 @@ fn claimed_events_stay_reserved_when_the_only_other_member_leaves() {
             cluster.call(new, MINUTE, move |running| read_as_member(running, client, Duration::from_millis(50)))
         };
         let others = async {
-            let mut leading = cluster.running(new).unwrap().node.replica().leadership().leading();
+            let mut leading = cluster.running(new).unwrap().node.gateway().leadership().leading();
             leading.wait_for(|leading| *leading).await.unwrap();
             // The old leader was the last to claim.
             world.freeze(old);
@@ -341,7 +345,7 @@ fn new_leader_does_not_wait_long_for_the_claims_of_a_leader_that_lost_power() {
             world.sleep(Duration::from_millis(millis)).await;
             assert!(cluster.kill(old, None, KillMode::PowerLoss, true));
             let new = next_leader(&scenario, old).await;
-            let mut leading = cluster.running(new).unwrap().node.replica().leadership().leading();
+            let mut leading = cluster.running(new).unwrap().node.gateway().leadership().leading();
             let elected = world.now();
             leading.wait_for(|leading| *leading).await.unwrap();
             let waited = Duration::from_nanos(world.now() - elected);

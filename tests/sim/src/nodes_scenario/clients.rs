@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kubemq_broker::{Kind, Name, Operation};
-use kubemq_node::status::service::Outage;
-use kubemq_node::types::connection::Connection;
+use kubemq_port_kubemq::api::KubemqApi as _;
 use kubemq_proto::kubemq::{AckAllQueueMessagesRequest, QueueMessage, QueueMessagePolicy};
 use kubemq_proto::strings::Rejection;
 use kubemq_raft::ClockOffset;
+use kubemq_replica::connection::Connection;
 use kubemq_runtime::Random;
+use kubemq_status::Outage;
 
 use super::{CHANNELS, DEAD_LETTERS, Running, SCRATCH, SINGLE_CONSUMER, Scenario, events};
 use crate::excuses::Excuse;
@@ -105,7 +106,7 @@ impl Client {
             let (action, node) = (self.rng.below(4), self.node());
             let done = self.scenario.run_client(node, Duration::from_secs(5), move |context| async move {
                 let replica = context.running.node.replica();
-                let change = |operation: Operation| replica.submit(vec![operation.to_bytes()]);
+                let change = |operation: Operation| replica.proposer().submit(vec![operation.to_bytes()]);
                 let channel = Name::new(CHANNELS[SCRATCH]).ok()?;
                 match action {
                     0 => {
@@ -182,7 +183,7 @@ impl ClientContext {
         let disconnected = async {
             loop {
                 replica.leadership().wait_for_outage().await;
-                if replica.outage() == Some(Outage::DiskFull) {
+                if replica.status().outage() == Some(Outage::DiskFull) {
                     return connection.mark_lost();
                 }
 
@@ -205,14 +206,14 @@ impl ClientContext {
 
     /// Returns cluster time at this node.
     fn time(&self) -> u64 {
-        self.running.node.replica().time().0
+        self.running.node.gateway().time().now().0
     }
 
     /// Records the state of the node for a request that is sent now.
     pub(super) fn request(&self) -> Requested {
         let requested = self.scenario.cluster.world().now();
         let recipient = Recipient { node: self.node, leadership: self.leadership(), requested };
-        Requested { recipient, time: self.time(), offset: self.running.node.replica().offset() }
+        Requested { recipient, time: self.time(), offset: self.running.node.gateway().time().offset() }
     }
 
     /// Fails the run because a client received an impossible response.
@@ -250,7 +251,7 @@ impl ClientContext {
         request: Requested,
     ) -> Option<Vec<Observation>> {
         let now = self.scenario.cluster.world().now();
-        let (offset, received) = (self.running.node.replica().offset(), self.time());
+        let (offset, received) = (self.running.node.gateway().time().offset(), self.time());
         let at_follower = self.leadership().node != self.node;
         // The node's cluster time may have stepped back if it has heard from another leader since the request.
         let taken = request.time.min(received);

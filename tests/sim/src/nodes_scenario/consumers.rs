@@ -8,14 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{join, stream};
-use kubemq_node::kubemq::downstream;
-use kubemq_node::session::stream::Ended;
-use kubemq_node::session::{Caller, MemoryReservation};
-use kubemq_node::types::connection::Connection;
+use kubemq_gateway::Caller;
+use kubemq_gateway::stream::Ended;
+use kubemq_port_kubemq::api::{ClientProfile, downstream};
 use kubemq_proto::framed::Framed;
 use kubemq_proto::kubemq::{
     QueuesDownstreamRequest as Request, QueuesDownstreamRequestType as Type, QueuesDownstreamResponse as Response,
 };
+use kubemq_replica::connection::Connection;
+use kubemq_replica::response_budget::MemoryReservation;
 use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Instant, OnFailure, Runtime};
 
@@ -99,7 +100,7 @@ impl Client {
         let connection = Connection::default();
         let caller = Caller { connection: connection.clone(), ..Caller::default() };
         let session = context.running.node.gateway().session(caller);
-        let served = downstream::serve(&session, incoming, sender, Arc::default());
+        let served = downstream::serve(&session, ClientProfile::default(), incoming, sender, Arc::default());
         let is_planted = context.scenario.planted_bug == PlantedBug::EarlyResponse;
         let others =
             if is_planted { delaying_sender(&context.running.runtime, requests.clone()) } else { requests.clone() };
@@ -304,7 +305,7 @@ impl Consumer {
         self.confirm_before(number);
         if response.messages.is_empty() {
             // Without a leader there is nothing to receive.
-            if !self.context.running.node.replica().is_ready() {
+            if !self.context.running.node.gateway().status().is_ready() {
                 self.behavior.gets = 0;
             }
             return self.get();

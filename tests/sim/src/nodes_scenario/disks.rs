@@ -10,7 +10,9 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use futures_util::future::{join, join_all};
-use kubemq_node::session::{Delivery, Take};
+use kubemq_gateway::Delivery;
+use kubemq_gateway::receive::Take;
+use kubemq_port_kubemq::api::KubemqApi as _;
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_proto::strings::Rejection;
 use kubemq_runtime::{OnFailure, Random};
@@ -252,7 +254,7 @@ impl Workload {
         for node in cluster.nodes() {
             let serves = |_| async move {
                 let is_stored = self.send(node, 100).await?;
-                (is_stored && cluster.running(node)?.node.replica().accepts_clients()).then_some(())
+                (is_stored && cluster.running(node)?.node.gateway().status().accepts_clients()).then_some(())
             };
             self.retry(&format!("node {node} does not serve after the drain"), serves).await?;
         }

@@ -14,15 +14,15 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use kubemq_broker::{Kind, Name, Operation};
-use kubemq_node::kubemq::events;
-use kubemq_node::maintenance::retention::{Retention, RetentionLimits};
-use kubemq_node::session::Caller;
-use kubemq_node::session::events::subscription::StoredSubscription;
-use kubemq_node::types::connection::Connection;
+use kubemq_gateway::Caller;
+use kubemq_gateway::events::StoredSubscription;
+use kubemq_maintenance::retention::{Retention, RetentionLimits};
+use kubemq_port_kubemq::api::{KubemqApi as _, events};
 use kubemq_proto::frame::Frame;
 use kubemq_proto::kubemq::subscribe::{EventsStoreType, SubscribeType};
 use kubemq_proto::kubemq::{Event, EventReceive, Result as EventResult, Subscribe};
 use kubemq_proto::strings::Rejection;
+use kubemq_replica::connection::Connection;
 use kubemq_runtime::sync::mpsc;
 use prost::Message as _;
 
@@ -236,7 +236,7 @@ impl Client {
             self.sleep_up_to(1_000).await;
             let scenario = self.scenario.clone();
             let read = self.scenario.cluster.call(self.node(), Duration::from_secs(12), |running| async move {
-                let checked = running.node.replica().read(|state| {
+                let checked = running.node.gateway().state().read(|state| {
                     let mut event_oracle = scenario.event_oracle.lock();
                     SUBSCRIBERS.into_iter().try_for_each(|subscriber| {
                         let channel = state.channel(Kind::EventsStore, CHANNELS[subscriber.channel]);
@@ -305,7 +305,7 @@ impl Scenario {
     /// Returns the current connection of `node` to its leader.
     fn leader_connection(&self, running: &Running, node: usize) -> LeaderConnection {
         let incarnation = self.cluster.incarnation(node).map_or(0, |incarnation| incarnation.number);
-        LeaderConnection { incarnation, losses: running.node.replica().leadership().losses() }
+        LeaderConnection { incarnation, losses: running.node.gateway().leadership().losses() }
     }
 
     async fn subscribe(
@@ -343,7 +343,7 @@ impl Scenario {
             world.fail(format!("{subscriber:?} was sent an event that was never published: {event:?}"));
             return None;
         };
-        let documents = running.node.replica().shared_state().read(|state| state.documents().clone());
+        let documents = running.node.gateway().state().read_local(|state| state.documents().clone());
         event_oracle.observe_clock(documents.clock());
         let time = event.timestamp.unsigned_abs();
         let seen = ObservedEvent { id, sequence: event.sequence, time };
@@ -448,14 +448,14 @@ impl Scenario {
 /// The planted bug: saves a subscriber's offset at the end of the channel before it has been sent the events.
 async fn save_offset_early(running: &Running, subscriber: Subscriber) {
     let replica = running.node.replica();
-    let end = replica.read(|state| {
+    let end = running.node.gateway().state().read(|state| {
         let channel = state.channel(Kind::EventsStore, CHANNELS[subscriber.channel])?;
         Some((channel.id(), channel.next_sequence() - 1))
     });
     let (Ok(Some((channel, after))), Some(subscriber)) = (end.await, broker_subscriber(subscriber)) else { return };
     let early = Operation::MoveCursor { channel, subscriber, after, events: 0, bytes: 0, generation: 0 };
     // Other checks must detect whether the offset was saved.
-    replica.submit(vec![early.to_bytes()]).await.ok();
+    replica.proposer().submit(vec![early.to_bytes()]).await.ok();
 }
 
 fn client_id(subscriber: Subscriber) -> String {

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::Kind;
-use kubemq_node::session::{Delivery, Take};
+use kubemq_gateway::Delivery;
+use kubemq_gateway::receive::Take;
+use kubemq_port_kubemq::api::KubemqApi as _;
 use kubemq_proto::kubemq::QueueMessage;
 use prost::Message as _;
 
@@ -146,7 +148,7 @@ impl Scenario {
         for node in self.cluster.nodes() {
             let running = self.cluster.running(node).ok_or("a node is down")?;
             digests.insert(running.node.raft().digest());
-            let (evicted, reloaded) = running.node.replica().index_memory().evictions_and_reloads();
+            let (evicted, reloaded) = running.node.gateway().status().index_memory().evictions_and_reloads();
             let stats = &mut self.oracle.lock().stats;
             stats.blocks_evicted += evicted;
             stats.blocks_reloaded += reloaded;
@@ -163,7 +165,8 @@ impl Scenario {
         let remaining = self.cluster.call(node, Duration::from_secs(10), |running| async move {
             running
                 .node
-                .replica()
+                .gateway()
+                .state()
                 .read(|state| {
                     let channels = state.channels(Kind::Queue);
                     let remaining = channels
@@ -181,7 +184,7 @@ impl ClientContext {
     async fn peek_all(&self, channel: ChannelNumber) -> Result<(), String> {
         let session = self.running.node.session();
         let take = Take::new(CHANNELS[channel], 1_000_000, session.after(Duration::ZERO));
-        let requested_at = self.running.node.replica().time().0;
+        let requested_at = self.running.node.gateway().time().now().0;
         let peeked = session.receiver().peek(take).await;
         let peeked =
             peeked.map_err(|error| format!("node {}: a peek of {} failed: {error}", self.node, CHANNELS[channel]))?;

@@ -7,7 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
-use kubemq_node::node::{Node, NodeResources, Options};
+use kubemq_node::{Node, NodeResources, Options};
+use kubemq_port_kubemq::api::KubemqApi as _;
 use kubemq_proto::kubemq::QueueMessage;
 use kubemq_raft::network::NoPeers;
 use kubemq_runtime::Runtime;
@@ -88,7 +89,7 @@ fn run<T: Send + 'static, F: Future<Output = T> + Send>(
         let index = IndexWriter::start(|| Ok((MemoryIndex::new(), OpenOutcome::Fresh)), &runtime);
         let resources =
             NodeResources { runtime: runtime.clone(), disk: Arc::new(shared), peers: Arc::new(NoPeers), index };
-        let (node, _) = super::start_node(options, kubemq_management::Options::default(), resources).await.unwrap();
+        let (node, ..) = super::start_node(options, kubemq_management::Options::default(), resources).await.unwrap();
         other.lock().calls = 0;
         script(Fixture { node, runtime, disk, other }).await
     });

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{join, stream};
-use kubemq_node::kubemq::queue_stream;
-use kubemq_node::session::MemoryReservation;
+use kubemq_port_kubemq::api::{ClientProfile, queue_stream};
 use kubemq_proto::kubemq::{
     StreamQueueMessagesRequest as Request, StreamQueueMessagesResponse as Response, StreamRequestType as Type,
 };
 use kubemq_proto::strings::Rejection;
+use kubemq_replica::response_budget::MemoryReservation;
 use kubemq_runtime::Instant;
 use kubemq_runtime::sync::mpsc;
 
@@ -37,7 +37,7 @@ impl Client {
             let (sender, responses) = mpsc::channel(FRAME_BUFFER);
             let incoming = stream::poll_fn(move |cx| incoming.poll_recv(cx));
             let session = context.running.node.session();
-            let served = queue_stream::serve(&session, incoming, sender, Arc::default());
+            let served = queue_stream::serve(&session, ClientProfile::default(), incoming, sender, Arc::default());
             let until = context.running.runtime.clock.now();
             let requests = Some(requests);
             let holder = Holder { client, context: context.clone(), channel, requests, responses, held: None, until };

@@ -9,12 +9,13 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use kubemq_node::kafka::KafkaSession;
-use kubemq_node::types::kafka::config::MIRROR;
-use kubemq_node::types::kafka::{
-    ConfigChange, CopyBatch, ErrorCode, FetchPartition, FetchRequest, FetchedPartition, Isolation, KafkaResult,
-    NewTopic, OffsetQuery, Record, TopicPartition,
+use kubemq_formats::topics::config::{ConfigChange, MIRROR};
+use kubemq_port_kafka::KafkaSession;
+use kubemq_port_kafka::types::{
+    CopyBatch, ErrorCode, FetchPartition, FetchRequest, FetchedPartition, Isolation, KafkaResult, NewTopic,
+    OffsetQuery, TopicPartition,
 };
+use kubemq_proto::kafka::Record;
 use kubemq_runtime::{OnFailure, Random};
 
 use super::batches::only_partition;
@@ -124,7 +125,7 @@ async fn keep_copying(client: Client, source: Arc<Source>) -> Result<(), String>
         let sending = client
             .scenario
             .cluster
-            .call(client.node(), CALL_TIMEOUT, |running| send(running.node.session().kafka(CLIENT), batches));
+            .call(client.node(), CALL_TIMEOUT, |running| send(running.kafka_session(CLIENT), batches));
 
         for result in sending.await.unwrap_or_default() {
             match result {
@@ -207,7 +208,7 @@ async fn check_log(scenario: &Scenario, node: usize, source: &Source, end: i64) 
     while offset < end {
         let fetching = scenario
             .cluster
-            .call(node, CALL_TIMEOUT, |running| fetch(running.node.session().kafka(CLIENT), source.at.clone(), offset));
+            .call(node, CALL_TIMEOUT, |running| fetch(running.kafka_session(CLIENT), source.at.clone(), offset));
         let fetched = fetching.await.ok_or("a node did not respond")?.map_err(|error| error.to_string())?;
 
         source.check(offset, &fetched)?;

@@ -41,12 +41,13 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::BoxFuture;
+use kubemq_maintenance::DEFAULT_PACK_AFTER;
 use kubemq_management::Management;
-use kubemq_node::maintenance::packing::DEFAULT_PACK_AFTER;
 use kubemq_node::membership::{Membership, Verdict};
-use kubemq_node::node::{Formation, Node, NodeResources, Options, StartError};
-use kubemq_node::policy::routing::Routing;
-use kubemq_node::policy::rules::Rule;
+use kubemq_node::{Formation, Node, NodeResources, Options, StartError};
+use kubemq_policy::routing::Routing;
+use kubemq_policy::rules::Rule;
+use kubemq_port_kafka::{Kafka, KafkaSession};
 use kubemq_proto::validate::QueueLimits;
 use kubemq_raft::network::{Call, PeerFrame, Replies, StreamKind};
 use kubemq_raft::{Member, PeerError};
@@ -125,12 +126,18 @@ impl Sizes {
 pub(crate) struct Running {
     node: Arc<Node>,
     management: Management,
+    kafka: Kafka,
     runtime: Runtime,
     /// Set once the node has concluded that it cannot continue on its data directory.
     verdict: Arc<OnceLock<Verdict>>,
 }
 
 impl Running {
+    /// Opens a Kafka connection without restrictions.
+    fn kafka_session(&self, client_id: &str) -> KafkaSession {
+        self.kafka.session(&self.node.session(), client_id)
+    }
+
     /// Returns the leader known to this node, whose number is `node`, or the node itself if it knows no leader.
     fn leadership(&self, node: usize) -> Leadership {
         let status = self.node.raft().status();
@@ -166,7 +173,7 @@ impl Nodes {
     }
 }
 
-struct Peer(kubemq_node::node::Endpoint, Option<Membership>);
+struct Peer(kubemq_node::Endpoint, Option<Membership>);
 
 #[async_trait]
 impl Endpoint for Peer {
@@ -231,14 +238,14 @@ impl Program for Nodes {
             let index = IndexWriter::start(|| Ok((MemoryIndex::new(), OpenOutcome::Fresh)), &runtime);
             let interfaces = NodeResources { runtime: runtime.clone(), disk: Arc::new(disk), peers, index };
             let node = start_node(options, management, interfaces).await;
-            let (node, management) = node.map_err(|error| kubemq_runtime::chain(&error).to_string())?;
+            let (node, management, kafka) = node.map_err(|error| kubemq_runtime::chain(&error).to_string())?;
             let verdict = Arc::new(OnceLock::new());
             if let Some(membership) = node.membership().cloned() {
                 let verdict = Arc::clone(&verdict);
                 let supervising = async move { verdict.set(membership.supervise().await).is_ok() };
                 drop(runtime.tasks.spawn("membership", OnFailure::StopNode, supervising));
             }
-            Ok(Running { node: Arc::new(node), management, runtime, verdict })
+            Ok(Running { node: Arc::new(node), management, kafka, runtime, verdict })
         })
     }
 
@@ -268,14 +275,18 @@ impl Program for Nodes {
     }
 }
 
-/// Starts a node with its management layer, as the server does.
+/// Starts a node with its protocols and its management layer, as the server does.
 async fn start_node(
     options: Options,
     management: kubemq_management::Options,
     resources: NodeResources,
-) -> Result<(Node, Management), StartError> {
-    let node = Node::open_with(kubemq_raft::start_on::<SimRuntime>, options, resources).await?;
-    Management::start(node, management).await
+) -> Result<(Node, Management, Kafka), StartError> {
+    let mut node = Node::open_with(kubemq_raft::start_on::<SimRuntime>, options, resources).await?;
+    kubemq_port_kubemq::api::attach(&mut node);
+    let kafka = Kafka::attach(&mut node);
+    let (node, management) = Management::start(node, management).await?;
+
+    Ok((node, management, kafka))
 }
 
 /// The state shared by the scenario's tasks.

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{join, stream};
-use kubemq_node::kubemq::upstream;
-use kubemq_node::session::Unavailable;
-use kubemq_node::session::stream::Ended;
+use kubemq_gateway::stream::Ended;
+use kubemq_port_kubemq::api::{KubemqApi as _, upstream};
 use kubemq_proto::framed::Framed;
 use kubemq_proto::kubemq::{
     QueueMessage, QueueMessagesBatchRequest, QueuesUpstreamRequest, QueuesUpstreamResponse, SendQueueMessageResult,
 };
+use kubemq_replica::Unavailable;
 use kubemq_runtime::sync::mpsc;
 use prost::Message as _;
 

@@ -3,8 +3,9 @@
 
 use std::time::Duration;
 
-use kubemq_node::session::Unavailable;
+use kubemq_port_kubemq::api::KubemqApi as _;
 use kubemq_proto::kubemq::{QueueMessage, ReceiveQueueMessagesRequest, ReceiveQueueMessagesResponse};
+use kubemq_replica::Unavailable;
 
 use super::clients::{CLIENT, Client, ClientContext, Requested};
 use super::{AT_MOST_ONCE, CHANNELS, Scenario};
@@ -79,7 +80,7 @@ impl ClientContext {
     /// Reports auto-acknowledged messages to the oracle. They may have expired since they were taken: the commit may
     /// have had to wait for a majority.
     pub(super) fn record_auto_acked(&self, channel: ChannelNumber, messages: &[QueueMessage], request: Requested) {
-        if self.running.node.replica().is_ready() && self.leadership() == request.recipient.leadership {
+        if self.running.node.gateway().status().is_ready() && self.leadership() == request.recipient.leadership {
             let Some(holds) = self.delivered(channel, messages, request) else { return };
             self.settled(self.settling(Settle::Ack, &holds), Outcome::Done);
             return;

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::{Either, select};
 use futures_util::{FutureExt, stream};
-use kubemq_node::kubemq::downstream;
-use kubemq_node::session::{Delivery, Take};
+use kubemq_gateway::Delivery;
+use kubemq_gateway::receive::Take;
+use kubemq_port_kubemq::api::{ClientProfile, KubemqApi as _, downstream};
 use kubemq_proto::kubemq::{
     QueueMessage, QueueMessagesBatchRequest, QueuesDownstreamRequest, QueuesDownstreamRequestType as Type,
     QueuesDownstreamResponse, SendQueueMessageResult,
@@ -145,7 +146,7 @@ pub(super) async fn get_after_ack(visit: ClientContext) -> usize {
     };
     let session = visit.running.node.session();
     let incoming = stream::poll_fn(move |cx| incoming.poll_recv(cx));
-    let served = downstream::serve(&session, incoming, sender, Arc::default());
+    let served = downstream::serve(&session, ClientProfile::default(), incoming, sender, Arc::default());
     let consumer = async {
         let mut next_response =
             async || responses.recv().await.unwrap().0.decode::<QueuesDownstreamResponse>().unwrap().remove(0);
@@ -213,7 +214,7 @@ async fn take_some(running: Running) -> (Vec<u64>, u64) {
     let session = running.node.session();
     let take = Take::new(CHANNELS[0], 40, session.after(Duration::from_secs(60)));
     let Ok(mut held) = session.receiver().take(take).await else { return (Vec::new(), 0) };
-    let time = running.node.replica().time().0;
+    let time = running.node.gateway().time().now().0;
     let identify = |delivery: &Delivery| identify(&QueueMessage::decode(delivery.message.clone()).ok()?);
     let ids = held.deliveries.iter().filter_map(identify).collect();
     held.ack_all().await.ok();
@@ -227,7 +228,7 @@ fn evicted_delayed_messages_are_released_in_order_by_another_leader() {
         let (cluster, world) = (scenario.cluster.clone(), scenario.cluster.world().clone());
         let due_order = send_delayed(&scenario, old, 500).await?;
         let blocks = |node: usize| {
-            cluster.running(node).map(|running| running.node.replica().index_memory().evictions_and_reloads())
+            cluster.running(node).map(|running| running.node.gateway().status().index_memory().evictions_and_reloads())
         };
         // The index holds nothing else that could be evicted.
         while cluster.nodes().into_iter().any(|node| blocks(node).is_none_or(|(evicted, _)| evicted < 5)) {
@@ -449,7 +450,7 @@ fn a_copy_is_read_from_a_node_as_soon_as_it_has_restarted() {
             cluster.world().sleep(Duration::from_millis(30)).await;
 
             let read = cluster.call(leader, Duration::from_secs(60), move |running| async move {
-                matches!(running.node.replica().read_remote_copy(entry, 0).await, Ok(Some(_)))
+                matches!(running.node.replica().messages().read_remote_copy(entry, 0).await, Ok(Some(_)))
             });
             assert_eq!(read.await, Some(true));
         }

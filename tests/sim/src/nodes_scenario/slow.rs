@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kubemq_node::session::Take;
+use kubemq_gateway::receive::Take;
 
 use super::scripted::{SIZES, TIME_LIMIT, failure_of, scripted};
 use super::{CHANNELS, Scenario, Sizes};
@@ -147,7 +147,7 @@ fn a_large_part_is_read_from_another_node_over_a_slow_link() {
         let largest = scenario.cluster.call(follower, TRANSFER_TIMEOUT, move |running| async move {
             let mut largest = 0;
             for entry in last - 2..=last {
-                let read = running.node.replica().read_remote_copy(entry, 1).await.ok()?;
+                let read = running.node.replica().messages().read_remote_copy(entry, 1).await.ok()?;
                 largest = largest.max(read.map_or(0, |part| part.bytes.len()));
             }
             Some(largest / MEGABYTE)

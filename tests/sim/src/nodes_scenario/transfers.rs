@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_port_kubemq::api::KubemqApi as _;
 use parking_lot::Mutex;
 
 use super::clients::to_wire;

@@ -333,7 +333,7 @@ impl Scenario {
                     waiting.send(Err(rejected)).ok();
                 }
             };
-            if let Err(rejected) = running.node.submit(batch, deadline, Box::new(rejected)) {
+            if let Err(rejected) = running.node.batcher().submit(batch, deadline, Box::new(rejected)) {
                 ledger.lock().waiting.remove(&key);
                 return Some(Err(rejected));
             }

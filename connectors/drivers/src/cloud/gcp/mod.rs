@@ -161,7 +161,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_key_is_exchanged_for_a_token() {
-        let key = include_str!("../../../../../server/src/auth/fixtures/rsa.key.pem");
+        let key = include_str!("../../../../../server/security/src/fixtures/rsa.key.pem");
         let file = serde_json::json!({"type": "service_account", "client_email": "a@example.com", "private_key": key});
         let (headers, requests) = log_in(&[("credentials", &file.to_string())], 3600).await;
         assert_eq!(headers[1], Some(HeaderValue::from_static("Bearer t")));
@@ -170,7 +170,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_key_is_exchanged_at_its_own_token_endpoint() {
-        let key = include_str!("../../../../../server/src/auth/fixtures/rsa.key.pem");
+        let key = include_str!("../../../../../server/security/src/fixtures/rsa.key.pem");
         let url = "https://127.0.0.1:1/own";
         let file = serde_json::json!({
             "type": "service_account", "client_email": "a@example.com", "private_key": key, "token_uri": url,
@@ -184,7 +184,7 @@ mod tests {
     async fn tokens_for_firebase_have_its_scopes() {
         use base64::Engine as _;
 
-        let key = include_str!("../../../../../server/src/auth/fixtures/rsa.key.pem");
+        let key = include_str!("../../../../../server/security/src/fixtures/rsa.key.pem");
         let file = serde_json::json!({"type": "service_account", "client_email": "a@example.com", "private_key": key});
         for credentials in [String::new(), file.to_string()] {
             let issuer = Issuer::default();

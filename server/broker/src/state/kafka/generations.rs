@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::KafkaView;
 use crate::channel::Channel;
 use crate::codec::{take_number, take_number_u32};
 use crate::levels::Feature;
@@ -30,35 +31,37 @@ impl Generations {
     }
 }
 
-impl State {
+impl KafkaView<'_> {
     /// Returns the generation of a topic, which never changes.
     #[must_use]
-    pub fn topic_generation(&self, topic: ChannelId) -> u32 {
-        self.kafka.generations.0.range(..topic).next_back().map_or(0, |(_, generation)| *generation)
+    pub fn topic_generation(self, topic: ChannelId) -> u32 {
+        self.state.kafka.generations.0.range(..topic).next_back().map_or(0, |(_, generation)| *generation)
+    }
+}
+
+/// Makes sure that a successor of a topic that was just deleted gets a higher generation.
+pub(super) fn end_generation(state: &mut State, topic: &Channel) {
+    let had_records = !topic.is_partition() && topic.next_sequence() > 1;
+    let newest = state.kafka.generations.newest();
+    if !state.documents.supports(Feature::TopicEpochs)
+        || !had_records
+        || state.kafka().topic_generation(topic.id()) < newest
+    {
+        return;
     }
 
-    /// Makes sure that a successor of a topic that was just deleted gets a higher generation.
-    pub(super) fn end_generation(&mut self, topic: &Channel) {
-        let had_records = !topic.is_partition() && topic.next_sequence() > 1;
-        let newest = self.kafka.generations.newest();
-        if !self.documents.supports(Feature::TopicEpochs) || !had_records || self.topic_generation(topic.id()) < newest
-        {
-            return;
-        }
+    let last_id = state.channels.last_key_value().map_or(topic.id(), |(id, _)| topic.id().max(*id));
+    let mut starts = BTreeMap::from([(last_id, newest.saturating_add(1))]);
 
-        let last_id = self.channels.last_key_value().map_or(topic.id(), |(id, _)| topic.id().max(*id));
-        let mut starts = BTreeMap::from([(last_id, newest.saturating_add(1))]);
-
-        // Generations without a channel are dropped, so there are never many more than channels.
-        let mut end = last_id;
-        for (start, generation) in self.kafka.generations.0.iter().rev() {
-            if self.channels.range((Bound::Excluded(*start), Bound::Included(end))).next().is_some() {
-                starts.insert(*start, *generation);
-            }
-            end = *start;
+    // Generations without a channel are dropped, so there are never many more than channels.
+    let mut end = last_id;
+    for (start, generation) in state.kafka.generations.0.iter().rev() {
+        if state.channels.range((Bound::Excluded(*start), Bound::Included(end))).next().is_some() {
+            starts.insert(*start, *generation);
         }
-        self.kafka.generations = Generations(Arc::new(starts));
+        end = *start;
     }
+    state.kafka.generations = Generations(Arc::new(starts));
 }
 
 /// Returns the snapshot records, which the digest hashes too.

@@ -2,15 +2,13 @@
 
 use std::ops::Range;
 
-use crate::channel::{Channel, Lookup};
+use super::KafkaView;
+use crate::channel::Channel;
 use crate::cursors::SubscriberKey;
 use crate::effect::OperationError;
 use crate::name::{ChannelId, Kind};
-use crate::operation::BatchCodec;
-use crate::state::State;
 use crate::state::audit::AUDIT_ID;
-use crate::time_index::{EventTimes, TimeSpan};
-use crate::topic::{Layout, TopicState};
+use crate::topic::Layout;
 
 /// One partition of a topic.
 #[derive(Clone, Copy, Debug)]
@@ -95,140 +93,52 @@ impl<'a> Partition<'a> {
     }
 }
 
-impl State {
+impl<'a> KafkaView<'a> {
     /// Returns the channel of a topic: any events-store channel but a partition or the audit trail.
     #[must_use]
-    pub fn topic(&self, name: &str) -> Option<&Channel> {
-        self.topic_by_id(self.find(Kind::EventsStore, name)?)
+    pub fn topic(self, name: &str) -> Option<&'a Channel> {
+        self.topic_by_id(self.state.find(Kind::EventsStore, name)?)
     }
 
-    /// Like [`State::topic`], by id.
+    /// Like [`KafkaView::topic`], by id.
     #[must_use]
-    pub fn topic_by_id(&self, id: ChannelId) -> Option<&Channel> {
+    pub fn topic_by_id(self, id: ChannelId) -> Option<&'a Channel> {
         let is_topic = |channel: &&Channel| channel.kind() == Kind::EventsStore && !channel.is_partition();
-        self.channel_by_id(id).filter(|_| id != AUDIT_ID).filter(is_topic)
+        self.state.channel_by_id(id).filter(|_| id != AUDIT_ID).filter(is_topic)
     }
 
     /// Returns a partition of a topic.
     #[must_use]
-    pub fn partition<'a>(&'a self, topic: &'a Channel, number: u16) -> Option<Partition<'a>> {
-        let Layout::Partitioned { split, partitions } = topic.layout() else {
+    pub fn partition(self, topic: &'a Channel, number: u16) -> Option<Partition<'a>> {
+        let Layout::Partitioned { split, partitions } = topic.kafka().layout() else {
             return (number == 0).then_some(Partition { channel: topic, unsplit: None });
         };
-        let channel = self.channel_by_id(*partitions.get(usize::from(number))?)?;
+        let channel = self.state.channel_by_id(*partitions.get(usize::from(number))?)?;
         Some(Partition { channel, unsplit: (number == 0).then_some((topic, *split)) })
     }
 
     /// Returns all partitions of a topic, by number.
-    pub fn partitions<'a>(&'a self, topic: &'a Channel) -> impl Iterator<Item = Partition<'a>> {
-        (0..topic.partition_count()).filter_map(|number| self.partition(topic, number))
+    pub fn partitions(self, topic: &'a Channel) -> impl Iterator<Item = Partition<'a>> {
+        (0..topic.kafka().partition_count()).filter_map(move |number| self.partition(topic, number))
     }
 
     /// Returns the channels of a topic's partitions, if it has several.
-    pub fn partition_channels<'a>(&'a self, topic: &'a Channel) -> impl Iterator<Item = &'a Channel> {
-        topic.partition_ids().iter().filter_map(|id| self.channel_by_id(*id))
+    pub fn partition_channels(self, topic: &'a Channel) -> impl Iterator<Item = &'a Channel> {
+        topic.kafka().partition_ids().iter().filter_map(move |id| self.state.channel_by_id(*id))
     }
 
-    pub(super) fn partition_id(&self, topic: ChannelId, number: u16) -> Result<ChannelId, OperationError> {
+    pub(super) fn partition_id(self, topic: ChannelId, number: u16) -> Result<ChannelId, OperationError> {
         let partition = self.topic_by_id(topic).and_then(|topic| self.partition(topic, number));
         partition.map(|partition| partition.channel.id()).ok_or(OperationError::UnknownPartition)
     }
 
     /// Rejects an operation that would write to a partition channel or delete it.
     #[inline]
-    pub(crate) fn reject_partition(&self, kind: Kind, name: &[u8]) -> Result<(), OperationError> {
+    pub(crate) fn reject_partition(self, kind: Kind, name: &[u8]) -> Result<(), OperationError> {
         let is_partition = kind == Kind::EventsStore
-            && self.kafka.may_have_topics
+            && self.state.kafka.may_have_topics
             && name.contains(&b'~')
-            && std::str::from_utf8(name).is_ok_and(|name| self.documents.topic_of(name) != name);
+            && std::str::from_utf8(name).is_ok_and(|name| self.state.documents.topic_of(name) != name);
         if is_partition { Err(OperationError::IsPartition) } else { Ok(()) }
-    }
-}
-
-impl Channel {
-    pub(crate) fn layout(&self) -> &Layout {
-        const SINGLE: &Layout = &Layout::Single;
-        self.topic.as_ref().map_or(SINGLE, |topic| &topic.layout)
-    }
-
-    /// Returns whether the channel is a partition of a topic. Clients may read it, but neither write nor delete it.
-    #[must_use]
-    pub fn is_partition(&self) -> bool {
-        matches!(self.layout(), Layout::PartitionOf(_))
-    }
-
-    /// Returns the ids of a topic's partition channels. A topic with one partition has none.
-    #[must_use]
-    pub fn partition_ids(&self) -> &[ChannelId] {
-        match self.layout() {
-            Layout::Partitioned { partitions, .. } => partitions,
-            Layout::Single | Layout::PartitionOf(_) => &[],
-        }
-    }
-
-    /// Returns the number of partitions that the channel has as a topic.
-    #[must_use]
-    pub fn partition_count(&self) -> u16 {
-        u16::try_from(self.partition_ids().len()).unwrap_or(u16::MAX).max(1)
-    }
-
-    /// Returns the first sequence that [`Channel::find_by_time`] covers. Earlier events were stored before the channel
-    /// served as a topic.
-    #[must_use]
-    pub fn time_index_start(&self) -> u64 {
-        self.topic.as_ref().map_or(self.next_sequence(), |topic| topic.times.start)
-    }
-
-    /// Returns the first sequences from `from` on among which an event may be at or after `times`.
-    #[must_use]
-    pub fn find_by_time(&self, from: u64, times: EventTimes) -> Option<Range<u64>> {
-        self.topic.as_ref()?.times.find(from, times)
-    }
-
-    /// Returns the codec of the last batch that a producer sent compressed, unless it ends before `sequence`. With Apache
-    /// Kafka, a consumer that reads on from there would get that batch, so it must know the codec.
-    #[must_use]
-    pub fn codec_from(&self, sequence: u64) -> Option<BatchCodec> {
-        self.topic.as_ref()?.last_compressed.filter(|batch| sequence < batch.end).map(|batch| batch.codec)
-    }
-
-    /// Returns the spans of the time index that have some of `sequences`.
-    #[must_use]
-    pub fn time_spans(&self, sequences: &Range<u64>) -> Vec<TimeSpan> {
-        self.topic.as_ref().map(|topic| topic.times.spans_among(sequences)).unwrap_or_default()
-    }
-
-    /// Returns the lowest unpacked sequence whose body is at this position in the log or after it, or the next sequence if there
-    /// is none. Intended for channels that contain no copies.
-    #[must_use]
-    pub fn first_from_body(&self, entry: u64, part: u16) -> Lookup<u64> {
-        let mut sequence = match self.first_from_entry(entry) {
-            Lookup::Found(sequence) => sequence,
-            other => return other,
-        };
-        loop {
-            let range = match self.next_range(sequence) {
-                Lookup::Found(range) if range.entry == entry => range,
-                Lookup::Evicted(block) => return Lookup::Evicted(block),
-                Lookup::Found(_) | Lookup::Missing => return Lookup::Found(sequence),
-            };
-            let earlier = match part.saturating_sub(range.first_part) {
-                1.. if range.batch.is_some() => range.count,
-                parts => parts.min(range.count),
-            };
-            sequence = range.first_sequence + u64::from(earlier);
-            if earlier < range.count {
-                return Lookup::Found(sequence);
-            }
-        }
-    }
-
-    pub(crate) fn topic_mut(&mut self) -> &mut TopicState {
-        self.topic_from(self.next_sequence())
-    }
-
-    /// Returns the topic state. If there is none yet, its time index starts at sequence `start`.
-    pub(crate) fn topic_from(&mut self, start: u64) -> &mut TopicState {
-        self.topic.get_or_insert_with(|| Box::new(TopicState::starting_at(start)))
     }
 }

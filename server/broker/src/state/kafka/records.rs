@@ -242,16 +242,16 @@ impl Reader {
         let mut unclaimed = 0_i64;
         for channel in state.channels.values().filter(|channel| channel.topic.is_some()) {
             state.kafka.may_have_topics = true;
-            state.kafka.may_have_mirrors |= channel.is_mirror();
+            state.kafka.may_have_mirrors |= channel.kafka().is_mirror();
             unclaimed += i64::from(channel.is_partition());
-            for (number, id) in channel.partition_ids().iter().enumerate() {
+            for (number, id) in channel.kafka().partition_ids().iter().enumerate() {
                 let partition = state.channels.get(id)?;
-                let is_own = *partition.layout() == Layout::PartitionOf(channel.id())
+                let is_own = *partition.kafka().layout() == Layout::PartitionOf(channel.id())
                     && **partition.name() == crate::catalog::partition_name(channel.name(), number);
                 unclaimed -= is_own.then_some(1)?;
             }
-            if channel.partition_count() > 1 {
-                state.documents.set_partition_count(channel.name(), Some(channel.partition_count()));
+            if channel.kafka().partition_count() > 1 {
+                state.documents.set_partition_count(channel.name(), Some(channel.kafka().partition_count()));
             }
         }
         (unclaimed == 0).then_some(())

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::KafkaView;
 use crate::channel::Channel;
 use crate::codec::{DecodeError, put_optional, take_number, take_number_u16, take_optional};
 use crate::effect::{OperationError, Outcome};
@@ -52,42 +53,50 @@ impl MirrorSources {
     }
 }
 
-impl State {
+impl KafkaView<'_> {
     /// Returns the source of a partition, if it has one. A source that has reported nothing starts at 0.
     #[must_use]
-    pub fn mirror_source(&self, topic: &Channel, partition: u16) -> Option<MirrorSource> {
-        let reported = self.kafka.sources.0.get(&(topic.id(), partition)).copied();
-        let has_source = topic.is_mirror() && self.documents.supports(Feature::SourceStarts);
+    pub fn mirror_source(self, topic: &Channel, partition: u16) -> Option<MirrorSource> {
+        let reported = self.state.kafka.sources.0.get(&(topic.id(), partition)).copied();
+        let has_source = topic.kafka().is_mirror() && self.state.documents.supports(Feature::SourceStarts);
 
         reported.or(has_source.then_some(MirrorSource::default()))
     }
+}
 
-    pub(super) fn set_source_starts(&mut self, topic: ChannelId, starts: &[u64]) -> Result<Outcome, OperationError> {
-        self.documents.require(Feature::SourceStarts)?;
-        let mirror = self.topic_by_id(topic).filter(|topic| topic.is_mirror()).ok_or(OperationError::NotMirror)?;
-        let count = mirror.partition_count();
+pub(super) fn set_source_starts(
+    state: &mut State,
+    topic: ChannelId,
+    starts: &[u64],
+) -> Result<Outcome, OperationError> {
+    state.documents.require(Feature::SourceStarts)?;
+    let mirror =
+        state.kafka().topic_by_id(topic).filter(|topic| topic.kafka().is_mirror()).ok_or(OperationError::NotMirror)?;
+    let count = mirror.kafka().partition_count();
 
-        for (partition, start) in (0..count).zip(starts) {
-            self.kafka.sources.entry(topic, partition).start = *start;
-        }
-        Ok(Outcome::Recorded)
+    for (partition, start) in (0..count).zip(starts) {
+        state.kafka.sources.entry(topic, partition).start = *start;
+    }
+    Ok(Outcome::Recorded)
+}
+
+/// Records that a topic is about to become a mirror, or to stop being one.
+pub(super) fn record_mirror_change(state: &mut State, id: ChannelId, is_mirror: bool, time: u64) {
+    let Some(topic) = state.kafka().topic_by_id(id).filter(|topic| topic.kafka().is_mirror() != is_mirror) else {
+        return;
+    };
+    if is_mirror || !state.documents.supports(Feature::SourceStarts) {
+        state.kafka.sources.forget_topic(id);
+        return;
     }
 
-    /// Records that a topic is about to become a mirror, or to stop being one.
-    pub(super) fn record_mirror_change(&mut self, id: ChannelId, is_mirror: bool, time: u64) {
-        let Some(topic) = self.topic_by_id(id).filter(|topic| topic.is_mirror() != is_mirror) else { return };
-        if is_mirror || !self.documents.supports(Feature::SourceStarts) {
-            self.kafka.sources.forget_topic(id);
-            return;
-        }
-
-        let cutovers: Vec<Cutover> = self
-            .partitions(topic)
-            .map(|partition| Cutover { time, end: partition.offsets().end, bytes: partition.channel().waiting_bytes() })
-            .collect();
-        for (cutover, partition) in cutovers.into_iter().zip(0..) {
-            self.kafka.sources.entry(id, partition).cutover = Some(cutover);
-        }
+    let cutovers: Vec<Cutover> = state
+        .kafka()
+        .partitions(topic)
+        .map(|partition| Cutover { time, end: partition.offsets().end, bytes: partition.channel().waiting_bytes() })
+        .collect();
+    for (cutover, partition) in cutovers.into_iter().zip(0..) {
+        state.kafka.sources.entry(id, partition).cutover = Some(cutover);
     }
 }
 

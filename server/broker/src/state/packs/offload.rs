@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{position_of, stored_pack};
+use super::{PackView, position_of, stored_pack};
 use crate::effect::OperationError;
 use crate::objects::{PackObject, UnusedObjects};
 use crate::operation::{NewPack, Offload};
@@ -10,39 +10,44 @@ use crate::pack::{Pack, PackSummary};
 use crate::reference::Reference;
 use crate::state::State;
 
-impl State {
+impl<'a> PackView<'a> {
     /// Returns the objects of all offloaded packs.
-    pub fn objects(&self) -> impl Iterator<Item = PackObject> + '_ {
-        self.channels.values().flat_map(|channel| channel.objects())
+    pub fn objects(self) -> impl Iterator<Item = PackObject> + 'a {
+        self.state.channels.values().flat_map(|channel| channel.packs().objects())
     }
 
     /// Returns the objects that are being uploaded or wait for their deletion.
     #[must_use]
-    pub fn unused_objects(&self) -> &UnusedObjects {
-        &self.unused_objects
+    pub fn unused_objects(self) -> &'a UnusedObjects {
+        &self.state.unused_objects
+    }
+}
+
+pub(super) fn offload_packs(
+    state: &mut State,
+    at: Reference,
+    offload: &Offload,
+    parts: &[Bytes],
+) -> Result<(), OperationError> {
+    let topic = state.kafka().topic_by_id(offload.topic).ok_or(OperationError::Conflict)?;
+    if offload.revision != state.kafka().topic_revision(topic.name()) {
+        return Err(OperationError::Conflict);
     }
 
-    pub(super) fn offload(&mut self, at: Reference, offload: &Offload, parts: &[Bytes]) -> Result<(), OperationError> {
-        let topic = self.topic_by_id(offload.topic).ok_or(OperationError::Conflict)?;
-        if offload.revision != self.topic_revision(topic.name()) {
-            return Err(OperationError::Conflict);
-        }
-
-        let index = position_of(topic, &offload.replaced).ok_or(OperationError::Conflict)?;
-        let count = offload.replaced.len();
-        let replaced = topic.packs().range(index..index + count);
-        if replaced.clone().any(|pack| pack.object.is_some()) {
-            return Err(OperationError::Malformed);
-        }
-
-        let summary = replaced.map(|pack| pack.summary).reduce(PackSummary::join).ok_or(OperationError::Malformed)?;
-        let directory = stored_pack(at, NewPack { parts: Offload::PARTS, summary }, parts)?;
-        if !self.unused_objects.finish_upload(offload.object.id) {
-            return Err(OperationError::Conflict);
-        }
-
-        let pack = Pack { object: Some(offload.object), ..directory };
-        self.update_channel(offload.topic, |topic| topic.packed_mut().splice(index, count, Some(pack)));
-        Ok(())
+    let index = position_of(topic, &offload.replaced).ok_or(OperationError::Conflict)?;
+    let count = offload.replaced.len();
+    let replaced = topic.packs().list().range(index..index + count);
+    if replaced.clone().any(|pack| pack.object.is_some()) {
+        return Err(OperationError::Malformed);
     }
+
+    let summary = replaced.map(|pack| pack.summary).reduce(PackSummary::join).ok_or(OperationError::Malformed)?;
+    let directory = stored_pack(at, NewPack { parts: Offload::PARTS, summary }, parts)?;
+    if !state.unused_objects.finish_upload(offload.object.id) {
+        return Err(OperationError::Conflict);
+    }
+
+    let pack = Pack { object: Some(offload.object), ..directory };
+    state.update_channel(offload.topic, |topic| topic.packed_mut().splice(index, count, Some(pack)));
+    Ok(())
 }

@@ -72,7 +72,7 @@ fn read_span(record: &mut Bytes, channel: &mut Channel) -> Option<()> {
     let sequences = take_number(record).ok()?..take_number(record).ok()?;
     let size = Size::decode(record).ok()?;
 
-    let earliest = channel.packed_sequences().map_or(1, |before| before.end);
+    let earliest = channel.packs().sequences().map_or(1, |before| before.end);
     let is_valid = earliest <= sequences.start && !sequences.is_empty() && sequences.end <= channel.first_unpacked();
     is_valid.then(|| channel.packed_mut().sizes.push(SizeSpan { sequences, size }, false))
 }
@@ -87,8 +87,8 @@ fn read_pack(tag: u8, record: &mut Bytes, channel: &mut Channel) -> Option<()> {
     };
     pack.body.part().checked_add(pack.parts)?;
 
-    let count = channel.packs().len();
-    let is_in_order = channel.packs().back().is_none_or(|last| pack.summary.follows(&last.summary));
+    let count = channel.packs().list().len();
+    let is_in_order = channel.packs().list().back().is_none_or(|last| pack.summary.follows(&last.summary));
     (is_in_order && pack.summary.first <= pack.summary.end).then(|| channel.packed_mut().splice(count, 0, Some(pack)))
 }
 

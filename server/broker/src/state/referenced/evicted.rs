@@ -10,7 +10,8 @@ use crate::limits::WALK_READ_AHEAD_BYTES;
 use crate::name::ChannelId;
 use crate::runs::encode_run_block;
 use crate::state::State;
-use crate::state::restore::{EncodedRuns, RestoreError, read_timers};
+use crate::state::snapshot_blocks::{EncodedRuns, read_timers};
+use crate::state::snapshot_format::RestoreError;
 use crate::state::snapshot_reader::{Blocks, MISSING_BLOCK, Records};
 use crate::timer::{TimerBlock, encode_timer_block};
 

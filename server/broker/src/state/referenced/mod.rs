@@ -20,7 +20,7 @@ use self::output::Output;
 pub use self::output::ReferencedRange;
 use self::sources::{Advance, Source};
 use super::State;
-use super::restore::RestoreError;
+use super::snapshot_format::RestoreError;
 use super::snapshot_reader::WalkStep;
 use crate::reference::Reference;
 

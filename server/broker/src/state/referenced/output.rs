@@ -1,7 +1,7 @@
 //! Collects the merged ranges: removes what several sources reference, and joins neighbors.
 
 use crate::reference::Reference;
-use crate::state::restore::RestoreError;
+use crate::state::snapshot_format::RestoreError;
 
 /// Max number of ranges that one step returns.
 const RANGES_PER_STEP: usize = 4096;

@@ -13,7 +13,8 @@ use crate::pack::Pack;
 use crate::reference::Reference;
 use crate::runs::Run;
 use crate::state::State;
-use crate::state::restore::{EncodedRuns, RestoreError};
+use crate::state::snapshot_blocks::EncodedRuns;
+use crate::state::snapshot_format::RestoreError;
 use crate::state::snapshot_reader::MISSING_BLOCK;
 use crate::timer::Timer;
 use crate::timers::Bucket;
@@ -253,7 +254,7 @@ fn pack_ranges(state: &State) -> std::vec::IntoIter<ReferencedRange> {
         bytes: pack.stored_bytes,
     };
 
-    let mut ranges: Vec<_> = state.channels.values().flat_map(|channel| channel.packs()).map(range_of).collect();
+    let mut ranges: Vec<_> = state.channels.values().flat_map(|channel| channel.packs().list()).map(range_of).collect();
     ranges.sort_unstable_by_key(|range| range.start());
     ranges.into_iter()
 }

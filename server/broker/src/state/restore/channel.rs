@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::take_flag;
 use crate::channel::{Channel, ChannelHeader, Totals};
 use crate::codec::{Malformed, take_byte, take_bytes, take_number, take_number_u32, take_word};
 use crate::limits::{BITS_PER_BLOCK, MAX_CURSORS_PER_CHANNEL};
@@ -13,6 +12,7 @@ use crate::settled::Bits;
 use crate::start_history::StartHistory;
 use crate::state::expiries::{Expiries, Expiring, ExpiryKey};
 use crate::state::legacy::WITHOUT_LAST_USED;
+use crate::state::snapshot_format::take_flag;
 use crate::timer::BUCKET_NANOS;
 
 /// Sequences stay below this bound, so that incrementing them never overflows.

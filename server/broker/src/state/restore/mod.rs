@@ -2,51 +2,20 @@
 //! inconsistent or of an unknown version gives a [`RestoreError`], and nothing is accepted that would break the state
 //! later.
 
-mod blocks;
 mod channel;
 mod origin;
 mod partial_state;
 
 use bytes::{Buf, Bytes};
 
-pub(crate) use self::blocks::{EncodedRuns, read_timers};
 use self::partial_state::PartialState;
 use super::State;
 use super::legacy::{OLDEST_VERSION, WITHOUT_CATALOG, WITHOUT_SIZES, WITHOUT_TIMER_BLOCKS};
-use super::snapshot::{END, HEADER, MAGIC, VERSION};
+use super::snapshot_format::{END, HEADER, MAGIC, RestoreError, VERSION};
 use super::snapshot_reader::Records;
 use crate::codec::{Checksum, take_byte, take_number, take_number_u32, take_word};
 use crate::levels::{Feature, NEWEST_LEVEL};
 use crate::limits::Limits;
-
-/// Why a snapshot could not be restored.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum RestoreError {
-    /// The input is truncated.
-    #[error("the snapshot is truncated")]
-    Truncated,
-    /// The bytes do not start with a snapshot header.
-    #[error("this is not a snapshot")]
-    NotASnapshot,
-    /// The snapshot has an unsupported format version.
-    #[error("the snapshot has unknown version {0}")]
-    UnknownVersion(u8),
-    /// The snapshot has a protocol level that this program does not support.
-    #[error("the snapshot has unknown protocol level {0}: use the version of kubemq that wrote it")]
-    UnknownLevel(u32),
-    /// The checksum does not match.
-    #[error("the snapshot is corrupt: checksum mismatch")]
-    Checksum,
-    /// A record cannot be decoded.
-    #[error("the snapshot is corrupt: cannot decode a record with tag {0}")]
-    Record(u8),
-    /// The records are inconsistent with each other.
-    #[error("the snapshot is inconsistent: {0}")]
-    Inconsistent(&'static str),
-    /// Extra bytes follow the end record.
-    #[error("the snapshot has trailing bytes")]
-    Trailing,
-}
 
 /// Restores a state from a snapshot, chunk by chunk.
 pub struct SnapshotLoader {
@@ -158,12 +127,4 @@ fn read_header(header: &mut Bytes) -> Result<(u8, State), RestoreError> {
         state.timers.without_blocks(entry);
     }
     Ok((version, state))
-}
-
-fn take_flag(from: &mut Bytes) -> Option<bool> {
-    match take_byte(from).ok()? {
-        0 => Some(false),
-        1 => Some(true),
-        _ => None,
-    }
 }

@@ -5,13 +5,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::blocks::{read_copies, read_runs, read_single_timers, read_timers};
 use super::channel::{
     read_backoffs, read_channel_header, read_cursors, read_expiries, read_failed_deliveries, read_full,
     read_generations, read_partial, read_start_histories,
 };
 use super::origin::{PartialOrigin, read_origin, read_outcome};
-use super::{RestoreError, take_flag};
 use crate::catalog::Documents;
 use crate::channel::{Channel, ChannelHeader};
 use crate::codec::{Malformed, take_bytes, take_number};
@@ -30,9 +28,10 @@ use crate::state::legacy::{WITHOUT_EXPIRIES, WITHOUT_TIMER_BLOCKS};
 use crate::state::memory::ChannelMemory;
 use crate::state::packs::records::{self as packs, OFFLOADED_PACKS, PACKED, PACKS, RETIRED_OBJECTS, UPLOADS};
 use crate::state::quotas::{self, QUOTA};
-use crate::state::snapshot::{
+use crate::state::snapshot_blocks::{read_copies, read_runs, read_single_timers, read_timers};
+use crate::state::snapshot_format::{
     BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, EXPIRIES, FAILED_DELIVERIES, FULL,
-    GENERATIONS, ORIGIN, PARTIAL, RESULTS, RUNS, START_HISTORIES, TIMER_BLOCK, TIMERS,
+    GENERATIONS, ORIGIN, PARTIAL, RESULTS, RUNS, RestoreError, START_HISTORIES, TIMER_BLOCK, TIMERS, take_flag,
 };
 use crate::timer::{Scheduled, Timer};
 use crate::timers::{RestoredTimers, SEALED_TIMERS_BYTES};
@@ -103,6 +102,12 @@ impl PartialState {
         if !belongs_to_channel(tag) {
             self.finish_channel()?;
         }
+
+        self.read_record(tag, record)
+    }
+
+    /// Passes a record to the reader of its tag.
+    fn read_record(&mut self, tag: u8, record: &mut Bytes) -> Result<(), RestoreError> {
         let unreadable = |_: Malformed| RestoreError::Record(tag);
         match tag {
             CHANNEL => {

@@ -1,7 +1,7 @@
 //! Deletes the backups that the committed record has marked as expired.
 
-use kubemq_node::backups::BackupId;
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
+use kubemq_maintenance::backups::BackupId;
 use kubemq_storage::bucket::{Bucket, BucketError};
 
 use super::record::Record;

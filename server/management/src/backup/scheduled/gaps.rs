@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kubemq_node::backups::BackupId;
+use kubemq_maintenance::backups::BackupId;
 use kubemq_runtime::Runtime;
 use kubemq_storage::bucket::{Bucket, BucketError};
 use serde::{Deserialize, Serialize};

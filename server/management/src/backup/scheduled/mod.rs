@@ -33,10 +33,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kubemq_broker::{BACKUPS, Documents};
-use kubemq_node::backups::BackupId;
-use kubemq_node::catalog::{UnreadableDocument, check};
-use kubemq_node::session::Gateway;
-use kubemq_node::types::bucket::NotOwner;
+use kubemq_formats::document::{UnreadableDocument, check};
+use kubemq_gateway::Gateway;
+use kubemq_maintenance::backups::BackupId;
+use kubemq_replica::bucket::NotOwner;
 use kubemq_runtime::Instant;
 
 use self::record::Record;

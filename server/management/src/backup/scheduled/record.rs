@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kubemq_broker::{BACKUPS, Documents, OperationError};
-use kubemq_node::backups::{BackupId, Inventory};
-use kubemq_node::catalog::{self, CatalogError, UnreadableDocument};
-use kubemq_node::session::Gateway;
+use kubemq_formats::document::UnreadableDocument;
+use kubemq_gateway::Gateway;
+use kubemq_maintenance::backups::{BackupId, Inventory};
+use kubemq_replica::catalog::CatalogError;
 use kubemq_runtime::{Backoff, chain};
 use serde::{Deserialize, Serialize};
 
@@ -80,7 +81,7 @@ pub(super) struct Served {
 
 impl Record {
     pub(super) fn read(documents: &Documents) -> Result<Self, UnreadableDocument> {
-        Ok(catalog::decode(documents, BACKUPS)?.unwrap_or_default())
+        Ok(kubemq_formats::document::decode(documents, BACKUPS)?.unwrap_or_default())
     }
 
     pub(super) fn state_of(&self, id: BackupId) -> BackupState {
@@ -259,7 +260,7 @@ impl Draft {
 #[cfg(test)]
 mod tests {
     use kubemq_broker::limits::MAX_BACKUP_RECORD_BYTES;
-    use kubemq_node::backups::MAX_LISTED_BACKUPS;
+    use kubemq_maintenance::backups::MAX_LISTED_BACKUPS;
 
     use super::*;
     use crate::backup::Header;

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use kubemq_broker::{Documents, Feature};
-use kubemq_node::backups::BackupId;
-use kubemq_node::catalog::{self, CatalogError};
-use kubemq_node::session::{Error, Session};
-use kubemq_node::types::bucket::NotOwner;
+use kubemq_gateway::{Error, Session};
+use kubemq_maintenance::backups::BackupId;
+use kubemq_replica::bucket::NotOwner;
+use kubemq_replica::catalog::CatalogError;
 
 use super::ScheduledBackups;
 use super::record::{Draft, Record};
@@ -46,7 +46,7 @@ pub enum RequestError {
 
 /// Returns the backups that operators have asked to delete.
 pub(super) fn requested_deletions(documents: &Documents) -> Result<BTreeSet<BackupId>, CatalogError> {
-    Ok(catalog::decode(documents, DELETIONS)?.unwrap_or_default())
+    Ok(kubemq_formats::document::decode(documents, DELETIONS)?.unwrap_or_default())
 }
 
 impl ScheduledBackups {

@@ -1,6 +1,6 @@
 //! Decides which backups expire. Nothing here depends on what the bucket lists.
 
-use kubemq_node::backups::BackupId;
+use kubemq_maintenance::backups::BackupId;
 
 use super::gaps::Gap;
 use super::record::Record;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use kubemq_node::backups::BackupId;
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
+use kubemq_maintenance::backups::BackupId;
 use kubemq_storage::bucket::{Bucket, list_all};
 
 use super::gaps::inspect;

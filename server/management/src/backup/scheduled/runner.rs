@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use kubemq_broker::Documents;
-use kubemq_node::backups::BackupId;
-use kubemq_node::catalog::{CatalogError, HOLD};
-use kubemq_node::session::Gateway;
-use kubemq_node::types::bucket::{BucketHandle, NotOwner};
+use kubemq_gateway::Gateway;
+use kubemq_maintenance::backups::BackupId;
+use kubemq_replica::bucket::{BucketHandle, NotOwner};
+use kubemq_replica::catalog::{CatalogError, HOLD};
 use kubemq_runtime::{Backoff, chain};
 use kubemq_storage::bucket::Bucket;
 

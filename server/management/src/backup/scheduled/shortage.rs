@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// For how long a backup may keep a full disk from being freed.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use kubemq_broker::{ObjectId, RetiredObject};
-use kubemq_node::backups::{BackupId, Inventory, list};
-use kubemq_node::node::{self, Node};
-use kubemq_node::types::bucket::BucketOptions;
+use kubemq_maintenance::backups::{BackupId, Inventory, list};
+use kubemq_node::Node;
+use kubemq_replica::bucket::BucketOptions;
 use kubemq_runtime::Runtime;
 use kubemq_storage::bucket::{Bucket, BucketError, ObjectInfo};
 use kubemq_storage::fs::{Disk as _, MemoryDisk};
@@ -129,7 +129,7 @@ impl Site {
         let backups = BackupSchedule { interval, keep: self.keep, piece_bytes: 200 };
 
         let (node, management) = start_with(
-            node::Options { bucket, log, ..options() },
+            kubemq_node::Options { bucket, log, ..options() },
             Options { backups, ..Options::default() },
             &self.disk,
         )

@@ -1,6 +1,6 @@
 //! Brings the record up to date with the bucket, the settings and operators' requests, and checks the kept backups.
 
-use kubemq_node::backups::{BackupId, list};
+use kubemq_maintenance::backups::{BackupId, list};
 
 use super::deletion::delete_expired;
 use super::gaps::{Gap, inspect};

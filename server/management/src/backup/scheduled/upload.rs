@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use kubemq_node::backups::BackupId;
-use kubemq_node::session::Gateway;
+use kubemq_gateway::Gateway;
+use kubemq_maintenance::backups::BackupId;
 use kubemq_storage::bucket::Bucket;
 
 use super::shortage::wait_for_disk_shortage;

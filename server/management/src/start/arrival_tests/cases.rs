@@ -1,7 +1,8 @@
 //! What the table does not show: replacements, the record of a dead letter, and corrections.
 
-use kubemq_node::policy::access::{self, Access, Matching};
-use kubemq_node::session::{Caller, Identity};
+use kubemq_gateway::{Caller, Identity};
+use kubemq_policy::access;
+use kubemq_policy::access::{Access, Matching};
 
 use super::*;
 use crate::ManagementError;

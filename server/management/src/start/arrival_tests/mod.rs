@@ -6,10 +6,14 @@ mod table;
 use std::time::Duration;
 
 use kubemq_broker::Kind;
-use kubemq_node::node::{self, Node};
-use kubemq_node::policy::routing::Routing;
-use kubemq_node::policy::rules::Rule;
-use kubemq_node::session::{DeadLetter, Dequeued, Enqueue, Error, Held, Message, Origin, Policy, Session, Take};
+use kubemq_formats::{Dequeued, Enqueue, Message, Policy};
+use kubemq_gateway::receive::Take;
+use kubemq_gateway::send::{DeadLetter, Origin};
+use kubemq_gateway::settle::Held;
+use kubemq_gateway::{Error, Session};
+use kubemq_node::Node;
+use kubemq_policy::routing::Routing;
+use kubemq_policy::rules::Rule;
 use kubemq_storage::fs::MemoryDisk;
 use serde_json::{Value, json};
 
@@ -59,7 +63,7 @@ fn record(kind: Option<Kind>, channel: &str) -> DeadLetter {
 
 impl Fixture {
     async fn start() -> Self {
-        let options = node::Options { routing: Routing::enabled(None), ..options() };
+        let options = kubemq_node::Options { routing: Routing::enabled(None), ..options() };
         let (node, management) = start_with(options, Default::default(), &MemoryDisk::default()).await;
         Self { session: node.session(), node, management }
     }
@@ -74,7 +78,7 @@ impl Fixture {
         ];
         let rule =
             |(pattern, spec): (&str, Value)| Some(Rule::new("queues", pattern, spec.as_object()?.clone()).unwrap());
-        self.node.replica().rules().set_file_rules(rules.into_iter().filter_map(rule).collect());
+        self.node.gateway().state().rules().set_file_rules(rules.into_iter().filter_map(rule).collect());
     }
 
     async fn send(&self, message: impl Into<Enqueue>) {
@@ -134,7 +138,7 @@ impl Fixture {
             Way::Client => _ = session.sender().send(message.into()).await.result?,
             Way::Schedule => {
                 let (publish, pending) = session.sender().prepare_send(Kind::Queue, message.into()).unwrap();
-                let outcomes = self.node.replica().submit(vec![publish.to_bytes()]).await;
+                let outcomes = self.node.gateway().proposer().submit(vec![publish.to_bytes()]).await;
                 pending.finish(session.gateway(), outcomes).result?;
             }
             Way::FanOut => {

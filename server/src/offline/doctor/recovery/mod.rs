@@ -18,10 +18,10 @@ use kubemq_broker::{
     BatchOutcome, BatchView, Channel, Kind, Limits, MessageCopy, MessageRange, Operation, PACK_PART_HEADER,
     RestoreError, SnapshotLoader, State,
 };
+use kubemq_formats::batches::BatchEvents;
 use kubemq_management::backup::OffloadedTotals;
-use kubemq_node::batches::BatchEvents;
-use kubemq_node::types::wall_clock::WallClock;
 use kubemq_raft::{ClockOffset, Envelope};
+use kubemq_replica::WallClock;
 use kubemq_runtime::{Runtime, chain};
 use kubemq_storage::fs::Disk;
 use kubemq_storage::log::{PartRead, Salvage};
@@ -190,7 +190,7 @@ async fn visit_channel<E>(
     clock: &WallClock,
     visit: &mut impl FnMut(RecoveredMessage<'_>) -> Result<(), E>,
 ) -> Result<(), E> {
-    for pack in channel.packs() {
+    for pack in channel.packs().list() {
         if released::is_pack_released(pack, &|entry, part| salvage.is_released(entry, part)) {
             continue;
         }

@@ -2,8 +2,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use kubemq_broker::Pack;
-use kubemq_node::node::{Node, Options};
-use kubemq_node::packs::Directory;
+use kubemq_formats::packs::Directory;
+use kubemq_node::{Node, Options};
+use kubemq_port_kubemq::api::KubemqApi as _;
 use kubemq_proto::kubemq::{Event, EventReceive};
 use kubemq_storage::fs::MemoryDisk;
 use prost::Message as _;
@@ -19,7 +20,7 @@ fn body(sequence: u64) -> String {
 }
 
 fn read_log<T>(node: &Node, query: impl FnOnce(&Channel) -> T) -> T {
-    node.replica().shared_state().read(|state| query(state.channel(Kind::EventsStore, "log").unwrap()))
+    node.gateway().state().read_local(|state| query(state.channel(Kind::EventsStore, "log").unwrap()))
 }
 
 /// Stores events in the channel `log`, without packing them.
@@ -127,7 +128,7 @@ async fn corrupt(disk: &MemoryDisk, bytes: &[u8]) {
 #[tokio::test(flavor = "multi_thread")]
 async fn packed_events_are_exported_unless_they_were_trimmed() {
     let mut recovered = open(&packed_disk().await).await;
-    assert_eq!(recovered.log().packs().len(), 2);
+    assert_eq!(recovered.log().packs().list().len(), 2);
     assert_eq!(recovered.events().await, ((1..15).collect(), Vec::new()));
 
     recovered.run(&[Operation::Trim { channel: recovered.log().id(), upto: 3 }]);
@@ -139,7 +140,7 @@ async fn packed_events_are_exported_unless_they_were_trimmed() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_corrupt_part_of_a_pack_costs_at_most_its_block() {
     let disk = packed_disk().await;
-    let pack = open(&disk).await.log().packs()[0];
+    let pack = open(&disk).await.log().packs().list()[0];
     let directory = part_of(&disk, pack, 0).await;
     assert_eq!(Directory::decode(&directory).unwrap().blocks[1].topic_sequences, 3..5);
 
@@ -162,9 +163,9 @@ async fn a_pack_after_a_corrupt_one_does_not_hide_the_events_of_that() {
     store(&disk, 1..51).await;
     pack(&disk).await.stop().await;
     let recovered = open(&disk).await;
-    assert_eq!(recovered.log().packs().len(), 2);
+    assert_eq!(recovered.log().packs().list().len(), 2);
 
-    corrupt(&disk, &part_of(&disk, recovered.log().packs()[0], 2).await).await;
+    corrupt(&disk, &part_of(&disk, recovered.log().packs().list()[0], 2).await).await;
 
     let mut recovered = open(&disk).await;
     assert_eq!(recovered.events().await, ((1..51).collect(), Vec::new()));
@@ -174,10 +175,10 @@ async fn a_pack_after_a_corrupt_one_does_not_hide_the_events_of_that() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_survivor_of_a_resync_keeps_the_packs_before_its_released_events() {
     let mut recovered = open(&packed_disk().await).await;
-    let released = [recovered.log().packs()[1].body.entry(), recovered.log().locate(13).found().unwrap().entry];
+    let released = [recovered.log().packs().list()[1].body.entry(), recovered.log().locate(13).found().unwrap().entry];
 
     recovered.run(&released::removals(&recovered.state, &|entry, _| released.contains(&entry)));
 
     assert_eq!(recovered.events().await, ((1..7).chain([14]).collect(), Vec::new()));
-    assert_eq!((recovered.log().packs().len(), recovered.log().waiting()), (1, 7));
+    assert_eq!((recovered.log().packs().list().len(), recovered.log().waiting()), (1, 7));
 }

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kubemq_broker::{Channel, Pack};
-use kubemq_node::packs::{BlockInfo, Directory, decode_block};
+use kubemq_formats::packs::{BlockInfo, Directory, decode_block};
 use kubemq_runtime::chain;
 use kubemq_storage::log::Salvage;
 
@@ -32,8 +32,8 @@ pub(super) async fn recover<E>(
         Ok(opened) => opened,
         Err(reason) => {
             let sequences = pack.summary.first..pack.summary.end;
-            let count = channel.packed_size_of(sequences.clone()).count.max(1);
-            return unreadable(&channel.retained_packed(sequences), count, "pack", &reason).map_or(Ok(()), visit);
+            let count = channel.packs().size_of(sequences.clone()).count.max(1);
+            return unreadable(&channel.packs().retained(sequences), count, "pack", &reason).map_or(Ok(()), visit);
         }
     };
 
@@ -43,7 +43,7 @@ pub(super) async fn recover<E>(
     // The blocks of partitions overlap. An event waits here until no later block can precede it.
     let mut pending: Vec<Recovered> = Vec::new();
     for (index, info) in blocks {
-        let retained = channel.retained_packed(info.topic_sequences.clone());
+        let retained = channel.packs().retained(info.topic_sequences.clone());
         if retained.is_empty() {
             continue;
         }

@@ -36,7 +36,7 @@ pub(super) fn removals(state: &State, is_released: IsReleased<'_>) -> Vec<Operat
     }
 
     let topics = state.channels(Kind::EventsStore);
-    for channel in topics.flat_map(|topic| [topic].into_iter().chain(state.partition_channels(topic))) {
+    for channel in topics.flat_map(|topic| [topic].into_iter().chain(state.kafka().partition_channels(topic))) {
         if state.documents().supports(Feature::Packs) {
             removals.extend(exact_removals(channel, is_released));
         } else if let Some(&(_, upto)) = released_sequences(channel, is_released).ranges().last() {
@@ -57,7 +57,7 @@ fn exact_removals(channel: &Channel, is_released: IsReleased<'_>) -> Vec<Operati
     let mut removals = Vec::new();
     let mut sequences = released_sequences(channel, is_released);
 
-    for pack in channel.packs().iter().filter(|pack| is_pack_released(pack, is_released)) {
+    for pack in channel.packs().list().iter().filter(|pack| is_pack_released(pack, is_released)) {
         let replace = ReplacePacks {
             topic: channel.id(),
             revision: None,

@@ -1,8 +1,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kubemq_node::node::Node;
-use kubemq_node::session::Take;
+use kubemq_gateway::receive::Take;
+use kubemq_node::Node;
+use kubemq_port_kubemq::api::KubemqApi as _;
 use kubemq_proto::kubemq::{Event, QueueMessage, QueueMessagePolicy};
 use kubemq_storage::fs::MemoryDisk;
 

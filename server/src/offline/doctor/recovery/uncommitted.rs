@@ -10,7 +10,7 @@ pub(super) struct UncommittedRecords(BTreeMap<(ChannelId, u64), u64>);
 impl UncommittedRecords {
     pub(super) fn of(state: &State) -> Self {
         let mut ends = BTreeMap::new();
-        for (_, open) in state.transactions().open() {
+        for (_, open) in state.kafka().transactions().open() {
             let topics: BTreeSet<ChannelId> = open.partitions().map(|(topic, _)| topic).collect();
             for topic in topics {
                 ends.extend(open.sequences_in(topic).iter().map(|range| ((topic, range.start), range.end)));

@@ -8,15 +8,14 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::join_all;
-use kubemq_connectors::{Binding, Engine};
-use kubemq_node::policy::access::Access;
-use kubemq_node::session::bindings::{flush_releases, is_silent_holder};
-use kubemq_runtime::OnFailure;
-use kubemq_runtime::sync::watch;
-use kubemq_wire::bindings::NodeBroker;
-use kubemq_wire::bindings::ownership::{
+use kubemq_bindings::NodeBroker;
+use kubemq_bindings::ownership::{
     Grant, HANDOVER_DELAY, HANDOVER_POLL_INTERVAL, Handover, LiveMembers, MEMBER_TIMEOUT, Transport, poll_live_members,
 };
+use kubemq_connectors::{Binding, Engine};
+use kubemq_policy::access::Access;
+use kubemq_runtime::OnFailure;
+use kubemq_runtime::sync::watch;
 use parking_lot::Mutex;
 
 use super::super::{NODES, Running, Scenario};
@@ -67,12 +66,18 @@ impl Member {
     async fn run(self, bindings: Vec<Binding>) {
         let node = &self.running.node;
         let address = ([127, 0, 0, 1], 0).into();
-        let broker = NodeBroker::new(node.gateway().clone(), Access::default(), address, node.raft().watch());
+        let broker = NodeBroker::new(
+            node.replica(),
+            node.gateway().clone(),
+            self.running.kafka.clone(),
+            Access::default(),
+            address,
+        );
         let engine = Engine::new(Arc::new(broker));
-        node.replica().leadership().wait_until_serving().await;
+        node.gateway().leadership().wait_until_serving().await;
 
         let (sender, grants) = watch::channel(Grant::default());
-        let polling = poll_live_members(self.clone(), node.gateway().clone(), sender);
+        let polling = poll_live_members(self.clone(), node.raft().clone(), self.running.runtime.clock.clone(), sender);
         drop(self.running.runtime.tasks.spawn("binding-heartbeats", OnFailure::StopNode, polling));
 
         self.reconcile(&engine, &bindings, grants).await;
@@ -108,7 +113,7 @@ impl Member {
 
             let is_unchanged = *self.own.claims.lock() == claims;
             let has_released =
-                is_unchanged || grant.lease.is_none() || flush_releases(self.running.node.gateway()).await;
+                is_unchanged || grant.lease.is_none() || self.running.node.replica().releases().flush().await;
             if has_released {
                 *self.own.claims.lock() = claims;
             }
@@ -170,7 +175,7 @@ impl Transport for Member {
 
     async fn live_members(&self) -> Option<BTreeSet<u64>> {
         let replica = self.running.node.replica();
-        if replica.is_disk_stalled() || replica.outage().is_some() {
+        if replica.status().is_disk_stalled() || replica.status().outage().is_some() {
             return None;
         }
 
@@ -200,6 +205,7 @@ fn handle_heartbeat(running: &Running, process: &Process, member: u64) -> Option
     }
 
     let now = running.runtime.clock.now();
-    process.live_members.keep_holders(now, |member| is_silent_holder(running.node.replica(), member));
+    let releases = running.node.replica().releases();
+    process.live_members.keep_holders(now, |member| releases.is_silent_holder(member));
     process.live_members.on_heartbeat(member, status.term, now)
 }

@@ -8,7 +8,8 @@ use std::time::Duration;
 use kubemq_broker::{Channel, Kind, State};
 use kubemq_connectors::config::{self, Entry, Tree, ValueResolver};
 use kubemq_connectors::{Binding, Failure};
-use kubemq_node::session::{Dequeued, Message, Take};
+use kubemq_formats::{Dequeued, Message};
+use kubemq_gateway::receive::Take;
 use parking_lot::Mutex;
 
 use super::super::Scenario;
@@ -175,7 +176,7 @@ impl Pipeline {
         let waiting = |state: &State| state.channel(Kind::Queue, self.name).map_or(0, Channel::waiting);
 
         let leader = cluster.leader().and_then(|leader| cluster.running(leader));
-        leader.is_some_and(|running| running.node.replica().shared_state().read(waiting) == 0)
+        leader.is_some_and(|running| running.node.gateway().state().read_local(waiting) == 0)
     }
 
     async fn take_dead_letters(&self) -> Result<Vec<usize>, String> {

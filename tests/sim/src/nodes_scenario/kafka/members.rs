@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::{KafkaOperation, Name, Operation, SetCursor};
-use kubemq_node::kafka::KafkaSession;
-use kubemq_node::types::kafka::{
+use kubemq_port_kafka::KafkaSession;
+use kubemq_port_kafka::types::{
     Assignment, CommittedOffset, ErrorCode, JoinRequest, JoinResponse, KafkaError, MemberIdentity, Membership,
     Protocol, SyncRequest,
 };
@@ -257,8 +257,9 @@ impl KafkaClient {
         let offset = self.history.lock().group.commits.get(&partition)?.first()?.offset.unsigned_abs();
         let submit = self.client.scenario.cluster.call(self.client.node(), CALL_TIMEOUT, |running| async move {
             let replica = running.node.replica();
-            let (epoch, topic) =
-                replica.shared_state().read(|state| Some((state.groups().epoch(), state.topic(TOPIC)?.id())))?;
+            let (epoch, topic) = replica
+                .shared_state()
+                .read(|state| Some((state.kafka().groups().epoch(), state.kafka().topic(TOPIC)?.id())))?;
             let group = Name::new(WORKERS).ok()?;
             let commit = SetCursor {
                 epoch,
@@ -269,7 +270,7 @@ impl KafkaClient {
                 metadata: "0".to_owned(),
                 sender: None,
             };
-            replica.submit(vec![Operation::from(KafkaOperation::SetCursor(commit)).to_bytes()]).await.ok()
+            replica.proposer().submit(vec![Operation::from(KafkaOperation::SetCursor(commit)).to_bytes()]).await.ok()
         });
         submit.await?.map(drop)
     }

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
-use kubemq_node::kafka::KafkaSession;
-use kubemq_node::types::kafka::{
+use kubemq_port_kafka::KafkaSession;
+use kubemq_port_kafka::types::{
     ErrorCode, FetchPartition, FetchRequest, FetchedPartition, KafkaError, KafkaResult, NewTopic, TopicPartition,
 };
 use kubemq_runtime::OnFailure;
@@ -80,7 +80,7 @@ impl Client {
         let cluster = &self.scenario.cluster;
 
         loop {
-            let calling = cluster.call(self.node(), CALL_TIMEOUT, |it| call(it.node.session().kafka(CLIENT)));
+            let calling = cluster.call(self.node(), CALL_TIMEOUT, |it| call(it.kafka_session(CLIENT)));
             match calling.await {
                 Some(response) if !response.as_ref().is_err_and(is_retriable) => return response,
                 _ => self.sleep_up_to(100).await,
@@ -100,7 +100,7 @@ impl KafkaClient {
         T: Send + 'static,
         F: Future<Output = T> + Send + 'static,
     {
-        self.client.scenario.cluster.call(node, timeout, |running| call(running.node.session().kafka(CLIENT))).await
+        self.client.scenario.cluster.call(node, timeout, |running| call(running.kafka_session(CLIENT))).await
     }
 
     /// Makes a call at any node. Returns `None`, after a backoff, if the client should simply try again.
@@ -188,7 +188,7 @@ impl KafkaClient {
         producers::check_order(&log)?;
         let running = self.client.scenario.cluster.running(node).ok_or("a node is down")?;
         let events =
-            running.node.replica().shared_state().read(|state| state.topic(TOPIC).map(|topic| topic.waiting()));
+            running.node.gateway().state().read_local(|state| state.kafka().topic(TOPIC).map(|topic| topic.waiting()));
         if events != Some(log.len() as u64) {
             return Err(format!("the partitions have {} records, but their topic has {events:?}", log.len()));
         }

@@ -5,9 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use kubemq_node::kafka::KafkaSession;
-use kubemq_node::session::Message;
-use kubemq_node::types::kafka::{ErrorCode, Isolation, OffsetQuery, ProduceBatch, ProducerSequence, Record};
+use kubemq_formats::Message;
+use kubemq_formats::batches::ProducerSequence;
+use kubemq_port_kafka::KafkaSession;
+use kubemq_port_kafka::types::{ErrorCode, Isolation, OffsetQuery, ProduceBatch};
+use kubemq_proto::kafka::Record;
 
 use super::{CALL_TIMEOUT, CLIENT, KafkaClient, PARTITIONS, Position, TOPIC, at, is_retriable};
 use crate::nodes_scenario::batches::in_some_form;

@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use kubemq_broker::{Kind, Operation, Outcome};
+use kubemq_formats::{Dequeued, Message};
+use kubemq_gateway::audit::AuditRecord;
+use kubemq_gateway::receive::Take;
 use kubemq_management::ManagementError;
 use kubemq_management::browse::Browse;
 use kubemq_management::jobs::{self, Job, JobAction, JobSpec, JobState};
 use kubemq_management::scan::Start;
-use kubemq_node::session::{AuditRecord, Dequeued, Message, Take};
 use parking_lot::Mutex;
 
 use super::super::clients::{CLIENT, Client};
@@ -137,7 +139,7 @@ impl Round {
                 let replica = running.node.replica();
                 let queue = replica.shared_state().read(|state| Some(state.channel(Kind::Queue, &queue)?.id()))?;
                 let settle = Operation::Ack { channel: queue, sequences: kubemq_broker::Sequences::one(20) };
-                replica.submit(vec![settle.to_bytes()]).await.ok()
+                replica.proposer().submit(vec![settle.to_bytes()]).await.ok()
             });
             uncounted.await;
         }
@@ -215,7 +217,7 @@ impl Round {
 
         let leader = scenario.cluster.running(scenario.leader().await?).ok_or("the leader is down")?;
         let sent =
-            leader.node.replica().shared_state().read(|state| Some(state.channel(Kind::Queue, queue)?.totals().sent));
+            leader.node.gateway().state().read_local(|state| Some(state.channel(Kind::Queue, queue)?.totals().sent));
         let left = places.values().filter(|place| **place == queue).count() as u64;
         let taken = sent.unwrap_or(0) - left - consumed.removed;
         let moved = if self.action == JobAction::Delete { job.done } else { places.len() as u64 - left };

@@ -11,8 +11,9 @@ mod schedules;
 use std::time::Duration;
 
 use futures_util::future::join5;
+use kubemq_gateway::audit::AuditRecord;
+use kubemq_gateway::{Caller, Role, Session};
 use kubemq_management::{Management, ManagementError};
-use kubemq_node::session::{AuditRecord, Caller, Role, Session};
 use kubemq_runtime::OnFailure;
 
 use super::clients::Client;

@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use kubemq_broker::{Kind, Name, Operation, Start, SubscriberKey};
+use kubemq_formats::{Message, Subscriber};
+use kubemq_gateway::audit::AuditRecord;
 use kubemq_management::offsets::{self, ResetTo, SubscriberName};
-use kubemq_node::session::{AuditRecord, Message, Position, Subscriber};
+use kubemq_proto::subscribe::Position;
 use parking_lot::Mutex;
 
 use super::super::clients::{CLIENT, Client};
@@ -150,7 +152,7 @@ async fn submit_planted(
     let submitted = client.scenario.cluster.call(client.node(), CALL_TIMEOUT, |running| async move {
         let replica = running.node.replica();
         let channel = replica.shared_state().read(|state| Some(state.channel(Kind::EventsStore, CHANNEL)?.id()))?;
-        replica.submit(vec![operation(channel, key).to_bytes()]).await.ok()
+        replica.proposer().submit(vec![operation(channel, key).to_bytes()]).await.ok()
     });
     matches!(submitted.await.flatten().as_deref(), Some([kubemq_broker::Outcome::Advanced { .. }]))
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kubemq_node::session::{Position, Subscriber};
+use kubemq_formats::Subscriber;
+use kubemq_proto::subscribe::Position;
 
 use super::super::clients::Client;
 

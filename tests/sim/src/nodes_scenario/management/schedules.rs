@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use kubemq_broker::Kind;
+use kubemq_gateway::Session;
 use kubemq_management::ManagementError;
 use kubemq_management::browse::Browse;
 use kubemq_management::scan::Start;
 use kubemq_management::schedules::{Schedule, ScheduleSpec, ScheduledMessage, Schedules, format_tick};
-use kubemq_node::session::Session;
 use serde_json::{Value, json};
 
 use super::super::clients::Client;
@@ -45,7 +45,7 @@ async fn put(schedules: &Schedules, session: &Session, schedule: &Schedule) -> R
 /// Gives both schedules their normal definitions and resumes them. There must be no faults.
 pub(super) async fn define(scenario: &Scenario) -> Result<(), String> {
     let cluster = &scenario.cluster;
-    let is_serving = |node| cluster.running(node).is_some_and(|it| it.node.replica().leadership().is_serving());
+    let is_serving = |node| cluster.running(node).is_some_and(|it| it.node.gateway().leadership().is_serving());
     while !is_serving(scenario.leader().await?) {
         cluster.world().sleep(Duration::from_millis(20)).await;
     }

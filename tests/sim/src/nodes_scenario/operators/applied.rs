@@ -35,7 +35,9 @@ impl Applied {
         let Some(entry) = raft.status().applied.filter(|entry| self.checked.get(&node) != Some(entry)) else {
             return Ok(());
         };
-        if !running.node.replica().is_ready() || !running.node.membership().is_some_and(|member| member.is_admitted()) {
+        if !running.node.gateway().status().is_ready()
+            || !running.node.membership().is_some_and(|member| member.is_admitted())
+        {
             return Ok(());
         }
         self.checked.insert(node, entry);

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kubemq_node::membership::{ClusterSetup, Identity, Topology};
-use kubemq_node::node::{Formation, Options};
+use kubemq_node::{Formation, Options};
 use kubemq_raft::network::{NoPeers, Peers};
 
 use super::transport::Transport;

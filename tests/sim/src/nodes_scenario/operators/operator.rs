@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kubemq_port_kubemq::api::KubemqApi as _;
 use kubemq_runtime::Random;
 use kubemq_storage::fs::MemoryDisk;
 use parking_lot::Mutex;

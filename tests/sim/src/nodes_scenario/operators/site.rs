@@ -144,7 +144,7 @@ fn check_member(running: &Running, expected: &BTreeMap<u64, String>) -> Result<C
     if !voters.eq(expected) || expected.len() != NODES || status.is_joint || !status.learners.is_empty() {
         return Err(format!("does not have the members {expected:?}: {status:?}"));
     }
-    if !membership.is_admitted() || !running.node.replica().is_ready() {
+    if !membership.is_admitted() || !running.node.gateway().status().is_ready() {
         return Err(format!("is not ready: {status:?}"));
     }
     membership.identity().cluster_id().ok_or_else(|| "has no cluster id".to_owned())

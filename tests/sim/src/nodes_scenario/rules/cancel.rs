@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::{join, join_all};
 use kubemq_broker::Kind;
-use kubemq_node::session::Error;
+use kubemq_gateway::Error;
 use serde_json::json;
 
 use super::super::clients::{CLIENT, Client};

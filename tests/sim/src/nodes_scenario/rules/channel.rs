@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kubemq_broker::{ChannelId, Kind, Operation, Outcome, State};
-use kubemq_node::session::{Dequeued, Enqueue, Error, Held, Message, Policy, Session, Submitted, Take, Unavailable};
+use kubemq_formats::{Dequeued, Enqueue, Message, Policy};
+use kubemq_gateway::receive::Take;
+use kubemq_gateway::settle::Held;
+use kubemq_gateway::{Error, Session};
+use kubemq_replica::{Submitted, Unavailable};
 use kubemq_runtime::Random;
 use parking_lot::{Mutex, MutexGuard};
 
@@ -77,14 +81,14 @@ impl Channel {
     /// Reads the channel in the state of `node`. Returns `None` if the node is down or does not have the channel.
     pub(super) fn inspect<T>(&self, node: usize, read: impl FnOnce(&kubemq_broker::Channel) -> T) -> Option<T> {
         let running = self.stage.scenario.cluster.running(node)?;
-        running.node.replica().shared_state().read(|state| state.channel(self.kind, self.name).map(read))
+        running.node.gateway().state().read_local(|state| state.channel(self.kind, self.name).map(read))
     }
 
     /// Sends one message through `node`. Returns its id and the outcome.
     pub(super) async fn send(&self, node: usize, draft: Draft) -> (usize, SendOutcome) {
         let (scenario, kind, started) = (&self.stage.scenario, self.kind, self.stage.now());
         let applied_time =
-            scenario.cluster.running(node).map_or(0, |it| it.node.replica().shared_state().read(State::time));
+            scenario.cluster.running(node).map_or(0, |it| it.node.gateway().state().read_local(State::time));
         let id = self.history().sends.len();
         let (key, is_delayed) = (draft.key, draft.delay_seconds > 0);
         let sent = Sent { key, is_delayed, started, applied_time, ended: started, outcome: SendOutcome::Unknown };
@@ -264,10 +268,9 @@ impl Channel {
     pub(super) async fn tamper(&self, node: usize, operation: impl FnOnce(ChannelId) -> Operation) {
         let Some(id) = self.inspect(node, kubemq_broker::Channel::id) else { return };
         let operations = vec![operation(id).to_bytes()];
-        let submitting =
-            self.stage.scenario.cluster.call(node, CALL_TIMEOUT, |running| async move {
-                running.node.replica().submit(operations).await.ok()
-            });
+        let submitting = self.stage.scenario.cluster.call(node, CALL_TIMEOUT, |running| async move {
+            running.node.gateway().proposer().submit(operations).await.ok()
+        });
         submitting.await;
     }
 }

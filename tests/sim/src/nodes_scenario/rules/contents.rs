@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kubemq_broker::{Channel, Kind, State};
-use kubemq_node::session::{Dequeued, Message, Position, Subscriber, Take};
+use kubemq_formats::{Dequeued, Message, Subscriber};
+use kubemq_gateway::receive::Take;
+use kubemq_proto::subscribe::Position;
 use parking_lot::Mutex;
 
 use super::super::Scenario;
@@ -37,7 +39,7 @@ impl Scenario {
     /// Reads the state of each running node.
     pub(super) fn read_each_state<T>(&self, read: impl Fn(&State) -> T) -> Vec<T> {
         let running = self.cluster.nodes().into_iter().filter_map(|node| self.cluster.running(node));
-        running.map(|running| running.node.replica().shared_state().read(&read)).collect()
+        running.map(|running| running.node.gateway().state().read_local(&read)).collect()
     }
 
     /// Returns all events of a channel in order, after the faults have ended.

@@ -94,7 +94,7 @@ async fn stored_events(channel: &Channel) -> Result<BTreeMap<usize, u64>, String
                 .await
                 .ok()?;
             for event in page.items {
-                let time = node.replica().index().stored_at(id, event.stored.sequence?).await.ok()??;
+                let time = node.gateway().state().index().stored_at(id, event.stored.sequence?).await.ok()??;
                 stored.insert(event.stored.message.id.parse::<usize>().ok()?, time);
             }
             let Some(next) = page.next else { return Some(stored) };

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, join4};
 use kubemq_broker::{Kind, State};
-use kubemq_node::session::{Enqueue, Error, Message, Published, Session, Subscriber};
+use kubemq_formats::{Enqueue, Message, Subscriber};
+use kubemq_gateway::send::Published;
+use kubemq_gateway::{Error, Session};
 use parking_lot::Mutex;
 use serde_json::json;
 

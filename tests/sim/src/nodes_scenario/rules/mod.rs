@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use futures_util::future::{BoxFuture, try_join, try_join_all};
 use kubemq_broker::{Name, Operation};
-use kubemq_node::policy::rules::Rule;
+use kubemq_policy::rules::Rule;
 use kubemq_runtime::{OnFailure, Random};
 use parking_lot::Mutex;
 
@@ -158,7 +158,7 @@ async fn start(scenario: &Scenario, rules: Vec<Rule>) -> Result<(), String> {
 /// Waits until all nodes serve.
 async fn wait_for_service(scenario: &Scenario) {
     let cluster = &scenario.cluster;
-    let is_serving = |node| cluster.running(node).is_some_and(|it| it.node.replica().leadership().is_serving());
+    let is_serving = |node| cluster.running(node).is_some_and(|it| it.node.gateway().leadership().is_serving());
     while !cluster.nodes().into_iter().all(is_serving) {
         cluster.world().sleep(Duration::from_millis(20)).await;
     }
@@ -170,9 +170,9 @@ async fn store_rules(scenario: &Scenario, leader: usize, rules: &[Rule]) -> Resu
         Some(Operation::Put { name, revision: None, value: serde_json::to_vec(rule.spec()).ok()?.into() }.to_bytes())
     };
     let puts: Vec<_> = rules.iter().map(put).collect::<Option<_>>().ok_or("a rule cannot be stored")?;
-    let stored = scenario
-        .cluster
-        .call(leader, CONVERGENCE_TIMEOUT, |running| async move { running.node.replica().submit(puts).await.ok() });
+    let stored = scenario.cluster.call(leader, CONVERGENCE_TIMEOUT, |running| async move {
+        running.node.gateway().proposer().submit(puts).await.ok()
+    });
     stored.await.flatten().map(drop).ok_or_else(|| "the rules were not stored".to_owned())
 }
 

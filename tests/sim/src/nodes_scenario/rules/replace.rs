@@ -7,7 +7,10 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, join4};
 use kubemq_broker::{Channel, Kind, Name, Operation, Sequences, State, Step};
-use kubemq_node::session::{Dequeued, Error, Held, Session, Take};
+use kubemq_formats::Dequeued;
+use kubemq_gateway::receive::Take;
+use kubemq_gateway::settle::Held;
+use kubemq_gateway::{Error, Session};
 use kubemq_proto::kubemq::QueueMessage;
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -124,7 +127,7 @@ impl Worker {
             if !held.holds(sequence) {
                 let exists =
                     |state: &State| state.channel(Kind::Queue, INPUTS).is_some_and(|it| it.is_unsettled(sequence));
-                if context.running.node.replica().shared_state().read(exists) {
+                if context.running.node.gateway().state().read_local(exists) {
                     context.fail(format!("input {} is no longer held after its output was rejected", input.id));
                 }
                 return None;
@@ -162,6 +165,6 @@ impl Worker {
         };
         let ack = Operation::Ack { channel, sequences: Sequences::one(held.unsettled().next()?) };
         let chain = Operation::Chain { steps: vec![Step::Run(publish), Step::Run(ack)] };
-        replica.submit(vec![chain.to_bytes()]).await.ok().map(drop)
+        replica.proposer().submit(vec![chain.to_bytes()]).await.ok().map(drop)
     }
 }

@@ -8,9 +8,13 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, join4};
 use kubemq_broker::{DeliveryOrder, Kind, Outcome, State};
+use kubemq_formats::{Dequeued, Message};
+use kubemq_gateway::Session;
+use kubemq_gateway::receive::Take;
+use kubemq_gateway::send::{DeadLetter, Origin};
+use kubemq_gateway::settle::Held;
 use kubemq_management::correct::{Correction, correct};
 use kubemq_management::jobs::{self, JobAction, JobSpec};
-use kubemq_node::session::{DeadLetter, Dequeued, Held, Message, Origin, Session, Take};
 use parking_lot::Mutex;
 use serde_json::json;
 

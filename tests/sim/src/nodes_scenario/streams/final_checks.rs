@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kubemq_broker::Channel;
-use kubemq_node::maintenance::packing::MIN_PACK_BYTES;
+use kubemq_maintenance::limits::packs::MIN_PACK_BYTES;
 
 use super::StreamClient;
 use super::readers::Reading;
@@ -26,7 +26,7 @@ impl StreamClient {
         self.finish_group(last).await?;
 
         let (packed, compacted, start) =
-            self.read_topic(|topic| (topic.first_unpacked() - 1, topic.compacted(), topic.start())).await?;
+            self.read_topic(|topic| (topic.first_unpacked() - 1, topic.packs().compacted(), topic.start())).await?;
         if self.stream.cleanup.compacts() && compacted == 0 {
             return Err("nothing was compacted".to_owned());
         }
@@ -51,7 +51,7 @@ impl StreamClient {
     pub(super) async fn read_topic<T>(&self, query: impl FnOnce(&Channel) -> T) -> Result<T, String> {
         let scenario = &self.client.scenario;
         let leader = scenario.cluster.running(scenario.leader().await?).ok_or("the leader is down")?;
-        let result = leader.node.replica().shared_state().read(|state| state.topic(self.stream.name).map(query));
+        let result = leader.node.gateway().state().read_local(|state| state.kafka().topic(self.stream.name).map(query));
 
         result.ok_or_else(|| "the topic is gone".to_owned())
     }
@@ -62,7 +62,8 @@ impl StreamClient {
 
         for _ in 0..MAX_POLLS {
             self.client.scenario.cluster.world().sleep(POLL_INTERVAL).await;
-            let (packs, unpacked) = self.read_topic(|topic| (topic.packs().len(), topic.unpacked_bytes())).await?;
+            let (packs, unpacked) =
+                self.read_topic(|topic| (topic.packs().list().len(), topic.unpacked_bytes())).await?;
             if packs == 0 || unpacked > 2 * MIN_PACK_BYTES {
                 problem = format!("it has {packs} packs, and {unpacked} bytes are not packed");
                 continue;

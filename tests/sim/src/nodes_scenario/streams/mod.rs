@@ -14,8 +14,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use kubemq_node::policy::rules::Rule;
-use kubemq_node::types::kafka::TopicPartition;
+use kubemq_policy::rules::Rule;
+use kubemq_port_kafka::types::TopicPartition;
 use kubemq_runtime::{OnFailure, Random};
 use parking_lot::Mutex;
 use serde_json::json;

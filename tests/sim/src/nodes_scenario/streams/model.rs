@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use kubemq_node::session::DeliveredEvent;
-use kubemq_node::types::kafka::Record;
+use kubemq_formats::DeliveredEvent;
+use kubemq_proto::kafka::Record;
 
 /// The tag by which a rule compacts.
 pub(super) const KEY_TAG: &str = "user";

@@ -1,7 +1,9 @@
 //! A topic's only producer, which also adds its partitions and deletes its oldest records.
 
 use bytes::Bytes;
-use kubemq_node::types::kafka::{ConfigChange, ErrorCode, NewTopic, ProduceBatch, ProducerSequence};
+use kubemq_formats::batches::ProducerSequence;
+use kubemq_formats::topics::config::ConfigChange;
+use kubemq_port_kafka::types::{ErrorCode, NewTopic, ProduceBatch};
 
 use super::model::{Cleanup, TOMBSTONE_TTL_MILLIS};
 use super::{MAX_PARTITIONS, StreamClient};

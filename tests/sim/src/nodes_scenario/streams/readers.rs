@@ -5,11 +5,12 @@ use std::future::poll_fn;
 use std::time::Duration;
 
 use kubemq_broker::{Channel, Name, State, SubscriberKey};
-use kubemq_node::session::{DeliveredEvent, Position, Subscriber};
-use kubemq_node::types::connection::Connection;
-use kubemq_node::types::kafka::{
+use kubemq_formats::{DeliveredEvent, Subscriber};
+use kubemq_port_kafka::types::{
     ErrorCode, FetchPartition, FetchRequest, FetchedPartition, Isolation, KafkaResult, OffsetQuery,
 };
+use kubemq_proto::subscribe::Position;
+use kubemq_replica::connection::Connection;
 
 use super::super::Running;
 use super::super::clients::CLIENT;
@@ -33,7 +34,7 @@ pub(super) struct Reading {
 }
 
 pub(super) fn read_state<T>(running: &Running, query: impl FnOnce(&State) -> T) -> T {
-    running.node.replica().shared_state().read(query)
+    running.node.gateway().state().read_local(query)
 }
 
 impl StreamClient {
@@ -55,7 +56,7 @@ impl StreamClient {
         };
         let fetching = self.client.scenario.cluster.call(node, CALL_TIMEOUT, |running| async move {
             let min_entry = read_state(&running, State::entry);
-            let kafka = running.node.session().kafka(CLIENT);
+            let kafka = running.kafka_session(CLIENT);
             let fetched = only_partition(kafka.reader().fetch(&request).await);
             (fetched, min_entry, read_state(&running, State::entry))
         });
@@ -147,7 +148,8 @@ impl StreamClient {
         };
 
         let min_entry = read_state(&running, State::entry);
-        let first_new = read_state(&running, |state| state.topic(self.stream.name).map_or(1, Channel::next_sequence));
+        let first_new =
+            read_state(&running, |state| state.kafka().topic(self.stream.name).map_or(1, Channel::next_sequence));
         let position = reading.from.map_or(Position::First, Position::Sequence);
         let mut subscription = session.stored_events().subscribe_stored(&subscriber, position).await.ok()?;
         let mut next = reading.from;
@@ -193,7 +195,7 @@ impl StreamClient {
 
         let view = View { min_entry, max_entry: read_state(running, State::entry), now: self.now() };
         for sequence in next..event.sequence {
-            let retained = read_state(running, |state| state.topic(self.stream.name)?.next_retained(sequence));
+            let retained = read_state(running, |state| state.kafka().topic(self.stream.name)?.next_retained(sequence));
             // Compaction also removes what a partition has trimmed.
             let may_be_trim = retained != Some(sequence) || self.stream.cleanup.compacts();
             self.stream.model.lock().skipped(sequence, may_be_trim, view)?;
@@ -219,7 +221,7 @@ impl StreamClient {
         let key = SubscriberKey::group(&Name::new(GROUP).map_err(|error| error.to_string())?);
         let offset_at = |node| {
             let running = self.client.scenario.cluster.running(node)?;
-            read_state(&running, |state| state.topic(self.stream.name)?.cursor(&key))
+            read_state(&running, |state| state.kafka().topic(self.stream.name)?.cursor(&key))
         };
         let offset = self.client.scenario.cluster.nodes().into_iter().filter_map(offset_at).max().unwrap_or(0);
 

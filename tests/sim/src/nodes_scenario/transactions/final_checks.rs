@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kubemq_broker::State;
-use kubemq_node::maintenance::packing::MIN_PACK_BYTES;
-use kubemq_node::types::kafka::Isolation;
+use kubemq_maintenance::limits::packs::MIN_PACK_BYTES;
+use kubemq_port_kafka::types::Isolation;
 
 use super::link::MAX_DELAY_MILLIS;
 use super::model::{Contents, RecordId, TransactionId, group_of};
@@ -164,7 +164,7 @@ impl Actor {
     async fn wait_until_packed(&self) -> Result<String, String> {
         for _ in 0..MAX_ATTEMPTS {
             let leader = self.cluster().running(self.client.scenario.leader().await?).ok_or("the leader is down")?;
-            if let Some(summary) = leader.node.replica().shared_state().read(packing_summary) {
+            if let Some(summary) = leader.node.gateway().state().read_local(packing_summary) {
                 return Ok(summary);
             }
 
@@ -178,8 +178,14 @@ impl Actor {
 fn packing_summary(state: &State) -> Option<String> {
     let mut packed = 0;
     for name in TOPICS {
-        packed += state.topic(name).filter(|topic| topic.unpacked_bytes() <= 2 * MIN_PACK_BYTES)?.packed_size().count;
+        packed += state
+            .kafka()
+            .topic(name)
+            .filter(|topic| topic.unpacked_bytes() <= 2 * MIN_PACK_BYTES)?
+            .packs()
+            .size()
+            .count;
     }
 
-    Some(format!("{packed} packed, {} compacted", state.topic(TABLE)?.compacted()))
+    Some(format!("{packed} packed, {} compacted", state.kafka().topic(TABLE)?.packs().compacted()))
 }

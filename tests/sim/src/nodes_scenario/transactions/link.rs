@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use kubemq_node::kafka::{KafkaConnection, KafkaSession};
-use kubemq_node::types::kafka::KafkaResult;
+use kubemq_port_kafka::types::KafkaResult;
+use kubemq_port_kafka::{KafkaConnection, KafkaSession};
 
 use super::super::clients::CLIENT;
 use super::super::kafka::is_retriable;
@@ -134,7 +134,7 @@ impl Connection {
         actor.cluster().incarnation(self.node).filter(|it| it.number == self.incarnation)?;
 
         let handling = actor.cluster().call(self.node, timeout, |running| {
-            request.0(running.node.session().kafka(CLIENT).on_connection(self.state.clone()))
+            request.0(running.kafka_session(CLIENT).on_connection(self.state.clone()))
         });
         handling.await
     }

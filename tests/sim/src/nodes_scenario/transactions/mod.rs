@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
-use kubemq_node::types::kafka::{Isolation, TopicPartition};
+use kubemq_port_kafka::types::{Isolation, TopicPartition};
 use kubemq_runtime::OnFailure;
 use parking_lot::Mutex;
 

@@ -7,7 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use bytes::Bytes;
-use kubemq_node::types::kafka::{Record, TransactionalProducer};
+use kubemq_port_kafka::types::TransactionalProducer;
+use kubemq_proto::kafka::Record;
 
 use super::{INPUT, Partition};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_node::types::kafka::{
+use kubemq_port_kafka::types::{
     Assignment, ErrorCode, Isolation, JoinRequest, JoinResponse, KafkaResult, MemberIdentity, Membership, Protocol,
     SyncRequest,
 };

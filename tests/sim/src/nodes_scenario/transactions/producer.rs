@@ -9,8 +9,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kubemq_node::types::kafka::{
-    CommittedOffset, ErrorCode, KafkaError, Membership, ProduceBatch, ProducerSequence, TransactionalProducer,
+use kubemq_formats::batches::ProducerSequence;
+use kubemq_port_kafka::types::{
+    CommittedOffset, ErrorCode, KafkaError, Membership, ProduceBatch, TransactionalProducer,
 };
 
 use super::link::{Link, Request};

@@ -5,9 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::time::Duration;
 
-use kubemq_node::session::{Position, Subscriber};
-use kubemq_node::types::connection::Connection;
-use kubemq_node::types::kafka::{ErrorCode, FetchPartition, FetchRequest, FetchedPartition, Isolation};
+use kubemq_formats::Subscriber;
+use kubemq_port_kafka::types::{ErrorCode, FetchPartition, FetchRequest, FetchedPartition, Isolation};
+use kubemq_proto::subscribe::Position;
+use kubemq_replica::connection::Connection;
 
 use super::super::Running;
 use super::super::clients::CLIENT;
@@ -55,7 +56,7 @@ impl Actor {
         let request =
             FetchRequest { partitions, max_wait: Duration::from_millis(50), min_bytes: 1, max_bytes, isolation };
         let fetching = self.cluster().call(node, CALL_TIMEOUT, |running| async move {
-            let kafka = running.node.session().kafka(CLIENT);
+            let kafka = running.kafka_session(CLIENT);
             only_partition(kafka.reader().fetch(&request).await)
         });
 

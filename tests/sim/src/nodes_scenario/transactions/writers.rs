@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_node::types::kafka::{ErrorCode, Membership, NewTopic, ProduceBatch, ProducerSequence, Record};
+use kubemq_formats::batches::ProducerSequence;
+use kubemq_port_kafka::types::{ErrorCode, Membership, NewTopic, ProduceBatch};
+use kubemq_proto::kafka::Record;
 
 use super::link::Link;
 use super::model::{RecordId, TransactionId, group_of};

@@ -107,19 +107,9 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
                 mode = Some(PgSslMode::from_str(&value).map_err(|error| invalid(&error))?);
                 options
             }
-            other if IGNORED.contains(&other) => options,
-            other => match UNSUPPORTED.iter().find(|(known, _)| *known == other) {
-                Some((_, harmless)) if value.is_empty() || harmless.contains(&value.as_str()) => options,
-                Some((_, [])) => return Err(invalid(&format_args!("`{other}` is not supported; remove it"))),
-                Some((_, harmless)) => {
-                    let harmless = harmless.join(", ");
-                    return Err(invalid(&format_args!(
-                        "this value of `{other}` is not supported; use one of: {harmless}"
-                    )));
-                }
-                // Anything else is a session setting, such as `search_path`.
-                None => options.options([(other, value)]),
-            },
+            other if is_ignored(other, &value).map_err(|error| invalid(&error))? => options,
+            // Anything else is a session setting, such as `search_path`.
+            other => options.options([(other, value)]),
         };
     }
     if let Some(certificates) = values.optional("ca_cert") {
@@ -129,6 +119,22 @@ pub(super) fn read(values: &Values) -> Result<Options, Failure> {
     let driver = options.ssl_mode(ssl_mode(mode, ca_setting)?).disable_statement_logging();
     let servers = servers(&driver, &hosts, &ports).map_err(|error| invalid(&error))?;
     Ok(Options { servers, time_zone, must_be_writable })
+}
+
+/// Returns whether a parameter changes nothing here. Fails if it demands something that is not supported.
+fn is_ignored(name: &str, value: &str) -> Result<bool, String> {
+    if IGNORED.contains(&name) {
+        return Ok(true);
+    }
+
+    match UNSUPPORTED.iter().find(|(known, _)| *known == name) {
+        Some((_, harmless)) if value.is_empty() || harmless.contains(&value) => Ok(true),
+        Some((_, [])) => Err(format!("`{name}` is not supported; remove it")),
+        Some((_, harmless)) => {
+            Err(format!("this value of `{name}` is not supported; use one of: {}", harmless.join(", ")))
+        }
+        None => Ok(false),
+    }
 }
 
 /// Returns the mode for the connection. `ca_setting` is the setting that gives a CA, if any does.
@@ -238,8 +244,9 @@ fn pairs(text: &str) -> Result<Vec<(String, String)>, &'static str> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use kubemq_connectors::Field;
+
+    use super::*;
 
     fn read(connection: &str, ca: &str) -> Result<PgConnectOptions, String> {
         const FIELDS: &[Field] = &[Field::text("connection", ""), Field::text("ca_cert", "")];

@@ -156,8 +156,8 @@ impl Reader {
 
         for channel in state.channels.values() {
             for (group, producer, _) in channel.topic.iter().flat_map(|topic| topic.pending.iter()) {
-                let (topic, partition) = state.pack_owner(channel)?;
-                let open = state.transactions().of_producer(producer)?.open.as_ref()?;
+                let (topic, partition) = state.packs().owner(channel)?;
+                let open = state.kafka().transactions().of_producer(producer)?.open.as_ref()?;
                 open.offsets.get(&(topic.id(), partition.unwrap_or(0), group.into()))?;
             }
         }
@@ -168,8 +168,8 @@ impl Reader {
     fn finish_id(&mut self, state: &mut State) -> Option<()> {
         let Some(id) = self.id.take() else { return Some(()) };
         let producer = id.producer.id;
-        let is_new =
-            state.transactions().get(&id.name).is_none() && state.transactions().of_producer(producer).is_none();
+        let is_new = state.kafka().transactions().get(&id.name).is_none()
+            && state.kafka().transactions().of_producer(producer).is_none();
         let last_epoch = if id.open.is_some() { LAST_EPOCH } else { LAST_EPOCH + 1 };
         if !is_new || !(1..=state.kafka.producers.last_id).contains(&producer) || id.producer.epoch > last_epoch {
             return None;

@@ -5,8 +5,8 @@ use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use kubemq_maintenance::backups::{BackupId, list};
 use kubemq_management::backup::{self, Directory, Download};
-use kubemq_node::backups::{BackupId, list};
 use kubemq_storage::bucket::ObjectInfo;
 use kubemq_storage::fs::MemoryDisk;
 

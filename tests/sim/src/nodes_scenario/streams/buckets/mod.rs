@@ -11,13 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join, try_join};
-use kubemq_broker::Channel;
+use kubemq_maintenance::OffloadOptions;
 use kubemq_management::backup::BackupSchedule;
-use kubemq_node::maintenance::packing::OffloadOptions;
-use kubemq_node::node::Options;
-use kubemq_node::policy::rules::Rule;
-use kubemq_node::replication::reads::chunks::ChunkCacheOptions;
-use kubemq_node::types::bucket::{BucketOptions, DEFAULT_DELETE_DELAY};
+use kubemq_node::Options;
+use kubemq_policy::rules::Rule;
+use kubemq_replica::bucket::{BucketOptions, DEFAULT_DELETE_DELAY};
+use kubemq_replica::reads::ChunkCacheOptions;
 use kubemq_runtime::Random;
 use parking_lot::Mutex;
 
@@ -184,7 +183,12 @@ impl Deployment {
 
         Box::pin(self.check_outage()).await.map_err(|reason| format!("in an outage of the bucket: {reason}"))?;
         for stream in self.streams.iter().filter(|stream| stream.cleanup.compacts()) {
-            if self.client(&self.scenario.cluster, stream).read_topic(Channel::offloaded_bytes).await? > 0 {
+            if self
+                .client(&self.scenario.cluster, stream)
+                .read_topic(|channel| channel.packs().offloaded_bytes())
+                .await?
+                > 0
+            {
                 return Err(format!("the compacted topic {} was offloaded", stream.name));
             }
         }

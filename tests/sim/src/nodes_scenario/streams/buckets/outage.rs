@@ -47,8 +47,8 @@ impl Deployment {
         let Some(leader) = cluster.leader().and_then(|node| cluster.running(node)) else { return false };
 
         read_state(&leader, |state| {
-            let Some(topic) = state.topic(ARCHIVE) else { return false };
-            topic.unpacked_bytes() == 0 && topic.packs().back().is_some_and(|pack| pack.object.is_some())
+            let Some(topic) = state.kafka().topic(ARCHIVE) else { return false };
+            topic.unpacked_bytes() == 0 && topic.packs().list().back().is_some_and(|pack| pack.object.is_some())
         })
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use kubemq_gateway::{Caller, Role};
 use kubemq_management::backup::{BackupId, BackupState};
-use kubemq_node::session::{Caller, Role};
-use kubemq_node::types::kafka::ErrorCode;
+use kubemq_port_kafka::types::ErrorCode;
 use kubemq_storage::fs::MemoryDisk;
 use parking_lot::Mutex;
 

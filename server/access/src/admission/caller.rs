@@ -1,0 +1,101 @@
+//! Identifies the caller of a call.
+
+use kubemq_gateway::{Caller, Deadline, Identity, Role};
+use kubemq_proto::strings::Rejection;
+
+use super::{Admission, CallClass, IncomingCall};
+use crate::auth::users::ScramExchange;
+use crate::auth::{Authenticated, ConnectionInfo};
+
+impl Admission {
+    /// Turns the credentials of a call, and the client certificate of its connection, into a [`Caller`].
+    ///
+    /// A port does this before it reads a message: once for each call or stream, or once for each connection if its
+    /// protocol has a login. A `Session` authorizes its operations by the resulting
+    /// [`Caller::identity`].
+    ///
+    /// # Errors
+    ///
+    /// If credentials are missing or invalid. The failure is counted and logged, and the error is delayed.
+    pub async fn authenticate(&self, call: &IncomingCall<'_>) -> Result<Caller, Rejection> {
+        let peer = call.peer;
+        if peer.is_rejected_as_remote {
+            return Err(Rejection::AuthenticationFailed(Box::pin(self.security.reject_remote(peer)).await.to_string()));
+        }
+
+        let authenticate = || self.security.authenticate(&call.credentials, peer);
+        let authenticated = if call.is_public {
+            Authenticated::default()
+        } else if let Ok(authenticated) = authenticate() {
+            authenticated
+        } else {
+            Box::pin(self.security.retry(&call.credentials, peer, authenticate)).await?
+        };
+
+        let deadline = call.timeout.map(|timeout| Deadline::after(timeout, self.runtime.clock.now()));
+        Ok(self.caller_for(authenticated, peer, call.class, deadline.unwrap_or_default()))
+    }
+
+    /// Authenticates a whole connection by the final message of a SCRAM exchange. Also returns the server's final message.
+    ///
+    /// # Errors
+    ///
+    /// As [`Self::authenticate`].
+    pub async fn authenticate_scram(
+        &self,
+        exchange: &ScramExchange,
+        message: &str,
+        peer: &ConnectionInfo,
+    ) -> Result<(Caller, String), Rejection> {
+        match self.security.authenticate_scram(exchange, message, peer) {
+            Ok((user, response)) => {
+                Ok((self.caller_for(user, peer, CallClass::Ordinary, Deadline::default()), response))
+            }
+            Err(rejection) => {
+                self.security.failures().add(&rejection.to_string(), peer.address).await;
+                Err(rejection)
+            }
+        }
+    }
+
+    fn caller_for(
+        &self,
+        authenticated: Authenticated,
+        peer: &ConnectionInfo,
+        class: CallClass,
+        deadline: Deadline,
+    ) -> Caller {
+        debug_assert!(!authenticated.is_signed_in, "a token of the dashboard counts only on the management port");
+        debug_assert!(!authenticated.is_user || authenticated.client.is_some(), "a user has a name");
+
+        let is_admin = self.security.identifies_callers() && self.security.is_listed_admin(&authenticated);
+        let access = self.security.access_of(&authenticated);
+        let Authenticated { client, expires_at, login_key, .. } = authenticated;
+
+        // Commands and queries stop last, so that those in progress can still get their responses.
+        let stops = self.call_stops.read();
+        let stop = if class.stops_last() { &stops.final_stop } else { &stops.stop };
+
+        // Every field is listed, because `Caller::default` would allocate a connection and a stop for each call.
+        Caller {
+            identity: client.map(Identity::of).unwrap_or_default(),
+            access,
+            role: Role::Client,
+            lists_all_channels: is_admin,
+            explains_denials: false,
+            address: peer.address,
+            credentials_expire_at: expires_at,
+            login_key,
+            connection: peer.connection.clone(),
+            socket: peer.socket.clone(),
+            deadline,
+            max_lateness: None,
+            send_timeout: None,
+            acceptance: None,
+            idempotency_key: None,
+            offset_name: None,
+            is_standby: false,
+            stop: stop.clone(),
+        }
+    }
+}

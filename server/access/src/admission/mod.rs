@@ -1,0 +1,176 @@
+//! Admission control. Every call passes through here, whichever port received it. Nothing here knows a protocol: a port
+//! describes each call as an [`IncomingCall`].
+//!
+//! It tracks the process's lifecycle ([`Phase`]), authenticates callers ([`Admission::authenticate`]), bounds the memory
+//! of requests ([`IngestBudget`]), and counts the calls in progress. An admitted caller gets a [`Session`], which checks
+//! its permissions.
+
+mod call;
+mod caller;
+mod connections;
+mod disconnectable;
+mod in_progress;
+mod lifecycle;
+mod outage;
+mod phase;
+
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use kubemq_gateway::stream::Stop;
+use kubemq_gateway::{Gateway, Session};
+use kubemq_listener::disconnect::Disconnector;
+pub(crate) use kubemq_listener::ingest::IngestBudget;
+use kubemq_node::membership::Membership;
+use kubemq_proto::strings::Rejection;
+use kubemq_replica::Unavailable;
+use kubemq_runtime::sync::{Semaphore, watch};
+use kubemq_runtime::{Instant, Runtime};
+use parking_lot::RwLock;
+
+pub use self::call::{CallClass, IncomingCall};
+pub use self::connections::{Connections, OpenConnection};
+pub use self::disconnectable::Disconnectable;
+pub use self::in_progress::{CallGuard, InProgress};
+pub use self::lifecycle::DRAIN_TIMEOUT;
+use self::outage::CallStops;
+pub use self::phase::Phase;
+use crate::auth::Security;
+
+/// How long a call waits for the node to start.
+pub const STARTUP_WAIT: Duration = Duration::from_secs(60);
+/// The max number of calls that wait for it. Further ones are rejected.
+pub const MAX_CALLS_AWAITING_STARTUP: usize = 10_000;
+/// The max size of a request that carries no message, such as a receive. It is kept for as long as the call waits.
+pub const MAX_CONTROL_REQUEST_BYTES: usize = 4 * 1024 * 1024;
+
+/// State shared by all calls to one server.
+pub struct Admission {
+    /// The node's time, randomness and tasks.
+    pub runtime: Runtime,
+    /// Authentication and authorization.
+    pub security: Security,
+    /// Raised when the node stops. It ends streams and calls that are waiting for messages.
+    pub stop: Stop,
+    /// Raised after that, once all calls have finished or the grace period is over. It ends responders' streams and
+    /// requests that are still waiting for a response.
+    pub final_stop: Stop,
+    /// The budget from which requests reserve memory.
+    pub ingest: IngestBudget,
+    /// Cluster membership. Never set on a standalone node.
+    pub membership: OnceLock<Membership>,
+    /// The calls that shutdown waits for.
+    pub calls: InProgress,
+    phase: watch::Receiver<Phase>,
+    call_stops: RwLock<CallStops>,
+    disconnector: Disconnector,
+    startup_waiters: Semaphore,
+}
+
+impl Admission {
+    /// Creates the admission control that all ports of a process share. It follows the process through `phase`.
+    #[must_use]
+    pub fn new(runtime: Runtime, security: Security, ingest: IngestBudget, phase: watch::Receiver<Phase>) -> Arc<Self> {
+        Arc::new(Self {
+            runtime,
+            security,
+            stop: Stop::new(),
+            final_stop: Stop::new(),
+            ingest,
+            phase,
+            membership: OnceLock::new(),
+            calls: InProgress::default(),
+            call_stops: RwLock::default(),
+            disconnector: Disconnector::default(),
+            startup_waiters: Semaphore::new(MAX_CALLS_AWAITING_STARTUP),
+        })
+    }
+
+    /// Admits an API call and returns the caller's session. It authenticates first if it can, so that unauthenticated
+    /// callers learn nothing about the node's state. If the node is still starting, it waits.
+    ///
+    /// # Errors
+    ///
+    /// If the credentials are invalid, the client has too many connections, or the node does not serve such a call now.
+    pub async fn admit(&self, call: &IncomingCall<'_>) -> Result<Session, Rejection> {
+        // A client retries after this error, whereas it gives up on a rejected token or a missing permission.
+        if !call.is_public && self.security.why_not_ready().is_some() {
+            return Err(Rejection::NotReady);
+        }
+
+        let caller = self.authenticate(call).await?;
+        let is_starting = matches!(*self.phase.borrow(), Phase::Starting);
+        if is_starting {
+            Box::pin(self.wait_for_startup(caller.deadline.expires_at())).await;
+        }
+        let gateway = match &*self.phase.borrow() {
+            Phase::Starting | Phase::Failed => return Err(Rejection::NotReady),
+            // Responses are still accepted, because a call in progress may be waiting for one.
+            Phase::Stopping(_) if call.class != CallClass::Response => return Err(Rejection::Shutdown),
+            Phase::Serving(gateway) | Phase::Stopping(gateway) => gateway.clone(),
+        };
+
+        match gateway.status().outage() {
+            Some(outage) if call.class != CallClass::Ping => {
+                Err(kubemq_gateway::Error::from(Unavailable::from(outage)).into())
+            }
+            _ => with_counted_connection(gateway.session(caller), call.class),
+        }
+    }
+
+    async fn wait_for_startup(&self, deadline: Option<Instant>) {
+        let Ok(_waiting) = self.startup_waiters.try_acquire() else { return };
+        let clock = &self.runtime.clock;
+        let mut phase = self.phase.clone();
+        let until = clock.now() + STARTUP_WAIT;
+        let started = async { phase.wait_for(|phase| !matches!(phase, Phase::Starting)).await.is_ok() };
+        clock.timeout_at(deadline.map_or(until, |deadline| deadline.min(until)), started).await.ok();
+    }
+
+    /// Returns the current lifecycle phase.
+    pub fn phase(&self) -> Phase {
+        self.phase.borrow().clone()
+    }
+
+    /// Returns whether clients should be routed to this node.
+    pub fn is_ready(&self) -> bool {
+        matches!(self.phase(), Phase::Serving(gateway) if gateway.status().accepts_clients())
+            && self.membership.get().is_none_or(Membership::is_admitted)
+            && self.disconnector.takes_clients()
+            && self.security.why_not_ready().is_none()
+    }
+
+    /// Returns whether this node was removed from its cluster.
+    pub fn is_removed(&self) -> bool {
+        self.membership.get().is_some_and(Membership::is_removed)
+    }
+
+    /// Waits until the node has started, and returns its gateway if it is serving.
+    pub async fn serving(&self) -> Option<Gateway> {
+        self.phase.clone().wait_for(|phase| !matches!(phase, Phase::Starting)).await.ok();
+        if let Phase::Serving(gateway) = self.phase() { Some(gateway) } else { None }
+    }
+
+    /// Waits until the node starts shutting down or the phase's sender is dropped.
+    pub async fn stopping(&self) {
+        let mut phase = self.phase.clone();
+        // If the sender is gone, the node will never serve again either.
+        phase.wait_for(|phase| matches!(phase, Phase::Stopping(_))).await.ok();
+    }
+}
+
+/// Counts the connection of an authenticated caller against its quotas. The session itself checks callers that only name
+/// themselves, and the polls of a stream that may also settle.
+fn with_counted_connection(session: Session, class: CallClass) -> Result<Session, Rejection> {
+    if session.caller.identity.client().is_some()
+        && let Err(error) = session.admit_connection("")
+        && !class.settles()
+    {
+        return Err(error.into());
+    }
+
+    Ok(session)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,110 @@
+//! Importing a file of JSON lines, a part at a time. The dashboard and the command line only send its bytes.
+
+use axum::body::Bytes;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kubemq_api::{DryRunQuery, FilePart, FilePartResult, NextFilePart, RejectedLines};
+use kubemq_formats::Enqueue;
+use kubemq_gateway::Error;
+use kubemq_management::import::lines::{Batch, Cursor, Part};
+use kubemq_management::import::{self, Imported};
+use serde_json::value::RawValue;
+
+use super::extract::{ChannelPath, Json, Path, Query, parse_json};
+use super::routes::{Routes, routes};
+use super::transfer::Importer;
+use super::uploads::check_values;
+use super::{Call, Problem};
+use crate::describe::broker_kind;
+
+/// What a line may have beyond two bytes for each byte of a body.
+const LINE_OVERHEAD_BYTES: usize = 1 << 20;
+
+pub(super) fn routes() -> Routes {
+    routes! {
+        post "/channels/{kind}/{name}/import-file" => import_file_part,
+    }
+}
+
+/// Imports the messages at the start of a part of an exported file, and says which part to send next. If one of them is
+/// malformed, none is stored, and the error names its line.
+#[cfg_attr(all(test, feature = "openapi"), utoipa::path(
+    post,
+    path = "/channels/{kind}/{name}/import-file",
+    tag = "messages",
+    params(ChannelPath, DryRunQuery),
+    request_body(content = FilePart, example = json!({"bytesBase64": "eyJib2R5IjoiaGVsbG8ifQo=", "isLast": true})),
+    security(("token" = ["send"])),
+    responses((status = OK, body = FilePartResult, description = "What became of the messages.")),
+))]
+async fn import_file_part(
+    call: Call,
+    Path(ChannelPath { kind, name }): Path<ChannelPath>,
+    Query(DryRunQuery { dry_run }): Query<DryRunQuery>,
+    body: Bytes,
+) -> Result<Json<FilePartResult>, Problem> {
+    let kind = broker_kind(kind);
+    let importer = Importer::new(&call, kind, &name).await?;
+    let (batch, messages) = call.blocking("import", move || read(&importer, &body)).await??;
+
+    let imported = if dry_run || messages.is_empty() {
+        Imported::default()
+    } else {
+        import::import(&call.session, kind, &name, messages).await?
+    };
+
+    let rejected = rejected_lines(&imported.rejected, &batch.numbers);
+    let last_rejected = rejected.last().filter(|lines| batch.numbers.last() == Some(&lines.last));
+    let next = |bytes| NextFilePart { consumed: batch.consumed, bytes, cursor: batch.cursor.to_string() };
+    Ok(Json(FilePartResult {
+        messages: batch.numbers.len() as u64,
+        stored: imported.stored,
+        duplicates: imported.duplicates,
+        resume_line: last_rejected.map_or(batch.cursor.line, |lines| lines.first),
+        rejected,
+        next: batch.next_bytes.map(next),
+    }))
+}
+
+/// Turns the start of a part into messages to send.
+fn read(importer: &Importer, body: &[u8]) -> Result<(Batch, Vec<Enqueue>), Problem> {
+    let FilePart { bytes_base64, is_last, cursor, from_line } = parse_json(body)?;
+    let not_base64 = |error| Problem::invalid("/bytesBase64", format!("is not Base64: {error}"));
+    let bytes = STANDARD.decode(bytes_base64).map_err(not_base64)?;
+    let not_a_cursor = || Problem::invalid("/cursor", "must be that of the previous response's `next`");
+    let cursor = cursor.map(|text| Cursor::parse(&text).ok_or_else(not_a_cursor)).transpose()?;
+
+    let part = Part { bytes: &bytes, cursor, is_last, first_line: from_line };
+    let max_line_bytes = importer.max_message_bytes.saturating_mul(2).saturating_add(LINE_OVERHEAD_BYTES);
+    let batch = part.read(max_line_bytes).map_err(|error| Problem::invalid("", error.to_string()))?;
+
+    let read_line = |line: &RawValue| check_values(line.get().as_bytes()).and_then(|()| importer.read(line));
+    let lines = batch.numbers.iter().zip(&batch.messages);
+    let messages = lines.map(|(number, line)| read_line(line).map_err(|problem| at_line(*number, &problem)));
+    let messages = messages.collect::<Result<_, _>>()?;
+    Ok((batch, messages))
+}
+
+fn at_line(number: u64, problem: &Problem) -> Problem {
+    let detail = problem.detail();
+    // The detail starts with the field if it names one, and may otherwise continue the sentence.
+    let separator = match detail {
+        _ if detail.starts_with('`') => ",",
+        _ if detail.starts_with("is ") => "",
+        _ => ":",
+    };
+
+    Problem::invalid("", format!("line {number}{separator} {detail}"))
+}
+
+/// Joins the consecutive messages that have the same error. `numbers` has the line of each message.
+fn rejected_lines(rejected: &[(usize, Error)], numbers: &[u64]) -> Vec<RejectedLines> {
+    let runs = rejected.chunk_by(|one, next| one.0 + 1 == next.0 && one.1 == next.1);
+    let describe = |run: &[(usize, Error)]| {
+        let (first, error) = run.first()?;
+        let (last, _) = run.last()?;
+        Some(RejectedLines { first: *numbers.get(*first)?, last: *numbers.get(*last)?, error: error.to_string() })
+    };
+
+    runs.filter_map(describe).collect()
+}

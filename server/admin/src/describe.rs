@@ -1,0 +1,36 @@
+//! The API's terms for kinds of channels, findings and counts.
+
+use kubemq_api::{ChannelKind, Finding, FindingCode, Severity};
+use kubemq_broker::Kind;
+use kubemq_schema::quantities::grouped;
+
+/// Converts the API's kind of channel to the broker's.
+pub(crate) fn broker_kind(kind: ChannelKind) -> Kind {
+    match kind {
+        ChannelKind::Queues => Kind::Queue,
+        ChannelKind::EventsStore => Kind::EventsStore,
+        ChannelKind::Events => Kind::Events,
+        ChannelKind::Commands => Kind::Commands,
+        ChannelKind::Queries => Kind::Queries,
+    }
+}
+
+/// Converts the broker's kind of channel to the API's.
+pub(crate) fn api_kind(kind: Kind) -> ChannelKind {
+    match kind {
+        Kind::Queue => ChannelKind::Queues,
+        Kind::EventsStore => ChannelKind::EventsStore,
+        Kind::Events => ChannelKind::Events,
+        Kind::Commands => ChannelKind::Commands,
+        Kind::Queries => ChannelKind::Queries,
+    }
+}
+
+pub(crate) fn finding(code: FindingCode, severity: Severity, summary: String, advice: &str) -> Finding {
+    Finding { code, severity, summary, advice: advice.to_owned(), subject: None, kind: None, omitted: None }
+}
+
+/// Formats a count with its noun, such as "12,000 messages".
+pub(crate) fn counted(count: u64, noun: &str) -> String {
+    format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
+}

@@ -1,0 +1,403 @@
+//! Creating, deleting, listing and counting channels. A list reflects everything that was acknowledged before it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kubemq_broker::{Channel, ChannelId, Kind, Name, Operation, OperationError, Outcome, State, Totals};
+use kubemq_formats::names::is_return_queue;
+use kubemq_policy::access::Action;
+use kubemq_proto::validate::has_empty_token;
+use kubemq_replica::{ClusterClock, Leadership, Proposer, Replica, StateReader, Unavailable};
+use kubemq_runtime::sync::SyncArc;
+use kubemq_status::{ChannelCounters, Sizes};
+
+use super::audit::AuditEvent;
+use super::common::Common;
+use super::inspect::Inspector;
+use super::inspect::lag::{Lag, topic_lags};
+use super::notices::Notices;
+use super::receive::RESPONSE_OVERHEAD_BYTES;
+use super::{AsOf, Error, Messaging, Session, validate};
+use crate::pubsub::Pattern;
+
+/// A channel that was used within this time counts as active.
+const ACTIVITY_WINDOW: Duration = Duration::from_secs(60);
+/// How long a list waits for the other nodes to report their messages in flight.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A list of channels of one kind. Each part is sorted by name.
+#[derive(Debug)]
+pub struct Channels {
+    /// Channels known from the replicated state, except those in `pubsub`.
+    pub stored: Vec<ChannelView>,
+    /// Channels of events, commands or queries that were used on any node.
+    pub pubsub: Vec<PubSubChannel>,
+}
+
+/// A copy of a channel's statistics from the replicated state.
+#[derive(Debug)]
+pub struct ChannelView {
+    /// The id.
+    pub id: ChannelId,
+    /// The name.
+    pub name: Arc<str>,
+    /// The counters since the channel was created.
+    pub totals: Totals,
+    /// The number of messages that the channel holds.
+    pub waiting: u64,
+    /// Their size.
+    pub sizes: Sizes,
+    /// The first sequence.
+    pub first: Option<u64>,
+    /// The last sequence.
+    pub last: Option<u64>,
+    /// When the channel was last used, in nanoseconds since the Unix epoch.
+    pub last_activity: u64,
+    /// Whether the channel is in use or was used recently. Only [`ChannelAdmin::channels`] sets this.
+    pub is_active: bool,
+    /// The number of consumers of a queue. Only [`ChannelAdmin::queues`] sets this.
+    pub consumers: usize,
+    /// The lag of the subscribers to stored events.
+    pub subscriber_lags: Vec<Lag>,
+}
+
+/// What keeps the messages of a queue from being delivered.
+#[derive(Clone, Copy, Debug, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Obstacles {
+    backing_off: u64,
+    behind_key: u64,
+    paused: bool,
+    in_flight: u64,
+}
+
+/// A channel whose messages are not stored.
+#[derive(Debug)]
+pub struct PubSubChannel {
+    /// The name.
+    pub name: Box<str>,
+    /// The counters, summed over all nodes that responded.
+    pub counters: ChannelCounters,
+    /// Whether the channel has subscribers or was used recently.
+    pub is_active: bool,
+}
+
+/// Changes and lists the channels of the cluster, without a permission check.
+pub(super) struct ChannelDirectory {
+    state: StateReader,
+    proposer: Proposer,
+    leadership: SyncArc<Leadership>,
+    time: ClusterClock,
+    messaging: Messaging,
+    inspector: SyncArc<Inspector>,
+    notices: Arc<Notices>,
+}
+
+impl ChannelDirectory {
+    pub(super) fn new(replica: &Replica, common: &Common, inspector: SyncArc<Inspector>) -> Self {
+        Self {
+            state: replica.state(),
+            proposer: replica.proposer(),
+            leadership: replica.leadership().clone(),
+            time: replica.clock(),
+            messaging: common.messaging.clone(),
+            inspector,
+            notices: Arc::clone(&common.notices),
+        }
+    }
+
+    async fn commit(&self, operation: Bytes) -> Result<(), Error> {
+        let outcomes = self.proposer.submit(vec![operation]).await?;
+        match outcomes[..] {
+            [Outcome::Rejected(OperationError::Conflict)] => Err(Error::ChannelReplaced),
+            _ => Error::first_of(&outcomes).map_or(Ok(()), Err),
+        }
+    }
+
+    /// Returns all channels of a kind in the replicated state, sorted by name.
+    async fn views(&self, kind: Kind) -> Result<Vec<ChannelView>, Unavailable> {
+        let all = |state: &State| state.channels(kind).map(|channel| ChannelView::of(state, channel)).collect();
+        let mut views: Vec<ChannelView> = self.state.read(all).await?;
+
+        views.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+        Ok(views)
+    }
+}
+
+/// The caller's operations that create, delete and list channels.
+#[derive(Clone, Copy)]
+pub struct ChannelAdmin<'a> {
+    session: &'a Session,
+    directory: &'a ChannelDirectory,
+}
+
+impl Session {
+    /// Returns the caller's operations that create, delete and list channels.
+    #[must_use]
+    pub fn channel_admin(&self) -> ChannelAdmin<'_> {
+        ChannelAdmin { session: self, directory: &self.gateway.0.channels }
+    }
+}
+
+impl ChannelAdmin<'_> {
+    /// Creates a channel unless it exists.
+    ///
+    /// # Errors
+    ///
+    /// If the name is invalid, `client` may not write to the channel, or the change may not have been committed.
+    pub async fn create_channel(self, client: &str, kind: Kind, name: &str) -> Result<(), Error> {
+        let channel = self.writable(client, kind, name)?;
+        self.directory.commit(Operation::Create { kind, channel }.to_bytes()).await
+    }
+
+    /// Like [`ChannelAdmin::create_channel`], with an audit record. Applications create their channels at every start, so
+    /// only operators' calls are recorded.
+    ///
+    /// # Errors
+    ///
+    /// As [`ChannelAdmin::create_channel`].
+    pub async fn create_channel_audited(self, kind: Kind, name: &str) -> Result<(), Error> {
+        let channel = self.writable("", kind, name)?;
+        self.directory.leadership.available().await?;
+        let event = AuditEvent::on_channel("channel.create", kind, name);
+        self.directory.commit(self.session.with_record("", Operation::Create { kind, channel }, None, event)).await
+    }
+
+    /// Deletes a channel with its messages and counters, and records that in the audit trail.
+    ///
+    /// # Errors
+    ///
+    /// As [`ChannelAdmin::create_channel`].
+    pub async fn delete_channel(self, client: &str, kind: Kind, name: &str) -> Result<(), Error> {
+        self.delete_channel_as_of(client, kind, name, None).await
+    }
+
+    /// Like [`ChannelAdmin::delete_channel`], but with `as_of` only if it is still the channel that the caller saw.
+    ///
+    /// # Errors
+    ///
+    /// Also [`Error::ChannelReplaced`].
+    pub async fn delete_channel_as_of(
+        self,
+        client: &str,
+        kind: Kind,
+        name: &str,
+        as_of: Option<AsOf>,
+    ) -> Result<(), Error> {
+        let channel = deletable_name(kind, name)?;
+        self.session.check(client, kind, name, Action::Write)?;
+        self.directory.leadership.available().await?;
+        self.require_same(kind, name, as_of).await?;
+
+        let event = self.removal_event("channel.delete", kind, name);
+        self.directory
+            .commit(self.session.with_record(client, Operation::Delete { kind, channel }, as_of, event))
+            .await?;
+        if let Some(pattern) = pattern_of(kind) {
+            self.directory.messaging.forget(pattern, name);
+        }
+        Ok(())
+    }
+
+    /// Checks that the name still belongs to the channel of `as_of`, if there is one.
+    pub(super) async fn require_same(self, kind: Kind, name: &str, as_of: Option<AsOf>) -> Result<(), Error> {
+        let Some(as_of) = as_of else { return Ok(()) };
+        let current = self.directory.state.read(|state| state.channel(kind, name).map(Channel::id)).await?;
+
+        if current == Some(as_of.channel) { Ok(()) } else { Err(Error::ChannelReplaced) }
+    }
+
+    fn writable(self, client: &str, kind: Kind, name: &str) -> Result<Name, Error> {
+        let channel = channel_name(kind, name)?;
+        self.session.check(client, kind, name, Action::Write)?;
+        Ok(channel)
+    }
+
+    /// Returns the audit event of a purge or a deletion, with the number of messages that the channel holds before it.
+    #[must_use]
+    pub fn removal_event(self, action: &str, kind: Kind, name: &str) -> AuditEvent {
+        let messages = self.directory.state.read_local(|state| state.channel(kind, name).map(Channel::waiting));
+        AuditEvent::on_channel(action, kind, name).with("messagesBefore", messages)
+    }
+
+    /// Lists the channels of a kind that `client` may see and whose names pass `filter`.
+    ///
+    /// # Errors
+    ///
+    /// If the state cannot be read now.
+    pub async fn channels(self, client: &str, kind: Kind, filter: impl Fn(&str) -> bool) -> Result<Channels, Error> {
+        let client = self.session.effective_client_id(client);
+        let is_listed = |name: &str| self.lists(client, kind, name) && filter(name);
+        let mut stored = self.directory.views(kind).await?;
+        let counters = match pattern_of(kind) {
+            Some(pattern) => self.directory.messaging.channel_counters(pattern).await,
+            None => BTreeMap::new(),
+        };
+
+        let now = self.directory.time.now().0;
+        let wall = self.session.runtime().clock.wall().0;
+        let is_recent = |now: u64, last: u64| now.saturating_sub(last) < nanos(ACTIVITY_WINDOW);
+
+        // A channel that was created but never used is only in the replicated state. A used one is known to the nodes
+        // on which it was used.
+        stored.retain(|channel| !counters.contains_key(&*channel.name) && is_listed(&channel.name));
+        for channel in &mut stored {
+            channel.is_active =
+                is_recent(now, channel.last_activity) || self.directory.state.view(|view| view.is_used(channel.id));
+            channel.last_activity = self.directory.time.past_wall_time(channel.last_activity);
+        }
+        let pubsub = counters.into_iter().filter(|(name, _)| is_listed(name)).map(|(name, counters)| {
+            let is_active = counters.subscribers > 0 || is_recent(wall, counters.last_seen);
+            PubSubChannel { name, counters, is_active }
+        });
+        Ok(Channels { stored, pubsub: pubsub.collect() })
+    }
+
+    fn lists(self, client: &str, kind: Kind, channel: &str) -> bool {
+        self.session.caller.lists_all_channels || self.session.caller.access.may_see(client, kind, channel)
+    }
+
+    /// Returns how many messages of each queue are in flight, on this node and on those that respond in time.
+    pub async fn in_flight_counts(self) -> BTreeMap<String, u64> {
+        let remote = self.directory.inspector.remote_reports(false, REPORT_TIMEOUT).await;
+        let reports = remote.received.into_values().chain([self.directory.inspector.report(false)]);
+
+        let mut counts = BTreeMap::<String, u64>::new();
+        for queue in reports.flat_map(|report| report.channels).filter(|channel| channel.kind == Kind::Queue) {
+            *counts.entry(queue.name).or_default() += queue.activity.in_flight;
+        }
+        counts
+    }
+
+    /// Returns what keeps the messages of a listed queue from being delivered, given the [`Self::in_flight_counts`].
+    pub async fn obstacles(self, queue: &ChannelView, in_flight: &BTreeMap<String, u64>) -> Obstacles {
+        let now = self.directory.time.now().0;
+        let counts = self
+            .directory
+            .state
+            .read_local(|state| state.channel_by_id(queue.id).map(|it| (it.backing_off(now), it.has_ordered())));
+        let (backing_off, has_ordered) = counts.unwrap_or_default();
+        let behind_key = if has_ordered { self.directory.inspector.count_behind_keys(queue.id).await } else { 0 };
+
+        // The reports and the state are not from the same instant.
+        let reported = in_flight.get(&*queue.name).copied().unwrap_or(0);
+        let in_flight = reported.min(queue.waiting.saturating_sub(backing_off));
+
+        Obstacles { backing_off, behind_key, paused: self.directory.state.is_paused(queue.id), in_flight }
+    }
+
+    /// Given the encoded sizes of the items of a list, returns how many of them fit into one response to the caller, who
+    /// accepts `max_bytes` of them.
+    pub fn fitting_items(self, sizes: impl ExactSizeIterator<Item = usize>, max_bytes: u64) -> usize {
+        let max_message_bytes = self.session.limits().max_message_bytes as u64;
+        let largest = max_message_bytes - RESPONSE_OVERHEAD_BYTES.min(max_message_bytes / 2);
+        let mut space = largest.min(max_bytes);
+        let all = sizes.len();
+        let fitting = sizes.map_while(|size| space.checked_sub(size as u64).map(|left| space = left)).count();
+        if fitting < all {
+            self.directory.notices.cut_list(all, fitting);
+        }
+        fitting
+    }
+
+    /// Returns the queues with these names in their order, or all queues by name. Queues that do not exist, or that the
+    /// caller may not see, are left out.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] when the state cannot be read now.
+    pub async fn queues(self, names: Option<&[&str]>) -> Result<Vec<ChannelView>, Unavailable> {
+        let mut queues = match names {
+            None => self.directory.views(Kind::Queue).await?,
+            Some(names) => {
+                let named = |state: &State| {
+                    let queues = names.iter().filter_map(|name| state.channel(Kind::Queue, name));
+                    queues.map(|queue| ChannelView::of(state, queue)).collect()
+                };
+                self.directory.state.read(named).await?
+            }
+        };
+        let client = self.session.caller.identity.client().unwrap_or_default();
+        queues.retain(|queue| self.lists(client, Kind::Queue, &queue.name));
+        for queue in &mut queues {
+            queue.consumers = self.directory.state.view(|view| view.consumer_count(queue.id));
+            queue.last_activity = self.directory.time.past_wall_time(queue.last_activity);
+        }
+        Ok(queues)
+    }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// Returns the pub/sub pattern of a kind, or `None` if its messages are stored.
+fn pattern_of(kind: Kind) -> Option<Pattern> {
+    match kind {
+        Kind::Events => Some(Pattern::Events),
+        Kind::Commands => Some(Pattern::Commands),
+        Kind::Queries => Some(Pattern::Queries),
+        Kind::Queue | Kind::EventsStore => None,
+    }
+}
+
+/// Also accepts the name of a return queue, which clients cannot create but which outlives its binding.
+fn deletable_name(kind: Kind, name: &str) -> Result<Name, Error> {
+    if kind == Kind::Queue && is_return_queue(name) {
+        validate::queue_name(name)?;
+        return Name::new(name).map_err(|_| Error::QueueName);
+    }
+    channel_name(kind, name)
+}
+
+fn channel_name(kind: Kind, name: &str) -> Result<Name, Error> {
+    let error = match kind {
+        Kind::Queue => {
+            validate::queue_name(name)?;
+            if has_empty_token(name) {
+                return Err(Error::QueueName);
+            }
+            Error::QueueName
+        }
+        Kind::EventsStore | Kind::Events | Kind::Commands | Kind::Queries => {
+            validate::channel_name(name)?;
+            Error::ChannelName
+        }
+    };
+    Name::new(name).map_err(|_| error)
+}
+
+impl ChannelView {
+    /// Copies a channel. Its `last_activity` is still in cluster time.
+    fn of(state: &State, channel: &Channel) -> Self {
+        Self {
+            id: channel.id(),
+            name: Arc::clone(channel.name()),
+            totals: *channel.totals(),
+            waiting: channel.waiting(),
+            sizes: Sizes::of(channel),
+            first: channel.first_sequence(),
+            last: channel.last_sequence(),
+            last_activity: channel.last_activity(),
+            is_active: false,
+            consumers: 0,
+            subscriber_lags: topic_lags(state, channel),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_are_checked_by_kind() {
+        assert_eq!(channel_name(Kind::Queue, "a*").err(), Some(Error::QueueName));
+        assert_eq!(channel_name(Kind::Queue, "a..b").err(), Some(Error::QueueName));
+        assert_eq!(channel_name(Kind::Events, "a*").err(), Some(Error::ChannelWildcard));
+        assert_eq!(channel_name(Kind::Commands, "").err(), Some(Error::ChannelName));
+        assert!(channel_name(Kind::EventsStore, "a/b:c").is_ok());
+    }
+}

@@ -1,0 +1,90 @@
+//! Requeuing held messages. A transaction does not keep their tags, so they are read from the log again if the rule of
+//! the destination needs them.
+
+use std::collections::BTreeMap;
+
+use kubemq_broker::{ChannelId, MoveItem, MoveMode, OperationError, Outcome, Stored};
+use kubemq_maintenance::move_operations;
+use kubemq_replica::Submitted;
+use kubemq_runtime::OnFailure;
+use kubemq_runtime::sync::oneshot;
+use parking_lot::Mutex;
+
+use super::{Arrivals, WorkQueue};
+
+/// A held message that is requeued.
+pub(crate) struct Requeued {
+    pub sequence: u64,
+    pub stored: Stored,
+    /// The TTL that its sender asked for.
+    pub(crate) ttl_seconds: u32,
+    /// Whether its policy no longer applies.
+    pub(crate) is_cleared: bool,
+}
+
+/// Makes the requeues that read tags submit their moves in the order of the calls, which is the order within each key.
+/// There are at most as many of them as messages in flight.
+#[derive(Default)]
+pub(super) struct RequeueTurns {
+    /// Closes when the latest turn has ended.
+    latest: Mutex<Option<oneshot::Receiver<()>>>,
+}
+
+impl RequeueTurns {
+    /// Returns a future that completes when all earlier turns have ended. Dropping its output ends this turn.
+    fn next(&self) -> impl Future<Output = oneshot::Sender<()>> + use<> {
+        let (turn, ended) = oneshot::channel();
+        let previous = self.latest.lock().replace(ended);
+        async move {
+            if let Some(previous) = previous {
+                previous.await.ok();
+            }
+            turn
+        }
+    }
+}
+
+impl Arrivals {
+    /// Moves messages that are being settled to the queue `to`. If one of them cannot be read, all are rejected.
+    pub(crate) fn requeue(&self, from: ChannelId, messages: Vec<Requeued>, to: &str) -> Submitted {
+        let queue = self.work_queue(to);
+        let mode = if queue.has_rule() { MoveMode::Redrive } else { MoveMode::Requeue };
+        if !queue.needs_tags() {
+            let items: Vec<MoveItem> = messages.iter().map(|message| message.item(&queue, &BTreeMap::new())).collect();
+            return self.0.proposer.submit(move_operations(from, to, mode, &items));
+        }
+
+        let turn = self.0.requeue_turns.next();
+        let arrivals = self.clone();
+        let to = to.to_owned();
+        let (completion, submitted) = Submitted::pending();
+        let read_and_move = async move {
+            let turn = turn.await;
+            let Some(items) = arrivals.read_items(&queue, &messages).await else {
+                return completion.complete(Ok(vec![Outcome::Rejected(OperationError::Malformed)]));
+            };
+
+            let moved = arrivals.0.proposer.submit(move_operations(from, &to, mode, &items));
+            drop(turn);
+            completion.complete(moved.await);
+        };
+
+        drop(self.0.runtime.tasks.spawn("requeue", OnFailure::Log, read_and_move));
+        submitted
+    }
+
+    async fn read_items(&self, queue: &WorkQueue, messages: &[Requeued]) -> Option<Vec<MoveItem>> {
+        let mut items = Vec::with_capacity(messages.len());
+        for message in messages {
+            items.push(message.item(queue, &self.read_sent(message.stored).await?.message.tags));
+        }
+        Some(items)
+    }
+}
+
+impl Requeued {
+    fn item(&self, queue: &WorkQueue, tags: &BTreeMap<String, String>) -> MoveItem {
+        let item = queue.item(self.sequence, self.stored, self.ttl_seconds, tags);
+        if self.is_cleared && !queue.has_rule() { MoveItem { expires_at: 0, ..item } } else { item }
+    }
+}

@@ -1,0 +1,121 @@
+//! Queue messages that a consumer holds, and every way in which that ends: an acknowledgement, a rejection, a requeue, a
+//! timeout or a closed stream.
+
+pub(crate) mod closes;
+mod fenced;
+pub(crate) mod held;
+pub(crate) mod holders;
+mod redelivery;
+mod remote_settlement;
+mod replace;
+pub(crate) mod timeouts;
+pub(crate) mod transaction_table;
+pub(crate) mod transactions;
+
+use std::sync::Arc;
+
+use kubemq_broker::ChannelId;
+use kubemq_maintenance::expiry_queue;
+use kubemq_policy::rules::Rules;
+use kubemq_replica::catalog::Catalog;
+use kubemq_replica::dispatch::SharedState;
+use kubemq_replica::links::Links;
+use kubemq_replica::{ClusterClock, Leadership, Proposer, Replica};
+use kubemq_runtime::Runtime;
+use kubemq_runtime::sync::SyncArc;
+use parking_lot::Mutex;
+
+use self::closes::CloseCounts;
+pub use self::held::{Destination, Held};
+use self::holders::Holders;
+pub use self::timeouts::TimeoutCounts;
+use self::timeouts::TimeoutStats;
+use self::transaction_table::Transactions;
+pub use self::transactions::{NamedTransaction, Settling, StreamTransactions};
+use super::Session;
+use super::common::Common;
+use super::send::arrival::Arrivals;
+
+/// The caller's operations on the messages that it holds.
+#[derive(Clone, Copy)]
+pub struct Settler<'a> {
+    session: &'a Session,
+}
+
+impl Session {
+    /// Returns the caller's operations on the messages that it holds.
+    #[must_use]
+    #[inline]
+    pub fn settler(&self) -> Settler<'_> {
+        Settler { session: self }
+    }
+}
+
+/// The service that knows which messages this node's consumers hold, and carries out their settlements, releases and
+/// timeouts. Clones share it.
+#[derive(Clone)]
+pub struct Settlements(SyncArc<Inner>);
+
+struct Inner {
+    transactions: Transactions,
+    holders: Holders,
+    closes: Mutex<CloseCounts>,
+    timeouts: TimeoutStats,
+    node: u64,
+    is_strict: bool,
+    runtime: Runtime,
+    time: ClusterClock,
+    proposer: Proposer,
+    leadership: SyncArc<Leadership>,
+    links: Links,
+    shared_state: SharedState,
+    rules: Rules,
+    catalog: Catalog,
+    arrivals: Arrivals,
+}
+
+impl Settlements {
+    pub(super) fn new(replica: &Replica, common: &Common, arrivals: Arrivals) -> Self {
+        Self(SyncArc::new(Inner {
+            transactions: Transactions::default(),
+            holders: Holders::default(),
+            closes: Mutex::default(),
+            timeouts: TimeoutStats::default(),
+            node: replica.node(),
+            is_strict: common.is_strict,
+            runtime: replica.runtime().clone(),
+            time: replica.clock(),
+            proposer: replica.proposer(),
+            leadership: replica.leadership().clone(),
+            links: replica.links().clone(),
+            shared_state: replica.shared_state().clone(),
+            rules: replica.rules().clone(),
+            catalog: Catalog::new(replica),
+            arrivals,
+        }))
+    }
+
+    pub(super) fn transactions(&self) -> &Transactions {
+        &self.0.transactions
+    }
+
+    /// Returns the queue that the expired messages of `queue` are moved to, or `None` if they are dropped.
+    fn expiry_queue(&self, queue: &str) -> Option<Arc<str>> {
+        expiry_queue(&self.0.catalog, &self.0.rules, queue)
+    }
+
+    /// Releases messages that no transaction holds any more, as far as their settlement left them in their queue.
+    fn release(&self, channel: ChannelId, mut sequences: impl Iterator<Item = u64>) {
+        self.0.leadership.leader().release(self.0.node, channel, &mut sequences);
+    }
+
+    /// Tells the dispatcher that messages are being settled.
+    fn mark_settling(&self, channel: ChannelId, mut sequences: impl Iterator<Item = u64>) {
+        self.0.leadership.leader().mark_settling(self.0.node, channel, &mut sequences);
+    }
+
+    /// Tells the dispatcher that a consumer of this node holds messages again.
+    fn claim(&self, channel: ChannelId, mut sequences: impl Iterator<Item = u64>) {
+        self.0.leadership.leader().claim(self.0.node, channel, &mut sequences);
+    }
+}

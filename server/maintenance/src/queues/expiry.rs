@@ -1,0 +1,182 @@
+//! Removes expired messages in the background. In a queue without consumers they would otherwise use disk space
+//! forever.
+//!
+//! Consumers skip and remove the expired messages that they encounter. In addition, the leader scans the state's expiry
+//! lists every few seconds and proposes to drop or dead-letter what has expired. A message in flight is left to its consumer and
+//! checked again later. Recently expired messages are also left to consumers, because their responses report how many
+//! messages expired. In a queue with bounds they would take the place of new messages, so there the leader removes them
+//! every second.
+
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use kubemq_broker::limits::MAX_MOVE_ITEMS;
+use kubemq_broker::{ChannelId, DropReason, ExpiryKey, Kind, MoveItem, MoveMode, Name, Operation, Sequences};
+use kubemq_policy::rules::{RuleSet, Rules};
+use kubemq_replica::catalog::Catalog;
+use kubemq_replica::dispatch::SharedState;
+use kubemq_replica::{ClusterClock, IndexMemory, MessageStore, Proposer, Replica, Unavailable};
+use kubemq_runtime::Clock;
+
+use crate::shared_rules::rules_of_members;
+
+/// How often the expiry lists are scanned.
+const SCAN_INTERVAL: Duration = Duration::from_secs(5);
+/// How long an expired message is left for consumers to find, in nanoseconds.
+const GRACE_PERIOD_NANOS: u64 = 10_000_000_000;
+/// The resolution of the expiry lists, in nanoseconds.
+const SECOND_NANOS: u64 = 1_000_000_000;
+/// How many expiry lists are scanned under one lock.
+const LISTS_PER_STEP: usize = 1_024;
+/// The delay after each step, which lets other tasks take the lock.
+const STEP_DELAY: Duration = Duration::from_millis(10);
+/// How many steps each scan spends on lists that expire later, to remove messages that were already settled.
+const LOOKAHEAD_STEPS: usize = 8;
+
+/// Removes expired messages from queues.
+pub(crate) struct MessageExpiry {
+    clock: Clock,
+    time: ClusterClock,
+    shared_state: SharedState,
+    catalog: Catalog,
+    rules: Rules,
+    index_memory: IndexMemory,
+    messages: MessageStore,
+    proposer: Proposer,
+}
+
+impl MessageExpiry {
+    pub(crate) fn new(replica: &Replica) -> Self {
+        Self {
+            clock: replica.runtime().clock.clone(),
+            time: replica.clock(),
+            shared_state: replica.shared_state().clone(),
+            catalog: Catalog::new(replica),
+            rules: replica.rules().clone(),
+            index_memory: replica.status().index_memory().clone(),
+            messages: replica.messages(),
+            proposer: replica.proposer(),
+        }
+    }
+
+    /// Drops expired messages until the node stops. Only a leader's proposals take effect.
+    pub(crate) async fn drop_expired_messages(self) {
+        let clock = &self.clock;
+        let mut later = ExpiryKey::default();
+        loop {
+            clock.sleep(SCAN_INTERVAL).await;
+            self.catalog.wait_until_active_leader().await;
+            let mut next = Some(ExpiryKey::default());
+            while let Some(from) = next.filter(|from| !from.is_after(self.cutoff())) {
+                next = self.scan_step(from, self.cutoff(), |_| true).await;
+            }
+            for _ in 0..LOOKAHEAD_STEPS {
+                later = self.scan_step(later, self.cutoff(), |_| true).await.unwrap_or_default();
+                if later == ExpiryKey::default() {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Removes the expired messages of the queues that have bounds, until the node stops. Only a leader's proposals take
+    /// effect.
+    pub(crate) async fn free_bounded_queues(self) {
+        loop {
+            let until_next_second = Duration::from_nanos(SECOND_NANOS - self.time.now().0 % SECOND_NANOS);
+            self.clock.sleep(until_next_second).await;
+            self.catalog.wait_until_active_leader().await;
+            let mut members = rules_of_members(&self.catalog, &self.rules);
+            members.retain(|rules| rules.uses("maxMessages") || rules.uses("maxBytes"));
+            let is_bounded = |queue: &str| members.iter().any(|rules| has_bounds(rules, queue));
+            let now = self.time.now().0;
+            let mut next = (!members.is_empty()).then(ExpiryKey::default);
+            while let Some(from) = next.filter(|from| !from.is_after(now)) {
+                next = self.scan_step(from, now, is_bounded).await;
+            }
+        }
+    }
+
+    /// Returns the time, in nanoseconds, before which expired messages are no longer left to consumers.
+    fn cutoff(&self) -> u64 {
+        self.time.now().0.saturating_sub(GRACE_PERIOD_NANOS)
+    }
+
+    /// Scans one step of expiry lists, and removes the messages of the `selected` queues that have expired at `until`.
+    /// Returns where to continue.
+    async fn scan_step(&self, from: ExpiryKey, until: u64, selected: impl Fn(&str) -> bool) -> Option<ExpiryKey> {
+        let members = LazyLock::new(|| rules_of_members(&self.catalog, &self.rules));
+        let (expired, next) = self.shared_state.queues().expired(from, until, LISTS_PER_STEP);
+        let mut operations = Vec::new();
+        for (channel, sequences) in expired.into_iter().filter(|(_, sequences)| !sequences.is_empty()) {
+            let queue =
+                self.shared_state.read(|state| state.channel_by_id(channel).map(|queue| Arc::clone(queue.name())));
+            let Some(queue) = queue.filter(|queue| selected(queue)) else { continue };
+            if members.iter().any(|rules| rules.check(Kind::Queue, &queue).is_err()) {
+                // The unreadable rule may keep expired messages as dead letters.
+                continue;
+            }
+            if let Some(to) = expiry_queue_under(&members, &queue) {
+                if let Err(error) = self.dead_letter(channel, &sequences, &to).await {
+                    tracing::debug!(%error, "could not dead-letter expired messages; will retry");
+                }
+            } else {
+                let drop = |sequences| Operation::Drop { channel, sequences, reason: DropReason::Expired }.to_bytes();
+                operations.extend(sequences.split().into_iter().map(drop));
+            }
+        }
+        if !operations.is_empty()
+            && let Err(error) = self.proposer.propose(operations).await
+        {
+            tracing::debug!(%error, "could not drop expired messages; will retry");
+        }
+        if next.is_some() {
+            self.clock.sleep(STEP_DELAY).await;
+        }
+        next
+    }
+
+    /// Moves expired messages to the queue `to`, as far as the index has room for them.
+    async fn dead_letter(&self, channel: ChannelId, expired: &Sequences, to: &str) -> Result<(), Unavailable> {
+        let mut expired = expired.iter().peekable();
+        // Dead letters stay in memory, like delayed messages that were released.
+        while expired.peek().is_some() && self.shared_state.read(|state| self.index_memory.can_release_delayed(state)) {
+            let mut items = Vec::new();
+            while items.len() < MAX_MOVE_ITEMS
+                && let Some(sequence) = expired.next()
+            {
+                items.extend(
+                    self.messages.index().message(channel, sequence).await?.map(|message| message.to_dead_letter()),
+                );
+            }
+            self.proposer.propose(move_operations(channel, to, MoveMode::Expired, &items)).await?;
+        }
+        Ok(())
+    }
+}
+
+fn has_bounds(rules: &RuleSet, queue: &str) -> bool {
+    rules.resolve(Kind::Queue, queue).is_some_and(|settings| settings.max_messages.or(settings.max_bytes).is_some())
+}
+
+/// Returns the queue that the expired messages of `queue` are moved to, or `None` if every member would drop them.
+#[must_use]
+pub fn expiry_queue(catalog: &Catalog, rules: &Rules, queue: &str) -> Option<Arc<str>> {
+    expiry_queue_under(&rules_of_members(catalog, rules), queue)
+}
+
+fn expiry_queue_under(members: &[Arc<RuleSet>], queue: &str) -> Option<Arc<str>> {
+    members.iter().find_map(|rules| rules.resolve(Kind::Queue, queue)?.expiry_queue(queue))
+}
+
+/// Returns the operations that move messages to the queue `to`, each within the size limit.
+#[must_use]
+pub fn move_operations(from: ChannelId, to: &str, mode: MoveMode, items: &[MoveItem]) -> Vec<Bytes> {
+    // The name was validated on arrival. An invalid one moves nothing.
+    let Ok(to) = Name::new(to) else { return Vec::new() };
+    let piece = |items: &[MoveItem]| {
+        Operation::Move { from, to: (Kind::Queue, to.clone()), mode, items: items.to_vec() }.to_bytes()
+    };
+    items.chunks(MAX_MOVE_ITEMS).map(piece).collect()
+}

@@ -1,0 +1,120 @@
+//! Rights, and the grants that give them to a user.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use kubemq_broker::{Kind, wildcard};
+use serde::de::Error as _;
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
+use crate::rules::check_channel_pattern;
+
+/// A kind of access to a channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Action {
+    /// Receiving, peeking or subscribing.
+    Read,
+    /// Adding messages, which may create the channel.
+    Send,
+    /// Sending, and also purging, pausing, configuring or deleting the channel.
+    Write,
+}
+
+impl Action {
+    /// Every action.
+    pub const ALL: [Self; 3] = [Self::Read, Self::Send, Self::Write];
+
+    /// Returns its name in a grant.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Read => "read",
+            Self::Send => "send",
+            Self::Write => "write",
+        }
+    }
+
+    /// Returns the action with this name.
+    #[must_use]
+    pub fn from_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|action| action.name() == name)
+    }
+
+    /// Returns whether the right to this action also allows `other`.
+    pub(super) fn includes(self, other: Self) -> bool {
+        self == other || (self == Self::Write && other == Self::Send)
+    }
+}
+
+/// Rights on the channels of one kind that match a pattern.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Grant {
+    /// The kind of the channels.
+    #[serde(serialize_with = "serialize_kind", deserialize_with = "deserialize_kind")]
+    pub kind: Kind,
+    /// A channel name, in which `*` stands for one segment and a final `>` for all remaining ones.
+    pub pattern: String,
+    /// What it allows.
+    pub rights: BTreeSet<Action>,
+}
+
+impl Grant {
+    /// Validates a grant as an operator wrote it.
+    ///
+    /// # Errors
+    ///
+    /// What is wrong with the kind, the pattern or the rights.
+    pub fn parse(kind: &str, pattern: &str, rights: &[String]) -> Result<Self, String> {
+        let kind = parse_kind(kind)?;
+        check_channel_pattern(pattern)?;
+        if rights.is_empty() {
+            return Err("a grant needs at least one right: read, send or write".to_owned());
+        }
+
+        let parse_right = |name: &String| {
+            Action::from_name(name).ok_or_else(|| format!("unknown right `{name}`: use read, send or write"))
+        };
+        let rights = rights.iter().map(parse_right).collect::<Result<_, _>>()?;
+
+        Ok(Self { kind, pattern: pattern.to_owned(), rights })
+    }
+}
+
+fn parse_kind(name: &str) -> Result<Kind, String> {
+    let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name);
+    kind.ok_or_else(|| format!("unknown kind `{name}`: use one of {}", Kind::ALL.map(Kind::name).join(", ")))
+}
+
+fn serialize_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(kind.name())
+}
+
+fn deserialize_kind<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Kind, D::Error> {
+    parse_kind(&String::deserialize(deserializer)?).map_err(D::Error::custom)
+}
+
+/// What decides about the access of a user.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct UserRights {
+    /// The groups, to which the policy may give further rights.
+    pub groups: Arc<[String]>,
+    /// The user's own grants, and those of each of its groups.
+    pub grants: Vec<Arc<[Grant]>>,
+}
+
+impl UserRights {
+    /// Returns whether a grant allows `action` on a channel, or on all channels of a subscription with wildcards.
+    pub(super) fn allows(&self, kind: Kind, channel: &str, action: Action) -> bool {
+        self.patterns(kind, action).any(|pattern| wildcard::covers(pattern, channel))
+    }
+
+    /// Returns the patterns of the grants that allow `action`.
+    pub(super) fn patterns(&self, kind: Kind, action: Action) -> impl Iterator<Item = &str> {
+        self.grants
+            .iter()
+            .flat_map(|grants| grants.iter())
+            .filter(move |grant| grant.kind == kind && grant.rights.iter().any(|right| right.includes(action)))
+            .map(|grant| grant.pattern.as_str())
+    }
+}

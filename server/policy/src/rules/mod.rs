@@ -1,0 +1,118 @@
+//! Channel rules: settings for all channels of one kind whose names match a pattern.
+//!
+//! Rules come from this node's configuration file and from the catalog. Each node resolves them for the messages of its
+//! own clients, and puts what the state machine needs into each operation.
+//!
+//! The state machine never sees a rule. The sender's node puts bounds, key hashes and the priority into the operation
+//! (the gateway's `send/arrival`, for every way into a queue), so replicas cannot diverge over a rule. Bounds and
+//! de-duplication are decided when the entry is applied. The leader enforces order by key and priorities (the replica's
+//! `dispatch/queue.rs`). Its lists are not replicated, and a new leader rebuilds them from the state.
+//!
+//! `processingTimeout` is enforced by the consumer's gateway (`settle/timeouts.rs`), so a leader change does not touch
+//! it. While it runs, the connection may ignore pings (`server/ports/kubemq/src/grpc/keepalive.rs`). The gateway also
+//! counts how often consumers close without settling a message (`settle/closes.rs`), applies `batchWait`, and releases a
+//! batch that is too late for its client (`receive/batching.rs`). A queue's pause is a catalog document that every
+//! dispatcher follows (the replica's `dispatch/pauses.rs`).
+
+mod exemptions;
+mod rule;
+mod set;
+mod settings;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kubemq_broker::{Documents, Kind};
+use kubemq_formats::document::UnreadableDocument;
+use kubemq_runtime::sync::Notify;
+use parking_lot::RwLock;
+
+pub use self::exemptions::Exemption;
+pub use self::rule::{KINDS, MAX_PATTERN_BYTES, Rule, RuleError, Spec, check_channel_pattern};
+pub use self::set::{MAX_CACHED_CHANNELS, MAX_FILE_RULES_BYTES, RuleSet, check_file_rules, read_rule};
+pub use self::settings::{
+    Backoff, DedupSource, MAX_BACKOFF, MAX_BATCH_WAIT, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_PROCESSING_TIMEOUT,
+    OrderSource, SETTINGS, Settings, StartPolicy, Tag,
+};
+
+/// The prefix of the catalog documents that hold rules. The name continues with `KIND/PATTERN`, and the content is the
+/// rule's [`Spec`].
+pub const DOCUMENT_PREFIX: &str = "rules/";
+
+/// The rules that are in force on this node. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct Rules(Arc<Shared>);
+
+#[derive(Debug, Default)]
+struct Shared {
+    /// Lets a node without rules skip the lock.
+    has_rules: AtomicBool,
+    has_unreadable: AtomicBool,
+    current: RwLock<Arc<RuleSet>>,
+    changed: Notify,
+}
+
+impl Rules {
+    /// Returns the merged settings of a channel, or `None` if no rule matches it.
+    #[inline]
+    #[must_use]
+    pub fn resolve(&self, kind: Kind, channel: &str) -> Option<Arc<Settings>> {
+        if self.is_empty() { None } else { self.current().resolve(kind, channel) }
+    }
+
+    /// Fails if a rule for this channel is unreadable. Messages must then neither enter nor leave it.
+    ///
+    /// # Errors
+    ///
+    /// [`UnreadableDocument`] names the rule that is unreadable.
+    #[inline]
+    pub fn check(&self, kind: Kind, channel: &str) -> Result<(), UnreadableDocument> {
+        if self.0.has_unreadable.load(Ordering::Relaxed) { self.current().check(kind, channel) } else { Ok(()) }
+    }
+
+    /// Returns whether there are no rules at all.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        !self.0.has_rules.load(Ordering::Relaxed)
+    }
+
+    /// Returns the rules as they are now. A change replaces the whole set.
+    #[must_use]
+    pub fn current(&self) -> Arc<RuleSet> {
+        Arc::clone(&self.0.current.read())
+    }
+
+    /// Waits until `known` is no longer the current set. Cancel safe.
+    pub async fn replaced(&self, known: &Arc<RuleSet>) {
+        loop {
+            let changed = self.0.changed.notified();
+            if !Arc::ptr_eq(known, &self.current()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
+    /// Replaces the rules of the configuration file, which have passed [`check_file_rules`].
+    pub fn set_file_rules(&self, rules: Vec<Rule>) {
+        self.replace(|current| (current.file_rules() != rules).then(|| current.with_file_rules(rules)));
+    }
+
+    /// Takes the stored rules from the catalog.
+    pub fn update(&self, documents: &Documents) {
+        self.replace(|current| current.with_documents(documents));
+    }
+
+    fn replace(&self, change: impl FnOnce(&RuleSet) -> Option<RuleSet>) {
+        let mut current = self.0.current.write();
+        let Some(next) = change(&current) else { return };
+        self.0.has_rules.store(!next.is_empty(), Ordering::Relaxed);
+        self.0.has_unreadable.store(next.has_unreadable(), Ordering::Relaxed);
+        *current = Arc::new(next);
+        drop(current);
+        self.0.changed.notify_waiters();
+    }
+}

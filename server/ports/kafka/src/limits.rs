@@ -1,0 +1,13 @@
+//! The fixed limits of all layers, for the manual.
+
+pub use kubemq_formats::batches::{
+    MAX_BATCH_HEADERS, MAX_DECOMPRESSED_BYTES, MAX_FETCHED_BATCH_BYTES, MAX_WHOLE_BATCH_BYTES,
+};
+
+pub use crate::connection::{MAX_LOGIN_REQUEST_BYTES, MAX_REQUESTS_IN_FLIGHT};
+pub use crate::protocol::codec::MAX_LIST_ITEMS;
+pub use crate::session::{
+    MAX_GROUP_BYTES, MAX_MEMBER_BYTES, MAX_SESSION_TIMEOUT, MAX_STORED_BATCH_BYTES, MAX_TOTAL_METADATA_BYTES,
+    OFFSETS_INDEX_PERCENT,
+};
+pub use crate::shared::{CONTENDED_WRITE_TIMEOUT, IDLE_TIMEOUT, LOGIN_TIMEOUT, MAX_REQUEST_BYTES, WRITE_TIMEOUT};

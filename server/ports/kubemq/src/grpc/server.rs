@@ -1,0 +1,188 @@
+//! The gRPC port: its listener, and the setup of its connections.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
+use kubemq_access::port::{Listener, Port, Priority};
+use kubemq_access::{Admission, Audience, Connections, Disconnectable, PortKind};
+use kubemq_listener::http::{self, Handler, Open, Server};
+use kubemq_listener::tls::Protocol;
+use kubemq_node::OpenedNode;
+use kubemq_runtime::Clock;
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpListener;
+use tonic::body::Body;
+
+use super::calls::Calls;
+use super::connection::MonitoredConnection;
+use super::dead_clients::DeadClientDetector;
+use super::joined_io::JoinedIo;
+use super::keepalive::Keepalive;
+use super::{Durations, ServerInfo, standard_services};
+use crate::api::sizes::SizeRejections;
+
+const KIND: PortKind =
+    PortKind { connection_task: "grpc-connection", alpn: Protocol::Http2, audience: Audience::Clients };
+
+/// TCP keepalive settings. A dead client machine is detected after eleven seconds, even with data in flight (see
+/// [`DeadClientDetector`]). Until then, its client ids stay in use. A stalled process is not detected this way, because
+/// its kernel still responds; see [`Keepalive`].
+const TCP_KEEPALIVE: KeepaliveSettings =
+    KeepaliveSettings { idle_time: Duration::from_secs(5), interval: Duration::from_secs(2), max_probes: 3 };
+
+struct KeepaliveSettings {
+    idle_time: Duration,
+    interval: Duration,
+    max_probes: u32,
+}
+
+/// The gRPC server's settings.
+#[derive(Clone)]
+pub struct GrpcOptions {
+    /// The max size of a request or response, in bytes.
+    pub max_message_bytes: usize,
+    /// The host name that a ping reports. If empty, a generic name is used.
+    pub host: String,
+    /// The version reported to clients, which compare it with the versions that they know.
+    pub version: String,
+    /// The management port that a ping announces.
+    pub management_port: u16,
+    /// How long a client may be silent before it gets a keepalive ping.
+    pub keepalive_interval: Duration,
+    /// How long it may then take to respond.
+    pub keepalive_timeout: Duration,
+    /// Whether Go clients are told which of their polls are settled.
+    pub completes_go_polls: bool,
+}
+
+impl Default for GrpcOptions {
+    fn default() -> Self {
+        Self {
+            max_message_bytes: 100 * 1024 * 1024,
+            host: String::new(),
+            version: "2.6.0".to_owned(),
+            management_port: 0,
+            keepalive_interval: http::KEEP_ALIVE_INTERVAL,
+            keepalive_timeout: http::KEEP_ALIVE_TIMEOUT,
+            completes_go_polls: true,
+        }
+    }
+}
+
+/// KubeMQ's API over gRPC. Clones share their counters.
+#[derive(Clone)]
+pub struct GrpcPort {
+    address: SocketAddr,
+    pub(super) options: GrpcOptions,
+    server_info: Arc<ServerInfo>,
+    durations: Durations,
+    connections: Connections,
+}
+
+impl GrpcPort {
+    /// The [key](Listener::key) of its listener.
+    pub const KEY: &str = "grpc";
+
+    /// Creates the port of a server that starts now.
+    #[must_use]
+    pub fn new(address: SocketAddr, options: GrpcOptions, clock: &Clock) -> Self {
+        Self {
+            address,
+            server_info: Arc::new(ServerInfo::new(&options.host, &options.version, options.management_port, clock)),
+            options,
+            durations: Durations::default(),
+            connections: Connections::default(),
+        }
+    }
+
+    /// Returns a port with the default options, which is not meant to be bound.
+    #[cfg(test)]
+    pub fn for_tests() -> Self {
+        Self::new(([127, 0, 0, 1], 0).into(), GrpcOptions::default(), &Clock::real())
+    }
+
+    /// Returns what a ping reports.
+    #[must_use]
+    pub fn server_info(&self) -> &Arc<ServerInfo> {
+        &self.server_info
+    }
+
+    /// Returns the latencies of calls.
+    #[must_use]
+    pub fn durations(&self) -> &Durations {
+        &self.durations
+    }
+
+    /// Returns the counter of open connections.
+    #[must_use]
+    pub fn connections(&self) -> &Connections {
+        &self.connections
+    }
+}
+
+impl Port for GrpcPort {
+    fn attach(&self, node: &mut OpenedNode) {
+        crate::api::attach(node);
+    }
+
+    fn listeners(&self) -> Vec<Listener> {
+        let port = self.clone();
+
+        vec![Listener {
+            name: "gRPC",
+            key: Self::KEY,
+            task: "grpc",
+            setting: "grpc.port",
+            flag: "--grpc-port",
+            address: self.address,
+            priority: Priority::High,
+            advertised: None,
+            serve: Box::new(move |listener, _, admission| serve(listener, admission, port)),
+        }]
+    }
+}
+
+/// Serves until a shutdown has ended all calls, and then closes the connections.
+fn serve(listener: TcpListener, admission: Arc<Admission>, port: GrpcPort) -> BoxFuture<'static, ()> {
+    let open = open_connection(Arc::clone(&admission), port);
+    let server = Server { listener, options: admission.client_port(KIND), is_grpc: true, open };
+
+    server.serve(admission.runtime.clone(), async move { admission.final_stop.raised().await })
+}
+
+/// Returns the function that sets up each connection.
+fn open_connection(admission: Arc<Admission>, port: GrpcPort) -> Open {
+    let routes = standard_services::routes(Arc::clone(&admission)).prepare();
+    let KeepaliveSettings { idle_time, interval, max_probes } = TCP_KEEPALIVE;
+    let keepalive = TcpKeepalive::new().with_time(idle_time).with_interval(interval).with_retries(max_probes);
+    let dead_client_detector = DeadClientDetector::new(admission.runtime.clone(), idle_time + interval * max_probes);
+    let size_rejections = SizeRejections::default();
+
+    Arc::new(move |stream, peer, group| {
+        let socket = stream.socket();
+        SockRef::from(socket).set_tcp_keepalive(&keepalive).ok();
+        let endpoints = socket.local_addr().ok().zip(socket.peer_addr().ok());
+
+        let clock = admission.runtime.clock.clone();
+        let stream = MonitoredConnection::new(JoinedIo::new(stream, group), clock.clone(), port.connections.clone())
+            .with_dead_client_detection(&dead_client_detector, endpoints);
+        let mut info = stream.info(admission.security.connection_info(KIND, &peer));
+        let sizes = stream.observe_sizes(size_rejections.clone());
+        let connection = info.connection.clone();
+        let options = &port.options;
+        let stream = Keepalive::new(stream, connection, clock, options.keepalive_interval, options.keepalive_timeout);
+        let stream = Disconnectable::new(stream, &mut info);
+
+        let calls = Calls::new(Arc::clone(&admission), routes.clone(), &port, info, sizes, group.clone());
+        let handler: Handler = Box::new(move |request: http::Request| {
+            Arc::clone(&calls)
+                .handle(request.map(Body::new))
+                .map(|response| response.map(axum::body::Body::new))
+                .boxed()
+        });
+        (Box::new(stream), handler)
+    })
+}

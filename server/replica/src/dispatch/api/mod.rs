@@ -1,0 +1,90 @@
+//! The operations of the [`SharedState`], grouped by caller.
+//!
+//! Each operation is one critical section: it takes the lock once, unless it waits. Callers get read-only access to
+//! the state and never a mutable reference. A closure passed to an operation runs under the lock, so it must be short
+//! and must not call another operation.
+
+mod failover;
+mod index;
+mod queues;
+mod subscribers;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use kubemq_broker::{ChannelId, State};
+use parking_lot::Mutex;
+
+use self::failover::Failover;
+pub(crate) use self::index::Eviction;
+use self::index::IndexBlocks;
+pub use self::queues::DueTimers;
+use self::queues::Queues;
+use self::subscribers::Subscribers;
+use super::{Core, SharedState, View};
+
+impl SharedState {
+    /// Wraps a state, with a dispatcher that delivers nothing yet.
+    pub fn new(state: State) -> Self {
+        let core = Core::new(state);
+        Self { has_pauses: Arc::clone(&core.dispatch.pauses.any), core: Arc::new(Mutex::new(core)) }
+    }
+
+    /// Returns whether a queue is paused. This takes no lock unless some queue is.
+    #[inline]
+    #[must_use]
+    pub fn is_paused(&self, queue: ChannelId) -> bool {
+        self.has_pauses.load(Ordering::Relaxed) && self.core.lock().dispatch.pauses.contains(queue)
+    }
+
+    /// Reads this node's copy of the replicated state, which may lag behind the leader's.
+    pub fn read<T>(&self, read: impl FnOnce(&State) -> T) -> T {
+        read(&self.core.lock().state)
+    }
+
+    /// Reads this node's copy of the replicated state together with its deliveries, polls and subscribers.
+    pub fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
+        read(&View::new(&self.core.lock()))
+    }
+
+    /// Returns the operations on queues.
+    #[inline]
+    pub fn queues(&self) -> Queues<'_> {
+        Queues(&self.core)
+    }
+
+    /// Returns the operations on subscribers of stored events.
+    #[inline]
+    pub fn subscribers(&self) -> Subscribers<'_> {
+        Subscribers(&self.core)
+    }
+
+    /// Returns the operations that evict and load index blocks.
+    pub(crate) fn index_blocks(&self) -> IndexBlocks<'_> {
+        IndexBlocks(&self.core)
+    }
+
+    /// Returns the steps of a leader change.
+    pub fn failover(&self) -> Failover<'_> {
+        Failover(&self.core)
+    }
+
+    /// Replaces the state with one that was read from a snapshot.
+    pub fn restore(&self, state: State) {
+        self.core.lock().replace(state);
+    }
+
+    /// Waits until the log is applied up to `entry` on this node. Cancel safe.
+    pub async fn wait_until_applied(&self, entry: u64) {
+        loop {
+            let applied = {
+                let core = self.core.lock();
+                if core.state.entry() >= entry {
+                    return;
+                }
+                Arc::clone(&core.dispatch.applied).notified_owned()
+            };
+            applied.await;
+        }
+    }
+}

@@ -1,0 +1,206 @@
+//! Operations on queues: polls, messages in flight, delays and expiration.
+
+use std::sync::Arc;
+
+use kubemq_broker::{ChannelId, DropReason, Due, ExpiryKey, Kind, Name, Operation, Sequences, State};
+use kubemq_runtime::sync::Notify;
+use parking_lot::Mutex;
+use tokio::sync::futures::OwnedNotified;
+
+use crate::dispatch::{Bounds, Core, MessageSizes, Overflow, Poll, PollRequest, Reserved};
+
+/// A handle for the operations on queues. A `gateway` is the id of the node that a consumer is connected to.
+pub struct Queues<'a>(pub(super) &'a Arc<Mutex<Core>>);
+
+/// The result of `Queues::due_timers`.
+pub struct DueTimers {
+    /// The delayed messages to release now, and when to poll again.
+    pub due: Due,
+    /// Completes when index blocks were loaded, such as those that `due` lists as evicted.
+    pub loaded: OwnedNotified,
+    /// Whether the index has capacity for the messages that are due.
+    pub has_capacity: bool,
+}
+
+impl Queues<'_> {
+    /// Returns whether this node delivers messages, which it does only as the leader.
+    pub(crate) fn is_delivering(&self) -> bool {
+        self.0.lock().dispatch.is_delivering()
+    }
+
+    /// Creates a poll. It does nothing before its first [`Poll::next`].
+    pub fn poll(&self, wanted: PollRequest) -> Poll {
+        Poll::new(Arc::clone(self.0), wanted)
+    }
+
+    /// Returns up to `max` later messages of the keys of the sequences in `held`, without reserving them.
+    pub fn successors(&self, queue: &str, held: &[u64], max: usize) -> Vec<Reserved> {
+        self.0.lock().successors(queue, held, max)
+    }
+
+    /// Makes unsettled messages ready again, in their old positions.
+    pub fn release(&self, gateway: u64, channel: ChannelId, sequences: impl IntoIterator<Item = u64>) {
+        self.0.lock().release(gateway, channel, sequences);
+    }
+
+    /// Releases a message that is too large for its consumer. Only consumers that accept `bytes` get it from now on.
+    pub fn skip_oversized(&self, channel: ChannelId, sequence: u64, bytes: u64) {
+        self.0.lock().skip_oversized(channel, sequence, bytes);
+    }
+
+    /// Records that a remote leader skips a message because of its size.
+    pub(crate) fn note_oversized(&self, channel: ChannelId, sequence: u64, bytes: u64) {
+        self.0.lock().note_oversized(channel, sequence, bytes);
+    }
+
+    /// Records that a settlement of these messages is in progress.
+    pub fn mark_settling(&self, gateway: u64, channel: ChannelId, sequences: impl IntoIterator<Item = u64>) {
+        self.0.lock().mark_settling(gateway, channel, sequences);
+    }
+
+    /// Records that consumers at `gateway` hold these messages.
+    pub fn claim(&self, gateway: u64, channel: ChannelId, sequences: impl IntoIterator<Item = u64>) {
+        self.0.lock().claim(gateway, channel, sequences);
+    }
+
+    /// Withholds messages from consumers until they are settled or released. Returns those that were ready, in their
+    /// order, and how many of the others are in flight. Returns `None` if this node does not deliver messages.
+    pub(crate) fn reserve_for_settlement(
+        &self,
+        gateway: u64,
+        channel: ChannelId,
+        sequences: &[u64],
+    ) -> Option<(Vec<u64>, u64)> {
+        let mut core = self.0.lock();
+        core.dispatch.is_delivering().then(|| core.reserve_for_settlement(gateway, channel, sequences))
+    }
+
+    /// Claims messages that a remote leader reserved, if `may_claim` agrees. Returns whether it did. The check and the
+    /// claim are atomic, so a leader change either reports all of the messages to the next leader or prevents the
+    /// claim.
+    pub(crate) fn claim_if(&self, gateway: u64, reserved: &[Reserved], may_claim: impl FnOnce(&State) -> bool) -> bool {
+        let mut core = self.0.lock();
+        if !may_claim(&core.state) {
+            return false;
+        }
+
+        for messages in reserved.chunk_by(|one, next| one.channel == next.channel) {
+            let Some(first) = messages.first() else { continue };
+            core.claim(gateway, first.channel, messages.iter().map(|message| message.sequence));
+        }
+        true
+    }
+
+    /// Stops delivering a message whose body is unreadable here. `is_held` tells whether it was reserved for the caller
+    /// or only peeked at. Returns whether the message still exists and was not marked before.
+    pub fn mark_corrupt(&self, message: &Reserved, is_held: bool) -> bool {
+        self.0.lock().mark_corrupt(message, is_held)
+    }
+
+    /// Returns up to `max` ready messages from sequence `from` on without reserving them, and skips those that are in
+    /// backoff at `now`. Waits for the index block of the first one if that is evicted.
+    pub fn peek(&self, channel: &str, from: u64, max: usize, now: u64) -> impl Future<Output = Vec<Reserved>> + use<> {
+        let core = Arc::clone(self.0);
+        let channel = channel.to_owned();
+        async move {
+            loop {
+                let loaded = {
+                    let mut core = core.lock();
+                    let (visible, is_evicted) = core.visible(&channel, from, max, now);
+                    if !visible.is_empty() || !is_evicted {
+                        return visible;
+                    }
+                    core.dispatch.evicted.loaded()
+                };
+                loaded.await;
+            }
+        }
+    }
+
+    /// Returns whether a queue may have a message that is ready at `now`. A follower does not know which ones are in flight
+    /// at other nodes.
+    pub fn may_have_ready(&self, channel: &str, now: u64) -> bool {
+        let mut core = self.0.lock();
+        if core.state.channel(Kind::Queue, channel).is_some_and(|queue| core.dispatch.pauses.contains(queue.id())) {
+            return false;
+        }
+
+        let (visible, is_evicted) = core.visible(channel, 0, 1, now);
+        is_evicted || !visible.is_empty()
+    }
+
+    /// Returns a signal for the next message that becomes ready in a queue, which need not exist.
+    pub fn watch(&self, channel: &str) -> Arc<Notify> {
+        self.0.lock().watch(channel)
+    }
+
+    /// Returns the operation that removes a queue's current messages, except those in flight and those that are
+    /// corrupt here. Returns `None` if there is no such queue.
+    pub(crate) fn purge_operation(&self, channel: &str) -> Option<Operation> {
+        let core = self.0.lock();
+        let queue = core.state.channel(Kind::Queue, channel)?;
+        Some(Operation::Purge {
+            kind: Kind::Queue,
+            channel: Name::new(channel).ok()?,
+            upto: queue.next_sequence().saturating_sub(1),
+            in_flight: core.exempt_from_purge(queue.id()).into_iter().collect(),
+        })
+    }
+
+    /// Scans `max` expiry lists, starting at `from`. Returns the messages that have expired at `now` and are not in
+    /// flight, and where to continue.
+    pub fn expired(&self, from: ExpiryKey, now: u64, max: usize) -> (Vec<(ChannelId, Sequences)>, Option<ExpiryKey>) {
+        self.0.lock().expired(from, now, max)
+    }
+
+    /// Returns up to `max` delayed messages that are due at `now`, and requests the evicted index blocks of those that
+    /// are due within `ahead` nanoseconds.
+    pub fn due_timers(
+        &self,
+        now: u64,
+        ahead: u64,
+        max: usize,
+        has_capacity: impl FnOnce(&State) -> bool,
+        max_reloads: impl FnOnce(&State) -> usize,
+    ) -> DueTimers {
+        let mut core = self.0.lock();
+        let due = core.state.due(now, ahead, max);
+        let reloads = max_reloads(&core.state);
+        core.dispatch.evicted.request_all(due.evicted.iter().copied().take(reloads));
+        DueTimers { due, loaded: core.dispatch.evicted.loaded(), has_capacity: has_capacity(&core.state) }
+    }
+
+    /// Gives a queue that is due at `now` its turn, in which backoffs end and long scans continue. Returns when the next
+    /// one is due.
+    pub fn wake(&self, now: u64) -> Option<u64> {
+        self.0.lock().wake(now)
+    }
+
+    /// Returns the signal for a queue that is due earlier than [`Queues::wake`] has said.
+    pub fn earlier_wakeup_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.0.lock().dispatch.wakeups.signal)
+    }
+
+    /// Withholds the oldest messages from sequence `from` on by which a queue exceeds its bounds, until they are settled
+    /// or released.
+    pub fn reserve_overflow(
+        &self,
+        gateway: u64,
+        channel: ChannelId,
+        bounds: Bounds,
+        from: u64,
+        sizes: &MessageSizes,
+    ) -> Overflow {
+        self.0.lock().reserve_overflow(gateway, channel, bounds, from, sizes)
+    }
+
+    /// Returns the signal for a new timer that is due before all others.
+    pub fn earlier_timer_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.0.lock().dispatch.timer_set)
+    }
+
+    /// Returns how many messages were dropped for `reason` since the last call, and a summary by queue.
+    pub fn take_unreported_drops(&self, reason: DropReason) -> Option<(u64, String)> {
+        self.0.lock().dispatch.drops.take_unreported(reason)
+    }
+}

@@ -1,0 +1,230 @@
+//! Matches polls with messages. A poll takes the messages that are ready, or else joins the wait queue of its channel
+//! until that is served.
+
+use std::sync::Arc;
+
+use kubemq_broker::{ChannelId, Kind};
+use kubemq_runtime::sync::Notify;
+use parking_lot::Mutex;
+
+use super::queue::Demand;
+use super::{Core, Reserved, WaitingPoll};
+
+/// The parameters of a poll.
+#[derive(Clone, Debug)]
+pub struct PollRequest {
+    /// The node that the consumer is connected to.
+    pub gateway: u64,
+    /// The queue, which need not exist.
+    pub channel: Arc<str>,
+    /// The maximum size of one message, in bytes.
+    pub max_bytes: u64,
+}
+
+/// A poll of one queue, which need not exist.
+pub struct Poll {
+    core: Arc<Mutex<Core>>,
+    request: PollRequest,
+    /// Its id in the dispatcher, assigned when it first has to wait.
+    id: Option<u64>,
+    notify: Arc<Notify>,
+    /// The cluster time at which it was opened, or 0.
+    opened_at: u64,
+}
+
+impl Poll {
+    pub(super) fn new(core: Arc<Mutex<Core>>, request: PollRequest) -> Self {
+        Self { core, request, id: None, notify: Arc::new(Notify::new()), opened_at: 0 }
+    }
+
+    /// Sets the current cluster time. While the log is idle, the dispatcher would not know that a backoff has ended, and
+    /// a poll without a wait would get nothing.
+    pub(crate) fn opened_at(mut self, now: u64) -> Self {
+        self.opened_at = now;
+        self
+    }
+
+    /// Reserves and returns up to `want` messages. If there are none, the poll joins the channel's wait queue.
+    pub fn next(&mut self, want: usize) -> Vec<Reserved> {
+        let mut core = self.core.lock();
+        let core = &mut *core;
+        if let Some(poll) = self.id.and_then(|id| core.dispatch.polls.get_mut(&id)) {
+            let reserved = std::mem::take(&mut poll.reserved);
+            poll.want = want.saturating_sub(reserved.len());
+            if !reserved.is_empty() || poll.queued {
+                return reserved;
+            }
+        }
+
+        let channel = core.state.channel(Kind::Queue, &self.request.channel);
+        let mut reserved = Vec::new();
+        if let Some(channel) = channel {
+            let dispatch = core.dispatch.channels.entry(channel.id()).or_default();
+            // Earlier polls come first, unless they may be waiting only because the ready messages are too large.
+            let is_next = dispatch.queue.is_empty() || !dispatch.oversized.is_empty();
+            if is_next && !core.dispatch.pauses.contains(channel.id()) {
+                let allowed = core.dispatch.in_flight.allowance(want);
+                let PollRequest { gateway, max_bytes, .. } = self.request;
+                let now = core.dispatch.wakeups.now(core.state.time()).max(self.opened_at);
+                let demand = Demand { gateway, want: allowed, max_bytes, now };
+                let evicted = dispatch.reserve(channel, demand, &mut reserved);
+                core.dispatch.evicted.request(channel.id(), evicted);
+                core.dispatch.wakeups.schedule(channel.id(), dispatch);
+                core.dispatch.in_flight.acquire_allowed(reserved.len());
+            }
+
+            if !reserved.is_empty() {
+                return reserved;
+            }
+            if core.dispatch.in_flight.is_full() {
+                core.dispatch.in_flight.mark_blocked(channel.id());
+            }
+        }
+
+        let next_poll = &mut core.dispatch.next_poll;
+        let id = *self.id.get_or_insert_with(|| {
+            *next_poll += 1;
+            *next_poll
+        });
+        let waiting = core.dispatch.polls.entry(id).or_insert_with(|| WaitingPoll {
+            gateway: self.request.gateway,
+            channel: Arc::clone(&self.request.channel),
+            want,
+            max_bytes: self.request.max_bytes,
+            queued: false,
+            reserved: Vec::new(),
+            notify: Arc::clone(&self.notify),
+        });
+
+        debug_assert!(!waiting.queued, "poll {id} would be in the wait queue twice");
+        debug_assert!(waiting.reserved.is_empty(), "poll {id} would wait although it has messages");
+        waiting.want = want;
+        waiting.queued = true;
+        match channel {
+            Some(channel) => core.dispatch.channels.entry(channel.id()).or_default().queue.push_back(id),
+            None => core.dispatch.absent_polls.entry(Arc::clone(&self.request.channel)).or_default().push_back(id),
+        }
+        reserved
+    }
+
+    /// Completes when messages were reserved since the last call of [`Poll::next`]. Cancel safe.
+    pub fn changed(&self) -> impl Future<Output = ()> + Send {
+        self.notify.notified()
+    }
+
+    /// Returns whether more messages may be available once an index block is loaded or a long scan has ended.
+    #[inline]
+    pub fn has_more(&self) -> bool {
+        self.core.lock().has_more(&self.request.channel)
+    }
+
+    /// Returns whether this node delivers no messages at the moment.
+    #[inline]
+    pub fn is_withheld(&self) -> bool {
+        self.core.lock().dispatch.in_flight.is_full()
+    }
+}
+
+impl Drop for Poll {
+    fn drop(&mut self) {
+        let Some(id) = self.id else { return };
+        let mut core = self.core.lock();
+        let core = &mut *core;
+        debug_assert!(core.dispatch.polls.contains_key(&id), "poll {id} was forgotten while it was open");
+        let Some(poll) = core.dispatch.polls.remove(&id) else { return };
+        if poll.queued {
+            if let Some(queue) = core.dispatch.absent_polls.get_mut(&self.request.channel) {
+                queue.retain(|other| *other != id);
+                if queue.is_empty() {
+                    core.dispatch.absent_polls.remove(&self.request.channel);
+                }
+            }
+            if let Some(channel) = core.state.channel(Kind::Queue, &self.request.channel)
+                && let Some(dispatch) = core.dispatch.channels.get_mut(&channel.id())
+            {
+                dispatch.queue.retain(|other| *other != id);
+                core.dispatch.remove_if_idle(channel.id());
+            }
+        }
+
+        // Release them one by one: if the queue was deleted and recreated, they belong to different channels.
+        for message in poll.reserved {
+            core.release(self.request.gateway, message.channel, [message.sequence]);
+        }
+    }
+}
+
+impl Core {
+    /// Assigns the ready messages of a channel to its waiting polls, first come first served.
+    pub(super) fn serve(&mut self, id: ChannelId) {
+        let Some(channel) = self.state.channel_by_id(id) else { return };
+        if channel.kind() != Kind::Queue {
+            self.wake_subscribers(id);
+            self.dispatch.fetches.wake(id);
+            return;
+        }
+
+        // Polls and peeks may have started before the queue existed.
+        if let Some(polls) = self.dispatch.absent_polls.remove(channel.name()) {
+            self.dispatch.channels.entry(id).or_default().queue.extend(polls);
+        }
+        self.dispatch.absent_watchers.notify(channel.name());
+
+        let Some(dispatch) = self.dispatch.channels.get_mut(&id) else { return };
+        dispatch.watchers.notify();
+        if self.dispatch.pauses.contains(id) {
+            return self.dispatch.remove_if_idle(id);
+        }
+
+        let mut position = 0;
+        let now = self.dispatch.wakeups.now(self.state.time());
+        while let Some(next) = dispatch.queue.get(position).copied() {
+            let Some(poll) = self.dispatch.polls.get_mut(&next) else {
+                dispatch.queue.remove(position);
+                continue;
+            };
+
+            debug_assert!(poll.queued, "poll {next} is in a wait queue but not marked as queued");
+            debug_assert_eq!(&poll.channel, channel.name(), "poll {next} waits at another queue than its own");
+
+            let before = poll.reserved.len();
+            let want = self.dispatch.in_flight.allowance(poll.want);
+            let demand = Demand { gateway: poll.gateway, want, max_bytes: poll.max_bytes, now };
+            let evicted = dispatch.reserve(channel, demand, &mut poll.reserved);
+            self.dispatch.evicted.request(id, evicted);
+            self.dispatch.wakeups.schedule(id, dispatch);
+
+            let got = poll.reserved.len() - before;
+            self.dispatch.in_flight.acquire_allowed(got);
+            // The limit ended this reservation, so the queue may have more ready messages.
+            if want < poll.want && got == want {
+                self.dispatch.in_flight.mark_blocked(id);
+            }
+            if got > 0 {
+                poll.want -= got;
+                poll.notify.notify_one();
+            }
+
+            if poll.want == 0 {
+                poll.queued = false;
+                dispatch.queue.remove(position);
+            } else if dispatch.oversized.is_empty() {
+                // Nothing more can be delivered now, so the later polls would get nothing either.
+                return;
+            } else {
+                // The remaining messages are too large for this poll, but a later one may accept them.
+                position += 1;
+            }
+        }
+
+        self.dispatch.remove_if_idle(id);
+    }
+
+    /// Serves the channels that the in-flight limit blocked, in round-robin order, while there is capacity.
+    pub(super) fn serve_blocked_channels(&mut self) {
+        // This terminates: a channel is blocked again only when no capacity is left.
+        while let Some(channel) = self.dispatch.in_flight.next_blocked() {
+            self.serve(channel);
+        }
+    }
+}

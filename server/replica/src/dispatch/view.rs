@@ -1,0 +1,83 @@
+//! A consistent, read-only view of a node's replicated state and deliveries, for maintenance and monitoring.
+
+use kubemq_broker::{ChannelId, DropReason, State, SubscriberKey};
+
+use super::Core;
+
+/// A read-only view of the dispatcher. No entry is applied while it exists, so use it briefly.
+pub struct View<'a>(&'a Core);
+
+impl<'a> View<'a> {
+    pub(super) fn new(core: &'a Core) -> Self {
+        Self(core)
+    }
+
+    /// Returns this node's copy of the replicated state.
+    #[must_use]
+    #[inline]
+    pub fn state(&self) -> &State {
+        &self.0.state
+    }
+
+    /// Returns how many subscribers of stored events a channel has.
+    #[must_use]
+    pub fn subscriber_count(&self, channel: &str) -> usize {
+        self.0.dispatch.subscriptions.count(channel)
+    }
+
+    /// Returns whether a subscriber has a subscription to a channel. The leader knows that of every node's groups.
+    pub fn is_subscribed(&self, channel: &str, subscriber: &SubscriberKey) -> bool {
+        self.0.dispatch.subscriptions.contains(channel, subscriber)
+    }
+
+    /// Returns how many messages are in flight or being settled, and the limit.
+    #[must_use]
+    pub fn in_flight(&self) -> (usize, usize) {
+        (self.0.dispatch.in_flight(), self.0.dispatch.max_in_flight())
+    }
+
+    /// Returns whether an operator has paused a queue.
+    #[must_use]
+    pub fn is_paused(&self, queue: ChannelId) -> bool {
+        self.0.dispatch.pauses.contains(queue)
+    }
+
+    /// Returns whether a message is in flight or being settled. The leader knows that of every node's consumers, and a
+    /// follower only of its own.
+    pub fn is_in_flight(&self, queue: ChannelId, sequence: u64) -> bool {
+        self.0.dispatch.channels.get(&queue).is_some_and(|dispatch| dispatch.in_flight.contains(sequence))
+    }
+
+    /// Returns whether a client polls the channel, holds one of its messages or subscribes to its stored events.
+    pub fn is_used(&self, channel: ChannelId) -> bool {
+        self.0.is_used(channel)
+    }
+
+    /// Returns how many consumers wait on a queue; at least one while a consumer holds or peeks at its messages.
+    pub fn consumer_count(&self, channel: ChannelId) -> usize {
+        self.0.consumer_count(channel)
+    }
+
+    /// Returns the sequence and size of the first message of a queue that was skipped and exceeds `max_bytes`.
+    pub fn first_oversized(&self, channel: &str, max_bytes: u64) -> Option<(u64, u64)> {
+        self.0.first_oversized(channel, max_bytes)
+    }
+
+    /// Returns how many polls are waiting.
+    #[must_use]
+    pub fn polls(&self) -> usize {
+        self.0.dispatch.waiting_polls()
+    }
+
+    /// Returns how many messages were dropped without being processed, by queue and reason. Covers the time since this
+    /// process started during which it was the leader.
+    pub fn drops(&self) -> impl Iterator<Item = (&str, DropReason, u64)> {
+        self.0.dispatch.drops.iter()
+    }
+
+    /// Returns how many stored events are prefetched and wait for their connections.
+    #[must_use]
+    pub fn waiting_events(&self) -> usize {
+        self.0.dispatch.subscriptions.waiting_events()
+    }
+}
