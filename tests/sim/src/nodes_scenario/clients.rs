@@ -251,7 +251,8 @@ impl ClientContext {
         request: Requested,
     ) -> Option<Vec<Observation>> {
         let now = self.scenario.cluster.world().now();
-        let (offset, received) = (self.running.node.gateway().time().offset(), self.time());
+        let offset = self.running.node.gateway().time().offset();
+        let received = self.time();
         let at_follower = self.leadership().node != self.node;
         // The node's cluster time may have stepped back if it has heard from another leader since the request.
         let taken = request.time.min(received);
