@@ -48,7 +48,7 @@ pub struct OpenedNode {
     peers: Arc<dyn Peers>,
     identity: Identity,
     is_new: bool,
-    added_tasks: Vec<(&'static str, BoxFuture<'static, ()>)>,
+    added_tasks: Vec<(&'static str, OnFailure, BoxFuture<'static, ()>)>,
     routes: BTreeMap<Route, RequestHandler>,
 }
 
@@ -241,7 +241,12 @@ impl OpenedNode {
 
     /// Adds a background task. It starts and stops with the node, and the node stops if it fails.
     pub fn add_task(&mut self, name: &'static str, task: BoxFuture<'static, ()>) {
-        self.added_tasks.push((name, task));
+        self.added_tasks.push((name, OnFailure::StopNode, task));
+    }
+
+    /// Like [`Self::add_task`], for a task that the node can run without. Its failure is only logged.
+    pub fn add_noncritical_task(&mut self, name: &'static str, task: BoxFuture<'static, ()>) {
+        self.added_tasks.push((name, OnFailure::Log, task));
     }
 
     /// Has `handler` serve the requests that other nodes send to a route. The node rejects those to any other route.
@@ -287,7 +292,8 @@ impl OpenedNode {
         let spawner = &replica.runtime().tasks;
         let critical = |name, task: BoxFuture<'static, ()>| spawner.spawn(name, OnFailure::StopNode, task);
 
-        let mut tasks: Vec<_> = added_tasks.into_iter().map(|(name, task)| critical(name, task)).collect();
+        let mut tasks: Vec<_> =
+            added_tasks.into_iter().map(|(name, on_failure, task)| spawner.spawn(name, on_failure, task)).collect();
         let tracking = level::track_identity(Catalog::new(replica), replica.leadership().clone(), identity.clone());
         tasks.push(critical("level", Box::pin(LevelRaiser::new(replica).run(Arc::clone(peers), options.protocol))));
         tasks.push(critical("identity", Box::pin(tracking)));

@@ -146,7 +146,8 @@ impl Port for KafkaPort {
         for listener in LISTENERS {
             let address = self.advertised_address(listener).get().cloned();
             let kafka = kafka.clone();
-            node.add_task("kafka-address", Box::pin(async move { kafka.advertise(listener, address).await }));
+            let advertising = async move { kafka.advertise(listener, address).await };
+            node.add_noncritical_task("kafka-address", Box::pin(advertising));
         }
 
         *self.0.kafka.lock() = Some(kafka);
