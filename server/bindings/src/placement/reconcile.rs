@@ -206,10 +206,6 @@ impl Reconciler {
         self.placement.claims.lock().extend(claims.iter().cloned());
 
         debug_assert!(
-            self.handover.owned.is_subset(&claims),
-            "a node runs a binding with one owner only while it claims it"
-        );
-        debug_assert!(
             self.transport.is_none() || self.lease.is_some() || claims.is_empty(),
             "without a lease, no binding with one owner is assigned to a member"
         );

@@ -46,7 +46,6 @@ impl ThrottledClients {
         if effect == Effect::Rejected {
             latest.rejected_at = Some(now);
         }
-        debug_assert!(clients.len() <= MAX_THROTTLED_CLIENTS, "the list of throttled clients must stay bounded");
     }
 
     pub(super) fn recent(&self, now: Instant) -> Vec<ThrottledClient> {

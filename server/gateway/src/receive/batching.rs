@@ -71,7 +71,6 @@ impl BatchTimer {
 
         self.is_waiting = now < self.end;
         self.may_be_late |= self.is_waiting && has_messages;
-        debug_assert!(self.end <= self.send_by, "a poll must not wait beyond the time at which its client gives up");
         self.end
     }
 

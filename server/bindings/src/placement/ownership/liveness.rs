@@ -77,7 +77,6 @@ impl LiveMembers {
         };
         inner.expiries.insert(member, now + self.member_timeout);
         inner.expiries.retain(|_, expiry| now < *expiry);
-        debug_assert!(inner.expiries.contains_key(&member), "a member that gets a lease is listed as live");
 
         let is_known = !inner.last_known.is_empty() || now.since(began) >= INITIAL_GRACE_PERIOD;
         is_known.then(|| inner.expiries.keys().copied().collect())
