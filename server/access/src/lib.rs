@@ -23,7 +23,7 @@ pub use self::auth::{
 
 /// Signs and verifies tokens, and decodes their keys.
 pub mod tokens {
-    pub use crate::auth::algorithm::SignatureAlgorithm;
+    pub use crate::auth::algorithm::{SignatureAlgorithm, UnknownAlgorithm};
     pub use crate::auth::tokens::TokenRules;
     pub use crate::auth::{
         CLIENT_ID_CLAIM, IssueError, Refresh, SharedKeys, Verifier, decode_if_base64, decode_json_list, sign,

@@ -31,7 +31,7 @@ pub use self::issue::{Grant, issue};
 pub use self::load::{check_provider_files, key_list_mistake, start};
 pub use self::provider::{Provider, ProviderFiles};
 pub use self::reload::{FILE_POLL_INTERVAL, Reload, WatchedSources, read};
-pub use self::source::{MAX_SOURCE_BYTES, Source};
+pub use self::source::{MAX_SOURCE_BYTES, Source, SourceError};
 
 /// A node's security settings. By default, everything is disabled.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

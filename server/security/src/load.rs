@@ -115,7 +115,8 @@ async fn start_tls(
 ) -> Result<Tls, SecurityError> {
     let sources = certificates.sources();
     let what = "the server certificate";
-    let texts = read(&sources, runtime).await.map_err(|reason| SecurityError::Unreadable { what, reason })?;
+    let texts =
+        read(&sources, runtime).await.map_err(|error| SecurityError::Unreadable { what, reason: error.to_string() })?;
     let tls = Tls::new(ServerConfigs::read(&texts)?);
     EXPIRY_NAMES.record(&texts, expiries);
     if sources.iter().any(|source| matches!(source, Source::File(_))) {
@@ -151,10 +152,10 @@ async fn start_policy(
         }
         (Err(reason), Source::Url(_)) => {
             tracing::error!("cannot read the policy; denying all requests until it is loaded: {reason}");
-            status.set_failed(what, &reason, false);
+            status.set_failed(what, &reason.to_string(), false);
             (Access::with_policy(Policy::deny_all()), None)
         }
-        (Err(reason), _) => return Err(SecurityError::Unreadable { what, reason }),
+        (Err(reason), _) => return Err(SecurityError::Unreadable { what, reason: reason.to_string() }),
     };
     if let Some(reload_interval) = source.poll_interval(reload_interval, loaded.is_some()) {
         let shared = access.clone();
@@ -213,10 +214,10 @@ async fn start_verifier(
         }
         (Err(reason), Source::Url(_) | Source::Provider(_)) => {
             tracing::error!("cannot read the token keys; rejecting their tokens until they are loaded: {reason}");
-            status.set_failed(what, &reason, false);
+            status.set_failed(what, &reason.to_string(), false);
             None
         }
-        (Err(reason), _) => return Err(SecurityError::Unreadable { what, reason }),
+        (Err(reason), _) => return Err(SecurityError::Unreadable { what, reason: reason.to_string() }),
     };
     let Some(reload_interval) = source.poll_interval(Some(KEY_REFRESH_INTERVAL), loaded.is_some()) else {
         return Ok(Verifier { keys, rules, refresh: None });

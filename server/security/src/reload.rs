@@ -8,7 +8,7 @@ use kubemq_runtime::sync::{Notify, watch};
 use kubemq_runtime::{Instant, OnFailure, Runtime};
 use kubemq_status::ProtectionStatus;
 
-use super::source::Source;
+use super::source::{Source, SourceError};
 
 /// How often files are polled.
 pub const FILE_POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -89,7 +89,7 @@ async fn poll_sources(
         }
 
         let problem = match read(&sources, &runtime).await {
-            Err(problem) => Some(problem),
+            Err(error) => Some(error.to_string()),
             Ok(texts) if loaded.as_ref() == Some(&texts) => invalid.clone(),
             Ok(texts) => {
                 invalid = apply(&texts).err();
@@ -126,7 +126,7 @@ async fn poll_sources(
 /// # Errors
 ///
 /// The error of the first source that cannot be read.
-pub async fn read(sources: &[Source], runtime: &Runtime) -> Result<Vec<String>, String> {
+pub async fn read(sources: &[Source], runtime: &Runtime) -> Result<Vec<String>, SourceError> {
     let mut texts = Vec::with_capacity(sources.len());
     for source in sources {
         texts.push(source.read(runtime).await?);

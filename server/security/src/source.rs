@@ -64,19 +64,25 @@ fn host(url: &str) -> &str {
     }
 }
 
+/// A [`Source`] could not be read. The message names the source and the cause.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct SourceError(String);
+
 impl Source {
     /// Reads the current contents.
     ///
     /// # Errors
     ///
-    /// A message that names the source and the cause.
-    pub async fn read(&self, runtime: &Runtime) -> Result<String, String> {
-        match self {
+    /// If the file or the URL cannot be read.
+    pub async fn read(&self, runtime: &Runtime) -> Result<String, SourceError> {
+        let contents = match self {
             Self::Text(text) => Ok(text.clone()),
             Self::File(path) => load_file(path, runtime).await,
             Self::Url(url) => self.with_timeout(fetch(url, &FetchOptions::default()), runtime).await,
             Self::Provider(provider) => self.with_timeout(provider.fetch_keys(runtime), runtime).await,
-        }
+        };
+        contents.map_err(SourceError)
     }
 
     /// Returns the URL, unless the source is on this machine.
@@ -186,12 +192,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("key");
         let source = Source::File(path.clone());
-        assert!(source.read(&runtime).await.unwrap_err().starts_with(&format!("{} cannot be read", path.display())));
+        let error = source.read(&runtime).await.unwrap_err().to_string();
+        assert!(error.starts_with(&format!("{} cannot be read", path.display())));
         std::fs::write(&path, "secret").unwrap();
         assert_eq!(source.read(&runtime).await.unwrap(), "secret");
         std::fs::write(&path, vec![b' '; 4 * 1024 * 1024 + 1]).unwrap();
-        assert!(source.read(&runtime).await.unwrap_err().ends_with("it is larger than 4194304 bytes"));
-        let error = Source::File(directory.path().to_owned()).read(&runtime).await.unwrap_err();
+        assert!(source.read(&runtime).await.unwrap_err().to_string().ends_with("it is larger than 4194304 bytes"));
+        let error = Source::File(directory.path().to_owned()).read(&runtime).await.unwrap_err().to_string();
         assert!(error.ends_with("it is not a regular file"), "{error}");
     }
 }

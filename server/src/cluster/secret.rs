@@ -14,7 +14,7 @@ use kubemq_listener::tls::{ClientAuth, Protocol, server_config};
 use kubemq_peers::{PeerTls, Secret};
 use kubemq_runtime::Runtime;
 use kubemq_security::{
-    Certificates, ExpiryNames, FILE_POLL_INTERVAL, Reload, Source, WatchedSources, crypto_provider, read,
+    Certificates, ExpiryNames, FILE_POLL_INTERVAL, Reload, Source, SourceError, WatchedSources, crypto_provider, read,
 };
 use kubemq_status::{CertificateExpiries, ProtectionStatus};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, PKCS_ED25519};
@@ -65,7 +65,7 @@ pub enum SecretError {
     ShortSecondary,
     /// The secret could not be read.
     #[error("cannot read the cluster secret: {0}")]
-    Unreadable(String),
+    Unreadable(SourceError),
     /// The certificate, its key or its CA is invalid.
     #[error("this node's cluster certificate cannot be used: {0}")]
     Certificates(String),
@@ -116,7 +116,7 @@ async fn from_certificates(
     runtime: &Runtime,
 ) -> Result<Secret, SecretError> {
     let sources = certificates.sources();
-    let texts = read(&sources, runtime).await.map_err(SecretError::Certificates)?;
+    let texts = read(&sources, runtime).await.map_err(|error| SecretError::Certificates(error.to_string()))?;
     let secret = Secret::new(certificates::peer_tls(&texts).map_err(SecretError::Certificates)?);
     EXPIRY_NAMES.record(&texts, expiries);
     let replaced = secret.clone();

@@ -87,8 +87,8 @@ impl CreateToken {
             Failure::Failed("the configuration is invalid".to_owned())
         })?;
         let tokens = config.security.local_tokens.or(config.security.tokens);
-        let requested =
-            self.signature_type.as_deref().map(SignatureAlgorithm::from_name).transpose().map_err(Failure::Usage)?;
+        let requested = self.signature_type.as_deref().map(SignatureAlgorithm::from_name).transpose();
+        let requested = requested.map_err(|error| Failure::Usage(error.to_string()))?;
         let algorithm = requested.or(tokens.as_ref().and_then(|tokens| tokens.algorithm));
         let Some(algorithm) = algorithm else {
             let text = "the signature type is unknown: pass the server's configuration with --config, or use \

@@ -3,7 +3,7 @@
 use kubemq_access::tokens::decode_json_list;
 use kubemq_policy::routing::{RouteTable, Routing, TableError};
 use kubemq_runtime::Runtime;
-use kubemq_security::{Reload, Source, WatchedSources};
+use kubemq_security::{Reload, Source, SourceError, WatchedSources};
 use kubemq_status::ProtectionStatus;
 
 use crate::config::RoutingOptions;
@@ -13,7 +13,7 @@ use crate::config::RoutingOptions;
 pub enum RoutingError {
     /// The table cannot be read.
     #[error("cannot read the routing table: {0}")]
-    Unreadable(String),
+    Unreadable(SourceError),
     /// The table is invalid.
     #[error(transparent)]
     Invalid(#[from] TableError),

@@ -17,16 +17,11 @@ impl SignatureAlgorithm {
     /// # Errors
     ///
     /// If the algorithm is not supported.
-    pub fn from_name(name: &str) -> Result<Self, String> {
+    pub fn from_name(name: &str) -> Result<Self, UnknownAlgorithm> {
         let name = name.trim();
         let normalized =
             if name.eq_ignore_ascii_case("EdDSA") { "EdDSA".to_owned() } else { name.to_ascii_uppercase() };
-        Algorithm::from_str(&normalized).map(Self).map_err(|_| {
-            format!(
-                "invalid jwt signature method {name:?}: use HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, \
-                 PS512, ES256, ES384 or EdDSA"
-            )
-        })
+        Algorithm::from_str(&normalized).map(Self).map_err(|_| UnknownAlgorithm(name.to_owned()))
     }
 
     /// Returns whether the algorithm uses a shared secret, so that anyone who can verify a token can also sign one.
@@ -35,6 +30,14 @@ impl SignatureAlgorithm {
         self.0.family() == AlgorithmFamily::Hmac
     }
 }
+
+/// A name that is not that of a supported [`SignatureAlgorithm`].
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "invalid jwt signature method {0:?}: use HS256, HS384, HS512, RS256, RS384, RS512, PS256, PS384, PS512, ES256, \
+     ES384 or EdDSA"
+)]
+pub struct UnknownAlgorithm(String);
 
 /// Why a token could not be issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

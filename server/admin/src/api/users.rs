@@ -388,7 +388,7 @@ pub(super) fn parse_grants(grants: &[UserGrant]) -> Result<Vec<Grant>, Problem> 
 
     let parsed = grants.iter().enumerate().map(|(index, grant)| {
         Grant::parse(grant.kind.name(), &grant.pattern, &grant.rights)
-            .map_err(|reason| Problem::invalid(format!("/spec/grants/{index}"), reason))
+            .map_err(|error| Problem::invalid(format!("/spec/grants/{index}"), error.to_string()))
     });
     parsed.collect()
 }

@@ -7,7 +7,7 @@ use kubemq_broker::{Kind, wildcard};
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::rules::check_channel_pattern;
+use crate::rules::{PatternError, check_channel_pattern};
 
 /// A kind of access to a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -59,31 +59,50 @@ pub struct Grant {
     pub rights: BTreeSet<Action>,
 }
 
+/// Why a grant is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GrantError {
+    /// No kind of channel has this name.
+    #[error("unknown kind `{0}`: use one of {kinds}", kinds = kind_names())]
+    UnknownKind(String),
+    /// The pattern is invalid.
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
+    /// The list of rights is empty.
+    #[error("a grant needs at least one right: read, send or write")]
+    NoRights,
+    /// No right has this name.
+    #[error("unknown right `{0}`: use read, send or write")]
+    UnknownRight(String),
+}
+
 impl Grant {
     /// Validates a grant as an operator wrote it.
     ///
     /// # Errors
     ///
     /// What is wrong with the kind, the pattern or the rights.
-    pub fn parse(kind: &str, pattern: &str, rights: &[String]) -> Result<Self, String> {
+    pub fn parse(kind: &str, pattern: &str, rights: &[String]) -> Result<Self, GrantError> {
         let kind = parse_kind(kind)?;
         check_channel_pattern(pattern)?;
         if rights.is_empty() {
-            return Err("a grant needs at least one right: read, send or write".to_owned());
+            return Err(GrantError::NoRights);
         }
 
-        let parse_right = |name: &String| {
-            Action::from_name(name).ok_or_else(|| format!("unknown right `{name}`: use read, send or write"))
-        };
+        let parse_right = |name: &String| Action::from_name(name).ok_or_else(|| GrantError::UnknownRight(name.clone()));
         let rights = rights.iter().map(parse_right).collect::<Result<_, _>>()?;
 
         Ok(Self { kind, pattern: pattern.to_owned(), rights })
     }
 }
 
-fn parse_kind(name: &str) -> Result<Kind, String> {
+fn parse_kind(name: &str) -> Result<Kind, GrantError> {
     let kind = Kind::ALL.into_iter().find(|kind| kind.name() == name);
-    kind.ok_or_else(|| format!("unknown kind `{name}`: use one of {}", Kind::ALL.map(Kind::name).join(", ")))
+    kind.ok_or_else(|| GrantError::UnknownKind(name.to_owned()))
+}
+
+fn kind_names() -> String {
+    Kind::ALL.map(Kind::name).join(", ")
 }
 
 fn serialize_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {

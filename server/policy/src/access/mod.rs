@@ -18,7 +18,7 @@ use kubemq_broker::Kind;
 use kubemq_runtime::sync::Notify;
 use parking_lot::{Mutex, RwLock};
 
-pub use self::grants::{Action, Grant, UserRights};
+pub use self::grants::{Action, Grant, GrantError, UserRights};
 pub use self::login_key::LoginKey;
 use self::records::Scope;
 pub use self::records::{MAX_COMPILED_BYTES, Matching, Policy, PolicyError};

@@ -88,7 +88,8 @@ fn invalid_grants_are_rejected() {
         ("queues", "a.#", "read", "not wildcards"),
         ("queues", "a", "purge", "unknown right"),
     ] {
-        assert!(Grant::parse(kind, pattern, &[right.to_owned()]).unwrap_err().contains(problem), "{problem}");
+        let error = Grant::parse(kind, pattern, &[right.to_owned()]).unwrap_err();
+        assert!(error.to_string().contains(problem), "{problem}");
     }
     assert!(Grant::parse("queues", "a", &[]).is_err());
 }

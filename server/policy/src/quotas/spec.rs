@@ -104,7 +104,7 @@ fn list<T>(value: &Value, max: usize, parse: fn(&str) -> Result<T, String>) -> R
 }
 
 fn pattern(text: &str) -> Result<Name, String> {
-    check_channel_pattern(text)?;
+    check_channel_pattern(text).map_err(|error| error.to_string())?;
 
     Name::new(text).map_err(|error| error.to_string())
 }

@@ -30,7 +30,7 @@ use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
 pub use self::exemptions::Exemption;
-pub use self::rule::{KINDS, MAX_PATTERN_BYTES, Rule, RuleError, Spec, check_channel_pattern};
+pub use self::rule::{KINDS, MAX_PATTERN_BYTES, PatternError, Rule, RuleError, Spec, check_channel_pattern};
 pub use self::set::{MAX_CACHED_CHANNELS, MAX_FILE_RULES_BYTES, RuleSet, check_file_rules, read_rule};
 pub use self::settings::{
     Backoff, DedupSource, MAX_BACKOFF, MAX_BATCH_WAIT, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_PROCESSING_TIMEOUT,

@@ -72,7 +72,7 @@ impl Rule {
     /// For the first key that is wrong.
     pub fn new(kind: &str, pattern: &str, spec: Spec) -> Result<Self, RuleError> {
         let kind = kind_named(kind)?;
-        check_channel_pattern(pattern).map_err(|problem| RuleError::new("pattern", problem))?;
+        check_channel_pattern(pattern).map_err(|error| RuleError::new("pattern", error.0))?;
         let rule = Self { kind, pattern: pattern.into(), spec: Arc::new(spec) };
         let mut settings = Settings::default();
         rule.apply_to(&mut settings)?;
@@ -201,15 +201,20 @@ pub(super) fn precedence(pattern: &str) -> (bool, Reverse<usize>, &str) {
     (literals < pattern.split('.').count(), Reverse(literals), pattern)
 }
 
+/// Why a pattern of channels is invalid.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct PatternError(String);
+
 /// Checks a pattern by which an operator selects channels.
 ///
 /// # Errors
 ///
 /// What is wrong with it.
-pub fn check_channel_pattern(pattern: &str) -> Result<(), String> {
-    check_pattern(pattern)?;
+pub fn check_channel_pattern(pattern: &str) -> Result<(), PatternError> {
+    check_pattern(pattern).map_err(PatternError)?;
     if pattern.split('.').any(|segment| matches!(segment, "#" | "+")) {
-        return Err("# and + are not wildcards: use * for one segment, or a final >".to_owned());
+        return Err(PatternError("# and + are not wildcards: use * for one segment, or a final >".to_owned()));
     }
 
     Ok(())

@@ -59,7 +59,7 @@ pub(super) fn options(checked: &Checked) -> CheckResult<TokenOptions> {
 
     let algorithm = match checked.text(&keys::SIGNATURE).as_str() {
         "" => None,
-        name => Some(SignatureAlgorithm::from_name(name).map_err(|text| (&keys::SIGNATURE, text))?),
+        name => Some(SignatureAlgorithm::from_name(name).map_err(|error| (&keys::SIGNATURE, error.to_string()))?),
     };
     let key = explicit_key(checked, algorithm)?;
     let provider = provider(checked, key.is_some())?;

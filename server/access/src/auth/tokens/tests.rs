@@ -155,7 +155,7 @@ fn invalid_keys_are_rejected_without_being_quoted() {
     }
     assert!(
         SignatureAlgorithm::from_name("ES512")
-            .is_err_and(|message| message.starts_with("invalid jwt signature method \"ES512\""))
+            .is_err_and(|error| error.to_string().starts_with("invalid jwt signature method \"ES512\""))
     );
 }
 
