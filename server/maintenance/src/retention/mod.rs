@@ -175,7 +175,7 @@ impl RetentionEnforcer {
     /// Enforces retention until the node stops. Only a leader's proposals take effect.
     pub async fn run(self, mut shared: MemberRetention) {
         let clock = &self.clock;
-        let mut known = Known::default();
+        let mut known = RetentionCache::default();
         let catalog = &self.catalog;
         let mut active_since = None;
         loop {
@@ -200,7 +200,7 @@ impl RetentionEnforcer {
     }
 
     /// Removes what has exceeded its limits at the cluster time `now`.
-    pub async fn enforce_once(&self, retention: &MemberSettings, known: &mut Known, now: u64) {
+    pub async fn enforce_once(&self, retention: &MemberSettings, known: &mut RetentionCache, now: u64) {
         let topics = self.shared_state.read(|state| view_topics(state, retention, now));
         known.retain_only(&topics);
         let (offloaded, local): (Vec<TopicView>, Vec<TopicView>) =
@@ -238,7 +238,7 @@ impl RetentionEnforcer {
     }
 
     /// Returns the operations for topics with offloaded events. They share one deadline for the bucket.
-    async fn offloaded_trims(&self, known: &mut Known, topics: Vec<TopicView>) -> Vec<Bytes> {
+    async fn offloaded_trims(&self, known: &mut RetentionCache, topics: Vec<TopicView>) -> Vec<Bytes> {
         let clock = &self.clock;
         let deadline = clock.now() + EXACT_LOOKUP_TIMEOUT;
         let mut operations = Vec::new();
@@ -303,7 +303,7 @@ fn holders<'a>(
 }
 
 /// Returns the topics in which the most events were spared.
-fn describe_spared(state: &State, retention: &MemberSettings, known: &Known, now: u64) -> Vec<SparedEvents> {
+fn describe_spared(state: &State, retention: &MemberSettings, known: &RetentionCache, now: u64) -> Vec<SparedEvents> {
     let describe = |(id, expired): (&ChannelId, _)| {
         let topic = state.kafka().topic_by_id(*id)?;
         let (config, _) = retention.config(state.documents(), topic.name())?;
@@ -361,7 +361,7 @@ fn view_topics(state: &State, retention: &MemberSettings, now: u64) -> Vec<Topic
 /// What earlier checks have learned, so that an idle topic is not read again.
 #[derive(Default)]
 #[doc(hidden)]
-pub struct Known {
+pub struct RetentionCache {
     /// The answers on which each topic's last decision rested.
     answers: BTreeMap<ChannelId, (Revision, Precision, Answers)>,
     lookups: Lookups,
@@ -369,7 +369,7 @@ pub struct Known {
     spared: BTreeMap<ChannelId, BTreeMap<ChannelId, u64>>,
 }
 
-impl Known {
+impl RetentionCache {
     fn retain_only(&mut self, topics: &[TopicView]) {
         let ids: BTreeSet<ChannelId> = topics.iter().flat_map(TopicView::channels).map(|channel| channel.id).collect();
 

@@ -2,7 +2,7 @@
 
 use kubemq_broker::Channel;
 use kubemq_formats::topics::config::MIRROR;
-use kubemq_maintenance::retention::Known;
+use kubemq_maintenance::retention::RetentionCache;
 
 use super::retention::{MAX_AGE, MAX_AGE_NANOS, keyed};
 use super::*;
@@ -80,7 +80,7 @@ async fn readers_find_the_offsets_of_the_source_before_and_after_packing() {
 
         let later = fixture.node.gateway().time().now().0 + 2 * MAX_AGE_NANOS;
         fixture.kafka.mirror().set_source_starts("t", vec![end.unsigned_abs()]).await.unwrap();
-        assert_eq!(fixture.enforce_retention_at(later, &mut Known::default()).await, 0);
+        assert_eq!(fixture.enforce_retention_at(later, &mut RetentionCache::default()).await, 0);
         assert_eq!(fixture.find(0, OffsetQuery::Earliest).await.offset, end);
         assert_eq!(fixture.copy(copies(0, &records, end)).await, Ok(end));
         assert_eq!(fixture.topic(Channel::waiting), 0, "expired records are not copied again");
@@ -101,7 +101,9 @@ async fn no_limit_removes_what_the_source_has_or_had_at_the_cutover() {
             fixture.pack().await;
         }
         let start_after = async |nanos: u64| {
-            fixture.enforce_retention_at(fixture.node.gateway().time().now().0 + nanos, &mut Known::default()).await;
+            fixture
+                .enforce_retention_at(fixture.node.gateway().time().now().0 + nanos, &mut RetentionCache::default())
+                .await;
             fixture.find(0, OffsetQuery::Earliest).await.offset
         };
         assert_eq!(start_after(2 * MAX_AGE_NANOS).await, 0, "{partitions} {limit:?}");
@@ -127,10 +129,10 @@ async fn copies_stay_only_until_the_partition_has_grown_by_a_segment() {
     fixture.set_mirror("false").await.unwrap();
 
     let later = fixture.node.gateway().time().now().0 + 2 * MAX_AGE_NANOS;
-    assert_eq!(fixture.enforce_retention_at(later, &mut Known::default()).await, 10);
+    assert_eq!(fixture.enforce_retention_at(later, &mut RetentionCache::default()).await, 10);
 
     fixture.produce(batch(0, &[&"x".repeat(1000)])).await.unwrap();
-    assert_eq!(fixture.enforce_retention_at(later, &mut Known::default()).await, 0);
+    assert_eq!(fixture.enforce_retention_at(later, &mut RetentionCache::default()).await, 0);
     fixture.node.stop().await;
 }
 

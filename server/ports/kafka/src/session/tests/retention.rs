@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use kubemq_broker::Channel;
-use kubemq_maintenance::retention::{Known, Retention, RetentionEnforcer, RetentionLimits};
+use kubemq_maintenance::retention::{Retention, RetentionCache, RetentionEnforcer, RetentionLimits};
 use kubemq_maintenance::testing::{Packer, Progress};
 use kubemq_runtime::Random;
 use serde_json::json;
@@ -37,10 +37,10 @@ impl Fixture {
     /// Runs retention twice, because a topic follows its partitions one check later. Returns the number of events in
     /// the topic's channel.
     pub(super) async fn enforce_retention(&self) -> u64 {
-        self.enforce_retention_at(self.node.gateway().time().now().0, &mut Known::default()).await
+        self.enforce_retention_at(self.node.gateway().time().now().0, &mut RetentionCache::default()).await
     }
 
-    pub(super) async fn enforce_retention_at(&self, now: u64, known: &mut Known) -> u64 {
+    pub(super) async fn enforce_retention_at(&self, now: u64, known: &mut RetentionCache) -> u64 {
         let replica = self.node.replica();
         for _ in 0..2 {
             RetentionEnforcer::new(replica)
@@ -54,7 +54,7 @@ impl Fixture {
     async fn expire(&self, sequence: u64) -> u64 {
         let stored_at = self.node.gateway().state().index().stored_at(self.topic(Channel::id), sequence).await;
 
-        self.enforce_retention_at(stored_at.unwrap().unwrap() + 1 + MAX_AGE_NANOS, &mut Known::default()).await
+        self.enforce_retention_at(stored_at.unwrap().unwrap() + 1 + MAX_AGE_NANOS, &mut RetentionCache::default()).await
     }
 
     async fn produce_records(&self, partition: i32, records: Vec<Record>) {
@@ -388,7 +388,7 @@ async fn an_expired_topic_is_empty_once_its_last_abort_has_expired() {
         assert_eq!(fixture.offsets_of(0), 1..3, "a consumer in a young gap is not reset");
 
         fixture.commit(&outside("g"), 0, 3).await.unwrap();
-        fixture.enforce_retention_at(after_abort + MAX_AGE_NANOS, &mut Known::default()).await;
+        fixture.enforce_retention_at(after_abort + MAX_AGE_NANOS, &mut RetentionCache::default()).await;
         assert_eq!(fixture.offsets_of(0), 3..3);
 
         assert_eq!(fixture.produce(batch(0, &["new"])).await, Ok(3));
@@ -402,7 +402,8 @@ const DAY_NANOS: u64 = 24 * 3600 * 1_000_000_000;
 impl Fixture {
     /// Runs retention as it would this many days from now.
     async fn enforce_retention_in(&self, days: u64) -> u64 {
-        self.enforce_retention_at(self.node.gateway().time().now().0 + days * DAY_NANOS, &mut Known::default()).await
+        self.enforce_retention_at(self.node.gateway().time().now().0 + days * DAY_NANOS, &mut RetentionCache::default())
+            .await
     }
 
     /// Returns who holds the topic's old events, and how many.
@@ -539,7 +540,7 @@ async fn a_topic_keeps_its_records_while_a_document_about_it_is_unreadable() {
     let catalog = fixture.node.gateway().catalog();
     let member = format!("members/{}", fixture.node.gateway().node_id());
     let next_day = fixture.node.gateway().time().now().0 + 12 * MAX_AGE_NANOS;
-    let kept = async || fixture.enforce_retention_at(next_day, &mut Known::default()).await;
+    let kept = async || fixture.enforce_retention_at(next_day, &mut RetentionCache::default()).await;
     fixture.produce(batch(0, &["a", "b"])).await.unwrap();
 
     for (name, content) in [

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use kubemq_broker::{Channel, ChannelId};
-use kubemq_maintenance::retention::Known;
+use kubemq_maintenance::retention::RetentionCache;
 use kubemq_runtime::Random;
 use serde_json::json;
 
@@ -163,7 +163,7 @@ struct History {
     fixture: Fixture,
     model: Model,
     random: Random,
-    known: Known,
+    known: RetentionCache,
     bucket: Arc<ReadBucket>,
     /// If packs are offloaded: what happens to the downloads of retention.
     downloads: Option<Downloads>,
@@ -206,7 +206,7 @@ impl History {
             fixture: Fixture::with(options, 1, &config).await,
             model: Model { records: Vec::new(), limits, unsplit: 0, packed: 0, max_pack_noise: 0 },
             random,
-            known: Known::default(),
+            known: RetentionCache::default(),
             bucket,
             downloads,
             transaction: None,

@@ -5,7 +5,7 @@ pub(crate) mod fixture;
 use std::collections::BTreeSet;
 
 use futures_util::future::join_all;
-use kubemq_maintenance::retention::Known;
+use kubemq_maintenance::retention::RetentionCache;
 use kubemq_replica::reads::TopicPack;
 use kubemq_replica::testing::RETRY_BACKOFF;
 use kubemq_runtime::Random;
@@ -290,7 +290,7 @@ async fn retention_downloads_only_the_block_at_its_cut_and_goes_on_without_the_b
         let time = fixture.node.gateway().state().index().stored_at(id, first_young).await.unwrap().unwrap();
         bucket.reset(&fixture, downloads).await;
 
-        let kept = fixture.enforce_retention_at(time + MAX_AGE_NANOS, &mut Known::default()).await;
+        let kept = fixture.enforce_retention_at(time + MAX_AGE_NANOS, &mut RetentionCache::default()).await;
         assert_eq!(kept, 81 - first_kept, "{downloads:?}");
         assert_eq!(fixture.topic(Channel::waiting_bytes), kept * event_bytes, "{downloads:?}");
         assert_eq!(fixture.topic(|channel| channel.packs().object_count()), kept.div_ceil(RECORDS_PER_OBJECT));
