@@ -51,7 +51,7 @@ request!(SkipMessage => Option<SkippedMessage>, BindingRequest::Skip);
 request!(MoveBinding => Completed, BindingRequest::Move);
 
 /// Tells the leader that a member is alive. The response lists the live members, or is `None` while a new leader does
-/// not know them yet. See [`ownership`](super::ownership).
+/// not know them yet. See [`ownership`](crate::ownership).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Heartbeat {
     /// The member's id.

@@ -1,4 +1,5 @@
-//! Users and their groups as [definitions](crate::definitions). They come only from the API, and the ports check their logins.
+//! Users and their groups as [definitions](crate::definitions). They come only from the API, and the ports check their
+//! logins.
 
 use kubemq_broker::Feature;
 use kubemq_gateway::Gateway;

@@ -38,7 +38,7 @@ impl Transport for Control {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ControlRequest {
-    /// See [`GetStatus`].
+    /// Asks the leader for the members and their health.
     Status,
     /// See [`TransferLeadership`].
     Transfer(TransferLeadership),
@@ -46,7 +46,7 @@ pub enum ControlRequest {
     Add(AddMember),
     /// See [`RemoveMember`].
     Remove(RemoveMember),
-    /// See [`TakeSnapshot`].
+    /// Makes the leader write a snapshot.
     Snapshot,
 }
 

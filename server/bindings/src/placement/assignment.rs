@@ -18,7 +18,7 @@ pub(super) struct Assignment {
     pub(super) voters: BTreeSet<u64>,
     /// The live voters that have bindings. Empty while no leader confirms them.
     pub(super) live: BTreeSet<u64>,
-    /// See [`published_names`]. A member that is left out is assumed to have every binding.
+    /// The bindings that each member has published. A member that is left out is assumed to have every binding.
     pub(super) names: BTreeMap<u64, BTreeSet<String>>,
     /// Whether the broker is on hold.
     pub(super) is_on_hold: bool,

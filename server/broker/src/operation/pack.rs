@@ -117,7 +117,7 @@ pub struct ReplacePacks {
     pub replaced: Vec<Reference>,
     /// The pack that takes their position, unless none of their events is left.
     pub pack: Option<NewPack>,
-    /// What the rewrite frees in each [span](crate::|channel| channel.packs().span_ends()) of each channel.
+    /// What the rewrite frees in each [span](crate::ChannelPacks::span_ends) of each channel.
     pub freed: Vec<Freed>,
 }
 

@@ -2,10 +2,10 @@
 //! forever.
 //!
 //! Consumers skip and remove the expired messages that they encounter. In addition, the leader scans the state's expiry
-//! lists every few seconds and proposes to drop or dead-letter what has expired. A message in flight is left to its consumer and
-//! checked again later. Recently expired messages are also left to consumers, because their responses report how many
-//! messages expired. In a queue with bounds they would take the place of new messages, so there the leader removes them
-//! every second.
+//! lists every few seconds and proposes to drop or dead-letter what has expired. A message in flight is left to its
+//! consumer and checked again later. Recently expired messages are also left to consumers, because their responses
+//! report how many messages expired. In a queue with bounds they would take the place of new messages, so there the
+//! leader removes them every second.
 
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;

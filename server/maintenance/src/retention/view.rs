@@ -60,7 +60,7 @@ pub(super) struct TopicView {
     pub(super) partitions: Vec<ChannelView>,
     /// While partition 0 starts in the topic's own channel: the sequence at which the topic grew.
     pub(super) split: Option<u64>,
-    /// See [`ChannelKafka::max_gap_end`].
+    /// See [`kubemq_broker::ChannelKafka::max_gap_end`].
     pub(super) max_gap_end: u64,
     /// Whether a partition's channel has ever dropped an event.
     pub(super) has_trimmed_partition: bool,

@@ -1,4 +1,4 @@
-//! The Kafka fetches that wait for new events.
+//! The fetches of topic consumers that wait for new events.
 
 use std::sync::Arc;
 

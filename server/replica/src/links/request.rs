@@ -1,8 +1,9 @@
 //! Typed requests between nodes.
 //!
 //! Each [`Request`] names its response type and the [`Transport`] that carries it. There are two transports. Links
-//! carry the requests in `wire` and those of ports. The server's control connections carry those about membership and bindings, which
-//! may take long and must work without a link. Both use [`Transport::call`] for one node and [`Broadcast`] for many.
+//! carry the requests in `wire` and those of ports. The control connections of `kubemq_peers` carry those about
+//! membership and bindings, which may take long and must work without a link. Both use [`Transport::call`] for one node
+//! and [`Broadcast`] for many.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;

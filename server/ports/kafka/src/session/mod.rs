@@ -5,8 +5,8 @@
 //! otherwise give a wrong response. Requests about groups go to the `coordinator` on the leader.
 //!
 //! [`Kafka::attach`] adds all of this to a node, which knows nothing about the protocol.
-//! [`Kafka::session`] returns the calls of one connection, grouped in handles such as [`KafkaProducer`] and
-//! [`KafkaGroups`]. They know no wire format; that is in the modules above this one. An offset is a sequence minus one.
+//! [`Kafka::session`] returns the calls of one connection, grouped in handles such as `KafkaProducer` and
+//! `KafkaGroups`. They know no wire format; that is in the modules above this one. An offset is a sequence minus one.
 //!
 //! | Subject | How it works | Where |
 //! |---|---|---|

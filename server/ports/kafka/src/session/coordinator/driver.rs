@@ -1,5 +1,5 @@
-//! Runs the [state machine of groups](crate::session::coordinator::groups) while this node leads: it feeds it requests and time,
-//! commits what it stores, and delivers its responses.
+//! Runs the [state machine of groups](crate::session::coordinator::groups) while this node leads: it feeds it requests
+//! and time, commits what it stores, and delivers its responses.
 //!
 //! A coordinator starts when there is a group or a request. It first commits a new epoch, which makes the state machine
 //! reject the writes of its predecessors, and then loads the groups.

@@ -6,8 +6,8 @@
 //! `LeaderChanges` in it. All of those numbers stand for the same epoch: none ends at an offset.
 //!
 //! A topic that is deleted and created again reuses its offsets too. So each topic adds its
-//! [generation](kubemq_broker::KafkaView::topic_generation) to all of these numbers. To a consumer of the earlier topic, its epoch then seems
-//! to have ended at the first record of the new one.
+//! [generation](kubemq_broker::KafkaView::topic_generation) to all of these numbers. To a consumer of the earlier
+//! topic, its epoch then seems to have ended at the first record of the new one.
 
 use kubemq_broker::{ChannelId, Document, Documents, State};
 use kubemq_formats::topics::{EPOCH_PREFIX, LEADER_CHANGES};

@@ -193,7 +193,7 @@ pub struct GroupDescription {
     pub members: Vec<MemberDescription>,
 }
 
-/// One member of a [`GroupDescription`].
+/// One member in the description of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberDescription {
     /// The member.
