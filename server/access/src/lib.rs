@@ -14,7 +14,7 @@ pub mod limits;
 pub mod port;
 
 pub use self::admission::{
-    Admission, CallClass, CallGuard, Connections, Disconnectable, InProgress, IncomingCall, OpenConnection, Phase,
+    Admission, CallClass, CallGuard, Connections, InProgress, IncomingCall, OpenConnection, Phase,
 };
 pub use self::auth::{
     Audience, AuthFailures, Authenticated, ConnectionInfo, Credentials, LocalOnlyPorts, LoginOptions, PortKind,

@@ -8,7 +8,6 @@
 mod call;
 mod caller;
 mod connections;
-mod disconnectable;
 mod in_progress;
 mod lifecycle;
 mod outage;
@@ -30,7 +29,6 @@ use parking_lot::RwLock;
 
 pub use self::call::{CallClass, IncomingCall};
 pub use self::connections::{Connections, OpenConnection};
-pub use self::disconnectable::Disconnectable;
 pub use self::in_progress::{CallGuard, InProgress};
 pub use self::lifecycle::DRAIN_TIMEOUT;
 use self::outage::CallStops;

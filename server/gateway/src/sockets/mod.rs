@@ -9,6 +9,7 @@ pub(crate) mod revocation;
 mod tests;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
@@ -86,6 +87,16 @@ impl OpenSocket {
     pub fn poll_disconnected(&self, cx: &Context<'_>) -> Poll<()> {
         self.0.task.register(cx.waker());
         if self.0.is_disconnected.load(Ordering::Acquire) { Poll::Ready(()) } else { Poll::Pending }
+    }
+
+    /// [`Self::poll_disconnected`] for a byte stream, which calls it before each read and write. Failing there ends any
+    /// protocol on top, and a client that does not read.
+    ///
+    /// # Errors
+    ///
+    /// If the port must close the connection.
+    pub fn check_connected(&self, cx: &Context<'_>) -> io::Result<()> {
+        if self.poll_disconnected(cx).is_ready() { Err(io::ErrorKind::ConnectionAborted.into()) } else { Ok(()) }
     }
 }
 

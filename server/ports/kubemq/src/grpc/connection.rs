@@ -1,5 +1,5 @@
 //! A connection wrapper that tells its calls when the connection is lost and which data has reached the client. It also
-//! counts open connections.
+//! counts open connections, and fails once the client has timed out or the node has disconnected it.
 //!
 //! To a stream's handler, a stream that the client closed looks the same as one whose client disappeared. The
 //! difference is visible here, at the byte level: a client closes a stream cleanly while its connection is alive, or
@@ -18,13 +18,16 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_access::{ConnectionInfo, Connections, OpenConnection};
+use kubemq_gateway::sockets::OpenSocket;
 use kubemq_replica::connection::{Connection, Pinger};
 use kubemq_runtime::Clock;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::GrpcOptions;
 use super::acceptance::AcceptanceTracker;
 use super::dead_clients::{DeadClientDetector, Endpoints};
 use super::frames::{self, ClientFrame, Scanner};
+use super::keepalive::Keepalive;
 use super::window_probes::{PROBE_ACK, WindowProbes};
 use crate::api::sizes::{ObservedSizes, SizeRejections};
 
@@ -48,6 +51,8 @@ pub(super) struct MonitoredConnection<T> {
     dead_client_check: Option<BoxFuture<'static, bool>>,
     is_client_dead: bool,
     close_state: CloseState,
+    keepalive: Keepalive,
+    socket: OpenSocket,
 }
 
 /// The latest ping or ack that we insert, and how many of its bytes remain to be written.
@@ -73,8 +78,11 @@ enum CloseState {
 
 impl<T> MonitoredConnection<T> {
     /// Wraps a byte stream and counts it as an open connection until it is dropped.
-    pub(super) fn new(io: T, clock: Clock, connections: Connections) -> Self {
+    pub(super) fn new(io: T, clock: Clock, connections: Connections, options: &GrpcOptions) -> Self {
         let connection = Connection::over_network(clock.clone());
+        let keepalive =
+            Keepalive::new(connection.clone(), clock.clone(), options.keepalive_interval, options.keepalive_timeout);
+
         Self {
             io,
             clock,
@@ -90,6 +98,8 @@ impl<T> MonitoredConnection<T> {
             dead_client_check: None,
             is_client_dead: false,
             close_state: CloseState::Open,
+            keepalive,
+            socket: OpenSocket::default(),
         }
     }
 
@@ -105,12 +115,25 @@ impl<T> MonitoredConnection<T> {
 
     /// Adds this connection to what is known about its client.
     pub(super) fn info(&self, peer: ConnectionInfo) -> ConnectionInfo {
-        ConnectionInfo { connection: self.connection.clone(), ..peer }
+        ConnectionInfo { connection: self.connection.clone(), socket: Some(self.socket.socket()), ..peer }
     }
 
     /// Starts the record of the response sizes that the client accepts and rejects on this connection.
     pub(crate) fn observe_sizes(&self, port_rejections: SizeRejections) -> ObservedSizes {
         ObservedSizes::new(self.connection.clone(), self.acceptance.accepted_sizes().clone(), port_rejections)
+    }
+
+    /// Polls a read or a write, unless the node has disconnected the client. One that must wait fails once the client has
+    /// timed out. This applies to writes too, because the library may stop reading while it cannot write.
+    fn poll_while_alive<R>(
+        &mut self,
+        cx: &mut Context<'_>,
+        operation: impl FnOnce(&mut Self, &mut Context<'_>) -> Poll<io::Result<R>>,
+    ) -> Poll<io::Result<R>> {
+        self.socket.check_connected(cx)?;
+
+        let polled = operation(self, cx);
+        if polled.is_ready() { polled } else { self.keepalive.poll_timeout(cx).map(Err) }
     }
 
     /// Returns whether the client is known to be dead.
@@ -186,8 +209,8 @@ impl<T> Drop for MonitoredConnection<T> {
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for MonitoredConnection<T> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+impl<T: AsyncRead + Unpin> MonitoredConnection<T> {
+    fn poll_receive(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         ready!(self.poll_close_delay(cx));
         self.connection.register_writer(cx.waker());
         // The library reads only after it has processed every complete frame.
@@ -203,7 +226,18 @@ impl<T: AsyncRead + Unpin> AsyncRead for MonitoredConnection<T> {
         let read = &buf.filled()[before..];
         self.scan(read);
         let is_end = result.is_err() || (capacity > 0 && read.is_empty());
-        if is_end && self.delay_close(cx) { Poll::Pending } else { Poll::Ready(result) }
+        if is_end && self.delay_close(cx) {
+            return Poll::Pending;
+        }
+
+        self.keepalive.record_read();
+        Poll::Ready(result)
+    }
+}
+
+impl<T: AsyncRead + Unpin> AsyncRead for MonitoredConnection<T> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().poll_while_alive(cx, |this, cx| this.poll_receive(cx, buf))
     }
 }
 
@@ -217,29 +251,18 @@ impl<T: AsyncWrite + Unpin> MonitoredConnection<T> {
         }
         Poll::Ready(())
     }
-}
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
+    fn poll_send(&mut self, cx: &mut Context<'_>, bufs: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         ready!(self.poll_close_delay(cx));
         ready!(self.poll_ping(cx));
 
-        let this = &mut *self;
-        if this.acceptance.is_between_sent_frames()
-            && bufs.first().is_some_and(|frames| this.probes.holds_back(frames, &this.clock))
+        if self.acceptance.is_between_sent_frames()
+            && bufs.first().is_some_and(|frames| self.probes.holds_back(frames, &self.clock))
         {
             return Poll::Ready(Ok(PROBE_ACK.len()));
         }
 
-        let result = ready!(Pin::new(&mut this.io).poll_write_vectored(cx, bufs));
+        let result = ready!(Pin::new(&mut self.io).poll_write_vectored(cx, bufs));
         let mut written = *result.as_ref().unwrap_or(&0);
         self.probes.record_sent(written);
         for buf in bufs {
@@ -251,11 +274,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
         if result.is_err() && self.delay_close(cx) { Poll::Pending } else { Poll::Ready(result) }
     }
 
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_flush_with_pings(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         // The library flushes only between frames.
         ready!(self.poll_ping(cx));
         self.prepare_ping(cx);
@@ -267,9 +286,31 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
         }
         Pin::new(&mut self.io).poll_flush(cx)
     }
+}
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(cx)
+impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().poll_while_alive(cx, |this, cx| this.poll_send(cx, bufs))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().poll_while_alive(cx, Self::poll_flush_with_pings)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().poll_while_alive(cx, |this, cx| Pin::new(&mut this.io).poll_shutdown(cx))
     }
 }
 
@@ -286,7 +327,8 @@ mod tests {
     async fn eof_is_reported_after_earlier_data_and_a_delay() {
         let (io, mut client) = tokio::io::duplex(64);
         let clock = Clock::real();
-        let mut monitored = MonitoredConnection::new(io, clock.clone(), Connections::default());
+        let mut monitored =
+            MonitoredConnection::new(io, clock.clone(), Connections::default(), &GrpcOptions::default());
         let connection = monitored.connection.clone();
         client.write_all(b"ab").await.unwrap();
         drop(client);
@@ -302,7 +344,8 @@ mod tests {
     #[tokio::test]
     async fn connection_closed_with_goaway_is_not_lost() {
         let (io, mut client) = tokio::io::duplex(128);
-        let mut monitored = MonitoredConnection::new(io, Clock::real(), Connections::default());
+        let mut monitored =
+            MonitoredConnection::new(io, Clock::real(), Connections::default(), &GrpcOptions::default());
         let connection = monitored.connection.clone();
         client.write_all(&frames(&[(GOAWAY, &[0; 8])])).await.unwrap();
         assert_eq!(monitored.read(&mut [0; 128]).await.unwrap(), PREFACE_BYTES + 17);
@@ -318,7 +361,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn only_the_ack_of_a_window_probe_waits_for_data_or_for_a_second() {
         let (io, mut client) = tokio::io::duplex(1 << 20);
-        let mut monitored = MonitoredConnection::new(io, Clock::real(), Connections::default());
+        let mut monitored =
+            MonitoredConnection::new(io, Clock::real(), Connections::default(), &GrpcOptions::default());
         let mut pass = async |bytes: &[u8]| {
             monitored.write_all(bytes).await.unwrap();
             monitored.flush().await.unwrap();
@@ -355,7 +399,7 @@ mod tests {
     async fn dropped_connection_is_lost() {
         let (io, _client) = tokio::io::duplex(64);
         let connections = Connections::default();
-        let monitored = MonitoredConnection::new(io, Clock::real(), connections.clone());
+        let monitored = MonitoredConnection::new(io, Clock::real(), connections.clone(), &GrpcOptions::default());
         let connection = monitored.connection.clone();
         assert_eq!(connections.open(), 1);
         drop(monitored);

@@ -4,8 +4,7 @@
 //! pings, and must keep that job for its `processingTimeout`. If its machine dies meanwhile, TCP keepalive or
 //! [`dead_clients`](super::dead_clients) detects that.
 
-use std::io::{self, IoSlice};
-use std::pin::Pin;
+use std::io;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -13,11 +12,9 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_replica::connection::Connection;
 use kubemq_runtime::{Clock, Instant};
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Wraps a byte stream that writes the pings which its [`Connection`] requests.
-pub(super) struct Keepalive<T> {
-    io: T,
+/// The timer of one connection. It requests pings from the [`Connection`], and the byte stream writes them.
+pub(super) struct Keepalive {
     connection: Connection,
     clock: Clock,
     interval: Duration,
@@ -29,12 +26,12 @@ pub(super) struct Keepalive<T> {
     next_check: Option<BoxFuture<'static, ()>>,
 }
 
-impl<T> Keepalive<T> {
+impl Keepalive {
     /// Pings the client after a silence of `interval`, and gives it `timeout` to respond.
-    pub(super) fn new(io: T, connection: Connection, clock: Clock, interval: Duration, timeout: Duration) -> Self {
+    pub(super) fn new(connection: Connection, clock: Clock, interval: Duration, timeout: Duration) -> Self {
         let last_read_at = clock.now();
         let next_check = Some(clock.sleep(interval));
-        Self { io, connection, clock, interval, timeout, last_read_at, deadline: None, next_check }
+        Self { connection, clock, interval, timeout, last_read_at, deadline: None, next_check }
     }
 
     /// Requests a ping if one is due. Returns the time of the next check, or `None` if the client has timed out.
@@ -60,60 +57,20 @@ impl<T> Keepalive<T> {
         Some(deadline.min(now + self.interval))
     }
 
-    /// Fails an operation that is waiting for a client that has timed out. This applies to writes too, because the
-    /// library may stop reading while it cannot write.
-    fn or_time_out<R>(&mut self, cx: &mut Context<'_>, polled: Poll<io::Result<R>>) -> Poll<io::Result<R>> {
-        if polled.is_ready() {
-            return polled;
-        }
+    /// Notes that the client is not silent.
+    pub(super) fn record_read(&mut self) {
+        self.last_read_at = self.clock.now();
+        self.deadline = None;
+    }
 
+    /// Requests the pings that are due. Once the client has timed out, marks its connection as lost and returns the error.
+    pub(super) fn poll_timeout(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         while let Some(next_check) = &mut self.next_check {
             ready!(next_check.poll_unpin(cx));
             self.next_check = self.check().map(|at| self.clock.sleep_until(at));
         }
 
         self.connection.mark_lost();
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the client did not acknowledge a keepalive ping")))
-    }
-}
-
-impl<T: AsyncRead + Unpin> AsyncRead for Keepalive<T> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.io).poll_read(cx, buf);
-        if polled.is_ready() {
-            self.last_read_at = self.clock.now();
-            self.deadline = None;
-        }
-
-        self.or_time_out(cx, polled)
-    }
-}
-
-impl<T: AsyncWrite + Unpin> AsyncWrite for Keepalive<T> {
-    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let polled = Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
-        self.or_time_out(cx, polled)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.io).poll_flush(cx);
-        self.or_time_out(cx, polled)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let polled = Pin::new(&mut self.io).poll_shutdown(cx);
-        self.or_time_out(cx, polled)
+        Poll::Ready(io::Error::new(io::ErrorKind::TimedOut, "the client did not acknowledge a keepalive ping"))
     }
 }

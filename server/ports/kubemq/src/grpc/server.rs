@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_access::port::{Listener, Port, Priority};
-use kubemq_access::{Admission, Audience, Connections, Disconnectable, PortKind};
+use kubemq_access::{Admission, Audience, Connections, PortKind};
 use kubemq_listener::http::{self, Handler, Open, Server};
 use kubemq_listener::tls::Protocol;
 use kubemq_node::OpenedNode;
@@ -20,7 +20,6 @@ use super::calls::Calls;
 use super::connection::MonitoredConnection;
 use super::dead_clients::DeadClientDetector;
 use super::joined_io::JoinedIo;
-use super::keepalive::Keepalive;
 use super::{Durations, ServerInfo, standard_services};
 use crate::api::sizes::SizeRejections;
 
@@ -29,7 +28,7 @@ const KIND: PortKind =
 
 /// TCP keepalive settings. A dead client machine is detected after eleven seconds, even with data in flight (see
 /// [`DeadClientDetector`]). Until then, its client ids stay in use. A stalled process is not detected this way, because
-/// its kernel still responds; see [`Keepalive`].
+/// its kernel still responds; see [`keepalive`](super::keepalive).
 const TCP_KEEPALIVE: KeepaliveSettings =
     KeepaliveSettings { idle_time: Duration::from_secs(5), interval: Duration::from_secs(2), max_probes: 3 };
 
@@ -167,14 +166,11 @@ fn open_connection(admission: Arc<Admission>, port: GrpcPort) -> Open {
         let endpoints = socket.local_addr().ok().zip(socket.peer_addr().ok());
 
         let clock = admission.runtime.clock.clone();
-        let stream = MonitoredConnection::new(JoinedIo::new(stream, group), clock.clone(), port.connections.clone())
-            .with_dead_client_detection(&dead_client_detector, endpoints);
-        let mut info = stream.info(admission.security.connection_info(KIND, &peer));
+        let stream =
+            MonitoredConnection::new(JoinedIo::new(stream, group), clock, port.connections.clone(), &port.options)
+                .with_dead_client_detection(&dead_client_detector, endpoints);
+        let info = stream.info(admission.security.connection_info(KIND, &peer));
         let sizes = stream.observe_sizes(size_rejections.clone());
-        let connection = info.connection.clone();
-        let options = &port.options;
-        let stream = Keepalive::new(stream, connection, clock, options.keepalive_interval, options.keepalive_timeout);
-        let stream = Disconnectable::new(stream, &mut info);
 
         let calls = Calls::new(Arc::clone(&admission), routes.clone(), &port, info, sizes, group.clone());
         let handler: Handler = Box::new(move |request: http::Request| {

@@ -9,6 +9,7 @@
 #[cfg(test)]
 mod admission_tests;
 pub(crate) mod browser;
+mod connection;
 mod dispatch;
 mod envelope;
 mod events;

@@ -6,12 +6,14 @@ use std::sync::{Arc, LazyLock};
 use axum::body::Body;
 use futures_util::future::BoxFuture;
 use kubemq_access::port::{Listener, Port, Priority};
-use kubemq_access::{Audience, Disconnectable, PortKind};
+use kubemq_access::{Audience, PortKind};
+use kubemq_gateway::sockets::OpenSocket;
 use kubemq_listener::http::{self, CLOSE_TIMEOUT, Handler, Open, Server};
 use kubemq_listener::tls::Protocol;
 use tokio::net::TcpListener;
 
-use super::flushes::{FlushCounter, FlushCountingIo};
+use super::connection::RestConnection;
+use super::flushes::FlushCounter;
 use super::{Endpoints, Interface, Rest, RestOptions};
 use crate::grpc::GrpcPort;
 
@@ -81,9 +83,10 @@ fn open_connection(rest: Rest) -> Open {
     Arc::new(move |io, peer, _| {
         let endpoints = shared.clone();
         let mut info = security.connection_info(KIND, &peer);
-        let io = Disconnectable::new(io, &mut info);
+        let socket = OpenSocket::default();
+        info.socket = Some(socket.socket());
         let flushes = FlushCounter::default();
-        let io = FlushCountingIo { io, flushes: flushes.clone() };
+        let io = RestConnection { io, socket, flushes: flushes.clone() };
 
         let handler: Handler = Box::new(move |mut request: http::Request| {
             request.extensions_mut().insert(flushes.clone());

@@ -1,45 +1,36 @@
-//! A byte stream that fails once the node has disconnected its client.
+//! The byte stream of a REST connection. It stays in use if the connection is upgraded to a WebSocket.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use kubemq_gateway::sockets::OpenSocket;
+use kubemq_listener::http::HttpStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::auth::ConnectionInfo;
+use super::flushes::FlushCounter;
 
-/// Wraps the byte stream of a connection. Failing there ends any protocol on top, and a client that does not read.
-pub struct Disconnectable<T> {
-    io: T,
-    socket: OpenSocket,
+/// Counts its flushes, and fails once the node has disconnected its client.
+pub(super) struct RestConnection {
+    pub(super) io: HttpStream,
+    pub(super) socket: OpenSocket,
+    pub(super) flushes: FlushCounter,
 }
 
-impl<T: Unpin> Disconnectable<T> {
-    /// Wraps a new connection, and adds its socket to what its calls know.
-    pub fn new(io: T, info: &mut ConnectionInfo) -> Self {
-        let socket = OpenSocket::default();
-        info.socket = Some(socket.socket());
-
-        Self { io, socket }
-    }
-
-    fn connected(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut T>> {
-        if self.socket.poll_disconnected(cx).is_ready() {
-            return Err(io::ErrorKind::ConnectionAborted.into());
-        }
-
+impl RestConnection {
+    fn connected(&mut self, cx: &Context<'_>) -> io::Result<Pin<&mut HttpStream>> {
+        self.socket.check_connected(cx)?;
         Ok(Pin::new(&mut self.io))
     }
 }
 
-impl<T: AsyncRead + Unpin> AsyncRead for Disconnectable<T> {
+impl AsyncRead for RestConnection {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         self.connected(cx)?.poll_read(cx, buf)
     }
 }
 
-impl<T: AsyncWrite + Unpin> AsyncWrite for Disconnectable<T> {
+impl AsyncWrite for RestConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         self.connected(cx)?.poll_write(cx, buf)
     }
@@ -57,7 +48,9 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Disconnectable<T> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.connected(cx)?.poll_flush(cx)
+        ready!(self.connected(cx)?.poll_flush(cx))?;
+        self.flushes.add();
+        Poll::Ready(Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
