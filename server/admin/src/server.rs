@@ -13,7 +13,7 @@ use futures_util::future::OptionFuture;
 use kubemq_access::{Admission, Audience, ConnectionInfo, PortKind};
 use kubemq_listener::body;
 use kubemq_listener::browser::LOCAL;
-use kubemq_listener::http::{self, Handler, Open, PrivateSocket, Server};
+use kubemq_listener::http::{self, Handler, Open, PrivateSocket, Server, Service};
 use kubemq_listener::tls::Protocol;
 use kubemq_port_kubemq::http::{BrowserError, check_browser};
 use tokio::net::TcpListener;
@@ -65,7 +65,7 @@ pub async fn serve(
     };
 
     let socket = OptionFuture::from(socket.map(|socket| socket.serve(socket_handler(shared.clone()), runtime.clone())));
-    let serving = Server { listener, options, is_grpc: false, open }.serve(runtime, std::future::pending());
+    let serving = Server { listener, options, service: Service::Http(open) }.serve(runtime, std::future::pending());
     tokio::join!(serving, socket, record_history);
 }
 

@@ -17,10 +17,12 @@ const MIN_PROGRESS_BYTES: usize = 4096;
 
 /// Counts the output of a connection. Clones share the count.
 #[derive(Clone, Default)]
-pub(super) struct SentBytes(Arc<AtomicUsize>);
+pub struct SentBytes(Arc<AtomicUsize>);
 
 impl SentBytes {
-    pub(super) fn add(&self, bytes: usize) {
+    /// Counts bytes that were written to the socket.
+    #[inline]
+    pub fn add(&self, bytes: usize) {
         self.0.fetch_add(bytes, Ordering::Relaxed);
     }
 

@@ -32,8 +32,8 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
-pub use self::closing::CLOSE_TIMEOUT;
 use self::closing::MAX_CLOSE_TIME;
+pub use self::closing::{CLOSE_TIMEOUT, SentBytes};
 pub use self::private_socket::PrivateSocket;
 pub use self::stream::{HttpStream, LINGER_TIMEOUT};
 use crate::Stream;
@@ -76,6 +76,33 @@ pub type Request = axum::http::Request<Incoming>;
 pub type Handler = Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>;
 /// Sets up a new connection, which runs in the given group. Returns its byte stream, possibly wrapped, and its handler.
 pub type Open = Arc<dyn Fn(HttpStream, Peer, &GroupHandle) -> (Box<dyn Io>, Handler) + Send + Sync>;
+/// The same for a gRPC connection.
+pub type OpenGrpc = Arc<dyn Fn(GrpcSocket, Peer, &GroupHandle) -> (Box<dyn Io>, Handler) + Send + Sync>;
+
+/// What a server serves, with the function that sets up each connection.
+pub enum Service {
+    /// HTTP/1.1 and HTTP/2.
+    Http(Open),
+    /// Only HTTP/2, with many long-lived streams, and connections may be idle. Keepalive pings are up to the byte stream
+    /// that the function returns.
+    Grpc(OpenGrpc),
+}
+
+impl Service {
+    fn is_grpc(&self) -> bool {
+        matches!(self, Self::Grpc(_))
+    }
+}
+
+/// A new gRPC connection. It needs no [`HttpStream`], because its port buffers the input anyway and HTTP/2 never lingers.
+pub struct GrpcSocket {
+    /// The socket, after the TLS handshake.
+    pub stream: Stream,
+    /// What has been read from it already. The port's byte stream must return this first.
+    pub opening: Bytes,
+    /// The port must add what it writes to the socket, or a slow response is cut off when the connection must close.
+    pub sent: SentBytes,
+}
 
 /// A byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -93,11 +120,8 @@ pub struct Server {
     pub listener: TcpListener,
     /// How it accepts connections.
     pub options: Options,
-    /// Whether it serves gRPC: only HTTP/2, with many long-lived streams, and connections may be idle. Keepalive pings
-    /// are then up to the stream that `open` returns.
-    pub is_grpc: bool,
-    /// Sets up each connection.
-    pub open: Open,
+    /// What it serves.
+    pub service: Service,
 }
 
 impl Server {
@@ -113,7 +137,8 @@ impl Server {
     }
 
     async fn run(self, runtime: Runtime, stop: BoxFuture<'_, ()>) {
-        let Self { listener, options, is_grpc, open } = self;
+        let Self { listener, options, service } = self;
+        let is_grpc = service.is_grpc();
         let stopping = CancellationToken::new();
         let stop_connections = stopping.clone().drop_guard();
         // Nothing is sent: each connection holds a sender, so the receiver learns when the last one has ended.
@@ -121,7 +146,7 @@ impl Server {
         let weak_is_open = is_open.downgrade();
         let clock = runtime.clock.clone();
         let disconnector = options.disconnector.clone();
-        let shared = Arc::new(Shared { is_grpc, open, clock, stopping, disconnector });
+        let shared = Arc::new(Shared { service, clock, stopping, disconnector });
         let serve = move |stream, peer| {
             in_group(shared.clock.clone(), |group| async move {
                 if let Some(_is_open) = weak_is_open.upgrade() {
@@ -149,8 +174,7 @@ impl Server {
 
 /// What the connections of a server share.
 struct Shared {
-    is_grpc: bool,
-    open: Open,
+    service: Service,
     clock: Clock,
     stopping: CancellationToken,
     disconnector: Disconnector,
@@ -205,7 +229,7 @@ impl Shared {
     /// Reads the first bytes of a connection. Returns `None` if it must be closed without a response.
     async fn read_opening(&self, stream: &mut Stream) -> Option<Bytes> {
         let opening = self.clock.timeout(FIRST_LINE_TIMEOUT, opening::read(stream)).await.ok()?.ok()?;
-        if !self.is_grpc {
+        if !self.service.is_grpc() {
             return Some(opening);
         }
         if !opening.starts_with(opening::HTTP2_PREFACE) {
@@ -226,9 +250,14 @@ impl Shared {
         let stopping = self.stopping.child_token();
         let Some(Some(opening)) = stopping.run_until_cancelled(self.read_opening(&mut stream)).await else { return };
         let [has_request, lingers]: [Arc<AtomicBool>; 2] = Default::default();
-        let stream = HttpStream::new(stream, opening, Arc::clone(&lingers), clock.clone());
-        let sent = stream.sent.clone();
-        let (io, handler) = (self.open)(stream, peer, &group);
+        let sent = SentBytes::default();
+        let (io, handler) = match &self.service {
+            Service::Http(open) => {
+                let stream = HttpStream::new(stream, opening, sent.clone(), Arc::clone(&lingers), clock.clone());
+                open(stream, peer, &group)
+            }
+            Service::Grpc(open) => open(GrpcSocket { stream, opening, sent: sent.clone() }, peer, &group),
+        };
 
         let note_request = Arc::clone(&has_request);
         let service = service_fn(move |request: Request| {
@@ -243,14 +272,15 @@ impl Shared {
                 Ok::<_, Infallible>(response)
             })
         });
-        let builder = builder(self.is_grpc, group);
+        let is_grpc = self.service.is_grpc();
+        let builder = builder(is_grpc, group);
         let mut serving = Box::pin(builder.serve_connection_with_upgrades(TokioIo::new(io), service));
         // The HTTP/2 library has no timeout for a connection that only acknowledges pings.
         let stays_unused = async {
-            if !self.is_grpc {
+            if !is_grpc {
                 clock.sleep(HEADER_READ_TIMEOUT).await;
             }
-            !self.is_grpc && !has_request.load(Ordering::Relaxed)
+            !is_grpc && !has_request.load(Ordering::Relaxed)
         };
         let must_close = stopping.run_until_cancelled(self.disconnector.next_disconnect());
 

@@ -1,4 +1,4 @@
-//! The byte stream of an HTTP connection.
+//! The byte stream of an HTTP connection that is not gRPC.
 //!
 //! Closing a socket with unread input resets the connection, and a client that is still sending then never reads the
 //! response that rejected its request. So after such a response, the input is discarded until the client closes too.
@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use kubemq_runtime::{Clock, Instant};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::TcpStream;
 
 use super::closing::SentBytes;
 use crate::Stream;
@@ -27,7 +26,7 @@ const LINGER_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct HttpStream {
     stream: Stream,
     opening: Bytes,
-    pub(super) sent: SentBytes,
+    sent: SentBytes,
     /// Whether the client may still be sending when the connection is shut down.
     lingers: Arc<AtomicBool>,
     clock: Clock,
@@ -37,14 +36,8 @@ pub struct HttpStream {
 }
 
 impl HttpStream {
-    pub(super) fn new(stream: Stream, opening: Bytes, lingers: Arc<AtomicBool>, clock: Clock) -> Self {
-        Self { stream, opening, sent: SentBytes::default(), lingers, clock, linger_until: None, linger_timer: None }
-    }
-
-    /// Returns the underlying socket.
-    #[must_use]
-    pub fn socket(&self) -> &TcpStream {
-        crate::socket_of(&self.stream)
+    pub(super) fn new(stream: Stream, opening: Bytes, sent: SentBytes, lingers: Arc<AtomicBool>, clock: Clock) -> Self {
+        Self { stream, opening, sent, lingers, clock, linger_until: None, linger_timer: None }
     }
 
     /// Discards the input until it ends, pauses or has gone on for too long.

@@ -11,7 +11,7 @@ use axum::http::Method;
 use axum::response::Response;
 use kubemq_connectors::Failure;
 use kubemq_listener::accept::Options;
-use kubemq_listener::http::{self, Handler, Open, Server};
+use kubemq_listener::http::{self, Handler, Open, Server, Service};
 use kubemq_listener::{bind, browser};
 use kubemq_runtime::{OnFailure, Runtime};
 use parking_lot::Mutex;
@@ -120,7 +120,7 @@ impl Listener {
         let stopped = stop.clone().cancelled_owned();
         let closed = is_closed.clone().drop_guard();
         let listener = Arc::new(Self { tls, handlers: Mutex::default(), stop, is_closed });
-        let server = Server { listener: socket, options, is_grpc: false, open: Arc::clone(&listener).connections() };
+        let server = Server { listener: socket, options, service: Service::Http(Arc::clone(&listener).connections()) };
         let runtime = Runtime::real();
         runtime.tasks.clone().spawn("http-source", OnFailure::Log, async move {
             let _closed = closed;

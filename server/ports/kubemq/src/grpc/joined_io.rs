@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf as _, BytesMut};
+use kubemq_listener::http::SentBytes;
 use kubemq_runtime::group::GroupHandle;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
@@ -35,6 +36,7 @@ struct Shared<T> {
     /// `None` once the wrapper is dropped.
     io: Option<T>,
     output: BytesMut,
+    sent: SentBytes,
     /// Why sending failed. Every later write fails too.
     error: Option<io::ErrorKind>,
     sender: Option<Waker>,
@@ -43,14 +45,15 @@ struct Shared<T> {
 }
 
 impl<T: AsyncWrite + Unpin + Send + 'static> JoinedIo<T> {
-    pub(super) fn new(io: T, group: &GroupHandle) -> Self {
+    /// The input starts with `opening`, which was read from `io` earlier. What `io` accepts is added to `sent`.
+    pub(super) fn new(io: T, opening: &[u8], sent: SentBytes, group: &GroupHandle) -> Self {
         let shared =
-            Shared { io: Some(io), output: BytesMut::new(), error: None, sender: None, is_write_blocked: false };
+            Shared { io: Some(io), output: BytesMut::new(), sent, error: None, sender: None, is_write_blocked: false };
         let shared = Arc::new(Mutex::new(shared));
 
         let sender = Arc::clone(&shared);
         group.spawn("grpc-output", Box::pin(poll_fn(move |cx| sender.lock().poll_sender(cx))));
-        Self { shared, input: BytesMut::new(), has_more_input: false }
+        Self { shared, input: BytesMut::from(opening), has_more_input: false }
     }
 }
 
@@ -82,10 +85,13 @@ impl<T: AsyncWrite + Unpin> Shared<T> {
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut io = pinned(&mut self.io)?;
         while !self.output.is_empty() {
-            match ready!(io.as_mut().poll_write(cx, &self.output))? {
-                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => self.output.advance(written),
+            let written = ready!(io.as_mut().poll_write(cx, &self.output))?;
+            if written == 0 {
+                return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+
+            self.output.advance(written);
+            self.sent.add(written);
         }
 
         self.output = BytesMut::new();
@@ -100,7 +106,9 @@ impl<T: AsyncWrite + Unpin> Shared<T> {
         let bytes: usize = bufs.iter().map(|buf| buf.len()).sum();
         if bytes >= MIN_DIRECT_BYTES {
             ready!(self.poll_send(cx))?;
-            return pinned(&mut self.io)?.poll_write_vectored(cx, bufs);
+            let written = ready!(pinned(&mut self.io)?.poll_write_vectored(cx, bufs))?;
+            self.sent.add(written);
+            return Poll::Ready(Ok(written));
         }
         if self.output.len() + bytes > BUFFER_BYTES {
             ready!(self.poll_send(cx))?;
@@ -204,7 +212,7 @@ mod tests {
     async fn writes_are_sent_together_as_soon_as_the_group_runs() {
         let (io, mut client) = duplex(64);
         let mut group = Group::new(Clock::real());
-        let mut joined = JoinedIo::new(io, group.handle());
+        let mut joined = JoinedIo::new(io, b"", SentBytes::default(), group.handle());
         let mut read = || client.read(&mut [0; 64]).now_or_never().map(Result::unwrap);
 
         for _ in 0..3 {
@@ -222,10 +230,23 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn the_opening_is_read_before_later_input() {
+        let (io, mut client) = duplex(64);
+        let group = Group::new(Clock::real());
+        let mut joined = JoinedIo::new(io, b"first ", SentBytes::default(), group.handle());
+        client.write_all(b"second").await.unwrap();
+        drop(client);
+
+        let mut read = Vec::new();
+        joined.read_to_end(&mut read).await.unwrap();
+        assert_eq!(read, b"first second");
+    }
+
+    #[tokio::test]
     async fn a_client_that_does_not_read_blocks_writes_and_one_that_left_fails_them() {
         let (io, client) = duplex(1);
         let group = Group::new(Clock::real());
-        let mut joined = JoinedIo::new(io, group.handle());
+        let mut joined = JoinedIo::new(io, b"", SentBytes::default(), group.handle());
 
         let accepted = (0..1000).map_while(|_| joined.write(&[0; 1024]).now_or_never()).count();
         assert_eq!(accepted, BUFFER_BYTES / 1024);
@@ -248,8 +269,8 @@ mod tests {
             let size = move || SIZES[random.below(5) as usize];
             let (near, far) = duplex(size());
             let group = Group::new(Clock::real());
-            let mut writer = JoinedIo::new(near, group.handle());
-            let mut reader = JoinedIo::new(far, group.handle());
+            let mut writer = JoinedIo::new(near, b"", SentBytes::default(), group.handle());
+            let mut reader = JoinedIo::new(far, b"", SentBytes::default(), group.handle());
 
             let write = async {
                 let mut rest = &sent[..];

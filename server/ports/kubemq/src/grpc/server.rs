@@ -8,7 +8,8 @@ use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_access::port::{Listener, Port, Priority};
 use kubemq_access::{Admission, Audience, Connections, PortKind};
-use kubemq_listener::http::{self, Handler, Open, Server};
+use kubemq_listener::http::{self, GrpcSocket, Handler, OpenGrpc, Server, Service};
+use kubemq_listener::socket_of;
 use kubemq_listener::tls::Protocol;
 use kubemq_node::OpenedNode;
 use kubemq_runtime::Clock;
@@ -147,28 +148,28 @@ impl Port for GrpcPort {
 /// Serves until a shutdown has ended all calls, and then closes the connections.
 fn serve(listener: TcpListener, admission: Arc<Admission>, port: GrpcPort) -> BoxFuture<'static, ()> {
     let open = open_connection(Arc::clone(&admission), port);
-    let server = Server { listener, options: admission.client_port(KIND), is_grpc: true, open };
+    let server = Server { listener, options: admission.client_port(KIND), service: Service::Grpc(open) };
 
     server.serve(admission.runtime.clone(), async move { admission.final_stop.raised().await })
 }
 
 /// Returns the function that sets up each connection.
-fn open_connection(admission: Arc<Admission>, port: GrpcPort) -> Open {
+fn open_connection(admission: Arc<Admission>, port: GrpcPort) -> OpenGrpc {
     let routes = standard_services::routes(Arc::clone(&admission)).prepare();
     let KeepaliveSettings { idle_time, interval, max_probes } = TCP_KEEPALIVE;
     let keepalive = TcpKeepalive::new().with_time(idle_time).with_interval(interval).with_retries(max_probes);
     let dead_client_detector = DeadClientDetector::new(admission.runtime.clone(), idle_time + interval * max_probes);
     let size_rejections = SizeRejections::default();
 
-    Arc::new(move |stream, peer, group| {
-        let socket = stream.socket();
+    Arc::new(move |GrpcSocket { stream, opening, sent }, peer, group| {
+        let socket = socket_of(&stream);
         SockRef::from(socket).set_tcp_keepalive(&keepalive).ok();
         let endpoints = socket.local_addr().ok().zip(socket.peer_addr().ok());
 
+        let io = JoinedIo::new(stream, &opening, sent, group);
         let clock = admission.runtime.clock.clone();
-        let stream =
-            MonitoredConnection::new(JoinedIo::new(stream, group), clock, port.connections.clone(), &port.options)
-                .with_dead_client_detection(&dead_client_detector, endpoints);
+        let stream = MonitoredConnection::new(io, clock, port.connections.clone(), &port.options)
+            .with_dead_client_detection(&dead_client_detector, endpoints);
         let info = stream.info(admission.security.connection_info(KIND, &peer));
         let sizes = stream.observe_sizes(size_rejections.clone());
 

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use kubemq_access::port::{Listener, Port, Priority};
 use kubemq_access::{Audience, PortKind};
 use kubemq_gateway::sockets::OpenSocket;
-use kubemq_listener::http::{self, CLOSE_TIMEOUT, Handler, Open, Server};
+use kubemq_listener::http::{self, CLOSE_TIMEOUT, Handler, Open, Server, Service};
 use kubemq_listener::tls::Protocol;
 use tokio::net::TcpListener;
 
@@ -62,7 +62,7 @@ impl Port for RestPort {
 /// Serves the API until the node's last calls have ended and its WebSockets have closed.
 fn serve(listener: TcpListener, rest: Rest) -> BoxFuture<'static, ()> {
     let open = open_connection(Arc::clone(&rest));
-    let server = Server { listener, options: rest.admission.client_port(KIND), is_grpc: false, open };
+    let server = Server { listener, options: rest.admission.client_port(KIND), service: Service::Http(open) };
 
     Box::pin(async move {
         let admission = &rest.admission;
