@@ -1,5 +1,5 @@
-//! A connection wrapper that tells its calls when the connection is lost and which data has reached the client. It also
-//! counts open connections, and fails once the client has timed out or the node has disconnected it.
+//! A gRPC connection: its setup, and the byte stream that tells its calls when the connection is lost and which data has
+//! reached the client. The stream fails once the client has timed out or the node has disconnected it.
 //!
 //! To a stream's handler, a stream that the client closed looks the same as one whose client disappeared. The
 //! difference is visible here, at the byte level: a client closes a stream cleanly while its connection is alive, or
@@ -13,29 +13,84 @@
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
-use kubemq_access::{ConnectionInfo, Connections, OpenConnection};
+use kubemq_access::{Admission, Connections, OpenConnection, PortKind};
 use kubemq_gateway::sockets::OpenSocket;
+use kubemq_listener::http::{self, GrpcSocket, Handler, OpenGrpc};
+use kubemq_listener::socket_of;
 use kubemq_replica::connection::{Connection, Pinger};
 use kubemq_runtime::Clock;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tonic::body::Body;
 
-use super::GrpcOptions;
 use super::acceptance::AcceptanceTracker;
+use super::calls::Calls;
 use super::dead_clients::{DeadClientDetector, Endpoints};
 use super::frames::{self, ClientFrame, Scanner};
+use super::joined_io::JoinedIo;
 use super::keepalive::Keepalive;
 use super::window_probes::{PROBE_ACK, WindowProbes};
+use super::{GrpcOptions, GrpcPort, standard_services};
 use crate::api::sizes::{ObservedSizes, SizeRejections};
 
 /// How long reporting the end of a connection is delayed.
 const CLOSE_DELAY: Duration = Duration::from_millis(20);
 
+/// TCP keepalive settings. A dead client machine is detected after eleven seconds, even with data in flight (see
+/// [`DeadClientDetector`]). Until then, its client ids stay in use. A stalled process is not detected this way, because
+/// its kernel still responds; see [`Keepalive`].
+const TCP_KEEPALIVE: KeepaliveSettings =
+    KeepaliveSettings { idle_time: Duration::from_secs(5), interval: Duration::from_secs(2), max_probes: 3 };
+
+struct KeepaliveSettings {
+    idle_time: Duration,
+    interval: Duration,
+    max_probes: u32,
+}
+
+/// Returns the function that sets up each connection.
+pub(super) fn opener(admission: Arc<Admission>, port: GrpcPort, kind: PortKind) -> OpenGrpc {
+    let routes = standard_services::routes(Arc::clone(&admission)).prepare();
+    let KeepaliveSettings { idle_time, interval, max_probes } = TCP_KEEPALIVE;
+    let keepalive = TcpKeepalive::new().with_time(idle_time).with_interval(interval).with_retries(max_probes);
+    let dead_client_detector = DeadClientDetector::new(admission.runtime.clone(), idle_time + interval * max_probes);
+    let size_rejections = SizeRejections::default();
+
+    Arc::new(move |GrpcSocket { stream, opening, sent }, peer, group| {
+        let socket = socket_of(&stream);
+        SockRef::from(socket).set_tcp_keepalive(&keepalive).ok();
+        let endpoints = socket.local_addr().ok().zip(socket.peer_addr().ok());
+
+        let io = JoinedIo::new(stream, &opening, sent, group);
+        let clock = admission.runtime.clock.clone();
+        let mut stream = MonitoredConnection::new(io, clock, port.connections(), &port.options);
+        stream.dead_client_detector = endpoints.map(|endpoints| (dead_client_detector.clone(), endpoints));
+
+        let mut info = admission.security.connection_info(kind, &peer);
+        info.connection = stream.connection.clone();
+        info.socket = Some(stream.socket.socket());
+        let accepted_sizes = stream.acceptance.accepted_sizes().clone();
+        let sizes = ObservedSizes::new(stream.connection.clone(), accepted_sizes, size_rejections.clone());
+
+        let calls = Calls::new(Arc::clone(&admission), routes.clone(), &port, info, sizes, group.clone());
+        let handler: Handler = Box::new(move |request: http::Request| {
+            Arc::clone(&calls)
+                .handle(request.map(Body::new))
+                .map(|response| response.map(axum::body::Body::new))
+                .boxed()
+        });
+        (Box::new(stream), handler)
+    })
+}
+
 /// Wraps a connection's byte stream.
-pub(super) struct MonitoredConnection<T> {
+struct MonitoredConnection<T> {
     io: T,
     clock: Clock,
     connection: Connection,
@@ -78,7 +133,7 @@ enum CloseState {
 
 impl<T> MonitoredConnection<T> {
     /// Wraps a byte stream and counts it as an open connection until it is dropped.
-    pub(super) fn new(io: T, clock: Clock, connections: Connections, options: &GrpcOptions) -> Self {
+    fn new(io: T, clock: Clock, connections: &Connections, options: &GrpcOptions) -> Self {
         let connection = Connection::over_network(clock.clone());
         let keepalive =
             Keepalive::new(connection.clone(), clock.clone(), options.keepalive_interval, options.keepalive_timeout);
@@ -101,26 +156,6 @@ impl<T> MonitoredConnection<T> {
             keepalive,
             socket: OpenSocket::default(),
         }
-    }
-
-    /// Makes the connection end when its client is detected as dead.
-    pub(crate) fn with_dead_client_detection(
-        mut self,
-        dead_client_detector: &DeadClientDetector,
-        endpoints: Option<Endpoints>,
-    ) -> Self {
-        self.dead_client_detector = endpoints.map(|endpoints| (dead_client_detector.clone(), endpoints));
-        self
-    }
-
-    /// Adds this connection to what is known about its client.
-    pub(super) fn info(&self, peer: ConnectionInfo) -> ConnectionInfo {
-        ConnectionInfo { connection: self.connection.clone(), socket: Some(self.socket.socket()), ..peer }
-    }
-
-    /// Starts the record of the response sizes that the client accepts and rejects on this connection.
-    pub(crate) fn observe_sizes(&self, port_rejections: SizeRejections) -> ObservedSizes {
-        ObservedSizes::new(self.connection.clone(), self.acceptance.accepted_sizes().clone(), port_rejections)
     }
 
     /// Polls a read or a write, unless the node has disconnected the client. One that must wait fails once the client has
@@ -316,7 +351,6 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for MonitoredConnection<T> {
 
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::frames::tests::frames;
@@ -328,7 +362,7 @@ mod tests {
         let (io, mut client) = tokio::io::duplex(64);
         let clock = Clock::real();
         let mut monitored =
-            MonitoredConnection::new(io, clock.clone(), Connections::default(), &GrpcOptions::default());
+            MonitoredConnection::new(io, clock.clone(), &Connections::default(), &GrpcOptions::default());
         let connection = monitored.connection.clone();
         client.write_all(b"ab").await.unwrap();
         drop(client);
@@ -345,7 +379,7 @@ mod tests {
     async fn connection_closed_with_goaway_is_not_lost() {
         let (io, mut client) = tokio::io::duplex(128);
         let mut monitored =
-            MonitoredConnection::new(io, Clock::real(), Connections::default(), &GrpcOptions::default());
+            MonitoredConnection::new(io, Clock::real(), &Connections::default(), &GrpcOptions::default());
         let connection = monitored.connection.clone();
         client.write_all(&frames(&[(GOAWAY, &[0; 8])])).await.unwrap();
         assert_eq!(monitored.read(&mut [0; 128]).await.unwrap(), PREFACE_BYTES + 17);
@@ -362,7 +396,7 @@ mod tests {
     async fn only_the_ack_of_a_window_probe_waits_for_data_or_for_a_second() {
         let (io, mut client) = tokio::io::duplex(1 << 20);
         let mut monitored =
-            MonitoredConnection::new(io, Clock::real(), Connections::default(), &GrpcOptions::default());
+            MonitoredConnection::new(io, Clock::real(), &Connections::default(), &GrpcOptions::default());
         let mut pass = async |bytes: &[u8]| {
             monitored.write_all(bytes).await.unwrap();
             monitored.flush().await.unwrap();
@@ -399,7 +433,7 @@ mod tests {
     async fn dropped_connection_is_lost() {
         let (io, _client) = tokio::io::duplex(64);
         let connections = Connections::default();
-        let monitored = MonitoredConnection::new(io, Clock::real(), connections.clone(), &GrpcOptions::default());
+        let monitored = MonitoredConnection::new(io, Clock::real(), &connections, &GrpcOptions::default());
         let connection = monitored.connection.clone();
         assert_eq!(connections.open(), 1);
         drop(monitored);

@@ -1,43 +1,22 @@
-//! The gRPC port: its listener, and the setup of its connections.
+//! The gRPC port: its settings and its listener.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use kubemq_access::port::{Listener, Port, Priority};
 use kubemq_access::{Admission, Audience, Connections, PortKind};
-use kubemq_listener::http::{self, GrpcSocket, Handler, OpenGrpc, Server, Service};
-use kubemq_listener::socket_of;
+use kubemq_listener::http::{self, Server, Service};
 use kubemq_listener::tls::Protocol;
 use kubemq_node::OpenedNode;
 use kubemq_runtime::Clock;
-use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpListener;
-use tonic::body::Body;
 
-use super::calls::Calls;
-use super::connection::MonitoredConnection;
-use super::dead_clients::DeadClientDetector;
-use super::joined_io::JoinedIo;
-use super::{Durations, ServerInfo, standard_services};
-use crate::api::sizes::SizeRejections;
+use super::{Durations, ServerInfo, connection};
 
 const KIND: PortKind =
     PortKind { connection_task: "grpc-connection", alpn: Protocol::Http2, audience: Audience::Clients };
-
-/// TCP keepalive settings. A dead client machine is detected after eleven seconds, even with data in flight (see
-/// [`DeadClientDetector`]). Until then, its client ids stay in use. A stalled process is not detected this way, because
-/// its kernel still responds; see [`keepalive`](super::keepalive).
-const TCP_KEEPALIVE: KeepaliveSettings =
-    KeepaliveSettings { idle_time: Duration::from_secs(5), interval: Duration::from_secs(2), max_probes: 3 };
-
-struct KeepaliveSettings {
-    idle_time: Duration,
-    interval: Duration,
-    max_probes: u32,
-}
 
 /// The gRPC server's settings.
 #[derive(Clone)]
@@ -147,39 +126,8 @@ impl Port for GrpcPort {
 
 /// Serves until a shutdown has ended all calls, and then closes the connections.
 fn serve(listener: TcpListener, admission: Arc<Admission>, port: GrpcPort) -> BoxFuture<'static, ()> {
-    let open = open_connection(Arc::clone(&admission), port);
+    let open = connection::opener(Arc::clone(&admission), port, KIND);
     let server = Server { listener, options: admission.client_port(KIND), service: Service::Grpc(open) };
 
     server.serve(admission.runtime.clone(), async move { admission.final_stop.raised().await })
-}
-
-/// Returns the function that sets up each connection.
-fn open_connection(admission: Arc<Admission>, port: GrpcPort) -> OpenGrpc {
-    let routes = standard_services::routes(Arc::clone(&admission)).prepare();
-    let KeepaliveSettings { idle_time, interval, max_probes } = TCP_KEEPALIVE;
-    let keepalive = TcpKeepalive::new().with_time(idle_time).with_interval(interval).with_retries(max_probes);
-    let dead_client_detector = DeadClientDetector::new(admission.runtime.clone(), idle_time + interval * max_probes);
-    let size_rejections = SizeRejections::default();
-
-    Arc::new(move |GrpcSocket { stream, opening, sent }, peer, group| {
-        let socket = socket_of(&stream);
-        SockRef::from(socket).set_tcp_keepalive(&keepalive).ok();
-        let endpoints = socket.local_addr().ok().zip(socket.peer_addr().ok());
-
-        let io = JoinedIo::new(stream, &opening, sent, group);
-        let clock = admission.runtime.clock.clone();
-        let stream = MonitoredConnection::new(io, clock, port.connections.clone(), &port.options)
-            .with_dead_client_detection(&dead_client_detector, endpoints);
-        let info = stream.info(admission.security.connection_info(KIND, &peer));
-        let sizes = stream.observe_sizes(size_rejections.clone());
-
-        let calls = Calls::new(Arc::clone(&admission), routes.clone(), &port, info, sizes, group.clone());
-        let handler: Handler = Box::new(move |request: http::Request| {
-            Arc::clone(&calls)
-                .handle(request.map(Body::new))
-                .map(|response| response.map(axum::body::Body::new))
-                .boxed()
-        });
-        (Box::new(stream), handler)
-    })
 }
