@@ -2,11 +2,11 @@
 //! describes each call as an [`IncomingCall`].
 //!
 //! It tracks the process's lifecycle ([`Phase`]), authenticates callers ([`Admission::authenticate`]), bounds the memory
-//! of requests ([`IngestBudget`]), and counts the calls in progress. An admitted caller gets a [`Session`], which checks
+//! of requests ([`IngestBudget`]), and counts the calls in progress. An admitted caller gets a session, which checks
 //! its permissions.
 
+mod admit;
 mod call;
-mod caller;
 mod connections;
 mod in_progress;
 mod lifecycle;
@@ -16,15 +16,13 @@ mod phase;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kubemq_gateway::Gateway;
 use kubemq_gateway::stream::Stop;
-use kubemq_gateway::{Gateway, Session};
 use kubemq_listener::disconnect::Disconnector;
 pub(crate) use kubemq_listener::ingest::IngestBudget;
 use kubemq_node::membership::Membership;
-use kubemq_proto::strings::Rejection;
-use kubemq_replica::Unavailable;
+use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::{Semaphore, watch};
-use kubemq_runtime::{Instant, Runtime};
 use parking_lot::RwLock;
 
 pub use self::call::{CallClass, IncomingCall};
@@ -84,47 +82,6 @@ impl Admission {
         })
     }
 
-    /// Admits an API call and returns the caller's session. It authenticates first if it can, so that unauthenticated
-    /// callers learn nothing about the node's state. If the node is still starting, it waits.
-    ///
-    /// # Errors
-    ///
-    /// If the credentials are invalid, the client has too many connections, or the node does not serve such a call now.
-    pub async fn admit(&self, call: &IncomingCall<'_>) -> Result<Session, Rejection> {
-        // A client retries after this error, whereas it gives up on a rejected token or a missing permission.
-        if !call.is_public && self.security.why_not_ready().is_some() {
-            return Err(Rejection::NotReady);
-        }
-
-        let caller = self.authenticate(call).await?;
-        let is_starting = matches!(*self.phase.borrow(), Phase::Starting);
-        if is_starting {
-            Box::pin(self.wait_for_startup(caller.deadline.expires_at())).await;
-        }
-        let gateway = match &*self.phase.borrow() {
-            Phase::Starting | Phase::Failed => return Err(Rejection::NotReady),
-            // Responses are still accepted, because a call in progress may be waiting for one.
-            Phase::Stopping(_) if call.class != CallClass::Response => return Err(Rejection::Shutdown),
-            Phase::Serving(gateway) | Phase::Stopping(gateway) => gateway.clone(),
-        };
-
-        match gateway.status().outage() {
-            Some(outage) if call.class != CallClass::Ping => {
-                Err(kubemq_gateway::Error::from(Unavailable::from(outage)).into())
-            }
-            _ => with_counted_connection(gateway.session(caller), call.class),
-        }
-    }
-
-    async fn wait_for_startup(&self, deadline: Option<Instant>) {
-        let Ok(_waiting) = self.startup_waiters.try_acquire() else { return };
-        let clock = &self.runtime.clock;
-        let mut phase = self.phase.clone();
-        let until = clock.now() + STARTUP_WAIT;
-        let started = async { phase.wait_for(|phase| !matches!(phase, Phase::Starting)).await.is_ok() };
-        clock.timeout_at(deadline.map_or(until, |deadline| deadline.min(until)), started).await.ok();
-    }
-
     /// Returns the current lifecycle phase.
     pub fn phase(&self) -> Phase {
         self.phase.borrow().clone()
@@ -155,19 +112,6 @@ impl Admission {
         // If the sender is gone, the node will never serve again either.
         phase.wait_for(|phase| matches!(phase, Phase::Stopping(_))).await.ok();
     }
-}
-
-/// Counts the connection of an authenticated caller against its quotas. The session itself checks callers that only name
-/// themselves, and the polls of a stream that may also settle.
-fn with_counted_connection(session: Session, class: CallClass) -> Result<Session, Rejection> {
-    if session.caller.identity.client().is_some()
-        && let Err(error) = session.admit_connection("")
-        && !class.settles()
-    {
-        return Err(error.into());
-    }
-
-    Ok(session)
 }
 
 #[cfg(test)]

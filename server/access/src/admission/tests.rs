@@ -1,6 +1,7 @@
 //! Tests of calls that arrive before the node serves.
 
 use futures_util::FutureExt as _;
+use kubemq_proto::strings::Rejection;
 
 use super::*;
 use crate::auth::{ConnectionInfo, Credentials};

@@ -1,13 +1,56 @@
-//! Identifies the caller of a call.
+//! Admits a call: identifies its caller, and decides whether the node serves it now.
 
-use kubemq_gateway::{Caller, Deadline, Identity, Role};
+use kubemq_gateway::{Caller, Deadline, Identity, Role, Session};
 use kubemq_proto::strings::Rejection;
+use kubemq_replica::Unavailable;
+use kubemq_runtime::Instant;
 
-use super::{Admission, CallClass, IncomingCall};
+use super::{Admission, CallClass, IncomingCall, Phase, STARTUP_WAIT};
 use crate::auth::users::ScramExchange;
 use crate::auth::{Authenticated, ConnectionInfo};
 
 impl Admission {
+    /// Admits an API call and returns the caller's session. It authenticates first if it can, so that unauthenticated
+    /// callers learn nothing about the node's state. If the node is still starting, it waits.
+    ///
+    /// # Errors
+    ///
+    /// If the credentials are invalid, the client has too many connections, or the node does not serve such a call now.
+    pub async fn admit(&self, call: &IncomingCall<'_>) -> Result<Session, Rejection> {
+        // A client retries after this error, whereas it gives up on a rejected token or a missing permission.
+        if !call.is_public && self.security.why_not_ready().is_some() {
+            return Err(Rejection::NotReady);
+        }
+
+        let caller = self.authenticate(call).await?;
+        let is_starting = matches!(*self.phase.borrow(), Phase::Starting);
+        if is_starting {
+            Box::pin(self.wait_for_startup(caller.deadline.expires_at())).await;
+        }
+        let gateway = match &*self.phase.borrow() {
+            Phase::Starting | Phase::Failed => return Err(Rejection::NotReady),
+            // Responses are still accepted, because a call in progress may be waiting for one.
+            Phase::Stopping(_) if call.class != CallClass::Response => return Err(Rejection::Shutdown),
+            Phase::Serving(gateway) | Phase::Stopping(gateway) => gateway.clone(),
+        };
+
+        match gateway.status().outage() {
+            Some(outage) if call.class != CallClass::Ping => {
+                Err(kubemq_gateway::Error::from(Unavailable::from(outage)).into())
+            }
+            _ => with_counted_connection(gateway.session(caller), call.class),
+        }
+    }
+
+    async fn wait_for_startup(&self, deadline: Option<Instant>) {
+        let Ok(_waiting) = self.startup_waiters.try_acquire() else { return };
+        let clock = &self.runtime.clock;
+        let mut phase = self.phase.clone();
+        let until = clock.now() + STARTUP_WAIT;
+        let started = async { phase.wait_for(|phase| !matches!(phase, Phase::Starting)).await.is_ok() };
+        clock.timeout_at(deadline.map_or(until, |deadline| deadline.min(until)), started).await.ok();
+    }
+
     /// Turns the credentials of a call, and the client certificate of its connection, into a [`Caller`].
     ///
     /// A port does this before it reads a message: once for each call or stream, or once for each connection if its
@@ -98,4 +141,17 @@ impl Admission {
             stop: stop.clone(),
         }
     }
+}
+
+/// Counts the connection of an authenticated caller against its quotas. The session itself checks callers that only name
+/// themselves, and the polls of a stream that may also settle.
+fn with_counted_connection(session: Session, class: CallClass) -> Result<Session, Rejection> {
+    if session.caller.identity.client().is_some()
+        && let Err(error) = session.admit_connection("")
+        && !class.settles()
+    {
+        return Err(error.into());
+    }
+
+    Ok(session)
 }
