@@ -205,7 +205,7 @@ impl Session {
     }
 
     #[inline]
-    fn may_be_limited(&self) -> bool {
+    pub(crate) fn may_be_limited(&self) -> bool {
         self.caller.socket.is_some() && !self.limiter().quotas.is_empty()
     }
 

@@ -9,7 +9,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::stream::Fuse;
-use futures_util::{FutureExt as _, Stream, StreamExt as _};
+use futures_util::{Stream, StreamExt as _};
 use kubemq_runtime::Instant;
 use kubemq_runtime::sync::OwnedSemaphorePermit;
 
@@ -35,10 +35,9 @@ pub struct RequestSummary {
 /// A request, an error, or the end of the stream.
 pub(crate) type Item<R, E> = Option<Result<R, E>>;
 
-/// The requests of one stream, in order.
-pub(crate) struct PacedRequests<'a, S, R, E> {
+/// The requests of one stream that wait for their client's rates. While it has any, later ones must wait behind them.
+pub(crate) struct DelayedRequests<'a, R, E> {
     session: &'a Session,
-    requests: Fuse<S>,
     summarize: fn(&R) -> RequestSummary,
     /// The client whose rates are checked before the next request. Knowing it saves decoding each request twice.
     client: Option<String>,
@@ -55,36 +54,19 @@ struct Delayed<R, E> {
     memory: Option<OwnedSemaphorePermit>,
 }
 
-impl<'a, S, R, E> PacedRequests<'a, S, R, E>
-where
-    S: Stream<Item = Result<R, E>> + Unpin,
-{
-    pub(crate) fn new(session: &'a Session, requests: S, summarize: fn(&R) -> RequestSummary) -> Self {
-        Self { session, requests: requests.fuse(), summarize, client: None, delayed: VecDeque::new() }
+impl<'a, R, E> DelayedRequests<'a, R, E> {
+    pub(crate) fn new(session: &'a Session, summarize: fn(&R) -> RequestSummary) -> Self {
+        Self { session, summarize, client: None, delayed: VecDeque::new() }
     }
 
-    /// Returns the next item once its client is within its rates, or with the error that it must be rejected with.
-    /// Cancel safe.
-    pub(crate) async fn next(&mut self) -> (Item<R, E>, Option<Error>) {
-        if self.delayed.is_empty() {
-            let item = self.requests.next().await;
-            if !self.must_wait(&item) {
-                return (item, None);
-            }
-            self.delay(item);
-        }
-
-        let rejection = Box::pin(self.wait_for_oldest()).await.err();
-        (self.delayed.pop_front().and_then(|oldest| oldest.item), rejection)
+    pub(crate) fn is_empty(&self) -> bool {
+        self.delayed.is_empty()
     }
 
-    /// Returns the next item if it has arrived, whatever the rates say.
+    /// Takes the oldest item, whatever the rates say.
     #[inline]
-    pub(crate) fn next_available(&mut self) -> Option<Item<R, E>> {
-        match self.delayed.pop_front() {
-            Some(oldest) => Some(oldest.item),
-            None => self.requests.next().now_or_never(),
-        }
+    pub(crate) fn pop(&mut self) -> Option<Item<R, E>> {
+        self.delayed.pop_front().map(|oldest| oldest.item)
     }
 
     /// Notes that a request has taken `client` beyond its rates.
@@ -92,18 +74,14 @@ where
         self.client = Some(client);
     }
 
-    #[inline]
-    fn must_wait(&mut self, item: &Item<R, E>) -> bool {
-        let Some(Ok(request)) = item else { return false };
-        if !self.session.may_be_limited() {
-            return false;
-        }
-
+    /// Returns whether the client of a request is ahead of its rates.
+    pub(crate) fn must_wait(&mut self, request: &R) -> bool {
         let client = self.client.get_or_insert_with(|| (self.summarize)(request).client);
         self.session.count_sends(client, Sent::default()).is_some()
     }
 
-    fn delay(&mut self, item: Item<R, E>) {
+    /// Adds an item that has just been read.
+    pub(crate) fn push(&mut self, item: Item<R, E>) {
         let session = self.session;
         let request = item.as_ref().and_then(|item| item.as_ref().ok());
         let RequestSummary { client, bytes, awaits_result } = request.map(self.summarize).unwrap_or_default();
@@ -117,8 +95,15 @@ where
         self.delayed.push_back(Delayed { item, client, until, memory });
     }
 
-    /// Waits for the turn of the oldest item, and reads ahead meanwhile. Cancel safe.
-    async fn wait_for_oldest(&mut self) -> Result<(), Error> {
+    /// Waits for the turn of the oldest item, and reads ahead from `requests` meanwhile. Cancel safe.
+    ///
+    /// # Errors
+    ///
+    /// The error that the oldest item must be rejected with.
+    pub(crate) async fn wait_for_oldest<S>(&mut self, requests: &mut Fuse<S>) -> Result<(), Error>
+    where
+        S: Stream<Item = Result<R, E>> + Unpin,
+    {
         let Some(Delayed { item: Some(Ok(_)), client, until, .. }) = self.delayed.front() else { return Ok(()) };
         let session = self.session;
         let client = client.clone();
@@ -128,7 +113,7 @@ where
             let reads_ahead = self.delayed.back().is_some_and(|newest| newest.memory.is_some());
             tokio::select! {
                 biased;
-                item = self.requests.next(), if reads_ahead => self.delay(item),
+                item = requests.next(), if reads_ahead => self.push(item),
                 waited = &mut turn => return waited.map(drop),
             }
         }

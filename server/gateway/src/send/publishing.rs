@@ -12,7 +12,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 
-use futures_util::Stream;
+use futures_util::stream::Fuse;
+use futures_util::{FutureExt as _, Stream, StreamExt as _};
 use kubemq_broker::Outcome;
 use kubemq_replica::{LeaderScope, Submitted, Unavailable};
 use kubemq_runtime::Instant;
@@ -21,11 +22,11 @@ use kubemq_runtime::sync::mpsc;
 
 use super::Sending;
 use super::producer::PendingResults;
-use crate::Session;
 use crate::client_limits::RequestSummary;
-use crate::client_limits::streams::{Item, PacedRequests};
+use crate::client_limits::streams::{DelayedRequests, Item};
 use crate::send::{Producer, Published};
 use crate::stream::{Ended, ResponseSender, Stop};
+use crate::{Error, Session};
 
 /// The maximum number of requests on one stream that wait for a response.
 pub const MAX_PENDING_REQUESTS: usize = 16 * 1024;
@@ -114,7 +115,8 @@ where
 
     // If the stream was canceled or stopped during that wait, the requests that have arrived are read first.
     let mut is_draining = responses.is_closed() || session.caller.stop.is_raised();
-    let mut requests = PacedRequests::new(session, requests, P::summarize);
+    let mut requests = requests.fuse();
+    let mut delayed = DelayedRequests::new(session, P::summarize);
     let mut response_sender = ResponseSender::new(responses, session.caller.stop.clone());
     let mut pipeline = Pipeline::<P>::new(session, latencies);
     let mut end = None;
@@ -141,14 +143,14 @@ where
             }
             () = pipeline.producer.wait_for_links(), if pipeline.producer.is_blocked() => {}
             () = sending.outbox.wait_for_capacity(), if !pipeline.staged.is_empty() => pipeline.submit(),
-            (request, rate_error) = requests.next(), if may_read => {
+            (request, rate_error) = next_request(session, &mut requests, &mut delayed), if may_read => {
                 pipeline.producer.rate_error = rate_error;
                 let stores = matches!(&request, Some(Ok(request)) if P::stores(request));
                 if stores && sending.arrivals.require_rules().is_err() {
                     wait_for_rules(sending, &session.caller.stop).await;
                 }
 
-                let (ended, more) = pipeline.stage_available(request, &mut requests, on_malformed);
+                let (ended, more) = pipeline.stage_available(request, &mut requests, &mut delayed, on_malformed);
                 end = ended;
                 if more {
                     // Yield so that a busy stream does not starve other tasks.
@@ -158,6 +160,28 @@ where
             () = std::future::ready(()), if is_draining => is_draining = false,
         }
     }
+}
+
+/// Returns the next item once its client is within its rates, or with the error that it must be rejected with. Cancel safe.
+async fn next_request<S, R, E>(
+    session: &Session,
+    requests: &mut Fuse<S>,
+    delayed: &mut DelayedRequests<'_, R, E>,
+) -> (Item<R, E>, Option<Error>)
+where
+    S: Stream<Item = Result<R, E>> + Unpin,
+{
+    if delayed.is_empty() {
+        let item = requests.next().await;
+        let must_wait = matches!(&item, Some(Ok(request)) if session.may_be_limited() && delayed.must_wait(request));
+        if !must_wait {
+            return (item, None);
+        }
+        delayed.push(item);
+    }
+
+    let rejection = Box::pin(delayed.wait_for_oldest(requests)).await.err();
+    (delayed.pop().flatten(), rejection)
 }
 
 /// Waits until this node knows the channel rules, unless it stops first.
@@ -272,7 +296,8 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
     fn stage_available<S, E>(
         &mut self,
         first: Item<P::Request, E>,
-        requests: &mut PacedRequests<'_, S, P::Request, E>,
+        requests: &mut Fuse<S>,
+        delayed: &mut DelayedRequests<'_, P::Request, E>,
         on_malformed: fn(P::Malformed) -> E,
     ) -> (Option<Result<Ended, E>>, bool)
     where
@@ -297,14 +322,14 @@ impl<'a, P: Publishing> Pipeline<'a, P> {
 
             taken += 1;
             if let Some(client) = self.producer.uncounted.count(self.session) {
-                requests.throttle(client);
+                delayed.throttle(client);
                 break;
             }
             let is_full = self.is_batch_full() || self.is_full() || self.producer.has_full_event_batch();
             if end.is_some() || taken == P::REQUESTS_PER_YIELD || is_full || self.producer.rate_error.is_some() {
                 break;
             }
-            next = requests.next_available();
+            next = delayed.pop().or_else(|| requests.next().now_or_never());
         }
 
         self.producer.flush_events();
@@ -376,7 +401,6 @@ mod tests {
     use std::time::Duration;
 
     use bytes::Bytes;
-    use futures_util::StreamExt as _;
     use kubemq_broker::{Channel, Kind};
     use kubemq_formats::Message;
     use kubemq_replica::LEADER_RETRY_BACKOFF;
@@ -384,7 +408,6 @@ mod tests {
     use tokio_stream::wrappers::ReceiverStream;
 
     use super::*;
-    use crate::Error;
     use crate::testing::{TestNode as Node, start};
 
     const TEST_TIMEOUT: Duration = Duration::from_secs(30);
