@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::{Death, DeliveryOrder, Operation, Stored};
+use kubemq_broker::{Death, DeliveryOrder, Stored};
 use kubemq_formats::Dequeued;
 use kubemq_proto::stored::{self, Attributes};
-use kubemq_replica::dispatch::Reserved;
-use kubemq_replica::reads::Unreadable;
 use kubemq_replica::{Unavailable, WallClock};
 use kubemq_runtime::UnixNanos;
 use prost::DecodeError;
@@ -43,56 +41,6 @@ pub struct Delivery {
 }
 
 impl Delivery {
-    /// Builds a delivery from the log's operation and, for a moved message, the attributes of its copy in the state.
-    ///
-    /// # Errors
-    ///
-    /// If the operation is not a readable message.
-    pub fn decode(reserved: &Reserved, time: u64, operation: &Bytes) -> Result<Self, Unreadable> {
-        let operation = Operation::decode_message(operation).map_err(|error| Unreadable::Content(error.to_string()))?;
-        let Some(Operation::Publish { expiration_ms, message, .. }) = operation else {
-            return Err(Unreadable::Content("an operation other than a publish".to_owned()));
-        };
-
-        Ok(Self::new(reserved, time, expiration_ms, message))
-    }
-
-    /// Returns the delivery of a message that was published at `time`.
-    pub fn new(reserved: &Reserved, time: u64, expiration_ms: u64, message: Bytes) -> Self {
-        let bytes = u32::try_from(reserved.bytes).unwrap_or(u32::MAX);
-        let stored = Stored { entry: reserved.entry, part: reserved.part, bytes };
-        let Some(copy) = &reserved.copy else {
-            let expires_at = if expiration_ms == 0 { 0 } else { time + expiration_ms * 1_000_000 };
-            return Self {
-                sequence: reserved.sequence,
-                receive_count: reserved.receive_count + 1,
-                time,
-                expires_at,
-                rerouted_from: None,
-                cleared_policy: false,
-                died_by_expiry: false,
-                death: None,
-                order: DeliveryOrder::Arrival,
-                message,
-                stored,
-            };
-        };
-
-        Self {
-            sequence: reserved.sequence,
-            receive_count: reserved.receive_count + 1,
-            time: copy.time,
-            expires_at: copy.expires_at,
-            rerouted_from: copy.rerouted_from.clone(),
-            cleared_policy: copy.cleared_policy,
-            died_by_expiry: copy.has_expired,
-            death: copy.death,
-            order: copy.order,
-            message,
-            stored,
-        }
-    }
-
     /// Returns an upper bound of the message's size in a response.
     #[must_use]
     #[inline]

@@ -13,7 +13,7 @@ use prost::Message as _;
 
 use super::Inspector;
 use crate::Delivery;
-use crate::receive::bodies::{Buffers, PREFETCH_BYTES, Prefetch};
+use crate::receive::bodies::{Buffers, PREFETCH_BYTES, Prefetch, delivery_of};
 
 impl Inspector {
     /// Reads the first of these messages of one channel, and as many of the following ones as suit one pass over the log.
@@ -78,7 +78,7 @@ impl Inspector {
             let event = &found[found.binary_search_by_key(&location.sequence, |it| it.sequence).ok()?];
             let bytes =
                 if events.len() > 1 { Bytes::copy_from_slice(event.event.as_ref()?) } else { event.event.clone()? };
-            Some(Delivery::new(location, event.time, 0, bytes))
+            Some(delivery_of(location, event.time, 0, bytes))
         });
         Ok(deliveries.collect())
     }

@@ -15,6 +15,7 @@
 use std::collections::VecDeque;
 
 use bytes::{Bytes, BytesMut};
+use kubemq_broker::{DeliveryOrder, Operation, Stored};
 use kubemq_replica::Unavailable;
 use kubemq_replica::dispatch::Reserved;
 use kubemq_replica::reads::{MessageLocation, RangeRead, Unreadable, ranges_of, read_in_log_order};
@@ -195,14 +196,46 @@ impl QueueReader {
         self.deliver(message, part.time, &part.bytes)
     }
 
+    /// Decodes the log's operation for a reserved message.
     pub(crate) fn deliver(&self, message: &Reserved, time: u64, operation: &Bytes) -> Result<Delivery, Unreadable> {
-        let mut delivery = Delivery::decode(message, time, operation)?;
+        let operation = Operation::decode_message(operation).map_err(|error| Unreadable::Content(error.to_string()))?;
+        let Some(Operation::Publish { expiration_ms, message: body, .. }) = operation else {
+            return Err(Unreadable::Content("an operation other than a publish".to_owned()));
+        };
+
+        let mut delivery = delivery_of(message, time, expiration_ms, body);
         if delivery.cleared_policy && !self.is_strict {
             // Dead letters wait for an operator and never expire. Earlier versions stored them with the message's
             // remaining TTL.
             delivery.expires_at = 0;
         }
         Ok(delivery)
+    }
+}
+
+/// Returns the delivery of a message that was published at `time`. A moved message has the attributes of its copy in the
+/// state instead.
+pub(crate) fn delivery_of(reserved: &Reserved, time: u64, expiration_ms: u64, message: Bytes) -> Delivery {
+    let bytes = u32::try_from(reserved.bytes).unwrap_or(u32::MAX);
+    let copy = reserved.copy.as_ref();
+    let expires_at = match copy {
+        Some(copy) => copy.expires_at,
+        None if expiration_ms == 0 => 0,
+        None => time + expiration_ms * 1_000_000,
+    };
+
+    Delivery {
+        sequence: reserved.sequence,
+        receive_count: reserved.receive_count + 1,
+        time: copy.map_or(time, |copy| copy.time),
+        expires_at,
+        rerouted_from: copy.and_then(|copy| copy.rerouted_from.clone()),
+        cleared_policy: copy.is_some_and(|copy| copy.cleared_policy),
+        died_by_expiry: copy.is_some_and(|copy| copy.has_expired),
+        death: copy.and_then(|copy| copy.death),
+        order: copy.map_or(DeliveryOrder::Arrival, |copy| copy.order),
+        message,
+        stored: Stored { entry: reserved.entry, part: reserved.part, bytes },
     }
 }
 
