@@ -2,17 +2,16 @@
 //!
 //! Only groups that consist of entries are acknowledged early. A group with anything else in it, especially a vote, is
 //! synced before it is acknowledged, along with all earlier data. A segment is also synced when it is sealed, so at
-//! most one segment has unsynced data.
+//! most one segment has unsynced data. This module only keeps the record: the writer starts every sync.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use kubemq_runtime::{Clock, Instant, Task};
+use kubemq_runtime::{Instant, Task};
 
 use super::types::SyncPolicy;
 use crate::Error;
-use crate::fs::File;
 
 /// At this many unsynced bytes, a sync starts before the interval is over. Otherwise the sync that seals the segment,
 /// which must finish before the next segment starts, would stall all writes.
@@ -71,22 +70,12 @@ impl SyncLag {
     }
 
     /// Waits for the sync in progress. If two ran concurrently, either could consume the other's error.
-    async fn wait_for_sync(&mut self) -> Result<(), Error> {
+    pub(crate) async fn wait_for_sync(&mut self) -> Result<(), Error> {
         if self.running_sync.is_some() {
             let (_, (_, upto)) = std::future::poll_fn(|cx| self.poll_synced(cx)).await?;
             self.synced_up_to(upto);
         }
         Ok(())
-    }
-
-    /// Syncs the segment's `file`, after the sync in progress. Returns how long the new sync took.
-    pub(crate) async fn sync(&mut self, file: &dyn File, clock: &Clock) -> Result<Duration, Error> {
-        self.wait_for_sync().await?;
-
-        let started = clock.now();
-        let synced = file.sync_data().await;
-        self.has_failed |= synced.is_err();
-        synced.map(|()| clock.now().since(started))
     }
 
     /// Records that a sync of everything written so far, up to `upto`, has started.

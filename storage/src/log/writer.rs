@@ -15,7 +15,7 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_runtime::{Instant, OnFailure};
+use kubemq_runtime::{Clock, Instant, OnFailure};
 
 use super::allocation::{Need, SegmentSpace};
 use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
@@ -30,6 +30,7 @@ use super::spares::SpareSegment;
 use super::stats::LogCounters;
 use super::sync_lag::{SegmentOffset, SyncLag};
 use crate::Error;
+use crate::fs::File;
 
 /// After this long without writes, the writer appends a mark that records that everything is synced.
 const IDLE_MARK_DELAY: Duration = Duration::from_millis(100);
@@ -420,7 +421,7 @@ impl LogWriter {
             return self.drive_interval_sync(now);
         }
 
-        let duration = self.sync_lag.sync(&*active.file, &self.shared.clock).await?;
+        let duration = sync_segment(&*active.file, &mut self.sync_lag, &self.shared.clock).await?;
         self.shared.counters.record_sync(duration);
         self.sync_lag.fully_synced(end);
         self.publish(group, self.shared.clock.now());
@@ -537,7 +538,7 @@ impl LogWriter {
         file.write_at(offset, &group.buffers).await?;
         let trailer = segment::trailer(number, offset);
         file.write_at(segment::trailer_at(file.len().await?, end), &[trailer]).await?;
-        let duration = self.sync_lag.sync(&*file, &self.shared.clock).await?;
+        let duration = sync_segment(&*file, &mut self.sync_lag, &self.shared.clock).await?;
         rows.move_to_footer(segment::directory_offset(&group, offset));
 
         self.shared.counters.record_sync(duration);
@@ -601,7 +602,7 @@ impl LogWriter {
         let Some(active) = &self.active else { return };
         if !self.sync_lag.has_failed
             && self.sync_lag.synced_offset < active.offset
-            && let Err(error) = self.sync_lag.sync(&*active.file, &self.shared.clock).await
+            && let Err(error) = sync_segment(&*active.file, &mut self.sync_lag, &self.shared.clock).await
         {
             tracing::error!(error = %kubemq_runtime::chain(&error), "failed to sync the last writes of the log");
         }
@@ -639,6 +640,16 @@ impl ActiveSegment {
         }
         Ok(())
     }
+}
+
+/// Syncs the active segment's `file`, after the background sync in progress. Returns how long the new sync took.
+async fn sync_segment(file: &dyn File, sync_lag: &mut SyncLag, clock: &Clock) -> Result<Duration, Error> {
+    sync_lag.wait_for_sync().await?;
+
+    let started = clock.now();
+    let synced = file.sync_data().await;
+    sync_lag.has_failed |= synced.is_err();
+    synced.map(|()| clock.now().since(started))
 }
 
 /// Returns the number of bytes from `offset` to the next page boundary.
