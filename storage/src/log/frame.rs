@@ -12,6 +12,7 @@ use std::ops::Range;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
 use super::entry::{self, Entry, EntryKind, LogId, Parts, Vote, u32_at};
+use super::hard_state::HardState;
 use crate::Error;
 
 /// The size of a frame header.
@@ -139,6 +140,12 @@ impl Frame {
         Self::new(Kind::Entry(entry.kind), entry.id, payload).with_time(entry.time)
     }
 
+    pub(crate) fn state(state: &HardState) -> Self {
+        let mut out = BytesMut::new();
+        state.encode(&mut out);
+        Self::new(Kind::State, LogId::default(), out.freeze())
+    }
+
     pub(crate) fn vote(vote: Vote) -> Self {
         let id = LogId { term: vote.term, node: vote.node, index: 0 };
         Self::new(Kind::Vote, id, Bytes::new()).with_flag(vote.committed)
@@ -151,6 +158,41 @@ impl Frame {
     /// Returns a truncation frame that makes `last` the last entry, or discards all entries for `None`.
     pub(crate) fn truncate(last: Option<LogId>) -> Self {
         Self::new(Kind::Truncate, last.unwrap_or_default(), Bytes::new()).with_flag(last.is_some())
+    }
+
+    /// Applies the frame to the hard state. Returns the index from which it discards entries, if it is a truncation or
+    /// a purge beyond the last entry. The writer and recovery both call this, and so arrive at the same state.
+    pub(crate) fn apply_to(&self, state: &mut HardState) -> Result<Option<u64>, &'static str> {
+        let FrameHeader { kind, flag, id, .. } = self.header;
+        match kind {
+            Kind::Entry(_) => state.last = Some(id),
+            Kind::State => {
+                *state = HardState::decode_prefix(&mut self.payload.clone()).ok_or("hard state is malformed")?;
+            }
+            Kind::Vote => state.vote = Vote { term: id.term, node: id.node, committed: flag },
+            Kind::NodeId => state.node_id = Some(id.node),
+            Kind::Truncate => {
+                let last = flag.then_some(id);
+                state.last =
+                    last.filter(|last| state.purged.is_none_or(|purged| purged.index < last.index)).or(state.purged);
+                return Ok(Some(last.map_or(0, |last| last.index + 1)));
+            }
+            Kind::Purge => {
+                state.purged = Some(id);
+                let next = state.last.map_or(0, |last| last.index + 1);
+                if next <= id.index {
+                    state.last = Some(id);
+                    return Ok(Some(next));
+                }
+            }
+            Kind::Committed => state.committed = Some(id),
+            Kind::Snapshot => {
+                let name = std::str::from_utf8(&self.payload).map_err(|_| "a snapshot name is not valid UTF-8")?;
+                state.snapshot = Some((id, name.to_owned()));
+            }
+            Kind::Mark | Kind::Body | Kind::Bodies | Kind::Footer | Kind::Rows => {}
+        }
+        Ok(None)
     }
 
     /// Returns the frame's size on disk.

@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use super::entry::Parts;
+use super::frame::{Frame, Kind};
 use super::range_reads::TimeBracket;
 use super::rows::{Row, Rows};
 
@@ -146,8 +148,32 @@ pub(crate) struct Sampler {
 }
 
 impl Sampler {
+    /// Records the frame at `offset` in `segment`, here and in `positions`. `truncated` is the index from which the
+    /// frame discards entries, as [`Frame::apply_to`] returns it.
+    pub(crate) fn record_frame(
+        &mut self,
+        positions: &mut Positions,
+        segment: u64,
+        offset: u64,
+        frame: &Frame,
+        truncated: Option<u64>,
+    ) {
+        if let Some(truncated) = truncated {
+            self.truncate_from(truncated);
+            positions.truncate_from(truncated);
+        }
+
+        if let Kind::Entry(_) = frame.header.kind {
+            let index = frame.header.id.index;
+            self.parts += u64::from(Parts::count_of(&frame.payload).saturating_sub(1));
+            if let Some(sample) = self.entry(index, segment, offset, frame.header.time) {
+                positions.insert(index, sample);
+            }
+        }
+    }
+
     /// Records an entry's frame at `offset`. Returns a sample if the entry was selected.
-    pub(crate) fn entry(&mut self, index: u64, segment: u64, offset: u64, time: u64) -> Option<Sample> {
+    fn entry(&mut self, index: u64, segment: u64, offset: u64, time: u64) -> Option<Sample> {
         let (min, max) = self.range.unwrap_or((index, index));
         self.range = Some((min.min(index), max.max(index)));
         let near = self.next == Some(index) && offset - self.sampled_at < SAMPLE_INTERVAL_BYTES;
@@ -170,7 +196,7 @@ impl Sampler {
     }
 
     /// Records that the entries from `index` on are truncated.
-    pub(crate) fn truncate_from(&mut self, index: u64) {
+    fn truncate_from(&mut self, index: u64) {
         while self.samples.last().is_some_and(|(sampled, _)| *sampled >= index) {
             self.samples.pop();
         }

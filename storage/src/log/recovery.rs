@@ -16,7 +16,7 @@ use super::extents::Extents;
 use super::files::{OpenFiles, SegmentFile};
 use super::flushed::{self, LOST_END};
 use super::frame::{GROUP_HEADER_BYTES, Kind};
-use super::hard_state::{HardState, apply_frame};
+use super::hard_state::HardState;
 use super::position::Sampler;
 use super::rows::Rows;
 use super::scan::{self, BufferedFile, Scan};
@@ -274,7 +274,7 @@ impl Recovery<'_> {
         let mut state = HardState::default();
         if let Some(frame) = &segment::read_frame(&file, (SEGMENT_HEADER_BYTES + GROUP_HEADER_BYTES) as u64).await? {
             // A malformed first frame is detected again, and reported, when the segment is read.
-            state.apply_frame(frame).ok();
+            frame.apply_to(&mut state).ok();
         }
         Ok(state.last)
     }
@@ -327,7 +327,8 @@ impl Recovery<'_> {
         let scan = scan::scan(&mut window, number, found.header.first_sequence, limit, |group| {
             for (offset, frame) in &group.frames {
                 sealed |= frame.header.kind == Kind::Footer;
-                apply_frame(&mut index.state, &mut sampler, &mut index.positions, number, *offset, frame)?;
+                let truncated = frame.apply_to(&mut index.state)?;
+                sampler.record_frame(&mut index.positions, number, *offset, frame, truncated);
             }
             Ok(())
         })

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::entry::Entry;
 use super::flushed::{self, LOST_END};
 use super::frame::{FRAME_HEADER_BYTES, Frame, FrameHeader, Kind};
-use super::hard_state::{HardState, truncation_point};
+use super::hard_state::HardState;
 use super::scan::{BufferedFile, read_group, scan_trailing_data};
 use super::segment::{self, Header, HeaderStatus, SEGMENT_HEADER_BYTES, SegmentKind};
 use super::tolerant_scan::{GroupBoundary, ScanEvent, ScanProgress, frames_between, scan_tolerantly};
@@ -401,9 +401,16 @@ impl SegmentCollector<'_> {
     fn on_frame(&mut self, offset: u64, frame: &Frame) {
         let salvage = &mut *self.salvage;
         let position = FramePosition { segment: self.number, offset };
-        if let Some(truncated) = truncation_point(&salvage.state, frame) {
-            salvage.entries.split_off(&truncated);
+        match frame.apply_to(&mut salvage.state) {
+            Ok(None) => {}
+            Ok(Some(truncated)) => drop(salvage.entries.split_off(&truncated)),
+            Err(reason) => {
+                let path = self.path.clone();
+                let reason = reason.to_owned();
+                salvage.report.findings.push(Finding { path, offset, reason, torn: false, harmless: false });
+            }
         }
+
         match frame.header.kind {
             Kind::Entry(_) => {
                 salvage.report.entries += 1;
@@ -419,10 +426,6 @@ impl SegmentCollector<'_> {
             }
             Kind::Footer => self.sealed = true,
             _ => {}
-        }
-        if let Err(reason) = salvage.state.apply_frame(frame) {
-            let (path, reason) = (self.path.clone(), reason.to_owned());
-            salvage.report.findings.push(Finding { path, offset, reason, torn: false, harmless: false });
         }
     }
 }

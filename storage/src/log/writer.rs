@@ -20,7 +20,7 @@ use kubemq_runtime::{Clock, Instant, OnFailure};
 use super::allocation::{Need, SegmentSpace};
 use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
 use super::group::{Command, GroupBuilder, GroupFrame, Item, mark};
-use super::hard_state::{HardState, apply_frame};
+use super::hard_state::HardState;
 use super::jobs::FileJob;
 use super::position::Sampler;
 use super::recovery::{ActiveSegment, SYNC_FAILURE_FILE, SyncFailureMarker};
@@ -325,7 +325,7 @@ impl LogWriter {
 
         if self.active.as_ref().is_some_and(|active| active.offset == SEGMENT_HEADER_BYTES as u64) {
             // Every segment starts with a copy of the hard state.
-            group.push(self.state.to_frame(), None);
+            group.push(Frame::state(&self.state), None);
         }
 
         let max_bytes = self.shared.options.group_bytes;
@@ -483,7 +483,7 @@ impl LogWriter {
         self.seal().await?;
         self.restart_write_timer();
 
-        let len = SEGMENT_HEADER_BYTES as u64 + self.state.to_frame().size() + group_bytes;
+        let len = SEGMENT_HEADER_BYTES as u64 + Frame::state(&self.state).size() + group_bytes;
         let spare = self.wait_for_spare(len).await;
         self.shared.is_waiting_for_space.store(false, Ordering::Relaxed);
         self.activate(spare?);
@@ -691,17 +691,13 @@ fn apply_group(
     let mut entries = 0;
     for GroupFrame { frame, offset: relative_offset, epoch } in &group.frames {
         entries += u64::from(matches!(frame.header.kind, Kind::Entry(_)));
-        match apply_frame(
-            state,
-            &mut active.sampler,
-            &mut index.positions,
-            active.number,
-            start + relative_offset,
-            frame,
-        ) {
-            Ok(None) => {}
-            Ok(Some(truncated)) => index.invalidate_read_ahead(truncated),
-            Err(reason) => tracing::error!(reason, "cannot decode a frame that was just written"),
+        let truncated = frame.apply_to(state).unwrap_or_else(|reason| {
+            tracing::error!(reason, "cannot decode a frame that was just written");
+            None
+        });
+        active.sampler.record_frame(&mut index.positions, active.number, start + relative_offset, frame, truncated);
+        if let Some(truncated) = truncated {
+            index.invalidate_read_ahead(truncated);
         }
 
         if *epoch == Some(index.epoch) {
