@@ -23,6 +23,7 @@
 //! | `leader_check`, `batcher`, `log_store` | Checks a leader's history; combines batches into entries; stores the log |
 //! | `admission` | Decides whether an entry fits on the disks |
 //! | [`network`], `history`, `elections` | The interface to peers and its frames; which leader wrote each entry; promises, leases and election timers |
+//! | [`entry_format`] | What an entry contains, and its stored form |
 //! | `types`, `options`, `walk`, `body_reader`, `resync` | The types for openraft; the settings; walks over the state and its bodies; the progress of resyncs |
 //! | [`batch`], [`error`] | Batches of operations; errors |
 //! | `state_machine`, `status`, `time`, `backlog` | Interfaces and small parts without dependencies |
@@ -35,6 +36,7 @@ mod body_reader;
 mod client;
 mod core;
 mod elections;
+pub mod entry_format;
 pub mod error;
 mod history;
 mod leader_check;
@@ -58,9 +60,10 @@ mod time;
 mod types;
 mod walk;
 
-pub use batch::{Batch, Envelope, Origin};
+pub use batch::{Batch, Origin};
 pub use batcher::{Batcher, OnError};
 pub use body_reader::BodyReader;
+pub use entry_format::Envelope;
 pub use error::{Error, LeftBehind, PeerError, ProposeError, Unavailable};
 pub use leader_check::Mismatch;
 pub use machine::Export;

@@ -19,6 +19,7 @@ use openraft::{AsyncRuntime, LogState, OptionalSend, RaftLogReader};
 
 use crate::backlog::Backlog;
 use crate::elections::election_state::ElectionState;
+use crate::entry_format;
 use crate::time::ClusterTime;
 use crate::types::{self, Entry, LogId, Types, Vote};
 
@@ -74,7 +75,7 @@ impl<R> LogStore<R> {
             }
             io::Error::other(error)
         })?;
-        entries.into_iter().map(|entry| types::raft_entry(entry).map_err(io::Error::other)).collect()
+        entries.into_iter().map(|entry| entry_format::raft_entry(entry).map_err(io::Error::other)).collect()
     }
 
     /// Returns the index of the first entry, or the index that it would have.
@@ -217,8 +218,8 @@ impl<R: AsyncRuntime> RaftLogStorage<Types<R>> for LogStore<R> {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<_> = entries.into_iter().map(types::stored_entry).collect();
-        let stamp = types::last_stamp(&entries);
+        let entries: Vec<_> = entries.into_iter().map(entry_format::stored_entry).collect();
+        let stamp = entry_format::last_stamp(&entries);
         let bytes: usize = entries.iter().map(|entry| entry.parts.as_bytes().len() + ENTRY_OVERHEAD_BYTES).sum();
         let backlog = self.backlog();
         backlog.add(bytes);

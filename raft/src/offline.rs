@@ -9,7 +9,8 @@ use kubemq_storage::snapshot::{SnapshotFile, Snapshots};
 use kubemq_storage::{self as storage, Parts};
 use openraft::{EntryPayload, Membership};
 
-use crate::batch::{Envelope, Header, MAX_OPERATIONS, Origin};
+use crate::batch::{MAX_OPERATIONS, Origin};
+use crate::entry_format::{self, Envelope, Header};
 use crate::error::Error;
 use crate::machine::Meta;
 use crate::machine::reclaim::discard::discard_bodies_after;
@@ -44,7 +45,7 @@ impl StoppedNode {
         while next < end {
             for entry in self.log.entries(next, end, SEARCH_READ_BYTES).await? {
                 next = entry.id.index + 1;
-                if let EntryPayload::Membership(newer) = types::raft_entry(entry).map_err(unreadable)?.payload {
+                if let EntryPayload::Membership(newer) = entry_format::raft_entry(entry).map_err(unreadable)?.payload {
                     membership = newer;
                 }
             }
@@ -92,7 +93,7 @@ impl StoppedNode {
         let end = id(payloads.len() as u64);
         let entries: Vec<storage::Entry> = (1..)
             .zip(payloads)
-            .map(|(after, payload)| types::stored_entry(Entry { log_id: types::raft_id(id(after)), payload }))
+            .map(|(after, payload)| entry_format::stored_entry(Entry { log_id: types::raft_id(id(after)), payload }))
             .collect();
 
         self.log.allocate(Log::append_bytes(entries.iter().map(|entry| entry.parts.as_bytes().len()))).await?;

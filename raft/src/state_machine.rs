@@ -20,7 +20,7 @@ pub struct CommittedEntry {
     pub id: LogId,
     /// The cluster time that the entry carries, in nanoseconds since the Unix epoch.
     pub time: u64,
-    /// Part 0 is an [`Envelope`](crate::batch::Envelope), and the operations follow. A time tick has only an envelope
+    /// Part 0 is an [`Envelope`](crate::Envelope), and the operations follow. A time tick has only an envelope
     /// without batches.
     pub parts: Parts,
 }

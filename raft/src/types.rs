@@ -1,4 +1,4 @@
-//! This crate's type configuration for openraft, and conversions between openraft's types and the stored ones.
+//! This crate's type configuration for openraft, and the stored forms of its ids, votes and memberships.
 //!
 //! The configuration is written by hand because it is generic over the runtime. `R` never leaves this crate.
 
@@ -7,15 +7,13 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
-use kubemq_storage::{self as storage, EntryKind, Parts};
+use kubemq_storage::{self as storage, Parts};
 use openraft::impls::leader_id_adv;
 use openraft::raft::ClientWriteResult;
 use openraft::raft::responder::Responder;
 use openraft::{AsyncRuntime, EntryPayload, RaftTypeConfig};
 
-use crate::batch;
 use crate::status::Member;
-use crate::time::Stamp;
 
 pub(crate) type LeaderId = leader_id_adv::LeaderId<u64, u64>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
@@ -158,41 +156,6 @@ pub(crate) fn stored_vote(vote: &Vote) -> storage::Vote {
 
 pub(crate) fn raft_vote(vote: storage::Vote) -> Vote {
     Vote { leader_id: LeaderId { term: vote.term, node_id: vote.node }, committed: vote.committed }
-}
-
-/// Converts `entry` to its stored form. The operations' bytes are shared, not copied.
-pub(crate) fn stored_entry(entry: Entry) -> storage::Entry {
-    let id = stored_id(&entry.log_id);
-    match entry.payload {
-        EntryPayload::Blank => storage::Entry { id, time: 0, kind: EntryKind::Blank, parts: Parts::empty() },
-        EntryPayload::Normal(proposal) => {
-            storage::Entry { id, time: proposal.time, kind: EntryKind::Normal, parts: proposal.parts }
-        }
-        EntryPayload::Membership(membership) => {
-            let mut builder = Parts::builder();
-            builder.push(&encode_membership(&membership));
-            storage::Entry { id, time: 0, kind: EntryKind::Membership, parts: builder.finish() }
-        }
-    }
-}
-
-/// Returns the timestamp of the last of `entries` that has one.
-pub(crate) fn last_stamp(entries: &[storage::Entry]) -> Option<Stamp> {
-    let last = entries.iter().rfind(|entry| entry.time > 0)?;
-    Some(Stamp { time: last.time, offset: batch::offset(&last.parts) })
-}
-
-/// Converts a stored entry to openraft's form.
-pub(crate) fn raft_entry(entry: storage::Entry) -> Result<Entry, Malformed> {
-    let payload = match entry.kind {
-        EntryKind::Blank => EntryPayload::Blank,
-        EntryKind::Normal => EntryPayload::Normal(Proposal { time: entry.time, parts: entry.parts }),
-        EntryKind::Membership => {
-            let mut bytes = entry.parts.get(0).ok_or(Malformed)?;
-            EntryPayload::Membership(decode_membership(&mut bytes)?)
-        }
-    };
-    Ok(Entry { log_id: raft_id(entry.id), payload })
 }
 
 /// The bytes are not a valid encoding.

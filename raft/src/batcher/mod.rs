@@ -26,6 +26,7 @@ use self::parking::Parking;
 use crate::admission::Admit;
 use crate::backlog::Backlog;
 use crate::batch::{self, Batch};
+use crate::entry_format;
 use crate::error::ProposeError;
 use crate::state_machine::RejectSends;
 use crate::time::ClusterTime;
@@ -348,9 +349,9 @@ impl Batcher {
         }
 
         let stamp = self.0.time.stamp();
-        let parts: Parts = batch::encode(stamp.offset, entry.iter().map(|queued| &queued.batch));
+        let parts: Parts = entry_format::encode(stamp.offset, entry.iter().map(|queued| &queued.batch));
         debug_assert!(
-            batch::Envelope::from_parts(&parts).is_ok(),
+            entry_format::Envelope::from_parts(&parts).is_ok(),
             "the envelope must list all operations of its entry"
         );
         debug_assert_eq!(
@@ -452,7 +453,7 @@ fn entry_bytes(entry: &[QueuedBatch]) -> u64 {
     let operations = entry.iter().map(|queued| queued.batch.operations.len()).sum();
     let bytes = entry.iter().map(|queued| queued.bytes).sum();
 
-    Log::append_bytes([batch::encoded_bytes(entry.len(), operations, bytes)])
+    Log::append_bytes([entry_format::encoded_bytes(entry.len(), operations, bytes)])
 }
 
 impl BatcherState {

@@ -3,7 +3,8 @@ use futures_util::FutureExt as _;
 
 use super::*;
 use crate::backlog::MAX_UNWRITTEN_BYTES;
-use crate::batch::{Envelope, Origin};
+use crate::batch::Origin;
+use crate::entry_format::Envelope;
 use crate::time::Stamp;
 
 /// The proposals in flight.

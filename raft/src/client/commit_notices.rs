@@ -12,7 +12,7 @@ use kubemq_runtime::{Clock, Instant};
 use openraft::raft::AppendEntriesRequest;
 use openraft::{AsyncRuntime, EntryPayload};
 
-use crate::batch::Envelope;
+use crate::entry_format::Envelope;
 use crate::types::{Entry, Types};
 
 /// How long a notice waits for the next entry.
@@ -108,7 +108,8 @@ mod tests {
     use openraft::impls::TokioRuntime;
 
     use super::*;
-    use crate::batch::{self, Batch, Origin};
+    use crate::batch::{Batch, Origin};
+    use crate::entry_format;
     use crate::time::ClockOffset;
     use crate::types::{Proposal, Vote, raft_id};
 
@@ -163,7 +164,7 @@ mod tests {
                 Step::Entry(node) => {
                     let batch =
                         Batch { origin: Origin { node, epoch: 1 }, number: 1, operations: vec![Bytes::new()].into() };
-                    let parts = batch::encode(ClockOffset(0), [batch].iter());
+                    let parts = entry_format::encode(ClockOffset(0), [batch].iter());
                     send(vec![Entry { log_id: id, payload: EntryPayload::Normal(Proposal { time: 1, parts }) }]);
                 }
                 Step::Notice => send(Vec::new()),

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 pub(crate) use self::meta::Meta;
 use self::snapshot::{Incoming, Outgoing};
-use crate::batch;
+use crate::entry_format;
 use crate::error::Error;
 use crate::leader_check::LeaderCheck;
 use crate::options::Options;
@@ -330,7 +330,8 @@ impl<R: AsyncRuntime> MachineAdapter<R> {
                 return Err(io::Error::other(error));
             }
             if !committed.is_empty() {
-                let last = committed.last().map(|last| Stamp { time: last.time, offset: batch::offset(&last.parts) });
+                let last =
+                    committed.last().map(|last| Stamp { time: last.time, offset: entry_format::offset(&last.parts) });
                 // A panic leaves the state machine in an unknown state, so nothing may be applied after it.
                 let applied = std::panic::catch_unwind(AssertUnwindSafe(|| state.machine.apply(committed)));
                 if applied.is_err() {

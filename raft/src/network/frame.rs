@@ -11,6 +11,7 @@ use openraft::raft::{
 };
 
 use super::PeerFrame;
+use crate::entry_format;
 use crate::types::{self, LogId, Malformed, Types, Vote};
 
 const VERSION: u8 = 1;
@@ -181,7 +182,7 @@ pub(crate) fn encode_append<R: AsyncRuntime>(request: AppendEntriesRequest<Types
     writer.u32(types::length(request.entries.len()));
     let mut bodies = Vec::with_capacity(request.entries.len());
     for entry in request.entries {
-        let entry = types::stored_entry(entry);
+        let entry = entry_format::stored_entry(entry);
         writer.u64(entry.id.term).u64(entry.id.node).u64(entry.id.index).u64(entry.time).u8(kind_number(entry.kind));
         bodies.push(entry.parts.as_bytes().clone());
     }
@@ -208,7 +209,7 @@ pub(crate) fn decode_append<R: AsyncRuntime>(frame: PeerFrame) -> Result<AppendE
             _ => return Err(Malformed),
         };
         let parts = Parts::decode(reader.body()?).map_err(|_| Malformed)?;
-        entries.push(types::raft_entry(storage::Entry { id, time, kind, parts })?);
+        entries.push(entry_format::raft_entry(storage::Entry { id, time, kind, parts })?);
     }
     reader.end()?;
     Ok(AppendEntriesRequest { vote, prev_log_id, entries, leader_commit })

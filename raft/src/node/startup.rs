@@ -24,6 +24,7 @@ use crate::elections::candidacy::Candidacy;
 use crate::elections::contact::FollowerContact;
 use crate::elections::election_state::ElectionState;
 use crate::elections::term_skip::TermSkip;
+use crate::entry_format;
 use crate::error::Error;
 use crate::log_store::LogStore;
 use crate::machine::reclaim::ReclaimPlan;
@@ -308,7 +309,7 @@ pub(crate) async fn last_stamp(log: &Log) -> Result<Option<Stamp>, Error> {
     while to > first {
         let from = to.saturating_sub(TIMESTAMP_SEARCH_ENTRIES).max(first);
         let entries = log.entries(from, to, u64::MAX).await?;
-        if let Some(stamp) = types::last_stamp(&entries) {
+        if let Some(stamp) = entry_format::last_stamp(&entries) {
             return Ok(Some(stamp));
         }
         to = from;

@@ -13,7 +13,8 @@ use kubemq_broker::{
     StartRequest, State, Stored, SubscriberKey, TimerRef, TransactionOperation,
 };
 use kubemq_raft::ClockOffset;
-use kubemq_raft::batch::{Envelope, Header, Origin};
+use kubemq_raft::batch::Origin;
+use kubemq_raft::entry_format::{Envelope, Header};
 use kubemq_raft::network::PeerFrame;
 use kubemq_runtime::Random;
 

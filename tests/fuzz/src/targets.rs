@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kubemq_broker::{Operation, State, decode_run_block};
-use kubemq_raft::batch::Envelope;
+use kubemq_raft::entry_format::Envelope;
 use kubemq_raft::network::PeerFrame;
 use kubemq_runtime::{Random, Runtime};
 use kubemq_server::config::{Config, Sources};

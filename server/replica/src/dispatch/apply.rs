@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kubemq_broker::{BatchResponse, BatchView, Effect, State};
 use kubemq_raft::CommittedEntry;
-use kubemq_raft::batch::Envelope;
+use kubemq_raft::entry_format::Envelope;
 
 use super::{Core, SharedState};
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kubemq_broker::{BatchOutcome, Channel, Documents, Kind, Operation, ReferencedRange, State};
 use kubemq_policy::quotas::ClientQuotas;
 use kubemq_policy::rules::Rules;
-use kubemq_raft::batch::{Envelope, EnvelopeError};
+use kubemq_raft::entry_format::{Envelope, EnvelopeError};
 use kubemq_raft::{
     CommittedEntry, PartRange, RejectSends, RestoreError, Restorer, SnapshotSource, StateMachine, StateWalker,
     Unsupported, WalkStep,
