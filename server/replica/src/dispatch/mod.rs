@@ -12,8 +12,8 @@
 //! The lock is private to this module. Other layers call the named operations of [`SharedState`] (see `api`).
 
 mod api;
-mod apply;
 mod drops;
+mod effects;
 mod evicted;
 mod fetches;
 pub(crate) mod in_flight;

@@ -5,7 +5,9 @@
 use std::sync::{Arc, OnceLock, Weak};
 
 use bytes::Bytes;
-use kubemq_broker::{BatchOutcome, Channel, Documents, Kind, Operation, ReferencedRange, State};
+use kubemq_broker::{
+    Applied, BatchOutcome, BatchResponse, BatchView, Channel, Documents, Kind, Operation, ReferencedRange, State,
+};
 use kubemq_policy::quotas::ClientQuotas;
 use kubemq_policy::rules::Rules;
 use kubemq_raft::entry_format::{Envelope, EnvelopeError};
@@ -55,6 +57,36 @@ fn unsupported_part(entry: &CommittedEntry) -> Option<String> {
     parts.find_map(|operation| Operation::check_supported(operation).err()).map(|error| error.to_string())
 }
 
+fn apply_entry(state: &mut State, entry: &CommittedEntry) -> Applied {
+    // Every node skips an unreadable entry in the same way.
+    let envelope = match Envelope::from_parts(&entry.parts) {
+        Ok(envelope) => envelope,
+        Err(error) => {
+            tracing::error!(index = entry.id.index, %error, "skipping a log entry whose envelope cannot be decoded");
+            return state.apply(entry.id.index, entry.time, &[]);
+        }
+    };
+
+    // Part 0 is the envelope.
+    let operations: Vec<Bytes> = (1..entry.parts.count()).filter_map(|part| entry.parts.get(part)).collect();
+    let mut first: u16 = 1;
+    let mut rest = operations.as_slice();
+    let mut batches = Vec::with_capacity(envelope.batches.len());
+    for batch in &envelope.batches {
+        let (own, others) = rest.split_at(usize::from(batch.operations).min(rest.len()));
+        let origin = batch.origin.node;
+        let epoch = batch.origin.epoch;
+        batches.push(BatchView { origin, epoch, number: batch.number, first_part: first, operations: own });
+        first = first.saturating_add(batch.operations);
+        rest = others;
+    }
+    debug_assert!(rest.is_empty(), "an operation of the entry belongs to no batch");
+
+    let applied = state.apply(entry.id.index, entry.time, &batches);
+    state.apply_clock_offset(entry.id.index, envelope.offset.0);
+    applied
+}
+
 /// A state that is being restored from a snapshot.
 pub(super) struct StateRestorer(kubemq_broker::SnapshotLoader);
 
@@ -76,9 +108,21 @@ impl StateMachine for Machine {
     }
 
     fn apply(&mut self, entries: Vec<CommittedEntry>) {
-        let responses = self.shared_state.apply(&entries, self.node, |state, effects| {
-            self.feed.apply_effects(effects);
+        debug_assert!(entries.is_sorted_by(|a, b| a.id.index < b.id.index), "entries must be applied in log order");
+
+        let mut responses: Vec<BatchResponse> = Vec::new();
+        self.shared_state.update(|state| {
+            let mut effects = Vec::new();
+            for entry in &entries {
+                let applied = apply_entry(state, entry);
+                responses.extend(applied.responses.into_iter().filter(|response| response.origin == self.node));
+                effects.extend(applied.effects);
+            }
+
+            // The index and the rules see the new state before any poll does.
+            self.feed.apply_effects(&effects);
             self.observe(state);
+            effects
         });
 
         // While the node starts or shuts down there is no outbox, and no sender waits for these outcomes.

@@ -1,8 +1,8 @@
 //! The operations of the [`SharedState`], grouped by caller.
 //!
 //! Each operation is one critical section: it takes the lock once, unless it waits. Callers get read-only access to
-//! the state and never a mutable reference. A closure passed to an operation runs under the lock, so it must be short
-//! and must not call another operation.
+//! the state. Only Raft's state machine gets a mutable reference, from `update`. A closure passed to an operation runs
+//! under the lock, so it must be short and must not call another operation.
 
 mod failover;
 mod index;
@@ -12,7 +12,7 @@ mod subscribers;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use kubemq_broker::{ChannelId, State};
+use kubemq_broker::{ChannelId, Effect, State};
 use parking_lot::Mutex;
 
 use self::failover::Failover;
@@ -67,6 +67,14 @@ impl SharedState {
     /// Returns the steps of a leader change.
     pub fn failover(&self) -> Failover<'_> {
         Failover(&self.core)
+    }
+
+    /// Changes the state, and serves the polls that the returned effects satisfy before it releases the lock. Only for
+    /// Raft's state machine: any other change would make this node diverge.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut State) -> Vec<Effect>) {
+        let mut core = self.core.lock();
+        let effects = change(&mut core.state);
+        core.process_effects(effects);
     }
 
     /// Replaces the state with one that was read from a snapshot.
