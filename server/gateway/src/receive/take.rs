@@ -425,6 +425,7 @@ impl Drop for ReservedMessages<'_> {
 mod tests {
     use kubemq_broker::Kind;
     use kubemq_formats::{Dequeued, Message};
+    use kubemq_replica::dispatch::LeaderPoll as _;
     use kubemq_storage::fs::MemoryDisk;
 
     use super::*;

@@ -51,7 +51,7 @@ pub use self::overflow::{Bounds, MessageSizes};
 use self::pauses::Pauses;
 pub use self::pauses::{PAUSE_PREFIX, paused_queues};
 pub(crate) use self::polls::Poll;
-pub use self::polls::PollRequest;
+pub use self::polls::{LeaderPoll, PollRequest};
 use self::queue::ChannelDispatch;
 pub use self::queue::{CopyMetadata, Reserved};
 use self::signals::SignalsByName;

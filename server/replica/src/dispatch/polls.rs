@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use futures_util::future::BoxFuture;
 use kubemq_broker::{ChannelId, Kind};
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
@@ -21,7 +22,28 @@ pub struct PollRequest {
     pub max_bytes: u64,
 }
 
-/// A poll of one queue, which need not exist.
+/// A consumer's poll of a queue. Dropping it closes the poll and releases the messages that were reserved but not
+/// taken.
+pub trait LeaderPoll: Send + Sync {
+    /// Reserves up to `want` messages and returns the locations of their bodies. If it returns none,
+    /// [`LeaderPoll::changed`] completes when there are some.
+    fn next(&mut self, want: usize) -> Vec<Reserved>;
+
+    /// Completes when messages were reserved since they were last taken. Cancel safe.
+    fn changed(&self) -> BoxFuture<'_, ()>;
+
+    /// Returns whether more messages exist that still have to be located.
+    fn has_more(&self) -> bool;
+
+    /// Returns whether the leader delivers no messages at the moment, because it is not confirmed or too many are in flight.
+    fn is_withheld(&self) -> bool;
+
+    /// Stops reserving, and completes when all earlier reservations have arrived. A consumer that reopened a poll
+    /// without waiting for this could receive later messages first. Cancel safe.
+    fn close(&mut self) -> BoxFuture<'_, ()>;
+}
+
+/// A poll of one queue at this node's dispatcher. The queue need not exist.
 pub struct Poll {
     core: Arc<Mutex<Core>>,
     request: PollRequest,
@@ -43,9 +65,11 @@ impl Poll {
         self.opened_at = now;
         self
     }
+}
 
-    /// Reserves and returns up to `want` messages. If there are none, the poll joins the channel's wait queue.
-    pub fn next(&mut self, want: usize) -> Vec<Reserved> {
+impl LeaderPoll for Poll {
+    /// If there are no messages, the poll joins the channel's wait queue.
+    fn next(&mut self, want: usize) -> Vec<Reserved> {
         let mut core = self.core.lock();
         let core = &mut *core;
         if let Some(poll) = self.id.and_then(|id| core.dispatch.polls.get_mut(&id)) {
@@ -107,21 +131,22 @@ impl Poll {
         reserved
     }
 
-    /// Completes when messages were reserved since the last call of [`Poll::next`]. Cancel safe.
-    pub fn changed(&self) -> impl Future<Output = ()> + Send {
-        self.notify.notified()
+    fn changed(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.notify.notified())
     }
 
-    /// Returns whether more messages may be available once an index block is loaded or a long scan has ended.
-    #[inline]
-    pub fn has_more(&self) -> bool {
+    /// More may be available once an index block is loaded or a long scan has ended.
+    fn has_more(&self) -> bool {
         self.core.lock().has_more(&self.request.channel)
     }
 
-    /// Returns whether this node delivers no messages at the moment.
-    #[inline]
-    pub fn is_withheld(&self) -> bool {
+    fn is_withheld(&self) -> bool {
         self.core.lock().dispatch.in_flight.is_full()
+    }
+
+    fn close(&mut self) -> BoxFuture<'_, ()> {
+        // Nothing is in transit within one process.
+        Box::pin(std::future::ready(()))
     }
 }
 

@@ -15,7 +15,7 @@ use kubemq_runtime::Random;
 use parking_lot::Mutex;
 
 use super::queue::MAX_SKIPPED_PER_TURN;
-use super::{Bounds, Core, Poll, PollRequest, Reserved};
+use super::{Bounds, Core, LeaderPoll as _, Poll, PollRequest, Reserved};
 
 const MILLISECOND: u64 = 1_000_000;
 const NODE: u64 = 1;

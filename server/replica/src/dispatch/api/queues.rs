@@ -28,7 +28,7 @@ impl Queues<'_> {
         self.0.lock().dispatch.is_delivering()
     }
 
-    /// Creates a poll. It does nothing before its first [`Poll::next`].
+    /// Creates a poll. It does nothing before its first [`next`](crate::dispatch::LeaderPoll::next).
     pub fn poll(&self, wanted: PollRequest) -> Poll {
         Poll::new(Arc::clone(self.0), wanted)
     }

@@ -6,7 +6,7 @@ use kubemq_runtime::Clock;
 use parking_lot::Mutex;
 
 use super::*;
-use crate::dispatch::{Core, Poll, PollRequest, Reserved};
+use crate::dispatch::{Core, LeaderPoll as _, Poll, PollRequest, Reserved};
 use crate::replication::testing::{apply_next, publish};
 
 fn poll(core: &Arc<Mutex<Core>>, queue: &str, max_bytes: u64) -> Poll {

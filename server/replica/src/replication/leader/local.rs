@@ -8,7 +8,7 @@ use kubemq_raft::{Batch, Batcher, Node, ProposeError};
 use kubemq_runtime::Instant;
 
 use super::{Ascending, Leader, LeaderPoll, OnSubmitError, PollRequest};
-use crate::dispatch::{Poll, Reserved, SharedState};
+use crate::dispatch::{Reserved, SharedState};
 use crate::replication::unavailable::Unavailable;
 
 /// The [`Leader`] that a node uses while it leads. Calls do not leave the process.
@@ -78,28 +78,5 @@ impl Leader for Local {
 
     fn purge(&self, channel: &str) -> BoxFuture<'static, Result<Option<Operation>, Unavailable>> {
         Box::pin(std::future::ready(Ok(self.shared_state.queues().purge_operation(channel))))
-    }
-}
-
-impl LeaderPoll for Poll {
-    fn next(&mut self, want: usize) -> Vec<Reserved> {
-        Self::next(self, want)
-    }
-
-    fn changed(&self) -> BoxFuture<'_, ()> {
-        Box::pin(Self::changed(self))
-    }
-
-    fn has_more(&self) -> bool {
-        Self::has_more(self)
-    }
-
-    fn is_withheld(&self) -> bool {
-        Self::is_withheld(self)
-    }
-
-    fn close(&mut self) -> BoxFuture<'_, ()> {
-        // Nothing is in transit within one process.
-        Box::pin(std::future::ready(()))
     }
 }

@@ -21,7 +21,7 @@ use parking_lot::RwLock;
 
 pub(crate) use self::local::Local;
 pub(crate) use self::remote::Remote;
-use crate::dispatch::{PollRequest, Reserved};
+use crate::dispatch::{LeaderPoll, PollRequest, Reserved};
 use crate::links::OnSubmitError;
 use crate::replication::unavailable::Unavailable;
 
@@ -103,25 +103,4 @@ impl LeaderConnection {
     pub(crate) fn switch_to(&self, leader: Arc<dyn Leader>) {
         *self.0.write() = leader;
     }
-}
-
-/// A consumer's poll of a queue. Dropping it closes the poll and releases the messages that were reserved but not
-/// taken.
-pub trait LeaderPoll: Send + Sync {
-    /// Reserves up to `want` messages and returns the locations of their bodies. If it returns none,
-    /// [`LeaderPoll::changed`] completes when there are some.
-    fn next(&mut self, want: usize) -> Vec<Reserved>;
-
-    /// Completes when messages were reserved since they were last taken. Cancel safe.
-    fn changed(&self) -> BoxFuture<'_, ()>;
-
-    /// Returns whether more messages exist that still have to be located.
-    fn has_more(&self) -> bool;
-
-    /// Returns whether the leader delivers no messages at the moment, because it is not confirmed or too many are in flight.
-    fn is_withheld(&self) -> bool;
-
-    /// Stops reserving, and completes when all earlier reservations have arrived. A consumer that reopened a poll
-    /// without waiting for this could receive later messages first. Cancel safe.
-    fn close(&mut self) -> BoxFuture<'_, ()>;
 }
