@@ -61,7 +61,7 @@ mod types;
 mod walk;
 
 pub use batch::{Batch, Origin};
-pub use batcher::{Batcher, OnError};
+pub use batcher::{Batcher, OnError, Submit};
 pub use body_reader::BodyReader;
 pub use entry_format::Envelope;
 pub use error::{Error, LeftBehind, PeerError, ProposeError, Unavailable};

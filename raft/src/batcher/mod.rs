@@ -47,6 +47,20 @@ const LEASE_RETRY_BACKOFF: Duration = Duration::from_millis(2);
 /// Receives the reason why a batch failed. Not called if the batch was committed.
 pub type OnError = Box<dyn FnOnce(ProposeError) + Send>;
 
+/// Takes batches for the log: the leader's [`Batcher`], or a connection to it from another node.
+pub trait Submit {
+    /// Queues a batch to be proposed after all earlier ones.
+    ///
+    /// The state machine reports the result of a committed batch through its own channels. `on_error` is called at most
+    /// once, for any other outcome. It may run on any thread and before this function returns, so it must not block on
+    /// anything that the caller holds. If the leader has no lease, the batch waits until `deadline`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the batch was not accepted. `on_error` is not called in that case.
+    fn submit(&self, batch: Batch, deadline: Instant, on_error: OnError) -> Result<(), ProposeError>;
+}
+
 /// The result of a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Outcome {
@@ -146,32 +160,8 @@ impl Drop for Hold {
     }
 }
 
-impl Batcher {
-    pub(crate) fn new(proposer: Box<dyn Proposer>, disk: DiskLimits, time: ClusterTime, runtime: Runtime) -> Self {
-        let state = BatcherState {
-            queue: VecDeque::new(),
-            in_flight: 0,
-            proposing: false,
-            backing_off: false,
-            holds: 0,
-            parking: Parking::None,
-            stopped: false,
-            next_sequence: 0,
-            last_proposed: runtime.clock.now(),
-        };
-        Self(Arc::new(BatcherInner { state: Mutex::new(state), proposer, disk, parked: Notify::new(), time, runtime }))
-    }
-
-    /// Queues a batch to be proposed after all earlier ones.
-    ///
-    /// The state machine reports the result of a committed batch through its own channels. `on_error` is called at most
-    /// once, for any other outcome. It may run on any thread and before this function returns, so it must not block on
-    /// anything that the caller holds. If the leader has no lease, the batch waits until `deadline`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the batch was not accepted. `on_error` is not called in that case.
-    pub fn submit(&self, batch: Batch, deadline: Instant, on_error: OnError) -> Result<(), ProposeError> {
+impl Submit for Batcher {
+    fn submit(&self, batch: Batch, deadline: Instant, on_error: OnError) -> Result<(), ProposeError> {
         let bytes = batch.bytes();
         let count = batch.operations.len();
         if count == 0 || count > batch::MAX_ATOMIC_OPERATIONS || bytes > batch::MAX_OPERATION_BYTES {
@@ -199,6 +189,23 @@ impl Batcher {
 
         self.propose_queued();
         Ok(())
+    }
+}
+
+impl Batcher {
+    pub(crate) fn new(proposer: Box<dyn Proposer>, disk: DiskLimits, time: ClusterTime, runtime: Runtime) -> Self {
+        let state = BatcherState {
+            queue: VecDeque::new(),
+            in_flight: 0,
+            proposing: false,
+            backing_off: false,
+            holds: 0,
+            parking: Parking::None,
+            stopped: false,
+            next_sequence: 0,
+            last_proposed: runtime.clock.now(),
+        };
+        Self(Arc::new(BatcherInner { state: Mutex::new(state), proposer, disk, parked: Notify::new(), time, runtime }))
     }
 
     /// Proposes an entry that carries only a timestamp, if no entry was proposed for `idle` or if the time that clients

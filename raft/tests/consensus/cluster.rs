@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use futures_util::FutureExt as _;
 use kubemq_raft::memory_network::{MemoryNetwork, NetworkConditions, PartitionMode, Traffic};
 use kubemq_raft::network::StreamKind;
-use kubemq_raft::{Batch, Error, Member, Node, Options, Origin, PeerError, Role, Store, TimeFile};
+use kubemq_raft::{Batch, Error, Member, Node, Options, Origin, PeerError, Role, Store, Submit as _, TimeFile};
 use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::watch;
 use kubemq_storage::fs::faulty::{Fault, Operation};

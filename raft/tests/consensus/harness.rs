@@ -10,7 +10,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kubemq_raft::memory_network::MemoryNetwork;
 use kubemq_raft::{
     Batch, CommittedEntry, Envelope, Member, Node, Options, Origin, PartRange, ProposeError, RestoreError, Restorer,
-    Role, SnapshotSource, StateMachine, StateWalker, Store, TimeFile, WalkStep,
+    Role, SnapshotSource, StateMachine, StateWalker, Store, Submit as _, TimeFile, WalkStep,
 };
 use kubemq_runtime::Runtime;
 use kubemq_storage::fs::faulty::{Fault, Operation};

@@ -12,7 +12,7 @@ use futures_util::future::BoxFuture;
 use kubemq_raft::network::{Call, PeerFrame, Replies, StreamKind};
 use kubemq_raft::{
     Batch, CommittedEntry, Envelope, Member, Node, Origin, PeerError, ProposeError, RestoreError, Restorer,
-    SnapshotSource, StateMachine, Store, TimeFile,
+    SnapshotSource, StateMachine, Store, Submit as _, TimeFile,
 };
 use kubemq_runtime::sync::oneshot;
 use kubemq_runtime::{OnFailure, Random};

@@ -4,23 +4,21 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{ChannelId, Operation};
-use kubemq_raft::{Batch, Batcher, Node, ProposeError};
-use kubemq_runtime::Instant;
+use kubemq_raft::{Node, Submit};
 
-use super::{Ascending, Leader, LeaderPoll, OnSubmitError, PollRequest};
+use super::{Ascending, Leader, LeaderPoll, PollRequest};
 use crate::dispatch::{Reserved, SharedState};
 use crate::replication::unavailable::Unavailable;
 
 /// The [`Leader`] that a node uses while it leads. Calls do not leave the process.
 pub(crate) struct Local {
     shared_state: SharedState,
-    batcher: Batcher,
     raft: Node,
 }
 
 impl Local {
     pub(crate) fn new(shared_state: SharedState, raft: Node) -> Self {
-        Self { shared_state, batcher: raft.batcher().clone(), raft }
+        Self { shared_state, raft }
     }
 
     /// Returns whether this node is the confirmed leader and has started delivering.
@@ -35,8 +33,8 @@ impl Local {
 }
 
 impl Leader for Local {
-    fn submit(&self, batch: Batch, deadline: Instant, on_error: OnSubmitError) -> Result<(), ProposeError> {
-        self.batcher.submit(batch, deadline, on_error)
+    fn batcher(&self) -> &dyn Submit {
+        self.raft.batcher()
     }
 
     fn may_deliver(&self) -> bool {

@@ -15,14 +15,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{ChannelId, Operation};
-use kubemq_raft::{Batch, ProposeError};
-use kubemq_runtime::Instant;
+use kubemq_raft::Submit;
 use parking_lot::RwLock;
 
 pub(crate) use self::local::Local;
 pub(crate) use self::remote::Remote;
 use crate::dispatch::{LeaderPoll, PollRequest, Reserved};
-use crate::links::OnSubmitError;
 use crate::replication::unavailable::Unavailable;
 
 /// How long a call waits for a leader before it fails. The time starts again after a stall of this process.
@@ -35,13 +33,9 @@ pub(crate) type Ascending<'a> = &'a mut dyn Iterator<Item = u64>;
 
 /// A connection to the current leader, through which a gateway commits operations and polls queues.
 pub trait Leader: Send + Sync + 'static {
-    /// Queues a batch after all earlier ones. It waits for the leader's lease at most until `deadline`. Each node
-    /// learns the outcomes by applying the batch.
-    ///
-    /// # Errors
-    ///
-    /// [`ProposeError`] if the batch was not accepted. `on_error` is not called in that case.
-    fn submit(&self, batch: Batch, deadline: Instant, on_error: OnSubmitError) -> Result<(), ProposeError>;
+    /// Returns where batches go: the batcher itself, or the link to it. Each node learns the outcomes of its batches by
+    /// applying them.
+    fn batcher(&self) -> &dyn Submit;
 
     /// Returns whether this is certainly still the leader, so that the messages it has reserved may be delivered.
     fn may_deliver(&self) -> bool;

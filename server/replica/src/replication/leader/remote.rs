@@ -9,19 +9,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{ChannelId, Operation, State};
-use kubemq_raft::{Batch, ProposeError};
+use kubemq_raft::{Batch, ProposeError, Submit};
 use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
 use super::LEADER_RETRY_BACKOFF;
-use super::{Ascending, Leader, LeaderPoll, OnSubmitError, PollRequest};
+use super::{Ascending, Leader, LeaderPoll, PollRequest};
 use crate::dispatch::{ReceivedEvents, Reserved, SharedState};
 use crate::links::message::{
     Claims, GroupClaim, Messages, Notification, OpenPoll, Operations, Oversized, PollCredit, WireReserved,
 };
 use crate::links::request::Transport as _;
 use crate::links::requests::{AwaitArrival, Flush, PeekQueue, PreparePurge};
-use crate::links::{Link, PollInbox};
+use crate::links::{Link, OnSubmitError, PollInbox};
 use crate::replication::stalls::{STALL_CHECK_INTERVAL, STALL_THRESHOLD};
 use crate::replication::unavailable::Unavailable;
 
@@ -71,7 +71,7 @@ impl Remote {
     }
 }
 
-impl Leader for Remote {
+impl Submit for Remote {
     fn submit(&self, batch: Batch, deadline: Instant, on_error: OnSubmitError) -> Result<(), ProposeError> {
         let Batch { origin, number, operations } = batch;
         debug_assert_eq!(origin.node, self.node, "the leader takes the origin of a batch from the link");
@@ -84,6 +84,12 @@ impl Leader for Remote {
             timeout_ms: u32::try_from(timeout_ms).unwrap_or(u32::MAX),
         });
         self.link.submit(head, operations.to_vec(), on_error)
+    }
+}
+
+impl Leader for Remote {
+    fn batcher(&self) -> &dyn Submit {
+        self
     }
 
     fn may_deliver(&self) -> bool {

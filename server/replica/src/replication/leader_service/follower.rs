@@ -108,7 +108,7 @@ impl ServedFollower {
         let origin = Origin { node: self.node, epoch: header.epoch };
         let batch = Batch { origin, number, operations: operations.into() };
 
-        if self.service.0.local.submit(batch, deadline, on_error).is_err() {
+        if self.service.0.local.batcher().submit(batch, deadline, on_error).is_err() {
             self.sender.send(ServerMessage::Rejected(number));
         }
     }

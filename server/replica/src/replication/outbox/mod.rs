@@ -321,7 +321,7 @@ impl Outbox {
                 }
             });
 
-            if let Err(rejection) = self.leader.current().submit(batch, now + LEASE_TIMEOUT, rejection) {
+            if let Err(rejection) = self.leader.current().batcher().submit(batch, now + LEASE_TIMEOUT, rejection) {
                 self.on_rejected(generation, number, rejection);
             }
         }
