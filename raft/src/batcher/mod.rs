@@ -26,6 +26,7 @@ use self::parking::Parking;
 use crate::admission::Admit;
 use crate::backlog::Backlog;
 use crate::batch::{self, Batch};
+use crate::entry_format;
 use crate::error::ProposeError;
 use crate::state_machine::RejectSends;
 use crate::time::ClusterTime;
@@ -45,6 +46,20 @@ const LEASE_RETRY_BACKOFF: Duration = Duration::from_millis(2);
 
 /// Receives the reason why a batch failed. Not called if the batch was committed.
 pub type OnError = Box<dyn FnOnce(ProposeError) + Send>;
+
+/// Takes batches for the log: the leader's [`Batcher`], or a connection to it from another node.
+pub trait Submit {
+    /// Queues a batch to be proposed after all earlier ones.
+    ///
+    /// The state machine reports the result of a committed batch through its own channels. `on_error` is called at most
+    /// once, for any other outcome. It may run on any thread and before this function returns, so it must not block on
+    /// anything that the caller holds. If the leader has no lease, the batch waits until `deadline`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the batch was not accepted. `on_error` is not called in that case.
+    fn submit(&self, batch: Batch, deadline: Instant, on_error: OnError) -> Result<(), ProposeError>;
+}
 
 /// The result of a proposal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -145,32 +160,8 @@ impl Drop for Hold {
     }
 }
 
-impl Batcher {
-    pub(crate) fn new(proposer: Box<dyn Proposer>, disk: DiskLimits, time: ClusterTime, runtime: Runtime) -> Self {
-        let state = BatcherState {
-            queue: VecDeque::new(),
-            in_flight: 0,
-            proposing: false,
-            backing_off: false,
-            holds: 0,
-            parking: Parking::None,
-            stopped: false,
-            next_sequence: 0,
-            last_proposed: runtime.clock.now(),
-        };
-        Self(Arc::new(BatcherInner { state: Mutex::new(state), proposer, disk, parked: Notify::new(), time, runtime }))
-    }
-
-    /// Queues a batch to be proposed after all earlier ones.
-    ///
-    /// The state machine reports the result of a committed batch through its own channels. `on_error` is called at most
-    /// once, for any other outcome. It may run on any thread and before this function returns, so it must not block on
-    /// anything that the caller holds. If the leader has no lease, the batch waits until `deadline`.
-    ///
-    /// # Errors
-    ///
-    /// Fails if the batch was not accepted. `on_error` is not called in that case.
-    pub fn submit(&self, batch: Batch, deadline: Instant, on_error: OnError) -> Result<(), ProposeError> {
+impl Submit for Batcher {
+    fn submit(&self, batch: Batch, deadline: Instant, on_error: OnError) -> Result<(), ProposeError> {
         let bytes = batch.bytes();
         let count = batch.operations.len();
         if count == 0 || count > batch::MAX_ATOMIC_OPERATIONS || bytes > batch::MAX_OPERATION_BYTES {
@@ -198,6 +189,23 @@ impl Batcher {
 
         self.propose_queued();
         Ok(())
+    }
+}
+
+impl Batcher {
+    pub(crate) fn new(proposer: Box<dyn Proposer>, disk: DiskLimits, time: ClusterTime, runtime: Runtime) -> Self {
+        let state = BatcherState {
+            queue: VecDeque::new(),
+            in_flight: 0,
+            proposing: false,
+            backing_off: false,
+            holds: 0,
+            parking: Parking::None,
+            stopped: false,
+            next_sequence: 0,
+            last_proposed: runtime.clock.now(),
+        };
+        Self(Arc::new(BatcherInner { state: Mutex::new(state), proposer, disk, parked: Notify::new(), time, runtime }))
     }
 
     /// Proposes an entry that carries only a timestamp, if no entry was proposed for `idle` or if the time that clients
@@ -348,9 +356,9 @@ impl Batcher {
         }
 
         let stamp = self.0.time.stamp();
-        let parts: Parts = batch::encode(stamp.offset, entry.iter().map(|queued| &queued.batch));
+        let parts: Parts = entry_format::encode(stamp.offset, entry.iter().map(|queued| &queued.batch));
         debug_assert!(
-            batch::Envelope::from_parts(&parts).is_ok(),
+            entry_format::Envelope::from_parts(&parts).is_ok(),
             "the envelope must list all operations of its entry"
         );
         debug_assert_eq!(
@@ -452,7 +460,7 @@ fn entry_bytes(entry: &[QueuedBatch]) -> u64 {
     let operations = entry.iter().map(|queued| queued.batch.operations.len()).sum();
     let bytes = entry.iter().map(|queued| queued.bytes).sum();
 
-    Log::append_bytes([batch::encoded_bytes(entry.len(), operations, bytes)])
+    Log::append_bytes([entry_format::encoded_bytes(entry.len(), operations, bytes)])
 }
 
 impl BatcherState {

@@ -15,12 +15,12 @@ use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_runtime::{Instant, OnFailure};
+use kubemq_runtime::{Clock, Instant, OnFailure};
 
 use super::allocation::{Need, SegmentSpace};
 use super::frame::{Frame, GROUP_HEADER_BYTES, Kind};
 use super::group::{Command, GroupBuilder, GroupFrame, Item, mark};
-use super::hard_state::{HardState, apply_frame};
+use super::hard_state::HardState;
 use super::jobs::FileJob;
 use super::position::Sampler;
 use super::recovery::{ActiveSegment, SYNC_FAILURE_FILE, SyncFailureMarker};
@@ -30,6 +30,7 @@ use super::spares::SpareSegment;
 use super::stats::LogCounters;
 use super::sync_lag::{SegmentOffset, SyncLag};
 use crate::Error;
+use crate::fs::File;
 
 /// After this long without writes, the writer appends a mark that records that everything is synced.
 const IDLE_MARK_DELAY: Duration = Duration::from_millis(100);
@@ -324,7 +325,7 @@ impl LogWriter {
 
         if self.active.as_ref().is_some_and(|active| active.offset == SEGMENT_HEADER_BYTES as u64) {
             // Every segment starts with a copy of the hard state.
-            group.push(self.state.to_frame(), None);
+            group.push(Frame::state(&self.state), None);
         }
 
         let max_bytes = self.shared.options.group_bytes;
@@ -420,7 +421,7 @@ impl LogWriter {
             return self.drive_interval_sync(now);
         }
 
-        let duration = self.sync_lag.sync(&*active.file, &self.shared.clock).await?;
+        let duration = sync_segment(&*active.file, &mut self.sync_lag, &self.shared.clock).await?;
         self.shared.counters.record_sync(duration);
         self.sync_lag.fully_synced(end);
         self.publish(group, self.shared.clock.now());
@@ -482,7 +483,7 @@ impl LogWriter {
         self.seal().await?;
         self.restart_write_timer();
 
-        let len = SEGMENT_HEADER_BYTES as u64 + self.state.to_frame().size() + group_bytes;
+        let len = SEGMENT_HEADER_BYTES as u64 + Frame::state(&self.state).size() + group_bytes;
         let spare = self.wait_for_spare(len).await;
         self.shared.is_waiting_for_space.store(false, Ordering::Relaxed);
         self.activate(spare?);
@@ -537,7 +538,7 @@ impl LogWriter {
         file.write_at(offset, &group.buffers).await?;
         let trailer = segment::trailer(number, offset);
         file.write_at(segment::trailer_at(file.len().await?, end), &[trailer]).await?;
-        let duration = self.sync_lag.sync(&*file, &self.shared.clock).await?;
+        let duration = sync_segment(&*file, &mut self.sync_lag, &self.shared.clock).await?;
         rows.move_to_footer(segment::directory_offset(&group, offset));
 
         self.shared.counters.record_sync(duration);
@@ -601,7 +602,7 @@ impl LogWriter {
         let Some(active) = &self.active else { return };
         if !self.sync_lag.has_failed
             && self.sync_lag.synced_offset < active.offset
-            && let Err(error) = self.sync_lag.sync(&*active.file, &self.shared.clock).await
+            && let Err(error) = sync_segment(&*active.file, &mut self.sync_lag, &self.shared.clock).await
         {
             tracing::error!(error = %kubemq_runtime::chain(&error), "failed to sync the last writes of the log");
         }
@@ -639,6 +640,16 @@ impl ActiveSegment {
         }
         Ok(())
     }
+}
+
+/// Syncs the active segment's `file`, after the background sync in progress. Returns how long the new sync took.
+async fn sync_segment(file: &dyn File, sync_lag: &mut SyncLag, clock: &Clock) -> Result<Duration, Error> {
+    sync_lag.wait_for_sync().await?;
+
+    let started = clock.now();
+    let synced = file.sync_data().await;
+    sync_lag.has_failed |= synced.is_err();
+    synced.map(|()| clock.now().since(started))
 }
 
 /// Returns the number of bytes from `offset` to the next page boundary.
@@ -680,17 +691,13 @@ fn apply_group(
     let mut entries = 0;
     for GroupFrame { frame, offset: relative_offset, epoch } in &group.frames {
         entries += u64::from(matches!(frame.header.kind, Kind::Entry(_)));
-        match apply_frame(
-            state,
-            &mut active.sampler,
-            &mut index.positions,
-            active.number,
-            start + relative_offset,
-            frame,
-        ) {
-            Ok(None) => {}
-            Ok(Some(truncated)) => index.invalidate_read_ahead(truncated),
-            Err(reason) => tracing::error!(reason, "cannot decode a frame that was just written"),
+        let truncated = frame.apply_to(state).unwrap_or_else(|reason| {
+            tracing::error!(reason, "cannot decode a frame that was just written");
+            None
+        });
+        active.sampler.record_frame(&mut index.positions, active.number, start + relative_offset, frame, truncated);
+        if let Some(truncated) = truncated {
+            index.invalidate_read_ahead(truncated);
         }
 
         if *epoch == Some(index.epoch) {

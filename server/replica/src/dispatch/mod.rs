@@ -12,8 +12,8 @@
 //! The lock is private to this module. Other layers call the named operations of [`SharedState`] (see `api`).
 
 mod api;
-mod apply;
 mod drops;
+mod effects;
 mod evicted;
 mod fetches;
 pub(crate) mod in_flight;
@@ -51,7 +51,7 @@ pub use self::overflow::{Bounds, MessageSizes};
 use self::pauses::Pauses;
 pub use self::pauses::{PAUSE_PREFIX, paused_queues};
 pub(crate) use self::polls::Poll;
-pub use self::polls::PollRequest;
+pub use self::polls::{LeaderPoll, PollRequest};
 use self::queue::ChannelDispatch;
 pub use self::queue::{CopyMetadata, Reserved};
 use self::signals::SignalsByName;

@@ -15,14 +15,12 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use kubemq_broker::{ChannelId, Operation};
-use kubemq_raft::{Batch, ProposeError};
-use kubemq_runtime::Instant;
+use kubemq_raft::Submit;
 use parking_lot::RwLock;
 
 pub(crate) use self::local::Local;
 pub(crate) use self::remote::Remote;
-use crate::dispatch::{PollRequest, Reserved};
-use crate::links::OnSubmitError;
+use crate::dispatch::{LeaderPoll, PollRequest, Reserved};
 use crate::replication::unavailable::Unavailable;
 
 /// How long a call waits for a leader before it fails. The time starts again after a stall of this process.
@@ -35,13 +33,9 @@ pub(crate) type Ascending<'a> = &'a mut dyn Iterator<Item = u64>;
 
 /// A connection to the current leader, through which a gateway commits operations and polls queues.
 pub trait Leader: Send + Sync + 'static {
-    /// Queues a batch after all earlier ones. It waits for the leader's lease at most until `deadline`. Each node
-    /// learns the outcomes by applying the batch.
-    ///
-    /// # Errors
-    ///
-    /// [`ProposeError`] if the batch was not accepted. `on_error` is not called in that case.
-    fn submit(&self, batch: Batch, deadline: Instant, on_error: OnSubmitError) -> Result<(), ProposeError>;
+    /// Returns where batches go: the batcher itself, or the link to it. Each node learns the outcomes of its batches by
+    /// applying them.
+    fn batcher(&self) -> &dyn Submit;
 
     /// Returns whether this is certainly still the leader, so that the messages it has reserved may be delivered.
     fn may_deliver(&self) -> bool;
@@ -103,25 +97,4 @@ impl LeaderConnection {
     pub(crate) fn switch_to(&self, leader: Arc<dyn Leader>) {
         *self.0.write() = leader;
     }
-}
-
-/// A consumer's poll of a queue. Dropping it closes the poll and releases the messages that were reserved but not
-/// taken.
-pub trait LeaderPoll: Send + Sync {
-    /// Reserves up to `want` messages and returns the locations of their bodies. If it returns none,
-    /// [`LeaderPoll::changed`] completes when there are some.
-    fn next(&mut self, want: usize) -> Vec<Reserved>;
-
-    /// Completes when messages were reserved since they were last taken. Cancel safe.
-    fn changed(&self) -> BoxFuture<'_, ()>;
-
-    /// Returns whether more messages exist that still have to be located.
-    fn has_more(&self) -> bool;
-
-    /// Returns whether the leader delivers no messages at the moment, because it is not confirmed or too many are in flight.
-    fn is_withheld(&self) -> bool;
-
-    /// Stops reserving, and completes when all earlier reservations have arrived. A consumer that reopened a poll
-    /// without waiting for this could receive later messages first. Cancel safe.
-    fn close(&mut self) -> BoxFuture<'_, ()>;
 }
