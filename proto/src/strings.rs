@@ -535,6 +535,7 @@ mod tests {
         assert_eq!(Rejection::EmptyBatch.number(), None);
     }
 
+    #[cfg(feature = "grpc")]
     #[test]
     fn rejections_have_the_status_codes_that_clients_expect() {
         assert_eq!(Status::from(Rejection::EmptyBatch).code(), Code::Unknown);

@@ -5,7 +5,7 @@
 //! no response of its own, so this is how the client learns of it. A waiting Get does not block other requests.
 //!
 //! If a message may exceed the client's size limit, it is auto-acked only after the client has accepted it: see
-//! [`DeferredAck`].
+//! `DeferredAck`.
 //!
 //! When the stream ends, all unsettled messages return to their queue. If it ends because the connection broke, that
 //! counts as a delivery, because the message may have crashed the client. Auto-acked messages are already gone from
