@@ -1,7 +1,7 @@
 //! A message for subscribers, encoded once and shared by all of them.
 //!
 //! The server uses a [`Frame`] wherever the API streams an `EventReceive` or a `Request` to subscribers
-//! (`tests/generated.rs` sets this up); clients use the generated types. All small fields are copied into one buffer of
+//! (`tests/generator` sets this up); clients use the generated types. All small fields are copied into one buffer of
 //! exactly their size, so that a queued frame does not keep the larger receive buffer of the publisher's connection
 //! alive. A large body stays a slice of the receive buffer and is not copied until it is written to the wire.
 

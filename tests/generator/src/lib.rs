@@ -1,8 +1,10 @@
-//! Checks that `src/generated` matches `kubemq.proto`: the messages and the client, the server, and the descriptors.
+//! Checks that `proto/src/generated` matches `kubemq.proto`: the messages and the client, the server, and the descriptors.
 //!
 //! The server does not build an `EventReceive` or a `Request` for each subscriber. In the generated server code, the
-//! two subscription methods stream `Frame`s (src/frame.rs), which have the same encoding as those messages.
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
+//! two subscription methods stream `Frame`s (`proto/src/frame.rs`), which have the same encoding as those messages.
+//!
+//! This is a package of its own because the generator enables more features of libraries that the program uses too.
+#![cfg(test)]
 
 use std::path::Path;
 
@@ -16,8 +18,8 @@ const SUBSCRIPTIONS: [&str; 2] = ["SubscribeToEvents", "SubscribeToRequests"];
 /// Regenerates any stale file and then fails.
 #[test]
 fn the_generated_code_matches_the_proto_file() {
-    let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut descriptors = protox::compile([crate_dir.join("kubemq.proto")], [crate_dir]).unwrap();
+    let crate_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto").canonicalize().unwrap();
+    let mut descriptors = protox::compile([crate_dir.join("kubemq.proto")], [&crate_dir]).unwrap();
     let encoded = descriptors.encode_to_vec();
     let builder = tonic_prost_build::configure().client_mod_attribute(".", r#"#[cfg(feature = "grpc")]"#);
     let client = generate(descriptors.clone(), config(), builder.build_server(false));
