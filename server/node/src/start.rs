@@ -256,8 +256,8 @@ impl OpenedNode {
         self.routes.insert(route, handler);
     }
 
-    /// Starts the node, which recovers everything that it had acknowledged. A standalone node serves calls when this
-    /// returns, and a cluster member when [`Node::ready`] returns.
+    /// Starts the node, which recovers everything that it had acknowledged. It serves calls when
+    /// [`Node::ready`] returns.
     ///
     /// # Errors
     ///

@@ -47,7 +47,10 @@ pub async fn start_in(runtime: Runtime, options: Options, disk: Arc<dyn Disk>) -
 
 pub async fn start_with_index(runtime: Runtime, index: IndexWriter, options: Options, disk: Arc<dyn Disk>) -> Node {
     let resources = NodeResources { runtime, disk, peers: Arc::new(NoPeers), index };
-    Node::start(options, resources).await.unwrap()
+    let node = Node::start(options, resources).await.unwrap();
+
+    node.ready().await;
+    node
 }
 
 /// Waits for a condition that a background task of the node makes true.

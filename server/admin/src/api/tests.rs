@@ -322,7 +322,8 @@ async fn an_unreadable_document_stops_its_work_and_is_reported_with_a_remedy_tha
         "user-groups/g",
         "users/u",
     ];
-    for name in names {
+    // Backwards, because the progress of a schedule that does not exist yet would be removed.
+    for name in names.iter().rev() {
         gateway.catalog().put(name, None, Some(&7)).await.unwrap();
     }
 
