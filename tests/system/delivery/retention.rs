@@ -45,7 +45,8 @@ async fn stored_events_are_kept_by_age_number_and_size() {
     sleep(Duration::from_secs(13)).await;
     client.store("aged.a", 6..=8).await;
 
-    let oldest = async || Some(first(&client, "aged.a").await).filter(|first| *first != 1);
+    // A trim may fall between the ages of the first five.
+    let oldest = async || Some(first(&client, "aged.a").await).filter(|first| *first > 5);
     assert_eq!(wait_until("old events to be trimmed", TRIM_TIMEOUT, oldest).await, 6);
     wait_until("all but ten events to be trimmed", TRIM_TIMEOUT, async || {
         (first(&client, "few").await > 1).then_some(())
