@@ -66,11 +66,23 @@ def check_queues():
     call("cancel_job", job.id)
 
     assert call("import_messages", *QUEUE, example("import_messages")).stored == 1
+    assert call("import_file_part", *QUEUE, example("import_file_part")).stored == 1
     call("purge_queue", *QUEUE)
     assert call("get_backlog", *QUEUE).backlog == 0
 
     call("delete_channel", *QUEUE)
     rejected(404, "get_channel", *QUEUE)
+
+
+def check_delayed():
+    call("send_message", *QUEUE, api.MessageInput.from_dict({"body": "see you at nine", "policy": {"delaySeconds": 3600}}))
+    delayed_id = call("browse_messages", *QUEUE, api.Browse(state="delayed")).items[0].delayed_id
+    assert call("get_delayed", *QUEUE, delayed_id).body == "see you at nine"
+
+    call("correct_delayed", *QUEUE, delayed_id, example("correct_delayed"))
+    delayed = call("browse_messages", *QUEUE, api.Browse(state="delayed")).items
+    assert [message.body for message in delayed] == ["see you at ten"]
+    call("delete_channel", *QUEUE)
 
 
 def check_events():
@@ -122,13 +134,32 @@ def check_bindings():
 
 
 def check_users():
-    call("put_user", "shop", example("put_user"))
+    call("put_user_group", "shop", example("put_user_group"))
+    assert [group.name for group in call("list_user_groups").items] == ["shop"]
+    assert call("get_user_group", "shop").spec.grants
+
+    user = example("put_user")
+    call("put_user", "shop", user)
     assert [user.name for user in call("list_users").items] == ["shop"]
     assert call("get_user", "shop").spec.grants
     assert call("disconnect_client", example("disconnect_client")).connections == 0
 
+    rotation = api.UserInput(password="the-second-password", keep_previous=True, spec=user.spec)
+    assert call("put_user", "shop", rotation).has_previous_password
+    assert not call("retire_previous_password", "shop").has_previous_password
+
     call("delete_user", "shop")
     rejected(404, "get_user", "shop")
+    call("delete_user_group", "shop")
+    rejected(404, "get_user_group", "shop")
+
+
+def check_teams():
+    assert len(call("apply_definitions", example("apply_definitions")).changes) == 1
+    assert [item.name for item in call("export_definitions", "shop.").items] == ["queues/shop.>"]
+
+    call("remove_team", "shop.", call("get_team", "shop.").plan)
+    assert call("export_definitions", "shop.").items == []
 
 
 def check_mirrors():
@@ -163,17 +194,20 @@ def check_transactions():
 def check_broker():
     assert call("get_cluster").standalone
     rejected(409, "change_cluster", "snapshot", example("change_cluster"))
+    rejected(404, "delete_unreadable_document", "quotas/shop")
 
     for name in ["get_config", "get_session", "list_audit_records", "list_clients", "list_jobs", "save_backup"]:
         call(name)
 
 
 check_queues()
+check_delayed()
 check_events()
 check_quotas()
 check_rules_and_schedules()
 check_bindings()
 check_users()
+check_teams()
 check_mirrors()
 check_bucket()
 check_transactions()
