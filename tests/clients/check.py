@@ -58,7 +58,10 @@ def check_queues():
     for name in ["get_settings", "pause_queue", "resume_queue"]:
         call(name, *QUEUE)
     call("cancel_delayed", *QUEUE, "order-17")
-    rejected(409, "correct_dead_letter", *QUEUE, 1, example("correct_dead_letter"))
+
+    correction = example("correct_dead_letter")
+    call("correct_dead_letter", *QUEUE, 1, correction)
+    assert call("get_message", *QUEUE, 2).body == correction.body
 
     job = call("start_job", api.JobInput(action="delete", channel=QUEUE[1], filter={"tags.region": "eu"}))
     assert job.total == 1
