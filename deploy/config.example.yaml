@@ -24,9 +24,11 @@ compatibility: lenient
 # Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. Each
 # has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, deadLetterQueue,
 # onReceiveLimit, maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, batchWait,
-# processingTimeout, dedupBy, dedupWindow, orderBy, priorityBy, deliverAt, delayKey, compactBy, offloadAfter,
-# startPosition, filters or without. They are reloaded when the file changes. Give all nodes the same rules, or
-# set them once with `kubemq rules set`. Values: a list of sections. Environment: KUBEMQ_CHANNELS. Since 0.3.
+# processingTimeout, dedupBy, dedupWindow, uniqueBy, orderBy, priorityBy, deliverAt, delayKey, fairBy,
+# maxInFlight, maxInFlightPerKey, maxMessagesPerKey, maxDeliveryRate, maxDeliveryRatePerKey, lease, compactBy,
+# offloadAfter, startPosition, filters or without. They are reloaded when the file changes. Give all nodes the
+# same rules, or set them once with `kubemq rules set`. Values: a list of sections. Environment:
+# KUBEMQ_CHANNELS. Since 0.3.
 # channels:
 
 # Messages to send at fixed times, such as `[{name: nightly, cron: '30 2 * * *', zone: Europe/Berlin, channel:
@@ -851,7 +853,7 @@ shutdown:
   # SHUTDOWN_DELAY_SECONDS. Since 0.5.
   delaySeconds: 0
 
-  # The total time allowed for shutdown. Calls still in progress after that are aborted; acknowledged messages are
-  # safe. Values: 1 to 600 seconds. Environment: SHUTDOWN_GRACE_SECONDS, KUBEMQ_TERMINATION_GRACE_PERIOD_SECONDS.
-  # Since 0.1.
+  # The total time allowed for shutdown. Consumers get half of it to settle the messages that they hold. Calls
+  # still in progress at the end are aborted; acknowledged messages are safe. Values: 1 to 600 seconds.
+  # Environment: SHUTDOWN_GRACE_SECONDS, KUBEMQ_TERMINATION_GRACE_PERIOD_SECONDS. Since 0.1.
   graceSeconds: 10

@@ -13,6 +13,8 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 /// A channel's messaging pattern. It is renamed because in this crate a "kind" is a kind of source or target.
 pub use kubemq_broker::Kind as Pattern;
+/// What a [`QueueWait`] covers.
+pub use kubemq_broker::WaitScope as QueueScope;
 use kubemq_listener::ingest::IngestBudget;
 
 use crate::dead_letter::DeadLetter;
@@ -78,6 +80,19 @@ pub struct QueueChanges {
     pub removed: BTreeSet<u64>,
     /// An upper bound of the priorities that have arrived since the last check.
     pub new_priority: u8,
+}
+
+/// A wait that the target has asked for in its response to a queue message.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueWait {
+    /// The number by which the binding refers to it.
+    pub id: u64,
+    /// The message.
+    pub sequence: u64,
+    /// What waits.
+    pub scope: QueueScope,
+    /// How long.
+    pub delay: Duration,
 }
 
 /// What the rule of a queue says about a message that has failed. What it does not set is `None`.
@@ -402,6 +417,11 @@ pub trait StoredConsumer: Send + Sync + 'static {
         false
     }
 
+    /// Returns the key that the channel's rule gives a message. Only a local queue has one.
+    fn key_of<'a>(&self, _message: &'a Message) -> Option<&'a str> {
+        None
+    }
+
     /// Like [`receive`](StoredConsumer::receive), but also receives later messages of the keys that this consumer
     /// holds, and may return an empty list early. The caller must keep them in order.
     ///
@@ -499,6 +519,24 @@ pub trait LocalQueue {
 
     /// Returns messages to their positions in the queue. The delivery is not counted.
     fn release(&self, sequences: &[u64]);
+
+    /// Returns whether the queue's rule limits the rate of its deliveries.
+    fn has_rate(&self) -> bool;
+
+    /// Returns the held messages whose keys an operator has paused.
+    fn of_paused_keys(&self) -> BTreeSet<u64>;
+
+    /// Returns whether the queue's rule takes the keys of its messages from this tag.
+    fn is_keyed_by(&self, tag: &str) -> bool;
+
+    /// Makes the queue itself wait, for all consumers, if it can. The message stays held.
+    fn postpone(&self, wait: QueueWait);
+
+    /// Ends such a wait, because its message is skipped.
+    fn end_wait(&self, id: u64);
+
+    /// Returns the ids of the waits that have ended early since the last call, as `kubemq queues resume` ends them.
+    fn take_ended_waits(&self) -> BTreeSet<u64>;
 }
 
 /// Receives pub/sub messages, which are not stored. Dropping it ends the subscription.

@@ -53,6 +53,7 @@ pub struct Failure {
     is_denied: bool,
     is_partial: bool,
     is_port_in_use: bool,
+    is_deferred: bool,
     retry_after: Option<Duration>,
 }
 
@@ -68,6 +69,7 @@ impl Failure {
             is_denied: false,
             is_partial: false,
             is_port_in_use: false,
+            is_deferred: false,
             retry_after: None,
         }
     }
@@ -111,6 +113,11 @@ impl Failure {
     /// A source cannot listen, because another socket has its port.
     pub fn port_in_use(text: impl fmt::Display) -> Self {
         Self { is_port_in_use: true, ..Self::unavailable(text) }
+    }
+
+    /// The engine has not made a call, and must not make it for `delay`. This says nothing about the target.
+    pub(crate) fn deferred(text: &str, delay: Duration) -> Self {
+        Self { is_deferred: true, retry_after: Some(delay), ..Self::unavailable(text) }
     }
 
     /// The login, its rights, a schema or the destination keep every message out. Messages wait as in an outage, so
@@ -211,6 +218,11 @@ impl Failure {
 
     pub(crate) fn is_port_in_use(&self) -> bool {
         self.is_port_in_use
+    }
+
+    /// Returns the delay of a [`deferred`](Self::deferred) call.
+    pub(crate) fn deferral(&self) -> Option<Duration> {
+        self.retry_after.filter(|_| self.is_deferred)
     }
 
     /// Returns how long the system asked not to be called.

@@ -80,5 +80,5 @@ pub use failure::{Failure, FailureClass, Fault};
 pub use registry::Registry;
 pub use request::{Message, Operation, Request, Response};
 pub use source::{Item, ItemRules, OnError, Sink, Source};
-pub use target::{BatchOutcome, Batching, InputFormat, LocalChannels, Progress, Settings, Siblings, Target};
+pub use target::{BatchOutcome, Batching, InputFormat, LocalChannels, Progress, Settings, Siblings, Target, WaitScope};
 pub use values::{Field, Values};

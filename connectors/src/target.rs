@@ -90,6 +90,23 @@ pub enum InputFormat {
     Messages,
 }
 
+/// Which messages wait when the target responds to a request with `Retry-After`. A greater scope is a wider one.
+///
+/// A source queue of the local broker waits too, except with `Host` and `Binding`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WaitScope {
+    /// The request's message.
+    Message,
+    /// The messages with its key.
+    Key,
+    /// The messages to this host. Operators see its name.
+    Host(String),
+    /// All messages of the binding.
+    Binding,
+    /// Those, and all others in their queue.
+    Queue,
+}
+
 /// How many messages a target takes in one call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Batching {
@@ -259,6 +276,11 @@ pub trait Target: Send + Sync + 'static {
     /// may leave the last requests without a result, and they are sent again.
     async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
         join_all(requests.iter().map(|request| self.execute(request.clone())).collect::<Vec<_>>()).await
+    }
+
+    /// Returns what a [`Failure::retry_after`] of this request covers. A target that takes batches must keep the default.
+    fn wait_scope(&self, _: &Request) -> WaitScope {
+        WaitScope::Binding
     }
 
     /// Returns how long one call may take before the engine abandons it. It must exceed the target's own timeouts if

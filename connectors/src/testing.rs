@@ -318,6 +318,10 @@ impl StoredConsumer for MemoryConsumer {
         Ok(())
     }
 
+    fn key_of<'a>(&self, message: &'a Message) -> Option<&'a str> {
+        message.tags.get("key").map(String::as_str)
+    }
+
     fn rule(&self, _: u32) -> QueueRule {
         self.memory.state().rule.clone()
     }

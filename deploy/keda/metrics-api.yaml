@@ -3,7 +3,8 @@
 # Add KEDA's namespace to the chart's value networkPolicy.namespaces.
 
 # One pod of the Deployment order-worker for every 20 unsettled messages in the queue `orders`, and none while it is
-# empty. Messages in flight count, so the last pod is not stopped while it works.
+# empty. Messages in flight count, so the last pod is not stopped while it works. Messages that a limit, a wait or a
+# paused key holds back do not count.
 apiVersion: keda.sh/v1alpha1
 kind: ScaledObject
 metadata:

@@ -178,12 +178,14 @@ groups:
   # count. The second half of such a rule catches that, unless Prometheus has only just started to scrape the cluster.
   - name: kubemq-messages
     rules:
-      # Dead letters are meant to wait, so queues with the usual names for them are left out.
+      # Dead letters are meant to wait, so queues with the usual names for them are left out. So are queues whose
+      # messages wait only for a limit, a wait or a paused key.
       - alert: KubeMQOldBacklog
         expr: |
           max by (namespace, job, channel) (
             kubemq_queue_oldest_age_seconds{job=~".+", channel!~"(?i)(.*[._-])?(dead[._-]?letters?|dead|dlq)"}
           ) > 15 * 60
+          unless on (namespace, job, channel) max_over_time(kubemq_queue_limited{job=~".+", channel!="_other"}[5m]) == 1
         for: 5m
         labels: {severity: warning}
         annotations:

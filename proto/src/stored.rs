@@ -63,6 +63,15 @@ pub fn deliver(stored: Bytes, channel: &str, attributes: &Attributes<'_>) -> Res
     Ok(message)
 }
 
+/// Returns a stored message with one more tag, which replaces any of that name.
+#[must_use]
+pub fn with_tag(stored: &[u8], name: &str, value: &str) -> Bytes {
+    // Concatenated messages decode as their merge.
+    let addition = QueueMessage { tags: [(name.to_owned(), value.to_owned())].into(), ..QueueMessage::default() };
+
+    [stored, &addition.encode_to_vec()].concat().into()
+}
+
 /// Encodes `response` with `messages`, which are stored messages of `channel`. Each body is copied once, into a buffer
 /// with `message_bytes` for them.
 ///

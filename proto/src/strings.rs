@@ -236,6 +236,18 @@ pub enum Rejection {
     /// The queue has reached a bound of its rule.
     #[error("queue is full")]
     QueueFull,
+    /// This key has reached its bound.
+    #[error("queue is full for key {0}")]
+    KeyFull(String),
+    /// The message's key, which is empty or unknown here, has reached its bound.
+    #[error("queue is full for this message's key")]
+    OwnKeyFull,
+    /// A requeue to a reserved name cannot postpone its messages.
+    #[error("cannot postpone the message: {0}")]
+    Postponement(String),
+    /// A request on a lease does not have a whole receipt.
+    #[error(r#"invalid receipt: send {{"receipt": "…"}} with the whole value of the message's tag x-kubemq-receipt"#)]
+    MalformedReceipt,
     /// A limit of a quota has been reached.
     #[error("quota exceeded: {quota} ({setting})")]
     QuotaExceeded {

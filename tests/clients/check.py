@@ -55,7 +55,7 @@ def check_queues():
 
     for name in ["browse_messages", "count_causes", "export_messages"]:
         call(name, *QUEUE, api.Browse())
-    for name in ["get_settings", "pause_queue", "resume_queue"]:
+    for name in ["get_settings", "list_keys", "pause_queue", "resume_queue"]:
         call(name, *QUEUE)
     call("cancel_delayed", *QUEUE, "order-17")
 

@@ -263,7 +263,7 @@ tests:
         exp_samples:
           - {value: 1, labels: '{alertname="KubeMQSlowFlushes", job="k", instance="a"}'}
 
-  - name: an old backlog fires once for all nodes; not for dead letters
+  - name: an old backlog fires once for all nodes; not for dead letters or a limited queue
     interval: 1m
     input_series:
       - {series: 'kubemq_queue_oldest_age_seconds{job="k", instance="a", channel="orders"}', values: 0+60x30}
@@ -272,6 +272,10 @@ tests:
       - {series: 'kubemq_queue_oldest_age_seconds{job="k", instance="a", channel="copy.dead-letters"}', values: 0+60x30}
       - {series: 'kubemq_queue_oldest_age_seconds{job="k", instance="a", channel="orders-DLQ"}', values: 0+60x30}
       - {series: 'kubemq_queue_oldest_age_seconds{job="k", instance="a", channel="busy"}', values: 30x30}
+      - {series: 'kubemq_queue_oldest_age_seconds{job="k", instance="a", channel="limited"}', values: 0+60x30}
+      - {series: 'kubemq_queue_limited{job="k", instance="a", channel="limited"}', values: 0x30}
+      - {series: 'kubemq_queue_limited{job="k", instance="b", channel="limited"}', values: 1x30}
+      - {series: 'kubemq_queue_limited{job="k", instance="b", channel="orders"}', values: 0x30}
     promql_expr_test:
       - eval_time: 19m
         expr: *firing

@@ -1,11 +1,14 @@
 //! The messages that a source holds for the target, and which of them may be sent next without breaking their order.
+//!
+//! A message that cannot be sent when its turn comes is *set aside*: it is blocked by an earlier message of its key, or
+//! postponed by a `Retry-After`. Finding the next message therefore does not depend on the backlog of any key.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::job::{Job, Payload};
-use crate::Batching;
+use super::job::{Job, Payload, Rank};
 use crate::binding::Order;
 use crate::runtime::Instant;
+use crate::{Batching, transform};
 
 /// Fetching stops while this many messages are backing off or waiting to be settled.
 pub const MAX_PENDING_MESSAGES: usize = 1024;
@@ -18,27 +21,52 @@ pub(super) struct Backlog<P> {
     waiting_bytes: usize,
     /// Failed batches, by the time of their retry and their position.
     backing_off: BTreeMap<(Instant, u64), Vec<Job<P>>>,
-    /// How many messages of each ordering key are in flight or backing off.
+    /// The messages that must not be sent before a time, by that time and their position.
+    postponed: BTreeMap<(Instant, u64), Job<P>>,
+    /// The messages behind an earlier one of their key, by key. That one is either busy or in `waiting`.
+    blocked: BTreeMap<String, BTreeMap<Rank, Job<P>>>,
+    /// The postponed and the blocked messages. Their size includes their tags.
+    set_aside: Volume,
+    /// How many messages of each ordering key are in flight, backing off or postponed.
     busy_keys: BTreeMap<String, usize>,
 }
 
-/// A number of messages and the size of their bodies.
-#[derive(Clone, Copy)]
+/// A number of messages and their size.
+#[derive(Clone, Copy, Default)]
 pub(super) struct Volume {
     pub(super) messages: usize,
     pub(super) bytes: usize,
 }
 
+impl Volume {
+    fn add(&mut self, job: &Job<impl Payload>) {
+        self.messages += 1;
+        self.bytes += transform::size(job.payload.message());
+    }
+
+    fn remove(&mut self, job: &Job<impl Payload>) {
+        self.messages -= 1;
+        self.bytes -= transform::size(job.payload.message());
+    }
+}
+
 impl<P: Payload> Backlog<P> {
     pub(super) fn new(order: Order, batching: Batching) -> Self {
-        let waiting = VecDeque::new();
-        let backing_off = BTreeMap::new();
-        let busy_keys = BTreeMap::new();
-        Self { order, batching, waiting, waiting_bytes: 0, backing_off, busy_keys }
+        Self {
+            order,
+            batching,
+            waiting: VecDeque::new(),
+            waiting_bytes: 0,
+            backing_off: BTreeMap::new(),
+            postponed: BTreeMap::new(),
+            blocked: BTreeMap::new(),
+            set_aside: Volume::default(),
+            busy_keys: BTreeMap::new(),
+        }
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.waiting.is_empty() && self.backing_off.is_empty()
+        self.waiting.is_empty() && self.backing_off.is_empty() && self.set_aside.messages == 0
     }
 
     pub(super) fn waiting(&self) -> Volume {
@@ -50,9 +78,19 @@ impl<P: Payload> Backlog<P> {
         Volume { messages: jobs().count(), bytes: jobs().map(Job::bytes).sum() }
     }
 
-    /// Returns the messages that are backing off, each with the time of its retry.
+    pub(super) fn set_aside(&self) -> Volume {
+        self.set_aside
+    }
+
+    pub(super) fn has_postponed(&self) -> bool {
+        !self.postponed.is_empty()
+    }
+
+    /// Returns the messages that are backing off or postponed, each with the time of its retry.
     pub(super) fn retries(&self) -> impl Iterator<Item = (&Job<P>, Instant)> {
-        self.backing_off.iter().flat_map(|((retry_at, _), jobs)| jobs.iter().map(move |job| (job, *retry_at)))
+        let backing_off =
+            self.backing_off.iter().flat_map(|((retry_at, _), jobs)| jobs.iter().map(move |job| (job, *retry_at)));
+        backing_off.chain(self.postponed.iter().map(|((end, _), job)| (job, *end)))
     }
 
     /// Adds a message at its position.
@@ -82,6 +120,47 @@ impl<P: Payload> Backlog<P> {
         }
     }
 
+    /// Keeps messages that were taken until `end`. The messages that must stay behind them keep waiting.
+    pub(super) fn postpone(&mut self, jobs: Vec<Job<P>>, end: Instant) {
+        for job in jobs {
+            self.set_aside.add(&job);
+            self.postponed.insert((end, job.position), job);
+        }
+    }
+
+    /// Returns the postponed messages whose time has come to their positions.
+    pub(super) fn resume_due(&mut self, now: Instant) {
+        let jobs = self.postponed.extract_if(..=(now, u64::MAX), |_, _| true).map(|(_, job)| job).collect();
+        self.resume(jobs);
+    }
+
+    /// Returns the postponed messages that match to their positions early.
+    pub(super) fn resume_matching(&mut self, matches: impl Fn(&Job<P>) -> bool) {
+        let jobs = self.postponed.extract_if(.., |_, job| matches(job)).map(|(_, job)| job).collect();
+        self.resume(jobs);
+    }
+
+    fn resume(&mut self, jobs: Vec<Job<P>>) {
+        if jobs.is_empty() {
+            return;
+        }
+
+        for job in &jobs {
+            self.set_aside.remove(job);
+            self.release(job);
+            self.waiting_bytes += job.bytes();
+        }
+
+        // They may be thousands, which are too many to insert one by one.
+        self.waiting.extend(jobs);
+        self.waiting.make_contiguous().sort_by_key(Job::rank);
+    }
+
+    /// Returns when the first postponed message is due.
+    pub(super) fn next_resumption(&self) -> Option<Instant> {
+        self.postponed.first_key_value().map(|((end, _), _)| *end)
+    }
+
     /// Lets the messages proceed that had to stay behind one that was taken.
     pub(super) fn release(&mut self, job: &Job<P>) {
         let Some(key) = job.ordering_key(&self.order) else { return };
@@ -90,6 +169,37 @@ impl<P: Payload> Backlog<P> {
             if *count == 0 {
                 self.busy_keys.remove(key);
             }
+        }
+        self.unblock(key);
+    }
+
+    /// Returns whether a waiting message must stay behind another one that is not waiting.
+    fn is_blocked(&self, job: &Job<P>) -> bool {
+        let Some(key) = job.ordering_key(&self.order) else { return false };
+        let first_blocked = self.blocked.get(key).and_then(|jobs| jobs.keys().next());
+
+        self.busy_keys.contains_key(key) || first_blocked.is_some_and(|first| *first < job.rank())
+    }
+
+    fn block(&mut self, job: Job<P>) {
+        let key = job.ordering_key(&self.order).unwrap_or_default().to_owned();
+
+        self.set_aside.add(&job);
+        self.blocked.entry(key).or_default().insert(job.rank(), job);
+    }
+
+    /// Returns one batch of a key's blocked messages to their positions, unless the key is busy.
+    fn unblock(&mut self, key: &str) {
+        let Some(blocked) = self.blocked.get_mut(key).filter(|_| !self.busy_keys.contains_key(key)) else { return };
+        let first = std::iter::from_fn(|| blocked.pop_first()).take(self.batching.max_messages);
+        let jobs: Vec<Job<P>> = first.map(|(_, job)| job).collect();
+        if blocked.is_empty() {
+            self.blocked.remove(key);
+        }
+
+        for job in jobs.into_iter().rev() {
+            self.set_aside.remove(&job);
+            self.insert(job);
         }
     }
 
@@ -105,19 +215,22 @@ impl<P: Payload> Backlog<P> {
         }
         let mut jobs = Vec::new();
         let mut bytes = 0;
-        let mut index = 0;
         let mut max_messages = self.batching.max_messages;
-        while let Some(job) = self.waiting.get(index).filter(|_| jobs.len() < max_messages) {
-            if job.ordering_key(&self.order).is_some_and(|key| self.busy_keys.contains_key(key)) {
-                index += 1;
+        while jobs.len() < max_messages
+            && let Some(job) = self.waiting.pop_front()
+        {
+            if self.is_blocked(&job) {
+                self.waiting_bytes -= job.bytes();
+                self.block(job);
                 continue;
             }
             if !jobs.is_empty() && (jobs.len() >= job.max_batch || bytes + job.bytes() > self.batching.max_bytes) {
+                self.waiting.push_front(job);
                 break;
             }
             max_messages = max_messages.min(job.max_batch);
             bytes += job.bytes();
-            jobs.extend(self.waiting.remove(index));
+            jobs.push(job);
         }
         self.waiting_bytes -= bytes;
         for key in jobs.iter().filter_map(|job| job.ordering_key(&self.order)) {
@@ -126,7 +239,7 @@ impl<P: Payload> Backlog<P> {
         (!jobs.is_empty()).then_some(jobs)
     }
 
-    /// Takes one message that is backing off or waiting, and lets those behind it proceed.
+    /// Takes one message that is backing off, postponed or waiting, and lets those behind it proceed.
     pub(super) fn take_one(&mut self, matches: impl Fn(&Job<P>) -> bool) -> Option<Job<P>> {
         let found = self.backing_off.iter().find_map(|(key, jobs)| Some((*key, jobs.iter().position(&matches)?)));
         if let Some((key, index)) = found {
@@ -136,15 +249,23 @@ impl<P: Payload> Backlog<P> {
             self.release(&job);
             return Some(job);
         }
+
+        let postponed = self.postponed.extract_if(.., |_, job| matches(job)).next();
+        if let Some((_, job)) = postponed {
+            self.set_aside.remove(&job);
+            self.release(&job);
+            return Some(job);
+        }
+
         let index = self.waiting.iter().position(matches)?;
-        self.waiting.remove(index).inspect(|job| self.waiting_bytes -= job.bytes())
+        let job = self.waiting.remove(index)?;
+        self.forget_waiting(&job);
+        Some(job)
     }
 
     /// Returns the waiting messages that do not have to stay behind one that is in flight or backing off.
     pub(super) fn unblocked(&self) -> impl Iterator<Item = &Job<P>> {
-        self.waiting
-            .iter()
-            .filter(|job| !job.ordering_key(&self.order).is_some_and(|key| self.busy_keys.contains_key(key)))
+        self.waiting.iter().filter(|job| !self.is_blocked(job))
     }
 
     /// Returns the priority of the first waiting message.
@@ -152,11 +273,12 @@ impl<P: Payload> Backlog<P> {
         self.waiting.front().map(|job| job.priority)
     }
 
-    /// Takes the last waiting messages until the others fit in `max`. The first one stays, as do those that were tried.
+    /// Takes the last waiting messages until the others fit in `max`. The first one stays, as do those that were tried
+    /// and those that precede blocked ones.
     pub(super) fn take_excess(&mut self, max: Volume) -> Vec<Job<P>> {
         let mut jobs = Vec::new();
         while self.waiting.len() > 1 && (self.waiting.len() > max.messages || self.waiting_bytes > max.bytes) {
-            if self.waiting.back().is_some_and(Job::has_failed) {
+            if self.waiting.back().is_some_and(|job| job.has_failed() || self.precedes_blocked(job)) {
                 break;
             }
             jobs.extend(self.waiting.pop_back().inspect(|job| self.waiting_bytes -= job.bytes()));
@@ -165,15 +287,44 @@ impl<P: Payload> Backlog<P> {
         jobs
     }
 
-    /// Takes all messages that are waiting or backing off.
-    pub(super) fn take_all(&mut self) -> Vec<Job<P>> {
-        let mut jobs: Vec<Job<P>> = std::mem::take(&mut self.backing_off).into_values().flatten().collect();
-        for job in &jobs {
-            self.release(job);
+    fn precedes_blocked(&self, job: &Job<P>) -> bool {
+        let blocked = job.ordering_key(&self.order).and_then(|key| self.blocked.get(key));
+        blocked.and_then(BTreeMap::last_key_value).is_some_and(|(last, _)| job.rank() < *last)
+    }
+
+    /// Takes all messages that match and are not in flight, and lets those behind them proceed.
+    pub(super) fn take_matching(&mut self, matches: impl Fn(&Job<P>) -> bool) -> Vec<Job<P>> {
+        let mut busy = Vec::new();
+        self.backing_off.retain(|_, jobs| {
+            busy.extend(jobs.extract_if(.., |job| matches(job)));
+            !jobs.is_empty()
+        });
+        for (_, job) in self.postponed.extract_if(.., |_, job| matches(job)) {
+            self.set_aside.remove(&job);
+            busy.push(job);
         }
-        self.waiting_bytes = 0;
-        jobs.extend(self.waiting.drain(..));
-        jobs
+
+        let mut blocked = Vec::new();
+        self.blocked.retain(|_, jobs| {
+            blocked.extend(jobs.extract_if(.., |_, job| matches(job)).map(|(_, job)| job));
+            !jobs.is_empty()
+        });
+        blocked.iter().for_each(|job| self.set_aside.remove(job));
+
+        let (waiting, kept): (VecDeque<Job<P>>, _) = self.waiting.drain(..).partition(&matches);
+        self.waiting = kept;
+        waiting.iter().for_each(|job| self.forget_waiting(job));
+        busy.iter().for_each(|job| self.release(job));
+
+        busy.into_iter().chain(waiting).chain(blocked).collect()
+    }
+
+    /// Accounts for a message that has left `waiting` without being sent.
+    fn forget_waiting(&mut self, job: &Job<P>) {
+        self.waiting_bytes -= job.bytes();
+        if let Some(key) = job.ordering_key(&self.order) {
+            self.unblock(key);
+        }
     }
 
     /// Returns the next time at which a batch becomes ready by itself.

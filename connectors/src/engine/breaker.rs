@@ -18,8 +18,6 @@ use crate::{Failure, Target};
 
 /// The backoff between attempts while the target is unavailable.
 pub(super) const OUTAGE_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(10));
-/// The longest delay that a target can request with `Retry-After`.
-pub const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 /// Timeout for a health probe of the target.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Minimum interval between two warnings about an outage.
@@ -31,8 +29,6 @@ pub(super) struct Breaker {
     state: Arc<State>,
     circuit: Circuit,
     backoff: Backoff,
-    /// The time before which the target asked not to be called.
-    not_before: Option<Instant>,
     /// Whether the last failure may have been the fault of its message.
     was_ambiguous: bool,
     logged_at: Option<Instant>,
@@ -50,16 +46,7 @@ enum Circuit {
 impl Breaker {
     pub(super) fn new(binding: Arc<str>, target: Arc<dyn Target>, state: Arc<State>) -> Self {
         let backoff = OUTAGE_BACKOFF.with_jitter(25, runtime::random());
-        Self {
-            binding,
-            target,
-            state,
-            circuit: Circuit::Closed,
-            backoff,
-            not_before: None,
-            was_ambiguous: false,
-            logged_at: None,
-        }
+        Self { binding, target, state, circuit: Circuit::Closed, backoff, was_ambiguous: false, logged_at: None }
     }
 
     pub(super) fn is_closed(&self) -> bool {
@@ -75,9 +62,9 @@ impl Breaker {
         matches!(self.circuit, Circuit::HalfOpen { has_responded: true })
     }
 
-    /// Returns whether it limits the requests, although the target may be healthy and has asked for no delay.
+    /// Returns whether it limits the requests, although the target may be healthy.
     pub(super) fn limits_on_suspicion(&self) -> bool {
-        !self.is_closed() && self.was_ambiguous && self.not_before.is_none_or(|not_before| not_before <= Instant::now())
+        !self.is_closed() && self.was_ambiguous
     }
 
     /// Returns how many requests may be in flight now.
@@ -92,10 +79,9 @@ impl Breaker {
     /// Records that the target confirmed a request.
     pub(super) fn record_success(&mut self) {
         // A request that was already in flight does not cancel the delay that the target asked for.
-        if self.not_before.is_some_and(|not_before| not_before > Instant::now()) {
+        if self.state.waits.covers_all() {
             return;
         }
-        self.not_before = None;
         self.circuit = Circuit::Closed;
         self.backoff.reset();
     }
@@ -121,20 +107,17 @@ impl Breaker {
                 "target is unavailable; messages wait until it recovers"
             );
         }
-        let not_before = failure.retry_after().map(|delay| now + delay.min(MAX_RETRY_AFTER));
-        let is_later = not_before > self.not_before;
-        self.not_before = self.not_before.max(not_before);
-        let delay = match self.circuit {
-            Circuit::Open(_) if !is_later => return,
-            Circuit::Open(_) => OUTAGE_BACKOFF.delay_after(1),
-            _ => self.backoff.next_delay(),
-        };
-        let probe_at = (now + delay).max(self.not_before.unwrap_or(now));
+        if matches!(self.circuit, Circuit::Open(_)) {
+            return;
+        }
+
+        let probe_at = now + self.backoff.next_delay();
         let target = Arc::clone(&self.target);
         let state = Arc::clone(&self.state);
         let mut backoff = self.backoff.clone();
         let recovery = async move {
             runtime::sleep_until(probe_at).await;
+            state.waits.until_any_may_be_sent().await;
             while let Err(failure) = probe(&*target).await {
                 state.set_target_failure(failure.to_string());
                 runtime::sleep(backoff.next_delay()).await;

@@ -10,8 +10,9 @@ use kubemq_runtime::Backoff;
 use super::dead_letters::Failed;
 use super::job::{Payload, RetryRule};
 use super::state::State;
+use super::waits::WaitGroup;
 use crate::binding::{Binding, Order, SourceType};
-use crate::broker::{Broker, Delivery, Pattern, Policy, QueueRule, StoredConsumer};
+use crate::broker::{Broker, Delivery, Pattern, Policy, QueueRule, QueueScope, QueueWait, StoredConsumer};
 use crate::dead_letter::DeadLetter;
 use crate::middleware::Chain;
 use crate::middleware::metrics::Metrics;
@@ -182,6 +183,32 @@ impl Payload for StoredMessage {
             self.add_policy(&mut request);
         }
         Ok(request)
+    }
+
+    fn source_key(&self) -> Option<&str> {
+        self.consumer.key_of(&self.message)
+    }
+
+    fn share_wait(&self, id: u64, group: &WaitGroup, delay: Duration) {
+        let Some(queue) = self.consumer.as_local_queue() else { return };
+        let context = &self.context;
+
+        // The queue's wait outlasts this run, and the next run must not get messages that have to stay behind this one.
+        let scope = match (group, &context.order) {
+            (WaitGroup::All, _) => QueueScope::Queue,
+            _ if context.concurrency == 1 => return,
+            (WaitGroup::Message, Order::Unordered) => QueueScope::Message,
+            (WaitGroup::Key(_), Order::Unordered) => QueueScope::Key,
+            (WaitGroup::Message | WaitGroup::Key(_), Order::Key(tag)) if queue.is_keyed_by(tag) => QueueScope::Key,
+            _ => return,
+        };
+        queue.postpone(QueueWait { id, sequence: self.sequence, scope, delay });
+    }
+
+    fn end_shared_wait(&self, id: u64) {
+        if let Some(queue) = self.consumer.as_local_queue() {
+            queue.end_wait(id);
+        }
     }
 
     fn queue_rule(&self, attempts: u32) -> QueueRule {

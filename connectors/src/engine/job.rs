@@ -4,8 +4,10 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::held::{Blocker, Hold, MAX_PREVIEW_BYTES};
+use super::waits::WaitGroup;
 use crate::binding::Order;
 use crate::broker::QueueRule;
 use crate::runtime::Instant;
@@ -24,7 +26,7 @@ pub(super) trait Payload: Send + 'static {
         self.request_for(Arc::clone(self.message()))
     }
 
-    /// Returns the key for [`Order::SourceKey`].
+    /// Returns the key that its source gives it, as for [`Order::SourceKey`].
     fn source_key(&self) -> Option<&str> {
         None
     }
@@ -33,6 +35,12 @@ pub(super) trait Payload: Send + 'static {
     fn queue_rule(&self, _attempts: u32) -> QueueRule {
         QueueRule::default()
     }
+
+    /// Makes its queue wait too. `id` is its fingerprint.
+    fn share_wait(&self, _id: u64, _group: &WaitGroup, _delay: Duration) {}
+
+    /// Ends such a wait.
+    fn end_shared_wait(&self, _id: u64) {}
 
     /// Returns whether its id stays the same when its source delivers it again.
     fn has_stable_id(&self) -> bool {
@@ -55,6 +63,9 @@ pub(super) struct RetryRule {
     pub(super) earlier_attempts: u32,
 }
 
+/// The value by which waiting messages are sorted.
+pub(super) type Rank = (Reverse<u8>, u64);
+
 pub(super) struct Job<P> {
     pub(super) payload: P,
     pub(super) rule: RetryRule,
@@ -69,6 +80,10 @@ pub(super) struct Job<P> {
     pub(super) hold: Option<Hold>,
     /// How many attempts found the target unavailable.
     pub(super) stalls: u32,
+    /// What a `Retry-After` for its last request covers.
+    pub(super) wait_group: WaitGroup,
+    /// Whether such a wait is also for the other consumers of its queue.
+    pub(super) shares_wait: bool,
     /// Its priority in a local queue. It waits before all messages of a lower one.
     pub(super) priority: u8,
     /// The size of the largest batch that it may join. It is halved each time its batch fails.
@@ -91,6 +106,8 @@ impl<P: Payload> Job<P> {
             is_at_fault: false,
             hold: None,
             stalls: 0,
+            wait_group: WaitGroup::All,
+            shares_wait: false,
             priority: 0,
             max_batch: usize::MAX,
             progress: Progress::default(),
@@ -119,8 +136,7 @@ impl<P: Payload> Job<P> {
         }
     }
 
-    /// Returns the value by which waiting messages are sorted.
-    pub(super) fn rank(&self) -> (Reverse<u8>, u64) {
+    pub(super) fn rank(&self) -> Rank {
         (Reverse(self.priority), self.position)
     }
 

@@ -15,7 +15,7 @@ use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
 
 use crate::target::InputFormat;
-use crate::{BatchOutcome, Batching, Failure, Progress, Request, Response, Target};
+use crate::{BatchOutcome, Batching, Failure, Progress, Request, Response, Target, WaitScope};
 
 pub(super) const LEASE_ENDED: &str = "this node's lease has ended; the binding waits for the leader to assign it again";
 
@@ -136,6 +136,10 @@ impl Target for FencedTarget {
     async fn execute_unordered(&self, requests: &[Request]) -> Vec<Result<Response, Failure>> {
         let results = self.lease.guard(self.target.execute_unordered(requests)).await;
         results.unwrap_or_else(|failure| vec![Err(failure); requests.len()])
+    }
+
+    fn wait_scope(&self, request: &Request) -> WaitScope {
+        self.target.wait_scope(request)
     }
 
     fn max_duration(&self) -> Duration {

@@ -6,6 +6,7 @@
 mod backlog;
 mod batches;
 mod breaker;
+mod call;
 mod context;
 mod copier;
 mod dead_letters;
@@ -30,6 +31,7 @@ mod stored;
 #[cfg(test)]
 mod tests;
 mod turns;
+mod waits;
 mod worker;
 
 use std::collections::BTreeSet;
@@ -42,7 +44,6 @@ use futures_util::future::{BoxFuture, join, join_all};
 use kubemq_runtime::Task;
 
 pub use self::backlog::MAX_PENDING_MESSAGES;
-pub use self::breaker::MAX_RETRY_AFTER;
 pub use self::copier::MAX_STUCK_TOPICS;
 pub use self::events::{MAX_BUFFERED_EVENT_BYTES, MAX_BUFFERED_EVENTS};
 pub use self::held::{Blocker, HELD_MESSAGE, MAX_PREVIEW_BYTES};
@@ -53,6 +54,8 @@ pub use self::report::{Status, error_response};
 pub use self::skip::{Skip, SkipOutcome};
 use self::standby::Standbys;
 pub use self::state::{DROPPED_EVENT, Phase};
+pub use self::stored::{MAX_SET_ASIDE_BYTES, MAX_SET_ASIDE_MESSAGES};
+pub use self::waits::{MAX_RETRY_AFTER, MAX_WAITS};
 use self::worker::Worker;
 pub(crate) use self::worker::{EndpointProblem, Role, dry_run};
 pub use self::worker::{default_client_id, shared_offsets};

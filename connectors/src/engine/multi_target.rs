@@ -9,7 +9,7 @@ use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, join_all};
 
 use crate::target::InputFormat;
-use crate::{Failure, FailureClass, Field, Progress, Request, Response, Target, Values};
+use crate::{Failure, FailureClass, Field, Progress, Request, Response, Target, Values, WaitScope};
 
 /// The binding `properties` that control how messages are distributed among targets.
 pub(crate) const FIELDS: &[Field] = &[
@@ -108,6 +108,10 @@ impl Target for AllTargets {
         join_all(attempts).map(|results| self.combine(results)).boxed()
     }
 
+    fn wait_scope(&self, request: &Request) -> WaitScope {
+        wait_scope(&self.targets, request)
+    }
+
     fn max_duration(&self) -> Duration {
         self.targets.iter().map(|target| target.max_duration()).max().unwrap_or_default()
     }
@@ -156,6 +160,10 @@ impl Target for AnyTarget {
         .boxed()
     }
 
+    fn wait_scope(&self, request: &Request) -> WaitScope {
+        wait_scope(&self.targets, request)
+    }
+
     fn max_duration(&self) -> Duration {
         self.targets.iter().map(|target| target.max_duration()).sum()
     }
@@ -172,6 +180,15 @@ impl Target for AnyTarget {
 async fn probe(targets: &[Arc<dyn Target>], one_is_enough: bool) -> Result<(), Failure> {
     let probes = join_all(targets.iter().map(|target| target.probe())).await;
     probes.into_iter().reduce(if one_is_enough { Result::or } else { Result::and }).unwrap_or(Ok(()))
+}
+
+/// Returns the widest scope among the targets. A wait for hosts covers the messages that go to the same ones.
+fn wait_scope(targets: &[Arc<dyn Target>], request: &Request) -> WaitScope {
+    let combine = |first, second| match (first, second) {
+        (WaitScope::Host(first), WaitScope::Host(second)) => WaitScope::Host(format!("{first} and {second}")),
+        (first, second) => WaitScope::max(first, second),
+    };
+    targets.iter().map(|target| target.wait_scope(request)).reduce(combine).unwrap_or(WaitScope::Binding)
 }
 
 fn input_format(targets: &[Arc<dyn Target>]) -> InputFormat {

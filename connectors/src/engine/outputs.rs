@@ -9,6 +9,7 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::batches::{Batches, confirmed_first};
+use super::call::Caller;
 use super::job::{Job, Payload};
 use super::turns::{self, Turn};
 use crate::middleware::Chain;
@@ -80,7 +81,7 @@ fn requests(
 
 /// One attempt at a scheduler's messages.
 pub(super) struct Attempt<'a, P> {
-    chain: &'a Chain,
+    caller: Caller<'a>,
     batches: Batches,
     scope: Scope,
     jobs: &'a mut Vec<Job<P>>,
@@ -123,7 +124,7 @@ struct Output {
 }
 
 impl<'a, P: Payload> Attempt<'a, P> {
-    pub(super) fn new(chain: &'a Chain, batches: Batches, jobs: &'a mut Vec<Job<P>>, turn: Option<Turn>) -> Self {
+    pub(super) fn new(caller: Caller<'a>, batches: Batches, jobs: &'a mut Vec<Job<P>>, turn: Option<Turn>) -> Self {
         let scope = match jobs.len() {
             1 => Scope::OneMessage,
             2.. if batches.are_unordered => Scope::Unordered,
@@ -131,7 +132,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
         };
 
         Self {
-            chain,
+            caller,
             batches,
             scope,
             tallies: Vec::with_capacity(jobs.len()),
@@ -159,7 +160,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
         };
 
         let is_accepted = self.tallies.iter().any(|tally| tally.unconfirmed == 0 && tally.response.is_some());
-        let chain = self.chain;
+        let chain = self.caller.chain;
         let results = self.tallies.into_iter().zip(self.jobs.iter()).map_while(|(tally, job)| match tally {
             Tally { failure: Some(failure), .. } if self.scope == Scope::Unordered => Some(Err(failure)),
             Tally { failure: Some(_), .. } => None,
@@ -202,7 +203,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
                 Err(_) if position > start => break,
                 Err(failure) => {
                     if self.scope == Scope::OneMessage {
-                        self.chain.metrics().count_failed_request();
+                        self.caller.chain.metrics().count_failed_request();
                     }
                     return Err(failure);
                 }
@@ -275,7 +276,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
 
     /// Returns whether the target keeps an order, although it reports a result for each message.
     fn keeps_order(&self) -> bool {
-        self.chain.target().batching() != Batching::NONE
+        self.caller.chain.target().batching() != Batching::NONE
     }
 
     fn blocks_at_rejection(&self) -> bool {
@@ -302,7 +303,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
 
     async fn send_one(&mut self) -> BatchOutcome {
         let Some(Output { job, index, request }) = self.pending.pop_front() else { return BatchOutcome::default() };
-        match self.chain.resume(request, &mut self.jobs[job].progress).await {
+        match self.caller.send_alone(&mut self.jobs[job], request).await {
             Ok(response) => {
                 self.jobs[job].progress = Progress::default();
                 self.confirm(job, index, response);
@@ -316,7 +317,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
     async fn send_batch(&mut self, count: usize) -> BatchOutcome {
         let requests = self.pending.iter().take(count).map(|output| output.request.clone()).collect();
         if !self.batches.are_unordered {
-            let mut outcome = self.chain.execute_batch(requests).await;
+            let mut outcome = self.caller.chain.execute_batch(requests).await;
             for response in std::mem::take(&mut outcome.confirmed).into_iter().take(count) {
                 let Some(Output { job, index, .. }) = self.pending.pop_front() else { break };
                 self.confirm(job, index, response);
@@ -326,7 +327,7 @@ impl<'a, P: Payload> Attempt<'a, P> {
 
         let mut failed = Vec::new();
         let mut outcome = BatchOutcome::default();
-        for result in self.chain.execute_unordered(requests).await {
+        for result in self.caller.chain.execute_unordered(requests).await {
             let Some(output) = self.pending.pop_front() else { break };
             match result {
                 Ok(response) => self.confirm(output.job, output.index, response),

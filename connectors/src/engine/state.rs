@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use super::held::HeldMessages;
 use super::rejections::{Rejection, Rejections};
 use super::skip::{Skip, Skips};
+use super::waits::Waits;
 use crate::runtime::Instant;
 use crate::{Failure, FailureClass, Response};
 
@@ -60,6 +61,7 @@ pub(super) struct State {
     inner: Mutex<Inner>,
     pub(super) skips: Skips,
     pub(super) held: HeldMessages,
+    pub(super) waits: Waits,
 }
 
 #[derive(Debug, Default)]
@@ -136,6 +138,7 @@ impl State {
         inner.was_rejected = false;
         inner.source_failures.clear();
         inner.store_failure = None;
+        self.waits.clear();
         if inner.phase != Phase::Waiting {
             inner.phase = Phase::Starting;
             inner.reason = String::new();
@@ -284,8 +287,9 @@ impl State {
                 Some(Err(reason)) if !inner.was_rejected => Some(reason.as_str()),
                 _ => None,
             };
-            if let Some(reason) = self.held.reason(outage) {
-                return (Phase::Waiting, reason);
+            let reasons: Vec<String> = self.held.reason(outage).into_iter().chain(self.waits.reason()).collect();
+            if !reasons.is_empty() {
+                return (Phase::Waiting, reasons.join("; "));
             }
             if outage.is_none()
                 && let Some(reason) = inner.rejections.reason()

@@ -24,6 +24,10 @@ use crate::broker::{Delivery, LocalQueue, RemoteQueue, StoredConsumer};
 use crate::runtime::{self, Instant};
 use crate::{Batching, Failure};
 
+/// Fetching stops while this many messages wait behind their keys or for a `Retry-After`.
+pub const MAX_SET_ASIDE_MESSAGES: usize = 20_000;
+/// Fetching stops while those messages take this much memory.
+pub const MAX_SET_ASIDE_BYTES: usize = 32 << 20;
 /// Fetching stops while this many bytes are backing off.
 const MAX_BACKING_OFF_BYTES: usize = 64 << 20;
 /// Fetching stops while this many bytes are prefetched, unless the target takes larger batches.
@@ -151,6 +155,8 @@ struct Pipeline {
     priorities: Priorities,
     /// Whether the last fetch was for a higher priority, and so could exceed the window.
     is_fetch_urgent: bool,
+    /// Whether it has logged that it can set no more messages aside.
+    has_logged_limit: bool,
 }
 
 impl Pipeline {
@@ -188,6 +194,7 @@ impl Pipeline {
             consumer: Arc::clone(consumer),
             priorities: Priorities::default(),
             is_fetch_urgent: false,
+            has_logged_limit: false,
             batching,
             takes_successors,
             window: fetching.batch_size.max(2 * concurrency).max(2 * batching.max_messages),
@@ -221,7 +228,7 @@ impl Pipeline {
 
         if !changes.removed.is_empty() {
             let is_removed = |job: &Job<StoredMessage>| changes.removed.contains(&job.payload.sequence);
-            let mut jobs: Vec<_> = std::iter::from_fn(|| self.scheduler.backlog.take_one(is_removed)).collect();
+            let mut jobs = self.scheduler.backlog.take_matching(is_removed);
             // A removed message must not come back as a dead letter.
             let given_up = self
                 .scheduler
@@ -252,20 +259,35 @@ impl Pipeline {
         }
     }
 
-    /// Returns how many messages to fetch now, if any.
+    /// Returns how many messages to fetch now, if any. Those that are set aside do not count against the window, so
+    /// that it reads past them to the messages that can be sent.
     fn messages_to_fetch(&self, is_outranked: bool) -> Option<usize> {
-        let waiting = self.scheduler.backlog.waiting();
-        // If all prefetched messages wait for a busy key, look further ahead for other keys.
-        let is_starved = matches!(self.context.order, Order::Key(_)) && self.scheduler.has_capacity();
-        let window = if is_starved { self.window.max(2 * MAX_PENDING_MESSAGES) } else { self.window };
-        let is_full = waiting.messages > window / 2 || waiting.bytes >= MAX_PREFETCH_BYTES.max(self.batching.max_bytes);
-        if is_full && !is_outranked {
+        let backlog = &self.scheduler.backlog;
+        let waiting = backlog.waiting();
+        let is_full =
+            waiting.messages > self.window / 2 || waiting.bytes >= MAX_PREFETCH_BYTES.max(self.batching.max_bytes);
+        if is_full && !is_outranked || self.is_set_aside_full() {
             return None;
         }
-        let backing_off = self.scheduler.backlog.backing_off();
+
+        let backing_off = backlog.backing_off();
         let has_capacity = backing_off.messages + self.settler.len() < MAX_PENDING_MESSAGES
             && backing_off.bytes < MAX_BACKING_OFF_BYTES;
-        has_capacity.then(|| self.window.saturating_sub(waiting.messages).max(self.window / 2).min(MAX_FETCH_MESSAGES))
+
+        // Prefetched messages would later be sent faster than their queue's rate allows.
+        if self.batching.max_messages == 1 && self.consumer.as_local_queue().is_some_and(LocalQueue::has_rate) {
+            let free = self.scheduler.free_requests().saturating_sub(waiting.messages);
+            return Some(free).filter(|free| has_capacity && *free > 0);
+        }
+
+        let missing = self.window.saturating_sub(waiting.messages).max(self.window / 2);
+        // The longer a key's backlog turns out to be, the larger the steps.
+        has_capacity.then(|| missing.max(backlog.set_aside().messages).min(MAX_FETCH_MESSAGES))
+    }
+
+    fn is_set_aside_full(&self) -> bool {
+        let set_aside = self.scheduler.backlog.set_aside();
+        set_aside.messages >= MAX_SET_ASIDE_MESSAGES || set_aside.bytes >= MAX_SET_ASIDE_BYTES
     }
 
     fn settle_verdicts(&mut self) {
@@ -313,15 +335,25 @@ impl Pipeline {
         let reacquired = queue.reacquire(extra, self.window.min(MAX_FETCH_MESSAGES)).await?;
 
         let is_gone = |job: &Job<StoredMessage>| reacquired.gone.contains(&job.payload.sequence);
-        let jobs: Vec<_> = std::iter::from_fn(|| self.scheduler.backlog.take_one(is_gone)).collect();
+        let jobs = self.scheduler.backlog.take_matching(is_gone);
         self.scheduler.forget_released(&jobs);
         Ok(reacquired.new)
     }
 
-    /// Checks the prefetched messages of a local queue, and reports their backoffs. Fails if the queue was deleted.
+    /// Checks the prefetched messages and the waits of a local queue, and reports their backoffs. Fails if the queue was deleted.
     fn review(&mut self) -> Result<(), Failure> {
         self.release_expired();
+        self.log_limit();
+
         let Some(queue) = self.consumer.as_local_queue() else { return Ok(()) };
+        self.scheduler.end_waits(&queue.take_ended_waits());
+
+        let paused = queue.of_paused_keys();
+        if !paused.is_empty() {
+            let jobs = self.scheduler.backlog.take_matching(|job| paused.contains(&job.payload.sequence));
+            self.release(queue, &jobs);
+        }
+
         let now = Instant::now();
         let mut backoffs = BTreeMap::new();
         for (job, retry_at) in self.scheduler.backlog.retries() {
@@ -331,14 +363,29 @@ impl Pipeline {
         queue.check_exists()
     }
 
+    /// Logs that other keys may have to wait. It does so again only after all set-aside messages have been sent.
+    fn log_limit(&mut self) {
+        let messages = self.scheduler.backlog.set_aside().messages;
+        self.has_logged_limit &= messages > 0;
+
+        if self.is_set_aside_full() && !self.has_logged_limit {
+            self.has_logged_limit = true;
+            tracing::warn!(
+                binding = &*self.context.binding.name,
+                messages,
+                "too many messages wait behind their keys or for Retry-After, so later ones wait too; give a source \
+                 queue a rule with `orderBy`"
+            );
+        }
+    }
+
     /// Returns the prefetched messages that have expired to their queue, which drops or dead-letters them.
     fn release_expired(&mut self) {
         let Some(queue) = self.consumer.as_local_queue() else { return };
         // With this margin, the broker agrees that they have expired, and does not deliver them again.
         let before = runtime::wall().0.saturating_sub(EXPIRY_MARGIN_NANOS);
         let has_expired = |job: &Job<StoredMessage>| job.payload.has_expired(before);
-        let expired = std::iter::from_fn(|| self.scheduler.backlog.take_one(has_expired));
-        let jobs: Vec<Job<StoredMessage>> = expired.collect();
+        let jobs = self.scheduler.backlog.take_matching(has_expired);
         self.release(queue, &jobs);
     }
 

@@ -7,6 +7,7 @@
 pub mod log;
 pub mod metadata;
 pub mod metrics;
+mod pacing;
 pub mod rate_limit;
 pub mod retry;
 mod unapplied;
@@ -15,10 +16,12 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt as _;
+use tokio_util::sync::CancellationToken;
 
 use self::log::Log;
 use self::metadata::Metadata;
 use self::metrics::{InFlightRequest, Metrics};
+use self::pacing::{Pacing, RemainingWait};
 use self::rate_limit::RateLimit;
 use self::retry::Retry;
 use self::unapplied::UnappliedWrites;
@@ -34,6 +37,7 @@ pub struct Chain {
     metrics: Arc<Metrics>,
     retry: Retry,
     rate: RateLimit,
+    stop: CancellationToken,
     tracer: Option<Box<dyn RequestTracer>>,
     target: Arc<dyn Target>,
 }
@@ -49,6 +53,7 @@ impl Chain {
             metrics,
             retry: Retry::new(properties),
             rate: RateLimit::new(properties),
+            stop: CancellationToken::new(),
             tracer: None,
             target,
         }
@@ -70,22 +75,43 @@ impl Chain {
         &self.metrics
     }
 
+    pub(crate) fn rate(&self) -> &RateLimit {
+        &self.rate
+    }
+
+    /// Defers the requests that wait for the rate limit or for their next attempt, now and from now on.
+    pub(crate) fn stop_waiting(&self) {
+        self.stop.cancel();
+    }
+
+    fn pacing<'a>(&'a self, remaining_wait: RemainingWait<'a>) -> Pacing<'a> {
+        Pacing { rate: &self.rate, stop: &self.stop, remaining_wait }
+    }
+
     /// Executes a request. Dropping the future cancels the request.
     ///
     /// # Errors
     ///
     /// The [`Failure`] of the last attempt, with a message that lists all attempts.
     pub async fn execute(&self, request: Request) -> Result<Response, Failure> {
-        self.resume(request, &mut Progress::default()).await
+        self.resume(request, &mut Progress::default(), &|| None).await
     }
 
     /// Executes the part of a request that earlier attempts have left.
-    pub(crate) async fn resume(&self, mut request: Request, progress: &mut Progress) -> Result<Response, Failure> {
+    pub(crate) async fn resume(
+        &self,
+        mut request: Request,
+        progress: &mut Progress,
+        remaining_wait: RemainingWait<'_>,
+    ) -> Result<Response, Failure> {
+        let pacing = self.pacing(remaining_wait);
+        pacing.check_wait()?;
+
         self.metadata.apply(&mut request.metadata);
         let summary = self.log.summarize(&request);
         let span = self.tracer.as_ref().and_then(|tracer| tracer.begin(&request.message));
         let in_flight = self.metrics.begin(request.data.len());
-        let result = self.retry.run(request, progress, &self.metrics, &self.rate, &*self.target).await;
+        let result = self.retry.run(request, progress, &self.metrics, &pacing, &*self.target).await;
         self.unapplied.record(result.iter(), &self.metrics);
         in_flight.end(&result);
 
@@ -121,8 +147,8 @@ impl Chain {
 
     /// Executes several requests in one call of the target.
     pub(crate) async fn execute_batch(&self, mut requests: Vec<Request>) -> BatchOutcome {
-        let batch = self.begin_batch(&mut requests).await;
-        let called = guarded(&*self.target, self.target.execute_batch(&requests)).await;
+        let batch = self.begin_batch(&mut requests);
+        let called = self.call(|| self.target.execute_batch(&requests)).await;
         let mut outcome = called.unwrap_or_else(BatchOutcome::failed);
         if outcome.confirmed.is_empty() && outcome.failure.is_none() {
             outcome.failure = Some(Failure::retryable("the target confirmed no message of the batch"));
@@ -135,8 +161,8 @@ impl Chain {
     /// Executes requests that succeed or fail independently in one call of the target. Returns one result for each
     /// that the target tried.
     pub(crate) async fn execute_unordered(&self, mut requests: Vec<Request>) -> Vec<Result<Response, Failure>> {
-        let batch = self.begin_batch(&mut requests).await;
-        let called = guarded(&*self.target, self.target.execute_unordered(&requests)).await;
+        let batch = self.begin_batch(&mut requests);
+        let called = self.call(|| self.target.execute_unordered(&requests)).await;
         let mut results = called.unwrap_or_else(|failure| vec![Err(failure); requests.len()]);
         results.resize_with(results.len().max(1).min(requests.len()), || {
             Err(Failure::retryable("the target did not confirm the message"))
@@ -145,15 +171,19 @@ impl Chain {
         results
     }
 
-    async fn begin_batch(&self, requests: &mut [Request]) -> StartedBatch {
+    /// Makes the call for a batch, once the rate limit allows it.
+    async fn call<F: Future>(&self, call: impl FnOnce() -> F) -> Result<F::Output, Failure> {
+        self.pacing(&|| None).admit().await?;
+        guarded(&*self.target, call()).await
+    }
+
+    fn begin_batch(&self, requests: &mut [Request]) -> StartedBatch {
         requests.iter_mut().for_each(|request| self.metadata.apply(&mut request.metadata));
         let spans = match &self.tracer {
             Some(tracer) => requests.iter().map(|request| tracer.begin(&request.message)).collect(),
             None => Vec::new(),
         };
-        let batch = StartedBatch { spans, in_flight: self.metrics.begin_batch(requests.len()) };
-        self.rate.acquire().await;
-        batch
+        StartedBatch { spans, in_flight: self.metrics.begin_batch(requests.len()) }
     }
 
     /// Records the results of a batch. They end where the target stopped trying.

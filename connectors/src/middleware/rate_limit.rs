@@ -15,7 +15,11 @@ pub const FIELDS: &[Field] =
         .aliases(&["rate_per_second"])
         .default("0")];
 
-pub(super) struct RateLimit {
+/// A request that is at most this late for its slot does not delay the later ones. Timers are late by a millisecond or
+/// more, which would otherwise lower every rate.
+const MAX_LATENESS: Duration = Duration::from_millis(10);
+
+pub(crate) struct RateLimit {
     interval: Duration,
     /// When the next request may start. Requests get the lock in the order of their arrival.
     next: tokio::sync::Mutex<Option<Instant>>,
@@ -28,8 +32,20 @@ impl RateLimit {
         Self { interval, next: tokio::sync::Mutex::default() }
     }
 
-    pub(super) fn is_limited(&self) -> bool {
+    pub(crate) fn is_limited(&self) -> bool {
         !self.interval.is_zero()
+    }
+
+    pub(super) fn interval(&self) -> Duration {
+        self.interval
+    }
+
+    /// Waits until a request could start at once, without taking its slot. Cancel safe.
+    pub(crate) async fn until_free(&self) {
+        let next = self.next.lock().await;
+        if let Some(slot) = next.filter(|slot| *slot > Instant::now()) {
+            runtime::sleep_until(slot).await;
+        }
     }
 
     /// Waits for a request's time slot. A cancelled wait leaves its slot to the next request.
@@ -41,7 +57,7 @@ impl RateLimit {
         // Counting from the arrival keeps the rate exact when the interval is shorter than the timer's resolution.
         let arrival = Instant::now();
         let mut next = self.next.lock().await;
-        let slot = next.map_or(arrival, |next| next.max(arrival));
+        let slot = next.filter(|next| arrival <= *next + MAX_LATENESS).unwrap_or(arrival);
 
         if slot > Instant::now() {
             runtime::sleep_until(slot).await;

@@ -6,7 +6,7 @@ use kubemq_runtime::Backoff;
 
 use crate::middleware::guarded;
 use crate::middleware::metrics::Metrics;
-use crate::middleware::rate_limit::RateLimit;
+use crate::middleware::pacing::Pacing;
 use crate::{Failure, FailureClass, Field, Progress, Request, Response, Target, Values, runtime};
 
 /// The retry settings.
@@ -67,7 +67,7 @@ impl Retry {
         request: Request,
         progress: &mut Progress,
         metrics: &Metrics,
-        rate: &RateLimit,
+        pacing: &Pacing<'_>,
         target: &dyn Target,
     ) -> Result<Response, Failure> {
         let mut text = String::new();
@@ -80,7 +80,7 @@ impl Retry {
             let Some(attempt_request) = (if is_last { request.take() } else { request.clone() }) else {
                 return Err(Failure::retryable(text));
             };
-            rate.acquire().await;
+            pacing.admit().await?;
             let failure = match guarded(target, target.resume(attempt_request, progress)).await {
                 Ok(Ok(response)) => return Ok(response),
                 Ok(Err(failure)) | Err(failure) => failure,
@@ -94,14 +94,14 @@ impl Retry {
             }
 
             let delay = self.delay_after(attempt);
-            // A longer wait is up to the circuit breaker, or to the sender.
+            // A longer wait is up to the scheduler, or to the sender.
             let is_too_soon = failure.retry_after().is_some_and(|retry_after| retry_after > delay);
             if is_last || is_too_soon || failure.class() == FailureClass::Permanent {
                 return Err(failure.with_message(text).with_timeout(timed_out));
             }
             tracing::debug!(attempt, failure = %failure.one_line(), "attempt failed; retrying");
             metrics.count_retry();
-            runtime::sleep(delay).await;
+            pacing.sleep(delay).await?;
         }
     }
 
@@ -127,8 +127,10 @@ mod tests {
 
     use async_trait::async_trait;
     use tokio::time::Instant;
+    use tokio_util::sync::CancellationToken;
 
     use super::*;
+    use crate::middleware::rate_limit::RateLimit;
 
     /// Fails with the given class until the given attempt.
     struct FailingTarget(FailureClass, u32, AtomicU32);
@@ -158,7 +160,9 @@ mod tests {
         let retry = Retry::new(&values);
         let mut progress = Progress::default();
         let rate = RateLimit::new(&values);
-        let result = retry.run(Request::default(), &mut progress, &Metrics::default(), &rate, &target).await;
+        let stop = CancellationToken::new();
+        let pacing = Pacing { rate: &rate, stop: &stop, remaining_wait: &|| None };
+        let result = retry.run(Request::default(), &mut progress, &Metrics::default(), &pacing, &target).await;
         (result, target.2.into_inner(), begin.elapsed())
     }
 

@@ -368,8 +368,10 @@ fn classify_error(error: &str) -> Failure {
         // A command or query timed out.
         Some(301) => Failure::reported(error),
         Some(412..=424) => Failure::denied(error),
-        // The name of a quota may contain any word.
-        None if error.starts_with("quota exceeded") => Failure::unavailable(error),
+        // The name of a quota or a key may contain any word.
+        None if error.starts_with("quota exceeded") || error.starts_with("queue is full") => {
+            Failure::unavailable(error)
+        }
         None if PERMANENT_ERRORS.iter().any(|start| error.starts_with(start)) => Failure::permanent(error),
         None if error.contains("invalid") && !error.contains("connection") => Failure::permanent(error),
         _ => Failure::unavailable(error),

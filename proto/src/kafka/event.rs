@@ -82,6 +82,20 @@ pub fn stored_tag(stored: &Bytes, wanted: &str) -> Option<Bytes> {
     found.map(|value| stored.slice_ref(value))
 }
 
+/// Returns the metadata of a stored event, whose bytes it shares.
+#[must_use]
+pub fn stored_metadata(stored: &Bytes) -> Option<Bytes> {
+    let mut found = None;
+
+    for field in Fields::new(stored) {
+        if let (METADATA_FIELD, Value::Bytes(metadata)) = field? {
+            found = Some(metadata);
+        }
+    }
+
+    found.map(|metadata| stored.slice_ref(metadata))
+}
+
 fn decode_tag(entry: &[u8]) -> Option<(&str, &[u8])> {
     let mut name = "";
     let mut value: &[u8] = &[];

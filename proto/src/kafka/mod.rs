@@ -19,7 +19,7 @@ mod to_tags;
 
 use bytes::Bytes;
 
-pub use self::event::{decode_event, encode_event, stored_tag};
+pub use self::event::{decode_event, encode_event, stored_metadata, stored_tag};
 pub use self::from_tags::{RecordBuilder, TagError};
 pub use self::placement::{Placement, placement};
 pub use self::to_tags::for_each_tag;

@@ -109,7 +109,8 @@ pub struct MessageView<'a> {
     pub channel: &'a str,
     /// The delivery policy.
     pub policy: Option<PolicyView<'a>>,
-    metadata: &'a str,
+    /// The metadata.
+    pub metadata: &'a str,
     body: &'a [u8],
     /// The entries as the generated encoder writes them: in the order of their names, and each name once.
     tags: Cow<'a, [u8]>,

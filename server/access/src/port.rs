@@ -154,13 +154,12 @@ impl BoundPorts {
 
     /// Starts the task of `admission`, and one for each listener. They run until its phase says that the node stops.
     ///
-    /// `responder_timeout` is the max time that a shutdown can spare for responders to finish the requests from other
-    /// nodes.
+    /// `grace` is the time for the whole shutdown.
     #[must_use]
-    pub fn serve(self, admission: &Arc<Admission>, responder_timeout: Duration) -> ServingPorts {
+    pub fn serve(self, admission: &Arc<Admission>, grace: Duration) -> ServingPorts {
         let spawn = |name, future| (name, admission.runtime.tasks.spawn(name, OnFailure::StopNode, future));
 
-        let mut tasks = vec![spawn("admission", Arc::clone(admission).run(responder_timeout))];
+        let mut tasks = vec![spawn("admission", Arc::clone(admission).run(grace))];
         for BoundListener { listening, socket, task, serve, .. } in self.0 {
             tasks.push(spawn(task, serve(socket, listening.address, Arc::clone(admission))));
         }

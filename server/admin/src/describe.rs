@@ -1,7 +1,8 @@
 //! The API's terms for kinds of channels, findings and counts.
 
-use kubemq_api::{ChannelKind, Finding, FindingCode, Severity};
+use kubemq_api::{ChannelKind, Finding, FindingCode, Restriction, Severity};
 use kubemq_broker::Kind;
+use kubemq_gateway::inspect;
 use kubemq_schema::quantities::grouped;
 
 /// Converts the API's kind of channel to the broker's.
@@ -33,4 +34,17 @@ pub(crate) fn finding(code: FindingCode, severity: Severity, summary: String, ad
 /// Formats a count with its noun, such as "12,000 messages".
 pub(crate) fn counted(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", grouped(count), if count == 1 { "" } else { "s" })
+}
+
+pub(crate) fn api_restriction(restriction: inspect::Restriction) -> Restriction {
+    match restriction {
+        inspect::Restriction::KeyPause => Restriction::KeyPause,
+        inspect::Restriction::KeyWait(_) => Restriction::KeyWait,
+        inspect::Restriction::QueueWait(_) => Restriction::QueueWait,
+        inspect::Restriction::QueuePause => Restriction::QueuePause,
+        inspect::Restriction::MaxInFlightPerKey => Restriction::MaxInFlightPerKey,
+        inspect::Restriction::MaxInFlight => Restriction::MaxInFlight,
+        inspect::Restriction::MaxDeliveryRatePerKey => Restriction::MaxDeliveryRatePerKey,
+        inspect::Restriction::MaxDeliveryRate => Restriction::MaxDeliveryRate,
+    }
 }

@@ -60,6 +60,9 @@ pub struct Channel {
     /// Queue messages that wait until an earlier one of their key is settled. They do not count as `ready`.
     #[serde(default)]
     pub behind_key: u64,
+    /// Queue messages that a limit, a wait or the pause of a key holds back. They do not count as `ready`.
+    #[serde(default)]
+    pub limited: u64,
     /// Messages that are not due yet.
     pub delayed: u64,
     /// The size of the stored messages before compression.
@@ -83,6 +86,11 @@ pub struct Channel {
     /// Whether this is a queue whose deliveries are paused.
     #[serde(default)]
     pub paused: bool,
+    /// How many keys of the queue are paused.
+    #[serde(default)]
+    pub paused_keys: u64,
+    /// Until when a consumer has postponed the whole queue, in RFC 3339.
+    pub wait_until: Option<String>,
     /// Whether the channel mirrors a topic of another cluster, and so rejects every other writer.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub mirror: bool,
@@ -205,6 +213,7 @@ pub struct BacklogQuery {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[serde(rename_all = "camelCase")]
 pub struct Backlog {
-    /// A queue's unsettled messages, including those in flight, or the lag of a group. 0 for an unknown channel.
+    /// A queue's unsettled messages, except those that a limit, a wait or the pause of a key holds back, or the lag of a
+    /// group. Messages in flight count. 0 for an unknown channel.
     pub backlog: u64,
 }

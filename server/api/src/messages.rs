@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::{ChannelKind, MessagePartition};
+use crate::{ChannelKind, MessagePartition, Restriction};
 
 /// Conditions that a message must all meet, at most 16. A key is `tags.NAME`, `id`, `metadata`, `origin`, `reason` or
 /// `cause`. Its condition is a text, a list of texts, `{"prefix": TEXT}`, `{"exists": BOOLEAN}` or `{"not": CONDITION}`.
@@ -270,6 +270,8 @@ pub enum MessageStatus {
     BackingOff,
     /// It is not due yet.
     Delayed,
+    /// A limit, a wait or the pause of its key holds it back.
+    Limited,
 }
 
 /// The client that holds a message.
@@ -341,8 +343,14 @@ pub struct Message {
     pub holder: Option<MessageHolder>,
     /// For a message behind its key: the sequence of the oldest message of that key, which must be settled first.
     pub blocked_by: Option<u64>,
-    /// When the backoff of a message ends, in RFC 3339.
+    /// When the backoff or the wait of a message ends, in RFC 3339.
     pub next_attempt_at: Option<String>,
+    /// The limit, wait or pause that holds back a waiting message.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limited_by: Option<Restriction>,
+    /// When the lease of a message in flight ends unless it is extended, in RFC 3339.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lease_until: Option<String>,
     /// The client id of the sender.
     pub client_id: String,
     /// The number of deliveries so far.

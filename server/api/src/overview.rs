@@ -51,6 +51,9 @@ pub struct OverviewTotals {
     /// Queue messages that wait until an earlier one of their key is settled. They do not count as `ready`.
     #[serde(default)]
     pub behind_key: u64,
+    /// Queue messages that a limit, a wait or the pause of a key holds back. They do not count as `ready`.
+    #[serde(default)]
+    pub limited: u64,
     /// Messages that are not due yet.
     pub delayed: u64,
     /// Messages in dead-letter queues. They also count as `ready`.

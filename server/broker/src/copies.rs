@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::limits::COPIES_PER_BLOCK;
-use crate::options::{Arrival, Death, DeliveryOrder};
+use crate::options::{Arrival, ArrivalParts, Death, DeliveryOrder, QueueKey};
 use crate::reference::Reference;
 
 /// Memory used by a block, excluding its copies.
@@ -28,8 +28,7 @@ pub struct MessageCopy {
     pub time: u64,
     /// When it expires, in nanoseconds; 0 means never. This overrides the expiration in the published policy.
     pub expires_at: u64,
-    /// The channel from which it was dead-lettered.
-    pub rerouted_from: Option<Arc<str>>,
+    pub(crate) extra: Extra,
     pub(crate) body: Reference,
     /// How many times it was received and returned. The next consumer sees this count plus one.
     pub receive_count: u32,
@@ -46,24 +45,51 @@ pub struct MessageCopy {
     pub(crate) arrival_value: u32,
 }
 
+/// What a copy has in 16 more bytes. A dead letter needs no key, so the two can share them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Extra {
+    /// The channel from which it was dead-lettered.
+    ReroutedFrom(Arc<str>),
+    /// The rest of its key, or 0.
+    KeyRest(u64),
+}
+
 impl MessageCopy {
     /// Returns a message that counts as newly sent at `time`, and never expires.
     pub(crate) fn new(body: Reference, bytes: u32, time: u64, arrival: Arrival) -> Self {
-        let (arrival_tag, arrival_value) = arrival.to_parts();
+        let parts = arrival.to_parts();
         Self {
             sequence: 0,
             time,
             expires_at: 0,
-            rerouted_from: None,
+            extra: Extra::KeyRest(parts.key_rest),
             body,
             receive_count: 0,
             bytes,
             cleared_policy: arrival.death().is_some(),
             fresh: true,
             has_expired: false,
-            arrival_tag,
-            arrival_value,
+            arrival_tag: parts.tag,
+            arrival_value: parts.value,
         }
+    }
+
+    /// Records the channel from which it was dead-lettered, if there is one. It then keeps only a short key.
+    pub(crate) fn with_source(self, source: Option<Arc<str>>) -> Self {
+        let Some(source) = source else { return self };
+
+        let copy = if self.key_rest() == 0 { self } else { Self { arrival_tag: 0, arrival_value: 0, ..self } };
+        Self { extra: Extra::ReroutedFrom(source), ..copy }
+    }
+
+    /// Returns the channel from which it was dead-lettered.
+    #[must_use]
+    pub fn rerouted_from(&self) -> Option<&Arc<str>> {
+        if let Extra::ReroutedFrom(source) = &self.extra { Some(source) } else { None }
+    }
+
+    pub(crate) fn key_rest(&self) -> u64 {
+        if let Extra::KeyRest(rest) = self.extra { rest } else { 0 }
     }
 
     /// Returns its delivery order. Below level 5, that of a dead letter is dormant until the message is redriven.
@@ -80,12 +106,13 @@ impl MessageCopy {
 
     /// Whether it is a dead letter of the broker or of a binding.
     fn is_dead_letter(&self) -> bool {
-        self.rerouted_from.is_some() || self.death().is_some()
+        self.rerouted_from().is_some() || self.death().is_some()
     }
 
     /// Returns what it arrived as.
     pub(crate) fn arrival(&self) -> Arrival {
-        Arrival::from_parts(self.arrival_tag, self.arrival_value).unwrap_or_default()
+        let parts = ArrivalParts { tag: self.arrival_tag, value: self.arrival_value, key_rest: self.key_rest() };
+        Arrival::from_parts(parts).unwrap_or_default()
     }
 
     /// Whether it has a key or a priority that applies.
@@ -125,6 +152,37 @@ struct CopyTable {
     count: u64,
     /// How many of them are dead letters.
     dead_letters: u64,
+    keyed: KeyedCounts,
+}
+
+/// How many of a queue's unsettled messages have a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyedCounts {
+    /// All of them.
+    pub all: u64,
+    /// Those with a short key.
+    pub short: u64,
+}
+
+impl KeyedCounts {
+    /// Returns what a key is compared as. While the queue has short keys, all keys are shortened, so that a message from
+    /// before an upgrade stays ahead of the later ones of its key.
+    #[must_use]
+    #[inline]
+    pub fn comparable(self, key: QueueKey) -> QueueKey {
+        if self.short > 0 { key.shortened() } else { key }
+    }
+
+    fn add(&mut self, copy: &MessageCopy) {
+        let Some(key) = copy.order().key() else { return };
+        self.all += 1;
+        self.short += u64::from(key.is_short());
+    }
+
+    fn remove(&mut self, key: QueueKey) {
+        self.all -= 1;
+        self.short -= u64::from(key.is_short());
+    }
 }
 
 impl CopyTable {
@@ -140,6 +198,7 @@ impl Copies {
         let table = self.0.get_or_insert_default();
         table.count += 1;
         table.dead_letters += u64::from(copy.is_dead_letter());
+        table.keyed.add(&copy);
         if let Some(mut last) = table.blocks.last_entry()
             && last.get().len() < COPIES_PER_BLOCK
         {
@@ -156,8 +215,8 @@ impl Copies {
         block.get(index)
     }
 
-    /// Removes the copies in `[first, end)`.
-    pub(crate) fn settle(&mut self, first: u64, end: u64) -> RemovedCopies {
+    /// Removes the copies in `[first, end)`, and passes the key of each that has one to `on_key`.
+    pub(crate) fn settle(&mut self, first: u64, end: u64, mut on_key: impl FnMut(QueueKey)) -> RemovedCopies {
         let mut removed = RemovedCopies::default();
         let Some(table) = &mut self.0 else { return removed };
         let from = table.block_key(first);
@@ -174,6 +233,11 @@ impl Copies {
                 removed.bytes += u64::from(copy.bytes);
                 removed.ordered += u32::from(copy.is_ordered());
                 table.dead_letters -= u64::from(copy.is_dead_letter());
+
+                if let Some(key) = copy.order().key() {
+                    table.keyed.remove(key);
+                    on_key(key);
+                }
             }
             if copies.is_empty() {
                 empty.push(*key);
@@ -207,6 +271,11 @@ impl Copies {
     /// Returns how many of the copies are dead letters.
     pub(crate) fn dead_letters(&self) -> u64 {
         self.0.as_ref().map_or(0, |table| table.dead_letters)
+    }
+
+    /// Returns how many of the copies have a key.
+    pub(crate) fn keyed(&self) -> KeyedCounts {
+        self.0.as_ref().map(|table| table.keyed).unwrap_or_default()
     }
 
     /// Returns the memory used by the copies.
@@ -253,6 +322,7 @@ impl Copies {
         let table = self.0.get_or_insert_default();
         table.count += copies.len() as u64;
         table.dead_letters += copies.iter().filter(|copy| copy.is_dead_letter()).count() as u64;
+        copies.iter().for_each(|copy| table.keyed.add(copy));
         table.blocks.insert(first, Arc::new(copies));
         Some(())
     }

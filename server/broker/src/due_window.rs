@@ -4,19 +4,34 @@
 //! A scan fills it from the blocks, in the order of their earliest due times. The scan waits at an evicted block and
 //! continues from there once that is reloaded, so it never needs two blocks in memory at once.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::limits::DUE_WINDOW_TIMERS;
+use crate::name::ChannelId;
 use crate::reference::Reference;
 use crate::timer::{BUCKET_NANOS, Scheduled, Timer, TimerKey, TimerRef};
 
 /// Max number of evicted blocks to request at once.
 pub(crate) const MAX_RELOAD_BLOCKS: usize = 256;
 
+/// The queues whose timers a window has.
+#[derive(Debug)]
+enum Scope {
+    Except(BTreeSet<ChannelId>),
+    Only(ChannelId),
+}
+
+impl Default for Scope {
+    fn default() -> Self {
+        Self::Except(BTreeSet::new())
+    }
+}
+
 /// The delayed messages that are due first.
 #[derive(Debug, Default)]
 pub(crate) struct DueWindow {
-    /// The exclusive end of the window. Every unreleased timer before this key is in `timers`.
+    scope: Scope,
+    /// The exclusive end of the window. Every unreleased timer of its queues before this key is in `timers`.
     until: TimerKey,
     /// Where the window will end once the scan is complete.
     goal: TimerKey,
@@ -29,12 +44,12 @@ pub(crate) struct DueWindow {
 impl DueWindow {
     /// Adds a new or a scanned timer if it comes before the goal. A full window gives up its last timer.
     pub(crate) fn add(&mut self, timer: &Timer) {
-        if timer.key() >= self.goal {
+        if timer.key() >= self.goal || !self.includes(timer.scheduled.channel) {
             return;
         }
 
         self.timers.insert(timer.key(), timer.scheduled);
-        if self.timers.len() > DUE_WINDOW_TIMERS
+        if self.timers.len() > self.max_timers()
             && let Some((last, _)) = self.timers.pop_last()
         {
             self.goal = last;
@@ -47,10 +62,45 @@ impl DueWindow {
         self.timers.remove(&key);
     }
 
-    /// Returns up to `max` timers that are due at `now`.
-    pub(crate) fn due(&self, now: u64, max: usize) -> Vec<TimerRef> {
-        let due = self.timers.range(..self.until).take_while(|((due, _), _)| *due <= now).take(max);
-        due.map(|(key, scheduled)| scheduled.reference(*key)).collect()
+    fn includes(&self, queue: ChannelId) -> bool {
+        match &self.scope {
+            Scope::Except(others) => !others.contains(&queue),
+            Scope::Only(own) => *own == queue,
+        }
+    }
+
+    fn max_timers(&self) -> usize {
+        match self.scope {
+            Scope::Except(_) => DUE_WINDOW_TIMERS,
+            Scope::Only(_) => DUE_WINDOW_TIMERS / 4,
+        }
+    }
+
+    /// Leaves out a queue from now on, and returns a window for that queue alone. It has no timer before `first`.
+    pub(crate) fn split_off(&mut self, queue: ChannelId, first: TimerKey) -> Self {
+        if let Scope::Except(others) = &mut self.scope {
+            others.insert(queue);
+        }
+        self.timers.retain(|_, scheduled| scheduled.channel != queue);
+
+        Self { scope: Scope::Only(queue), until: first, goal: first, ..Self::default() }
+    }
+
+    /// Includes a queue again. It has no timer before `first`, from where the next scan continues.
+    pub(crate) fn rejoin(&mut self, queue: ChannelId, first: TimerKey) {
+        if let Scope::Except(others) = &mut self.scope {
+            others.remove(&queue);
+        }
+
+        self.until = self.until.min(first);
+        self.goal = self.until;
+        self.timers.split_off(&self.until);
+    }
+
+    /// Returns the timers that are due at `now`, each with its queue.
+    pub(crate) fn due(&self, now: u64) -> impl Iterator<Item = (ChannelId, TimerRef)> + '_ {
+        let due = self.timers.range(..self.until).take_while(move |((due, _), _)| *due <= now);
+        due.map(|(key, scheduled)| (scheduled.channel, scheduled.reference(*key)))
     }
 
     /// Returns the due time of the first timer.
@@ -70,7 +120,7 @@ impl DueWindow {
 
     /// Whether the window is less than half full.
     pub(crate) fn has_capacity(&self) -> bool {
-        self.timers.len() < DUE_WINDOW_TIMERS / 2
+        self.timers.len() < self.max_timers() / 2
     }
 
     /// Whether a scan should start: the last one is complete, the window has capacity, and it does not reach beyond

@@ -42,6 +42,9 @@ pub enum OperationError {
     /// The message would take its queue past a bound.
     #[error("the queue is full")]
     QueueFull,
+    /// The message would take its key past a bound.
+    #[error("the queue is full for the message's key")]
+    KeyFull,
     /// The operation would exceed a quota.
     #[error(transparent)]
     Quota(#[from] QuotaExceeded),
@@ -315,6 +318,25 @@ pub enum Effect {
         reason: DropReason,
         /// Number of messages, including delayed ones.
         count: u64,
+    },
+    /// Messages were leased. They are in flight until they are settled or their leases end.
+    LeasesBegan {
+        /// The queue.
+        channel: ChannelId,
+        /// The sequences of the messages.
+        sequences: Sequences,
+    },
+    /// Leases ended, and left their messages in the queue.
+    LeasesEnded {
+        /// The queue.
+        channel: ChannelId,
+        /// The sequences of the messages.
+        sequences: Sequences,
+    },
+    /// Postponed messages may be delivered earlier than was known.
+    WaitsEnded {
+        /// The queue.
+        channel: ChannelId,
     },
     /// A channel was deleted with all its messages.
     Deleted {

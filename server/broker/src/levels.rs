@@ -70,7 +70,7 @@ pub enum Feature {
     KeptSequences,
     /// The next owner of a binding subscribes before the current one stops.
     BindingHandover,
-    /// The settings of bindings that name allowed hosts and ignored fields.
+    /// The settings of bindings that name allowed hosts and ignored fields, and `retry_after`.
     BindingLists,
     /// A skip that names its message, and a dry run of one.
     NamedSkips,
@@ -90,6 +90,12 @@ pub enum Feature {
     UserGroups,
     /// A user's previous password stays valid until it is retired.
     PreviousPasswords,
+    /// Keys of full length, their turns, limits and pauses, postponed messages, and leases.
+    Jobs,
+    /// The rule `uniqueBy`. Replacing a delayed message is no duplicate, and canceling it ends its de-duplication window.
+    UniqueKeys,
+    /// Rules that read the metadata instead of a tag.
+    MetadataKeys,
 }
 
 impl Feature {
@@ -122,8 +128,11 @@ impl Feature {
             | Self::SourceStarts
             | Self::GroupRewinds
             | Self::BackupInventory
+            | Self::UniqueKeys
+            | Self::MetadataKeys
             | Self::UserGroups
-            | Self::PreviousPasswords => 9,
+            | Self::PreviousPasswords
+            | Self::Jobs => 9,
         }
     }
 }

@@ -12,7 +12,7 @@
 //! | `state` | The [`State`], its operations, its snapshots and its memory |
 //! | `channel`, `timers`, `catalog`, `origins`, `keys`, `producers`, `transactions`, `first_sequences` | The parts of the state |
 //! | `runs`, `packed`, `due_window`, `topic`, `quota_table` | The index of a channel's messages; its packed prefix; the delayed messages that are due next; a channel as a Kafka topic; the usage of quotas |
-//! | `effect`, `copies`, `packed_sizes` | The results of applying an entry; the messages that were stored again; the sizes of packed events |
+//! | `effect`, `copies`, `jobs`, `packed_sizes` | The results of applying an entry; the messages that were stored again; a queue's keys, waits and leases; the sizes of packed events |
 //! | `operation` | The changes that entries contain, and their encoding |
 //! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index`, `clock_history`, `pack`, `pending_offsets` | Values that operations and the state share |
 //! | `objects`, `quota` | The objects of offloaded packs; the limits of a quota |
@@ -31,6 +31,7 @@ mod effect;
 mod failed_deliveries;
 mod first_sequences;
 mod groups;
+mod jobs;
 mod keys;
 mod levels;
 pub mod limits;
@@ -66,20 +67,24 @@ pub use channel::{
 };
 pub use clock_history::{ClockChange, ClockHistory};
 pub use codec::DecodeError;
-pub use copies::MessageCopy;
+pub use copies::{KeyedCounts, MessageCopy};
 pub use cursors::{CursorInfo, Start, StartRequest, SubscriberKey};
 pub use effect::{Applied, BatchOutcome, BatchResponse, BlockKey, Effect, OperationError, Outcome};
 pub use groups::{Group, Groups};
+pub use jobs::{Jobs, KeyState, Lease};
 pub use levels::{FIRST_LEVEL, Feature, MIN_LEVEL, NEWEST_LEVEL};
 pub use limits::Limits;
 pub use name::{AUDIT_CHANNEL, ChannelId, Kind, Name, NameError};
 pub use objects::{OBJECT_FOLDER, ObjectId, PackObject, RetiredObject, UnusedObjects};
 pub use operation::{
-    AddPack, Append, BatchCodec, BatchId, CopyRecords, Deferral, DropReason, Freed, KafkaOperation, MoveItem, MoveMode,
-    NewPack, Offload, OffsetSender, Operation, PACK_PART_HEADER, PackOperation, PackShare, ProducerEpoch, ReplacePacks,
-    RequestOrigin, SetCursor, SetQuota, SetTopic, SplitSpan, Step, TransactionOperation, put_publish_header,
+    AddPack, Append, BatchCodec, BatchId, CopyRecords, Deferral, DropReason, Freed, JobOperation, KafkaOperation,
+    LeaseGuard, MoveItem, MoveMode, NewPack, Offload, OffsetSender, Operation, PACK_PART_HEADER, PackOperation,
+    PackShare, ProducerEpoch, ReplacePacks, RequestOrigin, SetCursor, SetQuota, SetTopic, SplitSpan, Step,
+    TransactionOperation, WaitScope, put_publish_header,
 };
-pub use options::{Arrival, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, RecordOptions};
+pub use options::{
+    Arrival, ArrivalParts, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, QueueKey, RecordOptions, Unique,
+};
 pub use origins::BatchView;
 pub use pack::{CleanPoint, Pack, PackSummary, PackedRange, Size};
 pub use quota::{

@@ -17,6 +17,9 @@ pub const TIMERS_PER_BLOCK: usize = 64;
 /// before it is cut back.
 pub const DUE_WINDOW_TIMERS: usize = 16_384;
 
+/// How many queues can wait for memory for their delayed messages without holding up those of other queues.
+pub const MAX_HELD_BACK_QUEUES: usize = 64;
+
 /// Messages covered by one bitmap block.
 pub const BITS_PER_BLOCK: u64 = 1024;
 

@@ -8,9 +8,9 @@ mod counting;
 
 use bytes::Bytes;
 use kubemq_broker::{
-    AddPack, BatchView, Dedup, Deferral, DeliveryOrder, EvictionCursor, Feature, KeyHash, Kind, MoveItem, MoveMode,
-    Name, NewPack, Operation, PackOperation, PackShare, PackSummary, PublishOptions, Reference, Run, Sequences, Start,
-    State, SubscriberKey,
+    AddPack, BatchView, Dedup, Deferral, DeliveryOrder, EvictionCursor, Feature, JobOperation, KeyHash, Kind, MoveItem,
+    MoveMode, Name, NewPack, Operation, PackOperation, PackShare, PackSummary, PublishOptions, QueueKey, Reference,
+    Run, Sequences, Start, State, SubscriberKey, Unique, WaitScope,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -113,7 +113,14 @@ fn memory_stays_within_its_budgets() {
         for number in 0..20_000 {
             let name = format!("channel-{number:08}");
             let from = broker.state.channel(Kind::Queue, &name).unwrap().id();
-            let items = vec![MoveItem { sequence: 1, receive_count: 1, expires_at: 0, stored: None, arrival: None }];
+            let items = vec![MoveItem {
+                sequence: 1,
+                receive_count: 1,
+                expires_at: 0,
+                stored: None,
+                arrival: None,
+                unique_key: None,
+            }];
             let to = (Kind::Queue, Name::new(&name).unwrap());
             broker.apply([publish(&name, 0), Operation::Move { from, to, mode: MoveMode::Return, items }]);
         }
@@ -159,6 +166,7 @@ fn memory_stays_within_its_budgets() {
                 expires_at: 0,
                 stored: None,
                 arrival: None,
+                unique_key: None,
             });
             let to = (Kind::Queue, Name::new("dead").unwrap());
             broker.apply([Operation::Move { from, to, mode: MoveMode::DeadLetter, items: items.collect() }]);
@@ -210,9 +218,21 @@ fn check_keys() {
     let mut sizes = Vec::new();
     for count in [30_000, 300_000] {
         let dedup = sends(count, 0, |key| PublishOptions { dedup: Some(Dedup { key, window_ms: 120_000 }), ..none });
-        let keyed = sends(count, 0, |key| PublishOptions { order: DeliveryOrder::Key(key.0[0] as u32), ..none });
+        let keyed = sends(count, 0, |key| PublishOptions {
+            order: DeliveryOrder::Key(QueueKey::short(key.0[0] as u32)),
+            ..none
+        });
         let named = sends(count, 3_600_000, |key| PublishOptions { delay_key: Some(key), ..none });
+        let unique = sends(count, 0, |key| PublishOptions { unique: Some(Unique { key, is_checked: true }), ..none });
+        let fair = |key| PublishOptions { order: DeliveryOrder::Fair { key, priority: 0 }, ..none };
+        let postpone = |sequences| JobOperation::Postpone { sequences, scope: WaitScope::Message, delay_ms: 60_000 };
+        let lease = |sequences| JobOperation::BeginLeases { sequences, token: 1, duration_ms: 60_000 };
         sizes.extend([
+            ("message of a shared full key", count, sends(count, 0, |_| fair(QueueKey::new(1, 1))), 72),
+            ("message with its own full key", count, sends(count, 0, |key| fair(key.into())), 128),
+            ("wait", count, jobs(count, postpone), 40),
+            ("lease", count, jobs(count, lease), 112),
+            ("unique key", count, unique, 150),
             ("de-duplication key", count, dedup, 68),
             ("message with a key", count, keyed, 72),
             ("named delayed message", count, named, 230),
@@ -228,7 +248,7 @@ fn check_keys() {
 
 fn broker_with_rules() -> Broker {
     let mut broker = Broker::new();
-    broker.apply([Operation::Raise { level: Feature::Rules.level() }]);
+    broker.apply([Operation::Raise { level: Feature::Jobs.level() }]);
     broker
 }
 
@@ -302,6 +322,19 @@ fn backoffs(count: u64) -> Size {
         for first in (1..=count).step_by(1_000) {
             let items = (first..first + 1_000).map(|sequence| Deferral { sequence, deliveries: 1, delay_ms: 60_000 });
             broker.apply([Operation::Defer { channel, items: items.collect() }]);
+        }
+    })
+}
+
+/// Measures what an operation on waits or leases adds to each of `count` messages.
+fn jobs(count: u64, operation: impl Fn(Sequences) -> JobOperation) -> Size {
+    let mut broker = broker_with_rules();
+    (0..count / 1_000).for_each(|_| broker.apply((0..1_000).map(|_| publish("q", 0))));
+    let channel = broker.state.channel(Kind::Queue, "q").unwrap().id();
+
+    measure(&mut broker, count as usize, |broker| {
+        for first in (1..=count).step_by(1_000) {
+            broker.apply([operation(Sequences::range(first, first + 999)).on(channel)]);
         }
     })
 }

@@ -2,7 +2,7 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kubemq_api::{BrowsePage, BrowseStart, BrowseState, ChannelKind, Message, MessageStatus};
+use kubemq_api::{BrowsePage, BrowseStart, BrowseState, ChannelKind, Message, MessageStatus, Restriction};
 
 use crate::flags::{api_time, integer};
 use crate::management::{self, Management, Method, encode};
@@ -178,9 +178,15 @@ fn row(message: &Message) -> Vec<String> {
 
 /// Says what a queue message is waiting for.
 fn status(message: &Message) -> Option<String> {
-    Some(match (message.status?, &message.holder) {
+    if let Some(cause) = message.limited_by.map(restriction) {
+        let end = message.next_attempt_at.as_deref().map(|time| format!(" until {}", units::time(time)));
+        return Some(format!("limited by {cause}{}", end.unwrap_or_default()));
+    }
+
+    let status = match (message.status?, &message.holder) {
         (MessageStatus::Ready, _) => "ready".to_owned(),
         (MessageStatus::Delayed, _) => "delayed".to_owned(),
+        (MessageStatus::Limited, _) => "limited".to_owned(),
         (MessageStatus::InFlight, None) => "in flight".to_owned(),
         (MessageStatus::InFlight, Some(holder)) => {
             let client = units::shorten(&holder.client_id, MAX_CELL_CHARACTERS);
@@ -188,5 +194,23 @@ fn status(message: &Message) -> Option<String> {
         }
         (MessageStatus::BehindKey, _) => format!("behind message {}", message.blocked_by?),
         (MessageStatus::BackingOff, _) => format!("next attempt {}", units::time(message.next_attempt_at.as_ref()?)),
-    })
+    };
+
+    let lease = message.lease_until.as_deref().map(|time| format!(", leased until {}", units::time(time)));
+    Some(status + &lease.unwrap_or_default())
+}
+
+/// Names a restriction, and a limit as its rule does.
+pub(crate) fn restriction(restriction: Restriction) -> &'static str {
+    match restriction {
+        Restriction::MessageWait => "message wait",
+        Restriction::KeyPause => "key pause",
+        Restriction::KeyWait => "key wait",
+        Restriction::QueueWait => "queue wait",
+        Restriction::QueuePause => "queue pause",
+        Restriction::MaxInFlightPerKey => "maxInFlightPerKey",
+        Restriction::MaxInFlight => "maxInFlight",
+        Restriction::MaxDeliveryRatePerKey => "maxDeliveryRatePerKey",
+        Restriction::MaxDeliveryRate => "maxDeliveryRate",
+    }
 }

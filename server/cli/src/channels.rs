@@ -107,9 +107,11 @@ struct ListedChannel {
     /// The messages of a queue that are backing off. This broker reports them on request.
     #[serde(default)]
     backing_off: i64,
-    /// Those that wait behind their key, and whether the queue is paused. They are reported on the same request.
+    /// Those that wait behind their key or for a limit, and whether the queue is paused. The same request reports them.
     #[serde(default)]
     behind_key: i64,
+    #[serde(default)]
+    limited: i64,
     #[serde(default)]
     paused: bool,
     /// Those that consumers hold. KubeMQ does not report them.
@@ -252,6 +254,7 @@ pub(super) struct Postponed {
     pub(super) delayed: i64,
     pub(super) backing_off: i64,
     pub(super) behind_key: i64,
+    pub(super) limited: i64,
     pub(super) is_paused: bool,
     pub(super) in_flight: Option<u64>,
 }
@@ -268,6 +271,7 @@ pub(super) async fn postponed(session: &Session, filter: &str) -> Result<BTreeMa
                 delayed,
                 backing_off: queue.backing_off,
                 behind_key: queue.behind_key,
+                limited: queue.limited,
                 is_paused: queue.paused,
                 in_flight: queue.in_flight,
             },

@@ -70,6 +70,7 @@ async fn of_queue(session: &Session, queue: &str) -> Result<Option<String>, Fail
 
     let state = match all.get(queue) {
         Some(Postponed { is_paused: true, .. }) => "is paused",
+        Some(Postponed { limited: 1.., .. }) => "has messages that a limit, a wait or a paused key holds back",
         Some(Postponed { in_flight: Some(1..), .. }) => "has messages that other consumers hold",
         Some(Postponed { backing_off: 1.., .. }) => "has messages that wait for their next attempt",
         Some(Postponed { delayed: 1.., .. }) => "has delayed messages that are not due yet",

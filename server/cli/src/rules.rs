@@ -29,7 +29,9 @@ const NESTED_SETTINGS: [&str; 2] = ["backoff", "filters"];
 Settings of queues: maxReceiveCount, deadLetterQueue, onReceiveLimit, maxAge,
   onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff.first,
   backoff.factor, backoff.max, processingTimeout, batchWait, dedupBy,
-  dedupWindow, orderBy, priorityBy, deliverAt, delayKey
+  dedupWindow, uniqueBy, orderBy, priorityBy, deliverAt, delayKey, fairBy,
+  maxInFlight, maxInFlightPerKey, maxMessagesPerKey, maxDeliveryRate,
+  maxDeliveryRatePerKey, lease
 Settings of events_store: maxAge, maxMessages, maxBytes, dedupBy, dedupWindow,
   compactBy, offloadAfter, startPosition, filters.GROUP
 Settings of events: filters.GROUP

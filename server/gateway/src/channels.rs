@@ -15,8 +15,8 @@ use kubemq_status::{ChannelCounters, Sizes};
 
 use super::audit::AuditEvent;
 use super::common::Common;
-use super::inspect::Inspector;
 use super::inspect::lag::{Lag, topic_lags};
+use super::inspect::{Backlog, BacklogCounts, Inspector};
 use super::notices::Notices;
 use super::receive::RESPONSE_OVERHEAD_BYTES;
 use super::{AsOf, Error, Messaging, Session, validate};
@@ -47,6 +47,9 @@ pub struct ChannelView {
     pub totals: Totals,
     /// The number of messages that the channel holds.
     pub waiting: u64,
+    /// How many of them are work for consumers, as an autoscaler counts it. Only [`ChannelAdmin::channels`] leaves out
+    /// those that a limit holds back.
+    pub workload: u64,
     /// Their size.
     pub sizes: Sizes,
     /// The first sequence.
@@ -69,6 +72,7 @@ pub struct ChannelView {
 pub struct Obstacles {
     backing_off: u64,
     behind_key: u64,
+    limited: u64,
     paused: bool,
     in_flight: u64,
 }
@@ -106,6 +110,14 @@ impl ChannelDirectory {
             inspector,
             notices: Arc::clone(&common.notices),
         }
+    }
+
+    fn backlog(&self, queue: ChannelId) -> Backlog {
+        let now = self.time.now().0;
+
+        self.state
+            .view(|view| view.state().channel_by_id(queue).map(|it| Backlog::of(view, it, now)))
+            .unwrap_or_default()
     }
 
     async fn commit(&self, operation: Bytes) -> Result<(), Error> {
@@ -243,7 +255,12 @@ impl ChannelAdmin<'_> {
         // A channel that was created but never used is only in the replicated state. A used one is known to the nodes
         // on which it was used.
         stored.retain(|channel| !counters.contains_key(&*channel.name) && is_listed(&channel.name));
+        let mut in_flight = None;
         for channel in &mut stored {
+            if kind == Kind::Queue && channel.waiting > 0 {
+                let workload = self.restricted_workload(channel.id, &channel.name, &mut in_flight).await;
+                channel.workload = workload.unwrap_or(channel.waiting);
+            }
             channel.is_active =
                 is_recent(now, channel.last_activity) || self.directory.state.view(|view| view.is_used(channel.id));
             channel.last_activity = self.directory.time.past_wall_time(channel.last_activity);
@@ -273,19 +290,31 @@ impl ChannelAdmin<'_> {
 
     /// Returns what keeps the messages of a listed queue from being delivered, given the [`Self::in_flight_counts`].
     pub async fn obstacles(self, queue: &ChannelView, in_flight: &BTreeMap<String, u64>) -> Obstacles {
-        let now = self.directory.time.now().0;
-        let counts = self
-            .directory
-            .state
-            .read_local(|state| state.channel_by_id(queue.id).map(|it| (it.backing_off(now), it.has_ordered())));
-        let (backing_off, has_ordered) = counts.unwrap_or_default();
-        let behind_key = if has_ordered { self.directory.inspector.count_behind_keys(queue.id).await } else { 0 };
+        let mut backlog = self.directory.backlog(queue.id);
+        backlog.count_keys(&self.directory.inspector).await;
 
-        // The reports and the state are not from the same instant.
-        let reported = in_flight.get(&*queue.name).copied().unwrap_or(0);
-        let in_flight = reported.min(queue.waiting.saturating_sub(backing_off));
+        let held = in_flight.get(&*queue.name).copied().unwrap_or(0);
+        let BacklogCounts { in_flight, behind_key, limited, .. } = backlog.counts(held);
+        let paused = self.directory.state.is_paused(queue.id);
 
-        Obstacles { backing_off, behind_key, paused: self.directory.state.is_paused(queue.id), in_flight }
+        Obstacles { backing_off: backlog.backing_off, behind_key, limited, paused, in_flight }
+    }
+
+    /// Returns the [workload](Backlog::workload) of a queue, or `None` if that is all its messages because nothing
+    /// restricts it. `in_flight` keeps the [`Self::in_flight_counts`] for the next call. This checks no permission.
+    pub async fn restricted_workload(
+        self,
+        queue: ChannelId,
+        name: &str,
+        in_flight: &mut Option<BTreeMap<String, u64>>,
+    ) -> Option<u64> {
+        let mut backlog = Some(self.directory.backlog(queue)).filter(Backlog::is_restricted)?;
+        backlog.count_keys(&self.directory.inspector).await;
+
+        if in_flight.is_none() {
+            *in_flight = Some(Box::pin(self.in_flight_counts()).await);
+        }
+        Some(backlog.workload(in_flight.as_ref()?.get(name).copied().unwrap_or(0)))
     }
 
     /// Given the encoded sizes of the items of a list, returns how many of them fit into one response to the caller, who
@@ -377,6 +406,7 @@ impl ChannelView {
             name: Arc::clone(channel.name()),
             totals: *channel.totals(),
             waiting: channel.waiting(),
+            workload: channel.waiting(),
             sizes: Sizes::of(channel),
             first: channel.first_sequence(),
             last: channel.last_sequence(),

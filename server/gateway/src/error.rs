@@ -140,6 +140,9 @@ pub enum Error {
     /// The queue has reached a bound of its rule.
     #[error("the queue is full")]
     QueueFull,
+    /// The message's key has reached its bound. It has the key, if the message has one and it is known.
+    #[error("the queue is full for the message's key")]
+    KeyFull(Option<Box<str>>),
     /// A limit of a quota has been reached.
     #[error(transparent)]
     Quota(#[from] broker::QuotaExceeded),
@@ -149,6 +152,9 @@ pub enum Error {
     /// The node has reached its memory limit for keys, and the message would add one.
     #[error("the node has reached its memory limit for keys")]
     TooManyKeys,
+    /// A rule in a configuration file has this setting, which some members of the cluster do not know.
+    #[error("the queue's rule has {0}, which needs the new version on every node; finalize the upgrade, or remove it")]
+    RuleNeedsUpgrade(&'static str),
     /// A tag to which a rule gives a meaning has a malformed value. The text names the tag and the rule.
     #[error("{0}")]
     InvalidTag(String),
@@ -161,6 +167,12 @@ pub enum Error {
     /// The channel that the caller saw no longer exists. Another one may have its name.
     #[error("the channel was deleted or created again after you looked at it, so nothing was done")]
     ChannelReplaced,
+    /// A requeue to a reserved name cannot postpone its messages, for this reason.
+    #[error("the message cannot be postponed: {0}")]
+    Postponement(Box<str>),
+    /// The text is not a receipt.
+    #[error("the receipt is malformed")]
+    MalformedReceipt,
     /// No node has this transaction.
     #[error("no node has this transaction")]
     UnknownTransaction,
@@ -201,6 +213,7 @@ impl From<broker::OperationError> for Error {
             broker::OperationError::TooManyChannels => Self::TooManyChannels,
             broker::OperationError::TooManyCursors => Self::TooManySubscriptions,
             broker::OperationError::QueueFull => Self::QueueFull,
+            broker::OperationError::KeyFull => Self::KeyFull(None),
             broker::OperationError::Quota(exceeded) => Self::Quota(exceeded),
             broker::OperationError::NoSpace
             | broker::OperationError::Exhausted

@@ -1,6 +1,6 @@
 //! De-duplication keys: their hash, and the key that a whole call can carry, such as an `Idempotency-Key` header.
 
-use kubemq_broker::KeyHash;
+use kubemq_broker::{KeyHash, QueueKey};
 use ring::digest::{SHA256, digest};
 
 /// Returns the hash by which the state machine knows a key.
@@ -9,6 +9,12 @@ pub fn key_hash(key: &str) -> KeyHash {
     let digest = digest(&SHA256, key.as_bytes());
     let (words, _) = digest.as_ref().as_chunks::<8>();
     KeyHash([0, 1].map(|index| words.get(index).copied().map_or(0, u64::from_le_bytes)))
+}
+
+/// Returns the key that `fairBy` or `orderBy` makes of a value. Messages without one have that of the empty text.
+#[must_use]
+pub fn queue_key(value: &str) -> QueueKey {
+    key_hash(value).into()
 }
 
 /// The key of a call, for those of its messages that have none. It counts only on a channel with a `dedupBy` rule.

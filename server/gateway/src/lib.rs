@@ -91,7 +91,7 @@ pub use self::deadline::Deadline;
 pub use self::delivery::Delivery;
 pub use self::error::Error;
 use self::events::EventStore;
-pub use self::idempotency::{IdempotencyKey, key_hash};
+pub use self::idempotency::{IdempotencyKey, key_hash, queue_key};
 use self::inspect::Inspector;
 pub use self::messaging::Messaging;
 pub use self::permit::Permit;

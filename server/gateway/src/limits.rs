@@ -13,6 +13,10 @@ pub mod lag {
     pub use crate::inspect::lag::MAX_REPORTED_SUBSCRIBERS;
 }
 
+pub mod leases {
+    pub use crate::receive::receipts::MAX_REASON_BYTES;
+}
+
 pub mod member {
     pub use crate::events::departures::{DEPARTURE_TTL, MAX_DEPARTURES};
     pub use crate::events::subscription::sent_events::{MAX_SENT_RUNS, MAX_UNREAD_AGE};

@@ -47,11 +47,15 @@ impl From<Error> for Rejection {
             Error::NoSpace => Self::NoSpace,
             Error::IndexFull => Self::IndexFull,
             Error::QueueFull => Self::QueueFull,
+            Error::KeyFull(key) => key.map_or(Self::OwnKeyFull, |key| Self::KeyFull(key.into())),
+            Error::Postponement(reason) => Self::Postponement(reason.into()),
+            Error::MalformedReceipt => Self::MalformedReceipt,
             Error::Quota(exceeded) => {
                 Self::QuotaExceeded { quota: exceeded.quota.to_string(), setting: exceeded.limit.setting() }
             }
             Error::LargerThanQueue(max) => Self::LargerThanQueue(max),
             Error::TooManyKeys => Self::TooManyKeys,
+            error @ Error::RuleNeedsUpgrade(_) => Self::InvalidTag(error.to_string()),
             Error::InvalidTag(problem) => Self::InvalidTag(problem),
             Error::Route(error) => Self::Route(error.to_string()),
             Error::AlreadySettled | Error::ChannelReplaced => Self::NothingToAck,

@@ -10,6 +10,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 
 use futures_util::future::BoxFuture;
+use kubemq_runtime::Instant;
 use kubemq_runtime::latency::Latency;
 use kubemq_runtime::sync::{Notify, mpsc};
 use kubemq_status::Outage;
@@ -44,6 +45,7 @@ pub struct Stop(Arc<Signal>);
 struct Signal {
     raised: AtomicBool,
     outage: OnceLock<Outage>,
+    settle_until: OnceLock<Instant>,
     notify: Notify,
 }
 
@@ -64,6 +66,18 @@ impl Stop {
     pub fn raise_for(&self, outage: Outage) {
         self.0.outage.set(outage).ok();
         self.raise();
+    }
+
+    /// Raises the signal for a shutdown in which clients may settle the messages that they hold until `deadline`.
+    pub fn raise_for_shutdown(&self, deadline: Instant) {
+        self.0.settle_until.set(deadline).ok();
+        self.raise();
+    }
+
+    /// Returns until when a stream that holds messages stays open, if the signal was raised for a shutdown.
+    #[must_use]
+    pub fn settle_until(&self) -> Option<Instant> {
+        self.0.settle_until.get().copied()
     }
 
     /// Returns the outage for which the signal was raised, if any.

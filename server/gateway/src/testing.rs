@@ -79,6 +79,7 @@ pub(super) async fn start_with(options: Options, disk: &MemoryDisk) -> TestNode 
         OnFailure::StopNode,
         gateway.settlements().clone().enforce_processing_timeouts(),
     ));
+    running.add_task(tasks.spawn("leases", OnFailure::StopNode, gateway.clone().keep_leases()));
     running.add_task(tasks.spawn("revocations", OnFailure::StopNode, revocations));
 
     TestNode { replica: running, maintenance, gateway }

@@ -123,6 +123,7 @@ impl TopicSettings {
         Some(match compaction.key {
             KeySource::Record => "key".to_owned(),
             KeySource::Tag(name) => format!("tags.{name}"),
+            KeySource::Metadata => "metadata".to_owned(),
         })
     }
 

@@ -71,7 +71,8 @@ impl IdleChannels {
                 let idle_timeout = idle_timeout(idle, view.state().channel_count(), view.state().limits());
                 let before = now.saturating_sub(u64::try_from(idle_timeout.as_nanos()).unwrap_or(u64::MAX));
                 let (mut channels, next) = view.state().idle(first, before, CHANNELS_PER_STEP);
-                channels.retain(|(channel, _)| !view.is_used(*channel) && !view.is_paused(*channel));
+                let has_pause = |channel| view.is_paused(channel) || !view.paused_keys(channel).is_empty();
+                channels.retain(|(channel, _)| !view.is_used(*channel) && !has_pause(*channel));
                 (channels, next)
             });
             if !channels.is_empty() {

@@ -129,10 +129,15 @@ fn later_of_key(session: &Session, queue: ChannelId, sequence: u64) -> Result<Ve
         expires_at: copy.expires_at,
         stored: None,
         arrival: None,
+        unique_key: None,
     };
     let later = |queue: &Channel| -> Vec<MoveItem> {
-        let key @ DeliveryOrder::Key(_) = queue.order(sequence) else { return Vec::new() };
-        queue.copies_from(sequence + 1).filter(|it| it.order() == key).take(MAX_MOVE_ITEMS + 1).map(unchanged).collect()
+        let DeliveryOrder::Key(key) = queue.order(sequence) else { return Vec::new() };
+        let keyed = queue.keyed();
+        let has_key =
+            |copy: &&MessageCopy| copy.order().key().map(|it| keyed.comparable(it)) == Some(keyed.comparable(key));
+
+        queue.copies_from(sequence + 1).filter(has_key).take(MAX_MOVE_ITEMS + 1).map(unchanged).collect()
     };
 
     let items = session.gateway().state().read_local(|state| state.channel_by_id(queue).map(later)).unwrap_or_default();

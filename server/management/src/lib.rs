@@ -18,9 +18,9 @@
 //! | [`rules`], [`quotas`], [`schedules`] | Channel rules; quotas; messages that are sent at set times |
 //! | [`users`] | The users who log in with a password |
 //! | [`definitions`] | What rules, schedules and bindings share: files, the API, shadowing and comparison |
-//! | [`browse`] | Reading messages |
+//! | [`browse`] | Reading messages, and the keys of queues |
 //! | [`transactions`] | Open Kafka transactions, and the readers that wait behind them |
-//! | [`inventory`], [`offsets`], [`pauses`], [`clients`] | The cluster's channels and clients; resetting offsets; pausing queues; disconnecting clients |
+//! | [`inventory`], [`offsets`], [`pauses`], [`clients`] | The cluster's channels and clients; resetting offsets; pausing queues and keys; disconnecting clients |
 //! | [`correct`], [`import`], [`hold`] | Replacing a message with a corrected one; sending exported messages; starting and ending the hold |
 //! | [`audit`], [`scan`] | Writing audit records; bounded searches in this node's log |
 //! | [`state`] | Reads this node's copy of the replicated state |

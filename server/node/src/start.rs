@@ -305,6 +305,7 @@ impl OpenedNode {
         let monitor = Monitor::new(replica, self.endpoint.membership.clone(), options.stall_timeout);
         tasks.push(critical("health", Box::pin(monitor.run())));
         tasks.push(critical("timeouts", Box::pin(gateway.settlements().clone().enforce_processing_timeouts())));
+        tasks.push(critical("leases", Box::pin(gateway.clone().keep_leases())));
 
         let revocations = gateway.enforce_revocations(options.access.clone(), Arc::clone(&options.key_removed));
         tasks.push(critical("revocations", Box::pin(revocations)));

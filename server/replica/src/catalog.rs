@@ -21,6 +21,7 @@
 //! | `quotas/NAME` | A quota. Only the operation `SetQuota` writes it |
 //! | `paused/BINDING` | Exists while the binding is paused |
 //! | `queue-pauses/QUEUE-ID` | Exists while the queue is paused |
+//! | `key-pauses/QUEUE-ID/FIRST/REST` | The text of a paused key, under its hash |
 //! | `topics/NAME` | The configuration that Kafka clients have set on a topic |
 //! | `schedules/NAME` | A schedule that was defined through the API |
 //! | `schedule-pauses/NAME`, `schedule-progress/NAME` | That a schedule is paused, and its last tick |

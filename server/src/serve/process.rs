@@ -98,7 +98,7 @@ impl Process {
         let managing = admin::serve(http, admin_socket, Arc::clone(&admission), handles.clone(), setup);
         let http = runtime.tasks.spawn("http", OnFailure::Log, managing);
 
-        let serving = bound.serve(&admission, config.grace / 4);
+        let serving = bound.serve(&admission, config.grace);
         Self { runtime, ports, addresses, admission, phase, handles, serving, http }
     }
 

@@ -101,6 +101,7 @@ pub struct ChannelUse {
     /// Until when the client counts as a consumer, in nanoseconds; 0 if it has never received.
     consumes_until: AtomicU64,
     in_flight: AtomicU64,
+    extended: AtomicU64,
 }
 
 /// A [`ChannelUse`] at one moment.
@@ -113,6 +114,8 @@ pub struct UseView<'a> {
     pub is_consuming: bool,
     /// How many of the channel's messages the client holds.
     pub in_flight: u64,
+    /// For how many of those it has asked for more time.
+    pub extended: u64,
 }
 
 impl Clients {
@@ -198,6 +201,7 @@ impl Activity {
             sends: AtomicBool::new(false),
             consumes_until: AtomicU64::new(0),
             in_flight: AtomicU64::new(0),
+            extended: AtomicU64::new(0),
         });
         uses.by_key.insert(key, Arc::clone(&used));
         used
@@ -218,6 +222,7 @@ impl Activity {
                 sends: used.sends.load(Ordering::Relaxed),
                 is_consuming,
                 in_flight: used.in_flight.load(Ordering::Relaxed),
+                extended: used.extended.load(Ordering::Relaxed),
             });
         }
     }
@@ -234,21 +239,36 @@ impl Subject<'_> {
 pub struct InFlightGauge {
     used: Option<Arc<ChannelUse>>,
     count: u64,
+    is_extended: bool,
 }
 
 impl InFlightGauge {
     /// Returns a gauge at zero. Without `used` it records nothing.
     #[inline]
     pub fn new(used: Option<Arc<ChannelUse>>) -> Self {
-        Self { used, count: 0 }
+        Self { used, count: 0, is_extended: false }
     }
 
     /// Sets how many messages the gauge's owner holds.
     #[inline]
     pub fn set(&mut self, count: usize) {
         if let Some(used) = &self.used {
-            used.in_flight.fetch_add((count as u64).wrapping_sub(self.count), Ordering::Relaxed);
+            let change = (count as u64).wrapping_sub(self.count);
+            used.in_flight.fetch_add(change, Ordering::Relaxed);
+            if self.is_extended {
+                used.extended.fetch_add(change, Ordering::Relaxed);
+            }
             self.count = count as u64;
+        }
+    }
+
+    /// Counts the messages as extended from now on.
+    pub fn mark_extended(&mut self) {
+        if let Some(used) = &self.used
+            && !self.is_extended
+        {
+            used.extended.fetch_add(self.count, Ordering::Relaxed);
+            self.is_extended = true;
         }
     }
 }

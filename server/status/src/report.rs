@@ -168,6 +168,8 @@ pub struct ChannelActivity {
     pub consumers: u64,
     /// Queue messages that consumers have not settled.
     pub in_flight: u64,
+    /// Those of them for which their consumer has asked for more time, and so shown that it is working.
+    pub extended: u64,
     /// Pub/sub messages that were sent.
     pub sent: u64,
     /// Copies of them that were delivered, or stored events that Kafka consumers fetched.
@@ -181,6 +183,7 @@ impl ChannelActivity {
     pub fn add(&mut self, other: &Self) {
         self.consumers += other.consumers;
         self.in_flight += other.in_flight;
+        self.extended += other.extended;
         self.sent += other.sent;
         self.delivered += other.delivered;
         self.dropped += other.dropped;
@@ -190,7 +193,7 @@ impl ChannelActivity {
 impl From<&ChannelCounters> for ChannelActivity {
     fn from(counters: &ChannelCounters) -> Self {
         let ChannelCounters { sent, delivered, dropped, subscribers, .. } = *counters;
-        Self { consumers: subscribers, in_flight: 0, sent, delivered, dropped }
+        Self { consumers: subscribers, in_flight: 0, extended: 0, sent, delivered, dropped }
     }
 }
 
@@ -243,6 +246,34 @@ pub struct Holder {
     /// Whether it is a binding that discards the message if a purge or a job removes it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_prefetched: bool,
+}
+
+/// What a node knows about the deliveries of a queue and of some of its keys.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct QueueDeliveries {
+    /// Those of the whole queue.
+    pub queue: Deliveries,
+    /// Those of each key, in the order of the request.
+    pub keys: Vec<Deliveries>,
+}
+
+/// The deliveries of a queue or of a key.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deliveries {
+    /// The number of messages in flight.
+    pub in_flight: u64,
+    /// The cluster time at which its rate allows the next delivery, or 0.
+    pub next_due: u64,
+}
+
+impl QueueDeliveries {
+    /// Keeps the higher of each figure.
+    pub fn merge(&mut self, other: &Self) {
+        for (own, other) in self.keys.iter_mut().zip(&other.keys).chain([(&mut self.queue, &other.queue)]) {
+            own.in_flight = own.in_flight.max(other.in_flight);
+            own.next_due = own.next_due.max(other.next_due);
+        }
+    }
 }
 
 fn write_kind<S: Serializer>(kind: &Kind, serializer: S) -> Result<S::Ok, S::Error> {

@@ -115,6 +115,11 @@ class Broker:
                     seconds[thread.name, (thread / "comm").read_text()] = machine.cpu_seconds(thread)
         return seconds
 
+    def memory_bytes(self):
+        """Returns its resident memory, without mapped files."""
+        statuses = (Path(f"/proc/{process.pid}/status").read_text() for process in self.processes)
+        return sum(1024 * int(status.partition("RssAnon:")[2].split()[0]) for status in statuses)
+
     def written_bytes(self):
         return sum(machine.written_bytes(process.pid) for process in self.processes)
 

@@ -1,6 +1,7 @@
 """This broker, with its default settings."""
 
 import contextlib
+import json
 import threading
 import urllib.error
 import urllib.request
@@ -45,8 +46,10 @@ class KubeMQ(Broker):
     def node_settings(self, node):
         return []
 
-    def request(self, node, method, path):
-        request = urllib.request.Request(f"http://127.0.0.1:{self.http_ports[node]}{path}", method=method)
+    def request(self, node, method, path, body=None):
+        url = f"http://127.0.0.1:{self.http_ports[node]}{path}"
+        data = body and json.dumps(body).encode()
+        request = urllib.request.Request(url, data, {"Content-Type": "application/json"}, method=method)
         with HTTP.open(request, timeout=HTTP_TIMEOUT_SECONDS) as response:
             return response.read().decode()
 
@@ -59,6 +62,10 @@ class KubeMQ(Broker):
 
     def address(self):
         return super().address() if self.nodes == 1 else machine.wait_for("a leader", self.leader_address)
+
+    def set_rule(self, spec):
+        with self.resumed():
+            self.request(0, "PUT", "/api/v1/rules/queues/%3E", {"spec": spec})
 
     def fill(self, prefix, queues, messages):
         with self.resumed():

@@ -33,6 +33,13 @@ class Redis(Broker):
             self.wait_for_ports(port)
 
 
+class Asynq(Redis):
+    """The same server, for the job queue library asynq."""
+
+    system = "asynq"
+    title = "asynq on Redis"
+
+
 class Nats(Broker):
     system = "nats"
     title = "NATS JetStream"
@@ -153,4 +160,4 @@ class Kafka(Broker):
                 machine.wait_for("Kafka to delete its topics", lambda: not self.has_topics())
 
 
-BY_SYSTEM = {peer.system: peer for peer in (Redis, Nats, RabbitMQ, Kafka)}
+BY_SYSTEM = {peer.system: peer for peer in (Redis, Asynq, Nats, RabbitMQ, Kafka)}

@@ -4,13 +4,14 @@ from . import figures
 from .broker import ROOT
 from .machine import Failure
 from .peers import BY_SYSTEM
-from .rows import BROKER_ROWS, CLIENT_ROWS, THROUGHPUT, WORKER
+from .rows import BROKER_ROWS, CLIENT_ROWS, JOB_ROWS, PEERS, THROUGHPUT, WORKER
 
 PAGE = ROOT / "deploy/manual/performance.md"
 DETAILS_PAGE = ROOT / "tests/bench/RESULTS.md"
 MAX_WARM_COMPILER_SHARE = 0.15
 START_MARKER = "<!-- Start of the results that tests/bench/compare generates. -->\n"
 CLIENTS_MARKER = "<!-- Start of the results for many clients that tests/bench/compare generates. -->\n"
+JOBS_MARKER = "<!-- Start of the results for background jobs that tests/bench/compare generates. -->\n"
 END_MARKER = "<!-- End of the generated results. -->\n"
 
 
@@ -25,6 +26,10 @@ def cell(samples, figure):
     if not samples or figure not in samples[0]:
         return "–"
     value = figures.mean(samples, figure)
+    if figure == "broker_us":
+        return f"{value:.2f} µs"
+    if figure == "memory_bytes":
+        return f"{value / 2**20:.1f} MiB"
     return f"{float(f'{value:.3g}'):,.0f}/s" if figure == "rate" else f"{value / 1000:.2f} ms"
 
 
@@ -73,7 +78,7 @@ def steadiness(results):
 
 
 def screenings(results):
-    titles = [peer.title for peer in BY_SYSTEM.values()]
+    titles = [BY_SYSTEM[system].title for system in PEERS]
     lines = [
         [row.title, *(cell(result["screening"].get(title), row.load.figure) for title in titles)]
         for row, result in results.items()
@@ -111,7 +116,9 @@ def conditions(results):
 
 
 def cost_cells(row, samples):
-    latencies = ["–" if row.load == WORKER else cell(samples, figure) for figure in ("p50_us", "p99_us")]
+    # A message from the backlog has no time of sending.
+    has_latencies = row.load != WORKER and not (row.load.backlog and row.load.work == "end-to-end")
+    latencies = [cell(samples, figure) if has_latencies else "–" for figure in ("p50_us", "p99_us")]
     counters = ("broker_seconds", "compiler_seconds", "client_seconds")
     times = [microseconds(samples, counter) for counter in counters]
     batch = 1 if row.load == WORKER else samples[0]["batch"]
@@ -181,12 +188,25 @@ def clients_summary(results):
     )
 
 
+def jobs_summary(results):
+    if not results:
+        return ""
+
+    lines = [[row.title, runs(result, "short"), *pair_cells(row, result["short"])] for row, result in results.items()]
+    caption = "**Background jobs,** with Go clients. For a time, a ratio below 1 is better."
+    return table(caption, ["Work", "Pairs", "First", "Second", "Ratio"], lines) + conditions(results)
+
+
 def only(rows, results):
     return {row: result for row, result in results.items() if row in rows}
 
 
 def summary(results):
-    return brokers_summary(only(BROKER_ROWS, results)) + clients_summary(only(CLIENT_ROWS, results))
+    return (
+        brokers_summary(only(BROKER_ROWS, results))
+        + clients_summary(only(CLIENT_ROWS, results))
+        + jobs_summary(only(JOB_ROWS, results))
+    )
 
 
 def brokers_summary(results):
@@ -232,3 +252,5 @@ def write(results):
         replace_section(DETAILS_PAGE, START_MARKER, details)
     if clients := only(CLIENT_ROWS, results):
         replace_section(PAGE, CLIENTS_MARKER, clients_summary(clients))
+    if jobs := only(JOB_ROWS, results):
+        replace_section(DETAILS_PAGE, JOBS_MARKER, jobs_summary(jobs))

@@ -17,10 +17,16 @@ class Load:
     # Further flags of the Go client, and its GOGC, which is the same for both sides.
     flags: tuple = ()
     gogc: int = 100
+    # The settings of a rule for all queues of this broker, as pairs of name and value.
+    rule: tuple = ()
+    # With a backlog, all runs use one queue, which gets this many messages first.
+    backlog: int = 0
+    # The field of a sample that is compared, if it is not the rate or the p99.
+    judged_by: str | None = None
 
     @property
     def figure(self):
-        return "p99_us" if self.rate else "rate"
+        return self.judged_by or ("p99_us" if self.rate else "rate")
 
 
 THROUGHPUT = Load("end-to-end", 1024)
@@ -35,6 +41,18 @@ SENDERS = replace(GO_SENDER, in_flight=1000, flags=("-connections=1000",))
 UNARY_SENDERS = replace(SENDERS, work="unary-senders")
 WORKERS = Load("workers", 2048, "Go", flags=("-connections=1000",))
 FAN_OUT = Load("fan-out", 512, "Go", batch=128, flags=("-connections=100",), gogc=400)
+
+FAIR = (("fairBy", "tags.tenant"),)
+# The backlog gives every key a message at all times.
+TAGGED = replace(GO, flags=("-keys=10000",), backlog=20_000)
+QUIET_FLAGS = ("-connections=16", "-keys=1", "-size=128")
+QUIET_TENANT = Load("quiet-tenant", 1, "Go", batch=1, flags=QUIET_FLAGS, rule=FAIR, judged_by="p50_us")
+# The default runs consume less than the part above a million.
+BEHIND_A_FLOOD = replace(QUIET_TENANT, backlog=1_100_000)
+FEW_KEYS = replace(GO, flags=("-keys=10000", "-size=128"), rule=FAIR, backlog=100_000, judged_by="broker_us")
+MANY_KEYS = replace(FEW_KEYS, flags=("-keys=100000", "-size=128"), backlog=1_000_000)
+LEASED = Load("workers", 256, "Go", batch=1, flags=("-connections=100",), rule=(("lease", "30s"),))
+PLAIN_BACKLOG = replace(GO, flags=("-size=128",), backlog=1_000_000, judged_by="memory_bytes")
 
 
 @dataclass(frozen=True)
@@ -53,6 +71,8 @@ class Row:
     # The workers.maxThreads of both sides of a comparison with itself. 0 is the default, and 8 that of eight cores.
     threads: tuple = (0, 0)
     has_journal: bool = False
+    # The second side's load in a comparison of this broker with itself, if it differs.
+    other_load: Load | None = None
 
 
 # Rows that can share the peers' processes are adjacent.
@@ -83,4 +103,15 @@ CLIENT_ROWS = [
     Row("threads-senders", "1,000 synchronous senders, by streams", SENDERS, peers=(), threads=(8, 1)),
 ]
 
-ROWS = BROKER_ROWS + CLIENT_ROWS
+# So do these.
+JOB_ROWS = [
+    Row("fair", "`fairBy` with 10,000 keys ÷ no rule", replace(TAGGED, rule=FAIR), peers=(), other_load=TAGGED),
+    Row("flood", "Median wait behind a million jobs ÷ behind none", BEHIND_A_FLOOD, peers=(), other_load=QUIET_TENANT),
+    Row("keys", "CPU per message, with ten times the keys and backlog", MANY_KEYS, peers=(), other_load=FEW_KEYS),
+    Row("leases", "Leased jobs, 100 workers ÷ asynq", LEASED, peers=("asynq",)),
+]
+
+# These say something only about two builds.
+BASELINE_ROWS = [Row("memory", "Memory with a million messages and no rule", PLAIN_BACKLOG, peers=())]
+
+ROWS = BROKER_ROWS + CLIENT_ROWS + JOB_ROWS + BASELINE_ROWS

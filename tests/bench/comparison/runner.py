@@ -16,6 +16,8 @@ JAVA_WARM_UP = Load("end-to-end", 4)
 JAVA_WARM_UP_STEPS = 4
 # These take long to start, so adjacent rows share them.
 SHARED_PEERS = ("rabbitmq", "kafka")
+BACKLOG_QUEUE = "jobs"
+FILL_TIMEOUT_SECONDS = 60
 
 
 def note(text):
@@ -26,15 +28,16 @@ def note(text):
 class Side:
     broker: Broker
     batch: int
+    load: Load
 
 
 def sides_of(broker, load):
     """Returns the broker with each batch size that is worth trying."""
     if load.batch:
-        return [Side(broker, load.batch)]
+        return [Side(broker, load.batch, load)]
 
     batches = broker.batches if load.work == "end-to-end" else broker.batches[:1]
-    return [Side(broker, batch) for batch in batches]
+    return [Side(broker, batch, load) for batch in batches]
 
 
 def in_turns(sides, rounds, run):
@@ -77,7 +80,8 @@ class Runner:
                     # Idle clusters cannot be suspended, and would disturb a light load.
                     self.close()
             else:
-                other = self.start_own(stack, directory, row, options.program, row.threads[1])
+                other_row = replace(row, load=row.other_load or row.load)
+                other = self.start_own(stack, directory, other_row, options.program, row.threads[1])
 
             sides = [self.start_own(stack, directory, row, options.program, row.threads[0]), other]
             long_pairs = row.long_pairs if options.long_pairs is None else options.long_pairs
@@ -92,6 +96,12 @@ class Runner:
 
         # Take the log past its first segments.
         measure(broker, replace(THROUGHPUT, client=row.load.client), broker.batches[0], 2 * self.options.seconds)
+
+        if row.load.rule:
+            broker.set_rule(dict(row.load.rule))
+        if row.load.backlog:
+            fill = Load("fill", 1024, "Go", flags=(*row.load.flags, f"-count={row.load.backlog}"))
+            measure(broker, fill, broker.batches[0], FILL_TIMEOUT_SECONDS, BACKLOG_QUEUE)
         return sides_of(broker, row.load)[0]
 
     def start_peer(self, stack, directory, row, system):
@@ -138,14 +148,15 @@ class Runner:
             return self.run(row, side, seconds)
 
     def run(self, row, side, seconds):
+        queue = BACKLOG_QUEUE if side.load.backlog else None
         try:
-            sample = measure(side.broker, row.load, side.batch, seconds)
+            sample = measure(side.broker, side.load, side.batch, seconds, queue)
         except machine.Failure as failure:
             # Only a peer gets a second chance, so that no fault of this broker is hidden.
             if isinstance(side.broker, KubeMQ):
                 raise
             note(f"  retrying after: {failure}")
-            sample = measure(side.broker, row.load, side.batch, seconds)
+            sample = measure(side.broker, side.load, side.batch, seconds, queue)
 
         figure = row.load.figure
         note(f"  {side.broker.title}, batches of {side.batch}, {seconds:g} s: {figure} {sample[figure]:,.0f}")

@@ -72,6 +72,8 @@ def watch(broker, client, seconds):
     report["reclaimed_segments"] = len(set().union(*segments) - segments[-1])
     report["busiest_thread_seconds"] = max(threads)
     report["rate"] = report["messages"] / report["seconds"]
+    report["broker_us"] = 1e6 * (after["broker_seconds"] - before["broker_seconds"]) / report["messages"]
+    report["memory_bytes"] = broker.memory_bytes()
     return report | {name: after[name] - before[name] for name in before}
 
 

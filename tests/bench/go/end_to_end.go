@@ -19,6 +19,7 @@ type client interface {
 var clients = map[string]func() client{
 	"kubemq":   connectKubeMQ,
 	"redis":    connectRedis,
+	"asynq":    connectAsynq,
 	"nats":     connectNATS,
 	"rabbitmq": connectRabbitMQ,
 	"kafka":    connectKafka,

@@ -31,6 +31,9 @@ func (k kubeMQ) publish(bodies [][]byte) {
 	messages := make([]*queues_stream.QueueMessage, len(bodies))
 	for i, body := range bodies {
 		messages[i] = queues_stream.NewQueueMessage().SetChannel(*queue).SetBody(body)
+		if *keys > 0 {
+			messages[i].AddTag(tenantTag, nextTenant())
+		}
 	}
 
 	sent, err := k.producer.Send(context.Background(), messages...)

@@ -16,7 +16,7 @@ import (
 )
 
 var (
-	system   = flag.String("system", "kubemq", "the broker: kubemq, redis, nats, rabbitmq or kafka")
+	system   = flag.String("system", "kubemq", "the broker: kubemq, redis, asynq, nats, rabbitmq or kafka")
 	address  = flag.String("address", "", "the broker's host and port")
 	queue    = flag.String("queue", "", "the queue, stream or topic to create")
 	size     = flag.Int("size", 1024, "the body size in bytes, at least 8")
@@ -28,6 +28,7 @@ var (
 	work        = flag.String("work", "end-to-end", "the workload: a key of the map workloads")
 	connections = flag.Int("connections", 1, "the number of senders, workers or subscribers")
 	count       = flag.Int("count", 0, "measure this many messages, without a warm-up, instead of for -duration")
+	keys        = flag.Int("keys", 0, "the number of values that the tag tenant goes through; 0 sends no tag")
 )
 
 const (
@@ -42,6 +43,8 @@ var workloads = map[string]func(*meter){
 	"senders":       senders,
 	"unary-senders": senders,
 	"workers":       workers,
+	"fill":          fill,
+	"quiet-tenant":  quietTenant,
 	"fan-out":       fanOut,
 	"requests":      requests,
 	"produce":       produceRecords,

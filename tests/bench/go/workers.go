@@ -10,7 +10,11 @@ import (
 
 // workers opens -connections, each of which takes and acknowledges one message at a time from the same queue.
 func workers(m *meter) {
-	start := forSystem(map[string]func(name string, received func()){"kubemq": startKubeMQWorker, "redis": startRedisWorker})
+	start := forSystem(map[string]func(name string, received func()){
+		"kubemq": startKubeMQWorker,
+		"redis":  startRedisWorker,
+		"asynq":  startAsynqWorker,
+	})
 	broker := forSystem(clients)()
 	window := newWindow(m, 1)
 
@@ -21,6 +25,11 @@ func workers(m *meter) {
 }
 
 func startKubeMQWorker(name string, received func()) {
+	startKubeMQJobs(name, func(*pb.QueueMessage) {}, received)
+}
+
+// startKubeMQJobs starts a worker that calls run for each message, acknowledges it, and then calls acknowledged.
+func startKubeMQJobs(name string, run func(*pb.QueueMessage), acknowledged func()) {
 	stream := checked(dialKubeMQ().QueuesDownstream(context.Background()))
 	poll := &pb.QueuesDownstreamRequest{RequestID: "poll", RequestTypeData: pb.QueuesDownstreamRequestType_Get,
 		ClientID: name, Channel: *queue, MaxItems: 1, WaitTimeout: 30_000}
@@ -33,9 +42,10 @@ func startKubeMQWorker(name string, received func()) {
 		}
 
 		if len(response.Messages) > 0 {
+			run(response.Messages[0])
 			must(stream.Send(&pb.QueuesDownstreamRequest{RequestID: "ack", RequestTypeData: pb.QueuesDownstreamRequestType_AckAll,
 				RefTransactionId: response.TransactionId}))
-			received()
+			acknowledged()
 		}
 	})
 }

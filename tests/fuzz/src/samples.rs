@@ -6,11 +6,12 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use kubemq_broker::{
     AddPack, Append, Arrival, BatchCodec, BatchId, BatchView, Cause, Channel, ChannelId, ChannelLimits, CleanPoint,
-    CopyRecords, Death, Dedup, Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, KafkaOperation, KeyHash,
-    Kind, Limits, MoveItem, MoveMode, Name, NewPack, ObjectId, Offload, OffsetSender, Operation, PackObject,
-    PackOperation, PackShare, PackSummary, ProducerEpoch, PublishOptions, QuotaName, RecordOptions, Reference,
-    ReplacePacks, RequestOrigin, Scheduled, Sequences, SetCursor, SetQuota, SetTopic, Size, SplitSpan, Start,
-    StartRequest, State, Stored, SubscriberKey, TimerRef, TransactionOperation,
+    CopyRecords, Death, Dedup, Deferral, DeliveryOrder, DropReason, Feature, Freed, Group, JobOperation,
+    KafkaOperation, KeyHash, Kind, LeaseGuard, Limits, MoveItem, MoveMode, Name, NewPack, ObjectId, Offload,
+    OffsetSender, Operation, PackObject, PackOperation, PackShare, PackSummary, ProducerEpoch, PublishOptions,
+    QueueKey, QuotaName, RecordOptions, Reference, ReplacePacks, RequestOrigin, Scheduled, Sequences, SetCursor,
+    SetQuota, SetTopic, Size, SplitSpan, Start, StartRequest, State, Stored, SubscriberKey, TimerRef,
+    TransactionOperation, Unique, WaitScope,
 };
 use kubemq_raft::ClockOffset;
 use kubemq_raft::batch::Origin;
@@ -34,12 +35,43 @@ fn options(random: &Random) -> PublishOptions {
     PublishOptions {
         max_messages: is_set().then(|| random.below(40)),
         max_bytes: is_set().then(|| random.below(900)),
+        max_messages_per_key: is_set().then(|| random.below(9)),
         dedup: is_set().then(|| Dedup { key: key(random), window_ms: random.below(5_000) }),
-        order: [DeliveryOrder::Arrival, DeliveryOrder::Key(70_000), DeliveryOrder::Priority(9)][below(random, 3)],
+        order: order(random),
         delay_key: is_set().then(|| key(random)),
         due_at: is_set().then(|| random.below(u64::MAX)),
         death: (random.below(8) == 0).then(|| death(random)),
         record: is_set().then(|| RecordOptions { partition: 7, timestamp_ms: is_set().then(|| random.u64()) }),
+        unique: is_set().then(|| Unique { key: key(random), is_checked: is_set() }),
+    }
+}
+
+fn queue_key(random: &Random) -> QueueKey {
+    QueueKey::new(70_000, 1 + random.below(2))
+}
+
+fn order(random: &Random) -> DeliveryOrder {
+    match random.below(5) {
+        0 => DeliveryOrder::Arrival,
+        1 => DeliveryOrder::Priority(9),
+        2 => DeliveryOrder::Key(queue_key(random).shortened()),
+        3 => DeliveryOrder::Key(queue_key(random)),
+        _ => DeliveryOrder::Fair { key: queue_key(random), priority: 9 },
+    }
+}
+
+fn job_operation(random: &Random) -> JobOperation {
+    let is_set = || random.below(2) == 0;
+    let sequences = Sequences::range(1 + random.below(3), 3);
+    let token = random.below(2);
+    let duration_ms = random.below(3) * 1_000;
+
+    match random.below(5) {
+        0 => JobOperation::Postpone { sequences, scope: WaitScope::ALL[below(random, 3)], delay_ms: duration_ms },
+        1 => JobOperation::EndWaits { key: is_set().then(|| queue_key(random)) },
+        2 => JobOperation::BeginLeases { sequences, token, duration_ms },
+        3 => JobOperation::ExtendLeases { sequences, token, duration_ms, max_ms: is_set().then_some(1_500) },
+        _ => JobOperation::EndLeases { sequences, token, guard: LeaseGuard::ALL[below(random, 3)] },
     }
 }
 
@@ -56,7 +88,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
     let id = ChannelId((1 + random.below(2)) << 16 | (1 + random.below(3)));
     let sequences = Sequences::range(random.below(20), random.below(40));
     let subscriber = SubscriberKey::client(&channel);
-    match random.below(29) {
+    match random.below(32) {
         0..4 => Operation::Publish {
             kind,
             channel,
@@ -69,13 +101,14 @@ pub(crate) fn operation(random: &Random) -> Operation {
         5 => {
             let item = |sequence| {
                 let stored = Stored { entry: 1 + sequence, part: 1, bytes: 9 };
-                let arrivals = [None, Some(Arrival::default()), Some(Arrival::DeadLetter(death(random)))];
+                let arrivals = [None, Some(Arrival::Work(order(random))), Some(Arrival::DeadLetter(death(random)))];
                 MoveItem {
                     sequence,
                     receive_count: 1,
                     expires_at: random.below(2) * 1_000_000,
                     stored: Some(stored),
                     arrival: arrivals[below(random, 3)],
+                    unique_key: (random.below(2) == 0).then(|| key(random)),
                 }
             };
             let mode = [MoveMode::Return, MoveMode::DeadLetter, MoveMode::Requeue, MoveMode::Expired][below(random, 4)];
@@ -102,7 +135,8 @@ pub(crate) fn operation(random: &Random) -> Operation {
             level: match random.below(4) {
                 0 => Feature::WorkControl.level(),
                 1 => Feature::StartPositions.level(),
-                _ => Feature::WholeBatches.level(),
+                2 => Feature::WholeBatches.level(),
+                _ => Feature::Jobs.level(),
             },
         },
         14 => {
@@ -119,6 +153,7 @@ pub(crate) fn operation(random: &Random) -> Operation {
             Operation::ResumeCursor { channel, subscriber, request }
         }
         24 | 25 => pack_operation(random, id, None).into(),
+        29..32 => job_operation(random).on(id),
         26 => Operation::InOrder { count: 2 },
         27 => Operation::SetQuota(Box::new(SetQuota {
             name: QuotaName::new("quota").expect("the name is valid"),

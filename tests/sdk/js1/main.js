@@ -5,13 +5,14 @@
 'use strict';
 
 const readline = require('node:readline');
+const jobs = require('./jobs.js');
 const patterns = require('./patterns.js');
 const queues = require('./queues.js');
 const { World } = require('./world.js');
 
 // Timeout for one scenario. Most finish at once; some wait for a delay.
-const SCENARIO_TIMEOUT_MS = 120_000;
-const scenarios = { ...queues, ...patterns };
+const SCENARIO_TIMEOUT_MS = 1000 * (process.env.SCENARIO_TIMEOUT_SECONDS ?? 120);
+const scenarios = { ...queues, ...patterns, ...jobs };
 
 const input = readline.createInterface({ input: process.stdin });
 const emit = (line) => process.stdout.write(JSON.stringify(line) + '\n');
@@ -28,7 +29,7 @@ process.on('unhandledRejection', (error) => fail(error));
 
 // Returns the file and line of the scenario code that raised the error.
 function where(error) {
-  const line = String(error?.stack).split('\n').find((line) => /(queues|patterns)\.js:/.test(line)) ?? '';
+  const line = String(error?.stack).split('\n').find((line) => /(queues|patterns|jobs)\.js:/.test(line)) ?? '';
   return line.slice(line.lastIndexOf('/') + 1).replace(/:\d+\)?$/, '');
 }
 

@@ -8,20 +8,22 @@ import asyncio
 import itertools
 import json
 import logging
+import os
 import sys
 import time
 import traceback
 
 import commands_queries
 import events
+import jobs
 import queues
 import store
 from world import World
 
 # Timeout for one scenario. Most finish at once; some wait for a delay.
-SCENARIO_TIMEOUT_SECONDS = 120
+SCENARIO_TIMEOUT_SECONDS = int(os.environ.get("SCENARIO_TIMEOUT_SECONDS", 120))
 
-SCENARIOS = queues.SCENARIOS | events.SCENARIOS | store.SCENARIOS | commands_queries.SCENARIOS
+SCENARIOS = queues.SCENARIOS | events.SCENARIOS | store.SCENARIOS | commands_queries.SCENARIOS | jobs.SCENARIOS
 
 
 def emit(**line):

@@ -16,7 +16,8 @@ const USAGE: &str = "usage:
   kubemq-sim run --seed N [--seconds 60] [--scene SCENE] [--plant BUG] [--trace FILE]
   kubemq-sim fixed [--seconds 30] [--scene SCENE] [--jobs CORES] [--failures 1]
   kubemq-sim sweep [--minutes 3] [--from N] [--count N] [--seconds 30] [--scene SCENE] [--jobs 1] [--failures 1]
-SCENE is nodes, raft, operators, management, rules, kafka, bindings, streams, transactions, mirrors, disks or buckets";
+SCENE is nodes, raft, operators, management, rules, jobs, kafka, bindings, streams, transactions, mirrors, disks
+or buckets";
 
 struct Arguments {
     command: String,
@@ -142,6 +143,7 @@ fn sweep(arguments: &Arguments) -> anyhow::Result<bool> {
             1 if seed % 8 == 5 => Scenario::Management,
             1 if seed % 16 == 9 => Scenario::Buckets,
             1 => Scenario::Operators,
+            2 if seed % 16 == 2 => Scenario::Jobs,
             2 if seed % 8 == 6 => Scenario::Rules,
             0 if seed % 32 == 12 => Scenario::Mirrors,
             0 if seed % 8 == 4 => Scenario::Kafka,

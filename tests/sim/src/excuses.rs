@@ -67,10 +67,13 @@ pub enum Excuse {
     PriorityOvertakenDuringOutage,
     /// A receive failed: its node's copy of a message was corrupt, and another node was unreachable.
     UnreadableDuringOutage,
+    /// A delivery exceeded a limit on messages in flight: the leader could not count one that a worker holds, without a
+    /// lease, at a node which was partitioned or stalled.
+    UncountedWhileCutOff,
 }
 
 impl Excuse {
-    const ALL: [Self; 26] = [
+    const ALL: [Self; 27] = [
         Self::DuplicateAtFailover,
         Self::DuplicateAtFailoverAfterReset,
         Self::DuplicateAfterLinkLoss,
@@ -97,6 +100,7 @@ impl Excuse {
         Self::DropUncheckedAtFailover,
         Self::PriorityOvertakenDuringOutage,
         Self::UnreadableDuringOutage,
+        Self::UncountedWhileCutOff,
     ];
 
     /// Returns how often all fixed seeds together may use this excuse. Every change to the code shifts their schedules,
@@ -115,6 +119,7 @@ impl Excuse {
             | Self::FirstSettlementWins
             | Self::OvertakenDuringOutage
             | Self::AutoAckResponseLost
+            | Self::UncountedWhileCutOff
             | Self::EarlyAfterColdStart => 150,
             // These are rarely used at all.
             Self::DuplicateAtFailoverAfterReset

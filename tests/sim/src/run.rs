@@ -63,7 +63,7 @@ pub enum PlantedBug {
     IgnoredBackups,
     /// A restored node takes the bucket while the original cluster runs.
     SecondOwner,
-    /// One of the [bugs](rules::planted_bugs) that the workloads of the `rules` scenario plant.
+    /// One of the [bugs](rules::planted_bugs) that the workloads of the scenes `rules` and `jobs` plant.
     Named(&'static str),
 }
 
@@ -99,7 +99,10 @@ impl PlantedBug {
             Self::IgnoredBackups,
             Self::SecondOwner,
         ];
-        let named = rules::planted_bugs().map(|(name, _)| Self::Named(name));
+        let named = [Scenario::Rules, Scenario::Jobs]
+            .into_iter()
+            .flat_map(rules::planted_bugs)
+            .map(|(name, _)| Self::Named(name));
         all.into_iter().chain(named).find(|planted_bug| planted_bug.to_string() == name)
     }
 }
@@ -152,6 +155,8 @@ pub enum Scenario {
     Management,
     /// Whole nodes, and clients that use channel rules.
     Rules,
+    /// Whole nodes, and workers on queues with turns, limits, unique keys and leases.
+    Jobs,
     /// Whole nodes, with Kafka producers and group members.
     Kafka,
     /// Whole nodes, with the binding engine and a model of its target.
@@ -178,6 +183,7 @@ impl Scenario {
             Self::Operators,
             Self::Management,
             Self::Rules,
+            Self::Jobs,
             Self::Kafka,
             Self::Bindings,
             Self::Streams,
@@ -199,6 +205,7 @@ impl fmt::Display for Scenario {
             Self::Operators => "operators",
             Self::Management => "management",
             Self::Rules => "rules",
+            Self::Jobs => "jobs",
             Self::Kafka => "kafka",
             Self::Bindings => "bindings",
             Self::Streams => "streams",
@@ -242,7 +249,7 @@ impl RunConfig {
             Scenario::Nodes => FaultPlan::draw(self.seed, self.seconds),
             Scenario::Operators => operators::fault_plan(self.seed, self.seconds),
             Scenario::Management | Scenario::Kafka => management::fault_plan(self.seed, self.seconds),
-            Scenario::Rules => rules::fault_plan(self.seed, self.seconds),
+            Scenario::Rules | Scenario::Jobs => rules::fault_plan(self.seed, self.seconds),
             Scenario::Streams | Scenario::Transactions | Scenario::Mirrors | Scenario::Buckets => {
                 streams::fault_plan(self.seed, self.seconds)
             }
@@ -294,7 +301,7 @@ pub fn run(config: &RunConfig) -> RunReport {
         Scenario::Nodes => crate::nodes_scenario::run(config),
         Scenario::Operators => operators::run(config),
         Scenario::Management => management::run(config),
-        Scenario::Rules => rules::run(config),
+        Scenario::Rules | Scenario::Jobs => rules::run(config),
         Scenario::Kafka => kafka::run(config),
         Scenario::Bindings => bindings::run(config),
         Scenario::Streams => streams::run(config),

@@ -1,9 +1,11 @@
 //! Guarantee: the overview and the figures tell what is really happening, and an empty selector selects nothing.
 
+use kubemq_proto::kubemq::{StreamQueueMessagesRequest, StreamRequestType};
 use kubemq_tests::api::Api;
+use kubemq_tests::client::{legacy_receive, legacy_request};
 use kubemq_tests::http::http_get;
 use kubemq_tests::wait::WAIT_TIMEOUT;
-use kubemq_tests::{Client, Options, Server, shell};
+use kubemq_tests::{Client, Options, Server, connected, shell, wait_until};
 use serde_json::{Value, json};
 
 #[tokio::test]
@@ -50,6 +52,32 @@ async fn an_old_queue_without_a_consumer_stays_listed_among_larger_new_ones() {
     assert_eq!(subjects, json!(["old.0", "old.1", "old.2", "old.3", "old.4", null]));
     assert_eq!(found[5]["summary"], "Not listed: 1 more problem of this kind.");
     assert_eq!(found[5]["omitted"], 1);
+}
+
+#[tokio::test]
+async fn a_job_with_heartbeats_is_not_stuck_and_hides_no_hung_one() {
+    let (server, client) = connected().await;
+    let mut streams = Vec::new();
+    for (queue, has_heartbeat) in [("working", true), ("mixed", true), ("mixed", false)] {
+        client.fill(queue, ["job"]).await;
+        let mut stream = client.stream().await;
+        assert!(stream.round_trip(legacy_receive(queue, 600, 60)).await.message.is_some());
+        if has_heartbeat {
+            let request = legacy_request(StreamRequestType::ModifyVisibility, queue);
+            let response = stream.round_trip(StreamQueueMessagesRequest { visibility_seconds: 600, ..request }).await;
+            assert!(!response.is_error, "{response:?}");
+        }
+        streams.push(stream);
+    }
+
+    let api = Api::of(&server);
+    let stuck = wait_until("a stuck consumer", 3 * WAIT_TIMEOUT, async || {
+        let overview = api.get("/overview").await;
+        let problems = overview["problems"].as_array().unwrap().iter().filter(|it| it["code"] == "consumers_stuck");
+        let queues: Vec<Value> = problems.map(|it| it["subject"].clone()).collect();
+        (!queues.is_empty()).then_some(queues)
+    });
+    assert_eq!(stuck.await, ["mixed"]);
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ mod do_it_now;
 mod figures;
 pub(crate) mod finding;
 mod jobs;
+mod keys;
 mod one_view;
 mod quotas;
 mod rules;

@@ -22,6 +22,7 @@ mod starts;
 mod strict;
 mod transform;
 mod waiting;
+mod webhooks;
 
 use std::path::PathBuf;
 

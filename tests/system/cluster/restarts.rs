@@ -91,6 +91,62 @@ async fn a_responder_finishes_a_query_from_another_node_before_its_node_shuts_do
     assert!(response.unwrap().executed);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stuck_call_does_not_use_up_the_time_of_the_responders() {
+    let cluster = cluster_with_long_waits(120).await;
+    let [asking, stopping] = followers(&cluster).await.map(|node| &cluster.nodes[node]);
+    let requester = Client::connect(&asking.grpc()).await;
+    let responder = Client::connect(&stopping.grpc()).await;
+    let mut queries = responder.requests(Queries, "lookup", "").await;
+    let mut ignored = responder.requests(Queries, "ignored", "").await;
+
+    let stop_and_respond = async {
+        let query = queries.next().await;
+        ignored.next().await;
+        stopping.terminate();
+        stopping.wait_for_log("shutdown timed out").await;
+
+        sleep(PAUSE).await;
+        responder.send_response(executed(&query)).await.unwrap();
+    };
+    let stuck = responder.send_request(request(Query, "ignored", "x", 60_000));
+    let (response, _, ()) =
+        tokio::join!(requester.send_request(request(Query, "lookup", "x", 60_000)), stuck, stop_and_respond);
+
+    assert!(response.unwrap().executed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_shuts_down_serves_the_query_that_a_stalled_node_is_still_sending() {
+    let cluster = cluster_with_long_waits(120).await;
+    let [asking, stopping] = followers(&cluster).await.map(|node| &cluster.nodes[node]);
+    let requester = Client::connect(&asking.grpc()).await;
+    let responder = Client::connect(&stopping.grpc()).await;
+    let _responding = responder.respond(Queries, "lookup", "", |query| executed(&query)).await;
+
+    stopping.signal("-STOP");
+    let stop = async {
+        let is_sent = async || {
+            let (_, metrics) = http_get(&asking.http(), "/metrics").unwrap();
+            metrics.contains(r#"kubemq_buffer_used{buffer="requests_pending"} 1"#).then_some(())
+        };
+        wait_until("the query to be sent", WAIT_TIMEOUT, is_sent).await;
+        asking.signal("-STOP");
+        stopping.signal("-CONT");
+        stopping.terminate();
+        stopping.wait_for_log("shutdown started").await;
+
+        // The stall lasts a fifth of the time that the responders have.
+        sleep(Duration::from_secs(4)).await;
+        asking.signal("-CONT");
+    };
+    // The query is larger than the sockets' buffers, so part of it stays on the stalled node.
+    let (response, ()) =
+        tokio::join!(requester.send_request(request(Query, "lookup", vec![7; 12 << 20], 40_000)), stop);
+
+    assert!(response.unwrap().executed);
+}
+
 /// Adds routing and two HTTP sources on `address` to a node: `/event` sends to `binding`, and `/query` to `lookup`.
 fn add_senders(options: &mut Options, address: &str, directory: &TempDir) {
     let binding = |name: &str, kind: &str, channel: &str| {

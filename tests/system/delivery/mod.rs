@@ -8,6 +8,7 @@ mod closes;
 mod dead_clients;
 mod dead_letters;
 mod idempotency;
+pub(crate) mod job_queues;
 pub(crate) mod lost_responses;
 #[cfg(target_os = "linux")]
 mod mixed_load;
@@ -16,8 +17,10 @@ mod resume;
 mod retention;
 mod routing;
 mod rules;
+mod shutdown;
 mod stream_end;
 mod subscribers;
+mod unique;
 mod unsubscribe;
 
 use kubemq_tests::Options;

@@ -16,6 +16,7 @@ use kubemq_tests::{Client, Server};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
+use crate::delivery::job_queues::{Worker, send_jobs, set_rule};
 use crate::kafka::with_kafka;
 
 pub(crate) fn unpack(name: &str) -> TempDir {
@@ -137,5 +138,32 @@ async fn a_directory_and_a_backup_of_format_7_are_served() {
 
         server.restart().await;
         assert_eq!(bodies(&Client::connect(&server.grpc()).await.take("kept", 250).await), numbers[50..]);
+    }
+}
+
+/// Version 0.7.0 wrote this directory, with its 32-bit keys. The queue `orders` has a stored rule with `orderBy`. The
+/// messages `a1` and `b1` are in the snapshot, and `a2` and `b2` in the log after it.
+#[tokio::test]
+async fn an_ordered_backlog_in_format_8_stays_ahead_of_new_messages_of_its_keys() {
+    for rule in [json!({"orderBy": "tags.tenant"}), json!({"orderBy": "tags.tenant", "fairBy": "tags.tenant"})] {
+        let directory = unpack("format-8-ordered");
+        let mut server = Server::start_with(options(directory.path())).await;
+
+        // This setting needs the newest protocol level, at which new messages get longer keys.
+        set_rule([&server], "other", &json!({"lease": "1h"})).await;
+        set_rule([&server], "orders", &rule).await;
+        send_jobs(&server, "orders", &["a3", "b3", "a4", "b4"]).await;
+        server.stop().await;
+        server.restart().await;
+
+        let mut worker = Worker::connect(&server, "orders").await;
+        for number in 1..=4 {
+            let first = worker.take_expected(&format!("a{number}")).await;
+            let second = worker.take_expected(&format!("b{number}")).await;
+            worker.assert_gets_nothing().await;
+
+            worker.ack(&first).await;
+            worker.ack(&second).await;
+        }
     }
 }

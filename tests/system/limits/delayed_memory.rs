@@ -101,3 +101,24 @@ async fn the_overview_says_when_memory_makes_delayed_messages_late() {
     api.ok("DELETE", "/channels/queues/unread", &serde_json::Value::Null).await;
     api.get_when("/overview", |overview| !overview.to_string().contains("delivers delayed messages late")).await;
 }
+
+#[tokio::test]
+async fn an_unread_queue_holds_up_neither_the_delays_nor_the_sends_of_others() {
+    let rules = r#"KUBEMQ_CHANNELS=[{"kind": "queues", "pattern": "short", "maxAge": "1s", "maxMessages": 9,
+        "onExpiry": "dead_letter", "deadLetterQueue": "expired"}]"#;
+    let (server, client) = connected_with(Options::of(&["limits.index=1MiB", "store.snapshotIdle=1", rules])).await;
+    let policy = QueueMessagePolicy { delay_seconds: 1, ..Default::default() };
+    for _ in 0..MESSAGES / BATCH_SIZE {
+        let results = client.batch((0..BATCH_SIZE).map(|_| message_with("unread", "m", policy.clone()))).await.results;
+        assert!(results.iter().all(|result| !result.is_error), "{:?}", results.iter().find(|result| result.is_error));
+        let is_below_limit = async || (server.metric("kubemq_index_memory_bytes") < 0.8 * MIB).then_some(());
+        wait_until("blocks to be evicted from memory", EVICTION_TIMEOUT, is_below_limit).await;
+    }
+
+    client.fill_with([message_with("billing", "retry", policy)]).await;
+    client.fill("short", ["late"]).await;
+    server.wait_for_queue("billing", &["retry"]).await;
+    server.wait_for_queue("expired", &["late"]).await;
+    assert!(server.metric("kubemq_index_memory_bytes") < MIB);
+    assert!(server.metric("kubemq_timers") > 30_000.0);
+}

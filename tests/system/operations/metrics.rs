@@ -47,6 +47,10 @@ const UNCHANGED_METRICS: &[&str] = &[
     // There are no channel rules here; see `api/rules.rs`.
     "kubemq_messages_backing_off",
     "kubemq_messages_duplicate_total",
+    // Tested in `api/keys.rs`.
+    "kubemq_messages_limited",
+    "kubemq_queue_limited",
+    "kubemq_queue_paused_keys",
     // Tested in `api/stuck_work.rs` and `delivery/processing_timeout.rs`.
     "kubemq_messages_behind_key",
     "kubemq_queue_paused",

@@ -1,6 +1,7 @@
 //! Unmodified official SDKs against the server. `tests/run sdk` runs these.
 
 mod fixtures;
+mod jobs;
 mod recipes;
 mod scenarios;
 mod security;

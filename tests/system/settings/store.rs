@@ -9,7 +9,9 @@ use kubemq_tests::small_disk::SmallDisk;
 use kubemq_tests::stored::{from_first, stored};
 use kubemq_tests::wait::{WAIT_TIMEOUT, now};
 use kubemq_tests::{Client, Options, Server, shell, sleep, wait_until};
-use serde_json::Value;
+use serde_json::{Value, json};
+
+use crate::delivery::job_queues::set_rule;
 
 use super::{connected, start};
 
@@ -43,6 +45,12 @@ async fn timing_events_offsets_and_idle_channels_are_kept_for_the_configured_min
     let api = Api::of(&server);
     let started = now();
 
+    // This queue is idle for longer than the channel, and stays because a key is paused.
+    set_rule([&server], "q", &json!({"fairBy": "tags.tenant"})).await;
+    client.fill("q", ["job"]).await;
+    client.take("q", 1).await;
+    api.ok("POST", "/channels/queues/q/pause?key=acme", &Value::Null).await;
+
     // A channel is removed only once it has no events and no offsets, so its removal takes all three settings.
     client.store("e", [1]).await;
     client.read(from_first("e", "reader")).await.next().await;
@@ -55,6 +63,7 @@ async fn timing_events_offsets_and_idle_channels_are_kept_for_the_configured_min
     })
     .await;
     assert!(now().since(started) > Duration::from_secs(60));
+    assert_eq!(api.get("/channels/queues/q").await["pausedKeys"], 1);
 }
 
 #[tokio::test]

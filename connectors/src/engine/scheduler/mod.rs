@@ -3,8 +3,12 @@
 //! A failure counts against a message only if the message was sent alone and the error is about that message. A failed
 //! batch is halved until that is the case. Any other failure is an outage: the circuit breaker opens and the messages
 //! wait. That includes an ambiguous failure, whatever the target does with other messages: an outage can be partial.
+//!
+//! A request starts only when it can call the target at once. Until then its messages stay in the backlog, where a pause,
+//! a purge or a `Retry-After` still reaches them.
 
 mod rejected;
+mod stalled;
 
 use std::future::pending;
 use std::sync::Arc;
@@ -18,12 +22,14 @@ use tokio::sync::watch;
 
 use super::backlog::Backlog;
 use super::batches::{Batches, confirmed_first};
-use super::breaker::{Breaker, OUTAGE_BACKOFF};
+use super::breaker::Breaker;
+use super::call::Caller;
 use super::job::{Job, Payload, RetryRule};
 use super::outputs;
 use super::skip::{SKIPPED, SkipOutcome};
 use super::state::State;
 use super::turns::Turns;
+use super::waits::WaitGroup;
 use crate::binding::Order;
 use crate::middleware::Chain;
 use crate::runtime::{self, Instant};
@@ -62,6 +68,7 @@ pub(super) struct Scheduler<P> {
     binding: Arc<str>,
     chain: Arc<Chain>,
     state: Arc<State>,
+    order: Arc<Order>,
     concurrency: usize,
     resumes_in_order: bool,
     batches: Batches,
@@ -78,6 +85,18 @@ pub(super) struct Scheduler<P> {
     wake_at: Option<Instant>,
     /// Changes when an operator skips a message.
     skipped: watch::Receiver<()>,
+    /// Changes when a wait ends early, which may be that of another source's message.
+    wait_ended: watch::Receiver<()>,
+    rate_slot: RateSlot,
+}
+
+/// What the scheduler knows about the next slot of the rate limit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RateSlot {
+    Unknown,
+    /// Only the rate limit keeps another request from starting.
+    Awaited,
+    Free,
 }
 
 /// A finished request.
@@ -94,6 +113,7 @@ impl<P: Payload> Scheduler<P> {
             binding: Arc::clone(binding),
             chain: Arc::clone(chain),
             state: Arc::clone(state),
+            order: Arc::new(schedule.order.clone()),
             concurrency: schedule.concurrency,
             resumes_in_order: schedule.resumes_in_order,
             batches: Batches { size: schedule.batching, are_unordered: chain.has_unordered_batches(&schedule.order) },
@@ -107,6 +127,8 @@ impl<P: Payload> Scheduler<P> {
             last_request_was_retry: false,
             wake_at: None,
             skipped: state.skips.subscribe(),
+            wait_ended: state.waits.subscribe(),
+            rate_slot: RateSlot::Unknown,
         }
     }
 
@@ -123,22 +145,37 @@ impl<P: Payload> Scheduler<P> {
         self.next_position += 1;
     }
 
-    /// Returns whether no request is in flight, and the circuit breaker lets none start.
+    /// Returns whether no request is in flight, and the target is down or has asked for a wait.
     pub(super) fn is_waiting_for_target(&self) -> bool {
-        self.in_flight.is_empty() && self.breaker.capacity(1) == 0
+        self.in_flight.is_empty()
+            && (self.breaker.capacity(1) == 0 || self.backlog.has_postponed() || self.state.waits.covers_all())
     }
 
     /// Returns whether the target is unavailable, or a message waits for its retry.
     pub(super) fn is_retrying(&self) -> bool {
-        !self.breaker.is_closed() || self.backlog.retries().next().is_some()
+        !self.breaker.is_closed() || self.backlog.retries().next().is_some() || self.state.waits.covers_all()
     }
 
     pub(super) fn is_idle(&self) -> bool {
         self.in_flight.is_empty()
     }
 
+    /// Returns how many more requests could start as far as the concurrency and the target allow.
+    pub(super) fn free_requests(&self) -> usize {
+        if !self.has_capacity() || self.state.waits.covers_all() {
+            return 0;
+        }
+
+        self.breaker.capacity(self.concurrency).saturating_sub(self.in_flight.len()).max(1)
+    }
+
     /// Returns whether another request could start if there were a message for it.
-    pub(super) fn has_capacity(&self) -> bool {
+    fn has_capacity(&self) -> bool {
+        // With one request at a time, no message overtakes another.
+        if self.concurrency == 1 && self.backlog.has_postponed() {
+            return false;
+        }
+
         let capacity = self.breaker.capacity(self.concurrency) + usize::from(self.bypasses_breaker());
         self.in_flight.len() < capacity.min(self.concurrency)
     }
@@ -149,34 +186,58 @@ impl<P: Payload> Scheduler<P> {
         self.breaker.limits_on_suspicion() && self.in_flight.len() >= self.breaker.capacity(self.concurrency)
     }
 
-    /// Starts as many requests as the order, the concurrency and the circuit breaker allow. Returns whether a batch is
-    /// among them. They are sent once [`advance`](Self::advance) is called.
+    /// Starts as many requests as the order, the concurrency, the rate limit and the target allow. Returns whether a batch
+    /// is among them. They are sent once [`advance`](Self::advance) is called.
     pub(super) fn start_requests(&mut self) -> bool {
-        self.wake_at = None;
-
         let now = Instant::now();
+        let is_limited = self.chain.rate().is_limited();
+        let mut has_slot = std::mem::replace(&mut self.rate_slot, RateSlot::Unknown) == RateSlot::Free;
+
+        self.wake_at = self.state.waits.end_of(&WaitGroup::All);
+        if self.wake_at.is_some() {
+            return false;
+        }
+        self.backlog.resume_due(now);
+
         let mut has_batch = false;
         while self.has_capacity() {
-            let Some(mut jobs) = self.next_batch(now) else {
+            if is_limited && !has_slot {
+                self.rate_slot = RateSlot::Awaited;
+                break;
+            }
+            let Some(jobs) = self.next_batch(now) else {
                 // A retry that is due must still wait for the circuit breaker.
                 if !self.bypasses_breaker() {
                     self.wake_at = self.backlog.next_deadline(now);
                 }
                 break;
             };
-            for withdrawn in jobs.extract_if(.., |job| job.payload.is_withdrawn()) {
-                self.backlog.release(&withdrawn);
-            }
+            let Some(jobs) = self.keep_sendable(jobs) else { continue };
+
             has_batch |= jobs.len() > 1;
-            if !jobs.is_empty() {
-                self.start_request(jobs);
-            }
+            has_slot = false;
+            self.start_request(jobs);
         }
+
+        self.wake_at = self.wake_at.into_iter().chain(self.backlog.next_resumption()).min();
         has_batch
+    }
+
+    /// Drops the withdrawn messages of a batch, and postpones it if a wait is known to cover it. Returns what is left.
+    fn keep_sendable(&mut self, mut jobs: Vec<Job<P>>) -> Option<Vec<Job<P>>> {
+        for withdrawn in jobs.extract_if(.., |job| job.payload.is_withdrawn()) {
+            self.backlog.release(&withdrawn);
+        }
+
+        let Some(end) = self.state.waits.end_of(&jobs.first()?.wait_group) else { return Some(jobs) };
+        self.backlog.postpone(jobs, end);
+        None
     }
 
     fn start_request(&mut self, mut jobs: Vec<Job<P>>) {
         let chain = Arc::clone(&self.chain);
+        let state = Arc::clone(&self.state);
+        let order = Arc::clone(&self.order);
         let batches = self.batches;
         let transform = self.transform.clone().map(|transform| {
             let turn = OptionFuture::from(self.turns.as_mut().map(Turns::next));
@@ -184,13 +245,14 @@ impl<P: Payload> Scheduler<P> {
         });
 
         self.in_flight.push(Box::pin(async move {
+            let caller = Caller { chain: &chain, waits: &state.waits, order: &order };
             let (outcome, is_accepted) = match transform {
                 Some((transform, binding, turn)) => {
                     let turn = turn.await;
-                    outputs::Attempt::new(&chain, batches, &mut jobs, turn).run(&binding, &transform).boxed().await
+                    outputs::Attempt::new(caller, batches, &mut jobs, turn).run(&binding, &transform).boxed().await
                 }
                 None => {
-                    let outcome = send(&chain, batches, &mut jobs).await;
+                    let outcome = send(caller, batches, &mut jobs).await;
                     let is_accepted = !outcome.confirmed.is_empty();
                     (outcome, is_accepted)
                 }
@@ -203,7 +265,7 @@ impl<P: Payload> Scheduler<P> {
     /// Takes the messages that are not in flight, because the binding is stopping or its queue is paused.
     pub(super) fn take_unstarted(&mut self) -> Vec<Job<P>> {
         self.wake_at = None;
-        self.backlog.take_all()
+        self.backlog.take_matching(|_| true)
     }
 
     /// Gives up on a message that is backing off, or else on the first that waits. Returns whether there was one.
@@ -284,7 +346,15 @@ impl<P: Payload> Scheduler<P> {
                 }
             }
             Ok(()) = self.skipped.changed() => {}
+            Ok(()) = self.wait_ended.changed() => {
+                // Those that another wait covers are postponed again.
+                self.backlog.resume_matching(|job| job.wait_group != WaitGroup::Message);
+            }
             () = self.breaker.half_opened() => self.end_idle_outage(),
+            // After the requests, so that the one that has just started has taken its slot.
+            () = self.chain.rate().until_free(), if self.rate_slot == RateSlot::Awaited => {
+                self.rate_slot = RateSlot::Free;
+            }
             () = deadline => {}
         }
         for mark in self.state.skips.marks() {
@@ -298,6 +368,10 @@ impl<P: Payload> Scheduler<P> {
     /// Dead-letters a message that an operator has skipped, whatever `on_error` says.
     fn give_up_skipped(&mut self, mut job: Job<P>, failure: Failure) {
         job.rule.on_error = OnError::DeadLetter;
+        let fingerprint = job.fingerprint();
+        self.state.waits.end(fingerprint);
+        job.payload.end_shared_wait(fingerprint);
+
         self.report_given_up(&job, &failure);
         self.verdicts.push((job, Verdict::GivenUp(failure)));
     }
@@ -323,6 +397,10 @@ impl<P: Payload> Scheduler<P> {
             self.backlog.put_back(jobs);
             return self.end_idle_outage();
         };
+
+        if let Some(delay) = failure.deferral() {
+            return self.backlog.postpone(jobs, Instant::now() + delay);
+        }
 
         let failure = reclassify(failure);
         if is_alone {
@@ -382,38 +460,6 @@ impl<P: Payload> Scheduler<P> {
         jobs.iter_mut().for_each(|job| job.max_batch = job.max_batch.min(half));
         self.backlog.put_back(jobs);
     }
-
-    /// Holds messages for which the target was unavailable.
-    fn stall(&mut self, mut jobs: Vec<Job<P>>, failure: &Failure) {
-        let is_ambiguous = failure.is_ambiguous();
-        self.breaker.record_outage(failure);
-        jobs.iter_mut().for_each(|job| job.stalls = job.stalls.saturating_add(1));
-        self.hold_first(&mut jobs, failure);
-
-        if is_ambiguous && jobs.len() > 1 {
-            self.split(jobs);
-        } else if self.resumes_in_order && (self.concurrency == 1 || !is_ambiguous) {
-            self.backlog.put_back(jobs);
-        } else {
-            let stalls = jobs.first().map_or(1, |job| job.stalls);
-            self.backlog.back_off(jobs, Instant::now() + OUTAGE_BACKOFF.delay_after(stalls));
-        }
-    }
-
-    /// Shows operators the first of these stalled messages, unless their batch must be halved to find the one that fails.
-    fn hold_first(&self, jobs: &mut [Job<P>], failure: &Failure) {
-        let Some((job, others)) = jobs.split_first_mut() else { return };
-        if failure.class() != FailureClass::Unavailable || failure.is_ambiguous() {
-            if !others.is_empty() {
-                return;
-            }
-            job.max_batch = 1;
-        }
-
-        let blocker = job.to_blocker(failure);
-        let hold = job.hold.get_or_insert_with(|| self.state.held.new_hold());
-        hold.record(&self.binding, blocker);
-    }
 }
 
 /// A command or query times out if its responder is down, so that must not count against a message. A partial outage is
@@ -425,21 +471,21 @@ fn reclassify(failure: Failure) -> Failure {
 }
 
 /// Sends messages that have no transform.
-async fn send<P: Payload>(chain: &Chain, batches: Batches, jobs: &mut Vec<Job<P>>) -> BatchOutcome {
+async fn send<P: Payload>(caller: Caller<'_>, batches: Batches, jobs: &mut Vec<Job<P>>) -> BatchOutcome {
     if let [job] = jobs.as_mut_slice() {
         match job.payload.request() {
-            Ok(request) => chain.resume(request, &mut job.progress).await.into(),
+            Ok(request) => caller.send_alone(job, request).await.into(),
             Err(failure) => BatchOutcome::failed(failure),
         }
     } else {
         let requests: Result<Vec<_>, _> = jobs.iter().map(|job| job.payload.request()).collect();
         match requests {
             Ok(requests) if batches.are_unordered => {
-                let results = chain.execute_unordered(requests).await;
+                let results = caller.chain.execute_unordered(requests).await;
                 let is_accepted = results.iter().any(Result::is_ok);
                 confirmed_first(jobs, results, is_accepted)
             }
-            Ok(requests) => chain.execute_batch(requests).await,
+            Ok(requests) => caller.chain.execute_batch(requests).await,
             Err(failure) => BatchOutcome::failed(failure),
         }
     }

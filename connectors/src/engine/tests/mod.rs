@@ -1,10 +1,13 @@
 mod batches;
+mod busy_keys;
 mod events;
 mod external;
 mod faults;
 mod outages;
 mod queue_rules;
+mod rate_limit;
 mod redriven;
+mod retry_after;
 mod strict;
 mod transform;
 mod unordered;
@@ -30,7 +33,7 @@ use crate::dead_letter::{ATTEMPTS_TAG, BINDING_TAG, ORIGIN_TAG, REASON_TAG};
 use crate::middleware::Chain;
 use crate::registry::ECHO_ONLY;
 use crate::testing::{MemoryBroker, bodies};
-use crate::{BatchOutcome, Batching, Failure, Message, Request, Response, Target};
+use crate::{BatchOutcome, Batching, Failure, Message, Request, Response, Target, WaitScope};
 
 type ResponseScript = fn(&str, usize) -> Result<Response, Failure>;
 
@@ -96,6 +99,17 @@ impl Target for ScriptedTarget {
         }
     }
 
+    /// The message's tags choose the scope and the host.
+    fn wait_scope(&self, request: &Request) -> WaitScope {
+        let tags = &request.message.tags;
+        match tags.get("scope").map(String::as_str) {
+            Some("message") => WaitScope::Message,
+            Some("key") => WaitScope::Key,
+            Some("host") => WaitScope::Host(tags["host"].clone()),
+            _ => WaitScope::Binding,
+        }
+    }
+
     async fn probe(&self) -> Result<(), Failure> {
         if self.is_available.load(Ordering::Relaxed) { Ok(()) } else { Err(Failure::unavailable("gone")) }
     }
@@ -110,13 +124,17 @@ fn section(pairs: &[(&str, &str)]) -> Tree {
     Tree::Section(pairs.iter().map(entry).collect())
 }
 
-/// Returns the worker of a binding that reads channel `in`.
+/// Returns the worker of a binding that reads channel `in`. A setting named `properties.NAME` is one of its properties.
 fn worker(memory: &MemoryBroker, kind: &str, settings: &[(&str, &str)]) -> Arc<Worker> {
     let part = |name: &str, tree| Entry { name: name.to_owned(), line: 1, tree };
     let endpoint = |kind: &str, properties| {
         Tree::Section(vec![part("kind", Tree::Value(kind.to_owned())), part("properties", properties)])
     };
     let Tree::Section(mut entries) = section(settings) else { unreachable!() };
+    let properties: Vec<(&str, &str)> =
+        settings.iter().filter_map(|(name, value)| Some((name.strip_prefix("properties.")?, *value))).collect();
+    entries.retain(|entry| !entry.name.starts_with("properties."));
+    entries.push(part("properties", section(&properties)));
     entries.push(part("name", Tree::Value("b".to_owned())));
     entries.push(part("source", endpoint(kind, section(&[("channel", "in")]))));
     entries.push(part("target", endpoint("echo", section(&[]))));

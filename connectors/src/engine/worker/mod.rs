@@ -43,6 +43,10 @@ const DEFAULT_UNORDERED_CONCURRENCY: usize = 16;
 /// A binding that ran this long before it failed restarts with the initial backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 
+/// How long after a pause a request may still wait for the rate limit or for its next attempt. This lets a message with
+/// a few outputs finish, so that none of them is sent again.
+const PAUSE_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// A started binding.
 pub(super) struct Worker {
     pub(super) binding: Arc<Binding>,
@@ -259,11 +263,22 @@ impl Worker {
             failure = fenced => vec![Err(failure)],
             results = forwarding => results,
             never = probing => never,
+            never = self.end_waits(chain, sources).then(|()| std::future::pending()) => never,
             never = self.connect_late(late_targets).then(|()| std::future::pending()) => never,
         };
         *self.chain.lock().unwrap_or_else(PoisonError::into_inner) = None;
         target.close().await;
         results.into_iter().collect()
+    }
+
+    /// Keeps the requests in flight from calling the target long after their run has begun to end. A binding that stops
+    /// gives them longer than one that is paused, because no other node gets the commands and queries that wait here.
+    async fn end_waits(&self, chain: &Chain, sources: &CancellationToken) {
+        sources.cancelled().await;
+
+        let timeout = if self.stop.is_cancelled() { self.drain_timeout() } else { PAUSE_DRAIN_TIMEOUT };
+        runtime::sleep(timeout).await;
+        chain.stop_waiting();
     }
 
     /// Lets only the run that starts now record progress, if the binding moves between nodes. Returns a future that

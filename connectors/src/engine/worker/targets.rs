@@ -12,7 +12,7 @@ use super::Worker;
 use crate::engine::context::reconnect_backoff;
 use crate::engine::multi_target::needs_all;
 use crate::target::InputFormat;
-use crate::{Failure, FailureClass, Progress, Request, Response, Target, runtime};
+use crate::{Failure, FailureClass, Progress, Request, Response, Target, WaitScope, runtime};
 
 /// How long the start waits for a further target once one is connected. Otherwise the fastest would get the first messages.
 const FURTHER_TARGET_TIMEOUT: Duration = Duration::from_secs(5);
@@ -122,6 +122,10 @@ impl Target for LateTarget {
 
     fn resume<'a>(&'a self, request: Request, progress: &'a mut Progress) -> BoxFuture<'a, Result<Response, Failure>> {
         Box::pin(async move { self.connected()?.resume(request, progress).await })
+    }
+
+    fn wait_scope(&self, request: &Request) -> WaitScope {
+        self.target.get().unwrap_or(&self.sibling).wait_scope(request)
     }
 
     fn max_duration(&self) -> Duration {

@@ -1,6 +1,6 @@
 //! Admits a call: identifies its caller, and decides whether the node serves it now.
 
-use kubemq_gateway::{Caller, Deadline, Identity, Role, Session};
+use kubemq_gateway::{Caller, Deadline, Gateway, Identity, Role, Session};
 use kubemq_proto::strings::Rejection;
 use kubemq_replica::Unavailable;
 use kubemq_runtime::Instant;
@@ -29,8 +29,7 @@ impl Admission {
         }
         let gateway = match &*self.phase.borrow() {
             Phase::Starting | Phase::Failed => return Err(Rejection::NotReady),
-            // Responses are still accepted, because a call in progress may be waiting for one.
-            Phase::Stopping(_) if call.class != CallClass::Response => return Err(Rejection::Shutdown),
+            Phase::Stopping(gateway) if !is_awaited(call.class, gateway) => return Err(Rejection::Shutdown),
             Phase::Serving(gateway) | Phase::Stopping(gateway) => gateway.clone(),
         };
 
@@ -141,6 +140,11 @@ impl Admission {
             stop: stop.clone(),
         }
     }
+}
+
+/// Returns whether a node that shuts down may be waiting for such a call: a response, or a settlement on a new stream.
+fn is_awaited(class: CallClass, gateway: &Gateway) -> bool {
+    class == CallClass::Response || class == CallClass::Settling && gateway.settlements().has_transactions()
 }
 
 /// Counts the connection of an authenticated caller against its quotas. The session itself checks callers that only name

@@ -33,7 +33,7 @@ pub enum CallClass {
     /// Any call that has no class of its own.
     Ordinary,
     /// It may settle messages that the client has taken, possibly on another connection. It is admitted even if the
-    /// client has too many connections.
+    /// client has too many connections, and during a shutdown for as long as the node has open transactions.
     Settling,
     /// It sends a command or a query, or subscribes to them. At a shutdown it keeps running until no request is waiting
     /// for a response.

@@ -4,19 +4,24 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use kubemq_runtime::Instant;
 
 use super::{Admission, Phase};
 
 /// How long calls in progress may continue after shutdown begins.
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long streams get to end after their messages are settled, or the time for that is over.
+const STREAM_END_TIMEOUT: Duration = Duration::from_secs(1);
+/// How often a node that shuts down checks whether its consumers still hold messages.
+const SETTLEMENT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Admission {
     /// Ends the calls in progress on all client ports: during each outage, and finally at the shutdown. Until then it
     /// also watches for stalls and for changes of the users.
     ///
-    /// `responder_timeout` is the max time that a shutdown can spare for responders to finish the requests from other
-    /// nodes.
-    pub fn run(self: Arc<Self>, responder_timeout: Duration) -> BoxFuture<'static, ()> {
+    /// `grace` is the time for the whole shutdown. Consumers get up to half of it to settle their messages, and
+    /// responders up to a quarter to finish the requests from other nodes.
+    pub fn run(self: Arc<Self>, grace: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -26,27 +31,49 @@ impl Admission {
                 () = self.follow_users() => {}
             }
 
-            self.drain(responder_timeout).await;
+            self.drain(grace).await;
         })
     }
 
-    /// Ends streams, which tells their clients to reconnect. Ends responders' streams once no request is waiting for a
-    /// response. The ports close their connections after that.
-    async fn drain(&self, responder_timeout: Duration) {
-        self.raise_stop();
+    /// Ends streams, which tells their clients to reconnect. One that holds messages first waits for their settlements.
+    /// Ends responders' streams once no request is waiting for a response. The ports close their connections after that.
+    async fn drain(&self, grace: Duration) {
+        let clock = &self.runtime.clock;
+        let settle_until = clock.now() + grace / 2;
+        self.raise_stop(settle_until);
 
-        let finished = async {
-            // The responders serve the other nodes for as long as this node's own calls take.
-            self.calls.idle().await;
-            if let Phase::Stopping(gateway) = self.phase() {
-                gateway.messaging().drain_responders(responder_timeout).await;
-            }
+        let timeout = async { tokio::join!(clock.sleep(DRAIN_TIMEOUT), self.wait_for_consumers(settle_until)) };
+        let has_timed_out = tokio::select! {
+            biased;
+            () = self.calls.idle() => false,
+            _ = timeout => true,
         };
-        if self.runtime.clock.timeout(DRAIN_TIMEOUT, finished).await.is_err() {
+        if has_timed_out {
             tracing::warn!("shutdown timed out; aborted the calls still in progress");
         }
 
+        // The responders have served the other nodes so far, so they need their own time even if a call is stuck.
+        if let Phase::Stopping(gateway) = self.phase() {
+            gateway.messaging().drain_responders(grace / 4).await;
+        }
+
         self.raise_final_stop();
+    }
+
+    /// Waits until consumers have settled their messages or `deadline` has passed, and their streams have had time to end.
+    async fn wait_for_consumers(&self, deadline: Instant) {
+        let Phase::Stopping(gateway) = self.phase() else { return };
+        let clock = &self.runtime.clock;
+        let settlements = gateway.settlements();
+        if settlements.has_holders() {
+            let max_seconds = deadline.since(clock.now()).as_secs_f64().round();
+            tracing::info!(max_seconds, "waiting for consumers to settle their messages; the rest is delivered again");
+        }
+
+        while settlements.has_holders() && clock.now() < deadline {
+            clock.sleep(SETTLEMENT_CHECK_INTERVAL).await;
+        }
+        clock.sleep(STREAM_END_TIMEOUT).await;
     }
 
     /// Watches the node for stalls once it has started. It never returns.

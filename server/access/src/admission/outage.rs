@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use kubemq_gateway::stream::Stop;
 use kubemq_listener::accept::Options;
+use kubemq_runtime::Instant;
 use kubemq_status::Outage;
 
 use super::{Admission, Phase};
@@ -86,10 +87,10 @@ impl Admission {
         self.disconnector.disconnect_all();
     }
 
-    /// Raises [`Self::stop`], also for the calls of clients.
-    pub(super) fn raise_stop(&self) {
+    /// Raises [`Self::stop`], also for the calls of clients. They may settle their messages until `settle_until`.
+    pub(super) fn raise_stop(&self, settle_until: Instant) {
         self.stop.raise();
-        self.call_stops.read().stop.raise();
+        self.call_stops.read().stop.raise_for_shutdown(settle_until);
     }
 
     /// Raises [`Self::final_stop`], also for the calls of clients.

@@ -363,8 +363,8 @@ async fn check(call: &Call, name: String, spec: Spec, warnings: Vec<String>) -> 
         Problem::all_invalid(fields.into_iter().map(|InvalidField { pointer, text }| (format!("/spec{pointer}"), text)))
     })?;
     // A node of an older version could be assigned the binding, and would find it invalid.
-    let has_list = |name: &str| read.binding.targets.iter().any(|end| end.values.has(name));
-    if has_list("ignore_fields") || has_list("allowed_hosts") {
+    let has_property = |name: &str| read.binding.targets.iter().any(|end| end.values.has(name));
+    if ["ignore_fields", "allowed_hosts", "retry_after"].into_iter().any(has_property) {
         require_feature(&call.session, Feature::BindingLists).await?;
     }
     if read.has_url_path {

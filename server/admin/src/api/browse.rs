@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kubemq_api::{
     AsOfQuery, Browse, BrowsePage, BrowseStart, BrowseState, CausePage, ChannelKind, DeadLetterCause, DeadLetterSource,
-    KafkaHeader, KafkaRecord, Message, MessageHolder, MessagePartition, MessagePolicy, MessageStatus,
+    KafkaHeader, KafkaRecord, Message, MessageHolder, MessagePartition, MessagePolicy, MessageStatus, Restriction,
 };
 use kubemq_formats::{Partition, Policy};
 use kubemq_gateway::send::DeadLetter;
@@ -17,7 +17,7 @@ use serde::Deserialize;
 use super::extract::{ChannelPath, Json, Path, Query, as_of};
 use super::routes::{Routes, routes};
 use super::{Call, Problem};
-use crate::describe::{api_kind, broker_kind};
+use crate::describe::{api_kind, api_restriction, broker_kind};
 use crate::time;
 
 pub(super) fn routes() -> Routes {
@@ -258,7 +258,20 @@ fn with_status(call: &Call, message: Message, status: browse::MessageStatus) -> 
         browse::MessageStatus::BackingOff(until) => {
             Message { next_attempt_at: Some(time::format(until)), ..with(MessageStatus::BackingOff) }
         }
-        browse::MessageStatus::InFlight(holder) => {
+        browse::MessageStatus::Postponed(until) => Message {
+            limited_by: Some(Restriction::MessageWait),
+            next_attempt_at: Some(time::format(until)),
+            ..with(MessageStatus::BackingOff)
+        },
+        browse::MessageStatus::Restricted(restriction, until) => {
+            let restriction = api_restriction(restriction);
+            // The messages of a paused queue count as ready.
+            let status =
+                if restriction == Restriction::QueuePause { MessageStatus::Ready } else { MessageStatus::Limited };
+
+            Message { limited_by: Some(restriction), next_attempt_at: until.map(time::format), ..with(status) }
+        }
+        browse::MessageStatus::InFlight { holder, lease_end } => {
             let holder = holder.map(|holder| {
                 let held_nanos = u64::try_from(holder.held_for.as_nanos()).unwrap_or(u64::MAX);
                 MessageHolder {
@@ -268,7 +281,7 @@ fn with_status(call: &Call, message: Message, status: browse::MessageStatus) -> 
                     since: time::format(call.now().saturating_sub(held_nanos)),
                 }
             });
-            Message { holder, ..with(MessageStatus::InFlight) }
+            Message { holder, lease_until: lease_end.map(time::format), ..with(MessageStatus::InFlight) }
         }
     }
 }

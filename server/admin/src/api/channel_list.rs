@@ -86,7 +86,7 @@ impl ChannelsView {
         let deadline = call.session.after(READ_TIMEOUT);
         let describe = |channel: ChannelFigures| async move {
             let oldest_at = clock.timeout_at(deadline, self.oldest_at(&channel)).await.ok().flatten();
-            Self::describe(&channel, oldest_at)
+            self.describe(&channel, oldest_at)
         };
         stream::iter(channels).map(describe).buffered(CONCURRENT_READS).collect().await
     }
@@ -96,15 +96,20 @@ impl ChannelsView {
         self.inventory.stored_at(channel.oldest?).await
     }
 
-    pub(super) fn describe(channel: &ChannelFigures, oldest_at: Option<u64>) -> Channel {
+    pub(super) fn describe(&self, channel: &ChannelFigures, oldest_at: Option<u64>) -> Channel {
+        let counts = channel.counts();
+
         Channel {
             kind: api_kind(channel.kind),
             name: channel.name.as_ref().to_owned(),
-            ready: channel.ready(),
-            in_flight: channel.in_flight(),
-            backing_off: channel.backing_off,
-            behind_key: channel.behind_key(),
+            ready: counts.ready,
+            in_flight: counts.in_flight,
+            backing_off: channel.backlog.backing_off,
+            behind_key: counts.behind_key,
+            limited: counts.limited,
             paused: channel.is_paused,
+            paused_keys: channel.backlog.paused_keys,
+            wait_until: self.inventory.wait_end(channel).map(time::format),
             mirror: channel.is_mirror,
             delayed: channel.totals.delayed,
             bytes: channel.sizes.original,

@@ -58,7 +58,7 @@ async fn get_channel(call: Call, Path(path): Path<ChannelPath>) -> Result<Json<C
     let topic = Some(call.gateway.state().topic_of(name)).filter(|topic| kind == Kind::EventsStore && *topic != name);
 
     Ok(Json(ChannelDetails {
-        channel: ChannelsView::describe(&figures, oldest_at),
+        channel: view.describe(&figures, oldest_at),
         as_of: figures.as_of.map(|as_of| as_of.to_string()),
         partition_of: topic.map(str::to_owned),
         first_sequence: figures.oldest.map(|oldest| oldest.sequence),

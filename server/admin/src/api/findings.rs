@@ -137,7 +137,7 @@ fn of_capacity(name: String, report: &NodeReport) -> Option<Finding> {
         ),
         _ if report.holds_back_delayed => (
             Severity::Warning,
-            "delivers delayed messages late: those that are due already fill half of its index".to_owned(),
+            "delivers delayed messages late in queues with many unread ones: its index is half full".to_owned(),
             "Consume or purge the queues with many delayed messages, or raise `limits.index`.",
         ),
         Some(free) if report.is_disk_low => {
@@ -390,12 +390,19 @@ struct Unattended {
     waiting: u64,
 }
 
+/// A worker that holds a lease need not be connected, and a queue that may deliver nothing needs no consumer.
+fn lacks_consumers(queue: &ChannelFigures) -> bool {
+    let is_attended = queue.activity.consumers > 0 || queue.backlog.leases > 0;
+
+    queue.waiting > 0 && !is_attended && !queue.backlog.is_only_limited(queue.activity.in_flight, false)
+}
+
 impl Suspects {
     pub(super) fn consider(&mut self, channel: ChannelFigures) {
         let (code, longest) = match channel.kind {
             Kind::Queue if channel.is_paused => (FindingCode::QueuePaused, &mut self.paused),
             Kind::Queue if channel.dead_letters > 0 => (FindingCode::DeadLetters, &mut self.dead_letters),
-            Kind::Queue if channel.waiting > 0 && channel.activity.consumers == 0 => {
+            Kind::Queue if lacks_consumers(&channel) => {
                 let queue = Unattended { name: channel.name, waiting: channel.waiting };
                 return self.unattended.extend(channel.oldest.map(|oldest| (oldest, queue)));
             }

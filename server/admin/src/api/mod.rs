@@ -31,6 +31,7 @@ mod findings;
 mod groups;
 mod import_file;
 mod jobs;
+mod keys;
 mod mirrors;
 mod openapi;
 mod overview;
@@ -95,6 +96,7 @@ fn described_routes() -> Routes {
         .merge(groups::routes())
         .merge(import_file::routes())
         .merge(jobs::routes())
+        .merge(keys::routes())
         .merge(mirrors::routes())
         .merge(overview::routes())
         .merge(pauses::routes())

@@ -87,10 +87,12 @@ fn add(totals: &mut OverviewTotals, channel: &ChannelFigures) {
     totals.sent += channel.sent();
     totals.delivered += channel.delivered();
     if channel.kind == Kind::Queue {
-        totals.ready += channel.ready();
-        totals.backing_off += channel.backing_off;
-        totals.behind_key += channel.behind_key();
-        totals.in_flight += channel.in_flight();
+        let counts = channel.counts();
+        totals.ready += counts.ready;
+        totals.backing_off += channel.backlog.backing_off;
+        totals.behind_key += counts.behind_key;
+        totals.limited += counts.limited;
+        totals.in_flight += counts.in_flight;
         totals.dead_letters += channel.dead_letters;
     }
 }

@@ -180,7 +180,9 @@ impl From<Error> for Problem {
                 let detail = format!("you lack the right `{}` on {channel}: ask an admin to grant it", action.name());
                 Self::new(StatusCode::FORBIDDEN, detail)
             }
-            Error::IsMirror | Error::ChannelReplaced => Self::new(StatusCode::CONFLICT, text),
+            Error::IsMirror | Error::ChannelReplaced | Error::RuleNeedsUpgrade(_) => {
+                Self::new(StatusCode::CONFLICT, text)
+            }
             Error::CredentialsExpired => Self::new(StatusCode::UNAUTHORIZED, text),
             Error::Unconfirmed | Error::Interrupted => Self::new(StatusCode::GATEWAY_TIMEOUT, text),
             Error::ShuttingDown => Self::unavailable(text),
@@ -188,9 +190,12 @@ impl From<Error> for Problem {
             | Error::IndexFull
             | Error::TooManyChannels
             | Error::QueueFull
+            | Error::KeyFull(_)
             | Error::Quota(_)
             | Error::TooManyKeys => Self::new(StatusCode::INSUFFICIENT_STORAGE, text),
             Error::ChannelName
+            | Error::Postponement(_)
+            | Error::MalformedReceipt
             | Error::ChannelWildcard
             | Error::ChannelWhiteSpace
             | Error::ChannelEndsWithDot

@@ -48,14 +48,15 @@ impl Conditions {
 /// The channels of one sample that need watching.
 #[derive(Default)]
 pub(super) struct Candidates {
-    /// The queues with messages in flight, each with a counter that rises with every settlement.
+    /// The queues with messages in flight that have no heartbeat, each with a counter that rises with every settlement.
     holding: Vec<(Arc<str>, u64)>,
     stored_events: Vec<Arc<str>>,
 }
 
 impl Candidates {
     pub(super) fn consider(&mut self, channel: &ChannelFigures) {
-        if channel.kind == Kind::Queue && channel.in_flight() > 0 && self.holding.len() < MAX_WATCHED {
+        let may_be_stuck = channel.held() > channel.activity.extended;
+        if channel.kind == Kind::Queue && may_be_stuck && self.holding.len() < MAX_WATCHED {
             self.holding.push((Arc::clone(&channel.name), channel.totals.settled + channel.totals.redelivered));
         }
         if channel.kind == Kind::EventsStore && channel.waiting >= MIN_LAG && self.stored_events.len() < MAX_WATCHED {

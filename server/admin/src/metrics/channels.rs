@@ -24,7 +24,7 @@ const EVENTS_STORE_METRICS: [&str; 3] = ["kubemq_messages_expired", "kubemq_mess
 /// This metric is not reported for queues, because a polling consumer is not a subscriber.
 const CLIENTS_METRIC: &str = "kubemq_clients_count";
 
-const CHANNEL_METRICS: [ChannelMetric; 9] = [
+const CHANNEL_METRICS: [ChannelMetric; 12] = [
     ChannelMetric {
         name: "kubemq_messages_expired",
         help: "expired messages, by node, type, side and channel",
@@ -52,6 +52,27 @@ const CHANNEL_METRICS: [ChannelMetric; 9] = [
         kind: MetricType::GAUGE,
         side: "send",
         read: |stats| stats.behind_key,
+    },
+    ChannelMetric {
+        name: "kubemq_messages_limited",
+        help: "messages that a limit, a wait or the pause of a key holds back; 0 on a follower",
+        kind: MetricType::GAUGE,
+        side: "send",
+        read: |stats| stats.limited,
+    },
+    ChannelMetric {
+        name: "kubemq_queue_limited",
+        help: "1 while messages wait for a limit, a wait or a paused key, and none for a consumer; 0 on a follower",
+        kind: MetricType::GAUGE,
+        side: "send",
+        read: |stats| stats.limited_queues,
+    },
+    ChannelMetric {
+        name: "kubemq_queue_paused_keys",
+        help: "keys of a queue whose deliveries are paused",
+        kind: MetricType::GAUGE,
+        side: "send",
+        read: |stats| stats.paused_keys,
     },
     ChannelMetric {
         name: "kubemq_queue_paused",

@@ -31,7 +31,7 @@ impl MessageStats {
     async fn read(sources: &MetricSources) -> Self {
         let gateway = &sources.gateway;
         let mut state = StateStats::read(gateway, &mut sources.channel_sums.lock());
-        state.count_behind_keys(gateway).await;
+        state.count_backlogs(gateway).await;
         for (queue, age) in sources.ages.read(gateway).await {
             if let Some(stats) = state.queues.get_mut(&queue) {
                 stats.oldest = Some(Duration::from_nanos(age));

@@ -27,12 +27,13 @@ use kubemq_port_kafka::Kafka;
 use kubemq_proto::subscribe::{CompatibilityMode, Position};
 use kubemq_raft::Status;
 use kubemq_replica::connection::Connection;
-use kubemq_replica::{NodeStatus, Replica, StateReader};
+use kubemq_replica::{NodeStatus, Proposer, Replica, StateReader};
 use kubemq_runtime::sync::watch;
 
 use super::failure::{classify, classify_stored};
 use super::mirror::NodeMirrors;
 use super::own_address;
+use super::queue_waits::QueueWaits;
 use super::saved_value::ReplicatedValue;
 use super::stored::{QueueConsumer, StoredEvents};
 use super::tenure::Tenure;
@@ -47,6 +48,7 @@ pub struct NodeBroker {
     kafka: Kafka,
     store: BindingStore,
     state: StateReader,
+    proposer: Proposer,
     status: NodeStatus,
     access: Access,
     address: SocketAddr,
@@ -63,6 +65,7 @@ impl NodeBroker {
         Self {
             store: BindingStore::new(replica, &gateway),
             state: replica.state(),
+            proposer: replica.proposer(),
             status: replica.status(),
             gateway,
             kafka,
@@ -96,6 +99,7 @@ impl LocalBroker for NodeBroker {
             session,
             kafka: self.kafka.clone(),
             state: self.state.clone(),
+            proposer: self.proposer.clone(),
             status: self.status.clone(),
             name: client.into(),
             tenure: self.tenure.clone(),
@@ -171,6 +175,7 @@ struct Client {
     /// Sends the messages that already have a client id.
     relay: Relay,
     state: StateReader,
+    proposer: Proposer,
     status: NodeStatus,
     name: String,
     tenure: Option<Arc<Tenure>>,
@@ -319,7 +324,10 @@ impl Broker for Client {
         if pattern == Pattern::Queue {
             let consumer =
                 self.session.receiver().consumer(self.name.clone(), subscription.channel.clone()).map_err(classify)?;
-            return Ok(Box::new(QueueConsumer::new(consumer, self.state.clone()).with_tenure(self.tenure.clone())));
+            let clock = self.session.runtime().clock.clone();
+            let waits = QueueWaits::new(self.state.clone(), self.proposer.clone(), clock);
+            let consumer = QueueConsumer::new(consumer, self.state.clone(), waits);
+            return Ok(Box::new(consumer.with_tenure(self.tenure.clone())));
         }
 
         // Events that were received but not processed when the binding stops are delivered again.

@@ -15,9 +15,11 @@ pub(super) fn classify(error: Error) -> Failure {
         Error::NoSpace
         | Error::IndexFull
         | Error::QueueFull
+        | Error::KeyFull(_)
         | Error::IsMirror
         | Error::Quota(_)
         | Error::TooManyKeys
+        | Error::RuleNeedsUpgrade(_)
         | Error::Unavailable(
             Unavailable::NotLeader
             | Unavailable::DiskStalled

@@ -6,6 +6,7 @@ mod failure;
 mod mirror;
 mod offline;
 mod own_address;
+mod queue_waits;
 mod queue_watch;
 mod saved_value;
 mod stored;

@@ -1,14 +1,16 @@
 //! Consumes stored messages for a binding, from a queue or from an events store.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use futures_util::future::{join_all, poll_fn};
-use kubemq_connectors::Failure;
-use kubemq_connectors::broker::{Delivery, LocalQueue, Pattern, Policy, QueueChanges, QueueRule, StoredConsumer};
+use kubemq_connectors::broker::{
+    Delivery, LocalQueue, Pattern, Policy, QueueChanges, QueueRule, QueueWait, StoredConsumer,
+};
+use kubemq_connectors::{Failure, Message};
 use kubemq_formats::Dequeued;
 use kubemq_gateway::events::{StoredSubscription, WriteProgress};
 use kubemq_gateway::receive::{Consumer, Fetch};
@@ -16,12 +18,14 @@ use kubemq_gateway::settle::Held;
 use kubemq_policy::access::Action;
 use kubemq_policy::rules::OrderSource;
 use kubemq_replica::StateReader;
+use kubemq_replica::response_budget::MemoryReservation;
 use kubemq_runtime::{Clock, Instant};
 use kubemq_status::traffic::TrafficRow;
 use parking_lot::Mutex;
 
 use super::broker::to_message;
 use super::failure::classify;
+use super::queue_waits::QueueWaits;
 use super::queue_watch::QueueWatch;
 use super::tenure::Tenure;
 
@@ -45,14 +49,16 @@ pub(super) struct QueueConsumer {
     held: Mutex<Vec<Held>>,
     /// Locked after `held`.
     watch: Mutex<QueueWatch>,
+    /// `None` for a return queue, in which operators could neither see nor end a wait.
+    waits: Option<Mutex<QueueWaits>>,
     /// When it last found no later messages of the keys that it holds.
     without_successors_at: Mutex<Option<Instant>>,
     tenure: Option<Arc<Tenure>>,
 }
 
 impl QueueConsumer {
-    pub(super) fn new(consumer: Consumer, state: StateReader) -> Self {
-        Self { row: Some(consumer.traffic()), ..Self::without_traffic(consumer, state) }
+    pub(super) fn new(consumer: Consumer, state: StateReader, waits: QueueWaits) -> Self {
+        Self { row: Some(consumer.traffic()), waits: Some(Mutex::new(waits)), ..Self::without_traffic(consumer, state) }
     }
 
     /// Returns a consumer that does not appear in the traffic counters.
@@ -64,6 +70,7 @@ impl QueueConsumer {
             state,
             held: Mutex::default(),
             watch: Mutex::default(),
+            waits: None,
             without_successors_at: Mutex::default(),
             tenure: None,
         }
@@ -132,6 +139,9 @@ impl QueueConsumer {
             row.add(messages.len() as u64, bytes, self.clock.wall());
         }
 
+        // The binding has the messages now, and bounds them itself. Those that it sets aside must not use up the memory for
+        // the responses to other consumers.
+        held.memory = MemoryReservation::default();
         self.watch.lock().add(&self.state, &held);
         self.held.lock().push(held);
         Ok(messages.into_iter().zip(priorities).map(|(message, priority)| delivery(message, priority)).collect())
@@ -152,6 +162,15 @@ impl StoredConsumer for QueueConsumer {
     fn is_ordered_by_key(&self) -> bool {
         let settings = self.state.rules().resolve(Pattern::Queue, self.consumer.channel());
         settings.is_some_and(|settings| matches!(settings.order, Some(OrderSource::Key(_))))
+    }
+
+    fn key_of<'a>(&self, message: &'a Message) -> Option<&'a str> {
+        let settings = self.state.rules().resolve(Pattern::Queue, self.consumer.channel())?;
+
+        match &settings.key_by()?.name {
+            Some(tag) => message.tags.get(tag).map(String::as_str),
+            None => Some(&message.metadata),
+        }
     }
 
     async fn receive_with_successors(&self, max_messages: usize, wait: Duration) -> Result<Vec<Delivery>, Failure> {
@@ -243,6 +262,38 @@ impl LocalQueue for QueueConsumer {
             held.release(sequences);
             !held.is_settled()
         });
+    }
+
+    fn has_rate(&self) -> bool {
+        let settings = self.state.rules().resolve(Pattern::Queue, self.consumer.channel());
+
+        settings.is_some_and(|it| it.delivery_limits.rate.or(it.delivery_limits.rate_per_key).is_some())
+    }
+
+    fn of_paused_keys(&self) -> BTreeSet<u64> {
+        self.held.lock().iter().flat_map(Held::of_paused_keys).collect()
+    }
+
+    fn is_keyed_by(&self, tag: &str) -> bool {
+        let settings = self.state.rules().resolve(Pattern::Queue, self.consumer.channel());
+        settings.is_some_and(|settings| settings.key_by().is_some_and(|key| key.name.as_deref() == Some(tag)))
+    }
+
+    fn postpone(&self, wait: QueueWait) {
+        let Some(waits) = &self.waits else { return };
+        let Some(queue) = self.held.lock().last().and_then(Held::channel_id) else { return };
+
+        waits.lock().begin(queue, wait);
+    }
+
+    fn end_wait(&self, id: u64) {
+        if let Some(waits) = &self.waits {
+            waits.lock().end(id);
+        }
+    }
+
+    fn take_ended_waits(&self) -> BTreeSet<u64> {
+        self.waits.as_ref().map(|waits| waits.lock().take_ended_early()).unwrap_or_default()
     }
 }
 

@@ -15,15 +15,16 @@ use std::sync::Arc;
 pub use self::batches::BatchSlice;
 pub use self::kafka::ChannelKafka;
 pub use self::packs::ChannelPacks;
-use self::quotas::QuotaState;
 pub use self::sizes::{CertainSize, Piece, PieceKind};
-use crate::copies::{Copies, MessageCopy, RemovedCopies};
+use crate::copies::{Copies, KeyedCounts, MessageCopy, RemovedCopies};
 use crate::cursors::{Cursors, SubscriberKey};
 use crate::failed_deliveries::FailedDeliveries;
+use crate::jobs::Jobs;
 use crate::name::{ChannelId, Kind};
 use crate::operation::{Deferral, MoveItem};
 use crate::options::DeliveryOrder;
 use crate::packed::Packed;
+use crate::quota_table::QuotaSet;
 use crate::reference::Reference;
 use crate::runs::{Run, RunLookup, Runs, SealedBlock};
 use crate::sequences::Sequences;
@@ -32,7 +33,7 @@ use crate::timer::after;
 use crate::topic::TopicState;
 
 /// Memory used by an empty channel, excluding its name: the struct and its slots in two trees and a hash map.
-const CHANNEL_BYTES: u64 = 368;
+const CHANNEL_BYTES: u64 = 376;
 
 /// A channel's counters since it was created. They saturate instead of overflowing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -194,16 +195,25 @@ pub struct Channel {
     pub(crate) copies: Copies,
     pub(crate) cursors: Cursors,
     pub(crate) failed_deliveries: FailedDeliveries,
+    pub(crate) jobs: Jobs,
     /// `None` unless the channel has served as a Kafka topic or partition.
     pub(crate) topic: Option<Box<TopicState>>,
-    /// `None` unless some of its events have been packed. Their sequences count as settled.
-    pub(crate) packed: Option<Arc<Packed>>,
     /// The number and the size of the unsettled messages.
     waiting: u64,
     waiting_bytes: u64,
-    quota_state: Option<Box<QuotaState>>,
+    rare: Option<Box<RareParts>>,
     pub(crate) totals: Totals,
     pub(crate) last_activity: u64,
+}
+
+/// What few channels need, so that the others spend only one pointer on it.
+#[derive(Clone, Debug, Default)]
+struct RareParts {
+    quotas: QuotaSet,
+    /// It is counted even without a quota, because the timers may be evicted by the time that one is set.
+    delayed_bytes: u64,
+    /// `None` unless some events have been packed. Their sequences count as settled.
+    packed: Option<Arc<Packed>>,
 }
 
 impl ChannelId {
@@ -228,11 +238,11 @@ impl Channel {
             copies: Copies::default(),
             cursors: Cursors::default(),
             failed_deliveries: FailedDeliveries::default(),
+            jobs: Jobs::default(),
             topic: None,
-            packed: None,
             waiting: 0,
             waiting_bytes: 0,
-            quota_state: None,
+            rare: None,
             totals: Totals::default(),
             last_activity: time,
         }
@@ -385,28 +395,47 @@ impl Channel {
         self.ordered > 0
     }
 
+    /// Counts the unsettled messages that have a key.
+    #[must_use]
+    #[inline]
+    pub fn keyed(&self) -> KeyedCounts {
+        self.copies.keyed()
+    }
+
+    /// Returns the queue's keys, waits and leases.
+    #[must_use]
+    #[inline]
+    pub fn jobs(&self) -> &Jobs {
+        &self.jobs
+    }
+
     /// Returns the delivery order of a message.
     #[must_use]
     pub fn order(&self, sequence: u64) -> DeliveryOrder {
         self.has_ordered().then(|| self.copy(sequence)).flatten().map(MessageCopy::order).unwrap_or_default()
     }
 
-    /// Returns the time, in nanoseconds, before which a message must not be delivered; 0 if it never backed off.
+    /// Returns the time, in nanoseconds, before which a message must not be delivered; 0 if it never backed off and was
+    /// never postponed. Its key or its queue may wait longer.
     #[must_use]
     pub fn not_before(&self, sequence: u64) -> u64 {
-        self.failed_deliveries.not_before(sequence)
+        self.failed_deliveries.not_before(sequence).max(self.jobs.message_wait_end(sequence))
     }
 
-    /// Whether any unsettled message has backed off.
+    /// Whether any unsettled message has backed off or was postponed.
     #[must_use]
     pub fn has_backoffs(&self) -> bool {
-        self.failed_deliveries.backoffs().next().is_some()
+        self.failed_deliveries.backoffs().chain(self.jobs.message_waits()).next().is_some()
     }
 
-    /// Counts the messages that are backing off at `time`.
+    /// Counts the messages that are backing off or postponed at `time`.
     #[must_use]
     pub fn backing_off(&self, time: u64) -> u64 {
-        self.failed_deliveries.backoffs().filter(|(_, not_before)| *not_before > time).count() as u64
+        let backoffs = self.failed_deliveries.backoffs().filter(|(_, end)| *end > time);
+        let is_only_postponed =
+            |(sequence, end): &(u64, u64)| *end > time && self.failed_deliveries.not_before(*sequence) <= time;
+
+        (backoffs.count() + self.jobs.message_waits().filter(is_only_postponed).count()) as u64
     }
 
     /// Returns the body reference and size of a message that is being moved. The result is the same on every node,
@@ -512,17 +541,18 @@ impl Channel {
             + self.cursors.index_bytes()
             + self.failed_deliveries.index_bytes()
             + self.topic.as_ref().map_or(0, |topic| topic.index_bytes())
-            + self.packed.as_ref().map_or(0, |packed| packed.index_bytes())
+            + self.packs().packed().map_or(0, Packed::index_bytes)
     }
 
-    /// Returns the memory used by messages with a key, a priority or a backoff.
+    /// Returns the memory used by messages with a key, a priority, a backoff, a wait or a lease.
     #[must_use]
     pub fn key_bytes(&self) -> u64 {
-        self.ordered_bytes() + self.failed_deliveries.key_bytes()
+        self.ordered_bytes() + self.failed_deliveries.key_bytes() + self.jobs.bytes()
     }
 
     /// Returns the memory used by copies without a key or a priority.
-    pub(crate) fn copy_bytes(&self) -> u64 {
+    #[must_use]
+    pub fn copy_bytes(&self) -> u64 {
         self.copies.index_bytes() - self.ordered_bytes()
     }
 
@@ -558,6 +588,9 @@ impl Channel {
         let sequence = self.next;
         let bytes = u64::from(copy.bytes);
         self.ordered += u32::from(copy.is_ordered());
+        if let Some(key) = copy.order().full_key() {
+            self.jobs.add_message(key);
+        }
         self.copies.push(MessageCopy { sequence, ..copy });
         self.record_stored(1, bytes);
         sequence
@@ -583,7 +616,7 @@ impl Channel {
 
     /// Removes all messages from `first` to `last`, inclusive.
     pub(crate) fn settle(&mut self, first: u64, last: u64, removed: &mut Removed) {
-        if self.packed.is_some() {
+        if self.packs().packed().is_some() {
             self.settle_packed(&(first..last.saturating_add(1)), removed);
         }
         self.settle_unpacked(first, last, removed);
@@ -597,8 +630,10 @@ impl Channel {
             let to = self.settled.next_settled(from, end);
             self.settled.mark(from, to, self.next);
             self.failed_deliveries.settle(from, to);
+            self.jobs.settle(from..to);
             let (runs, run_bytes) = self.runs.settle(from, to, &self.copies, &mut removed.dropped);
-            let RemovedCopies { count: copies, bytes: copy_bytes, ordered } = self.copies.settle(from, to);
+            let RemovedCopies { count: copies, bytes: copy_bytes, ordered } =
+                self.copies.settle(from, to, |key| self.jobs.remove_message(key));
             self.ordered -= ordered;
             debug_assert_eq!(runs + copies, to - from, "every unsettled sequence is in a run or a copy");
             self.reduce_savings(to - from, run_bytes + copy_bytes);

@@ -17,18 +17,23 @@ pub struct ChannelPacks<'a> {
 }
 
 impl<'a> ChannelPacks<'a> {
+    #[inline]
+    pub(crate) fn packed(self) -> Option<&'a Packed> {
+        self.channel.rare.as_ref()?.packed.as_deref()
+    }
+
     /// Returns the packs of a topic's channel, oldest events first. A partition's events are in those of its topic.
     #[must_use]
     pub fn list(self) -> &'a VecDeque<Pack> {
         static NONE: VecDeque<Pack> = VecDeque::new();
 
-        self.channel.packed.as_ref().map_or(&NONE, |packed| packed.packs())
+        self.packed().map_or(&NONE, Packed::packs)
     }
 
     /// Returns the size of [`ChannelPacks::list`] in the log.
     #[must_use]
     pub fn stored_bytes(self) -> u64 {
-        self.channel.packed.as_ref().map_or(0, |packed| packed.pack_bytes())
+        self.packed().map_or(0, Packed::pack_bytes)
     }
 
     /// Returns the objects of the packs that are offloaded.
@@ -49,14 +54,14 @@ impl<'a> ChannelPacks<'a> {
     }
 
     fn offloaded(self) -> Option<&'a Offloaded> {
-        self.channel.packed.as_ref()?.offloaded.as_deref()
+        self.packed()?.offloaded.as_deref()
     }
 
     /// Returns the amount of the retained events that are packed.
     #[must_use]
     #[inline]
     pub fn size(self) -> Size {
-        self.channel.packed.as_ref().map_or(Size::default(), |packed| packed.sizes.total())
+        self.packed().map_or(Size::default(), |packed| packed.sizes.total())
     }
 
     /// Estimates the amount of the retained events among `sequences` that are packed.
@@ -69,7 +74,7 @@ impl<'a> ChannelPacks<'a> {
     #[must_use]
     #[inline]
     pub fn sequences(self) -> Option<Range<u64>> {
-        let spans = self.channel.packed.as_ref()?.sizes.spans();
+        let spans = self.packed()?.sizes.spans();
 
         Some(spans.front()?.sequences.start..spans.back()?.sequences.end)
     }
@@ -103,13 +108,13 @@ impl<'a> ChannelPacks<'a> {
     }
 
     pub(super) fn whole_spans(self, sequences: &Range<u64>) -> impl Iterator<Item = &'a SizeSpan> + use<'a> {
-        self.channel.packed.as_ref().map(|packed| packed.sizes.touching(sequences)).into_iter().flatten()
+        self.packed().map(|packed| packed.sizes.touching(sequences)).into_iter().flatten()
     }
 
     /// Returns the first packed events among `sequences`, up to about `max_count` of them or `max_bytes`.
     #[must_use]
     pub fn plan(self, sequences: Range<u64>, max_count: u64, max_bytes: u64) -> Option<PackedRange> {
-        let sizes = &self.channel.packed.as_ref()?.sizes;
+        let sizes = &self.packed()?.sizes;
         let range = sizes.plan(sequences, max_count, max_bytes)?;
 
         Some(if self.channel.has_aborts() { sizes.allow_for_gaps(range, max_count, max_bytes) } else { range })
@@ -118,17 +123,17 @@ impl<'a> ChannelPacks<'a> {
     /// Returns how far a topic is compacted.
     #[must_use]
     pub fn clean_point(self) -> CleanPoint {
-        self.channel.packed.as_ref().map_or(CleanPoint::default(), |packed| packed.clean_point)
+        self.packed().map_or(CleanPoint::default(), |packed| packed.clean_point)
     }
 
     /// Returns how many events compaction has removed from this channel.
     #[must_use]
     pub fn compacted(self) -> u64 {
-        self.channel.packed.as_ref().map_or(0, |packed| packed.compacted)
+        self.packed().map_or(0, |packed| packed.compacted)
     }
 
     pub(crate) fn spans(self, sequences: Range<u64>) -> impl Iterator<Item = SizeSpan> + 'a {
-        self.channel.packed.as_ref().map(|packed| packed.sizes.within(sequences)).into_iter().flatten()
+        self.packed().map(|packed| packed.sizes.within(sequences)).into_iter().flatten()
     }
 
     /// Returns where the gap of aborted records before `first` starts, if packed events precede it. It joins the next
@@ -186,7 +191,7 @@ impl Channel {
     }
 
     pub(crate) fn packed_mut(&mut self) -> &mut Packed {
-        Arc::make_mut(self.packed.get_or_insert_default())
+        Arc::make_mut(self.rare.get_or_insert_default().packed.get_or_insert_default())
     }
 
     /// Moves the events below `end` from the runs to the packed prefix. `size` is theirs, with that of any that were

@@ -4,49 +4,41 @@ use super::Channel;
 use crate::quota::QuotaUsage;
 use crate::quota_table::QuotaSet;
 
-/// A channel has this only once it has had a quota or a delayed message.
-#[derive(Clone, Debug, Default)]
-pub(super) struct QuotaState {
-    quotas: QuotaSet,
-    /// It is counted even without a quota, because the timers may be evicted by the time that one is set.
-    delayed_bytes: u64,
-}
-
 impl Channel {
     #[inline]
     pub(crate) fn quotas(&self) -> QuotaSet {
-        self.quota_state.as_ref().map_or(QuotaSet::default(), |state| state.quotas)
+        self.rare.as_ref().map_or(QuotaSet::default(), |rare| rare.quotas)
     }
 
     pub(crate) fn set_quotas(&mut self, quotas: QuotaSet) {
         if quotas != self.quotas() {
-            self.quota_state.get_or_insert_default().quotas = quotas;
+            self.rare.get_or_insert_default().quotas = quotas;
         }
     }
 
     /// Returns what the channel counts against each of its quotas. A partition's events count in its topic.
     #[inline]
     pub(crate) fn quota_usage(&self) -> QuotaUsage {
-        let Some(state) = &self.quota_state else { return QuotaUsage::default() };
+        let Some(rare) = &self.rare else { return QuotaUsage::default() };
         if self.is_partition() {
             return QuotaUsage { bytes: 0, channels: 1 };
         }
 
         let stored = self.packs().stored_bytes().saturating_add(self.unpacked_stored_bytes());
-        QuotaUsage { bytes: stored.saturating_add(state.delayed_bytes), channels: 1 }
+        QuotaUsage { bytes: stored.saturating_add(rare.delayed_bytes), channels: 1 }
     }
 
     pub(crate) fn add_delayed_bytes(&mut self, bytes: u32) {
-        let state = self.quota_state.get_or_insert_default();
-        state.delayed_bytes = state.delayed_bytes.saturating_add(bytes.into());
+        let rare = self.rare.get_or_insert_default();
+        rare.delayed_bytes = rare.delayed_bytes.saturating_add(bytes.into());
     }
 
     /// Counts a message that is no longer delayed.
     pub(crate) fn count_delay_ended(&mut self, bytes: u32) {
         self.totals.delayed = self.totals.delayed.saturating_sub(1);
 
-        if let Some(state) = &mut self.quota_state {
-            state.delayed_bytes = state.delayed_bytes.saturating_sub(bytes.into());
+        if let Some(rare) = &mut self.rare {
+            rare.delayed_bytes = rare.delayed_bytes.saturating_sub(bytes.into());
         }
     }
 }

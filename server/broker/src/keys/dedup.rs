@@ -29,6 +29,13 @@ impl Window {
     }
 }
 
+/// The window that one send has started.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct DedupClaim {
+    pub(crate) key: KeyHash,
+    pub(crate) start: u64,
+}
+
 /// The keys under which channels have recently stored messages, used to detect duplicates.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DedupKeys {
@@ -46,13 +53,21 @@ impl DedupKeys {
         self.windows.get(&(key, channel)).filter(|window| time < window.end()).map(|window| window.start)
     }
 
-    /// Starts the window of a key that is new or has expired.
+    /// Starts the window of a key that is new or has expired, or whose delayed message is replaced.
     pub(crate) fn record(&mut self, channel: ChannelId, key: KeyHash, start: u64, window_ms: u64) {
         let key = (key, channel);
         let length_ms = u32::try_from(window_ms).unwrap_or(u32::MAX);
         if self.insert(key, Window { start, length_ms }) {
             // The replaced window may have been the shard's earliest.
             self.retain(key.shard(), |_, window| start < window.end());
+        }
+    }
+
+    /// Ends a window early, unless a later send has started another one for its key.
+    pub(super) fn forget(&mut self, channel: ChannelId, claim: DedupClaim) {
+        let key = (claim.key, channel);
+        if self.windows.get(&key).is_some_and(|window| window.start == claim.start) {
+            self.retain(key.shard(), |other, _| other != key);
         }
     }
 
@@ -67,11 +82,11 @@ impl DedupKeys {
         existed
     }
 
-    fn retain(&mut self, shard: u16, keep: impl Fn(ChannelId, Window) -> bool) {
+    fn retain(&mut self, shard: u16, keep: impl Fn(ChannelKey, Window) -> bool) {
         let counts = Arc::make_mut(&mut self.counts);
         let mut earliest = None::<u64>;
-        self.windows.retain(shard, |(_, channel), window| {
-            let is_kept = keep(*channel, *window);
+        self.windows.retain(shard, |(key, channel), window| {
+            let is_kept = keep((*key, *channel), *window);
             if is_kept {
                 earliest = Some(earliest.map_or(window.end(), |earliest| earliest.min(window.end())));
             } else if let Some(count) = counts.get_mut(channel).filter(|count| **count > 1) {
@@ -99,7 +114,7 @@ impl DedupKeys {
     /// Removes the keys of a deleted channel.
     pub(crate) fn forget_channel(&mut self, deleted: ChannelId) {
         if self.has_keys(deleted) {
-            (0..SHARDS).for_each(|shard| self.retain(shard, |channel, _| channel != deleted));
+            (0..SHARDS).for_each(|shard| self.retain(shard, |(_, channel), _| channel != deleted));
         }
     }
 

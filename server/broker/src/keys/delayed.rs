@@ -2,6 +2,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::dedup::DedupClaim;
 use super::table::{ChannelKey, SHARDS, Table};
 use crate::codec::{put_number, take_byte, take_number, take_number_u32};
 use crate::name::ChannelId;
@@ -30,6 +31,8 @@ enum Owner {
 const UNKNOWN: u8 = 0;
 const KEY: u8 = 1;
 const QUEUE: u8 = 2;
+/// The tag of an entry that holds a [`DedupClaim`] instead. Needs level 9.
+const CLAIM: u8 = 3;
 
 /// The delivery orders and keys of delayed messages, kept beside their timers.
 #[derive(Clone, Debug, Default)]
@@ -37,6 +40,8 @@ pub(crate) struct DelayedOptions {
     by_body: Table<Reference, Options>,
     /// The whole timer, so that it can be removed even if its block is evicted.
     by_key: Table<ChannelKey, Timer>,
+    /// The de-duplication windows that the messages in `by_key` have started.
+    claims: Table<ChannelKey, DedupClaim>,
 }
 
 impl DelayedOptions {
@@ -58,11 +63,34 @@ impl DelayedOptions {
         self.by_key.get(&(key, channel))
     }
 
+    /// Returns the delivery order of a delayed message.
+    pub(crate) fn order(&self, timer: &Timer) -> DeliveryOrder {
+        self.by_body.get(&timer.body).map(|options| options.order).unwrap_or_default()
+    }
+
+    /// Records the de-duplication window of a new timer, if it has both that and a key.
+    pub(crate) fn set_claim(&mut self, channel: ChannelId, key: Option<KeyHash>, claim: Option<DedupClaim>) {
+        if let Some((key, claim)) = key.zip(claim) {
+            self.claims.insert((key, channel), claim);
+        }
+    }
+
+    /// Returns the de-duplication window of the timer that has this key.
+    pub(super) fn claim(&self, channel: ChannelId, key: KeyHash) -> Option<DedupClaim> {
+        self.claims.get(&(key, channel))
+    }
+
+    /// Returns the key of the timer with this body.
+    pub(super) fn key_of(&self, body: Reference) -> Option<KeyHash> {
+        if let Owner::Key(key) = self.by_body.get(&body)?.owner { Some(key) } else { None }
+    }
+
     /// Forgets a timer that was released or canceled, and returns its delivery order.
     pub(crate) fn remove(&mut self, timer: &Timer) -> DeliveryOrder {
         let Some(Options { order, owner }) = self.by_body.remove(&timer.body) else { return DeliveryOrder::Arrival };
         if let Owner::Key(key) = owner {
             self.by_key.remove(&(key, timer.scheduled.channel));
+            self.claims.remove(&(key, timer.scheduled.channel));
         }
         order
     }
@@ -77,6 +105,7 @@ impl DelayedOptions {
                 }
                 is_kept
             });
+            self.claims.retain(shard, |(_, channel), _| exists(*channel));
             self.by_body.retain(shard, |_, options| !matches!(options.owner, Owner::Queue(id) if !exists(id)));
         }
     }
@@ -86,7 +115,7 @@ impl DelayedOptions {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        self.by_body.bytes() + self.by_key.bytes()
+        self.by_body.bytes() + self.by_key.bytes() + self.claims.bytes()
     }
 
     /// Encodes one shard as the contents of snapshot records. Each entry starts with the tag of its owner.
@@ -112,6 +141,13 @@ impl DelayedOptions {
                 put_number(out, number);
             }
         }));
+        records.extend(self.claims.encode(shard, |out, (key, channel), claim| {
+            out.put_u8(CLAIM);
+            key.encode(out);
+            put_number(out, channel.0);
+            claim.key.encode(out);
+            put_number(out, claim.start);
+        }));
         records
     }
 
@@ -119,6 +155,11 @@ impl DelayedOptions {
     pub(crate) fn restore(&mut self, record: &mut Bytes) -> Option<()> {
         while !record.is_empty() {
             let tag = take_byte(record).ok()?;
+            if tag == CLAIM {
+                self.restore_claim(record)?;
+                continue;
+            }
+
             let body = Reference::from_word(take_number(record).ok()?);
             let order = DeliveryOrder::decode(record).ok()?;
             let owner = match tag {
@@ -137,5 +178,14 @@ impl DelayedOptions {
             self.by_body.insert(body, Options { order, owner }).is_none().then_some(())?;
         }
         Some(())
+    }
+
+    /// Restores a claim, which follows the entry of its timer.
+    fn restore_claim(&mut self, record: &mut Bytes) -> Option<()> {
+        let key = (KeyHash::decode(record).ok()?, ChannelId(take_number(record).ok()?));
+        let claim = DedupClaim { key: KeyHash::decode(record).ok()?, start: take_number(record).ok()? };
+
+        self.by_key.get(&key)?;
+        self.claims.insert(key, claim).is_none().then_some(())
     }
 }

@@ -86,6 +86,10 @@ impl<K: Sharded, V: Copy> Table<K, V> {
         self.shards.get(usize::from(number))?.as_deref()
     }
 
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
     pub(super) fn get(&self, key: &K) -> Option<V> {
         self.shard(key.shard())?.get(&Packed(*key)).copied()
     }

@@ -4,10 +4,14 @@
 pub(super) const VERSION: u8 = 1;
 /// The format version of a publish with options. Without them, version 1 is written, which needs no level.
 pub(super) const PUBLISH_VERSION: u8 = 2;
+/// The format version of a publish whose options have an extension, which needs level 9.
+pub(super) const EXTENDED_PUBLISH_VERSION: u8 = 3;
 /// The format version of a move whose items have no arrivals, which needs no level. Version 1 can still be decoded.
 pub(super) const MOVE_VERSION: u8 = 2;
 /// The format version of a move with arrivals.
 pub(super) const MOVE_ARRIVALS_VERSION: u8 = 3;
+/// The format version of a move with arrivals and unique keys, which needs level 9.
+pub(super) const MOVE_KEYS_VERSION: u8 = 4;
 /// The format version in which releases are written. Version 1 can still be decoded.
 pub(super) const RELEASE_VERSION: u8 = 2;
 /// The format version in which drops are written. Version 1 had no reason field and always meant that the messages had
@@ -85,14 +89,15 @@ pub(super) const COPY_RECORDS: u8 = 54;
 pub(super) const SKIP_SEQUENCES: u8 = 55;
 pub(super) const REWIND_CURSOR: u8 = 56;
 pub(super) const SET_SOURCE_STARTS: u8 = 57;
+pub(super) const JOB: u8 = 58;
 /// The highest code.
-pub(super) const LAST_CODE: u8 = SET_SOURCE_STARTS;
+pub(super) const LAST_CODE: u8 = JOB;
 
 /// Returns the latest format version of an operation.
 pub(super) fn latest_version(code: u8) -> u8 {
     match code {
-        PUBLISH => PUBLISH_VERSION,
-        MOVE => MOVE_ARRIVALS_VERSION,
+        PUBLISH => EXTENDED_PUBLISH_VERSION,
+        MOVE => MOVE_KEYS_VERSION,
         RELEASE => RELEASE_VERSION,
         DROP => DROP_VERSION,
         MOVE_CURSOR => MOVE_CURSOR_VERSION,

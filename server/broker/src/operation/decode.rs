@@ -6,17 +6,20 @@ use bytes::Bytes;
 use super::chain::{self, Step};
 use super::codes::{
     ACK, ADD_PACK, ALL_OR_NONE, APPEND, BEGIN_UPLOAD, CANCEL, CHAIN, COPY_RECORDS, CREATE, DEFER, DELETE,
-    DELETE_IF_IDLE, DROP, DROP_VERSION, END_DELAYS, FAIL_DELIVERY, FORGET_KEYS, FORGET_OBJECTS, FORGET_TRANSACTIONS,
-    IN_ORDER, INIT_TRANSACTIONS, LAST_CODE, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR,
-    MOVE_CURSOR_VERSION, MOVE_VERSION, OFFLOAD, OPEN_CURSOR, PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
-    RECORD_START, REJECT, RELEASE, RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR,
-    REWIND_CURSOR, SET_GROUP, SET_QUOTA, SET_SOURCE_STARTS, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM,
-    TRIM_AFTER_SPLIT, latest_version,
+    DELETE_IF_IDLE, DROP, DROP_VERSION, END_DELAYS, EXTENDED_PUBLISH_VERSION, FAIL_DELIVERY, FORGET_KEYS,
+    FORGET_OBJECTS, FORGET_TRANSACTIONS, IN_ORDER, INIT_TRANSACTIONS, JOB, LAST_CODE, LIMIT_CHANNELS, MOVE,
+    MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_KEYS_VERSION, MOVE_VERSION, OFFLOAD, OPEN_CURSOR,
+    PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT, RELEASE, RELEASE_VERSION,
+    REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR, REWIND_CURSOR, SET_GROUP, SET_QUOTA,
+    SET_SOURCE_STARTS, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
 use super::{
-    Deferral, DropReason, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, SetQuota, TransactionOperation,
+    Deferral, DropReason, JobOperation, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, SetQuota,
+    TransactionOperation,
 };
-use crate::codec::{DecodeError, take_byte, take_bytes, take_count, take_number, take_number_u16, take_number_u32};
+use crate::codec::{
+    DecodeError, take_byte, take_bytes, take_count, take_number, take_number_u16, take_number_u32, take_optional,
+};
 use crate::cursors::{Start, StartRequest, SubscriberKey};
 use crate::levels::NEWEST_LEVEL;
 use crate::limits::{ENTRY_BOUND, MAX_ATOMIC_PUBLISHES, MAX_MOVE_ITEMS, MAX_RELEASE_TIMERS};
@@ -81,8 +84,7 @@ impl Operation {
                 let (kind, channel) = take_channel(&mut rest)?;
                 let delay_ms = take_number(&mut rest)?;
                 let expiration_ms = take_number(&mut rest)?;
-                let options =
-                    if version < PUBLISH_VERSION { None } else { Some(Box::new(PublishOptions::decode(&mut rest)?)) };
+                let options = if version < PUBLISH_VERSION { None } else { Some(take_options(&mut rest, version)?) };
                 return Ok(Self::Publish { kind, channel, delay_ms, expiration_ms, options, message: rest });
             }
             ACK => Self::Ack { channel: take_id(&mut rest)?, sequences: Sequences::decode(&mut rest)? },
@@ -120,6 +122,7 @@ impl Operation {
             CHAIN => Self::Chain { steps: chain::decode(&mut rest)? },
             LIMIT_CHANNELS => Self::LimitChannels { channels: take_number(&mut rest)? },
             DEFER => decode_defer(&mut rest)?,
+            JOB => Self::Job { channel: take_id(&mut rest)?, operation: Box::new(JobOperation::decode(&mut rest)?) },
             CANCEL => decode_cancel(&mut rest)?,
             SET_QUOTA => Self::SetQuota(Box::new(SetQuota::decode(&mut rest)?)),
             SKIP_SEQUENCES => Self::SkipSequences { count: take_number(&mut rest)? },
@@ -153,6 +156,11 @@ fn take_channel(from: &mut Bytes) -> Result<(Kind, Name), DecodeError> {
     let kind = Kind::from_number(number).ok_or(DecodeError::UnknownKind(number))?;
     let name = Name::from_bytes(take_bytes(from)?)?;
     Ok((kind, name))
+}
+
+fn take_options(from: &mut Bytes, version: u8) -> Result<Box<PublishOptions>, DecodeError> {
+    let options = PublishOptions::decode(from)?;
+    Ok(Box::new(if version < EXTENDED_PUBLISH_VERSION { options } else { options.decode_extension(from)? }))
 }
 
 fn take_id(from: &mut Bytes) -> Result<ChannelId, DecodeError> {
@@ -273,7 +281,8 @@ fn decode_move(from: &mut Bytes, version: u8) -> Result<Operation, DecodeError> 
         let expires_at = take_number(from)?;
         let stored = if version < MOVE_VERSION { None } else { take_stored(from)? };
         let arrival = if version < MOVE_ARRIVALS_VERSION { None } else { take_arrival(from)? };
-        items.push(MoveItem { sequence, receive_count, expires_at, stored, arrival });
+        let unique_key = if version < MOVE_KEYS_VERSION { None } else { take_optional(from, KeyHash::decode)? };
+        items.push(MoveItem { sequence, receive_count, expires_at, stored, arrival, unique_key });
     }
     Ok(Operation::Move { from: source, to, mode, items })
 }

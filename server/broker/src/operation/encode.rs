@@ -3,13 +3,14 @@
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::codes::{
-    ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, END_DELAYS, FAIL_DELIVERY,
-    FORGET_KEYS, IN_ORDER, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_VERSION,
-    OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT, RELEASE, REMOVE_STALE_CURSORS,
-    RESET_CURSOR, RESUME_CURSOR, REWIND_CURSOR, SET_QUOTA, SKIP_SEQUENCES, TICK, TRIM, VERSION, latest_version,
+    ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, END_DELAYS, EXTENDED_PUBLISH_VERSION,
+    FAIL_DELIVERY, FORGET_KEYS, IN_ORDER, JOB, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR,
+    MOVE_CURSOR_VERSION, MOVE_KEYS_VERSION, MOVE_VERSION, OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
+    RECORD_START, REJECT, RELEASE, REMOVE_STALE_CURSORS, RESET_CURSOR, RESUME_CURSOR, REWIND_CURSOR, SET_QUOTA,
+    SKIP_SEQUENCES, TICK, TRIM, VERSION, latest_version,
 };
 use super::{Deferral, DropReason, MoveItem, MoveMode, Operation, chain};
-use crate::codec::put_number;
+use crate::codec::{put_number, put_optional};
 use crate::cursors::{Start, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
 use crate::options::{KeyHash, PublishOptions};
@@ -27,7 +28,12 @@ pub fn put_publish_header(
     expiration_ms: u64,
     options: Option<&PublishOptions>,
 ) {
-    out.put_slice(&[PUBLISH, options.map_or(VERSION, |_| PUBLISH_VERSION)]);
+    let version = match options {
+        None => VERSION,
+        Some(options) if options.is_extended() => EXTENDED_PUBLISH_VERSION,
+        Some(_) => PUBLISH_VERSION,
+    };
+    out.put_slice(&[PUBLISH, version]);
     put_channel(out, kind, channel);
     put_number(out, delay_ms);
     put_number(out, expiration_ms);
@@ -91,6 +97,10 @@ impl Operation {
             }
             Self::LimitChannels { channels } => put_numbers(out, LIMIT_CHANNELS, [*channels]),
             Self::Defer { channel, items } => put_defer(out, *channel, items),
+            Self::Job { channel, operation } => {
+                put_numbers(out, JOB, [channel.0]);
+                operation.encode(out);
+            }
             Self::Cancel { channel, key } => put_cancel(out, channel, *key),
             Self::Kafka(operation) => operation.encode(out),
             Self::Pack(operation) => operation.encode(out),
@@ -229,17 +239,23 @@ fn put_cancel(out: &mut BytesMut, channel: &Name, key: KeyHash) {
 }
 
 fn put_move(out: &mut BytesMut, from: ChannelId, kind: Kind, name: &Name, mode: MoveMode, items: &[MoveItem]) {
-    let has_arrivals = items.iter().any(|item| item.arrival.is_some());
-    out.put_slice(&[MOVE, if has_arrivals { MOVE_ARRIVALS_VERSION } else { MOVE_VERSION }]);
+    let version = if items.iter().any(|item| item.unique_key.is_some()) {
+        MOVE_KEYS_VERSION
+    } else if items.iter().any(|item| item.arrival.is_some()) {
+        MOVE_ARRIVALS_VERSION
+    } else {
+        MOVE_VERSION
+    };
+    out.put_slice(&[MOVE, version]);
 
     put_number(out, from.0);
     put_channel(out, kind, name);
     out.put_u8(mode as u8);
     put_number(out, items.len() as u64);
-    items.iter().for_each(|item| put_move_item(out, item, has_arrivals));
+    items.iter().for_each(|item| put_move_item(out, item, version));
 }
 
-fn put_move_item(out: &mut BytesMut, item: &MoveItem, has_arrivals: bool) {
+fn put_move_item(out: &mut BytesMut, item: &MoveItem, version: u8) {
     put_number(out, item.sequence);
     put_number(out, u64::from(item.receive_count));
     put_number(out, item.expires_at);
@@ -249,11 +265,14 @@ fn put_move_item(out: &mut BytesMut, item: &MoveItem, has_arrivals: bool) {
         put_number(out, u64::from(part));
         put_number(out, u64::from(bytes));
     }
-    if has_arrivals {
+    if version >= MOVE_ARRIVALS_VERSION {
         out.put_u8(u8::from(item.arrival.is_some()));
     }
     if let Some(arrival) = item.arrival {
         arrival.encode(out);
+    }
+    if version >= MOVE_KEYS_VERSION {
+        put_optional(out, item.unique_key, |out, key| key.encode(out));
     }
 }
 

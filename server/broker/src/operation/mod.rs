@@ -4,6 +4,7 @@ mod chain;
 mod codes;
 mod decode;
 mod encode;
+mod job;
 mod kafka;
 mod mirror;
 mod pack;
@@ -19,6 +20,8 @@ use bytes::Bytes;
 
 pub use self::chain::Step;
 pub use self::encode::put_publish_header;
+pub use self::job::{JobOperation, LeaseGuard, WaitScope};
+pub(crate) use self::job::{put_key, take_key};
 pub use self::kafka::{Append, BatchCodec, BatchId, KafkaOperation, SetCursor, SetTopic};
 pub use self::mirror::CopyRecords;
 pub use self::pack::{
@@ -105,6 +108,9 @@ pub struct MoveItem {
     /// What the message is in the destination. Without it, the message keeps its key or priority, and a dead letter that
     /// stays one keeps its record. Needs level 5.
     pub arrival: Option<Arrival>,
+    /// Its unique key in the destination, whether or not other messages hold that. Without it, only a message that
+    /// returns to its own queue keeps its key. Needs level 9.
+    pub unique_key: Option<KeyHash>,
 }
 
 /// One message of a [`Operation::Defer`].
@@ -328,6 +334,13 @@ pub enum Operation {
         /// The messages.
         items: Vec<Deferral>,
     },
+    /// Postpones or leases messages. Needs level 9.
+    Job {
+        /// The queue.
+        channel: ChannelId,
+        /// The change.
+        operation: Box<JobOperation>,
+    },
     /// Removes the delayed message that has a key, if there is one. Needs level 4.
     Cancel {
         /// Name of the queue.
@@ -357,8 +370,8 @@ pub enum Operation {
     Pack(Box<PackOperation>),
     /// Sets or removes a quota. Existing channels and messages stay, even beyond it. Needs level 8.
     SetQuota(Box<SetQuota>),
-    /// Keeps the publishes that follow it in the same batch in order: once a quota rejects one, the later ones are
-    /// rejected too, even if they are small enough to fit. Needs level 8.
+    /// Keeps the publishes that follow it in the same batch in order: once a quota or the bound of a key rejects one,
+    /// the later ones are rejected too, even if they would fit. Needs level 8.
     InOrder {
         /// The number of those publishes.
         count: u16,
@@ -375,6 +388,14 @@ pub enum Operation {
         /// The length of the gap.
         count: u64,
     },
+}
+
+impl JobOperation {
+    /// Returns the operation that makes this change to a queue.
+    #[must_use]
+    pub fn on(self, channel: ChannelId) -> Operation {
+        Operation::Job { channel, operation: Box::new(self) }
+    }
 }
 
 impl From<PackOperation> for Operation {

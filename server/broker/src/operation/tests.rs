@@ -4,10 +4,10 @@ use super::*;
 use crate::codec::DecodeError;
 use crate::groups::Group;
 use crate::levels::NEWEST_LEVEL;
-use crate::limits::{ENTRY_BOUND, MAX_PACK_PARTS};
+use crate::limits::{ENTRY_BOUND, MAX_PACK_PARTS, MAX_PRIORITY};
 use crate::name::NameError;
 use crate::objects::{ObjectId, PackObject};
-use crate::options::{Cause, Death, Dedup, DeliveryOrder, RecordOptions};
+use crate::options::{Cause, Death, Dedup, DeliveryOrder, QueueKey, RecordOptions};
 use crate::pack::{CleanPoint, PackSummary, Size};
 use crate::reference::Reference;
 use crate::timer::Scheduled;
@@ -17,22 +17,86 @@ fn name(text: &str) -> Name {
 }
 
 fn examples() -> Vec<Operation> {
+    [general_examples(), job_examples()].concat()
+}
+
+/// Returns options in which every part has its longest encoding.
+fn longest_options(order: DeliveryOrder) -> PublishOptions {
+    PublishOptions {
+        max_messages: Some(u64::MAX),
+        max_bytes: Some(u64::MAX),
+        max_messages_per_key: Some(u64::MAX),
+        dedup: Some(Dedup { key: KeyHash([1, 2]), window_ms: u64::MAX }),
+        order,
+        delay_key: Some(KeyHash([3, 4])),
+        due_at: Some(u64::MAX),
+        death: Some(Death { cause: Cause::Binding, attempts: u32::MAX }),
+        record: Some(RecordOptions { partition: u32::MAX, timestamp_ms: Some(u64::MAX) }),
+        unique: Some(crate::options::Unique { key: KeyHash([5, 6]), is_checked: true }),
+    }
+}
+
+fn job_examples() -> Vec<Operation> {
+    let key = QueueKey::new(u32::MAX, u64::MAX);
+    let sequences = || [1, 2, 9].into_iter().collect::<Sequences>();
+    let token = u64::MAX;
+
+    let mut changes = vec![JobOperation::BeginLeases { sequences: sequences(), token, duration_ms: 900 }];
+    changes.extend([None, Some(key), Some(key.shortened())].map(|key| JobOperation::EndWaits { key }));
+    changes.extend(WaitScope::ALL.map(|scope| JobOperation::Postpone { sequences: sequences(), scope, delay_ms: 300 }));
+    changes.extend(LeaseGuard::ALL.map(|guard| JobOperation::EndLeases { sequences: sequences(), token, guard }));
+    for max_ms in [None, Some(0)] {
+        changes.push(JobOperation::ExtendLeases { sequences: sequences(), token, duration_ms: u64::MAX, max_ms });
+    }
+
+    let mut examples: Vec<Operation> = changes.into_iter().map(|change| change.on(ChannelId(70_000))).collect();
+    examples.push(Operation::Chain { steps: examples.iter().take(2).cloned().map(Step::Run).collect() });
+
+    let fair = |priority| DeliveryOrder::Fair { key, priority };
+    for order in [DeliveryOrder::Key(key), fair(0), fair(MAX_PRIORITY)] {
+        for options in [longest_options(order), PublishOptions { order, ..PublishOptions::default() }] {
+            examples.push(Operation::Publish {
+                kind: Kind::Queue,
+                channel: name("q"),
+                delay_ms: 0,
+                expiration_ms: 0,
+                options: Some(Box::new(options)),
+                message: Bytes::from_static(b"body"),
+            });
+        }
+
+        let arrival = Some(Arrival::Work(order));
+        let items =
+            vec![MoveItem { sequence: 7, receive_count: 0, expires_at: 0, stored: None, arrival, unique_key: None }];
+        examples.push(Operation::Move {
+            from: ChannelId(1),
+            to: (Kind::Queue, name("q")),
+            mode: MoveMode::Redrive,
+            items,
+        });
+    }
+    examples
+}
+
+fn general_examples() -> Vec<Operation> {
     let producer = ProducerEpoch { id: 1 << 50, epoch: 32_766 };
     let origin = RequestOrigin { connection: u64::MAX, applied: 9 };
     let sequences: Sequences = [1, 2, 3, 9, 40].into_iter().collect();
     let items = vec![
-        MoveItem { sequence: 7, receive_count: 3, expires_at: 0, stored: None, arrival: None },
+        MoveItem { sequence: 7, receive_count: 3, expires_at: 0, stored: None, arrival: None, unique_key: None },
         MoveItem {
             sequence: 2,
             receive_count: u32::MAX,
             expires_at: u64::MAX,
             stored: Some(Stored { entry: ENTRY_BOUND - 1, part: u16::MAX, bytes: u32::MAX }),
             arrival: None,
+            unique_key: None,
         },
     ];
     let arrivals =
         [None, Some(Arrival::default()), Some(Arrival::DeadLetter(Death { cause: Cause::Expired, attempts: 2 }))];
-    let arriving = arrivals.map(|arrival| MoveItem { arrival, ..items[1] }).into();
+    let arriving: Vec<MoveItem> = arrivals.map(|arrival| MoveItem { arrival, ..items[1] }).into();
+    let keyed = vec![items[0], MoveItem { unique_key: Some(KeyHash([7, u64::MAX])), ..arriving[1] }];
     let summary = PackSummary {
         first: 2,
         end: 9,
@@ -129,12 +193,14 @@ fn examples() -> Vec<Operation> {
             options: Some(Box::new(PublishOptions {
                 max_messages: Some(u64::MAX),
                 max_bytes: Some(0),
+                max_messages_per_key: None,
                 dedup: Some(Dedup { key: KeyHash([1, u64::MAX]), window_ms: 120_000 }),
-                order: DeliveryOrder::Key(u32::MAX),
+                order: DeliveryOrder::Key(QueueKey::short(u32::MAX)),
                 delay_key: Some(KeyHash([3, 4])),
                 due_at: Some(u64::MAX),
                 death: Some(Death { cause: Cause::Binding, attempts: u32::MAX }),
                 record: Some(RecordOptions { partition: u32::MAX, timestamp_ms: Some(u64::MAX) }),
+                unique: Some(crate::options::Unique { key: KeyHash([5, u64::MAX]), is_checked: true }),
             })),
             message: Bytes::from_static(b"body"),
         },
@@ -143,6 +209,7 @@ fn examples() -> Vec<Operation> {
         Operation::EndDelays { timers: vec![TimerRef { due: 7, entry: 3, part: 1, scheduled: None }], cancels: true },
         Operation::ForgetKeys,
         Operation::Move { from: ChannelId(1), to: (Kind::Queue, name("q")), mode: MoveMode::Redrive, items: arriving },
+        Operation::Move { from: ChannelId(1), to: (Kind::Queue, name("q")), mode: MoveMode::Redrive, items: keyed },
         Operation::AllOrNone { count: 3 },
         Operation::SetQuota(Box::new(crate::SetQuota {
             name: crate::QuotaName::new("shop").unwrap(),
@@ -322,6 +389,23 @@ fn operations_round_trip() {
 }
 
 #[test]
+fn the_longest_options_fit_their_bound() {
+    let mut out = BytesMut::new();
+    longest_options(DeliveryOrder::Key(QueueKey::new(u32::MAX, 1))).encode(&mut out);
+
+    assert!(out.len() <= PublishOptions::MAX_ENCODED_BYTES, "they take {} bytes", out.len());
+}
+
+#[test]
+fn a_short_key_is_written_as_the_previous_release_wrote_it() {
+    let order = DeliveryOrder::Key(QueueKey::short(5));
+    let mut out = BytesMut::new();
+    PublishOptions { order, max_messages_per_key: Some(3), ..PublishOptions::default() }.encode(&mut out);
+
+    assert_eq!(out[..], [8, 255, 5]);
+}
+
+#[test]
 fn a_part_of_a_pack_is_its_header_and_its_content() {
     let part = Operation::from(PackOperation::Part("block".into()));
 
@@ -408,6 +492,9 @@ fn invalid_input_gives_a_specific_error() {
         (&[1, 2, 1, 1, b'a', 0, 0, 128, 0, 2], DecodeError::Number),
         (&[1, 2, 1, 1, b'a', 0, 0, 64, 1, 0], DecodeError::Number),
         (&[1, 2, 1, 1, b'a', 0, 0, 8, 10, 0], DecodeError::Number),
+        (&[1, 2, 1, 1, b'a', 0, 0, 8, 64, 5, 0, 0, 0, 0, 0, 0, 0, 0, 0], DecodeError::Number),
+        (&[58, 1, 5, 6], DecodeError::UnknownCode(6)),
+        (&[58, 1, 5, 1, 0, 4, 0], DecodeError::Number),
         (&[21, 1, 5, 0x81, 0x20], DecodeError::TooMany),
         (&[24, 1, 0xff, 0x01], DecodeError::TooMany),
         (&[5, 2, 1, 1, 1, 1, 2], DecodeError::Number),

@@ -1,9 +1,9 @@
 //! What a message is in the queue that it arrives in: work with a delivery order, or a dead letter.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
-use super::DeliveryOrder;
-use crate::codec::{Malformed, put_number, take_byte, take_number_u32};
+use super::{ArrivalParts, DeliveryOrder};
+use crate::codec::Malformed;
 
 /// Why a message became a dead letter. The numbers are tags that no [`DeliveryOrder`] has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,31 +61,31 @@ impl Arrival {
         if let Self::DeadLetter(death) = self { Some(death) } else { None }
     }
 
-    /// Returns a tag and a value. For work, they are the [parts](DeliveryOrder::to_parts) of its order.
+    /// Returns it as plain numbers.
     #[must_use]
-    pub fn to_parts(self) -> (u8, u32) {
+    pub fn to_parts(self) -> ArrivalParts {
         match self {
             Self::Work(order) => order.to_parts(),
-            Self::DeadLetter(Death { cause, attempts }) => (cause as u8, attempts),
+            Self::DeadLetter(Death { cause, attempts }) => {
+                ArrivalParts { tag: cause as u8, value: attempts, key_rest: 0 }
+            }
         }
     }
 
     /// The inverse of [`Arrival::to_parts`]. Returns `None` for an unknown tag.
     #[must_use]
-    pub fn from_parts(tag: u8, value: u32) -> Option<Self> {
-        DeliveryOrder::from_parts(tag, value).map(Self::Work).or_else(|| {
-            let cause = Cause::ALL.into_iter().find(|cause| *cause as u8 == tag)?;
-            Some(Self::DeadLetter(Death { cause, attempts: value }))
+    pub fn from_parts(parts: ArrivalParts) -> Option<Self> {
+        DeliveryOrder::from_parts(parts).map(Self::Work).or_else(|| {
+            let cause = Cause::ALL.into_iter().find(|cause| *cause as u8 == parts.tag)?;
+            Some(Self::DeadLetter(Death { cause, attempts: parts.value }))
         })
     }
 
     pub(crate) fn encode(self, out: &mut BytesMut) {
-        let (tag, value) = self.to_parts();
-        out.put_u8(tag);
-        put_number(out, u64::from(value));
+        self.to_parts().encode(out);
     }
 
     pub(crate) fn decode(from: &mut Bytes) -> Result<Self, Malformed> {
-        Self::from_parts(take_byte(from)?, take_number_u32(from)?).ok_or(Malformed::Number)
+        Self::from_parts(ArrivalParts::decode(from)?).ok_or(Malformed::Number)
     }
 }

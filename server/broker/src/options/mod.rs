@@ -4,15 +4,18 @@
 //! diverge over one, and a stored message keeps the key that it was sent with.
 
 mod arrival;
+mod key;
+mod order;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
 pub use self::arrival::{Arrival, Cause, Death};
+pub use self::key::QueueKey;
+pub use self::order::{ArrivalParts, DeliveryOrder};
 use crate::codec::{
     Malformed, put_number, put_optional, take_byte, take_number, take_number_u32, take_optional, take_word,
 };
 use crate::levels::Feature;
-use crate::limits::MAX_PRIORITY;
 
 const MAX_MESSAGES: u8 = 1;
 const MAX_BYTES: u8 = 2;
@@ -22,6 +25,9 @@ const DELAY_KEY: u8 = 16;
 const DUE_AT: u8 = 32;
 const DEATH: u8 = 64;
 const RECORD: u8 = 128;
+
+// The parts of the extension, whose byte follows the parts above.
+const UNIQUE: u8 = 1;
 
 /// 128 bits of a cryptographic hash of a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,56 +43,6 @@ impl KeyHash {
     }
 }
 
-/// When a message is delivered relative to the others in its queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum DeliveryOrder {
-    /// In the order of arrival.
-    #[default]
-    Arrival,
-    /// After all earlier messages with this key hash are settled. A collision only serializes two keys.
-    Key(u32),
-    /// Before all messages of a lower priority. The value is from 1 to [`MAX_PRIORITY`].
-    Priority(u8),
-}
-
-impl DeliveryOrder {
-    /// Returns the priority, which is 0 unless the message has one.
-    #[must_use]
-    pub fn priority(self) -> u8 {
-        if let Self::Priority(priority) = self { priority } else { 0 }
-    }
-
-    /// Returns the order as a tag and a key. The tag is 0 for arrival, the priority, or `u8::MAX` for a key.
-    #[must_use]
-    pub fn to_parts(self) -> (u8, u32) {
-        match self {
-            Self::Arrival => (0, 0),
-            Self::Key(key) => (u8::MAX, key),
-            Self::Priority(priority) => (priority, 0),
-        }
-    }
-
-    /// The inverse of [`DeliveryOrder::to_parts`]. Returns `None` for an unknown tag.
-    #[must_use]
-    pub fn from_parts(tag: u8, key: u32) -> Option<Self> {
-        match tag {
-            0 => Some(Self::Arrival),
-            u8::MAX => Some(Self::Key(key)),
-            priority => (priority <= MAX_PRIORITY).then_some(Self::Priority(priority)),
-        }
-    }
-
-    pub(crate) fn encode(self, out: &mut BytesMut) {
-        let (tag, key) = self.to_parts();
-        out.put_u8(tag);
-        put_number(out, u64::from(key));
-    }
-
-    pub(crate) fn decode(from: &mut Bytes) -> Result<Self, Malformed> {
-        Self::from_parts(take_byte(from)?, take_number_u32(from)?).ok_or(Malformed::Number)
-    }
-}
-
 /// A key that may be stored only once per window.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Dedup {
@@ -94,6 +50,25 @@ pub struct Dedup {
     pub key: KeyHash,
     /// How long after the first send a message with this key is a duplicate, in milliseconds.
     pub window_ms: u64,
+}
+
+/// A key that a message holds for as long as it is in its queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unique {
+    /// The key.
+    pub key: KeyHash,
+    /// Whether the message is a duplicate while another one holds the key. Otherwise both hold it.
+    pub is_checked: bool,
+}
+
+impl Unique {
+    fn decode(from: &mut Bytes) -> Result<Self, Malformed> {
+        let key = KeyHash::decode(from)?;
+        match take_byte(from)? {
+            flag @ (0 | 1) => Ok(Self { key, is_checked: flag == 1 }),
+            _ => Err(Malformed::Number),
+        }
+    }
 }
 
 /// What a native event is as a Kafka record.
@@ -112,6 +87,9 @@ pub struct PublishOptions {
     pub max_messages: Option<u64>,
     /// Rejects the message if the queue's stored messages would then have more bytes.
     pub max_bytes: Option<u64>,
+    /// Rejects the message if its key would then have more messages, counted like `max_messages`. It is ignored, and not
+    /// encoded, unless `order` has a key that is not short.
+    pub max_messages_per_key: Option<u64>,
     /// Stores nothing if this key was stored within its window.
     pub dedup: Option<Dedup>,
     /// The delivery order.
@@ -125,28 +103,42 @@ pub struct PublishOptions {
     pub death: Option<Death>,
     /// The partition and the timestamp of a stored event. Needs level 5.
     pub record: Option<RecordOptions>,
+    /// The unique key of a queue message. Needs level 9.
+    pub unique: Option<Unique>,
 }
 
 impl PublishOptions {
     /// An upper bound of the encoded size.
-    pub const MAX_ENCODED_BYTES: usize = 112;
+    pub const MAX_ENCODED_BYTES: usize = 152;
 
     /// Returns whether a message with these options can add to [`State::key_bytes`](crate::State::key_bytes).
     #[must_use]
     pub fn adds_keys(&self) -> bool {
-        self.dedup.is_some() || self.order != DeliveryOrder::Arrival || self.delay_key.is_some()
+        self.dedup.is_some()
+            || self.order != DeliveryOrder::Arrival
+            || self.delay_key.is_some()
+            || self.unique.is_some()
     }
 
     /// Returns the newest feature that these options need.
     pub(crate) fn feature(&self) -> Feature {
-        if self.due_at.is_some() || self.death.is_some() || self.record.is_some() {
+        if self.order.full_key().is_some() {
+            Feature::Jobs
+        } else if self.unique.is_some() {
+            Feature::UniqueKeys
+        } else if self.due_at.is_some() || self.death.is_some() || self.record.is_some() {
             Feature::Arrivals
         } else {
             Feature::Rules
         }
     }
 
-    /// Writes a byte that says which parts follow, and then those parts.
+    /// Returns whether the encoding has an extension, which needs a newer format version.
+    pub(crate) fn is_extended(&self) -> bool {
+        self.unique.is_some()
+    }
+
+    /// Writes a byte that says which parts follow, and then those parts. An extension has the same form.
     pub(crate) fn encode(&self, out: &mut BytesMut) {
         let order = Some(self.order).filter(|order| *order != DeliveryOrder::Arrival);
         let present = [
@@ -170,6 +162,9 @@ impl PublishOptions {
         if let Some(order) = order {
             order.encode(out);
         }
+        if self.order.full_key().is_some() {
+            put_optional(out, self.max_messages_per_key, put_number);
+        }
         if let Some(key) = self.delay_key {
             key.encode(out);
         }
@@ -183,6 +178,27 @@ impl PublishOptions {
             put_number(out, partition.into());
             put_optional(out, timestamp_ms, put_number);
         }
+        if self.is_extended() {
+            self.encode_extension(out);
+        }
+    }
+
+    fn encode_extension(&self, out: &mut BytesMut) {
+        out.put_u8(self.unique.map_or(0, |_| UNIQUE));
+        if let Some(Unique { key, is_checked }) = self.unique {
+            key.encode(out);
+            out.put_u8(is_checked.into());
+        }
+    }
+
+    /// Adds the parts of an extension to the options that precede it.
+    pub(crate) fn decode_extension(self, from: &mut Bytes) -> Result<Self, Malformed> {
+        let present = take_byte(from)?;
+        if present & !UNIQUE != 0 {
+            return Err(Malformed::Number);
+        }
+
+        Ok(Self { unique: (present & UNIQUE != 0).then(|| Unique::decode(from)).transpose()?, ..self })
     }
 
     pub(crate) fn decode(from: &mut Bytes) -> Result<Self, Malformed> {
@@ -192,15 +208,22 @@ impl PublishOptions {
         let take_record = |from: &mut Bytes| -> Result<RecordOptions, Malformed> {
             Ok(RecordOptions { partition: take_number_u32(from)?, timestamp_ms: take_optional(from, take_number)? })
         };
+
+        let max_messages = has(MAX_MESSAGES).then(|| take_number(from)).transpose()?;
+        let max_bytes = has(MAX_BYTES).then(|| take_number(from)).transpose()?;
+        let dedup = has(DEDUP).then(|| -> Result<Dedup, Malformed> { take_dedup(from) }).transpose()?;
+        let order = has(ORDER).then(|| DeliveryOrder::decode(from)).transpose()?.unwrap_or_default();
         Ok(Self {
-            max_messages: has(MAX_MESSAGES).then(|| take_number(from)).transpose()?,
-            max_bytes: has(MAX_BYTES).then(|| take_number(from)).transpose()?,
-            dedup: has(DEDUP).then(|| -> Result<Dedup, Malformed> { take_dedup(from) }).transpose()?,
-            order: has(ORDER).then(|| DeliveryOrder::decode(from)).transpose()?.unwrap_or_default(),
+            max_messages,
+            max_bytes,
+            dedup,
+            order,
+            max_messages_per_key: if order.full_key().is_some() { take_optional(from, take_number)? } else { None },
             delay_key: has(DELAY_KEY).then(|| KeyHash::decode(from)).transpose()?,
             due_at: has(DUE_AT).then(|| take_number(from)).transpose()?,
             death: has(DEATH).then(|| Arrival::decode(from)?.death().ok_or(Malformed::Number)).transpose()?,
             record: has(RECORD).then(|| take_record(from)).transpose()?,
+            unique: None,
         })
     }
 }

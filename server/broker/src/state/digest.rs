@@ -5,7 +5,7 @@ use super::kafka::transactions::records as transactions;
 use super::kafka::{generations, sources};
 use super::records::Records;
 use super::snapshot::{outcome_as_numbers, totals_as_list};
-use super::{State, clock, first_sequences, packs, quotas};
+use super::{State, clock, first_sequences, jobs, packs, quotas};
 use crate::channel::Channel;
 use crate::codec::Checksum;
 use crate::levels::Feature;
@@ -88,6 +88,7 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
     add_records(sum, Records::of_channel(channel));
     add_records(sum, packs::records::of_channel(channel));
     add_records(sum, transactions::of_channel(channel));
+    add_records(sum, jobs::records::of_channel(channel));
     for (sequence, deliveries) in channel.failed_deliveries.iter() {
         sum.word(sequence);
         sum.word(u64::from(deliveries));
@@ -103,7 +104,10 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
         for number in numbers.into_iter().chain([u64::from(copy.bytes), flags]) {
             sum.word(number);
         }
-        sum.slice(copy.rerouted_from.as_deref().unwrap_or_default().as_bytes());
+        sum.slice(copy.rerouted_from().map_or("", |source| source).as_bytes());
+        if copy.key_rest() > 0 {
+            sum.word(copy.key_rest());
+        }
     }
 }
 

@@ -18,7 +18,7 @@ impl State {
         if !cancels {
             return Ok(self.release(timers, u64::MAX, context));
         }
-        let count = timers.iter().filter(|timer| self.remove_timer(timer, context)).count();
+        let count = timers.iter().filter(|timer| self.cancel_timer(timer, context)).count();
         Ok(Outcome::Settled { count: count as u64 })
     }
 

@@ -89,7 +89,7 @@ impl State {
         self.channel_memory.copies
     }
 
-    /// Returns the memory of the state that channel rules add: de-duplication keys, named delayed messages, and
+    /// Returns the memory of the state that channel rules add: de-duplication and unique keys, named delayed messages, and
     /// messages with a key, a priority or a backoff. It is not part of the index's memory, so that a backlog of such
     /// messages blocks no other sends.
     #[must_use]

@@ -1,6 +1,6 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! `publish`, `queue`, `events_store`, `kafka`, `packs`, `chain`, `quotas`, `clock`, `first_sequences` and [`crate::catalog`].
-//! No other code changes the state.
+//! `publish`, `queue`, `jobs`, `events_store`, `kafka`, `packs`, `chain`, `quotas`, `clock`, `first_sequences` and
+//! [`crate::catalog`]. No other code changes the state.
 
 pub(crate) mod audit;
 mod chain;
@@ -10,6 +10,7 @@ mod end_delays;
 mod events_store;
 pub(crate) mod expiries;
 mod first_sequences;
+mod jobs;
 pub(crate) mod kafka;
 mod legacy;
 pub(crate) mod memory;
@@ -233,7 +234,7 @@ impl State {
                     let outcome = self.run(Reference::new(entry, part), operation, context);
                     results.push(outcome.unwrap_or_else(Outcome::Rejected));
 
-                    if let Err(error @ OperationError::Quota(_)) = outcome {
+                    if let Err(error @ (OperationError::Quota(_) | OperationError::KeyFull)) = outcome {
                         let later = ordered_parts.saturating_sub(results.len() - extra_outcomes);
                         results.extend(std::iter::repeat_n(Outcome::Rejected(error), later));
                     }
@@ -311,6 +312,7 @@ impl State {
             Operation::SetQuota(change) => self.set_quota(at.entry(), *change),
             Operation::Chain { steps } => self.run_chain(at, steps, context),
             Operation::Defer { channel, items } => self.defer(channel, &items, context.time),
+            Operation::Job { channel, operation } => jobs::run(self, channel, *operation, context),
             Operation::Cancel { channel, key } => self.cancel(&channel, key, context),
             Operation::ForgetKeys => self.forget_keys(context.time),
             Operation::Kafka(operation) => kafka::run(self, at, *operation, &[], context),
@@ -434,9 +436,13 @@ impl State {
     }
 
     /// Returns up to `max` delayed messages to release at `now`. Also looks `ahead` nanoseconds into the future for
-    /// evicted blocks that must be reloaded.
-    pub fn due(&mut self, now: u64, ahead: u64, max: usize) -> Due {
-        self.timers.due(now, ahead, max)
+    /// evicted blocks that must be reloaded. It holds back the messages of a queue whose [`Channel::copy_bytes`] have
+    /// reached `max_copy_bytes`.
+    pub fn due(&mut self, now: u64, ahead: u64, max: usize, max_copy_bytes: u64) -> Due {
+        let may_release =
+            |id: ChannelId| self.channels.get(&id).is_none_or(|queue| queue.copy_bytes() < max_copy_bytes);
+
+        self.timers.due(now, ahead, max, may_release)
     }
 
     /// Returns all delayed messages whose channel still exists and whose block is in memory, in no particular order.

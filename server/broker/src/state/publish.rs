@@ -7,6 +7,7 @@ use super::{ApplyContext, State, kafka};
 use crate::channel::Channel;
 use crate::copies::MessageCopy;
 use crate::effect::{BlockKey, Effect, OperationError, Outcome};
+use crate::keys::{HeldKey, Holder};
 use crate::levels::Feature;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{DropReason, Operation};
@@ -72,26 +73,25 @@ impl State {
             return sequence.map(|sequence| Outcome::Stored { sequence, time }).ok_or(OperationError::TooManyChannels);
         }
 
-        if let Some(dedup) = message.options.and_then(|options| options.dedup) {
-            self.keys.dedup.record(id, dedup.key, time, dedup.window_ms);
-        }
-
+        let claim = message.options.and_then(|options| self.keys.claim_window(id, options, time));
+        let claim = claim.filter(|_| self.documents.supports(Feature::UniqueKeys));
+        let unique = queue_options.and_then(|options| options.unique).map(|it| HeldKey { key: it.key, since: time });
         let order = queue_options.map(|options| options.order).unwrap_or_default();
         let delay_key = queue_options.and_then(|options| options.delay_key);
-        if let Some(key) = delay_key {
-            // This message replaces the delayed message with the same key.
-            self.cancel_timer(id, key, context);
+        if let Some(replaced) = delay_key.and_then(|key| self.keys.delayed.find(id, key)) {
+            self.remove_timer(&replaced.scheduled.reference(replaced.key()), context);
         }
 
         let Incoming { delay_ms, expiration_ms, bytes, .. } = message;
         if let Some(due) = self.due_time(id, delay_ms, queue_options.and_then(|options| options.due_at), time) {
-            let scheduled = Scheduled::new(id, expiration_ms, bytes);
-            let timer = Timer { due, body: at, scheduled };
+            let timer = Timer { due, body: at, scheduled: Scheduled::new(id, expiration_ms, bytes) };
             // In a real log, references only increase, so this check never fails. With other input, a duplicate or
             // out-of-order timer is ignored.
             if self.timers.can_append(&timer) {
-                self.schedule(timer, context);
+                self.schedule(timer, order, context);
                 self.keys.delayed.add(timer, order, delay_key, self.documents.supports(Feature::DelayKeyCleanup));
+                self.keys.delayed.set_claim(id, delay_key, claim);
+                self.keys.unique.add(id, Holder::Delayed(at), unique);
             }
             return Ok(Outcome::Scheduled { time, due: timer.due });
         }
@@ -104,12 +104,14 @@ impl State {
             let copy = MessageCopy { expires_at, ..MessageCopy::new(at, bytes, time, Arrival::Work(order)) };
             self.store_copy(id, copy, |channel| channel.count_sent(u64::from(bytes)))
         };
+        let sequence = sequence.ok_or(OperationError::TooManyChannels)?;
 
+        self.keys.unique.add(id, Holder::Stored(sequence), unique);
         if kind == Kind::EventsStore {
             kafka::index_event(self, id, at, bytes, message.options.and_then(|options| options.record), context);
         }
         context.mark_ready(id);
-        sequence.map(|sequence| Outcome::Stored { sequence, time }).ok_or(OperationError::TooManyChannels)
+        Ok(Outcome::Stored { sequence, time })
     }
 
     /// Returns when a message that is published at `time` is due, or `None` if it is stored at once.
@@ -157,7 +159,7 @@ impl State {
         let channel = self.channel(kind, name.as_str());
         let id = channel.map(Channel::id);
         // A retry of a stored message succeeds even if the queue has filled up since.
-        let first = id.zip(options.dedup).and_then(|(id, dedup)| self.keys.dedup.stored_at(id, dedup.key, time));
+        let first = id.and_then(|id| self.keys.duplicate_of(id, options, time));
         if first.is_some() || kind != Kind::Queue {
             return Ok(first);
         }
@@ -170,7 +172,14 @@ impl State {
 
         let is_full =
             options.max_messages.is_some_and(|max| others >= max) || options.max_bytes.is_some_and(|max| bytes > max);
-        if is_full { Err(OperationError::QueueFull) } else { Ok(None) }
+        if is_full {
+            return Err(OperationError::QueueFull);
+        }
+
+        let Some((key, max)) = options.order.full_key().zip(options.max_messages_per_key) else { return Ok(None) };
+        let replaces_own = replaced.is_some_and(|timer| self.keys.delayed.order(&timer).key() == Some(key));
+        let of_key = channel.map_or(0, |channel| channel.jobs.key(key).messages).saturating_sub(replaces_own.into());
+        if of_key >= max { Err(OperationError::KeyFull) } else { Ok(None) }
     }
 
     /// Checks that the `count` operations at the start of `following` are publishes to different channels, and that all
@@ -219,11 +228,14 @@ impl State {
         Some(sequence)
     }
 
-    fn schedule(&mut self, timer: Timer, context: &mut ApplyContext) {
+    fn schedule(&mut self, timer: Timer, order: DeliveryOrder, context: &mut ApplyContext) {
         self.update_channel(timer.scheduled.channel, |channel| {
             channel.last_activity = context.time;
             channel.totals.delayed = channel.totals.delayed.saturating_add(1);
             channel.add_delayed_bytes(timer.scheduled.bytes);
+            if let Some(key) = order.full_key() {
+                channel.jobs.add_message(key);
+            }
         });
         if let Some((key, block)) = self.timers.add(timer) {
             context.effects.push(Effect::Sealed { key, block });
@@ -231,7 +243,8 @@ impl State {
         context.due = Some(context.due.map_or(timer.due, |due| due.min(timer.due)));
     }
 
-    /// Removes a delayed message. Returns its timer and its delivery order, or `None` if it is already gone.
+    /// Removes a delayed message. Returns its timer and its delivery order, or `None` if it is already gone. The caller
+    /// takes it out of the count of its key.
     fn unschedule(&mut self, timer: &TimerRef, context: &mut ApplyContext) -> Option<(Timer, DeliveryOrder)> {
         let Released { timer, dropped } = self.timers.release(timer)?;
         context.effects.extend(dropped.map(|key| Effect::Dropped { key }));
@@ -254,8 +267,15 @@ impl State {
                 channel.count_sent(u64::from(bytes));
             });
 
+            // The key forgets its wait if it has no message for a moment, so the copy is counted first.
+            if let Some(key) = order.full_key() {
+                self.update_channel(channel, |channel| channel.jobs.remove_message(key));
+            }
+
             // If the channel has been deleted, the timer was all that remained of the message.
-            if stored.is_some() {
+            if let Some(sequence) = stored {
+                let unique = self.keys.unique.take_delayed(channel, timer.body);
+                self.keys.unique.add(channel, Holder::Stored(sequence), unique);
                 count += 1;
                 context.mark_ready(channel);
             }
@@ -271,23 +291,28 @@ impl State {
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
         self.documents.require(Feature::Rules)?;
-        let canceled = self.find(Kind::Queue, queue.as_str()).is_some_and(|id| self.cancel_timer(id, key, context));
+        let timer = self.find(Kind::Queue, queue.as_str()).and_then(|id| self.keys.delayed.find(id, key));
+        let canceled = timer.is_some_and(|timer| self.cancel_timer(&timer.scheduled.reference(timer.key()), context));
         Ok(Outcome::Settled { count: u64::from(canceled) })
     }
 
-    /// Removes the delayed message that has this key. Returns whether there was one.
-    fn cancel_timer(&mut self, id: ChannelId, key: KeyHash, context: &mut ApplyContext) -> bool {
-        let Some(timer) = self.keys.delayed.find(id, key) else { return false };
-        self.remove_timer(&timer.scheduled.reference(timer.key()), context)
+    /// Removes a delayed message so that it can be sent again. Returns whether it was still delayed.
+    pub(super) fn cancel_timer(&mut self, timer: &TimerRef, context: &mut ApplyContext) -> bool {
+        self.keys.end_window(timer);
+        self.remove_timer(timer, context)
     }
 
     /// Removes a delayed message and reports it as canceled. Returns whether it was still delayed.
     pub(super) fn remove_timer(&mut self, timer: &TimerRef, context: &mut ApplyContext) -> bool {
-        let Some((timer, _)) = self.unschedule(timer, context) else { return false };
+        let Some((timer, order)) = self.unschedule(timer, context) else { return false };
         let id = timer.scheduled.channel;
+        self.keys.unique.take_delayed(id, timer.body);
         self.update_channel(id, |channel| {
             channel.last_activity = context.time;
             channel.count_delay_ended(timer.scheduled.bytes);
+            if let Some(key) = order.full_key() {
+                channel.jobs.remove_message(key);
+            }
         });
         self.report_lost(id, DropReason::Canceled, 1, context);
         true

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use super::audit::AUDIT_ID;
 use super::memory::ChannelMemory;
-use super::{ApplyContext, State, kafka};
+use super::{ApplyContext, State, jobs, kafka};
 use crate::catalog::Documents;
 use crate::channel::{Channel, Removed};
 use crate::copies::MessageCopy;
 use crate::effect::{Effect, OperationError, Outcome};
+use crate::keys::{HeldKey, Holder};
 use crate::levels::Feature;
 use crate::name::{ChannelId, Kind, Name};
 use crate::operation::{Deferral, DropReason, MoveItem, MoveMode};
@@ -111,6 +112,7 @@ impl State {
         });
 
         let settled = removed.count;
+        self.keys.unique.settle(id, &removed.sequences);
         context.report_removed(id, removed);
         settled
     }
@@ -223,6 +225,7 @@ impl State {
         self.admit_move(source, to, mode, items)?;
 
         let end = source.next_sequence();
+        let key_waits = jobs::key_waits(source, items);
         let target = self.find_or_create(at, kind, name, context)?;
         // A message that returns to its own queue counts as neither sent nor settled.
         let returned = mode == MoveMode::Return && target == from;
@@ -235,25 +238,26 @@ impl State {
             let Some(copy) = self.take_copy(from, item, mode, context.time, &mut removed) else { continue };
             count += 1;
             let bytes = u64::from(copy.bytes);
-            self.store_copy(target, copy, |channel| {
+            let stored = self.store_copy(target, copy, |channel| {
                 if !returned {
                     channel.count_sent(bytes);
                 }
             });
+            if let Some(sequence) = stored.filter(|_| kind == Kind::Queue) {
+                let own_key = || self.keys.unique.key_of(from, Holder::Stored(item.sequence)).filter(|_| returned);
+                let held = item.unique_key.or_else(own_key).map(|key| HeldKey { key, since: context.time });
+                self.keys.unique.add(target, Holder::Stored(sequence), held);
+            }
         }
 
+        self.keys.unique.settle(from, &removed.sequences);
         self.update_channel(from, |channel| {
             channel.last_activity = context.time;
+            key_waits.into_iter().for_each(|(key, end)| channel.jobs.postpone_key(key, end));
             if !returned {
                 channel.count_settled(count, removed.bytes);
             }
-            match mode {
-                MoveMode::Return => channel.totals.redelivered = channel.totals.redelivered.saturating_add(count),
-                MoveMode::DeadLetter | MoveMode::Expired => {
-                    channel.totals.dead_lettered = channel.totals.dead_lettered.saturating_add(count);
-                }
-                MoveMode::Requeue | MoveMode::Redrive | MoveMode::Transfer => {}
-            }
+            count_moved(channel, mode, count);
         });
         if !returned {
             self.count_unprocessed(from, count);
@@ -279,7 +283,9 @@ impl State {
 
         let was_cleared = before.is_some_and(|copy| copy.cleared_policy);
         let (rerouted_from, cleared_policy) = match mode {
-            MoveMode::Return | MoveMode::Transfer => (before.and_then(|copy| copy.rerouted_from.clone()), was_cleared),
+            MoveMode::Return | MoveMode::Transfer => {
+                (before.and_then(|copy| copy.rerouted_from().cloned()), was_cleared)
+            }
             MoveMode::DeadLetter | MoveMode::Expired => (Some(Arc::clone(source.name())), true),
             MoveMode::Requeue => (None, was_cleared),
             MoveMode::Redrive => (None, false),
@@ -292,12 +298,11 @@ impl State {
 
         let copy = MessageCopy {
             expires_at: item.expires_at,
-            rerouted_from,
             receive_count: item.receive_count,
             cleared_policy: cleared_policy || arrival.death().is_some(),
             fresh: matches!(mode, MoveMode::Requeue | MoveMode::Redrive),
             has_expired: mode == MoveMode::Expired || keeps_origin && before.is_some_and(|copy| copy.has_expired),
-            ..MessageCopy::new(body, bytes, time, arrival)
+            ..MessageCopy::new(body, bytes, time, arrival).with_source(rerouted_from)
         };
 
         self.update_channel(from, |channel| channel.settle(item.sequence, item.sequence, removed));
@@ -357,6 +362,7 @@ impl State {
             names.remove(channel.name());
         }
         self.keys.dedup.forget_channel(id);
+        self.keys.unique.forget_channel(id);
         for object in channel.packs().objects() {
             self.unused_objects.retire(object.id, self.time);
         }
@@ -387,6 +393,17 @@ impl State {
     }
 }
 
+/// Counts the messages that a move has taken from `channel` as redelivered or dead-lettered.
+fn count_moved(channel: &mut Channel, mode: MoveMode, count: u64) {
+    match mode {
+        MoveMode::Return => channel.totals.redelivered = channel.totals.redelivered.saturating_add(count),
+        MoveMode::DeadLetter | MoveMode::Expired => {
+            channel.totals.dead_lettered = channel.totals.dead_lettered.saturating_add(count);
+        }
+        MoveMode::Requeue | MoveMode::Redrive | MoveMode::Transfer => {}
+    }
+}
+
 /// Checks that the protocol level allows a move.
 fn require_move_features(documents: &Documents, mode: MoveMode, items: &[MoveItem]) -> Result<(), OperationError> {
     match mode {
@@ -396,6 +413,12 @@ fn require_move_features(documents: &Documents, mode: MoveMode, items: &[MoveIte
     }
     if items.iter().any(|item| item.arrival.is_some()) {
         documents.require(Feature::Arrivals)?;
+    }
+    if items.iter().any(|item| item.arrival.is_some_and(|arrival| arrival.order().full_key().is_some())) {
+        documents.require(Feature::Jobs)?;
+    }
+    if items.iter().any(|item| item.unique_key.is_some()) {
+        documents.require(Feature::UniqueKeys)?;
     }
     Ok(())
 }

@@ -20,10 +20,11 @@ use super::records::Records;
 use super::referenced::ReferenceWalk;
 use super::snapshot_format::{
     BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, END, EXPIRIES, FAILED_DELIVERIES, FULL,
-    GENERATIONS, HEADER, MAGIC, ORIGIN, PARTIAL, RESULTS, RUNS, RestoreError, START_HISTORIES, TIMER_BLOCK, VERSION,
+    GENERATIONS, HEADER, MAGIC, ORIGIN, PARTIAL, RESULTS, RUNS, RestoreError, START_HISTORIES, TIMER_BLOCK,
+    UNIQUE_KEYS, VERSION,
 };
 use super::snapshot_reader::{PreviousSnapshot, WalkStep};
-use super::{State, clock, first_sequences, packs, quotas};
+use super::{State, clock, first_sequences, jobs, packs, quotas};
 use crate::channel::{Channel, Totals};
 use crate::codec::{Checksum, put_number, put_text};
 use crate::copies::MessageCopy;
@@ -299,6 +300,7 @@ impl SnapshotChunks {
         self.records(packs::records::of_channel(channel));
         self.records(transactions::of_channel(channel));
         self.failed_deliveries(channel);
+        self.records(jobs::records::of_channel(channel));
     }
 
     /// Writes the next block of runs. Returns the next stage, and whether more of the previous snapshot is needed
@@ -453,6 +455,9 @@ impl SnapshotChunks {
         for content in self.state.keys.delayed.encode(shard) {
             self.record(DELAYED_OPTIONS, |out| out.put_slice(&content));
         }
+        for content in self.state.keys.unique.encode(shard) {
+            self.record(UNIQUE_KEYS, |out| out.put_slice(&content));
+        }
         Stage::Keys(shard + 1)
     }
 
@@ -600,9 +605,9 @@ fn put_copies(out: &mut BytesMut, copies: &[MessageCopy]) {
         put_number(out, u64::from(copy.bytes));
         let arrival = Some(copy.arrival()).filter(|arrival| *arrival != Arrival::default());
         let flags =
-            [copy.cleared_policy, copy.fresh, copy.rerouted_from.is_some(), copy.has_expired, arrival.is_some()];
+            [copy.cleared_policy, copy.fresh, copy.rerouted_from().is_some(), copy.has_expired, arrival.is_some()];
         out.put_u8(flags.into_iter().enumerate().map(|(bit, flag)| u8::from(flag) << bit).sum());
-        if let Some(name) = &copy.rerouted_from {
+        if let Some(name) = copy.rerouted_from() {
             put_text(out, name);
         }
         if let Some(arrival) = arrival {
@@ -692,6 +697,7 @@ fn error_number(error: OperationError) -> u64 {
         OperationError::IsMirror => 26,
         OperationError::NotMirror => 27,
         OperationError::HasRecords => 28,
+        OperationError::KeyFull => 29,
     }
 }
 

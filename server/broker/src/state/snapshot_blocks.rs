@@ -133,12 +133,11 @@ pub(super) fn read_copies(record: &mut Bytes, names: &mut BTreeSet<Arc<str>>) ->
         copies.push(MessageCopy {
             sequence,
             expires_at,
-            rerouted_from,
             receive_count,
             cleared_policy: flags & 1 != 0,
             fresh: flags & 2 != 0,
             has_expired: flags & 8 != 0,
-            ..MessageCopy::new(body, bytes, time, arrival)
+            ..MessageCopy::new(body, bytes, time, arrival).with_source(rerouted_from)
         });
     }
     Some(copies)

@@ -8,6 +8,7 @@
 //! everything needed to store the message, and only [`DueWindow`] knows the order in which timers are due. It requests
 //! the blocks that it needs.
 
+mod due;
 mod walk;
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
@@ -15,10 +16,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+pub use self::due::Due;
 pub use self::walk::{Delayed, DelayedPage, DelayedPosition};
-use crate::due_window::{DueWindow, MAX_RELOAD_BLOCKS};
+use crate::due_window::DueWindow;
 use crate::effect::BlockKey;
 use crate::limits::{ENTRY_BOUND, TIMERS_PER_BLOCK};
+use crate::name::ChannelId;
 use crate::reference::Reference;
 use crate::timer::{BUCKET_NANOS, Timer, TimerBlock, TimerKey, TimerRef, encode_timer_block};
 
@@ -261,6 +264,8 @@ pub(crate) struct Timers {
     /// Snapshots up to this entry contain no timer blocks.
     without_blocks: u64,
     window: DueWindow,
+    /// The windows of the queues that `window` leaves out.
+    held_back: BTreeMap<ChannelId, DueWindow>,
 }
 
 /// The result of releasing a timer.
@@ -270,22 +275,10 @@ pub(crate) struct Released {
     pub(crate) dropped: Option<BlockKey>,
 }
 
-/// The delayed messages to release now, and the blocks needed to continue.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Due {
-    /// The due messages, in the order in which they should be released. No evicted timer comes before them.
-    pub timers: Vec<TimerRef>,
-    /// When to poll again if nothing is due, in nanoseconds. `None` if there are no delayed messages.
-    pub next_poll: Option<u64>,
-    /// The blocks that must be reloaded before any later message can be released, in the order in which they are
-    /// needed.
-    pub evicted: Vec<BlockKey>,
-}
-
 /// A clone starts with an empty due window, because messages are never released from a clone.
 impl Clone for Timers {
     fn clone(&self) -> Self {
-        Self { buckets: self.buckets.clone(), window: DueWindow::default(), ..*self }
+        Self { buckets: self.buckets.clone(), window: DueWindow::default(), held_back: BTreeMap::new(), ..*self }
     }
 }
 
@@ -315,7 +308,7 @@ impl Timers {
         let sealed = if bucket.open.len() < TIMERS_PER_BLOCK { None } else { bucket.seal() };
         self.add_to_totals(&timer);
         self.open += 1;
-        self.window.add(&timer);
+        self.window_of(timer.scheduled.channel).add(&timer);
         let (first, block) = sealed?;
         self.open -= TIMERS_PER_BLOCK as u64;
         self.sealed += 1;
@@ -375,60 +368,8 @@ impl Timers {
         }
         self.count -= 1;
         self.digest_sum = self.digest_sum.wrapping_sub(timer.digest());
-        self.window.remove(key);
+        self.window_of(timer.scheduled.channel).remove(key);
         Some(Released { timer, dropped })
-    }
-
-    /// Returns up to `max` timers that are due at `now`. Also looks `ahead` nanoseconds into the future for evicted
-    /// blocks that must be reloaded.
-    pub(crate) fn due(&mut self, now: u64, ahead: u64, max: usize) -> Due {
-        self.continue_scan();
-        if self.window.needs_refill(now, ahead) {
-            self.window.start_scan(now.saturating_add(ahead));
-            self.continue_scan();
-        }
-
-        Due { timers: self.window.due(now, max), next_poll: self.next_poll(ahead), evicted: self.awaited_blocks() }
-    }
-
-    /// Fills the window, until its scan is complete or reaches an evicted block.
-    fn continue_scan(&mut self) {
-        let Some(cursor) = self.window.cursor() else { return };
-
-        for (number, bucket) in self.buckets.range(cursor.0 / BUCKET_NANOS..) {
-            if !self.window.wants((number * BUCKET_NANOS, Reference::default())) {
-                break;
-            }
-            if let Some(evicted) = bucket.scan_into(&mut self.window, cursor) {
-                return self.window.wait_at(evicted);
-            }
-        }
-        self.window.finish_scan();
-    }
-
-    /// Returns the evicted blocks among those that the scan reads next.
-    fn awaited_blocks(&self) -> Vec<BlockKey> {
-        let Some(cursor) = self.window.cursor() else { return Vec::new() };
-        let number = cursor.0 / BUCKET_NANOS;
-        let Some(bucket) = self.buckets.get(&number) else { return Vec::new() };
-
-        let is_awaited = |block: &SealedTimers| block.timers.is_none() && !self.window.covers(block.latest);
-        let next = bucket.order.range(cursor..).take(MAX_RELOAD_BLOCKS).take_while(|key| self.window.wants(**key));
-        let awaited = next.filter(|(_, first)| bucket.sealed.get(first).is_some_and(is_awaited));
-        awaited.map(|(_, first)| BlockKey::Timers { bucket: number, first: first.word() }).collect()
-    }
-
-    /// Returns when to poll next: when the first timer in the window is due, or somewhat before a timer that still has
-    /// to be scanned is due.
-    fn next_poll(&self, ahead: u64) -> Option<u64> {
-        let until = self.window.until().0;
-        let first = self.window.first();
-        if first.is_some() && !self.window.has_capacity() {
-            return first;
-        }
-        let beyond = self.buckets.range(until / BUCKET_NANOS..).find_map(|(_, bucket)| bucket.earliest());
-        let beyond = beyond.map(|earliest| earliest.max(until).saturating_sub(ahead / 2));
-        first.into_iter().chain(beyond).min()
     }
 
     /// Evicts up to `max_blocks` blocks, latest first, that the durable snapshot taken at entry `durable` contains.
@@ -493,8 +434,8 @@ impl Timers {
             self.resident += 1;
         }
 
-        // The scan reads the block now, before it can be evicted again.
-        self.continue_scan();
+        // The scans read the block now, before it can be evicted again.
+        self.continue_scans();
         true
     }
 

@@ -93,18 +93,18 @@ fn due_timers_are_returned_in_bounded_batches() {
         apply(&mut state, 1000 * SECOND, operations);
     }
     let later = 2000 * SECOND;
-    let due = state.due(later, SECOND, usize::MAX).timers;
+    let due = state.due(later, SECOND, usize::MAX, u64::MAX).timers;
     assert_eq!(due.len(), DUE_WINDOW_TIMERS, "one poll returns at most a full window");
     // Many of these new messages are due before most of the earlier ones.
     for operations in &sent {
         apply(&mut state, 1000 * SECOND, operations);
     }
-    let due = state.due(later, SECOND, usize::MAX).timers;
+    let due = state.due(later, SECOND, usize::MAX, u64::MAX).timers;
     assert!((DUE_WINDOW_TIMERS..=2 * DUE_WINDOW_TIMERS).contains(&due.len()), "the poll returned {} timers", due.len());
 
     let mut released: Vec<TimerRef> = Vec::new();
     while state.timer_count() > 0 {
-        let timers = state.due(later, SECOND, MAX_RELEASE_TIMERS).timers;
+        let timers = state.due(later, SECOND, MAX_RELEASE_TIMERS, u64::MAX).timers;
         released.extend(&timers);
         apply(&mut state, later, &[Operation::Release { timers }]);
     }
@@ -149,7 +149,7 @@ fn timers_are_released_in_order_with_one_block_in_memory() {
         state.evict(state.entry(), 0, 0, EvictionCursor::default(), usize::MAX);
         assert_eq!(state.sealed_blocks(), 0);
 
-        let due = state.due(2000 * SECOND, SECOND, MAX_RELEASE_TIMERS);
+        let due = state.due(2000 * SECOND, SECOND, MAX_RELEASE_TIMERS, u64::MAX);
         if due.timers.is_empty() {
             assert!(state.reload(due.evicted[0], &blocks[&due.evicted[0]]));
         } else {

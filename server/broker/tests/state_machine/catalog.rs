@@ -137,7 +137,7 @@ fn a_chain_holds_one_publish_and_creates_one_channel() {
 fn operations_of_a_newer_program_are_recognized() {
     let newer = Operation::Raise { level: NEWEST_LEVEL + 1 };
     let nested = chain([Step::Run(newer.clone())]).to_bytes();
-    for bytes in [&newer.to_bytes()[..], &nested, &[99, 1], &[1, 3]] {
+    for bytes in [&newer.to_bytes()[..], &nested, &[99, 1], &[1, 4]] {
         assert!(Operation::check_supported(bytes).is_err(), "{bytes:?}");
     }
     // Every version rejects a truncated operation in the same way, so it is no reason to stop.

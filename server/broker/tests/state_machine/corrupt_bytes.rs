@@ -3,8 +3,9 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use kubemq_broker::limits::MAX_SNAPSHOT_RECORD_BYTES;
 use kubemq_broker::{
-    BatchView, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, Feature, KeyHash, Kind, MoveItem,
-    MoveMode, Operation, PublishOptions, RestoreError, Sequences, Start, StartRequest, State, SubscriberKey, TimerRef,
+    BatchView, ChannelId, Dedup, Deferral, DeliveryOrder, DropReason, EvictionCursor, Feature, JobOperation, KeyHash,
+    Kind, LeaseGuard, MoveItem, MoveMode, Operation, PublishOptions, QueueKey, RestoreError, Sequences, Start,
+    StartRequest, State, SubscriberKey, TimerRef, WaitScope,
 };
 
 use crate::common::Random;
@@ -19,7 +20,11 @@ fn publish(channel: &str, delay_ms: u64) -> Operation {
 /// Returns a publish with every option. Its keys and its order depend on `number`.
 fn keyed(number: u8, delay_ms: u64) -> Operation {
     let key = KeyHash([7, number.into()]);
-    let order = if number.is_multiple_of(2) { DeliveryOrder::Key(number.into()) } else { DeliveryOrder::Priority(9) };
+    let order = if number.is_multiple_of(2) {
+        DeliveryOrder::Key(QueueKey::short(number.into()))
+    } else {
+        DeliveryOrder::Priority(9)
+    };
     let (max_messages, max_bytes, dedup) = (Some(1 << 20), Some(1 << 30), Some(Dedup { key, window_ms: 5_000 }));
     let delay_key = Some(key).filter(|_| !number.is_multiple_of(3));
     publish_with(
@@ -33,12 +38,46 @@ fn defer(channel: ChannelId, sequences: std::ops::Range<u64>) -> Operation {
     Operation::Defer { channel, items }
 }
 
+/// Returns publishes with full keys, and an operation of each kind on the waits and the leases of `channel`.
+fn jobs(channel: ChannelId, first: u64) -> Vec<Operation> {
+    let key = QueueKey::new(70_000, u64::MAX);
+    let send = |delay_ms, order| {
+        publish_with(delay_ms, PublishOptions { order, max_messages_per_key: Some(1 << 20), ..Default::default() })
+    };
+    let sequences = Sequences::range(first, first + 3);
+    let token = 1 << 60;
+
+    let mut operations = vec![
+        Operation::Raise { level: Feature::Jobs.level() },
+        send(0, DeliveryOrder::Key(key)),
+        send(100_000, DeliveryOrder::Fair { key, priority: 3 }),
+    ];
+    let changes = [
+        JobOperation::EndWaits { key: Some(key) },
+        JobOperation::BeginLeases { sequences: sequences.clone(), token, duration_ms: 900 },
+        JobOperation::ExtendLeases { sequences, token, duration_ms: 2_000, max_ms: Some(9_000) },
+        JobOperation::EndLeases { sequences: Sequences::one(first), token, guard: LeaseGuard::Held },
+    ];
+    let postpone =
+        |scope| JobOperation::Postpone { sequences: Sequences::range(first, first + 4), scope, delay_ms: 900 };
+
+    operations.extend(changes.into_iter().chain(WaitScope::ALL.map(postpone)).map(|change| change.on(channel)));
+    operations
+}
+
 fn operations() -> Vec<Operation> {
     let reason = DropReason::ReceiveLimit;
     let items = (1..9)
-        .map(|sequence| MoveItem { sequence, receive_count: 1, expires_at: 9, stored: None, arrival: None })
+        .map(|sequence| MoveItem {
+            sequence,
+            receive_count: 1,
+            expires_at: 9,
+            stored: None,
+            arrival: None,
+            unique_key: None,
+        })
         .collect();
-    vec![
+    let operations = vec![
         publish("q", 0),
         publish("q", 900),
         Operation::Ack { channel: ChannelId(65_537), sequences: [1, 3, 4, 900].into_iter().collect() },
@@ -88,7 +127,8 @@ fn operations() -> Vec<Operation> {
             subscriber: SubscriberKey::group(&name("g")),
             sequence: 2,
         },
-    ]
+    ];
+    [operations, jobs(ChannelId(65_537), 20)].concat()
 }
 
 pub(crate) fn apply(state: &mut State, operations: &[Bytes]) {
@@ -160,7 +200,7 @@ fn random_bytes_as_operations() {
 }
 
 /// Builds a state that uses every structure: blocks, bitmaps, full ranges, copies, timers due soon and much later,
-/// origins, and keys of every kind.
+/// origins, keys of every kind, waits and leases.
 fn rich_state() -> State {
     let mut state = State::default();
     for entry in 0..80 {
@@ -178,7 +218,14 @@ fn rich_state() -> State {
     let q = state.channel(Kind::Queue, "q").unwrap().id();
     let r = state.channel(Kind::Queue, "r").unwrap().id();
     let items = (1..100)
-        .map(|sequence| MoveItem { sequence, receive_count: 2, expires_at: 5, stored: None, arrival: None })
+        .map(|sequence| MoveItem {
+            sequence,
+            receive_count: 2,
+            expires_at: 5,
+            stored: None,
+            arrival: None,
+            unique_key: None,
+        })
         .collect();
     let in_flight = (3..4_000).filter(|sequence| sequence % 700 == 0).collect();
     let settle = [
@@ -202,6 +249,12 @@ fn rich_state() -> State {
     let rules = [Operation::Raise { level: Feature::Rules.level() }, defer(q, 4_400..4_420)].into_iter().chain(sends);
     apply(&mut state, &rules.map(|operation| operation.to_bytes()).collect::<Vec<_>>());
     assert!(state.key_bytes() > 0);
+
+    let first = state.channel_by_id(q).unwrap().next_sequence() - 4;
+    apply(&mut state, &jobs(q, first).iter().map(Operation::to_bytes).collect::<Vec<_>>());
+    let jobs = state.channel_by_id(q).unwrap().jobs();
+    assert_eq!((jobs.lease_count(), jobs.message_waits().count()), (3, 5));
+    assert!(jobs.queue_wait_end() > 0 && jobs.keys_from(QueueKey::default()).any(|(_, key)| key.wait_end > 0));
     state
 }
 
@@ -310,7 +363,7 @@ fn version_4_delayed_messages_are_restored() {
     // The timers are released in due order. Releases in the log after such a snapshot do not include the channel, TTL
     // and size.
     let later = state.time() + 7_200 * SECOND;
-    let due = state.due(later, SECOND, 1_000).timers;
+    let due = state.due(later, SECOND, 1_000, u64::MAX).timers;
     assert_eq!(due.len(), 141);
     assert!(due.is_sorted());
     let (old, new) = due.split_at(70);
@@ -447,7 +500,7 @@ fn corruption_with_a_valid_checksum_is_rejected_or_gives_a_working_state() {
         }
         apply(&mut state, &valid);
         let later = state.time().saturating_add(10_000 * SECOND);
-        let due = state.due(later, SECOND, 100);
+        let due = state.due(later, SECOND, 100, u64::MAX);
         apply(&mut state, &[Operation::Release { timers: due.timers }.to_bytes()]);
         let again = State::restore(state.snapshot().chunks().all().unwrap())
             .expect("an accepted snapshot survives another round trip");

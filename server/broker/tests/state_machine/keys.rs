@@ -1,6 +1,6 @@
 //! The tables of keys at sizes that the random operations do not reach, and the formats that they need.
 
-use kubemq_broker::{Dedup, EvictionCursor, Feature, KeyHash, Kind, Operation, Outcome, PublishOptions, State};
+use kubemq_broker::{Dedup, EvictionCursor, Feature, KeyHash, Kind, Operation, Outcome, PublishOptions, State, Unique};
 
 use crate::corrupt_bytes::snapshot_bytes;
 use crate::operations::{Broker, name, publish};
@@ -74,4 +74,19 @@ fn without_rules_the_log_and_the_snapshot_keep_their_bytes() {
     // The version follows the length, the tag and the four-byte magic. Members of the previous release read version 7.
     assert_eq!((before.0[6], after.0[6]), (7, 8));
     assert_eq!((before.0.len(), before.1), (after.0.len(), after.1));
+}
+
+#[test]
+fn a_purge_of_a_long_backlog_frees_the_unique_keys_of_the_messages_that_it_removes() {
+    let unique = |number| Some(Unique { key: KeyHash([number, number]), is_checked: true });
+    let sends = [1, 2].map(|number| publish_with(0, PublishOptions { unique: unique(number), ..Default::default() }));
+    let mut broker = Broker::at_level(Feature::UniqueKeys.level());
+    broker.apply_all(&sends);
+    broker.publish("q", &[1; 2_000]);
+
+    let in_flight = [2].into_iter().collect();
+    broker.apply(Operation::Purge { kind: Kind::Queue, channel: name("q"), upto: u64::MAX, in_flight });
+
+    let (outcomes, _) = broker.apply_all(&sends);
+    assert!(matches!(outcomes[..], [Outcome::Stored { .. }, Outcome::Duplicate { .. }]), "{outcomes:?}");
 }

@@ -8,6 +8,8 @@ mod common;
 mod corrupt_bytes;
 mod digests;
 mod first_sequences;
+mod held_back;
+mod jobs;
 mod kafka;
 mod keys;
 mod management;

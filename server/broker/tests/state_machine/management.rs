@@ -55,7 +55,14 @@ fn resets_and_the_moves_of_jobs_need_the_level() {
     let ((channel, _), from) = (open(&mut broker, "g"), broker.publish("q", &[1]));
     assert_eq!(broker.apply(Operation::ResetCursor { channel, subscriber: key("g"), to: None }), MALFORMED);
     for mode in [MoveMode::Redrive, MoveMode::Transfer] {
-        let items = vec![MoveItem { sequence: 1, receive_count: 0, expires_at: 0, stored: None, arrival: None }];
+        let items = vec![MoveItem {
+            sequence: 1,
+            receive_count: 0,
+            expires_at: 0,
+            stored: None,
+            arrival: None,
+            unique_key: None,
+        }];
         assert_eq!(broker.apply(Operation::Move { from, to: (Kind::Queue, name("t")), mode, items }), MALFORMED);
     }
 }
@@ -69,11 +76,18 @@ fn a_transfer_keeps_a_dead_letter_as_it_is_and_a_redrive_restores_its_policy() {
         ("parked", MoveMode::Transfer, (Some("q"), true)),
         ("again", MoveMode::Redrive, (None, false)),
     ] {
-        let items = vec![MoveItem { sequence: 1, receive_count: 0, expires_at: 0, stored: None, arrival: None }];
+        let items = vec![MoveItem {
+            sequence: 1,
+            receive_count: 0,
+            expires_at: 0,
+            stored: None,
+            arrival: None,
+            unique_key: None,
+        }];
         broker.apply(Operation::Move { from, to: (Kind::Queue, name(to)), mode, items });
         let target = broker.state.channel(Kind::Queue, to).unwrap();
         let copy = target.locate(1).found().unwrap().copy.unwrap();
-        assert_eq!((copy.rerouted_from.as_deref(), copy.cleared_policy), expected, "{mode:?}");
+        assert_eq!((copy.rerouted_from().map(|source| &**source), copy.cleared_policy), expected, "{mode:?}");
 
         let restored = restored(&broker.state);
         for state in [&broker.state, &restored] {

@@ -84,7 +84,7 @@ pub(crate) fn publish(channel: &str, delay_ms: u64, expiration_ms: u64, size: us
 }
 
 pub(crate) fn item(sequence: u64) -> MoveItem {
-    MoveItem { sequence, receive_count: 1, expires_at: 0, stored: None, arrival: None }
+    MoveItem { sequence, receive_count: 1, expires_at: 0, stored: None, arrival: None, unique_key: None }
 }
 
 fn move_all(from: ChannelId, to: &str, mode: MoveMode, sequences: &[u64]) -> Operation {
@@ -294,14 +294,21 @@ fn each_move_mode_sets_the_fields_of_the_copy() {
         let mut broker = Broker::new();
         let q = broker.publish("q", &[7]);
         let body = broker.state.channel_by_id(q).unwrap().locate(1).found().map(|at| (at.entry, at.part)).unwrap();
-        let items = vec![MoveItem { sequence: 1, receive_count: 4, expires_at: 77, stored: None, arrival: None }];
+        let items = vec![MoveItem {
+            sequence: 1,
+            receive_count: 4,
+            expires_at: 77,
+            stored: None,
+            arrival: None,
+            unique_key: None,
+        }];
         broker.apply(Operation::Move { from: q, to: (Kind::Queue, name("t")), mode, items });
         let check = |broker: &Broker, channel: &str, expected: (Option<&str>, bool, bool), count: u32| {
             let channel = broker.state.channel(Kind::Queue, channel).unwrap();
             let location = channel.locate(channel.last_sequence().unwrap()).found().unwrap();
             let copy = location.copy.unwrap();
             assert_eq!((location.entry, location.part, location.bytes), (body.0, body.1, 7), "no body is copied");
-            let seen = (copy.rerouted_from.as_deref(), copy.cleared_policy, copy.fresh);
+            let seen = (copy.rerouted_from().map(|source| &**source), copy.cleared_policy, copy.fresh);
             assert_eq!(seen, expected, "{mode:?}");
             assert_eq!((copy.receive_count, copy.time), (count, broker.time));
         };
@@ -392,9 +399,9 @@ fn a_delayed_message_has_no_sequence_until_it_is_released() {
     assert_eq!(broker.unsettled("q"), [1]);
     let channel = broker.state.channel(Kind::Queue, "q").unwrap();
     assert_eq!((channel.totals().delayed, channel.totals().sent, channel.is_empty()), (1, 1, false));
-    let early = broker.state.due(due - 1, SECOND, 9);
+    let early = broker.state.due(due - 1, SECOND, 9, u64::MAX);
     assert_eq!((early.timers, early.next_poll), (vec![], Some(due)));
-    assert_eq!(broker.state.due(due, SECOND, 9).timers, [reference]);
+    assert_eq!(broker.state.due(due, SECOND, 9, u64::MAX).timers, [reference]);
 
     let release = Operation::Release { timers: vec![reference] };
     assert_eq!(broker.apply(release.clone()), Outcome::Released { count: 0 }, "a message is never released early");
@@ -458,7 +465,7 @@ fn create_and_delete_are_idempotent_and_a_recreated_channel_has_a_new_id() {
 
     assert_eq!(broker.apply(create), Outcome::Created { channel: ChannelId((7 << 16) + 1), new: true });
     let second = broker.publish("q", &[1]);
-    let release = Operation::Release { timers: broker.state.due(due, SECOND, 9).timers };
+    let release = Operation::Release { timers: broker.state.due(due, SECOND, 9, u64::MAX).timers };
     assert_eq!(
         broker.apply(release),
         Outcome::Released { count: 0 },
@@ -567,7 +574,7 @@ fn an_overflowing_delay_saturates() {
     let outcome = broker.apply(publish("q", u64::MAX, u64::MAX, 1));
     assert_eq!(outcome, Outcome::Scheduled { time: broker.time, due: u64::MAX });
     assert_eq!(broker.state.timer_count(), 1);
-    assert!(broker.state.due(broker.time + (1 << 60), SECOND, 9).timers.is_empty());
+    assert!(broker.state.due(broker.time + (1 << 60), SECOND, 9, u64::MAX).timers.is_empty());
 }
 
 #[test]

@@ -6,6 +6,7 @@
 mod bulk;
 mod consumer;
 mod correct;
+mod keys;
 mod manage;
 mod pause;
 mod receive;
@@ -22,6 +23,7 @@ use kubemq_proto::kubemq as proto;
 use self::bulk::{Deliver, Move, Redrive, Remove};
 use self::consumer::Consumer;
 use self::correct::Correct;
+use self::keys::Keys;
 use self::manage::{Cancel, Delete, Info, Purge};
 use self::pause::{Pause, Resume};
 use self::receive::Receive;
@@ -76,6 +78,7 @@ enum QueuesCommand {
     Move(Move),
     Remove(Remove),
     Deliver(Deliver),
+    Keys(Keys),
     Pause(Pause),
     Resume(Resume),
 }
@@ -190,6 +193,7 @@ impl Queues {
             QueuesCommand::Correct(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Move(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Deliver(it) => management::run(connection, async |broker| it.run(broker).await),
+            QueuesCommand::Keys(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Pause(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Resume(it) => management::run(connection, async |broker| it.run(broker).await),
             QueuesCommand::Remove(it) => management::run(connection, async |broker| it.run(broker).await),
@@ -325,7 +329,7 @@ impl List {
                 let numbers =
                     [queue.subscribers, queue.messages, queue.bytes, queue.first_sequence, queue.last_sequence];
                 let postponed = match postponed(&queue.name) {
-                    Some(channels::Postponed { delayed, backing_off, behind_key, is_paused, in_flight }) => {
+                    Some(channels::Postponed { delayed, backing_off, behind_key, limited, is_paused, in_flight }) => {
                         let paused = if is_paused { "yes" } else { "no" };
                         let in_flight = in_flight.map_or_else(|| "-".to_owned(), |count| count.to_string());
                         [
@@ -334,9 +338,10 @@ impl List {
                             behind_key.to_string(),
                             paused.to_owned(),
                             in_flight,
+                            limited.to_string(),
                         ]
                     }
-                    None => ["-"; 5].map(str::to_owned),
+                    None => ["-"; 6].map(str::to_owned),
                 };
                 let numbers = numbers.iter().map(i64::to_string);
                 std::iter::once(queue.name.clone()).chain(numbers).chain(postponed).collect()
@@ -356,6 +361,7 @@ impl List {
                     "BEHIND_KEY",
                     "PAUSED",
                     "IN_FLIGHT",
+                    "LIMITED",
                 ],
                 &queues.iter().map(cells).collect::<Vec<_>>(),
             )?;
@@ -378,6 +384,7 @@ fn queue_stats(queue: &proto::QueueInfo, postponed: Option<channels::Postponed>)
         "delivered": queue.delivered, "waiting": queue.waiting, "delayed": postponed.map(|it| it.delayed),
         "backing_off": postponed.map(|it| it.backing_off), "behind_key": postponed.map(|it| it.behind_key),
         "paused": postponed.map(|it| it.is_paused), "in_flight": postponed.and_then(|it| it.in_flight),
+        "limited": postponed.map(|it| it.limited),
     })
 }
 

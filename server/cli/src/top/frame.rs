@@ -125,7 +125,8 @@ impl<'a> Snapshot<'a> {
         channels.sort_by_key(|row| (row.channel.name.as_str(), row.channel.kind));
         match order {
             Order::Backlog => {
-                channels.sort_by_key(|row| Reverse(row.channel.ready + row.channel.behind_key + row.channel.in_flight))
+                let backlog = |it: &Channel| it.ready + it.behind_key + it.limited + it.in_flight;
+                channels.sort_by_key(|row| Reverse(backlog(row.channel)));
             }
             Order::Rate => {
                 channels.sort_by(|a, b| traffic(b).total_cmp(&traffic(a)).then(b.channel.ready.cmp(&a.channel.ready)));
@@ -175,6 +176,7 @@ impl<'a> Snapshot<'a> {
         let OverviewTotals { ready, in_flight, backing_off, behind_key, delayed, dead_letters, bytes, .. } = totals;
         let backing_off = if *backing_off > 0 { format!(" {backing_off} backing off,") } else { String::new() };
         let behind_key = if *behind_key > 0 { format!(" {behind_key} behind their key,") } else { String::new() };
+        let limited = if totals.limited > 0 { format!(" {} limited,", totals.limited) } else { String::new() };
         let dead_letters = units::count(*dead_letters, "dead letter");
         let bytes = match Some(totals.stored_bytes).filter(|stored| stored != bytes) {
             _ if totals.offloaded_bytes > 0 => {
@@ -190,7 +192,7 @@ impl<'a> Snapshot<'a> {
             line(
                 Style::Plain,
                 format!(
-                    "Backlog: {ready} ready, {in_flight} in flight,{behind_key}{backing_off} {delayed} delayed, {dead_letters}, {bytes}"
+                    "Backlog: {ready} ready, {in_flight} in flight,{limited}{behind_key}{backing_off} {delayed} delayed, {dead_letters}, {bytes}"
                 ),
             ),
             line(Style::Plain, String::new()),

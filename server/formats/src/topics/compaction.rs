@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kubemq_proto::kafka::{decode_event, stored_tag};
+use kubemq_proto::kafka::{decode_event, stored_metadata, stored_tag};
 use ring::digest::{SHA256, digest};
 
 /// What identifies the events of which only the last one is kept.
@@ -13,6 +13,8 @@ pub enum KeySource {
     Record,
     /// The tag with this name.
     Tag(String),
+    /// The metadata.
+    Metadata,
 }
 
 /// What compaction needs to know about an event.
@@ -29,6 +31,7 @@ impl KeySource {
         let key = match self {
             Self::Record => record.key?,
             Self::Tag(name) => stored_tag(stored, name).filter(|value| !value.is_empty())?,
+            Self::Metadata => stored_metadata(stored).filter(|value| !value.is_empty())?,
         };
 
         Some(Keyed { key, is_tombstone: record.value.is_none() })
@@ -36,7 +39,12 @@ impl KeySource {
 
     /// Returns the number by which a [clean point](kubemq_broker::CleanPoint) names this source; never 0.
     pub fn id(&self) -> u64 {
-        let Self::Tag(name) = self else { return 1 };
+        // The number of a tag always has the bit of 2.
+        let name = match self {
+            Self::Record => return 1,
+            Self::Metadata => return 4,
+            Self::Tag(name) => name,
+        };
         let hash = digest(&SHA256, name.as_bytes());
 
         hash.as_ref().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)) | 2
@@ -68,5 +76,20 @@ impl Compaction {
         let active_age = if dirty_bytes >= self.active_bytes { Duration::ZERO } else { self.active_age };
 
         default.min(active_age).min(self.max_lag).max(self.min_lag)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_metadata_is_a_key_unless_it_is_empty() {
+        let key_of = |stored: &'static [u8]| KeySource::Metadata.key_of(&Bytes::from_static(stored)).map(|it| it.key);
+
+        // The metadata is field 3, and the body field 4.
+        assert_eq!(key_of(b"\x1a\x03tea\x22\x015"), Some("tea".into()));
+        assert_eq!(key_of(b"\x1a\x00\x22\x015"), None);
+        assert_eq!(key_of(b"\x22\x015"), None);
     }
 }

@@ -118,7 +118,14 @@ impl Delivery {
     #[must_use]
     pub fn unchanged(&self) -> MoveItem {
         let Self { sequence, expires_at, stored, .. } = *self;
-        MoveItem { sequence, receive_count: self.receive_count - 1, expires_at, stored: Some(stored), arrival: None }
+        MoveItem {
+            sequence,
+            receive_count: self.receive_count - 1,
+            expires_at,
+            stored: Some(stored),
+            arrival: None,
+            unique_key: None,
+        }
     }
 
     /// Decodes the message as it was sent to a channel. Returns `None` if it is malformed.

@@ -1,12 +1,14 @@
-//! What operators ask a node: its clients, who holds a message, the lag of subscribers, and the contents of stored
-//! messages. Nothing here delivers or changes a message.
+//! What operators ask a node: its clients, what the messages of a queue wait for, the lag of subscribers, and the
+//! contents of stored messages. Nothing here delivers or changes a message.
 
+mod backlog;
 mod holders;
 mod key_backlog;
 pub mod lag;
 mod messages;
 mod overdue;
 mod report;
+mod restrictions;
 
 use std::sync::Arc;
 
@@ -20,7 +22,10 @@ use kubemq_runtime::Runtime;
 use kubemq_runtime::sync::SyncArc;
 use kubemq_status::clients::Clients;
 
+pub use self::backlog::{Backlog, BacklogCounts};
+pub use self::key_backlog::KeyBacklog;
 use self::key_backlog::RecentCounts;
+pub use self::restrictions::{KeyStatus, KeyStatuses, Restriction};
 use super::client_limits::ClientLimiter;
 use super::common::Common;
 use super::notices::Notices;
@@ -32,7 +37,7 @@ use crate::topics::TopicConsumers;
 
 /// Answers the queries that operators make of this node.
 pub struct Inspector {
-    key_backlogs: RecentCounts,
+    key_counts: RecentCounts,
     observed: Observed,
     queue_reader: SyncArc<QueueReader>,
     node: u64,
@@ -67,7 +72,7 @@ impl Inspector {
         observed: Observed,
     ) -> Self {
         Self {
-            key_backlogs: RecentCounts::default(),
+            key_counts: RecentCounts::default(),
             observed,
             queue_reader,
             node: replica.node(),

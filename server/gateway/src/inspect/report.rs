@@ -106,9 +106,9 @@ impl Inspector {
         let mut consumed = BTreeMap::<(Kind, String), ChannelActivity>::new();
         let now = self.runtime.clock.now();
         for connection in self.observed.clients.open() {
-            connection.visit(now, |UseView { subject, is_consuming, in_flight, .. }| {
+            connection.visit(now, |UseView { subject, is_consuming, in_flight, extended, .. }| {
                 if is_consuming && subject.kind.is_stored() && consumed.len() < MAX_REPORTED_ROWS {
-                    let activity = ChannelActivity { consumers: 1, in_flight, ..ChannelActivity::default() };
+                    let activity = ChannelActivity { consumers: 1, in_flight, extended, ..ChannelActivity::default() };
                     consumed.entry((subject.kind, subject.channel.to_owned())).or_default().add(&activity);
                 }
             });

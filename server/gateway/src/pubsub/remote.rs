@@ -22,8 +22,6 @@ const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node that shuts down waits for the responses to requests from other nodes. It is short because the node's
 /// clients may not move to another node before it exits, and because a response may never come.
 pub const RESPONDER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long it first waits for the other nodes to confirm that they send no more requests.
-const WITHDRAWAL_TIMEOUT: Duration = Duration::from_millis(100);
 /// How often a node that shuts down checks whether its responders have finished.
 const RESPONDER_CHECK_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -74,13 +72,15 @@ impl PubSub {
         }
 
         let clock = &self.0.runtime.clock;
+        let timeout = links.stretch(RESPONDER_TIMEOUT).min(max_wait);
         let drained = async {
-            self.0.interests.wait_for_propagation(clock, links.stretch(WITHDRAWAL_TIMEOUT)).await;
+            // Until a node has confirmed, more of its requests may arrive.
+            self.0.interests.wait_for_propagation(clock, timeout).await;
             while !self.0.unanswered.is_empty(clock.now()) {
                 clock.sleep(RESPONDER_CHECK_INTERVAL).await;
             }
         };
-        if clock.timeout(links.stretch(RESPONDER_TIMEOUT).min(max_wait), drained).await.is_err() {
+        if clock.timeout(timeout, drained).await.is_err() {
             tracing::info!("stopping although this node has seen no response to some requests from other nodes");
         }
     }

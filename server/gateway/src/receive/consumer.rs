@@ -8,7 +8,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::Kind;
+use kubemq_broker::{Feature, Kind};
 use kubemq_formats::Dequeued;
 use kubemq_policy::access::Action;
 use kubemq_proto::stored::Attributes;
@@ -50,6 +50,7 @@ pub struct Consumer {
     pub(super) session: Session,
     client: String,
     channel: String,
+    may_lease: bool,
 }
 
 impl<'a> Receiver<'a> {
@@ -64,7 +65,7 @@ impl<'a> Receiver<'a> {
     /// If it may not read the queue.
     pub fn consumer(self, client: String, channel: String) -> Result<Consumer, Error> {
         self.session.check(&client, Kind::Queue, &channel, Action::Read)?;
-        Ok(Consumer { session: self.session.clone(), client, channel })
+        Ok(Consumer { session: self.session.clone(), client, channel, may_lease: false })
     }
 
     /// Takes messages from a queue. Returns once it has `max` messages or enough bytes, or at the deadline with those
@@ -131,6 +132,13 @@ impl<'a> Receiver<'a> {
 }
 
 impl Consumer {
+    /// Makes its takes lease their messages if the queue has the rule `lease`. That is for a client that settles them
+    /// itself.
+    #[must_use]
+    pub fn leasing(self) -> Self {
+        Self { may_lease: true, ..self }
+    }
+
     /// Returns the session that the consumer belongs to.
     #[must_use]
     #[inline]
@@ -239,6 +247,13 @@ impl Consumer {
         fetch: Fetch,
         defers_ack: impl Fn(u64) -> bool,
     ) -> Result<Received<M>, Error> {
+        // Otherwise a client that expects leases would lose the messages that it fails on.
+        let reader = self.reader();
+        let has_rule = || reader.rules.resolve(Kind::Queue, &self.channel).is_some_and(|it| it.lease.is_some());
+        if self.may_lease && has_rule() && !reader.state.supports(Feature::Jobs) {
+            return Err(Error::RuleNeedsUpgrade("lease"));
+        }
+
         let mut expired = 0;
         loop {
             let held = self.unless_stopped(self.take(fetch)).await?;
@@ -285,7 +300,7 @@ impl Consumer {
     }
 
     fn take_for(&self, fetch: Fetch) -> Take {
-        Take { channel: self.channel.clone(), fetch }
+        Take { channel: self.channel.clone(), fetch, may_lease: self.may_lease }
     }
 
     pub(super) fn reader(&self) -> &QueueReader {

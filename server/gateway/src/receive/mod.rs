@@ -11,6 +11,7 @@ pub(crate) mod consumer;
 pub(crate) mod named_streams;
 pub(crate) mod peek;
 mod purge;
+pub(crate) mod receipts;
 mod stalls;
 pub(crate) mod take;
 
@@ -18,7 +19,7 @@ use kubemq_policy::rules::Rules;
 use kubemq_replica::dispatch::SharedState;
 use kubemq_replica::links::Links;
 use kubemq_replica::response_budget::ResponseBudget;
-use kubemq_replica::{ClusterClock, Leadership, MessageStore, NodeStatus, Replica, Unavailable};
+use kubemq_replica::{ClusterClock, Leadership, MessageStore, NodeStatus, Replica, StateReader, Unavailable};
 use kubemq_runtime::sync::SyncArc;
 use kubemq_runtime::{Clock, Instant};
 use parking_lot::Mutex;
@@ -27,6 +28,7 @@ use self::batching::{DEFAULT_MAX_LATENESS, LateQueues};
 pub use self::consumer::{Consumer, DeliveryBatch, RESPONSE_OVERHEAD_BYTES, Received, Receiver, StoredMessages};
 pub use self::named_streams::{NamedStream, NamedStreams, Replacement};
 pub use self::peek::Peeked;
+pub use self::receipts::LeaseAction;
 use self::stalls::StallDetector;
 use self::take::FAILOVER_GRACE_PERIOD;
 pub use self::take::{Fetch, Take};
@@ -44,6 +46,7 @@ pub struct QueueReader {
     status: NodeStatus,
     leadership: SyncArc<Leadership>,
     shared_state: SharedState,
+    state: StateReader,
     messages: MessageStore,
     links: Links,
     rules: Rules,
@@ -65,6 +68,7 @@ impl QueueReader {
             status: replica.status(),
             leadership: replica.leadership().clone(),
             shared_state: replica.shared_state().clone(),
+            state: replica.state(),
             messages: replica.messages(),
             links: replica.links().clone(),
             rules: replica.rules().clone(),

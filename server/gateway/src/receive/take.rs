@@ -6,10 +6,10 @@ use std::collections::VecDeque;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, DeliveryOrder, MoveItem};
+use kubemq_broker::{ChannelId, DeliveryOrder, Feature, Kind, MoveItem};
 use kubemq_replica::dispatch::{PollRequest, Reserved};
 use kubemq_replica::response_budget::{BudgetExhausted, MemoryReservation};
-use kubemq_replica::{LEADER_RETRY_BACKOFF, Unavailable};
+use kubemq_replica::{LEADER_RETRY_BACKOFF, LEADER_TIMEOUT, Unavailable};
 use kubemq_runtime::{Instant, UnixNanos};
 
 use super::QueueReader;
@@ -43,6 +43,8 @@ pub struct Take {
     pub channel: String,
     /// How much to take, and how long to wait.
     pub fetch: Fetch,
+    /// Whether the messages get leases if the queue has the rule `lease`.
+    pub(super) may_lease: bool,
 }
 
 impl Take {
@@ -51,7 +53,7 @@ impl Take {
     pub fn new(channel: impl Into<String>, max: usize, deadline: Instant) -> Self {
         let fetch = Fetch { max, max_bytes: u64::MAX, max_message_bytes: u64::MAX, deadline };
 
-        Self { channel: channel.into(), fetch }
+        Self { channel: channel.into(), fetch, may_lease: false }
     }
 }
 
@@ -69,6 +71,8 @@ struct Batch<'a> {
     held: Held,
     /// Their size in a response.
     bytes: u64,
+    /// Whether the queue has a delivery limit, against which the messages count from now on.
+    is_limited: bool,
 }
 
 impl QueueReader {
@@ -87,12 +91,15 @@ impl QueueReader {
                 timer.follow_failover();
             }
 
-            let is_complete = self.take_from_leader(&mut batch, &mut timer).await?;
+            let mut is_complete = self.take_from_leader(&mut batch, &mut timer).await?;
             let mut held = batch.held;
+            if is_complete && held.needs_leases() {
+                is_complete = Box::pin(clock.timeout(LEADER_TIMEOUT, held.begin_leases())).await == Ok(true);
+            }
 
             // A poll that waits for a full batch may have collected messages before their queue was paused.
             if is_complete && !held.is_paused() {
-                if self.is_clustered {
+                if self.is_clustered && !held.is_leased() {
                     held.forget_settled();
                 }
 
@@ -217,7 +224,18 @@ impl QueueReader {
     }
 
     fn begin_batch<'a>(&self, take: &'a Take, buffers: Buffers) -> Batch<'a> {
-        Batch { take, buffers, held: Held::new(&self.settlements, &take.channel), bytes: 0 }
+        let settings = self.rules.resolve(Kind::Queue, &take.channel);
+        let is_limited = settings.as_ref().is_some_and(|settings| settings.delivery_limits.is_any());
+        let mut batch =
+            Batch { take, buffers, held: Held::new(&self.settlements, &take.channel), bytes: 0, is_limited };
+
+        let lease = settings.and_then(|settings| settings.lease);
+        if let Some(duration) = lease.filter(|_| take.may_lease && self.state.supports(Feature::Jobs)) {
+            batch.held.prepare_leases(duration);
+            // Each message is copied for its receipt.
+            batch.buffers = Buffers::Separate;
+        }
+        batch
     }
 
     /// Reads reserved messages into a batch for as long as they fit. The others are released.
@@ -294,7 +312,7 @@ impl QueueReader {
         &self,
         reserved: &mut ReservedMessages<'_>,
         channel: ChannelId,
-        delivery: Delivery,
+        mut delivery: Delivery,
         batch: &mut Batch<'_>,
         pass: &mut Pass,
     ) -> ControlFlow<()> {
@@ -303,6 +321,7 @@ impl QueueReader {
             "a delivery must end the reservation of its own message"
         );
 
+        batch.held.add_receipt(channel, &mut delivery);
         let is_expired = delivery.has_expired(pass.now);
         let length = delivery.message.len() as u64;
         if !is_expired && length > batch.take.fetch.max_message_bytes {
@@ -332,8 +351,8 @@ impl QueueReader {
             return ControlFlow::Continue(());
         }
 
-        // Later messages of the key wait for this one, so do not hold it back to fill the batch.
-        if matches!(delivery.order, DeliveryOrder::Key(_)) {
+        // Later messages wait for this one, so do not hold it back to fill the batch.
+        if batch.is_limited || matches!(delivery.order, DeliveryOrder::Key(_)) {
             pass.fill = Fill::Full;
         }
         batch.bytes += size;

@@ -70,8 +70,7 @@ impl Sender<'_> {
                 let mut options = PublishOptions { due_at: Some(delayed.due), ..plan.options.unwrap_or_default() };
                 if let Some(settings) = sending.rules.resolve(Kind::Queue, &message.channel) {
                     options.due_at = options.due_at.max(sending.arrivals.due_at(&settings, message)?);
-                    options.delay_key =
-                        settings.delay_key.as_ref().and_then(|tag| tag.value(&message.tags)).map(key_hash);
+                    options.delay_key = settings.delay_key.as_ref().and_then(|tag| tag.value(message)).map(key_hash);
                 }
                 plan.options = Some(options);
             }

@@ -13,7 +13,7 @@ pub mod publishing;
 
 use std::sync::Arc;
 
-use kubemq_broker::{Cause, Death, Kind, Operation, Outcome, PublishOptions};
+use kubemq_broker::{Kind, Operation, Outcome};
 use kubemq_formats::{Enqueue, Message};
 use kubemq_policy::access::Action;
 use kubemq_policy::routing::Routing;
@@ -131,13 +131,18 @@ impl<'a> Sender<'a> {
         self.session.record_send(client, Kind::Queue, channel);
         self.sending.arrivals.wait_for_rules().await;
 
-        record.write_tags(&mut message.message.tags);
-        let death = Some(Death { cause: Cause::Binding, attempts: record.attempts.unwrap_or(0) });
-        let options = Some(PublishOptions { death, ..PublishOptions::default() });
-
+        let plan = record.plan(&mut message);
         let mut producer = Producer::new(self.session);
-        producer.enqueue_planned(message, &PublishPlan { options, ..PublishPlan::default() });
+        producer.enqueue_planned(message, &plan);
         Published::only(producer.commit().await)
+    }
+
+    /// Returns the operation that stores a dead letter like [`Self::send_dead_letter`], without a permission check. Returns
+    /// `None` if the message is rejected.
+    pub(crate) fn prepare_dead_letter(self, mut message: Enqueue, record: &DeadLetter) -> Option<Operation> {
+        let plan = record.plan(&mut message);
+
+        self.prepare_planned(message, &plan).ok().map(|(publish, _)| publish)
     }
 
     /// Checks that the node can store messages now.

@@ -19,6 +19,12 @@ use crate::Caller;
 #[derive(Clone, Default)]
 pub(super) struct Holders(Arc<Mutex<Registered>>);
 
+impl Holders {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.lock().holds.is_empty()
+    }
+}
+
 #[derive(Default)]
 struct Registered {
     /// In the order of their deliveries.

@@ -2,9 +2,12 @@
 //! timeout or a closed stream.
 
 pub(crate) mod closes;
+mod destination;
 mod fenced;
 pub(crate) mod held;
 pub(crate) mod holders;
+pub(crate) mod leases;
+mod receipt;
 mod redelivery;
 mod remote_settlement;
 mod replace;
@@ -26,8 +29,11 @@ use kubemq_runtime::sync::SyncArc;
 use parking_lot::Mutex;
 
 use self::closes::CloseCounts;
-pub use self::held::{Destination, Held};
+pub use self::destination::Destination;
+pub use self::held::Held;
 use self::holders::Holders;
+use self::leases::Renewals;
+pub use self::receipt::{LeaseReceipt, RECEIPT_TAG};
 pub use self::timeouts::TimeoutCounts;
 use self::timeouts::TimeoutStats;
 use self::transaction_table::Transactions;
@@ -59,6 +65,7 @@ pub struct Settlements(SyncArc<Inner>);
 struct Inner {
     transactions: Transactions,
     holders: Holders,
+    renewals: Renewals,
     closes: Mutex<CloseCounts>,
     timeouts: TimeoutStats,
     node: u64,
@@ -79,6 +86,7 @@ impl Settlements {
         Self(SyncArc::new(Inner {
             transactions: Transactions::default(),
             holders: Holders::default(),
+            renewals: Renewals::default(),
             closes: Mutex::default(),
             timeouts: TimeoutStats::default(),
             node: replica.node(),
@@ -97,6 +105,18 @@ impl Settlements {
 
     pub(super) fn transactions(&self) -> &Transactions {
         &self.0.transactions
+    }
+
+    /// Returns whether any stream of this node has a transaction that its client may still settle.
+    #[must_use]
+    pub fn has_transactions(&self) -> bool {
+        !self.0.transactions.is_empty()
+    }
+
+    /// Returns whether any consumer of this node holds messages, in a transaction or outside one.
+    #[must_use]
+    pub fn has_holders(&self) -> bool {
+        self.has_transactions() || !self.0.holders.is_empty()
     }
 
     /// Returns the queue that the expired messages of `queue` are moved to, or `None` if they are dropped.

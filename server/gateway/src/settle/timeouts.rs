@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kubemq_broker::Operation;
+use kubemq_replica::Submitted;
 use kubemq_runtime::OnFailure;
 use kubemq_status::LogLimiter;
 use kubemq_status::traffic::{MAX_CHANNELS, OTHERS};
@@ -131,6 +133,22 @@ impl Settlements {
     #[must_use]
     pub fn timeout_counts(&self) -> BTreeMap<String, TimeoutCounts> {
         self.0.timeouts.by_queue.lock().clone()
+    }
+
+    /// Proposes the `end` of an overdue lease of `queue`, which counts as a timeout.
+    pub(crate) fn end_overdue_lease(&self, queue: &str, end: &Operation) -> Submitted {
+        let stats = &self.0.timeouts;
+        stats.update(queue, |counts| counts.timeouts += 1);
+        if let Some(count) = stats.log.admit(self.0.runtime.clock.now(), queue) {
+            tracing::warn!(
+                channel = queue,
+                count,
+                "a lease was neither extended nor settled in time, so its delivery has failed; check the worker, or \
+                 raise the rule's lease"
+            );
+        }
+
+        self.0.proposer.propose(vec![end.to_bytes()])
     }
 
     pub(super) fn count_late_settlement(&self, queue: &str) {

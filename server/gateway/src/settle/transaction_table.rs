@@ -159,6 +159,10 @@ impl Transactions {
         debug_assert!(table.deadlines.len() <= table.by_id.len(), "a deadline has outlived its transaction");
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.table.lock().by_id.is_empty()
+    }
+
     pub(crate) fn get(&self, id: &str) -> Option<(Arc<str>, SharedTransaction)> {
         let table = self.0.table.lock();
         table.by_id.get_key_value(id).map(|(id, entry)| (Arc::clone(id), Arc::clone(&entry.transaction)))
@@ -179,6 +183,19 @@ impl Transactions {
         let table = self.0.table.lock();
         let entries = table.by_id.values().filter(|entry| *entry.queue == *queue);
         entries.map(|entry| Arc::clone(&entry.transaction)).collect()
+    }
+
+    /// Closes the transactions of a queue whose leases have all ended, as they do when a worker settles by receipt. A
+    /// settlement on their streams is then ignored like one that comes too late.
+    pub(super) fn close_those_without_leases(&self, queue: &str) {
+        for transaction in self.of_queue(queue) {
+            let mut transaction = transaction.lock();
+            let Some(mut ended) = transaction.held.take_if(|held| held.have_leases_ended()) else { continue };
+
+            transaction.timed_out_in = Some(Arc::clone(ended.shared_channel()));
+            drop(transaction);
+            ended.keep_leases();
+        }
     }
 
     /// Returns the transactions that were delivered more than `age` before `now`.

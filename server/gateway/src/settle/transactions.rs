@@ -158,6 +158,13 @@ impl StreamTransactions {
         self.known.values().filter_map(|transaction| transaction.lock().held.take()).collect()
     }
 
+    /// Lets the leases of all transactions run on without this stream: see [`Held::keep_leases`].
+    pub fn keep_leases(&mut self) {
+        for transaction in self.known.values() {
+            transaction.lock().held.iter_mut().for_each(Held::keep_leases);
+        }
+    }
+
     /// Evicts the oldest closed transactions, at most half of [`MAX_REMEMBERED`]. The last
     /// [`MAX_REMEMBERED_TIMEOUTS`] that timed out stay.
     fn evict_closed(&mut self) {

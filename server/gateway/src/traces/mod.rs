@@ -194,7 +194,7 @@ fn error_class(error: &Error) -> &'static str {
         Error::AccessDenied | Error::MissingRight(..) | Error::CredentialsExpired => "access_denied",
         Error::MessageTooLarge | Error::RequestTooLarge | Error::LargerThanQueue(_) => "too_large",
         Error::NoSpace | Error::IndexFull | Error::TooManyKeys => "no_space",
-        Error::QueueFull => "queue_full",
+        Error::QueueFull | Error::KeyFull(_) => "queue_full",
         Error::Quota(_) => "quota_exceeded",
         Error::TooManyChannels | Error::TooManyRequests => "limit_reached",
         Error::RequestTimedOut => "timeout",

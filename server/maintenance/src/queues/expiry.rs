@@ -80,15 +80,15 @@ impl MessageExpiry {
         }
     }
 
-    /// Removes the expired messages of the queues that have bounds, until the node stops. Only a leader's proposals take
-    /// effect.
+    /// Removes the expired messages that would keep others out of their queues, until the node stops. Only a leader's
+    /// proposals take effect.
     pub(crate) async fn free_bounded_queues(self) {
         loop {
             let until_next_second = Duration::from_nanos(SECOND_NANOS - self.time.now().0 % SECOND_NANOS);
             self.clock.sleep(until_next_second).await;
             self.catalog.wait_until_active_leader().await;
             let mut members = rules_of_members(&self.catalog, &self.rules);
-            members.retain(|rules| rules.uses("maxMessages") || rules.uses("maxBytes"));
+            members.retain(|rules| ["maxMessages", "maxBytes", "uniqueBy"].into_iter().any(|name| rules.uses(name)));
             let is_bounded = |queue: &str| members.iter().any(|rules| has_bounds(rules, queue));
             let now = self.time.now().0;
             let mut next = (!members.is_empty()).then(ExpiryKey::default);
@@ -141,7 +141,7 @@ impl MessageExpiry {
     async fn dead_letter(&self, channel: ChannelId, expired: &Sequences, to: &str) -> Result<(), Unavailable> {
         let mut expired = expired.iter().peekable();
         // Dead letters stay in memory, like delayed messages that were released.
-        while expired.peek().is_some() && self.shared_state.read(|state| self.index_memory.can_release_delayed(state)) {
+        while expired.peek().is_some() && self.shared_state.read(|state| self.index_memory.can_add_copies(state, to)) {
             let mut items = Vec::new();
             while items.len() < MAX_MOVE_ITEMS
                 && let Some(sequence) = expired.next()
@@ -156,8 +156,11 @@ impl MessageExpiry {
     }
 }
 
+/// Returns whether the messages in a queue can keep others out: by their number, their size or their unique keys.
 fn has_bounds(rules: &RuleSet, queue: &str) -> bool {
-    rules.resolve(Kind::Queue, queue).is_some_and(|settings| settings.max_messages.or(settings.max_bytes).is_some())
+    rules
+        .resolve(Kind::Queue, queue)
+        .is_some_and(|it| it.max_messages.or(it.max_bytes).is_some() || it.unique_by.is_some())
 }
 
 /// Returns the queue that the expired messages of `queue` are moved to, or `None` if every member would drop them.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kubemq_broker::Operation;
+use kubemq_policy::rules::Rules;
 use kubemq_replica::dispatch::{DueTimers, SharedState};
 use kubemq_replica::{ClusterClock, IndexMemory, Leadership, Proposer, Replica};
 use kubemq_runtime::Clock;
@@ -52,22 +53,19 @@ impl DelayedMessages {
         loop {
             self.leadership.wait_until_leader().await;
             let now = self.time.now().0;
-            let DueTimers { due, loaded, has_capacity } = queues.due_timers(
+            let DueTimers { due, loaded } = queues.due_timers(
                 now,
                 PREFETCH_NANOS,
                 RELEASE_BATCH,
-                |state| memory.can_release_delayed(state),
+                |state| memory.max_copy_bytes(state),
                 |state| memory.max_timer_reloads(state),
             );
             debug_assert!(due.timers.len() <= RELEASE_BATCH, "one operation releases a bounded number of timers");
-            memory.set_holds_back_delayed(!due.timers.is_empty() && !has_capacity);
+            memory.set_holds_back_delayed(due.holds_back);
 
             if !due.timers.is_empty() {
                 let release = Operation::Release { timers: due.timers }.to_bytes();
-                if !has_capacity {
-                    // Consumers must first receive the messages that were already released.
-                    clock.sleep(RETRY_BACKOFF).await;
-                } else if let Err(error) = self.proposer.propose(vec![release]).await {
+                if let Err(error) = self.proposer.propose(vec![release]).await {
                     tracing::debug!(%error, "could not release delayed messages; will retry");
                     clock.sleep(RETRY_BACKOFF).await;
                 }
@@ -75,6 +73,10 @@ impl DelayedMessages {
                 // An evicted timer may be due before all those in memory. If its block does not load, it is requested
                 // again.
                 clock.timeout(RETRY_BACKOFF, loaded).await.ok();
+            } else if due.holds_back {
+                // Consumers must first receive the messages that were already released.
+                let until_next = due.next_poll.filter(|at| *at > now).map(|at| Duration::from_nanos(at - now));
+                clock.sleep(until_next.unwrap_or(RETRY_BACKOFF).min(RETRY_BACKOFF)).await;
             } else {
                 let until = |at: u64| Duration::from_nanos(at.saturating_sub(now)).min(MAX_TIMER_SLEEP);
                 // Ends early when an earlier timer is set.
@@ -89,6 +91,7 @@ pub(crate) struct QueueWakeups {
     clock: Clock,
     time: ClusterClock,
     shared_state: SharedState,
+    rules: Rules,
 }
 
 impl QueueWakeups {
@@ -97,11 +100,25 @@ impl QueueWakeups {
             clock: replica.runtime().clock.clone(),
             time: replica.clock(),
             shared_state: replica.shared_state().clone(),
+            rules: replica.rules().clone(),
         }
     }
 
-    /// Gives each queue a turn when one of its backoffs ends, or its last turn was interrupted, until the node stops.
+    /// Gives each queue a turn when one of its backoffs or waits ends, its last turn was interrupted, or the rules change,
+    /// until the node stops.
     pub(crate) async fn run(self) {
+        tokio::join!(self.follow_rules(), self.follow_clock());
+    }
+
+    async fn follow_rules(&self) {
+        loop {
+            let known = self.rules.current();
+            self.shared_state.queues().serve_all();
+            self.rules.replaced(&known).await;
+        }
+    }
+
+    async fn follow_clock(&self) {
         let queues = self.shared_state.queues();
         let earlier = queues.earlier_wakeup_signal();
         loop {

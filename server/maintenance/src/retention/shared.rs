@@ -189,7 +189,7 @@ impl MemberSettings {
             |rules: &Arc<RuleSet>| Some(rules.resolve(Kind::EventsStore, channel)?.compact_by.as_ref()?.name.clone());
         let tag = tag_of(self.1.first()?)?;
         let is_agreed = self.1.iter().all(|rules| tag_of(rules).as_ref() == Some(&tag));
-        is_agreed.then(|| config.compaction(KeySource::Tag(tag)))
+        is_agreed.then(|| config.compaction(tag.map_or(KeySource::Metadata, KeySource::Tag)))
     }
 
     /// Returns the age from which a channel's events move to the bucket, if they do.

@@ -2,6 +2,7 @@
 
 mod causes;
 mod export;
+mod keys;
 mod status;
 mod tail;
 
@@ -21,6 +22,7 @@ use tokio::sync::Semaphore;
 
 pub use self::causes::{Cause, CausePage, MAX_CAUSES};
 pub use self::export::{ExportPage, MAX_EXPORTED_BYTES, MAX_EXPORTED_MESSAGES};
+pub use self::keys::{KeyPage, KeyRank, KeySearch, ListedKey};
 use self::status::with_statuses;
 pub use self::status::{BrowsedMessage, MessageStatus};
 pub use self::tail::{MAX_TAIL_EVENTS, MAX_TAILS, TAIL_INTERVAL, Tail, TailBatch};

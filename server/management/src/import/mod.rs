@@ -18,7 +18,7 @@ pub const MAX_IMPORTED_MESSAGES: usize = 1000;
 pub struct Imported {
     /// The number of messages that were stored.
     pub stored: u64,
-    /// The number of messages that a `dedupBy` rule recognized.
+    /// The number of messages that a `dedupBy` or `uniqueBy` rule recognized.
     pub duplicates: u64,
     /// The index and the error of each other message.
     pub rejected: Vec<(usize, Error)>,

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kubemq_broker::{Channel, ChannelId, Kind, Lookup, Name, Reference, SubscriberKey, Totals};
-use kubemq_gateway::inspect::lag;
+use kubemq_gateway::inspect::{Backlog, BacklogCounts, lag};
 use kubemq_gateway::{AsOf, Error, Gateway, Session};
 use kubemq_replica::dispatch::View;
 use kubemq_status::Sizes;
@@ -44,12 +44,8 @@ pub struct ChannelFigures {
     pub name: Arc<str>,
     /// The number of stored messages, including those in flight.
     pub waiting: u64,
-    /// How many of them wait for their next delivery after a failed one.
-    pub backing_off: u64,
-    /// How many of them wait for an earlier message of their key.
-    behind_key: u64,
-    /// The id of a queue that has messages with a key or a priority.
-    ordered: Option<ChannelId>,
+    /// What they wait for.
+    pub backlog: Backlog,
     /// Whether an operator has paused the queue.
     pub is_paused: bool,
     /// Whether it is a mirror topic, or a partition of one.
@@ -147,8 +143,8 @@ impl ReportCache {
     }
 }
 
-/// Returns a queue's unsettled messages, or the stored events that `group` has not received. A group without an
-/// offset has received none. A channel that does not exist has no backlog.
+/// Returns a queue's [workload](Backlog::workload), or the stored events that `group` has not received. A group without
+/// an offset has received none. A channel that does not exist has no backlog.
 ///
 /// # Errors
 ///
@@ -160,9 +156,14 @@ pub async fn backlog(session: &Session, kind: Kind, name: &str, group: Option<&s
     let group = group.map(Name::new).transpose().map_err(|_| Error::GroupName)?;
     let group = group.as_ref().map(SubscriberKey::group);
     catch_up(session.gateway()).await;
-    let state_reader = session.gateway().state();
-    Ok(state_reader
-        .read_local(|state| state.channel(kind, name).map_or(0, |it| lag::backlog(state, it, group.as_ref()))))
+
+    let found = session.gateway().state().read_local(|state| {
+        let channel = state.channel(kind, name)?;
+        Some((channel.id(), lag::backlog(state, channel, group.as_ref())))
+    });
+    let Some((channel, all)) = found else { return Ok(0) };
+
+    Ok(session.channel_admin().restricted_workload(channel, name, &mut None).await.unwrap_or(all))
 }
 
 impl Inventory {
@@ -180,14 +181,8 @@ impl Inventory {
             return None;
         }
         figures.activity = activity.unwrap_or_default();
-        self.count_behind_keys(&mut figures).await;
+        figures.backlog.count_keys(self.session.gateway().inspector()).await;
         Some(figures)
-    }
-
-    async fn count_behind_keys(&self, figures: &mut ChannelFigures) {
-        if let Some(queue) = figures.ordered {
-            figures.behind_key = self.session.gateway().inspector().count_behind_keys(queue).await;
-        }
     }
 
     /// Returns the number of consumers or subscribers of a channel.
@@ -219,7 +214,7 @@ impl Inventory {
                     figures.activity = activity;
                     visited.insert((figures.kind, Arc::clone(&figures.name)));
                 }
-                self.count_behind_keys(&mut figures).await;
+                figures.backlog.count_keys(self.session.gateway().inspector()).await;
                 visit_if_allowed(figures);
             }
             if is_last {
@@ -241,6 +236,12 @@ impl Inventory {
 
     fn activity_of(&self, kind: Kind, name: &str) -> Option<ChannelActivity> {
         self.activity.get(&kind)?.get(name).copied()
+    }
+
+    /// Returns until when a consumer has postponed a whole queue, in nanoseconds since the Unix epoch.
+    #[must_use]
+    pub fn wait_end(&self, queue: &ChannelFigures) -> Option<u64> {
+        queue.backlog.wait_end.map(|end| self.session.gateway().time().offset().to_wall_time(end))
     }
 
     /// Returns a number that orders messages by age without reading the disk: about the log entry of their arrival.
@@ -304,9 +305,7 @@ impl ChannelFigures {
             kind,
             name,
             waiting: 0,
-            backing_off: 0,
-            behind_key: 0,
-            ordered: None,
+            backlog: Backlog::default(),
             is_paused: false,
             is_mirror: false,
             sizes: Sizes::default(),
@@ -328,8 +327,7 @@ impl ChannelFigures {
             first.map(|sequence| Oldest { channel: channel.id(), sequence, since: Since::of(channel, sequence) });
         Self {
             waiting: channel.waiting(),
-            backing_off: channel.backing_off(now),
-            ordered: channel.has_ordered().then(|| channel.id()),
+            backlog: Backlog::of(view, channel, now),
             is_paused: view.is_paused(channel.id()),
             is_mirror: view.state().packs().owner(channel).is_some_and(|(topic, _)| topic.kafka().is_mirror()),
             sizes: Sizes::of(channel),
@@ -355,23 +353,16 @@ impl ChannelFigures {
         self.totals.settled.saturating_sub(self.totals.unprocessed) + self.activity.delivered
     }
 
-    /// Returns the number of messages in flight. Reports may be a second old, so they count only up to the stored messages
-    /// that are not backing off.
+    /// Returns the number of messages that connected consumers hold. Any other message in flight has a lease, which ends
+    /// by itself.
     #[must_use]
-    pub fn in_flight(&self) -> u64 {
-        self.activity.in_flight.min(self.waiting.saturating_sub(self.backing_off))
+    pub fn held(&self) -> u64 {
+        self.counts().in_flight.min(self.activity.in_flight)
     }
 
-    /// Returns the number of messages that wait for an earlier one of their key. It is counted a moment apart from the
-    /// other figures, so it counts only up to what those leave.
+    /// Divides the stored messages that are not backing off by what they wait for.
     #[must_use]
-    pub fn behind_key(&self) -> u64 {
-        self.behind_key.min(self.waiting.saturating_sub(self.backing_off) - self.in_flight())
-    }
-
-    /// Returns the number of stored messages that are neither in flight, nor backing off, nor behind their key.
-    #[must_use]
-    pub fn ready(&self) -> u64 {
-        self.waiting.saturating_sub(self.backing_off) - self.in_flight() - self.behind_key()
+    pub fn counts(&self) -> BacklogCounts {
+        self.backlog.counts(self.activity.in_flight)
     }
 }

@@ -90,7 +90,8 @@ pub(super) async fn step(gateway: &Gateway, job: &Job, revision: u64) -> Stepped
         Err(_) => return Stepped::Retry,
     };
     let grows_index = job.spec.action == JobAction::Deliver && batch.count(Verdict::Take) > 0;
-    if grows_index && !gateway.state().read_local(|state| gateway.status().index_memory().can_release_delayed(state)) {
+    let memory = gateway.status().index_memory().clone();
+    if grows_index && !gateway.state().read_local(|state| memory.can_add_copies(state, &job.spec.channel)) {
         return Stepped::Blocked(INDEX_FULL.to_owned());
     }
     // This ends, because each round after the first halves the batch.

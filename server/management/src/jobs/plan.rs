@@ -124,11 +124,11 @@ impl<'a> Planner<'a> {
         let Some(target) = spec.to.clone().or_else(|| home().filter(|home| self.is_target(home))) else {
             return Ok(Verdict::Skip);
         };
-        let tags = &stored.message.tags;
+        let sent = &stored.message;
         let (mode, item) = match spec.action {
             JobAction::Move if stored.dead_letter.is_some() => (MoveMode::Transfer, delivery.unchanged()),
-            JobAction::Move => gateway.arrivals().work_queue(&target).transfer(&delivery, &stored.policy, tags),
-            _ => gateway.arrivals().work_queue(&target).redrive(&delivery, &stored.policy, tags),
+            JobAction::Move => gateway.arrivals().work_queue(&target).transfer(&delivery, &stored.policy, sent),
+            _ => gateway.arrivals().work_queue(&target).redrive(&delivery, &stored.policy, sent),
         };
         Ok(Verdict::Move(target, mode, item))
     }

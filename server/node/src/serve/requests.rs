@@ -37,6 +37,10 @@ impl ServedLink {
             Incoming::ReadHolders(read, responder) => {
                 self.respond_now(responder, server.gateway.settlements().local_holders(read.queue, &read.sequences));
             }
+            Incoming::ReadDeliveries(read, responder) => {
+                let gateway = server.gateway.clone();
+                self.respond(responder, async move { Some(gateway.inspector().local_deliveries(&read).await) });
+            }
             Incoming::ReplaceStream(request, responder) => {
                 let gateway = server.gateway.clone();
                 self.respond(responder, async move {

@@ -11,7 +11,8 @@ use super::settings::{CHANNEL_PLACEHOLDER, WITHOUT};
 use super::{Rule, RuleSet};
 
 /// The settings of a queue that also apply to its dead letters.
-const NOT_EXEMPT: [&str; 4] = ["backoff", "processingTimeout", "batchWait", WITHOUT];
+const NOT_EXEMPT: [&str; 7] =
+    ["backoff", "processingTimeout", "batchWait", "maxInFlight", "maxDeliveryRate", "lease", WITHOUT];
 const DEAD_LETTER_QUEUE: &str = "deadLetterQueue";
 
 /// Settings of a rule that do not apply to the dead letters that another rule sends to its queue.

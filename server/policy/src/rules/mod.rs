@@ -5,8 +5,8 @@
 //!
 //! The state machine never sees a rule. The sender's node puts bounds, key hashes and the priority into the operation
 //! (the gateway's `send/arrival`, for every way into a queue), so replicas cannot diverge over a rule. Bounds and
-//! de-duplication are decided when the entry is applied. The leader enforces order by key and priorities (the replica's
-//! `dispatch/queue.rs`). Its lists are not replicated, and a new leader rebuilds them from the state.
+//! de-duplication are decided when the entry is applied. The leader enforces order, turns and delivery limits under its
+//! own rules (the replica's `dispatch/reserve.rs`). Its lists are not replicated, and a new leader rebuilds them.
 //!
 //! `processingTimeout` is enforced by the consumer's gateway (`settle/timeouts.rs`), so a leader change does not touch
 //! it. While it runs, the connection may ignore pings (`server/ports/kubemq/src/grpc/keepalive.rs`). The gateway also
@@ -14,6 +14,7 @@
 //! batch that is too late for its client (`receive/batching.rs`). A queue's pause is a catalog document that every
 //! dispatcher follows (the replica's `dispatch/pauses.rs`).
 
+mod delivery;
 mod exemptions;
 mod rule;
 mod set;
@@ -29,12 +30,13 @@ use kubemq_formats::document::UnreadableDocument;
 use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
+pub use self::delivery::{DeliveryLimits, MAX_RATE_COUNT, Rate};
 pub use self::exemptions::Exemption;
 pub use self::rule::{KINDS, MAX_PATTERN_BYTES, PatternError, Rule, RuleError, Spec, check_channel_pattern};
 pub use self::set::{MAX_CACHED_CHANNELS, MAX_FILE_RULES_BYTES, RuleSet, check_file_rules, read_rule};
 pub use self::settings::{
-    Backoff, DedupSource, MAX_BACKOFF, MAX_BATCH_WAIT, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_PROCESSING_TIMEOUT,
-    OrderSource, SETTINGS, Settings, StartPolicy, Tag,
+    Backoff, DedupSource, MAX_BACKOFF, MAX_BATCH_WAIT, MAX_DEDUP_WINDOW, MAX_DELAY, MAX_LEASE, MAX_PROCESSING_TIMEOUT,
+    OrderSource, SETTINGS, Settings, StartPolicy, Tag, parse_wait,
 };
 
 /// The prefix of the catalog documents that hold rules. The name continues with `KIND/PATTERN`, and the content is the

@@ -9,8 +9,8 @@ use kubemq_schema::spelling::did_you_mean;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::DOCUMENT_PREFIX;
 use super::settings::{SETTINGS, Settings, WITHOUT};
+use super::{DOCUMENT_PREFIX, delivery};
 
 /// The kinds of channels that can have rules.
 pub const KINDS: [Kind; 3] = [Kind::Queue, Kind::EventsStore, Kind::Events];
@@ -101,6 +101,9 @@ impl Rule {
         if settings.dead_letter_queue.as_deref() == Some(pattern) {
             return Err(RuleError::new("deadLetterQueue", "is the queue itself; name another, such as {channel}.dead"));
         }
+        if let Some((key, problem)) = delivery::contradiction(&settings) {
+            return Err(RuleError::new(key, problem));
+        }
         Ok(rule)
     }
 
@@ -125,9 +128,23 @@ impl Rule {
     /// Returns the feature that it needs, if the previous release lacks one. Such a member would ignore the whole rule.
     #[must_use]
     pub fn feature(&self) -> Option<Feature> {
-        let mut settings = self.spec.keys().map(String::as_str).chain(self.without());
+        let mut names = self.spec.keys().map(String::as_str).chain(self.without());
+        let by_name = names.find_map(|name| match name {
+            "onReceiveLimit" => Some(Feature::DefaultDeadLetters),
+            "fairBy"
+            | "maxInFlight"
+            | "maxInFlightPerKey"
+            | "maxMessagesPerKey"
+            | "maxDeliveryRate"
+            | "maxDeliveryRatePerKey"
+            | "lease" => Some(Feature::Jobs),
+            "uniqueBy" => Some(Feature::UniqueKeys),
+            _ => None,
+        });
 
-        settings.any(|name| name == "onReceiveLimit").then_some(Feature::DefaultDeadLetters)
+        let mut settings = Settings::default();
+        let reads_metadata = self.apply_to(&mut settings).is_ok() && settings.reads_metadata();
+        by_name.or(reads_metadata.then_some(Feature::MetadataKeys))
     }
 
     /// Returns the settings that its channels do not take from less specific rules.

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use kubemq_broker::limits::MAX_NAME_BYTES;
 use kubemq_broker::{Kind, wildcard};
+use kubemq_formats::Message;
 use kubemq_formats::names::default_dead_letter_queue;
 use kubemq_proto::validate::MANAGEMENT_CHANNEL;
 use kubemq_runtime::Random;
 use kubemq_schema::quantities;
 use serde_json::Value;
 
+use super::delivery::{DeliveryLimits, Rate};
 use super::rule::{check_pattern, precedence};
 use crate::filter::Filter;
 
@@ -27,6 +29,8 @@ pub const MAX_BACKOFF: Duration = DAY;
 pub const MAX_DEDUP_WINDOW: Duration = DAY;
 /// The longest processing timeout.
 pub const MAX_PROCESSING_TIMEOUT: Duration = DAY.saturating_mul(7);
+/// The longest lease.
+pub const MAX_LEASE: Duration = DAY;
 /// The longest `batchWait`.
 pub const MAX_BATCH_WAIT: Duration = DAY;
 /// The highest `maxDelay`.
@@ -45,7 +49,7 @@ const QUEUES: &[Kind] = &[Kind::Queue];
 const STORED: &[Kind] = &[Kind::Queue, Kind::EventsStore];
 
 /// The name of each setting, and the kinds of channels that can have it.
-pub const SETTINGS: [(&str, &[Kind]); 23] = [
+pub const SETTINGS: [(&str, &[Kind]); 31] = [
     ("maxReceiveCount", QUEUES),
     ("deadLetterQueue", QUEUES),
     ("onReceiveLimit", QUEUES),
@@ -60,8 +64,16 @@ pub const SETTINGS: [(&str, &[Kind]); 23] = [
     ("batchWait", QUEUES),
     ("dedupBy", STORED),
     ("dedupWindow", STORED),
+    ("uniqueBy", QUEUES),
     ("orderBy", QUEUES),
     ("priorityBy", QUEUES),
+    ("fairBy", QUEUES),
+    ("maxInFlight", QUEUES),
+    ("maxInFlightPerKey", QUEUES),
+    ("maxMessagesPerKey", QUEUES),
+    ("maxDeliveryRate", QUEUES),
+    ("maxDeliveryRatePerKey", QUEUES),
+    ("lease", QUEUES),
     ("deliverAt", QUEUES),
     ("delayKey", QUEUES),
     ("compactBy", &[Kind::EventsStore]),
@@ -101,8 +113,18 @@ pub struct Settings {
     /// `dedupBy`.
     pub dedup_by: Option<DedupSource>,
     dedup_window: Option<Duration>,
+    /// `uniqueBy`.
+    pub unique_by: Option<Tag>,
     /// `orderBy` or `priorityBy`, whichever the more specific rule has.
     pub order: Option<OrderSource>,
+    /// `fairBy`.
+    pub fair_by: Option<Tag>,
+    /// `maxInFlight`, `maxDeliveryRate`, and the same for each key.
+    pub delivery_limits: DeliveryLimits,
+    /// `maxMessagesPerKey`.
+    pub max_messages_per_key: Option<u64>,
+    /// `lease`.
+    pub lease: Option<Duration>,
     /// `deliverAt`.
     pub deliver_at: Option<Tag>,
     /// `delayKey`.
@@ -129,11 +151,11 @@ pub enum StartPolicy {
     Saved,
 }
 
-/// A tag to which a rule gives a meaning.
+/// A tag to which a rule gives a meaning, or the metadata in its place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Tag {
-    /// The name of the tag.
-    pub name: String,
+    /// The name of the tag, or `None` for the metadata.
+    pub name: Option<String>,
     /// The pattern of the rule.
     pub rule: Arc<str>,
 }
@@ -183,8 +205,13 @@ impl Backoff {
 impl Tag {
     /// Returns the tag's value in a message. An empty value counts as missing.
     #[must_use]
-    pub fn value<'a>(&self, tags: &'a BTreeMap<String, String>) -> Option<&'a str> {
-        tags.get(&self.name).map(String::as_str).filter(|value| !value.is_empty())
+    pub fn value<'a>(&self, message: &'a Message) -> Option<&'a str> {
+        let value = match &self.name {
+            Some(name) => message.tags.get(name)?,
+            None => &message.metadata,
+        };
+
+        Some(value.as_str()).filter(|value| !value.is_empty())
     }
 }
 
@@ -196,14 +223,26 @@ impl Settings {
         self.dedup_window.unwrap_or(DEFAULT_DEDUP_WINDOW)
     }
 
-    /// Returns whether the tags of a queue message can change how it is stored.
+    /// Returns the tags that can change how a queue message is stored.
+    #[inline]
+    pub fn tags_on_arrival(&self) -> impl Iterator<Item = &Tag> {
+        let dedup = if let Some(DedupSource::Tag(tag)) = &self.dedup_by { Some(tag) } else { None };
+        let order = self.order.as_ref().map(|(OrderSource::Key(tag) | OrderSource::Priority(tag))| tag);
+
+        let others = [&self.fair_by, &self.unique_by, &self.deliver_at, &self.delay_key];
+        [dedup, order].into_iter().flatten().chain(others.into_iter().flatten())
+    }
+
+    /// Returns whether any setting reads the metadata in place of a tag.
+    pub(super) fn reads_metadata(&self) -> bool {
+        self.tags_on_arrival().chain(&self.compact_by).any(|tag| tag.name.is_none())
+    }
+
+    /// Returns the tag that holds the key of a message. If two rules disagree, `orderBy` wins, because order is a promise.
     #[must_use]
     #[inline]
-    pub fn reads_tags_on_arrival(&self) -> bool {
-        matches!(self.dedup_by, Some(DedupSource::Tag(_)))
-            || self.order.is_some()
-            || self.deliver_at.is_some()
-            || self.delay_key.is_some()
+    pub fn key_by(&self) -> Option<&Tag> {
+        if let Some(OrderSource::Key(tag)) = &self.order { Some(tag) } else { self.fair_by.as_ref() }
     }
 
     /// Returns the queue that the expired messages of `queue` are moved to, or `None` if they are dropped.
@@ -268,8 +307,16 @@ impl Settings {
             }
             "dedupBy" => self.dedup_by = Some(DedupSource::Tag(tag()?)),
             "dedupWindow" => self.dedup_window = Some(duration(value, millisecond..=MAX_DEDUP_WINDOW)?),
+            "uniqueBy" => self.unique_by = Some(tag()?),
             "orderBy" => self.order = Some(OrderSource::Key(tag()?)),
             "priorityBy" => self.order = Some(OrderSource::Priority(tag()?)),
+            "fairBy" => self.fair_by = Some(tag()?),
+            "maxInFlight" => self.delivery_limits.max_in_flight = Some(count(value, i32::MAX as u64)?),
+            "maxInFlightPerKey" => self.delivery_limits.max_in_flight_per_key = Some(count(value, i32::MAX as u64)?),
+            "maxMessagesPerKey" => self.max_messages_per_key = Some(count(value, i64::MAX as u64)?),
+            "maxDeliveryRate" => self.delivery_limits.rate = Some(Rate::parse(&text(value)?)?),
+            "maxDeliveryRatePerKey" => self.delivery_limits.rate_per_key = Some(Rate::parse(&text(value)?)?),
+            "lease" => self.lease = Some(duration(value, second..=MAX_LEASE)?),
             "deliverAt" => self.deliver_at = Some(tag()?),
             "delayKey" => self.delay_key = Some(tag()?),
             "compactBy" => self.compact_by = Some(tag()?),
@@ -295,6 +342,15 @@ impl Settings {
     }
 }
 
+/// Parses how long a message is postponed.
+///
+/// # Errors
+///
+/// What is wrong with the text.
+pub fn parse_wait(text: &str) -> Result<Duration, String> {
+    duration(&text.into(), Duration::ZERO..=MAX_BACKOFF)
+}
+
 fn text(value: &Value) -> Result<String, String> {
     match value {
         Value::String(text) => Ok(text.trim().to_owned()),
@@ -307,8 +363,9 @@ fn text(value: &Value) -> Result<String, String> {
 fn tag(value: &Value, rule: &Arc<str>) -> Result<Tag, String> {
     let text = text(value)?;
     match text.strip_prefix("tags.") {
-        Some(name) if !name.is_empty() => Ok(Tag { name: name.to_owned(), rule: Arc::clone(rule) }),
-        _ => Err(format!("{text:?} does not name a tag: write tags.NAME")),
+        Some(name) if !name.is_empty() => Ok(Tag { name: Some(name.to_owned()), rule: Arc::clone(rule) }),
+        None if text == "metadata" => Ok(Tag { name: None, rule: Arc::clone(rule) }),
+        _ => Err(format!("{text:?} does not name a tag: write tags.NAME or metadata")),
     }
 }
 

@@ -114,6 +114,66 @@ fn an_error_names_the_key_and_the_allowed_values() {
 }
 
 #[test]
+fn a_contradictory_or_malformed_limit_is_rejected_with_its_cause() {
+    let cases = [
+        (json!({"fairBy": "tags.a", "orderBy": "tags.b"}), "fairBy: a queue has one kind of key"),
+        (json!({"orderBy": "tags.k", "maxInFlightPerKey": 2}), "maxInFlightPerKey: orderBy allows one message"),
+        (json!({"lease": "61s", "processingTimeout": "1m"}), "lease: is longer than processingTimeout"),
+        (json!({"maxInFlightPerKey": 1}), "maxInFlightPerKey: needs fairBy or orderBy"),
+        (json!({"maxMessagesPerKey": 1, "priorityBy": "tags.p"}), "maxMessagesPerKey: needs fairBy or orderBy"),
+        (json!({"maxDeliveryRatePerKey": "1/s"}), "maxDeliveryRatePerKey: needs fairBy or orderBy"),
+        (
+            json!({"fairBy": "tags.k", "maxInFlight": 2, "maxInFlightPerKey": 3}),
+            "maxInFlightPerKey: is higher than maxInFlight",
+        ),
+        (
+            json!({"fairBy": "tags.k", "maxMessages": 2, "maxMessagesPerKey": 3}),
+            "maxMessagesPerKey: is higher than maxMessages",
+        ),
+        (
+            json!({"fairBy": "tags.k", "maxDeliveryRate": "119/m", "maxDeliveryRatePerKey": "2/s"}),
+            "maxDeliveryRatePerKey: is higher than maxDeliveryRate",
+        ),
+        (json!({"maxInFlight": 0}), "maxInFlight: \"0\" is not a whole number from 1"),
+        (json!({"maxDeliveryRate": 20}), "maxDeliveryRate: \"20\" is not a rate"),
+        (json!({"maxDeliveryRate": "0/s"}), "maxDeliveryRate: \"0/s\" is not a rate"),
+        (json!({"maxDeliveryRate": "1000001/s"}), "maxDeliveryRate: \"1000001/s\" is not a rate"),
+        (json!({"maxDeliveryRate": "5/d"}), "maxDeliveryRate: \"5/d\" is not a rate"),
+        (json!({"lease": "999ms"}), "lease: 999ms is not between 1s and 1d"),
+        (json!({"lease": "25h"}), "lease: 25h is not between 1s and 1d"),
+    ];
+
+    for (spec, expected) in cases {
+        let error = rule("queues", "a", spec).unwrap_err().to_string();
+        assert!(error.starts_with(expected), "{error}");
+    }
+}
+
+#[test]
+fn limits_that_only_meet_do_not_contradict_each_other() {
+    let cases = [
+        json!({"fairBy": "tags.k", "orderBy": "tags.k", "maxInFlightPerKey": 1}),
+        json!({"fairBy": "tags.k", "priorityBy": "tags.p"}),
+        json!({"fairBy": "tags.k", "maxInFlight": 2, "maxInFlightPerKey": 2}),
+        json!({"orderBy": "tags.k", "maxMessages": 2, "maxMessagesPerKey": 2}),
+        json!({"fairBy": "tags.k", "maxDeliveryRate": "120/m", "maxDeliveryRatePerKey": "2/s"}),
+        json!({"lease": "1m", "processingTimeout": "1m"}),
+    ];
+
+    for spec in cases {
+        assert_eq!(rule("queues", "a", spec.clone()).err(), None, "{spec}");
+    }
+}
+
+#[test]
+fn order_by_names_the_key_if_two_rules_disagree() {
+    let rules = queues(&[(">", json!({"orderBy": "tags.order"})), ("q", json!({"fairBy": "tags.tenant"}))]);
+    let settings = rules.resolve(Kind::Queue, "q").unwrap();
+
+    assert_eq!(&*settings.key_by().unwrap().rule, ">");
+}
+
+#[test]
 fn a_backoff_grows_to_its_max_and_never_overflows() {
     let rules = queues(&[("q", json!({"backoff": {"first": "1s", "factor": "1.5", "max": "3s"}}))]);
     let backoff = rules.resolve(Kind::Queue, "q").unwrap().backoff.unwrap();
@@ -176,7 +236,7 @@ fn every_setting_that_spares_dead_letters_is_reported_for_their_queue() {
         "maxReceiveCount": 1, "deadLetterQueue": "other", "maxAge": "1s", "onExpiry": "drop", "maxMessages": 1,
         "maxBytes": 1, "overflow": "drop_oldest", "maxDelay": "1s", "dedupBy": "tags.k", "dedupWindow": "1s",
         "orderBy": "tags.k", "priorityBy": "tags.p", "deliverAt": "tags.t", "delayKey": "tags.k",
-        "onReceiveLimit": "drop",
+        "onReceiveLimit": "drop", "uniqueBy": "tags.k",
     });
     for (name, value) in exempt.as_object().unwrap() {
         let rules = queues(&[source.clone(), ("standby", json!({name: value}))]).current();
@@ -240,4 +300,20 @@ fn no_rule_matches_the_return_queue_of_a_binding() {
     for binding in ["index", "a b", "a-b", "a~20~b", &"é".repeat(200)] {
         assert_eq!(rules.resolve(Kind::Queue, &kubemq_formats::names::return_queue(binding)), None);
     }
+}
+
+#[test]
+fn unique_keys_and_the_metadata_need_members_that_know_them() {
+    use kubemq_broker::Feature;
+
+    let feature =
+        |kind, spec: serde_json::Value| Rule::new(kind, "q", spec.as_object().unwrap().clone()).unwrap().feature();
+
+    assert_eq!(feature("queues", json!({"uniqueBy": "tags.job"})), Some(Feature::UniqueKeys));
+    assert_eq!(feature("queues", json!({"without": ["uniqueBy"]})), Some(Feature::UniqueKeys));
+    for name in ["dedupBy", "orderBy", "priorityBy", "deliverAt", "delayKey"] {
+        assert_eq!(feature("queues", json!({name: "metadata"})), Some(Feature::MetadataKeys), "{name}");
+    }
+    assert_eq!(feature("events_store", json!({"compactBy": "metadata"})), Some(Feature::MetadataKeys));
+    assert_eq!(feature("queues", json!({"deadLetterQueue": "metadata", "orderBy": "tags.metadata"})), None);
 }

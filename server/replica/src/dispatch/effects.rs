@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kubemq_broker::Effect;
 
 use super::Core;
+use super::in_flight_set::LEASED;
 
 impl Core {
     /// Processes the effects of applied entries, and serves the polls that they satisfy.
@@ -19,6 +20,15 @@ impl Core {
                     if self.dispatch.settled(channel, &sequences, &self.state) {
                         ready.insert(channel);
                     }
+                }
+                Effect::LeasesBegan { channel, sequences } => self.begin_leases(channel, &sequences),
+                Effect::LeasesEnded { channel, sequences } => {
+                    self.make_ready(LEASED, channel, sequences.iter());
+                    ready.insert(channel);
+                }
+                Effect::WaitsEnded { channel } => {
+                    self.dispatch.rewind(channel);
+                    ready.insert(channel);
                 }
                 Effect::Deleted { channel } => self.dispatch.deleted(channel),
                 Effect::Lost { queue, reason, count } => self.dispatch.drops.add(&queue, reason, count),

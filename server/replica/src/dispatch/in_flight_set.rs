@@ -4,6 +4,9 @@
 
 use std::collections::BTreeMap;
 
+/// Stands for the node of a leased message, which stays in flight whatever happens to its consumer.
+pub(super) const LEASED: u64 = u64::MAX;
+
 /// The messages of one channel that are in flight, by the node of their consumer.
 #[derive(Default)]
 pub(super) struct InFlightSet {
@@ -99,15 +102,19 @@ impl InFlightSet {
         }
     }
 
-    /// Forgets the messages held at nodes other than `gateway`.
+    /// Forgets the messages held at nodes other than `gateway`. Leased ones stay.
     pub(super) fn retain_at(&mut self, gateway: u64) {
         self.blocks.retain(|(_, holder), block| {
-            let is_kept = *holder == gateway;
+            let is_kept = *holder == gateway || *holder == LEASED;
             self.len -= if is_kept { 0 } else { block.held.count_ones() as usize };
             is_kept
         });
 
-        debug_assert_eq!(self.len, self.at(gateway).count(), "the length and the blocks disagree after a failover");
+        debug_assert_eq!(
+            self.len,
+            self.at(gateway).chain(self.at(LEASED)).count(),
+            "the length and the blocks disagree after a failover"
+        );
     }
 
     /// Returns whether a consumer at `gateway` is settling the message.

@@ -3,7 +3,7 @@
 //! [`SharedState`] holds the replicated state and the `Dispatcher` under one lock. A committed message therefore
 //! becomes ready and is reserved for the longest-waiting poll in one step. The dispatcher decides nothing that must be
 //! durable. A message is *ready* if it is unsettled in the replicated state, and the dispatcher has not recorded it as
-//! in flight, being settled or unreadable, and it does not wait for its backoff or for an earlier message of its key.
+//! in flight, being settled or unreadable, and it waits neither for a time, nor for a limit or its key.
 //!
 //! Every node has a dispatcher. On a follower it only tracks what the node's own clients hold, so that the node does
 //! not deliver those messages again if it becomes the leader. Any node serves subscribers of stored events, except for
@@ -12,16 +12,21 @@
 //! The lock is private to this module. Other layers call the named operations of [`SharedState`] (see `api`).
 
 mod api;
+mod controls;
 mod drops;
 mod effects;
 mod evicted;
 mod fetches;
 pub(crate) mod in_flight;
 mod in_flight_set;
+mod lanes;
+mod leases;
 mod overflow;
+mod pace;
 pub(crate) mod pauses;
 mod polls;
 pub(crate) mod queue;
+mod reserve;
 mod signals;
 pub(crate) mod subscriptions;
 mod successors;
@@ -42,14 +47,14 @@ use parking_lot::Mutex;
 
 pub use self::api::DueTimers;
 pub(crate) use self::api::Eviction;
+use self::controls::{Controls, Takeover};
 use self::drops::Drops;
 use self::evicted::BlockRequests;
 use self::fetches::WaitingFetches;
 use self::in_flight::InFlightLimit;
 pub(crate) use self::overflow::Overflow;
 pub use self::overflow::{Bounds, MessageSizes};
-use self::pauses::Pauses;
-pub use self::pauses::{PAUSE_PREFIX, paused_queues};
+pub use self::pauses::{KEY_PAUSE_PREFIX, PAUSE_PREFIX, key_pause_name, paused_keys, paused_queues};
 pub(crate) use self::polls::Poll;
 pub use self::polls::{LeaderPoll, PollRequest};
 use self::queue::ChannelDispatch;
@@ -92,8 +97,10 @@ struct Dispatcher {
     next_poll: u64,
     /// Notified when a timer was set that is due before all others.
     timer_set: Arc<Notify>,
-    /// The queues that deliver nothing.
-    pauses: Pauses,
+    /// The queues that have leases, and some that had.
+    with_leases: BTreeSet<ChannelId>,
+    /// The rules and the pauses.
+    controls: Controls,
     /// The queues that need a turn at a certain time.
     wakeups: Wakeups,
     /// The subscriptions to stored events.
@@ -127,6 +134,7 @@ impl Core {
     fn new(state: State) -> Self {
         let mut core = Self { state, dispatch: Dispatcher::default() };
         core.update_pauses();
+        core.adopt_leases();
         core
     }
 
@@ -141,14 +149,13 @@ impl Core {
 
         // A snapshot supplies the missing bodies.
         for channel in self.dispatch.channels.values_mut() {
-            channel.released.append(&mut channel.corrupt);
+            channel.corrupt.clear();
+            channel.rewind();
         }
 
         self.update_pauses();
-        let ids: Vec<ChannelId> = self.dispatch.channels.keys().copied().collect();
-        for channel in ids {
-            self.serve(channel);
-        }
+        self.adopt_leases();
+        self.serve_all();
 
         self.dispatch.subscriptions.end_outdated(&self.state, None);
         self.dispatch.subscriptions.wake_all();
@@ -247,16 +254,14 @@ impl Core {
     /// Starts delivering. Every message is ready, except those that are in flight or being settled.
     fn start_delivering(&mut self) {
         self.dispatch.channels.values_mut().for_each(ChannelDispatch::rewind);
-        self.dispatch.wakeups.forget_time();
+        let time = self.dispatch.wakeups.now(self.state.time());
+        self.dispatch.controls.takeover = Some(Takeover { entry: self.state.entry(), time });
 
         let in_flight = self.dispatch.recount_in_flight();
         debug_assert_eq!(self.dispatch.in_flight(), in_flight, "the in-flight count has drifted");
         self.dispatch.in_flight = self.dispatch.in_flight.with_count(in_flight);
 
-        let ids: BTreeSet<ChannelId> = self.dispatch.channels.keys().copied().collect();
-        for channel in ids {
-            self.serve(channel);
-        }
+        self.serve_all();
 
         self.dispatch.subscriptions.start_delivering(&self.state);
         self.dispatch.drops.set_leader(true);
@@ -266,6 +271,15 @@ impl Core {
     /// Releases messages that a consumer at `gateway` did not settle. They become ready again under the same sequence.
     /// A message that was also delivered at another node, by another leader, stays in flight there.
     fn release(&mut self, gateway: u64, id: ChannelId, sequences: impl IntoIterator<Item = u64>) {
+        self.make_ready(gateway, id, sequences);
+
+        self.serve_blocked_channels();
+        self.serve(id);
+        self.dispatch.remove_if_idle(id);
+    }
+
+    /// Like [`Self::release`], but serves no poll.
+    fn make_ready(&mut self, gateway: u64, id: ChannelId, sequences: impl IntoIterator<Item = u64>) {
         let Some(dispatch) = self.dispatch.channels.get_mut(&id) else { return };
         let channel = self.state.channel_by_id(id);
         for sequence in sequences {
@@ -276,10 +290,6 @@ impl Core {
                 }
             }
         }
-
-        self.serve_blocked_channels();
-        self.serve(id);
-        self.dispatch.remove_if_idle(id);
     }
 
     /// Records that the body of a message is unreadable here. `is_held` is true if the message was reserved for the
@@ -301,6 +311,7 @@ impl Core {
 
         let is_new = dispatch.corrupt.insert(sequence);
         self.serve_blocked_channels();
+        self.serve(channel);
         is_new
     }
 
@@ -351,6 +362,10 @@ impl Core {
             if dispatch.in_flight.insert(gateway, sequence) {
                 dispatch.released.remove(&sequence);
                 self.dispatch.in_flight.acquire(1);
+
+                if let Some(lists) = &mut dispatch.lists {
+                    lists.lanes.occupy(sequence, channel.order(sequence));
+                }
             }
         }
 
@@ -530,7 +545,7 @@ impl Dispatcher {
             dispatch.oversized.remove(&sequence);
         }
 
-        let has_ready = state.channel_by_id(id).is_some_and(|channel| dispatch.advance_keys(sequences.iter(), channel));
+        let has_ready = state.channel_by_id(id).is_some_and(|channel| dispatch.vacate(sequences.iter(), channel));
         self.remove_if_idle(id);
         has_ready
     }
@@ -548,6 +563,13 @@ impl Dispatcher {
             }
         }
         dispatch.watchers.notify();
+    }
+
+    /// Forgets which messages of a queue wait for what, because some may now be delivered earlier.
+    fn rewind(&mut self, id: ChannelId) {
+        if let Some(dispatch) = self.channels.get_mut(&id) {
+            dispatch.rewind();
+        }
     }
 
     /// Removes the dispatch state of a channel if it is empty.

@@ -1,6 +1,7 @@
 //! Matches polls with messages. A poll takes the messages that are ready, or else joins the wait queue of its channel
 //! until that is served.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
@@ -8,7 +9,7 @@ use kubemq_broker::{ChannelId, Kind};
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 
-use super::queue::Demand;
+use super::reserve::Demand;
 use super::{Core, Reserved, WaitingPoll};
 
 /// The parameters of a poll.
@@ -50,20 +51,11 @@ pub struct Poll {
     /// Its id in the dispatcher, assigned when it first has to wait.
     id: Option<u64>,
     notify: Arc<Notify>,
-    /// The cluster time at which it was opened, or 0.
-    opened_at: u64,
 }
 
 impl Poll {
     pub(super) fn new(core: Arc<Mutex<Core>>, request: PollRequest) -> Self {
-        Self { core, request, id: None, notify: Arc::new(Notify::new()), opened_at: 0 }
-    }
-
-    /// Sets the current cluster time. While the log is idle, the dispatcher would not know that a backoff has ended, and
-    /// a poll without a wait would get nothing.
-    pub(crate) fn opened_at(mut self, now: u64) -> Self {
-        self.opened_at = now;
-        self
+        Self { core, request, id: None, notify: Arc::new(Notify::new()) }
     }
 }
 
@@ -86,12 +78,12 @@ impl LeaderPoll for Poll {
             let dispatch = core.dispatch.channels.entry(channel.id()).or_default();
             // Earlier polls come first, unless they may be waiting only because the ready messages are too large.
             let is_next = dispatch.queue.is_empty() || !dispatch.oversized.is_empty();
-            if is_next && !core.dispatch.pauses.contains(channel.id()) {
+            if is_next && !core.dispatch.controls.pauses.contains(channel.id()) {
                 let allowed = core.dispatch.in_flight.allowance(want);
                 let PollRequest { gateway, max_bytes, .. } = self.request;
-                let now = core.dispatch.wakeups.now(core.state.time()).max(self.opened_at);
-                let demand = Demand { gateway, want: allowed, max_bytes, now };
-                let evicted = dispatch.reserve(channel, demand, &mut reserved);
+                let demand = Demand { gateway, want: allowed, max_bytes };
+                let conditions = core.dispatch.controls.of(channel, || core.dispatch.wakeups.now(core.state.time()));
+                let evicted = dispatch.reserve(channel, demand, &conditions, &mut reserved);
                 core.dispatch.evicted.request(channel.id(), evicted);
                 core.dispatch.wakeups.schedule(channel.id(), dispatch);
                 core.dispatch.in_flight.acquire_allowed(reserved.len());
@@ -197,12 +189,12 @@ impl Core {
 
         let Some(dispatch) = self.dispatch.channels.get_mut(&id) else { return };
         dispatch.watchers.notify();
-        if self.dispatch.pauses.contains(id) {
+        if dispatch.queue.is_empty() || self.dispatch.controls.pauses.contains(id) {
             return self.dispatch.remove_if_idle(id);
         }
 
         let mut position = 0;
-        let now = self.dispatch.wakeups.now(self.state.time());
+        let conditions = self.dispatch.controls.of(channel, || self.dispatch.wakeups.now(self.state.time()));
         while let Some(next) = dispatch.queue.get(position).copied() {
             let Some(poll) = self.dispatch.polls.get_mut(&next) else {
                 dispatch.queue.remove(position);
@@ -214,8 +206,8 @@ impl Core {
 
             let before = poll.reserved.len();
             let want = self.dispatch.in_flight.allowance(poll.want);
-            let demand = Demand { gateway: poll.gateway, want, max_bytes: poll.max_bytes, now };
-            let evicted = dispatch.reserve(channel, demand, &mut poll.reserved);
+            let demand = Demand { gateway: poll.gateway, want, max_bytes: poll.max_bytes };
+            let evicted = dispatch.reserve(channel, demand, &conditions, &mut poll.reserved);
             self.dispatch.evicted.request(id, evicted);
             self.dispatch.wakeups.schedule(id, dispatch);
 
@@ -243,6 +235,18 @@ impl Core {
         }
 
         self.dispatch.remove_if_idle(id);
+    }
+
+    /// Serves every channel that has consumers.
+    pub(super) fn serve_all(&mut self) {
+        let ids: BTreeSet<ChannelId> = self.dispatch.channels.keys().copied().collect();
+        ids.into_iter().for_each(|channel| self.serve(channel));
+    }
+
+    /// Serves a queue in which messages that were passed over may be ready.
+    pub(super) fn serve_from_head(&mut self, id: ChannelId) {
+        self.dispatch.rewind(id);
+        self.serve(id);
     }
 
     /// Serves the channels that the in-flight limit blocked, in round-robin order, while there is capacity.

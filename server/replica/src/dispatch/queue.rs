@@ -1,14 +1,12 @@
-//! The dispatch state of one queue, which decides what a poll gets next.
+//! The dispatch state of one queue, and the messages that it reserves.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use kubemq_broker::{
-    Arrival, Cause, Channel, ChannelId, Death, Delayed, DeliveryOrder, Location, Lookup, MoveItem, Stored,
-};
+use kubemq_broker::{Arrival, Cause, Channel, ChannelId, Death, Delayed, DeliveryOrder, Location, MoveItem, Stored};
 
-use super::evicted;
 use super::in_flight_set::InFlightSet;
+use super::pace::Pace;
 use super::signals::Signals;
 use super::waiting_lists::WaitingLists;
 
@@ -18,7 +16,7 @@ pub const MAX_SKIPPED_PER_TURN: usize = 16_384;
 /// The dispatch state of a queue that has consumers. In a queue without one, every unsettled message is ready.
 #[derive(Default)]
 pub(super) struct ChannelDispatch {
-    /// Below this sequence, only messages in `released` and `lists` can be ready.
+    /// Below this sequence, only messages in `released`, `backoffs` and `lists` can be ready.
     pub(super) cursor: u64,
     /// Released messages. They are delivered again before the message at the cursor.
     pub(super) released: BTreeSet<u64>,
@@ -33,25 +31,20 @@ pub(super) struct ChannelDispatch {
     pub(super) queue: VecDeque<u64>,
     /// Peeks that wait for the channel to change.
     pub(super) watchers: Signals,
-    /// Exists from the first message with a key, a priority or a backoff until the last one is settled.
+    /// Exists from the first message with a key or a priority until the last one is settled.
     pub(super) lists: Option<Box<WaitingLists>>,
+    /// The messages in backoff whose turn has come, by the time at which it ends.
+    pub(super) backoffs: BTreeSet<(u64, u64)>,
+    /// Exists while earlier deliveries count against a rate.
+    pub(super) pace: Option<Box<Pace>>,
+    /// Whether `maxInFlight` ended the last reservation.
+    pub(super) is_full: bool,
+    /// When the rate or the wait that ended the last reservation is over.
+    pub(super) ready_at: Option<u64>,
     /// Whether a turn ended at [`MAX_SKIPPED_PER_TURN`], so that more messages may be ready.
     pub(super) is_interrupted: bool,
     /// When this queue is listed in the dispatcher's wake-ups.
     pub(super) wake_at: Option<u64>,
-}
-
-/// What one reservation may take.
-#[derive(Clone, Copy)]
-pub(super) struct Demand {
-    /// The node that the consumer is connected to.
-    pub(super) gateway: u64,
-    /// The maximum number of messages.
-    pub(super) want: usize,
-    /// The maximum size of one message, in bytes.
-    pub(super) max_bytes: u64,
-    /// A cluster time that has been reached.
-    pub(super) now: u64,
 }
 
 /// A message that is reserved for one consumer or was looked up: the location of its body, and its metadata.
@@ -113,7 +106,7 @@ impl Reserved {
         let copy = copy.map(|copy| CopyMetadata {
             time: copy.time,
             expires_at: copy.expires_at,
-            rerouted_from: copy.rerouted_from.clone(),
+            rerouted_from: copy.rerouted_from().cloned(),
             cleared_policy: copy.cleared_policy,
             has_expired: copy.has_expired,
             order: copy.order(),
@@ -127,7 +120,14 @@ impl Reserved {
         let stored =
             Stored { entry: self.entry, part: self.part, bytes: u32::try_from(self.bytes).unwrap_or(u32::MAX) };
         let arrival = Some(Arrival::DeadLetter(Death { cause: Cause::Expired, attempts: self.receive_count }));
-        MoveItem { sequence: self.sequence, receive_count: 0, expires_at: 0, stored: Some(stored), arrival }
+        MoveItem {
+            sequence: self.sequence,
+            receive_count: 0,
+            expires_at: 0,
+            stored: Some(stored),
+            arrival,
+            unique_key: None,
+        }
     }
 }
 
@@ -141,7 +141,8 @@ impl ChannelDispatch {
     pub(super) fn is_idle(&self) -> bool {
         let has_messages = !self.in_flight.is_empty() || !self.released.is_empty() || self.lists.is_some();
         let has_skipped = !self.corrupt.is_empty() || !self.oversized.is_empty();
-        !has_messages && !has_skipped && self.queue.is_empty() && self.watchers.is_empty()
+        let has_times = !self.backoffs.is_empty() || self.pace.is_some();
+        !has_messages && !has_skipped && !has_times && self.queue.is_empty() && self.watchers.is_empty()
     }
 
     /// Returns whether a message is neither in flight nor corrupt.
@@ -156,38 +157,46 @@ impl ChannelDispatch {
         self.is_interrupted = false;
         self.released.clear();
         self.oversized.clear();
+        self.backoffs.clear();
     }
 
     /// Makes a message ready again in its old position.
     pub(super) fn make_ready(&mut self, sequence: u64, channel: &Channel) {
-        let is_prioritized = match &mut self.lists {
-            Some(lists) => lists.add_prioritized(channel.order(sequence).priority(), sequence, channel),
-            None => false,
-        };
-
-        // A message at or after the cursor needs no entry, because the cursor will reach it.
-        if !is_prioritized && sequence < self.cursor {
-            self.released.insert(sequence);
+        match (channel.order(sequence), &mut self.lists) {
+            (DeliveryOrder::Priority(priority), Some(lists)) => lists.add_prioritized(priority, sequence, channel),
+            (DeliveryOrder::Key(_) | DeliveryOrder::Fair { .. }, Some(lists)) => {
+                lists.lanes.put_back(sequence, self.in_flight.contains(sequence), channel);
+            }
+            // A message at or after the cursor needs no entry, because the cursor will reach it.
+            _ => self.released.extend(Some(sequence).filter(|sequence| *sequence < self.cursor)),
         }
     }
 
-    /// Makes the next message of each settled message's key ready. Returns whether there was any.
-    pub(super) fn advance_keys(&mut self, settled: impl Iterator<Item = u64>, channel: &Channel) -> bool {
-        let Some(lists) = &mut self.lists else { return false };
-        if !channel.has_ordered() && !channel.has_backoffs() {
+    /// Frees the slots of settled messages. Returns whether that may have made other messages ready.
+    pub(super) fn vacate(&mut self, settled: impl Iterator<Item = u64>, channel: &Channel) -> bool {
+        if !self.backoffs.is_empty() && !channel.has_backoffs() {
+            self.backoffs.clear();
+        }
+        if self.lists.is_some() && !channel.has_ordered() {
             self.lists = None;
-            return false;
         }
 
-        let before = self.released.len();
-        self.released.extend(settled.filter_map(|sequence| lists.next_head(sequence, channel)));
-        self.released.len() > before
+        let vacated = self.lists.as_mut().map_or(0, |lists| settled.filter(|it| lists.lanes.vacate(*it)).count());
+        vacated > 0 || self.is_full
     }
 
-    /// Makes messages ready whose backoff has ended at `now`.
-    pub(super) fn end_backoffs(&mut self, now: u64, channel: &Channel) {
+    /// Ends the backoffs and the waits that are over at `now`.
+    pub(super) fn end_waits(&mut self, now: u64, channel: &Channel) {
+        self.ready_at.take_if(|time| *time <= now);
+        self.pace.take_if(|pace| pace.obsolete_at <= now);
+        if let Some(lists) = &mut self.lists {
+            lists.lanes.end_waits(now, MAX_SKIPPED_PER_TURN);
+        }
+
         for _ in 0..MAX_SKIPPED_PER_TURN {
-            let Some(sequence) = self.lists.as_mut().and_then(|lists| lists.take_due(now)) else { return };
+            let Some(&(time, sequence)) = self.backoffs.first().filter(|(time, _)| *time <= now) else { return };
+            self.backoffs.remove(&(time, sequence));
+
             if channel.is_unsettled(sequence) {
                 self.make_ready(sequence, channel);
             }
@@ -196,89 +205,13 @@ impl ChannelDispatch {
 
     /// Returns when the queue needs a turn even if nothing else happens.
     pub(super) fn next_turn(&self) -> Option<u64> {
-        if self.is_interrupted { Some(0) } else { self.lists.as_ref()?.next_backoff_end() }
-    }
-
-    /// Reserves as many ready messages as `demand` allows: by priority, and then lowest sequence first. The exact size of
-    /// a message is known only after it has been read. Returns the evicted index block, if any, that must be loaded for
-    /// the following messages.
-    pub(super) fn reserve(&mut self, channel: &Channel, demand: Demand, into: &mut Vec<Reserved>) -> Option<u64> {
-        let Demand { gateway, want, max_bytes, now } = demand;
-        debug_assert!(self.cursor <= channel.next_sequence(), "the cursor would skip the next message of the queue");
-
-        // Nothing may be delivered while a message of a higher priority could be among those not scanned yet.
-        let is_scanned = want == 0
-            || !channel.has_ordered()
-            || self.lists.get_or_insert_default().scan_priorities(channel, MAX_SKIPPED_PER_TURN);
-
-        let end = into.len() + want;
-        let mut skipped = 0;
-        while into.len() < end {
-            if !is_scanned || skipped == MAX_SKIPPED_PER_TURN {
-                self.is_interrupted = true;
-                return None;
-            }
-
-            let listed = self.lists.as_mut().and_then(|lists| lists.take_prioritized());
-            let listed = listed.or_else(|| self.next_released(max_bytes));
-            let sequence = listed.or_else(|| channel.next_unsettled(self.cursor))?;
-            let is_ready = self.has_its_turn(channel, sequence, listed.is_some())
-                && self.is_deliverable(sequence)
-                && !self.backs_off(channel, sequence, now);
-
-            match is_ready.then(|| channel.locate(sequence)) {
-                Some(Lookup::Found(location)) => {
-                    into.push(Reserved::new(channel.id(), sequence, &location));
-                    let is_new = self.in_flight.insert(gateway, sequence);
-                    debug_assert!(is_new, "message {sequence} was reserved while it was in flight");
-                }
-                Some(Lookup::Evicted(block)) => {
-                    // The message was taken off its list, so keep it ready until the block is loaded.
-                    self.released.extend(listed);
-                    return Some(block);
-                }
-                // A missing message was settled after it was released.
-                Some(Lookup::Missing) | None => skipped += 1,
-            }
-
-            if listed.is_none() {
-                debug_assert!(sequence >= self.cursor, "only a rewind may move the cursor back");
-                self.cursor = sequence + 1;
-            }
-        }
-
-        evicted::next_prefetch(channel, self.cursor)
-    }
-
-    /// Returns whether the delivery order allows a message now. It comes from a list, or else from the cursor.
-    fn has_its_turn(&mut self, channel: &Channel, sequence: u64, is_listed: bool) -> bool {
-        let Some(lists) = &mut self.lists else { return true };
-        match channel.order(sequence) {
-            DeliveryOrder::Arrival => true,
-            DeliveryOrder::Priority(_) => is_listed,
-            DeliveryOrder::Key(_) if is_listed => lists.is_head(sequence),
-            DeliveryOrder::Key(key) => lists.join_key(key, sequence, channel),
-        }
-    }
-
-    /// Returns whether a message is in backoff at `now`. If so, it becomes ready again when that ends.
-    fn backs_off(&mut self, channel: &Channel, sequence: u64, now: u64) -> bool {
-        let not_before = channel.not_before(sequence);
-        if not_before > now {
-            self.lists.get_or_insert_default().back_off(sequence, not_before);
-        }
-        not_before > now
-    }
-
-    /// Takes the released or skipped message with the lowest sequence, among those that the consumer accepts.
-    fn next_released(&mut self, max_bytes: u64) -> Option<u64> {
-        let skipped = self.oversized.iter().find(|(_, bytes)| **bytes <= max_bytes).map(|(sequence, _)| *sequence);
-        match skipped {
-            Some(sequence) if self.released.first().is_none_or(|first| sequence < *first) => {
-                self.oversized.remove(&sequence);
-                Some(sequence)
-            }
-            _ => self.released.pop_first(),
-        }
+        let times = [
+            self.is_interrupted.then_some(0),
+            self.ready_at,
+            self.backoffs.first().map(|(time, _)| *time),
+            self.lists.as_ref().and_then(|lists| lists.lanes.next_wait_end()),
+            self.pace.as_ref().map(|pace| pace.obsolete_at),
+        ];
+        times.into_iter().flatten().min()
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use kubemq_broker::{DeliveryOrder, Kind, Lookup};
+use kubemq_broker::{DeliveryOrder, Kind, Lookup, QueueKey};
 
 use super::queue::MAX_SKIPPED_PER_TURN;
 use super::{Core, Reserved};
@@ -15,14 +15,22 @@ impl Core {
     pub(super) fn successors(&mut self, queue: &str, held: &[u64], max: usize) -> Vec<Reserved> {
         let Some(channel) = self.state.channel(Kind::Queue, queue) else { return Vec::new() };
         let Some(dispatch) = self.dispatch.channels.get(&channel.id()) else { return Vec::new() };
-        if !channel.has_ordered() || self.dispatch.pauses.contains(channel.id()) {
+        if !channel.has_ordered() || self.dispatch.controls.pauses.contains(channel.id()) {
             return Vec::new();
         }
 
-        let mut last_held: BTreeMap<u32, u64> = BTreeMap::new();
+        // Only a poll counts against the limits.
+        let now = self.dispatch.wakeups.now(self.state.time());
+        let conditions = self.dispatch.controls.of(channel, || now);
+        if conditions.limits().is_any() || channel.jobs().queue_wait_end() > now {
+            return Vec::new();
+        }
+
+        let keyed = channel.keyed();
+        let mut last_held: BTreeMap<QueueKey, u64> = BTreeMap::new();
         for sequence in held.iter().copied().filter(|sequence| dispatch.in_flight.contains(*sequence)) {
             if let DeliveryOrder::Key(key) = channel.order(sequence) {
-                let last = last_held.entry(key).or_default();
+                let last = last_held.entry(keyed.comparable(key)).or_default();
                 *last = sequence.max(*last);
             }
         }
@@ -37,11 +45,14 @@ impl Core {
             let Some(sequence) = channel.next_unsettled(from) else { break };
             from = sequence + 1;
 
-            let DeliveryOrder::Key(key) = channel.order(sequence) else { continue };
+            let DeliveryOrder::Key(own_key) = channel.order(sequence) else { continue };
+            let key = keyed.comparable(own_key);
             if last_held.get(&key).is_none_or(|last| sequence <= *last) {
                 continue;
             }
-            if !dispatch.is_deliverable(sequence) || channel.not_before(sequence) > self.state.time() {
+
+            let ready_at = channel.not_before(sequence).max(channel.jobs().key(own_key).wait_end);
+            if !dispatch.is_deliverable(sequence) || ready_at > now || conditions.is_paused(own_key) {
                 // Later messages of this key must not overtake this one.
                 last_held.remove(&key);
                 continue;

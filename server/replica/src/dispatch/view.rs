@@ -1,6 +1,9 @@
 //! A consistent, read-only view of a node's replicated state and deliveries, for maintenance and monitoring.
 
-use kubemq_broker::{ChannelId, DropReason, State, SubscriberKey};
+use std::collections::BTreeSet;
+
+use kubemq_broker::{Channel, ChannelId, DropReason, QueueKey, State, SubscriberKey};
+use kubemq_policy::rules::DeliveryLimits;
 
 use super::Core;
 
@@ -39,7 +42,58 @@ impl<'a> View<'a> {
     /// Returns whether an operator has paused a queue.
     #[must_use]
     pub fn is_paused(&self, queue: ChannelId) -> bool {
-        self.0.dispatch.pauses.contains(queue)
+        self.0.dispatch.controls.pauses.contains(queue)
+    }
+
+    /// Returns the keys of a queue that an operator has paused.
+    #[must_use]
+    pub fn paused_keys(&self, queue: ChannelId) -> &BTreeSet<QueueKey> {
+        static NONE: BTreeSet<QueueKey> = BTreeSet::new();
+
+        self.0.dispatch.controls.pauses.keys_of(queue).unwrap_or(&NONE)
+    }
+
+    /// Returns whether an operator has paused a key, or one that it stands for.
+    #[must_use]
+    pub fn is_key_paused(&self, queue: ChannelId, key: QueueKey) -> bool {
+        self.paused_keys(queue).range(key.covered()).next().is_some()
+    }
+
+    /// Returns the limits that this node's rules put on the deliveries of a queue.
+    #[must_use]
+    pub fn delivery_limits(&self, queue: &Channel) -> DeliveryLimits {
+        self.0.dispatch.controls.of(queue, || 0).limits()
+    }
+
+    /// Returns the cluster time at which the rate of a key allows its next delivery, or for `None` that of the queue. Only
+    /// the leader knows the latest deliveries.
+    #[must_use]
+    pub fn next_delivery_due(&self, queue: &Channel, key: Option<QueueKey>) -> u64 {
+        let rates = self.0.dispatch.controls.of(queue, || 0).rates;
+        let pace = self.0.dispatch.channels.get(&queue.id()).and_then(|dispatch| dispatch.pace.as_deref());
+
+        match key {
+            Some(key) => rates.key_ready_at(pace, key),
+            None => rates.queue_ready_at(pace),
+        }
+    }
+
+    /// Returns the messages of a queue for which [`Self::is_in_flight`] is true.
+    #[must_use]
+    pub fn sequences_in_flight(&self, queue: ChannelId) -> Vec<u64> {
+        self.0.dispatch.channels.get(&queue).map_or_else(Vec::new, |dispatch| dispatch.in_flight.iter().collect())
+    }
+
+    /// Returns how many messages of a queue are in flight or being settled, as far as this node knows.
+    #[must_use]
+    pub fn in_flight_count(&self, queue: ChannelId) -> u64 {
+        self.0.dispatch.channels.get(&queue).map_or(0, |dispatch| dispatch.in_flight.len() as u64)
+    }
+
+    /// Returns whether a poll waits for a message of a queue. Only the leader has polls.
+    #[must_use]
+    pub fn has_waiting_poll(&self, queue: ChannelId) -> bool {
+        self.0.dispatch.channels.get(&queue).is_some_and(|dispatch| !dispatch.queue.is_empty())
     }
 
     /// Returns whether a message is in flight or being settled. The leader knows that of every node's consumers, and a

@@ -1,4 +1,4 @@
-//! The queues that need a turn at a certain time: when a backoff ends, or at once after an interrupted turn.
+//! The queues that need a turn at a certain time: when a backoff or a wait ends, or at once after an interrupted turn.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,25 +9,23 @@ use kubemq_runtime::sync::Notify;
 use super::Core;
 use super::queue::ChannelDispatch;
 
+/// Returns the current cluster time.
+pub(crate) type ReadClock = Box<dyn Fn() -> u64 + Send>;
+
 /// The schedule of the queues that must be served at a certain cluster time.
 #[derive(Default)]
 pub(super) struct Wakeups {
     due: BTreeSet<(u64, ChannelId)>,
-    /// The latest cluster time at which the queues were woken. The dispatcher has no clock of its own.
-    now: u64,
+    /// Missing while the node starts, because Raft has the clock and needs the state first.
+    pub(super) clock: Option<ReadClock>,
     /// Notified when a queue needs a turn earlier than before.
     pub(super) signal: Arc<Notify>,
 }
 
 impl Wakeups {
-    /// Returns a cluster time that has been reached, given that of the last applied entry.
+    /// Returns the cluster time, given that of the last applied entry.
     pub(super) fn now(&self, applied: u64) -> u64 {
-        self.now.max(applied)
-    }
-
-    /// Forgets the time of the last turn. Before a node leads, its estimate of the cluster time may be ahead.
-    pub(super) fn forget_time(&mut self) {
-        self.now = 0;
+        self.clock.as_ref().map_or(applied, |clock| clock().max(applied))
     }
 
     /// Lists a queue for its next turn, unless it is listed for an earlier time.
@@ -49,7 +47,6 @@ impl Core {
     /// Gives one queue that is due at `now` its turn. Returns when the next one is due.
     pub(super) fn wake(&mut self, now: u64) -> Option<u64> {
         let wakeups = &mut self.dispatch.wakeups;
-        wakeups.now = now;
         if let Some(&(time, id)) = wakeups.due.first().filter(|(time, _)| *time <= now) {
             wakeups.due.remove(&(time, id));
             self.take_turn(id, now);
@@ -61,7 +58,7 @@ impl Core {
         let queue = self.dispatch.channels.get_mut(&id)?;
         queue.wake_at = None;
         let was_interrupted = std::mem::take(&mut queue.is_interrupted);
-        queue.end_backoffs(now, self.state.channel_by_id(id)?);
+        queue.end_waits(now, self.state.channel_by_id(id)?);
         self.serve(id);
 
         // Look it up again, because serving removes the state of an idle queue.

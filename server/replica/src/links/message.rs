@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::{Arrival, ChannelId, Name, SubscriberKey};
+use kubemq_broker::{Arrival, ArrivalParts, ChannelId, Name, SubscriberKey};
 use prost::{Message, Oneof};
 
 use crate::dispatch::{CopyMetadata, ReceivedEvents, Reserved, Span, UnreadEvents};
@@ -39,7 +39,7 @@ struct WireMessage {
         tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26, 28, 95, 96"
     )]
     notification: Option<Notification>,
-    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 60, 71, 81")]
+    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 51, 60, 71, 81")]
     request: Option<WireRequest>,
 }
 
@@ -92,6 +92,8 @@ pub enum WireRequest {
     ReadHealth(u64),
     #[prost(message, tag = "50")]
     ReadHolders(HoldersRequest),
+    #[prost(message, tag = "51")]
+    ReadDeliveries(KeysRequest),
     #[prost(message, tag = "60")]
     Routed(RoutedRequest),
     #[prost(message, tag = "71")]
@@ -113,6 +115,7 @@ impl WireRequest {
         | Self::ReadHealth(call)
         | Self::Routed(RoutedRequest { call, .. })
         | Self::ReadHolders(HoldersRequest { call, .. })
+        | Self::ReadDeliveries(KeysRequest { call, .. })
         | Self::ReplaceStream(StreamRequest { call, .. })
         | Self::DisconnectClient(ClientRequest { call, .. })
         | Self::ReadReport(ReportRequest { call, .. })
@@ -452,6 +455,19 @@ pub struct HoldersRequest {
     pub sequences: Vec<u64>,
 }
 
+/// A request about some keys of one queue. Each key has an element in both lists.
+#[derive(Clone, PartialEq, Message)]
+pub struct KeysRequest {
+    #[prost(uint64, tag = "1")]
+    pub call: u64,
+    #[prost(uint64, tag = "2")]
+    pub channel: u64,
+    #[prost(uint32, repeated, tag = "3")]
+    pub firsts: Vec<u32>,
+    #[prost(uint64, repeated, tag = "4")]
+    pub rests: Vec<u64>,
+}
+
 /// Messages of one queue, by sequence, ascending.
 #[derive(Clone, PartialEq, Message)]
 pub struct Messages {
@@ -664,6 +680,8 @@ pub struct WireCopy {
     arrival_tag: u32,
     #[prost(uint32, tag = "7")]
     arrival_value: u32,
+    #[prost(fixed64, tag = "8")]
+    key_rest: u64,
 }
 
 impl From<&Reserved> for WireReserved {
@@ -696,15 +714,16 @@ impl From<WireReserved> for Reserved {
 
 impl From<&CopyMetadata> for WireCopy {
     fn from(copy: &CopyMetadata) -> Self {
-        let (tag, arrival_value) = copy.death.map_or(Arrival::Work(copy.order), Arrival::DeadLetter).to_parts();
+        let parts = copy.death.map_or(Arrival::Work(copy.order), Arrival::DeadLetter).to_parts();
         Self {
             time: copy.time,
             expires_at: copy.expires_at,
             rerouted_from: copy.rerouted_from.as_deref().map(str::to_owned),
             cleared_policy: copy.cleared_policy,
             has_expired: copy.has_expired,
-            arrival_tag: tag.into(),
-            arrival_value,
+            arrival_tag: parts.tag.into(),
+            arrival_value: parts.value,
+            key_rest: parts.key_rest,
         }
     }
 }
@@ -712,7 +731,8 @@ impl From<&CopyMetadata> for WireCopy {
 impl From<WireCopy> for CopyMetadata {
     fn from(copy: WireCopy) -> Self {
         let tag = u8::try_from(copy.arrival_tag).ok();
-        let arrival = tag.and_then(|tag| Arrival::from_parts(tag, copy.arrival_value)).unwrap_or_default();
+        let parts = tag.map(|tag| ArrivalParts { tag, value: copy.arrival_value, key_rest: copy.key_rest });
+        let arrival = parts.and_then(Arrival::from_parts).unwrap_or_default();
         Self {
             time: copy.time,
             expires_at: copy.expires_at,
@@ -814,7 +834,7 @@ pub struct PubSubBatch {
 
 #[cfg(test)]
 mod tests {
-    use kubemq_broker::{Cause, Death, DeliveryOrder};
+    use kubemq_broker::{Cause, Death, DeliveryOrder, QueueKey};
 
     use super::*;
 
@@ -848,7 +868,7 @@ mod tests {
             rerouted_from: Some("q".into()),
             cleared_policy: true,
             has_expired: true,
-            order: DeliveryOrder::Key(9),
+            order: DeliveryOrder::Key(QueueKey::new(9, 8)),
             death: None,
         };
         let death = Some(Death { cause: Cause::OverLimit, attempts: 7 });

@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, Name, Operation, SubscriberKey};
+use kubemq_broker::{ChannelId, Name, Operation, QueueKey, SubscriberKey};
 use kubemq_status::ChannelCounters;
 use kubemq_status::health::HealthReport;
-use kubemq_status::report::{Holder, NodeReport};
+use kubemq_status::report::{Holder, NodeReport, QueueDeliveries};
 use kubemq_storage::log::PartRead;
 use prost::Message as _;
 
 use super::Link;
 use super::counters::Channels;
 use super::message::{
-    ClientRequest, HoldersRequest, Part, PatternRequest, Peek, QueueRequest, Reply, ReportRequest, ServerMessage,
-    Settle, StreamRequest, WireRegister, WireRequest, WireReserved,
+    ClientRequest, HoldersRequest, KeysRequest, Part, PatternRequest, Peek, QueueRequest, Reply, ReportRequest,
+    ServerMessage, Settle, StreamRequest, WireRegister, WireRequest, WireReserved,
 };
 use super::ports::{PortRequest, Route};
 use super::request::{Request, RequestError, ResponseCodec};
@@ -212,6 +212,27 @@ impl Request for ReadHolders {
 
 impl JsonResponse for BTreeMap<u64, Option<Holder>> {}
 
+/// Asks a node what it knows about the deliveries of a queue and of some of its keys. Needs protocol level 9.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ReadDeliveries {
+    /// The queue.
+    pub queue: ChannelId,
+    /// The keys.
+    pub keys: Vec<QueueKey>,
+}
+
+impl Request for ReadDeliveries {
+    type Response = QueueDeliveries;
+    type Transport = Link;
+
+    fn encode(self) -> EncodedRequest {
+        let (firsts, rests) = self.keys.iter().map(|key| (key.first(), key.rest())).unzip();
+        WireRequest::ReadDeliveries(KeysRequest { call: 0, channel: self.queue.0, firsts, rests }).into()
+    }
+}
+
+impl JsonResponse for QueueDeliveries {}
+
 /// Asks a node to end the queue streams of a consumer that has opened a new one. The node rejects the request unless the
 /// leader has their messages back.
 #[derive(Clone, Debug, PartialEq)]
@@ -382,6 +403,8 @@ pub enum Incoming {
     CountMembers(CountMembers, Responder<CountMembers>),
     /// Finds the clients that hold some messages.
     ReadHolders(ReadHolders, Responder<ReadHolders>),
+    /// Counts the messages in flight of a queue and of some of its keys.
+    ReadDeliveries(ReadDeliveries, Responder<ReadDeliveries>),
     /// Ends a stream that its client has opened again on another node.
     ReplaceStream(ReplaceStream, Responder<ReplaceStream>),
     /// Closes the connections of a client.
@@ -424,6 +447,10 @@ impl Incoming {
             }
             WireRequest::ReadHolders(HoldersRequest { call, channel, sequences }) => {
                 Self::ReadHolders(ReadHolders { queue: ChannelId(channel), sequences }, Responder::new(call))
+            }
+            WireRequest::ReadDeliveries(KeysRequest { call, channel, firsts, rests }) => {
+                let keys = firsts.into_iter().zip(rests).map(|(first, rest)| QueueKey::new(first, rest)).collect();
+                Self::ReadDeliveries(ReadDeliveries { queue: ChannelId(channel), keys }, Responder::new(call))
             }
             WireRequest::ReplaceStream(StreamRequest { call, key, successor_node, is_for_leader }) => {
                 Self::ReplaceStream(ReplaceStream { key, successor_node, is_for_leader }, Responder::new(call))

@@ -90,6 +90,10 @@ fn requests() {
         "0a0cba0409080912016b18022001",
     );
     check_request(ReadHolders { queue: ChannelId(2), sequences: vec![3] }, "0a0a920307080910021a0103");
+    check_request(
+        ReadDeliveries { queue: ChannelId(2), keys: vec![kubemq_broker::QueueKey::new(3, 4)] },
+        "0a0d9a030a080910021a0103220104",
+    );
     check_request(Flush, "0a03980109");
     check_request(port_request(Route::SETTLEMENTS, Some("c"), "ack"), "0a08c201050809120163");
     check_request(ReadCounters { pattern: 2 }, "0a07ca010408091002");

@@ -8,6 +8,6 @@ pub use super::message::{
     Notification, PubSubBatch, ResponseToken, ServerMessage, decode_spans, encode_spans,
 };
 pub use super::requests::{
-    AwaitArrival, AwaitEntry, CountMembers, DisconnectClient, Flush, Incoming, ReadCounters, ReadHealth, ReadHolders,
-    ReadReport, ReplaceStream, Responder,
+    AwaitArrival, AwaitEntry, CountMembers, DisconnectClient, Flush, Incoming, ReadCounters, ReadDeliveries,
+    ReadHealth, ReadHolders, ReadReport, ReplaceStream, Responder,
 };

@@ -155,6 +155,9 @@ impl Core {
         });
         let raft = start_raft(options.raft.clone(), store, machine, Arc::clone(&peers), runtime.clone()).await?;
 
+        let time = raft.time();
+        shared_state.connect(rules.clone(), Box::new(move || time.now()));
+
         let local = Arc::new(Local::new(shared_state.clone(), raft.clone()));
         let leader = LeaderConnection::new(Arc::clone(&local) as _);
         let outbox = Outbox::new(leader.clone(), runtime.clock.clone(), runtime.random.branch("epochs"), node);

@@ -12,8 +12,9 @@ keys! {
         doc: "Channel rules, such as `[{kind: queues, pattern: orders.*, maxReceiveCount: 5, orderBy: tags.customer}]`. \
              Each has a `kind` (queues, events_store or events), a `pattern` and its settings: maxReceiveCount, \
              deadLetterQueue, onReceiveLimit, maxAge, onExpiry, maxMessages, maxBytes, overflow, maxDelay, backoff, \
-             batchWait, processingTimeout, dedupBy, dedupWindow, orderBy, priorityBy, deliverAt, delayKey, compactBy, \
-             offloadAfter, startPosition, filters or without. \
+             batchWait, processingTimeout, dedupBy, dedupWindow, uniqueBy, orderBy, priorityBy, deliverAt, delayKey, \
+             fairBy, maxInFlight, maxInFlightPerKey, maxMessagesPerKey, maxDeliveryRate, maxDeliveryRatePerKey, lease, \
+             compactBy, offloadAfter, startPosition, filters or without. \
              They are reloaded when the file changes. Give all nodes the same rules, or set them once with `kubemq rules set`.",
         since: "0.3",
     }
@@ -141,8 +142,8 @@ keys! {
         env: &["SHUTDOWN_GRACE_SECONDS", "KUBEMQ_TERMINATION_GRACE_PERIOD_SECONDS"],
         kind: Kind::Number { min: 1, max: 600, unit: "seconds" },
         default: "10",
-        doc: "The total time allowed for shutdown. Calls still in progress after that are aborted; acknowledged \
-             messages are safe.",
+        doc: "The total time allowed for shutdown. Consumers get half of it to settle the messages that they hold. \
+             Calls still in progress at the end are aborted; acknowledged messages are safe.",
         since: "0.1",
     }
 }

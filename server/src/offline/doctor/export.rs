@@ -107,7 +107,7 @@ impl<'a> ExportLine<'a> {
         if let Some(copy) = item.copy {
             (self.time, self.expires_at) = (copy.time, copy.expires_at);
             self.receive_count = u64::from(copy.receive_count);
-            self.rerouted_from = copy.rerouted_from.as_deref().unwrap_or_default().to_owned();
+            self.rerouted_from = copy.rerouted_from().map(AsRef::as_ref).unwrap_or_default().to_owned();
             self.policy = self.policy.take().filter(|_| !copy.cleared_policy);
         }
         Ok(())

@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{ChannelId, DropReason, Kind, Totals};
+use kubemq_broker::{DropReason, Kind, Totals};
 use kubemq_gateway::Gateway;
+use kubemq_gateway::inspect::Backlog;
 use kubemq_gateway::inspect::lag::{Lag, lags, partition_lags};
 use kubemq_gateway::pubsub::Pattern;
 use kubemq_replica::dispatch::View;
@@ -27,7 +28,7 @@ pub const OTHER_LABEL: &str = "_other";
 pub const MAX_LABELED_SUBSCRIBERS: usize = 1_000;
 
 /// The statistics of one channel, or the sum of those without a label of their own.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct ChannelStats {
     /// Messages that have expired.
     pub expired: u64,
@@ -45,16 +46,30 @@ pub struct ChannelStats {
     pub waiting: u64,
     /// Messages that wait for their next delivery after a failed one.
     pub backing_off: u64,
-    /// Messages that wait for an earlier one of their key. [`StateStats::count_behind_keys`] sets this.
+    /// Messages that wait for an earlier one of their key. [`StateStats::count_backlogs`] sets this.
     pub behind_key: u64,
     /// The number of paused queues.
     pub paused: u64,
-    /// The queues that have messages with a key or a priority.
-    pub ordered: Vec<ChannelId>,
+    /// The number of paused keys.
+    pub paused_keys: u64,
+    /// Messages that a limit, a wait or the pause of a key holds back. Only the leader counts them.
+    pub limited: u64,
+    /// The number of queues in which more consumers would not help for that reason. Only the leader counts them.
+    pub limited_queues: u64,
+    /// The queues that have keys or restrictions.
+    pub uncounted: Vec<UncountedQueue>,
     /// Current subscriptions.
     pub subscribers: u64,
     /// The age of the oldest message, if known.
     pub oldest: Option<Duration>,
+}
+
+/// A queue whose keys have not been scanned yet.
+#[derive(Clone, Copy, Debug)]
+pub struct UncountedQueue {
+    backlog: Backlog,
+    in_flight: u64,
+    has_waiting_poll: bool,
 }
 
 /// The lag of events store subscribers, in events, by channel, name and type.
@@ -129,10 +144,20 @@ impl StateStats {
     }
 
     /// Adds the counts that take too long for one turn under the dispatcher's lock.
-    pub async fn count_behind_keys(&mut self, gateway: &Gateway) {
+    pub async fn count_backlogs(&mut self, gateway: &Gateway) {
+        // A follower does not know all messages in flight, nor the waiting polls.
+        let is_leader = gateway.leadership().is_leader();
+
         for stats in self.queues.values_mut() {
-            for queue in &stats.ordered {
-                stats.behind_key += gateway.inspector().count_behind_keys(*queue).await;
+            for UncountedQueue { mut backlog, in_flight, has_waiting_poll } in std::mem::take(&mut stats.uncounted) {
+                backlog.count_keys(gateway.inspector()).await;
+                let counts = backlog.counts(in_flight);
+
+                stats.behind_key += counts.behind_key;
+                if is_leader {
+                    stats.limited += counts.limited;
+                    stats.limited_queues += u64::from(backlog.is_only_limited(in_flight, has_waiting_poll));
+                }
             }
         }
     }
@@ -166,9 +191,17 @@ fn read_channels(
         stats.delayed += channel.totals().delayed;
         stats.waiting += channel.waiting();
         stats.sizes.add(Sizes::of(channel));
-        stats.backing_off += channel.backing_off(now);
         stats.paused += u64::from(view.is_paused(channel.id()));
-        stats.ordered.extend(channel.has_ordered().then(|| channel.id()));
+
+        let backlog = Backlog::of(view, channel, now);
+        stats.backing_off += backlog.backing_off;
+        stats.paused_keys += backlog.paused_keys;
+        if backlog.has_keys() || backlog.is_restricted() {
+            let in_flight = view.in_flight_count(channel.id());
+            let has_waiting_poll = view.has_waiting_poll(channel.id());
+            stats.uncounted.push(UncountedQueue { backlog, in_flight, has_waiting_poll });
+        }
+
         if kind == Kind::EventsStore {
             stats.subscribers += view.subscriber_count(channel.name()) as u64;
             add_lags(all_lags, name, lags(channel));

@@ -45,6 +45,10 @@ export const api = {
   deleteChannel: (channel: T.SeenChannel) => remove<T.Count>(channelPath(channel), { asOf: channel.asOf }),
   purge: (channel: T.SeenChannel) => post<T.Count>(`${channelPath(channel)}/purge`, undefined, { asOf: channel.asOf }),
   controlQueue: (channel: T.ChannelId, action: "pause" | "resume") => post(`${channelPath(channel)}/${action}`),
+  // A `query` leaves out empty values, and without its key this would reach the whole queue.
+  controlKey: (channel: T.ChannelId, key: string, action: "pause" | "resume") =>
+    post(`${channelPath(channel)}/${action}?key=${encode(key)}`),
+  keys: (channel: T.ChannelId, key: string) => list<T.QueueKey>(`${channelPath(channel)}/keys`, { key }),
 
   sendMessage: (channel: T.ChannelId, message: T.NewMessage) =>
     post<T.SentMessage>(`${channelPath(channel)}/messages`, message),

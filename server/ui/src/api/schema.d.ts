@@ -503,6 +503,23 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/channels/{kind}/{name}/keys": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** Lists the keys of a queue: first those that are paused, and then those with the most messages. */
+        get: operations["list_keys"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/channels/{kind}/{name}/messages": {
         parameters: {
             query?: never;
@@ -583,7 +600,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Stops the deliveries of a queue, also across restarts. Sends go on, and messages in flight can still be settled. */
+        /** Stops the deliveries of a queue or key, also across restarts. Sends and settlements go on. */
         post: operations["pause_queue"];
         delete?: never;
         options?: never;
@@ -617,7 +634,7 @@ export interface paths {
         };
         get?: never;
         put?: never;
-        /** Lets a paused queue deliver again. */
+        /** Ends the pause and the waits of a queue or key. Resuming a queue leaves its keys paused. */
         post: operations["resume_queue"];
         delete?: never;
         options?: never;
@@ -1327,7 +1344,8 @@ export interface components {
         Backlog: {
             /**
              * Format: int64
-             * @description A queue's unsettled messages, including those in flight, or the lag of a group. 0 for an unknown channel.
+             * @description A queue's unsettled messages, except those that a limit, a wait or the pause of a key holds back, or the lag of a
+             *     group. Messages in flight count. 0 for an unknown channel.
              */
             backlog: number;
         };
@@ -1751,6 +1769,11 @@ export interface components {
             inFlight: number;
             /** @description The kind. */
             kind: components["schemas"]["ChannelKind"];
+            /**
+             * Format: int64
+             * @description Queue messages that a limit, a wait or the pause of a key holds back. They do not count as `ready`.
+             */
+            limited?: number;
             /** @description Whether the channel mirrors a topic of another cluster, and so rejects every other writer. */
             mirror?: boolean;
             /** @description The name. */
@@ -1764,6 +1787,11 @@ export interface components {
             oldestAt?: string | null;
             /** @description Whether this is a queue whose deliveries are paused. */
             paused?: boolean;
+            /**
+             * Format: int64
+             * @description How many keys of the queue are paused.
+             */
+            pausedKeys?: number;
             /**
              * Format: int64
              * @description Queue messages that wait for a consumer, or the number of stored events.
@@ -1781,6 +1809,8 @@ export interface components {
              * @description The size of those that are not compressed yet.
              */
             unpackedBytes: number;
+            /** @description Until when a consumer has postponed the whole queue, in RFC 3339. */
+            waitUntil?: string | null;
         };
         /** @description A client that consumes from a channel. */
         ChannelClient: {
@@ -2662,9 +2692,12 @@ export interface components {
             holder?: components["schemas"]["MessageHolder"] | null;
             /** @description The id. */
             id: string;
+            /** @description When the lease of a message in flight ends unless it is extended, in RFC 3339. */
+            leaseUntil?: string | null;
+            limitedBy?: components["schemas"]["Restriction"] | null;
             /** @description Free text that accompanies the body. */
             metadata: string;
-            /** @description When the backoff of a message ends, in RFC 3339. */
+            /** @description When the backoff or the wait of a message ends, in RFC 3339. */
             nextAttemptAt?: string | null;
             /**
              * Format: int64
@@ -2810,7 +2843,7 @@ export interface components {
          * @description What a queue message is waiting for.
          * @enum {string}
          */
-        MessageStatus: "ready" | "in_flight" | "behind_key" | "backing_off" | "delayed";
+        MessageStatus: "ready" | "in_flight" | "behind_key" | "backing_off" | "delayed" | "limited";
         /** @description A topic that accepts only copies from its source. */
         Mirror: {
             /** @description The next offset to copy in each partition, by number. */
@@ -2978,6 +3011,11 @@ export interface components {
             inFlight: number;
             /**
              * Format: int64
+             * @description Queue messages that a limit, a wait or the pause of a key holds back. They do not count as `ready`.
+             */
+            limited?: number;
+            /**
+             * Format: int64
              * @description The size of the stored events that are in the bucket instead.
              */
             offloadedBytes?: number;
@@ -3112,6 +3150,11 @@ export interface components {
                 inFlight: number;
                 /** @description The kind. */
                 kind: components["schemas"]["ChannelKind"];
+                /**
+                 * Format: int64
+                 * @description Queue messages that a limit, a wait or the pause of a key holds back. They do not count as `ready`.
+                 */
+                limited?: number;
                 /** @description Whether the channel mirrors a topic of another cluster, and so rejects every other writer. */
                 mirror?: boolean;
                 /** @description The name. */
@@ -3125,6 +3168,11 @@ export interface components {
                 oldestAt?: string | null;
                 /** @description Whether this is a queue whose deliveries are paused. */
                 paused?: boolean;
+                /**
+                 * Format: int64
+                 * @description How many keys of the queue are paused.
+                 */
+                pausedKeys?: number;
                 /**
                  * Format: int64
                  * @description Queue messages that wait for a consumer, or the number of stored events.
@@ -3142,6 +3190,8 @@ export interface components {
                  * @description The size of those that are not compressed yet.
                  */
                 unpackedBytes: number;
+                /** @description Until when a consumer has postponed the whole queue, in RFC 3339. */
+                waitUntil?: string | null;
             }[];
             /** @description The names of the nodes that did not respond. Their part is not included. */
             missing: string[];
@@ -3292,6 +3342,42 @@ export interface components {
                 startOffsets?: number[];
                 /** @description The name of the topic. */
                 topic: string;
+            }[];
+            /** @description The names of the nodes that did not respond. Their part is not included. */
+            missing: string[];
+            /** @description The `cursor` of the next page, or null after the last page. */
+            next?: string | null;
+            /** @description Whether the node had no leader and responded from its own state, which may be outdated. */
+            stale: boolean;
+            /**
+             * Format: int64
+             * @description The number of items in all pages, if it is known.
+             */
+            total?: number | null;
+        };
+        /** @description One page of a list. */
+        Page_QueueKey: {
+            /** @description The items of this page. */
+            items: {
+                /**
+                 * Format: int64
+                 * @description Its unsettled messages, including those in flight. Delayed ones do not count.
+                 */
+                backlog: number;
+                /**
+                 * Format: int64
+                 * @description How many of them are in flight.
+                 */
+                inFlight: number;
+                /** @description The key. It is empty for the messages without one, and null if it exceeds 1 KiB or cannot be read. */
+                key?: string | null;
+                limitedBy?: components["schemas"]["Restriction"] | null;
+                /** @description When the oldest of them was stored, in RFC 3339. */
+                oldestAt?: string | null;
+                /** @description Whether an operator has paused the key. */
+                paused: boolean;
+                /** @description Until when a consumer has postponed the key, in RFC 3339. */
+                waitUntil?: string | null;
             }[];
             /** @description The names of the nodes that did not respond. Their part is not included. */
             missing: string[];
@@ -3593,6 +3679,28 @@ export interface components {
             /** @description A stable name for programs, such as `urn:kubemq:problem:not-found`. */
             type: string;
         };
+        /** @description A key from `fairBy` or `orderBy` that has messages or is paused. */
+        QueueKey: {
+            /**
+             * Format: int64
+             * @description Its unsettled messages, including those in flight. Delayed ones do not count.
+             */
+            backlog: number;
+            /**
+             * Format: int64
+             * @description How many of them are in flight.
+             */
+            inFlight: number;
+            /** @description The key. It is empty for the messages without one, and null if it exceeds 1 KiB or cannot be read. */
+            key?: string | null;
+            limitedBy?: components["schemas"]["Restriction"] | null;
+            /** @description When the oldest of them was stored, in RFC 3339. */
+            oldestAt?: string | null;
+            /** @description Whether an operator has paused the key. */
+            paused: boolean;
+            /** @description Until when a consumer has postponed the key, in RFC 3339. */
+            waitUntil?: string | null;
+        };
         /** @description Limits for some channels together, and for each of some clients. */
         Quota: {
             /** @description The limits among them, as numbers. */
@@ -3715,6 +3823,11 @@ export interface components {
         };
         /** @description The next event that a subscriber receives. */
         ResetTarget: number | string;
+        /**
+         * @description A limit, wait or pause that holds back messages.
+         * @enum {string}
+         */
+        Restriction: "message_wait" | "key_pause" | "key_wait" | "queue_wait" | "queue_pause" | "max_in_flight_per_key" | "max_in_flight" | "max_delivery_rate_per_key" | "max_delivery_rate";
         /** @description Settings for all channels of one kind whose names match a pattern. */
         Rule: {
             /** @description The kind of its channels: `queues`, `events_store` or `events`. */
@@ -5529,6 +5642,47 @@ export interface operations {
             };
         };
     };
+    list_keys: {
+        parameters: {
+            query?: {
+                /** @description Only this key. */
+                key?: string;
+                /** @description The max number of items: 100 by default, at most 1000. */
+                limit?: number;
+                /** @description The `next` of the previous page. */
+                cursor?: string;
+            };
+            header?: never;
+            path: {
+                /** @description The kind of the channel. */
+                kind: "queues" | "events_store" | "events" | "commands" | "queries";
+                /** @description The name of the channel, percent-encoded. */
+                name: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The request succeeded. */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Page_QueueKey"];
+                };
+            };
+            /** @description The request failed. */
+            default: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/problem+json": components["schemas"]["Problem"];
+                };
+            };
+        };
+    };
     send_message: {
         parameters: {
             query?: never;
@@ -5701,7 +5855,10 @@ export interface operations {
     };
     pause_queue: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Only this key instead of the whole queue. The empty key stands for the messages without one. */
+                key?: string;
+            };
             header?: never;
             path: {
                 /** @description The kind of the channel. */
@@ -5775,7 +5932,10 @@ export interface operations {
     };
     resume_queue: {
         parameters: {
-            query?: never;
+            query?: {
+                /** @description Only this key instead of the whole queue. The empty key stands for the messages without one. */
+                key?: string;
+            };
             header?: never;
             path: {
                 /** @description The kind of the channel. */

@@ -35,6 +35,7 @@ const FIELDS = [
       kinds: QUEUES,
       hint: "A delivery fails if it is not settled in this time, such as `5m`.",
     },
+    { name: "lease", kinds: QUEUES, hint: "A delivery outlives its connection by this time, such as `60s`." },
   ]),
   ...inGroup("Backoff", [
     { name: "backoff.first", kinds: QUEUES, hint: "The first wait, such as `1s`." },
@@ -46,9 +47,18 @@ const FIELDS = [
     { name: "priorityBy", kinds: QUEUES, hint: "`tags.NAME` with a priority from 0 to 9. Not with `orderBy`." },
     { name: "dedupBy", kinds: STORED, hint: "`tags.NAME`, or for queues `message_id`." },
     { name: "dedupWindow", kinds: STORED, hint: "`2m` by default, at most `1d`." },
+    { name: "uniqueBy", kinds: QUEUES, hint: "`tags.NAME` with a key that is in the queue only once." },
+  ]),
+  ...inGroup("Turns and delivery limits", [
+    { name: "fairBy", kinds: QUEUES, hint: "`tags.NAME` with the key by which messages take turns." },
+    { name: "maxInFlight", kinds: QUEUES, type: "number", hint: "Max unsettled deliveries, in the whole cluster." },
+    { name: "maxInFlightPerKey", kinds: QUEUES, type: "number", hint: "The same for each key." },
+    { name: "maxDeliveryRate", kinds: QUEUES, hint: "Such as `20/s`, `100/m` or `5000/h`." },
+    { name: "maxDeliveryRatePerKey", kinds: QUEUES, hint: "The same for each key." },
   ]),
   ...inGroup("Bounds", [
     { name: "maxMessages", kinds: STORED, type: "number", hint: "A number of messages." },
+    { name: "maxMessagesPerKey", kinds: QUEUES, type: "number", hint: "Needs `fairBy` or `orderBy`." },
     { name: "maxBytes", kinds: STORED, hint: "A size, such as `512MiB`." },
     { name: "overflow", kinds: QUEUES, choices: ["reject", "drop_oldest"] },
     { name: "maxAge", kinds: STORED, hint: "A duration, such as `12h`." },

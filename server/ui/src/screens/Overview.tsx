@@ -164,6 +164,7 @@ function Activity({ overview: { totals, history, now, missing } }: { overview: O
             href: link(["channels"], { kind: "queues", sort: "messages" }),
           },
           { label: "In flight", value: count(totals.inFlight) },
+          ...(totals.limited ? [{ label: "Limited", value: count(totals.limited) }] : []),
           ...(totals.behindKey ? [{ label: "Behind a key", value: count(totals.behindKey) }] : []),
           ...(totals.backingOff ? [{ label: "Backing off", value: count(totals.backingOff) }] : []),
           { label: "Delayed", value: count(totals.delayed) },

@@ -36,6 +36,7 @@ export function useChannelColumns(list: Resource<Page<Channel>>, showsKind: bool
           )}
           {channel.paused && <Badge tone="warning">paused</Badge>}
           {channel.mirror && <Badge tone="info">mirror</Badge>}
+          {channel.limited ? <Badge tone="info">{compact(channel.limited)} limited</Badge> : null}
           {channel.behindKey ? <Badge tone="info">{compact(channel.behindKey)} behind a key</Badge> : null}
           {channel.backingOff ? <Badge tone="info">{compact(channel.backingOff)} backing off</Badge> : null}
         </>

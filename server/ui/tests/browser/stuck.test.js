@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import { startBroker, until } from "./broker.js";
-import { button, inspect, open, see } from "./browser.js";
+import { button, inspect, link, open, see } from "./browser.js";
 
 let broker;
 let node;
@@ -36,6 +36,27 @@ test("a queue shows what its messages wait for, and is paused and resumed", asyn
   await page.goto(`${node.url}#/channels/queues/orders`);
   await button(page, "Resume").click();
   await until("the resume", async () => !(await node.queue("orders")).paused);
+  await release();
+});
+
+test("the keys of a queue are listed, and one is paused and resumed", async (t) => {
+  await node.api("PUT", "rules/queues/hooks", { spec: { fairBy: "tags.tenant", maxInFlightPerKey: 1 } });
+  const tagged = ["acme", "acme", "zeta"].map((tenant) => ({ channel: "hooks", body: "call", tags: { tenant } }));
+  await node.send([...tagged, { channel: "hooks", body: "call" }]);
+  const release = await node.hold("hooks");
+  const page = await open(t, `${node.url}#/channels/queues/hooks`);
+  await see(page, "at maxInFlightPerKey");
+
+  await link(page, "Keys").click();
+  await button(page, "Pause messages without a key").click();
+  await button(page.getByRole("dialog"), "Pause").click();
+  await see(page, "key paused");
+  await inspect(page, "stuck-keys");
+  const { paused, pausedKeys } = await node.queue("hooks");
+  assert.deepEqual([paused, pausedKeys], [false, 1]);
+
+  await button(page, "Resume messages without a key").click();
+  await until("the resume", async () => (await node.queue("hooks")).pausedKeys === 0);
   await release();
 });
 

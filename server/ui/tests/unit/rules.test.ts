@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
 import { test } from "node:test";
 import { fieldsOf, RULE_KINDS, ruleForm, specOf } from "../../src/lib/rules";
-import { diagnose } from "../../src/screens/channel/diagnose";
+import { backlogOf, diagnose } from "../../src/screens/channel/diagnose";
 
 test("the form has a field for every setting of the broker, or saving a rule would drop that setting", () => {
   const source = readFileSync("../policy/src/rules/settings.rs", "utf8");
@@ -49,4 +49,23 @@ test("a queue that is paused or blocked by its keys is not called empty", () => 
   const queue = { ready: 0, inFlight: 1, behindKey: 2, consumers: 1 };
   assert.match(diagnose(queue).text, /^2 messages wait for an earlier one/);
   assert.match(diagnose({ ...queue, paused: true }).text, /is paused/);
+});
+
+test("limits are saved as numbers, and rates as text", () => {
+  const spec = { fairBy: "tags.tenant", maxInFlightPerKey: 3, maxDeliveryRate: "20/s", lease: "60s" };
+  assert.deepEqual(specOf("queues", ruleForm(spec)), spec);
+});
+
+test("a queue that is only limited or postponed gets no warning", () => {
+  const queue = { ready: 0, inFlight: 3, limited: 7, consumers: 1 };
+  const idle = { sent: 5, delivered: 0 };
+  assert.equal(backlogOf(queue), 10);
+  assert.match(diagnose(queue, idle).text, /holds back 7 messages/);
+  assert.match(diagnose({ ...queue, waitUntil: "2030-01-31T09:00:00Z" }, idle).text, /postponed this queue until 2030/);
+  assert.equal(diagnose({ ...queue, ready: 1, hasRate: true }, idle).tone, "info");
+});
+
+test("a limited queue without consumers still gets a warning", () => {
+  const queue = { ready: 3, inFlight: 0, limited: 7, consumers: 0, hasRate: true };
+  assert.deepEqual(diagnose(queue), { tone: "warning", text: "3 messages are waiting, and no consumer is connected." });
 });

@@ -148,8 +148,17 @@ fn a_lost_copy_that_becomes_a_gap_is_detected() {
 
 #[test]
 fn every_planted_bug_of_the_rules_scenario_is_detected() {
-    let missed = rules::planted_bugs().filter_map(|(name, words)| {
-        let failure = first_failure(PlantedBug::Named(name), Scenario::Rules, 24, 15);
+    assert_named_bugs_are_detected(Scenario::Rules);
+}
+
+#[test]
+fn every_planted_bug_of_the_jobs_scenario_is_detected() {
+    assert_named_bugs_are_detected(Scenario::Jobs);
+}
+
+fn assert_named_bugs_are_detected(scenario: Scenario) {
+    let missed = rules::planted_bugs(scenario).filter_map(|(name, words)| {
+        let failure = first_failure(PlantedBug::Named(name), scenario, 24, 15);
         failure.as_ref().is_none_or(|(_, reason)| !reason.contains(words)).then_some((name, failure))
     });
     assert_eq!(missed.collect::<Vec<_>>(), []);

@@ -15,6 +15,7 @@ use kubemq_connectors::content::Content;
 use kubemq_connectors::template::Template;
 use kubemq_connectors::{
     Failure, Field, InputFormat, KindInfo, Message, Operation, Request, Response, Settings, Target, TargetKind, Values,
+    WaitScope,
 };
 use reqwest::header::{AUTHORIZATION, HeaderMap};
 use reqwest::{Certificate, Client, Identity, Method, Proxy, StatusCode, Url};
@@ -90,6 +91,11 @@ const FIELDS: &[Field] = &[
     Field::number("timeout_seconds", 1, 3600, "call timeout in seconds").default("30"),
     Field::number("max_answer_bytes", 1, 104_857_600, "maximum size of a response body that is read")
         .default("16777216"),
+    Field::choice(
+        "retry_after",
+        &["message", "key", "all"],
+        "which messages wait after a response with `Retry-After`; if unset, those to the same host",
+    ),
     statuses::SUCCESS,
     statuses::RETRYABLE,
     statuses::PERMANENT,
@@ -117,6 +123,8 @@ struct Http {
     hosts: Hosts,
     max_response_bytes: usize,
     statuses: Statuses,
+    /// What a `Retry-After` covers, unless that depends on the host of each call.
+    wait_scope: Option<WaitScope>,
     /// The call to make for each message; `None` if each request specifies its call.
     call: Option<CallTemplate>,
 }
@@ -137,6 +145,12 @@ impl Http {
             Some(call) => call.destination()?,
             None => Destination::Request,
         };
+        let wait_scope = match values.optional("retry_after") {
+            Some("message") => Some(WaitScope::Message),
+            Some("key") => Some(WaitScope::Key),
+            Some(_) => Some(WaitScope::Queue),
+            None => matches!(destination, Destination::Fixed(_)).then_some(WaitScope::Binding),
+        };
 
         Ok(Self {
             client: client(values)?,
@@ -145,8 +159,18 @@ impl Http {
             auth: Auth::read(values)?,
             max_response_bytes: values.count("max_answer_bytes"),
             statuses: Statuses::read(values)?,
+            wait_scope,
             call,
         })
+    }
+
+    /// Returns the scheme, the host and the port that a request goes to.
+    fn origin(&self, request: &Request) -> Result<String, Failure> {
+        let url = match &self.call {
+            Some(call) => parse_url(&call.url.render(&request.message, http::percent_encode)?)?,
+            None => parse_url(request.operation(OPERATIONS, &[])?.1.text("url"))?,
+        };
+        Ok(url.origin().ascii_serialization())
     }
 
     async fn call(
@@ -259,6 +283,11 @@ impl Target for Http {
             )));
         }
         Ok(to_response(response))
+    }
+
+    fn wait_scope(&self, request: &Request) -> WaitScope {
+        // A request without a valid URL fails before any call.
+        self.wait_scope.clone().unwrap_or_else(|| self.origin(request).map_or(WaitScope::Message, WaitScope::Host))
     }
 
     async fn probe(&self) -> Result<(), Failure> {

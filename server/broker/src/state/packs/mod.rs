@@ -84,7 +84,7 @@ pub(crate) fn run(
             replace_packs(state, replace, pack)?;
         }
         PackOperation::SplitSpan(SplitSpan { channel, held, sequences, count, bytes }) => {
-            if state.channel_by_id(*channel).is_some_and(|channel| channel.packed.is_some()) {
+            if state.channel_by_id(*channel).is_some_and(|channel| channel.packs().packed().is_some()) {
                 state.update_channel(*channel, |it| it.packed_mut().sizes.split(sequences, *held, *count, *bytes));
             }
         }
@@ -110,7 +110,7 @@ pub(crate) fn run(
 
 fn add_pack(state: &mut State, add: &AddPack, pack: Pack, context: &mut ApplyContext) -> Result<(), OperationError> {
     let topic = state.kafka().topic_by_id(add.topic).ok_or(OperationError::Conflict)?;
-    let is_new = topic.packed.as_ref().is_none_or(|packed| packed.last_body < add.first_body)
+    let is_new = topic.packs().packed().is_none_or(|packed| packed.last_body < add.first_body)
         && add.first_body <= pack.summary.last_body
         && topic.packs().list().back().is_none_or(|last| pack.summary.follows(&last.summary));
 

@@ -21,7 +21,7 @@ pub(crate) const RETIRED_OBJECTS: u8 = 51;
 
 pub(crate) fn of_channel(channel: &Channel) -> Records {
     let mut records = Records::default();
-    let Some(packed) = &channel.packed else { return records };
+    let Some(packed) = channel.packs().packed() else { return records };
 
     let CleanPoint { sequence, key_source } = packed.clean_point;
     put_numbers(records.record(PACKED), [packed.last_body.word(), sequence, key_source, packed.compacted]);
@@ -46,7 +46,7 @@ pub(crate) fn of_channel(channel: &Channel) -> Records {
 
 /// Reads a record from [`PACKED`] to [`PACKS`], or one of [`OFFLOADED_PACKS`].
 pub(crate) fn read(tag: u8, record: &mut Bytes, channel: &mut Channel) -> Option<()> {
-    if channel.kind() != Kind::EventsStore || channel.packed.is_some() == (tag == PACKED) {
+    if channel.kind() != Kind::EventsStore || channel.packs().packed().is_some() == (tag == PACKED) {
         return None;
     }
     if tag == PACKED {

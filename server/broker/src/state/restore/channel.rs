@@ -109,7 +109,7 @@ pub(super) fn read_backoffs(record: &mut Bytes, channel: &mut Channel) -> Option
     for _ in 0..take_number(record).ok()? {
         let sequence = take_number(record).ok()?;
         let not_before = take_number(record).ok()?;
-        if not_before == 0 || !channel.is_unsettled(sequence) || channel.not_before(sequence) > 0 {
+        if not_before == 0 || !channel.is_unsettled(sequence) || channel.failed_deliveries.not_before(sequence) > 0 {
             return None;
         }
         channel.failed_deliveries.back_off(sequence, not_before);

@@ -77,6 +77,7 @@ pub(super) fn read_outcome(record: &mut Bytes) -> Option<Outcome> {
             26 => OperationError::IsMirror,
             27 => OperationError::NotMirror,
             28 => OperationError::HasRecords,
+            29 => OperationError::KeyFull,
             _ => return None,
         }),
         12 => Outcome::Trimmed { count: first },

@@ -20,6 +20,7 @@ use crate::settled::{Bits, Settled};
 use crate::state::State;
 use crate::state::clock::{self, CLOCK_CHANGES};
 use crate::state::first_sequences::{self, KEPT_SEQUENCES, SEQUENCE_FLOOR};
+use crate::state::jobs::records::{self as jobs, LEASES, QUEUE_KEYS};
 use crate::state::kafka::generations::{self, GENERATION_STARTS};
 use crate::state::kafka::records::{self as kafka, COMMITS, COUNTERS, MEMBER_PART, TOPIC};
 use crate::state::kafka::sources::{self, MIRROR_SOURCES};
@@ -31,7 +32,8 @@ use crate::state::quotas::{self, QUOTA};
 use crate::state::snapshot_blocks::{read_copies, read_runs, read_single_timers, read_timers};
 use crate::state::snapshot_format::{
     BACKOFFS, CHANNEL, COPIES, CURSORS, DEDUP_KEYS, DELAYED_OPTIONS, DOCUMENT, EXPIRIES, FAILED_DELIVERIES, FULL,
-    GENERATIONS, ORIGIN, PARTIAL, RESULTS, RUNS, RestoreError, START_HISTORIES, TIMER_BLOCK, TIMERS, take_flag,
+    GENERATIONS, ORIGIN, PARTIAL, RESULTS, RUNS, RestoreError, START_HISTORIES, TIMER_BLOCK, TIMERS, UNIQUE_KEYS,
+    take_flag,
 };
 use crate::timer::{Scheduled, Timer};
 use crate::timers::{RestoredTimers, SEALED_TIMERS_BYTES};
@@ -72,7 +74,7 @@ pub(super) struct PartialState {
 /// Returns whether a record continues the channel before it.
 fn belongs_to_channel(tag: u8) -> bool {
     let is_common = matches!(tag, FULL | PARTIAL | CURSORS | GENERATIONS | START_HISTORIES | RUNS | COPIES);
-    let is_of_queue = matches!(tag, FAILED_DELIVERIES | BACKOFFS);
+    let is_of_queue = matches!(tag, FAILED_DELIVERIES | BACKOFFS | QUEUE_KEYS..=LEASES);
     let is_of_topic = matches!(tag, TOPIC..=COMMITS | PACKED..=PACKS | OFFLOADED_PACKS | OWN_START..=PENDING_OFFSETS);
 
     is_common || is_of_queue || is_of_topic
@@ -134,8 +136,10 @@ impl PartialState {
             GENERATIONS => read_generations(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             FAILED_DELIVERIES => read_failed_deliveries(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             BACKOFFS => read_backoffs(record, self.channel()?).ok_or(RestoreError::Record(tag)),
+            QUEUE_KEYS..=LEASES => jobs::read(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
             DEDUP_KEYS => self.state.keys.dedup.restore(record).ok_or(RestoreError::Record(tag)),
             DELAYED_OPTIONS => self.state.keys.delayed.restore(record).ok_or(RestoreError::Record(tag)),
+            UNIQUE_KEYS => self.state.keys.unique.restore(record).ok_or(RestoreError::Record(tag)),
             EXPIRIES => read_expiries(record, &mut self.state.expiries).ok_or(RestoreError::Record(tag)),
             TIMERS if self.version <= WITHOUT_TIMER_BLOCKS => {
                 read_single_timers(record, &mut self.timers).ok_or(RestoreError::Record(tag))

@@ -18,7 +18,9 @@ impl Model {
         let mut count = 0;
         for wanted in timers {
             let Some(index) = self.position_of(wanted) else { continue };
-            let id = self.timers.remove(index).channel;
+            let timer = self.timers.remove(index);
+            let id = timer.channel;
+            self.end_window(&timer);
             if let Some(channel) = self.channels.iter_mut().find(|channel| channel.id == id) {
                 channel.last_activity = self.time;
             }

@@ -3,14 +3,17 @@
 
 mod cursors;
 mod end_delays;
+mod jobs;
 mod quotas;
 mod rules;
+mod unique;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::{
-    Arrival, BatchOutcome, ChannelId, ChannelLimits, Death, DeliveryOrder, DropReason, FIRST_LEVEL, Feature, KeyHash,
-    Kind, Limits, MoveMode, Operation, OperationError, Outcome, QuotaName, Scheduled, SubscriberKey, TimerRef,
+    Arrival, BatchOutcome, ChannelId, ChannelLimits, Death, DeliveryOrder, DropReason, Effect, FIRST_LEVEL, Feature,
+    KeyHash, Kind, Lease, Limits, MoveMode, Operation, OperationError, Outcome, QuotaName, Scheduled, SubscriberKey,
+    TimerRef,
 };
 
 #[derive(Clone, Debug, PartialEq)]
@@ -37,8 +40,12 @@ pub(crate) struct Message {
     pub(crate) failed_deliveries: u32,
     /// The end of its latest backoff, or 0.
     pub(crate) not_before: u64,
+    /// The time until which it was postponed by itself, or 0.
+    pub(crate) wait_end: u64,
+    pub(crate) lease: Option<Lease>,
     /// When the background sweep should remove it; 0 means never.
     pub(crate) sweep_at: u64,
+    unique: Option<unique::Held>,
 }
 
 #[derive(Clone, Debug)]
@@ -57,6 +64,7 @@ pub(crate) struct Channel {
     pub(crate) last_activity: u64,
     /// Each subscriber with its cursor and the time when the cursor was last used.
     pub(crate) cursors: Vec<(SubscriberKey, u64, u64)>,
+    pub(crate) waits: jobs::Waits,
     starts: BTreeMap<SubscriberKey, cursors::Starts>,
 }
 
@@ -71,6 +79,9 @@ pub(crate) struct Timer {
     pub(crate) size: u64,
     order: DeliveryOrder,
     key: Option<KeyHash>,
+    /// The de-duplication key that it has stored, and when.
+    claim: Option<(KeyHash, u64)>,
+    unique: Option<unique::Held>,
 }
 
 #[derive(Clone, Debug)]
@@ -92,6 +103,8 @@ pub(crate) struct Changes {
     pub(crate) deleted: Vec<ChannelId>,
     /// Queue messages that were removed without being processed.
     pub(crate) lost: Vec<(String, DropReason, u64)>,
+    /// What happened to waits and leases, in order.
+    pub(crate) jobs: Vec<Effect>,
 }
 
 #[derive(Clone, Debug)]
@@ -109,6 +122,8 @@ pub(crate) struct Model {
     pub(crate) keys: Vec<rules::Key>,
     pub(crate) level: u32,
     pub(crate) quotas: BTreeMap<QuotaName, ChannelLimits>,
+    /// The last sequences of the events stores that were deleted for being idle.
+    kept_sequences: BTreeMap<String, u64>,
     origins: BTreeMap<u64, Origin>,
     changes: Changes,
 }
@@ -117,6 +132,11 @@ impl Message {
     /// Returns its delivery order. That of a dead letter is dormant.
     pub(crate) fn order_in_force(&self) -> DeliveryOrder {
         if self.copy.as_ref().is_some_and(|copy| copy.cleared_policy) { DeliveryOrder::Arrival } else { self.order }
+    }
+
+    /// Returns when both its backoff and its own wait are over.
+    pub(crate) fn ready_at(&self) -> u64 {
+        self.not_before.max(self.wait_end)
     }
 }
 
@@ -137,6 +157,7 @@ impl Model {
             keys: Vec::new(),
             level: FIRST_LEVEL,
             quotas: BTreeMap::new(),
+            kept_sequences: BTreeMap::new(),
             origins: BTreeMap::new(),
             changes: Changes::default(),
         }
@@ -187,6 +208,7 @@ impl Model {
                 Some(operation) => self.operation(at, operation),
                 None => Outcome::Rejected(OperationError::Malformed),
             });
+            self.forget_unused_keys();
         }
         origin.results.push(results.clone());
         self.origins.insert(batch.origin, origin);
@@ -199,6 +221,7 @@ impl Model {
             Operation::ResumeCursor { .. } | Operation::RecordStart { .. } => {
                 kubemq_broker::Feature::StartPositions.level()
             }
+            Operation::Job { .. } => Feature::Jobs.level(),
             Operation::SetQuota(_) => Feature::Quotas.level(),
             Operation::EndDelays { .. } => kubemq_broker::Feature::WorkControl.level(),
             Operation::Defer { .. }
@@ -206,6 +229,10 @@ impl Model {
             | Operation::ForgetKeys
             | Operation::Drop { reason: DropReason::Overflow | DropReason::Canceled, .. } => Feature::Rules.level(),
             Operation::Move { to: (Kind::Queue | Kind::EventsStore, _), mode, items, .. } => match mode {
+                _ if items.iter().filter_map(|item| item.arrival).any(|it| jobs::full_key(it.order()).is_some()) => {
+                    Feature::Jobs.level()
+                }
+                _ if items.iter().any(|item| item.unique_key.is_some()) => Feature::UniqueKeys.level(),
                 _ if items.iter().any(|item| item.arrival.is_some()) => Feature::WorkControl.level(),
                 MoveMode::Return | MoveMode::DeadLetter | MoveMode::Requeue => FIRST_LEVEL,
                 MoveMode::Redrive | MoveMode::Transfer => Feature::Catalog.level(),
@@ -270,6 +297,7 @@ impl Model {
                 let Some(to) = self.find_or_create(at, *kind, name.as_str()) else {
                     return Outcome::Rejected(OperationError::TooManyChannels);
                 };
+                let held_before = self.unique_keys(to);
                 let removed = self.remove(*from, |sequence| named.iter().any(|(one, _)| *one == sequence));
                 assert_eq!(removed.len(), named.len());
                 let returns_to_source = *mode == MoveMode::Return && to == *from;
@@ -303,6 +331,9 @@ impl Model {
                         (None, MoveMode::Return | MoveMode::Transfer) => (message.order, old.and_then(|it| it.death)),
                         (None, _) => (message.order, None),
                     };
+                    // A dead letter that records its queue keeps no full key.
+                    let loses_key = rerouted_from.is_some() && jobs::full_key(order).is_some();
+                    let order = if loses_key { DeliveryOrder::Arrival } else { order };
                     let copy = ModelCopy {
                         receive_count: item.receive_count,
                         time,
@@ -318,6 +349,9 @@ impl Model {
                         self.channel(to).sent.1 += message.size;
                     }
                     self.store(to, message.body, message.size, Some(copy), order);
+                    let own_key = message.unique.filter(|_| returns_to_source).map(|held| held.key);
+                    let key = item.unique_key.or(own_key).filter(|_| *kind == Kind::Queue);
+                    self.last_message(to).unique = key.map(|key| unique::Held::among(&held_before, key, time));
                     self.channel(to).last_activity = time;
                 }
                 Outcome::Moved { count: named.len() as u64 }
@@ -355,6 +389,9 @@ impl Model {
                 let has_keys = self.keys.iter().any(|key| key.channel == *channel);
                 if found.explicit || used || delayed || kept || has_keys {
                     return Outcome::Kept;
+                }
+                if found.kind == Kind::EventsStore && self.level >= Feature::KeptSequences.level() {
+                    self.kept_sequences.insert(found.name.clone(), found.stored);
                 }
                 self.delete(*channel);
                 Outcome::Deleted { existed: true }
@@ -417,9 +454,12 @@ impl Model {
                 self.defer(*channel, items);
                 Outcome::Recorded
             }
+            Operation::Job { channel, operation } => self.job(*channel, operation),
             Operation::Cancel { channel, key } => {
                 let id = self.find(Kind::Queue, channel.as_str());
-                Outcome::Settled { count: id.map_or(0, |id| self.cancel(id, *key)) }
+                let timer = id.and_then(|id| self.remove_named(id, *key));
+                timer.iter().for_each(|timer| self.end_window(timer));
+                Outcome::Settled { count: timer.is_some().into() }
             }
             Operation::ForgetKeys => {
                 self.keys.retain(|key| time < key.end);
@@ -465,6 +505,7 @@ impl Model {
             channel.sent.1 += timer.size;
             channel.last_activity = time;
             self.store(timer.channel, timer.body, timer.size, Some(copy), timer.order);
+            self.last_message(timer.channel).unique = timer.unique;
         }
         count
     }
@@ -481,12 +522,13 @@ impl Model {
             return None;
         }
         let id = ChannelId(at.0 * 65_536 + u64::from(at.1));
+        let kept = (kind == Kind::EventsStore).then(|| self.kept_sequences.remove(name)).flatten();
         self.channels.push(Channel {
             id,
             kind,
             name: name.to_owned(),
             explicit: false,
-            stored: 0,
+            stored: kept.unwrap_or(0),
             messages: Vec::new(),
             sent: (0, 0),
             settled: (0, 0),
@@ -495,6 +537,7 @@ impl Model {
             redelivered: 0,
             last_activity: self.time,
             cursors: Vec::new(),
+            waits: jobs::Waits::default(),
             starts: BTreeMap::new(),
         });
         self.changes.created.push(id);
@@ -531,7 +574,10 @@ impl Model {
             order,
             failed_deliveries: 0,
             not_before: 0,
+            wait_end: 0,
+            lease: None,
             sweep_at,
+            unique: None,
         });
         sequence
     }

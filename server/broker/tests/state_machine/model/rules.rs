@@ -2,8 +2,11 @@
 
 use kubemq_broker::{
     ChannelId, Deferral, DeliveryOrder, DropReason, Feature, KeyHash, Kind, Operation, OperationError, Outcome,
+    PublishOptions,
 };
 
+use super::jobs::full_key;
+use super::unique::Held;
 use super::{Model, ModelCopy, Timer};
 
 const MILLISECOND: u64 = 1_000_000;
@@ -53,6 +56,12 @@ impl Model {
         if options.death.is_some() || options.due_at.is_some() {
             self.require(Feature::WorkControl.level())?;
         }
+        if full_key(options.order).is_some() {
+            self.require(Feature::Jobs.level())?;
+        }
+        if options.unique.is_some() {
+            self.require(Feature::UniqueKeys.level())?;
+        }
         if is_queue && options.death.is_some() {
             let id = self.find_or_create(at, *kind, name.as_str()).ok_or(OperationError::TooManyChannels)?;
             self.channel(id).last_activity = time;
@@ -64,9 +73,8 @@ impl Model {
                 time,
             });
         }
-        let is_same = |key: &&Key| Some(key.channel) == existing && options.dedup.is_some_and(|it| it.key == key.hash);
-        if let Some(first) = self.keys.iter().find(is_same).filter(|key| time < key.end) {
-            return Ok(Outcome::Duplicate { time: first.start });
+        if let Some(first) = existing.and_then(|id| self.duplicate_of(id, &options)) {
+            return Ok(Outcome::Duplicate { time: first });
         }
         let (order, key) = if is_queue { (options.order, options.delay_key) } else { (DeliveryOrder::Arrival, None) };
         let stored = self.channels.iter().filter(|it| Some(it.id) == existing).flat_map(|it| &it.messages);
@@ -77,6 +85,9 @@ impl Model {
         if is_queue && (is_too_many || is_too_large) {
             return Err(OperationError::QueueFull);
         }
+        if is_queue && self.is_key_full(existing, &options) {
+            return Err(OperationError::KeyFull);
+        }
 
         let replaced = self.timers.iter().find(|it| Some(it.channel) == existing && key.is_some() && it.key == key);
         self.check_quotas(*kind, name.as_str(), size.saturating_sub(replaced.map_or(0, |timer| timer.size)), None)?;
@@ -86,9 +97,10 @@ impl Model {
         if let Some(dedup) = options.dedup {
             self.remember(Key { channel: id, hash: dedup.key, start: time, end: time + dedup.window_ms * MILLISECOND });
         }
-        if let Some(key) = key {
-            self.cancel(id, key);
-        }
+        let replaced = key.and_then(|key| self.remove_named(id, key));
+        self.forget_unused_keys();
+        let claim = options.dedup.map(|dedup| (dedup.key, time)).or(replaced.and_then(|timer| timer.claim));
+        let unique = options.unique.filter(|_| is_queue).map(|it| Held::among(&self.unique_keys(id), it.key, time));
         let due = (time + delay_ms * MILLISECOND).max(options.due_at.filter(|_| is_queue).unwrap_or(0));
         if due > time {
             self.timers.push(Timer {
@@ -100,6 +112,8 @@ impl Model {
                 size,
                 order,
                 key,
+                claim: claim.filter(|_| key.is_some() && self.level >= Feature::UniqueKeys.level()),
+                unique,
             });
             return Ok(Outcome::Scheduled { time, due });
         }
@@ -108,29 +122,51 @@ impl Model {
         let copy = ModelCopy::fresh(time, *expiration_ms);
         let sweep_at = if is_queue { copy.expires_at } else { 0 };
         let sequence = self.store(id, at, size, (order != DeliveryOrder::Arrival).then_some(copy), order);
-        self.channel(id).messages.last_mut().unwrap().sweep_at = sweep_at;
+        self.last_message(id).sweep_at = sweep_at;
+        self.last_message(id).unique = unique;
         Ok(Outcome::Stored { sequence, time })
     }
 
-    /// Starts a window. Replacing an expired key also forgets the other expired keys of its shard, which the second
+    /// Returns when the first message was stored, if a publish with these options is a duplicate.
+    fn duplicate_of(&self, id: ChannelId, options: &PublishOptions) -> Option<u64> {
+        let replaced =
+            self.timers.iter().find(|it| it.channel == id && it.key.is_some() && it.key == options.delay_key);
+
+        let own_hash = replaced.and_then(|timer| timer.claim).map(|(hash, _)| hash);
+        let hash = options.dedup.map(|dedup| dedup.key).filter(|hash| Some(*hash) != own_hash);
+        let window = self.keys.iter().find(|key| key.channel == id && Some(key.hash) == hash && self.time < key.end);
+
+        let own_key = replaced.and_then(|timer| timer.unique).map(|held| held.key);
+        let key = options.unique.filter(|it| it.is_checked && Some(it.key) != own_key).map(|it| it.key);
+        let held = key.and_then(|key| self.unique_keys(id).into_iter().find(|held| held.key == key));
+
+        window.map(|key| key.start).or(held.map(|held| held.since))
+    }
+
+    /// Forgets the de-duplication key that a canceled message has stored.
+    pub(super) fn end_window(&mut self, timer: &Timer) {
+        self.keys.retain(|key| key.channel != timer.channel || Some((key.hash, key.start)) != timer.claim);
+    }
+
+    /// Starts a window. Replacing a key also forgets the other expired keys of its shard, which the second
     /// word of a hash selects.
     fn remember(&mut self, key: Key) {
         let (time, hash, channel) = (self.time, key.hash, key.channel);
         let is_replacement = self.keys.iter().any(|old| (old.channel, old.hash) == (channel, hash));
+        self.keys.retain(|old| (old.channel, old.hash) != (channel, hash));
         self.keys.push(key);
         if is_replacement {
             self.keys.retain(|key| key.hash.0[1] != hash.0[1] || time < key.end);
         }
     }
 
-    /// Removes the delayed message that has this key. Returns how many there were.
-    pub(super) fn cancel(&mut self, id: ChannelId, key: KeyHash) -> u64 {
-        let count = self.timers.extract_if(.., |timer| timer.channel == id && timer.key == Some(key)).count();
-        if count > 0 {
-            self.channel(id).last_activity = self.time;
-        }
-        self.record_lost(id, DropReason::Canceled, count);
-        count as u64
+    /// Removes the delayed message that has this key.
+    pub(super) fn remove_named(&mut self, id: ChannelId, key: KeyHash) -> Option<Timer> {
+        let index = self.timers.iter().position(|timer| timer.channel == id && timer.key == Some(key))?;
+
+        self.channel(id).last_activity = self.time;
+        self.record_lost(id, DropReason::Canceled, 1);
+        Some(self.timers.remove(index))
     }
 
     pub(super) fn defer(&mut self, id: ChannelId, items: &[Deferral]) {
@@ -182,7 +218,10 @@ impl Model {
         };
         let mut timers = self.timers.iter().filter(|timer| !is_freed(timer));
         !self.keys.is_empty()
+            || self.channels.iter().any(|channel| !self.unique_keys(channel.id).is_empty())
             || timers.any(|timer| timer.key.is_some() || timer.order != DeliveryOrder::Arrival)
-            || messages.any(|message| message.not_before > 0 || message.order_in_force() != DeliveryOrder::Arrival)
+            || messages.any(|message| {
+                message.ready_at() > 0 || message.lease.is_some() || message.order_in_force() != DeliveryOrder::Arrival
+            })
     }
 }

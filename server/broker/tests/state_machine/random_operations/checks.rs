@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kubemq_broker::limits::DUE_WINDOW_TIMERS;
 use kubemq_broker::{
-    Applied, BatchOutcome, ChannelId, DeliveryOrder, Effect, ExpiryKey, Kind, Lookup, ReferencedRange, State,
+    Applied, BatchOutcome, ChannelId, DeliveryOrder, Effect, ExpiryKey, KeyState, KeyedCounts, Kind, Lookup, QueueKey,
+    ReferencedRange, State,
 };
 
 use super::LOOKAHEAD;
@@ -29,6 +30,9 @@ pub(super) fn check_applied(applied: &Applied, outcomes: &[BatchOutcome], change
                 for sequence in sequences.iter() {
                     assert!(seen.settled.entry(*channel).or_default().insert(sequence), "settled twice: {sequence}");
                 }
+            }
+            Effect::LeasesBegan { .. } | Effect::LeasesEnded { .. } | Effect::WaitsEnded { .. } => {
+                seen.jobs.push(effect.clone())
             }
             Effect::TimerSet { .. }
             | Effect::CursorReset { .. }
@@ -59,8 +63,9 @@ pub(super) fn check_state(state: &mut State, model: &Model) {
     }
     for expected in &model.channels {
         check_channel(state, expected, model);
+        check_jobs(state.channel_by_id(expected.id).unwrap(), expected, model);
     }
-    let due = state.due(model.time, LOOKAHEAD, usize::MAX);
+    let due = state.due(model.time, LOOKAHEAD, usize::MAX, u64::MAX);
     // If many timers are due at once, only the first ones are returned, but at least half a window of them.
     let mut expected = model.due(model.time);
     expected.truncate(due.timers.len().max(DUE_WINDOW_TIMERS / 2));
@@ -102,8 +107,8 @@ fn check_channel(state: &State, expected: &model::Channel, model: &Model) {
     check_reading(channel, expected);
     let is_ordered = |message: &model::Message| message.order_in_force() != DeliveryOrder::Arrival;
     assert_eq!(channel.has_ordered(), expected.messages.iter().any(is_ordered));
-    assert_eq!(channel.has_backoffs(), expected.messages.iter().any(|message| message.not_before > 0));
-    let backing_off = expected.messages.iter().filter(|message| message.not_before > model.time);
+    assert_eq!(channel.has_backoffs(), expected.messages.iter().any(|message| message.ready_at() > 0));
+    let backing_off = expected.messages.iter().filter(|message| message.ready_at() > model.time);
     assert_eq!(channel.backing_off(model.time), backing_off.count() as u64);
     let middle = expected.stored / 2;
     let copies = expected.messages.iter().filter(|message| message.copy.is_some() && message.sequence >= middle);
@@ -129,7 +134,7 @@ fn check_channel(state: &State, expected: &model::Channel, model: &Model) {
             receive_count: copy.receive_count,
             time: copy.time,
             expires_at: copy.expires_at,
-            rerouted_from: copy.rerouted_from.as_deref().map(str::to_owned),
+            rerouted_from: copy.rerouted_from().map(ToString::to_string),
             cleared_policy: copy.cleared_policy,
             fresh: copy.fresh,
             has_expired: copy.has_expired,
@@ -137,12 +142,43 @@ fn check_channel(state: &State, expected: &model::Channel, model: &Model) {
         });
         assert_eq!(copy, message.copy, "copy {}", message.sequence);
         assert_eq!(channel.order(message.sequence), message.order_in_force(), "order of {}", message.sequence);
-        assert_eq!(channel.not_before(message.sequence), message.not_before, "backoff of {}", message.sequence);
+        assert_eq!(channel.not_before(message.sequence), message.ready_at(), "backoff of {}", message.sequence);
         from = message.sequence + 1;
     }
     assert_eq!(channel.next_unsettled(from), None);
     assert!(channel.locate(from).found().is_none() && channel.locate(expected.stored + 1).found().is_none());
     assert!(channel.locate(0).found().is_none() && channel.locate(u64::MAX).found().is_none());
+}
+
+/// Checks the keys, the waits and the leases.
+fn check_jobs(channel: &kubemq_broker::Channel, expected: &model::Channel, model: &Model) {
+    let jobs = channel.jobs();
+
+    let stored_keys: Vec<QueueKey> = expected.messages.iter().filter_map(|it| it.order_in_force().key()).collect();
+    let short = stored_keys.iter().filter(|key| key.rest() == 0).count() as u64;
+    assert_eq!(channel.keyed(), KeyedCounts { all: stored_keys.len() as u64, short });
+
+    let wait_end = |key| expected.waits.of_keys.get(&key).copied().unwrap_or(0);
+    let counts = model.messages_by_key(expected.id).into_iter();
+    let keys: Vec<_> = counts.map(|(key, messages)| (key, KeyState { messages, wait_end: wait_end(key) })).collect();
+    assert_eq!(jobs.keys_from(QueueKey::default()).collect::<Vec<_>>(), keys, "keys");
+    assert!(keys.iter().all(|(key, state)| jobs.key(*key) == *state));
+
+    let postponed = expected.messages.iter().filter(|message| message.wait_end > 0);
+    let waits: Vec<_> = postponed.map(|message| (message.sequence, message.wait_end)).collect();
+    assert_eq!(jobs.message_waits().collect::<Vec<_>>(), waits, "waits of messages");
+    assert_eq!(jobs.queue_wait_end(), expected.waits.of_queue, "wait of the queue");
+
+    let mut leases: Vec<_> = expected.messages.iter().filter_map(|it| Some((it.sequence, it.lease?))).collect();
+    assert_eq!(jobs.leases(0, u64::MAX).collect::<Vec<_>>(), leases, "leases");
+    assert_eq!(jobs.lease_count(), leases.len() as u64);
+
+    let is_unused = keys.is_empty() && waits.is_empty() && leases.is_empty() && expected.waits.of_queue == 0;
+    assert_eq!(jobs.is_empty(), is_unused, "unused tables are freed");
+
+    leases.retain(|(_, lease)| lease.until <= model.time);
+    leases.sort_by_key(|(_, lease)| lease.until);
+    assert_eq!(jobs.overdue(model.time).collect::<Vec<_>>(), leases, "overdue leases");
 }
 
 /// Checks that scanning a few expiry lists at a time reports exactly the expired messages.

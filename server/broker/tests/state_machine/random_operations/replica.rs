@@ -97,7 +97,7 @@ impl Replica {
         let expected = model.due(now);
         let max = 1 + random.below(200) as usize;
         loop {
-            let due = self.state.due(now, random.below(100_000) * MILLISECOND, max);
+            let due = self.state.due(now, random.below(100_000) * MILLISECOND, max, u64::MAX);
             assert_eq!(due.timers, expected[..due.timers.len()], "due timers are returned in order");
             assert!(due.evicted.iter().all(|key| self.state.is_evicted(*key)), "only evicted blocks are requested");
             if due.timers.len() == max.min(expected.len()) {

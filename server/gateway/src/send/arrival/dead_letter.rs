@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kubemq_broker::{Arrival, Cause, Death, Kind, MoveItem};
+use kubemq_broker::{Arrival, Cause, Death, Kind, MoveItem, PublishOptions};
 use kubemq_formats::names::default_dead_letter_queue;
-use kubemq_formats::{Message, Policy};
+use kubemq_formats::{Enqueue, Message, Policy};
 use kubemq_policy::rules::Settings;
 
-use super::Arrivals;
+use super::{Arrivals, PublishPlan};
 use crate::Delivery;
 use crate::unsettled::{ReturnPolicy, Unsettled};
 
@@ -69,7 +69,15 @@ impl DeadLetter {
     /// The tags that hold the record of a binding's dead letter.
     pub const TAGS: [&str; 5] = [REASON_TAG, ATTEMPTS_TAG, CHANNEL_TAG, BINDING_TAG, KIND_TAG];
 
-    pub(in crate::send) fn write_tags(&self, tags: &mut BTreeMap<String, String>) {
+    /// Writes this record into the tags of a message, and returns how it is stored as a dead letter.
+    pub(in crate::send) fn plan(&self, message: &mut Enqueue) -> PublishPlan {
+        self.write_tags(&mut message.message.tags);
+
+        let death = Some(Death { cause: Cause::Binding, attempts: self.attempts.unwrap_or(0) });
+        PublishPlan { options: Some(PublishOptions { death, ..PublishOptions::default() }), ..PublishPlan::default() }
+    }
+
+    fn write_tags(&self, tags: &mut BTreeMap<String, String>) {
         let Self { reason, attempts, origin } = self;
         let values = [
             (REASON_TAG, Some(reason.clone())),
@@ -121,6 +129,7 @@ impl Arrivals {
             expires_at,
             stored: Some(message.stored),
             arrival: Some(Arrival::DeadLetter(Death { cause, attempts })),
+            unique_key: None,
         };
         if message.expires_at != 0 && message.expires_at < now {
             return Verdict::Expired(item(Cause::Expired, 0));

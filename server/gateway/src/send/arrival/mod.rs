@@ -3,6 +3,7 @@
 //! | | [`sent`] | [`returned`] to work | [`dead_letter`] |
 //! |---|---|---|---|
 //! | De-duplication | Applies, except against the message that it replaces | Never | Never |
+//! | Unique key | Held; a duplicate in the same way | Held, and never a duplicate | None |
 //! | Bounds | Apply | Never rejected | Never rejected or dropped |
 //! | Key, priority | From this queue's rule | From this queue's rule | None |
 //! | Receive limit, `maxAge` | Apply | This queue's rule applies afresh | Exempt |
@@ -27,6 +28,7 @@ pub use self::dead_letter::{DeadLetter, Origin};
 use self::requeue::RequeueTurns;
 pub(crate) use self::requeue::Requeued;
 pub use self::returned::WorkQueue;
+pub(super) use self::sent::MAX_QUOTED_CHARS;
 pub(crate) use self::sent::limits_under;
 use crate::Error;
 use crate::common::Common;

@@ -1,9 +1,8 @@
 //! Requeuing held messages. A transaction does not keep their tags, so they are read from the log again if the rule of
 //! the destination needs them.
 
-use std::collections::BTreeMap;
-
 use kubemq_broker::{ChannelId, MoveItem, MoveMode, OperationError, Outcome, Stored};
+use kubemq_formats::Message;
 use kubemq_maintenance::move_operations;
 use kubemq_replica::Submitted;
 use kubemq_runtime::OnFailure;
@@ -50,7 +49,8 @@ impl Arrivals {
         let queue = self.work_queue(to);
         let mode = if queue.has_rule() { MoveMode::Redrive } else { MoveMode::Requeue };
         if !queue.needs_tags() {
-            let items: Vec<MoveItem> = messages.iter().map(|message| message.item(&queue, &BTreeMap::new())).collect();
+            let items: Vec<MoveItem> =
+                messages.iter().map(|message| message.item(&queue, &Message::default())).collect();
             return self.0.proposer.submit(move_operations(from, to, mode, &items));
         }
 
@@ -76,15 +76,15 @@ impl Arrivals {
     async fn read_items(&self, queue: &WorkQueue, messages: &[Requeued]) -> Option<Vec<MoveItem>> {
         let mut items = Vec::with_capacity(messages.len());
         for message in messages {
-            items.push(message.item(queue, &self.read_sent(message.stored).await?.message.tags));
+            items.push(message.item(queue, &self.read_sent(message.stored).await?.message));
         }
         Some(items)
     }
 }
 
 impl Requeued {
-    fn item(&self, queue: &WorkQueue, tags: &BTreeMap<String, String>) -> MoveItem {
-        let item = queue.item(self.sequence, self.stored, self.ttl_seconds, tags);
+    fn item(&self, queue: &WorkQueue, message: &Message) -> MoveItem {
+        let item = queue.item(self.sequence, self.stored, self.ttl_seconds, message);
         if self.is_cleared && !queue.has_rule() { MoveItem { expires_at: 0, ..item } } else { item }
     }
 }

@@ -1,12 +1,13 @@
-//! Messages that are returned to work: requeued, moved, redriven or corrected. The queue's rule gives each its key or
+//! Messages that are returned to work: requeued, moved, redriven or corrected. The queue's rule gives each its keys or
 //! priority and its TTL, and nothing else of the rule can keep it out.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kubemq_broker::{Arrival, DeliveryOrder, Kind, MoveItem, MoveMode, PublishOptions, Stored};
-use kubemq_formats::{Enqueue, Policy};
+use kubemq_broker::{
+    Arrival, DeliveryOrder, Feature, KeyHash, Kind, MoveItem, MoveMode, PublishOptions, Stored, Unique,
+};
+use kubemq_formats::{Enqueue, Message, Policy};
 use kubemq_policy::rules::Settings;
 
 use super::{Arrivals, PublishPlan, millis, sent};
@@ -17,41 +18,39 @@ pub struct WorkQueue {
     settings: Option<Arc<Settings>>,
     /// The cluster time from which TTLs count.
     now: u64,
+    has_full_keys: bool,
+    /// Whether all members know unique keys.
+    has_unique_keys: bool,
 }
 
 impl Arrivals {
     /// Looks up the rules of a queue that messages are returned to.
     #[must_use]
     pub fn work_queue(&self, name: &str) -> WorkQueue {
-        WorkQueue { settings: self.0.rules.resolve(Kind::Queue, name), now: self.0.time.now().0 }
+        WorkQueue {
+            settings: self.0.rules.resolve(Kind::Queue, name),
+            now: self.0.time.now().0,
+            has_full_keys: self.0.state.supports(Feature::Jobs),
+            has_unique_keys: self.0.state.supports(Feature::UniqueKeys),
+        }
     }
 }
 
 impl WorkQueue {
-    /// Returns how a redrive moves a message that was sent with this policy and these tags.
+    /// Returns how a redrive moves a message that was sent with this policy.
     #[must_use]
-    pub fn redrive(
-        &self,
-        delivery: &Delivery,
-        policy: &Policy,
-        tags: &BTreeMap<String, String>,
-    ) -> (MoveMode, MoveItem) {
-        (MoveMode::Redrive, self.item(delivery.sequence, delivery.stored, policy.expiration_seconds, tags))
+    pub fn redrive(&self, delivery: &Delivery, policy: &Policy, message: &Message) -> (MoveMode, MoveItem) {
+        (MoveMode::Redrive, self.item(delivery.sequence, delivery.stored, policy.expiration_seconds, message))
     }
 
     /// Returns how a `move` job moves a message that is not a dead letter. Without a rule, it keeps its receive count
     /// and its expiration.
     #[must_use]
-    pub fn transfer(
-        &self,
-        delivery: &Delivery,
-        policy: &Policy,
-        tags: &BTreeMap<String, String>,
-    ) -> (MoveMode, MoveItem) {
+    pub fn transfer(&self, delivery: &Delivery, policy: &Policy, message: &Message) -> (MoveMode, MoveItem) {
         if self.has_rule() {
-            return self.redrive(delivery, policy, tags);
+            return self.redrive(delivery, policy, message);
         }
-        (MoveMode::Transfer, MoveItem { arrival: Some(Arrival::Work(self.order(tags))), ..delivery.unchanged() })
+        (MoveMode::Transfer, MoveItem { arrival: Some(Arrival::Work(self.order(message))), ..delivery.unchanged() })
     }
 
     /// Returns whether a rule applies. Without one, a requeued dead letter stays without a policy, as in KubeMQ.
@@ -59,19 +58,13 @@ impl WorkQueue {
         self.settings.is_some()
     }
 
-    /// Returns whether the tags of a message decide how it is moved here.
+    /// Returns whether the tags or the metadata of a message decide how it is moved here.
     pub(super) fn needs_tags(&self) -> bool {
-        self.settings.as_ref().is_some_and(|settings| settings.order.is_some())
+        self.settings.as_ref().is_some_and(|it| it.order.is_some() || it.fair_by.is_some() || it.unique_by.is_some())
     }
 
     /// Returns the item that makes a message new work. `ttl_seconds` is the TTL that its sender asked for.
-    pub(super) fn item(
-        &self,
-        sequence: u64,
-        stored: Stored,
-        ttl_seconds: u32,
-        tags: &BTreeMap<String, String>,
-    ) -> MoveItem {
+    pub(super) fn item(&self, sequence: u64, stored: Stored, ttl_seconds: u32, message: &Message) -> MoveItem {
         let ttl = self.ttl(ttl_seconds);
         let expires_at = if ttl.is_zero() { 0 } else { self.now.saturating_add(millis(ttl) * 1_000_000) };
         MoveItem {
@@ -79,13 +72,20 @@ impl WorkQueue {
             receive_count: 0,
             expires_at,
             stored: Some(stored),
-            arrival: Some(Arrival::Work(self.order(tags))),
+            arrival: Some(Arrival::Work(self.order(message))),
+            unique_key: self.unique_key(message),
         }
     }
 
     /// A malformed priority counts as the default, because a return is never rejected.
-    fn order(&self, tags: &BTreeMap<String, String>) -> DeliveryOrder {
-        self.settings.as_ref().and_then(|settings| sent::order(settings, tags).ok()).unwrap_or_default()
+    fn order(&self, message: &Message) -> DeliveryOrder {
+        let Some(settings) = &self.settings else { return DeliveryOrder::Arrival };
+
+        sent::order(settings, message, sent::priority(settings, message).unwrap_or(0), self.has_full_keys)
+    }
+
+    fn unique_key(&self, message: &Message) -> Option<KeyHash> {
+        sent::unique_key(self.settings.as_ref()?, message).filter(|_| self.has_unique_keys)
     }
 
     fn ttl(&self, own_seconds: u32) -> Duration {
@@ -94,12 +94,12 @@ impl WorkQueue {
     }
 
     pub(in crate::send) fn plan(&self, Enqueue { message, policy, .. }: &Enqueue) -> PublishPlan {
-        let order = self.order(&message.tags);
-        let is_ordered = order != DeliveryOrder::Arrival;
+        let unique = self.unique_key(message).map(|key| Unique { key, is_checked: false });
+        let options = PublishOptions { order: self.order(message), unique, ..Default::default() };
 
         PublishPlan {
             expiration: self.ttl(policy.as_ref().map_or(0, |policy| policy.expiration_seconds)),
-            options: if is_ordered { Some(PublishOptions { order, ..Default::default() }) } else { None },
+            options: options.adds_keys().then_some(options),
             is_queue_checked: true,
             ..PublishPlan::default()
         }

@@ -1,22 +1,21 @@
 //! Messages that are sent: the channel's rules and the message's tags become the delay, the TTL and the options of its
 //! publish operation.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kubemq_broker::limits::MAX_PRIORITY;
-use kubemq_broker::{Dedup, DeliveryOrder, KeyHash, Kind, Operation, PublishOptions, Stored};
+use kubemq_broker::{Dedup, DeliveryOrder, Feature, KeyHash, Kind, Operation, PublishOptions, Stored, Unique};
 use kubemq_formats::Message;
 use kubemq_policy::rules::{DedupSource, OrderSource, Settings, Tag};
 use kubemq_proto::validate::QueueLimits;
 
 use super::dead_letter::is_from_queue;
 use super::{Arrivals, PublishPlan, millis};
-use crate::idempotency::key_hash;
+use crate::idempotency::{key_hash, queue_key};
 use crate::{Error, IdempotencyKey};
 
-/// How many characters of a malformed value an error repeats.
-const MAX_QUOTED_CHARS: usize = 64;
+/// How many characters of a value an error repeats.
+pub(in crate::send) const MAX_QUOTED_CHARS: usize = 64;
 
 /// Returns the limits for the policies of a queue's messages, if its rules change them.
 pub(crate) fn limits_under(settings: &Settings, limits: &QueueLimits) -> Option<QueueLimits> {
@@ -47,12 +46,19 @@ impl Arrivals {
             options.due_at = self.due_at(settings, message)?;
             plan.expiration = settings.cap_expiration(plan.expiration);
             plan.max_bytes = settings.max_bytes;
-            options.order = order(settings, &message.tags)?;
+            let has_full_keys = settings.key_by().is_some() && self.0.state.supports(Feature::Jobs);
+            options.order = order(settings, message, priority(settings, message)?, has_full_keys);
+            options.max_messages_per_key = settings.max_messages_per_key.filter(|_| has_full_keys);
+
+            options.unique = unique_key(settings, message).map(|key| Unique { key, is_checked: true });
+            if options.unique.is_some() && !self.0.state.supports(Feature::UniqueKeys) {
+                return Err(Error::RuleNeedsUpgrade("uniqueBy"));
+            }
 
             // A message that is rescheduled to a past time must still replace its predecessor.
             let is_scheduled = options.due_at.is_some() || !plan.delay.is_zero();
             let delay_key = if is_scheduled { settings.delay_key.as_ref() } else { None };
-            options.delay_key = delay_key.and_then(|tag| tag.value(&message.tags)).map(key_hash);
+            options.delay_key = delay_key.and_then(|tag| tag.value(message)).map(key_hash);
 
             if !settings.drops_oldest {
                 options.max_messages = settings.max_messages;
@@ -70,29 +76,26 @@ impl Arrivals {
         Ok(PublishPlan { options: Some(options), ..plan })
     }
 
-    /// Exempts `publish` from de-duplication if it would be a duplicate of the held message that it replaces, which is
-    /// in the queue `held_in` and at `stored` in the log. That covers this queue, the one that the message was sent to,
-    /// and the one that a binding dead-lettered it from.
+    /// Keeps `publish` from being a duplicate of the held message that it replaces, which is in the queue `held_in` and
+    /// at `stored` in the log. For de-duplication that covers this queue, the one that the message was sent to, and the
+    /// one that a binding dead-lettered it from.
     pub(crate) async fn exempt_replacement(&self, publish: &mut Operation, held_in: &str, stored: Option<Stored>) {
         let Operation::Publish { channel, options: Some(options), .. } = publish else { return };
-        let Some(key) = options.dedup.map(|dedup| dedup.key) else { return };
-        let Some(stored) = stored else { return };
+        let Some(stored) = stored.filter(|_| options.dedup.is_some() || options.unique.is_some()) else { return };
 
         let queue = channel.as_str();
-        let is_own_key = match self.read_sent(stored).await {
-            Some(replaced) => {
-                let message = &replaced.message;
-                let was_here = held_in == queue || message.channel == queue || is_from_queue(message, queue);
-                let settings = self.0.rules.resolve(Kind::Queue, queue);
-                was_here
-                    && settings.and_then(|settings| dedup(&settings, message, None)).is_some_and(|it| it.key == key)
-            }
-            // In doubt, a duplicate is better than a lost message.
-            None => true,
-        };
+        let replaced = self.read_sent(stored).await.map(|replaced| replaced.message);
+        let settings = self.0.rules.resolve(Kind::Queue, queue).unwrap_or_default();
 
-        if is_own_key {
-            options.dedup = None;
+        // If the message cannot be read, a duplicate is better than a lost message.
+        options.dedup.take_if(|new| {
+            replaced.as_ref().is_none_or(|old| {
+                let was_here = held_in == queue || old.channel == queue || is_from_queue(old, queue);
+                was_here && dedup(&settings, old, None).is_some_and(|it| it.key == new.key)
+            })
+        });
+        if let Some(unique) = options.unique.as_mut().filter(|_| held_in == queue) {
+            unique.is_checked = replaced.is_some_and(|old| unique_key(&settings, &old) != Some(unique.key));
         }
     }
 
@@ -103,8 +106,7 @@ impl Arrivals {
 
     /// Returns a message's `deliverAt` in cluster time. All nodes have the same clock offset, and so the same result.
     pub(in crate::send) fn due_at(&self, settings: &Settings, message: &Message) -> Result<Option<u64>, Error> {
-        let Some((tag, value)) = settings.deliver_at.as_ref().and_then(|tag| Some((tag, tag.value(&message.tags)?)))
-        else {
+        let Some((tag, value)) = settings.deliver_at.as_ref().and_then(|tag| Some((tag, tag.value(message)?))) else {
             return Ok(None);
         };
 
@@ -126,34 +128,59 @@ impl Arrivals {
 
 fn dedup(settings: &Settings, message: &Message, call_key: Option<IdempotencyKey>) -> Option<Dedup> {
     let (source, key) = match settings.dedup_by.as_ref()? {
-        DedupSource::Tag(tag) => (tag.name.as_str(), tag.value(&message.tags)),
+        DedupSource::Tag(tag) => (source_name(tag), tag.value(message)),
         DedupSource::MessageId if call_key.is_some_and(|key| key.has_generated_ids) => ("", None),
         DedupSource::MessageId => ("", Some(message.id.as_str()).filter(|id| !id.is_empty())),
     };
-    let KeyHash([low, high]) = key.map(key_hash).or(call_key.map(IdempotencyKey::hash))?;
-    // After a change of `dedupBy`, invoice 17 must not count as a duplicate of order 17. Stored keys depend on this sum.
-    let salt = source.bytes().fold(0_u64, |sum, byte| sum.wrapping_mul(257).wrapping_add(byte.into()));
-    Some(Dedup { key: KeyHash([low ^ salt, high]), window_ms: millis(settings.dedup_window()) })
+    let key = key.map(key_hash).or(call_key.map(IdempotencyKey::hash))?;
+    Some(Dedup { key: salted(key, source), window_ms: millis(settings.dedup_window()) })
 }
 
-/// Returns the key or the priority that a queue's rule gives a message with these tags.
-pub(super) fn order(settings: &Settings, tags: &BTreeMap<String, String>) -> Result<DeliveryOrder, Error> {
-    let Some(source @ (OrderSource::Key(tag) | OrderSource::Priority(tag))) = &settings.order else {
-        return Ok(DeliveryOrder::Arrival);
-    };
-    let Some(value) = tag.value(tags) else { return Ok(DeliveryOrder::Arrival) };
-    if matches!(source, OrderSource::Key(_)) {
-        // 32 bits are all that a message has room for.
-        return Ok(DeliveryOrder::Key(key_hash(value).0[0] as u32));
+/// Returns the key that a message holds in a queue with these settings.
+pub(super) fn unique_key(settings: &Settings, message: &Message) -> Option<KeyHash> {
+    let tag = settings.unique_by.as_ref()?;
+    Some(salted(key_hash(tag.value(message)?), source_name(tag)))
+}
+
+fn source_name(tag: &Tag) -> &str {
+    tag.name.as_deref().unwrap_or("<metadata>")
+}
+
+/// After a rule has named another tag, invoice 17 must not count as a duplicate of order 17. Stored keys depend on this sum.
+fn salted(KeyHash([low, high]): KeyHash, source: &str) -> KeyHash {
+    let salt = source.bytes().fold(0_u64, |sum, byte| sum.wrapping_mul(257).wrapping_add(byte.into()));
+    KeyHash([low ^ salt, high])
+}
+
+/// Returns the order that a queue's rule gives a message with this priority. Until every member
+/// `has_full_keys`, a key is short and serves only `orderBy`.
+pub(super) fn order(settings: &Settings, message: &Message, priority: u8, has_full_keys: bool) -> DeliveryOrder {
+    let value = settings.key_by().and_then(|tag| tag.value(message));
+    let key = || queue_key(value.unwrap_or_default());
+
+    if value.is_some() && matches!(settings.order, Some(OrderSource::Key(_))) {
+        DeliveryOrder::Key(if has_full_keys { key() } else { key().shortened() })
+    } else if settings.fair_by.is_some() && has_full_keys {
+        DeliveryOrder::Fair { key: key(), priority }
+    } else if priority > 0 {
+        DeliveryOrder::Priority(priority)
+    } else {
+        DeliveryOrder::Arrival
     }
-    match value.trim().parse() {
-        Ok(0) => Ok(DeliveryOrder::Arrival),
-        Ok(priority @ ..=MAX_PRIORITY) => Ok(DeliveryOrder::Priority(priority)),
-        _ => Err(invalid_tag(tag, "priorityBy", value, &format!("is not a whole number from 0 to {MAX_PRIORITY}"))),
-    }
+}
+
+pub(super) fn priority(settings: &Settings, message: &Message) -> Result<u8, Error> {
+    let Some(OrderSource::Priority(tag)) = &settings.order else { return Ok(0) };
+    let Some(value) = tag.value(message) else { return Ok(0) };
+
+    let priority = value.trim().parse().ok().filter(|priority| *priority <= MAX_PRIORITY);
+    priority.ok_or_else(|| {
+        invalid_tag(tag, "priorityBy", value, &format!("is not a whole number from 0 to {MAX_PRIORITY}"))
+    })
 }
 
 fn invalid_tag(Tag { name, rule }: &Tag, setting: &str, value: &str, problem: &str) -> Error {
     let value: String = value.chars().take(MAX_QUOTED_CHARS).collect();
-    Error::InvalidTag(format!("invalid tag {name} ({setting} in the rule for {rule}): {value:?} {problem}"))
+    let source = name.as_ref().map_or_else(|| "metadata".to_owned(), |name| format!("tag {name}"));
+    Error::InvalidTag(format!("invalid {source} ({setting} in the rule for {rule}): {value:?} {problem}"))
 }

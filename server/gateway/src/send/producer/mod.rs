@@ -16,7 +16,7 @@ use kubemq_broker::{Kind, Name, Outcome, PublishOptions, put_publish_header};
 use kubemq_formats::codec::QueueRecord;
 use kubemq_formats::{Enqueue, Message};
 use kubemq_policy::access::Action;
-use kubemq_policy::rules::Settings;
+use kubemq_policy::rules::{Settings, Tag};
 use kubemq_proto::view::MessageView;
 use kubemq_proto::{id, stored};
 use kubemq_replica::{Submitted, Unavailable};
@@ -28,7 +28,7 @@ pub(super) use self::results::PendingResults;
 use self::results::SubmittedMessage;
 pub use self::results::{Published, Receipt};
 use super::Sending;
-use super::arrival::{PublishPlan, limits_under, millis};
+use super::arrival::{MAX_QUOTED_CHARS, PublishPlan, limits_under, millis};
 use crate::client_limits::UncountedSends;
 use crate::notices::Rejected;
 use crate::pubsub::Publisher;
@@ -142,7 +142,7 @@ impl<'a> Producer<'a> {
             return false;
         }
 
-        // The rules read only a message's id and tags. If they need its tags, `plan_encoded` ends the shortcut.
+        // The rules read only a message's id, tags and metadata. If they need more than its id, `plan_encoded` ends the shortcut.
         let identified = Message { id: sent.id.to_owned(), ..Message::default() };
         let mut stored = sent.clone();
         let Some(plan) = self.plan_encoded(&mut stored, &identified) else { return false };
@@ -177,7 +177,7 @@ impl<'a> Producer<'a> {
         true
     }
 
-    /// Like [`Producer::plan_enqueue`]. Returns `None` if the message is rejected, or a rule reads its tags.
+    /// Like [`Producer::plan_enqueue`]. Returns `None` if the message is rejected, or a rule reads its tags or metadata.
     #[inline]
     fn plan_encoded(&mut self, message: &mut MessageView<'_>, identified: &Message) -> Option<PublishPlan> {
         let sending = self.sending;
@@ -193,7 +193,8 @@ impl<'a> Producer<'a> {
         let Some(settings) = self.settings(Kind::Queue, message.channel) else {
             return validate::encoded_queue_message(message, &sending.limits).is_ok().then_some(plan);
         };
-        if message.has_tags() && settings.reads_tags_on_arrival() {
+        let may_have = |tag: &Tag| if tag.name.is_some() { message.has_tags() } else { !message.metadata.is_empty() };
+        if settings.tags_on_arrival().any(may_have) {
             return None;
         }
 
@@ -271,6 +272,8 @@ impl<'a> Producer<'a> {
             }
         };
 
+        let key =
+            plan.options.and_then(|options| options.max_messages_per_key).and_then(|_| self.key_of(&message.message));
         let ignored_bytes = message.ignored_bytes;
         let mut record = QueueRecord::from(message);
         let size = record.encoded_len() + ignored_bytes;
@@ -301,7 +304,18 @@ impl<'a> Producer<'a> {
         self.batch.sent.add(&sending.traffic, Kind::Queue, name.as_str(), &record.client_id, bytes);
         let operation = self.buffer.encode_publish(Kind::Queue, &name, &plan, bytes, |out| record.encode_raw(out));
         self.accept(record.message_id, operation, Kind::Queue, plan.expiration);
+        if let Some(last) = self.batch.waiting.last_mut() {
+            last.key = key;
+        }
         Ok(())
+    }
+
+    /// Returns the start of the key of the message that was planned last, for the error of a full key.
+    fn key_of(&self, message: &Message) -> Option<Box<str>> {
+        let (.., settings) = self.resolved.as_ref()?;
+        let key = settings.as_ref()?.key_by()?.value(message)?;
+
+        Some(key.chars().take(MAX_QUOTED_CHARS).collect())
     }
 
     /// Validates a queue message, and applies its queue's rules.
@@ -367,7 +381,13 @@ impl<'a> Producer<'a> {
             Some((_, channel, Some(_))) => Some(Arc::clone(channel)),
             _ => None,
         };
-        self.batch.waiting.push(SubmittedMessage { result: self.batch.results.len(), expiration, kind, channel });
+        self.batch.waiting.push(SubmittedMessage {
+            result: self.batch.results.len(),
+            expiration,
+            kind,
+            channel,
+            key: None,
+        });
         self.batch.results.push(Published { id, result: Ok(Receipt::default()) });
     }
 

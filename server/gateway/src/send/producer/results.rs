@@ -65,6 +65,8 @@ pub(super) struct SubmittedMessage {
     pub(super) kind: Kind,
     /// The channel, for the log, if it has rules that may reject the message.
     pub(super) channel: Option<Arc<str>>,
+    /// The start of its key, if that has a bound.
+    pub(super) key: Option<Box<str>>,
 }
 
 impl PendingResults {
@@ -96,6 +98,7 @@ impl PendingResults {
         for (position, waiting) in self.waiting.iter().enumerate() {
             let Some(published) = self.results.get_mut(waiting.result) else { continue };
             published.result = match outcomes.get(position) {
+                Some(Outcome::Rejected(OperationError::KeyFull)) => Err(Error::KeyFull(waiting.key.clone())),
                 Some(outcome) => receipt(outcome, waiting.expiration, &clock),
                 None => Err(without_outcome.clone()),
             };

@@ -52,6 +52,28 @@ async fn only_a_send_is_deduplicated() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn only_a_send_is_a_duplicate_of_a_unique_job() {
+    for_each_way(json!({"uniqueBy": "tags.job"}), async |fixture, way, case| {
+        fixture.send(message("q", "first", &[("job", "j")])).await;
+        fixture.arrive(way, message("q", "second", &[("job", "j")])).await.unwrap();
+        let expected: &[&str] = if case == Case::Sent { &["first"] } else { &["first", "second"] };
+        assert_eq!(fixture.ids("q").await, expected, "{way:?}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn work_holds_its_unique_key() {
+    for_each_way(json!({"uniqueBy": "tags.job"}), async |fixture, way, case| {
+        fixture.arrive(way, message("q", "first", &[("job", "j")])).await.unwrap();
+        fixture.send(message("q", "second", &[("job", "j")])).await;
+        let expected: &[&str] = if case == Case::DeadLetter { &["first", "second"] } else { &["first"] };
+        assert_eq!(fixture.ids("q").await, expected, "{way:?}");
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_a_send_is_rejected_by_a_full_queue() {
     for rule in [json!({"maxMessages": 1}), json!({"maxBytes": 150})] {
         for_each_way(rule, async |fixture, way, case| {

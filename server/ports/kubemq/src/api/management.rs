@@ -18,6 +18,7 @@ use kubemq_replica::Unavailable;
 use regex::{Regex, RegexBuilder};
 use serde::Serialize;
 
+use super::leases::LeaseCall;
 use super::{Api, validate};
 
 /// The size limit of a filter's compiled regular expression. A larger filter is matched as plain text.
@@ -48,6 +49,12 @@ impl Api<'_> {
     }
 
     async fn execute(self, request: &Message) -> Result<Result<Bytes, Rejection>, Unavailable> {
+        if let Some(call) = LeaseCall::named(&request.metadata) {
+            let body = serde_json::from_slice(&request.body).unwrap_or_default();
+            let response = Box::pin(self.use_receipt(&request.client, call, &body)).await;
+            return split_error(response.map(|response| serde_json::json!(response).to_string().into()));
+        }
+
         let tag = |key: &str| request.tags.get(key).map(String::as_str).unwrap_or_default();
         let Some(kind) = kind_of(tag("channel_type")) else { return Ok(Err(Rejection::UnknownChannelType)) };
         let result = match request.metadata.as_str() {
@@ -82,10 +89,7 @@ impl Api<'_> {
             }
             _ => return Ok(Err(Rejection::UnknownOperation)),
         };
-        match result {
-            Err(Error::Unavailable(unavailable)) => Err(unavailable),
-            result => Ok(result.map_err(Rejection::from)),
-        }
+        split_error(result)
     }
 
     /// Returns the channels of a kind that match the filter and are visible to `client`, as a JSON array. If they do not
@@ -163,6 +167,14 @@ impl Api<'_> {
     }
 }
 
+/// Separates the errors that fail a call from those that its response reports.
+fn split_error(result: Result<Bytes, Error>) -> Result<Result<Bytes, Rejection>, Unavailable> {
+    match result {
+        Err(Error::Unavailable(unavailable)) => Err(unavailable),
+        result => Ok(result.map_err(Rejection::from)),
+    }
+}
+
 fn kind_of(name: &str) -> Option<Kind> {
     Kind::ALL.into_iter().find(|kind| kind.name() == name)
 }
@@ -219,11 +231,11 @@ struct ListedChannel<'a> {
 
 impl<'a> ListedChannel<'a> {
     fn stored(kind: Kind, channel: &'a ChannelView) -> Self {
-        let counters = |messages: u64, volume: u64| Counters {
+        let counters = |messages: u64, volume: u64, waiting: u64| Counters {
             messages: messages.min(MAX_COUNTER),
             volume: volume.min(MAX_COUNTER),
             responses: 0,
-            waiting: channel.waiting.min(MAX_COUNTER),
+            waiting: waiting.min(MAX_COUNTER),
             expired: channel.totals.expired.min(MAX_COUNTER),
             delayed: channel.totals.delayed.min(MAX_COUNTER),
         };
@@ -232,8 +244,9 @@ impl<'a> ListedChannel<'a> {
             kind: kind.name(),
             last_activity: channel.last_activity / 1_000_000,
             is_active: channel.is_active,
-            incoming: counters(channel.totals.sent, channel.totals.sent_bytes),
-            outgoing: counters(channel.totals.settled, channel.totals.settled_bytes),
+            incoming: counters(channel.totals.sent, channel.totals.sent_bytes, channel.waiting),
+            // KubeMQ's scaler for KEDA reads `waiting` here.
+            outgoing: counters(channel.totals.settled, channel.totals.settled_bytes, channel.workload),
             readers: &channel.subscriber_lags,
             obstacles: None,
             sizes: None,
@@ -339,6 +352,7 @@ mod tests {
             name: "q".into(),
             totals: Totals { sent: u64::MAX, delayed: 2, expired: 3, settled: 4, ..Totals::default() },
             waiting: 5,
+            workload: 5,
             sizes: kubemq_status::Sizes::default(),
             first: None,
             last: None,

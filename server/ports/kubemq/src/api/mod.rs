@@ -15,6 +15,7 @@
 
 pub mod downstream;
 pub mod events;
+pub(crate) mod leases;
 pub(crate) mod management;
 pub mod queue_stream;
 mod queues;

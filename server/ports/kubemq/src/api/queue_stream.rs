@@ -3,7 +3,8 @@
 //!
 //! The response to the final request is sent before the stream ends. If the client disconnects without settling, that
 //! counts as one delivery. The stream outlasts the caller's credentials only while it holds its message. If the caller
-//! loses its right to read the queue, the stream ends and the message is released.
+//! loses its right to read the queue, the stream ends and the message is released. At a shutdown, a stream that
+//! holds its message stays open for the settlement.
 
 use std::future::{pending, poll_fn};
 use std::sync::Arc;
@@ -15,7 +16,7 @@ use kubemq_broker::{Kind, Outcome};
 use kubemq_gateway::receive::{DeliveryBatch, Fetch};
 use kubemq_gateway::settle::{Destination, Held};
 use kubemq_gateway::stream::{Ended, ResponseSender, StreamLatencies};
-use kubemq_gateway::validate::{queue_destination, queue_source};
+use kubemq_gateway::validate::queue_source;
 use kubemq_gateway::{Error, Permit, Session};
 use kubemq_policy::access::Action;
 use kubemq_proto::kubemq::{QueueMessage, StreamQueueMessagesRequest, StreamQueueMessagesResponse, StreamRequestType};
@@ -59,6 +60,7 @@ where
         latencies,
         state,
         timer: None,
+        shutdown_timer: None,
         timed_client: None,
         timed_job: None,
         oversize_watch: None,
@@ -71,7 +73,8 @@ where
         let holds_message = matches!(stream.state, StreamState::Active { .. });
         let step = tokio::select! {
             biased;
-            ended = stream.sender.ended() => Err(ended),
+            ended = stream.sender.ended() => stream.on_ended(ended),
+            () = expiry(&mut stream.shutdown_timer) => Err(Ended::Stopped),
             () = &mut credentials_expiry, if !holds_message => Err(Ended::Expired),
             error = revocation(&mut stream.permit) => stream.on_revocation(error).await,
             taken = received(&mut stream.state) => stream.on_received(taken).await,
@@ -92,7 +95,9 @@ where
         }
 
         if let Err(ended) = step {
-            if ended != Ended::Stopped {
+            if ended == Ended::Stopped {
+                stream.keep_lease();
+            } else {
                 // Poll once more: the transport reports there whether the client ended the stream because the message
                 // was too large.
                 drop(requests.next().now_or_never());
@@ -144,6 +149,8 @@ struct QueueStream {
     state: StreamState,
     /// The visibility timeout.
     timer: Option<BoxFuture<'static, ()>>,
+    /// The time that a node that shuts down leaves for the settlement.
+    shutdown_timer: Option<BoxFuture<'static, ()>>,
     /// The client that holds the message, while the timer is the queue's `processingTimeout`.
     timed_client: Option<String>,
     /// Set while the client holds the message under that timer.
@@ -218,6 +225,9 @@ impl QueueStream {
                 self.receive(ids, request, ReceiveTimes { began, wait, visibility }).await
             }
             StreamStep::ModifyVisibility(visibility) => {
+                if let StreamState::Active { held, .. } = &mut self.state {
+                    held.mark_extended();
+                }
                 self.start_timer(visibility);
                 self.send_ok(ids).await
             }
@@ -256,7 +266,7 @@ impl QueueStream {
         let channel = request.channel;
         let consumer =
             match queue_source(&channel).and_then(|()| self.session.receiver().consumer(client_id.clone(), channel)) {
-                Ok(consumer) => consumer,
+                Ok(consumer) => consumer.leasing(),
                 Err(error) => return self.send_error(ids, &error.into()).await,
             };
 
@@ -323,6 +333,15 @@ impl QueueStream {
         self.sender.send((StreamQueueMessagesResponse { message, ..response(ids) }, batch.memory)).await
     }
 
+    /// Ends the stream, unless the node shuts down and the client may still settle its message.
+    fn on_ended(&mut self, ended: Ended) -> Step {
+        let may_settle = ended == Ended::Stopped && matches!(self.state, StreamState::Active { .. });
+        let Some(deadline) = self.session.caller.stop.settle_until().filter(|_| may_settle) else { return Err(ended) };
+
+        self.shutdown_timer = Some(self.session.runtime().clock.sleep(deadline.since(self.now())));
+        Ok(())
+    }
+
     /// Releases the held message without counting its delivery, and ends the stream.
     async fn on_revocation(&mut self, error: Error) -> Step {
         // An expired token may still settle its message, and the node itself disconnects a removed login.
@@ -378,8 +397,8 @@ impl QueueStream {
         let StreamState::Active { held, sequence, .. } = &mut self.state else {
             return self.send_error(ids, &Rejection::NothingToSend).await;
         };
-        if queue_destination(to.name()).is_err() {
-            return self.send_error(ids, &Rejection::SendFailed).await;
+        if let Err(error) = to.check(held.channel()) {
+            return self.send_error(ids, &send_failure(error)).await;
         }
         let moved = held.requeue(&[*sequence], to);
         self.settle(ids, moved, Rejection::SendFailed).await
@@ -432,6 +451,9 @@ impl QueueStream {
         if self.session.was_disconnected() || self.was_response_rejected().await {
             self.state = StreamState::Finished;
         }
+        if self.session.caller.connection.is_lost() {
+            self.keep_lease();
+        }
 
         if let StreamState::Active { mut held, sequence, .. } =
             std::mem::replace(&mut self.state, StreamState::Finished)
@@ -448,6 +470,13 @@ impl QueueStream {
                 }
             };
             drop(self.session.runtime().tasks.spawn("abandon", OnFailure::Log, returned));
+        }
+    }
+
+    /// Lets the lease of the held message run on without this stream.
+    fn keep_lease(&mut self) {
+        if let StreamState::Active { held, .. } = &mut self.state {
+            held.keep_leases();
         }
     }
 
@@ -488,9 +517,12 @@ impl QueueStream {
 fn send_failure(error: Error) -> Rejection {
     match error {
         Error::QueueFull
+        | Error::KeyFull(_)
+        | Error::Postponement(_)
         | Error::Quota(_)
         | Error::LargerThanQueue(_)
         | Error::TooManyKeys
+        | Error::RuleNeedsUpgrade(_)
         | Error::Unavailable(Unavailable::Document(_))
         | Error::InvalidTag(_)
         | Error::AlreadySettled => error.into(),

@@ -137,7 +137,7 @@ impl Api<'_> {
     ) -> Result<(ReceiveQueueMessagesResponse, MemoryReservation, Option<DeferredAck>), Unavailable> {
         let limit = &self.client.response_limit;
         let Reply { response, mut memory, bytes, unacked } =
-            self.receive_counted(request, |bytes| limit.may_reject(bytes)).await?;
+            self.receive_counted(request, false, |bytes| limit.may_reject(bytes)).await?;
 
         // A peek has nothing to acknowledge, but shows as well whether the client accepts its size.
         let is_probe = unacked.is_some() || (response.is_peak && limit.may_reject(bytes));
@@ -149,7 +149,8 @@ impl Api<'_> {
         Ok((response, memory, deferred_ack.map(|deferred_ack| deferred_ack.with_messages(unacked))))
     }
 
-    /// Like [`Api::receive`], for a transport that knows when a response is written. It acknowledges the messages then.
+    /// Like [`Api::receive`], for a transport that knows when a response is written. It acknowledges the messages then,
+    /// unless the queue has the rule `lease`: its messages are leased, and the client settles them by their receipts.
     ///
     /// # Errors
     ///
@@ -158,17 +159,20 @@ impl Api<'_> {
         self,
         request: ReceiveQueueMessagesRequest,
     ) -> Result<(ReceiveQueueMessagesResponse, MemoryReservation, Option<Held>), Unavailable> {
-        let Reply { response, memory, unacked, .. } = self.receive_counted(request, |_| true).await?;
-        Ok((response, memory, unacked))
+        let Reply { response, memory, mut unacked, .. } = self.receive_counted(request, true, |_| true).await?;
+
+        unacked.iter_mut().for_each(Held::keep_leases);
+        Ok((response, memory, unacked.filter(|held| !held.is_settled())))
     }
 
     /// Receives or peeks, and counts a failure. `defers_ack` is that of [`Consumer::receive_unless`].
     async fn receive_counted(
         self,
         request: ReceiveQueueMessagesRequest,
+        may_lease: bool,
         defers_ack: impl Fn(u64) -> bool,
     ) -> Result<Reply, Unavailable> {
-        let reply = self.receive_once(request, defers_ack).await;
+        let reply = self.receive_once(request, may_lease, defers_ack).await;
         if !reply.as_ref().is_ok_and(|reply| !reply.response.is_error) {
             self.session.count_rejected(Kind::Queue, Side::Receive);
         }
@@ -178,6 +182,7 @@ impl Api<'_> {
     async fn receive_once(
         self,
         request: ReceiveQueueMessagesRequest,
+        may_lease: bool,
         defers_ack: impl Fn(u64) -> bool,
     ) -> Result<Reply, Unavailable> {
         let session = self.session;
@@ -185,7 +190,7 @@ impl Api<'_> {
         let checked = validate::receive(&request, session.limits()).and_then(|wanted| {
             let consumer = session.receiver().consumer(request.client_id, request.channel)?;
             limit.check_queue(&consumer)?;
-            Ok((consumer, wanted))
+            Ok((if may_lease { consumer.leasing() } else { consumer }, wanted))
         });
 
         let mut response = ReceiveQueueMessagesResponse {

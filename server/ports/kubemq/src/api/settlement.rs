@@ -2,7 +2,7 @@
 
 use kubemq_broker::{Kind, Outcome};
 use kubemq_gateway::settle::{Destination, Held, NamedTransaction};
-use kubemq_gateway::{Error, Session, validate};
+use kubemq_gateway::{Error, Session};
 use kubemq_proto::downstream::UNCOUNTED_CLOSE;
 use kubemq_proto::kubemq::{
     QueuesDownstreamRequest, QueuesDownstreamRequestType as Type, QueuesDownstreamResponse as Response,
@@ -175,7 +175,7 @@ fn select(
         return reject_all(Rejection::EmptyDestination);
     }
 
-    let destination = to.and_then(|to| validate::queue_destination(to.name()).err()).map(Rejection::from);
+    let destination = to.and_then(|to| to.check(held.channel()).err()).map(Rejection::from);
     match range {
         Some([]) => reject_all(Rejection::EmptyRange(action)),
         Some(range) => pick(held, action, range, destination),

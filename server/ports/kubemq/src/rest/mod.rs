@@ -44,6 +44,7 @@ use tower_http::compression::predicate::{DefaultPredicate, Predicate as _};
 pub(crate) use self::dispatch::Endpoints;
 pub use self::origins::Origins;
 pub use self::server::RestPort;
+use crate::api::leases::LeaseCall;
 use crate::grpc::{Durations, GrpcPort, ServerInfo};
 
 const SEND_PATH: &str = "/queue/send";
@@ -95,7 +96,9 @@ impl Interface {
 }
 
 /// Returns the path, API method and handler of every endpoint.
-pub(crate) fn endpoints() -> [(&'static str, &'static str, MethodRouter<Rest>); 14] {
+pub(crate) fn endpoints() -> [(&'static str, &'static str, MethodRouter<Rest>); 17] {
+    let on_lease = |call: LeaseCall| post(move |admitted, request| queues::use_receipt(call, admitted, request));
+
     [
         ("/", "", get(|| async { "hi" })),
         ("/ping", "Ping", get(middleware::ping)),
@@ -108,6 +111,9 @@ pub(crate) fn endpoints() -> [(&'static str, &'static str, MethodRouter<Rest>); 
         (SEND_PATH, "SendQueueMessage", post(queues::send)),
         ("/queue/send_batch", "SendQueueMessagesBatch", post(queues::send_batch)),
         ("/queue/receive", "ReceiveQueueMessages", post(queues::receive)),
+        ("/queue/extend", "ExtendLease", on_lease(LeaseCall::Extend)),
+        ("/queue/ack", "AckLease", on_lease(LeaseCall::Ack)),
+        ("/queue/nack", "NackLease", on_lease(LeaseCall::Nack)),
         ("/queue/info", "QueuesInfo", get(queues::info)),
         ("/queue/ack_all", "AckAllQueueMessages", post(queues::ack_all)),
         ("/queue/stream", "StreamQueueMessage", get(queues::open)),

@@ -23,6 +23,7 @@ use super::settling::SettlingBody;
 use super::socket::{CloseCode, Disconnected, Socket};
 use super::trace_headers::Traced;
 use super::upgrade::Upgrade;
+use crate::api::leases::{LeaseCall, LeaseRequest};
 use crate::api::{ClientProfile, KubemqApi as _, queue_stream};
 
 /// The max number of responses buffered for the connection: one with a message, and some small ones.
@@ -61,6 +62,15 @@ pub(super) async fn receive(
         }),
         None => ok_with_reservation(response, reservation),
     })
+}
+
+pub(super) async fn use_receipt(
+    call: LeaseCall,
+    Admitted(session): Admitted,
+    Json(request): Json<LeaseRequest>,
+) -> RestResult {
+    let response = session.kubemq().use_receipt(&request.client_id, call, &request).await;
+    Ok(ok(response.map_err(Rejection::from)?))
 }
 
 pub(super) async fn ack_all(

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use kubemq_broker::{ChannelId, Effect, State};
+use kubemq_policy::rules::Rules;
 use parking_lot::Mutex;
 
 use self::failover::Failover;
@@ -21,20 +22,28 @@ use self::index::IndexBlocks;
 pub use self::queues::DueTimers;
 use self::queues::Queues;
 use self::subscribers::Subscribers;
+use super::wakeups::ReadClock;
 use super::{Core, SharedState, View};
 
 impl SharedState {
     /// Wraps a state, with a dispatcher that delivers nothing yet.
     pub fn new(state: State) -> Self {
         let core = Core::new(state);
-        Self { has_pauses: Arc::clone(&core.dispatch.pauses.any), core: Arc::new(Mutex::new(core)) }
+        Self { has_pauses: Arc::clone(&core.dispatch.controls.pauses.any), core: Arc::new(Mutex::new(core)) }
+    }
+
+    /// Gives the dispatcher this node's rules and the cluster's clock, before it delivers anything.
+    pub(crate) fn connect(&self, rules: Rules, clock: ReadClock) {
+        let dispatch = &mut self.core.lock().dispatch;
+        dispatch.controls.rules = rules;
+        dispatch.wakeups.clock = Some(clock);
     }
 
     /// Returns whether a queue is paused. This takes no lock unless some queue is.
     #[inline]
     #[must_use]
     pub fn is_paused(&self, queue: ChannelId) -> bool {
-        self.has_pauses.load(Ordering::Relaxed) && self.core.lock().dispatch.pauses.contains(queue)
+        self.has_pauses.load(Ordering::Relaxed) && self.core.lock().dispatch.controls.pauses.contains(queue)
     }
 
     /// Reads this node's copy of the replicated state, which may lag behind the leader's.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kubemq_broker::{ChannelId, DropReason, Due, ExpiryKey, Kind, Name, Operation, Sequences, State};
+use kubemq_broker::{Channel, ChannelId, DropReason, Due, ExpiryKey, Kind, Lease, Name, Operation, Sequences, State};
 use kubemq_runtime::sync::Notify;
 use parking_lot::Mutex;
 use tokio::sync::futures::OwnedNotified;
@@ -18,8 +18,6 @@ pub struct DueTimers {
     pub due: Due,
     /// Completes when index blocks were loaded, such as those that `due` lists as evicted.
     pub loaded: OwnedNotified,
-    /// Whether the index has capacity for the messages that are due.
-    pub has_capacity: bool,
 }
 
 impl Queues<'_> {
@@ -121,7 +119,9 @@ impl Queues<'_> {
     /// at other nodes.
     pub fn may_have_ready(&self, channel: &str, now: u64) -> bool {
         let mut core = self.0.lock();
-        if core.state.channel(Kind::Queue, channel).is_some_and(|queue| core.dispatch.pauses.contains(queue.id())) {
+        let is_stopped =
+            |queue: &Channel| core.dispatch.controls.pauses.contains(queue.id()) || queue.jobs().queue_wait_end() > now;
+        if core.state.channel(Kind::Queue, channel).is_some_and(is_stopped) {
             return false;
         }
 
@@ -160,20 +160,45 @@ impl Queues<'_> {
         now: u64,
         ahead: u64,
         max: usize,
-        has_capacity: impl FnOnce(&State) -> bool,
+        max_copy_bytes: impl FnOnce(&State) -> u64,
         max_reloads: impl FnOnce(&State) -> usize,
     ) -> DueTimers {
         let mut core = self.0.lock();
-        let due = core.state.due(now, ahead, max);
+        let max_copy_bytes = max_copy_bytes(&core.state);
+        let due = core.state.due(now, ahead, max, max_copy_bytes);
         let reloads = max_reloads(&core.state);
         core.dispatch.evicted.request_all(due.evicted.iter().copied().take(reloads));
-        DueTimers { due, loaded: core.dispatch.evicted.loaded(), has_capacity: has_capacity(&core.state) }
+        DueTimers { due, loaded: core.dispatch.evicted.loaded() }
     }
 
     /// Gives a queue that is due at `now` its turn, in which backoffs end and long scans continue. Returns when the next
     /// one is due.
     pub fn wake(&self, now: u64) -> Option<u64> {
         self.0.lock().wake(now)
+    }
+
+    /// Returns those of a queue's messages whose keys are paused.
+    pub fn of_paused_keys(&self, queue: ChannelId, sequences: impl Iterator<Item = u64>) -> Vec<u64> {
+        let core = self.0.lock();
+        let Some(channel) = core.state.channel_by_id(queue) else { return Vec::new() };
+        let conditions = core.dispatch.controls.of(channel, || 0);
+        if conditions.paused_keys.is_none() {
+            return Vec::new();
+        }
+
+        sequences
+            .filter(|sequence| channel.order(*sequence).key().is_some_and(|key| conditions.is_paused(key)))
+            .collect()
+    }
+
+    /// Serves all waiting polls, after a change of the rules.
+    pub fn serve_all(&self) {
+        self.0.lock().serve_all();
+    }
+
+    /// Returns up to `max` messages of each queue whose leases are overdue at `now`.
+    pub fn overdue_leases(&self, now: u64, max: usize) -> Vec<(Reserved, Lease)> {
+        self.0.lock().overdue_leases(now, max)
     }
 
     /// Returns the signal for a queue that is due earlier than [`Queues::wake`] has said.

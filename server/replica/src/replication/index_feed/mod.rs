@@ -47,6 +47,9 @@ impl IndexFeed {
                 | Effect::GroupRewound { .. }
                 | Effect::Ready { .. }
                 | Effect::Settled { .. }
+                | Effect::LeasesBegan { .. }
+                | Effect::LeasesEnded { .. }
+                | Effect::WaitsEnded { .. }
                 | Effect::TimerSet { .. } => {
                     continue;
                 }

@@ -4,7 +4,8 @@
 //! blocks in a durable snapshot are evicted, so that nothing depends on the on-disk index. They are loaded again before
 //! they are needed. Some data cannot be evicted: channels, copies, unsealed blocks and the metadata of evicted blocks.
 //! The gateway bounds it by rejecting sends while [`IndexMemory::is_full`]. Delayed messages become copies when they
-//! are due. If they would crowd out other messages, they wait until consumers have received some.
+//! are due. If they would crowd out other messages, those of the queues with many copies wait until consumers have
+//! received some.
 //!
 //! The state that channel rules add has its own limit, at which only the sends that would add to it are rejected.
 
@@ -15,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kubemq_broker::{BlockKey, ChannelId, EvictionCursor, SEALED_TIMERS_BYTES, State};
+use kubemq_broker::{BlockKey, Channel, ChannelId, EvictionCursor, Kind, SEALED_TIMERS_BYTES, State};
 use kubemq_runtime::chain;
 use kubemq_storage::index::{IndexState, IndexWriter};
 
@@ -108,11 +109,26 @@ impl IndexMemory {
         self.0.is_full.load(Ordering::Relaxed)
     }
 
-    /// Returns whether delayed messages that are due may become copies. They always may while copies use little memory,
-    /// because waiting would not free the memory that other data uses.
+    /// Returns the memory of its copies from which a queue gets no more of those that can wait, such as delayed messages.
+    /// There is no limit while copies use little memory, because waiting would not free the memory that other data uses.
     #[must_use]
-    pub fn can_release_delayed(&self, state: &State) -> bool {
-        state.index_bytes() < self.0.max_bytes / 2 || state.copy_bytes() < self.0.max_bytes / 8
+    pub fn max_copy_bytes(&self, state: &State) -> u64 {
+        let max_bytes = self.0.max_bytes;
+
+        if state.index_bytes() < max_bytes / 2 || state.copy_bytes() < max_bytes / 8 {
+            u64::MAX
+        } else if state.index_bytes() < max_bytes / 8 * 7 {
+            // Queues whose consumers keep up go on.
+            max_bytes / 256
+        } else {
+            0
+        }
+    }
+
+    /// Returns whether `queue` is below [`Self::max_copy_bytes`].
+    #[must_use]
+    pub fn can_add_copies(&self, state: &State, queue: &str) -> bool {
+        state.channel(Kind::Queue, queue).map_or(0, Channel::copy_bytes) < self.max_copy_bytes(state)
     }
 
     /// Returns whether delayed messages were due but could not be released, when this node last tried as the leader.

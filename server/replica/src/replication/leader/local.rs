@@ -42,7 +42,7 @@ impl Leader for Local {
     }
 
     fn open_poll(&self, request: PollRequest) -> Box<dyn LeaderPoll> {
-        Box::new(self.shared_state.queues().poll(request).opened_at(self.raft.time().now()))
+        Box::new(self.shared_state.queues().poll(request))
     }
 
     fn release(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>) {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kubemq_broker::{ChannelId, DropReason, Operation, Sequences, Step};
+use kubemq_broker::{ChannelId, DropReason, JobOperation, Operation, Sequences, Step};
 use kubemq_runtime::Instant;
 use kubemq_runtime::sync::oneshot;
 
@@ -277,6 +277,10 @@ impl OutboxInner {
             | Operation::FailDelivery { channel, sequences } => Some((channel, sequences)),
             Operation::Move { from, items, .. } => Some((from, items.iter().map(|item| item.sequence).collect())),
             Operation::Defer { channel, items } => Some((channel, items.iter().map(|item| item.sequence).collect())),
+            Operation::Job { channel, operation } => match *operation {
+                JobOperation::Postpone { sequences, .. } => Some((channel, sequences)),
+                _ => None,
+            },
             _ => None,
         }));
     }

@@ -31,7 +31,8 @@ export function CancelDialog({ channel, delayKey, onChanged, onClose }: Props) {
         onInput={setKey}
         hint={
           <>
-            The exact value of the message's <code>{delayKey.replace(/^tags\./, "")}</code> tag.
+            The exact value of the message's <code>{delayKey.replace(/^tags\./, "")}</code>
+            {delayKey === "metadata" ? "." : " tag."}
           </>
         }
       />

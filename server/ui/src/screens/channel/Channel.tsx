@@ -10,7 +10,7 @@ import { Screen, type Stat, Stats, Tabs } from "../../components/Screen";
 import { ErrorNotice, Loaded, Notice } from "../../components/States";
 import { Age, Badge } from "../../components/Text";
 import { Traffic } from "../../components/Traffic";
-import { bytes, capitalize, count } from "../../lib/format";
+import { bytes, capitalize, count, plural } from "../../lib/format";
 import { KINDS } from "../../lib/kinds";
 import { useSeries } from "../../lib/rates";
 import { link, linkWith, useRoute } from "../../lib/router";
@@ -19,6 +19,7 @@ import { Tail } from "../messages/Tail";
 import { CancelDialog } from "./CancelDialog";
 import { Consumers, Details } from "./Details";
 import { backlogOf, diagnose } from "./diagnose";
+import { Keys } from "./Keys";
 import { Partitions } from "./Partitions";
 import { PauseDialog } from "./PauseDialog";
 import { DeleteDialog, PurgeDialog } from "./RemoveDialogs";
@@ -47,7 +48,7 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
     <>
       {delayKey && <Button onClick={() => setDialog("cancel")}>Cancel a delayed message</Button>}
       {id.kind === "queues" && !channel.paused && <Button onClick={() => setDialog("pause")}>Pause</Button>}
-      {channel.paused && (
+      {(channel.paused || channel.waitUntil) && (
         <Button
           variant="primary"
           disabled={resume.busy}
@@ -70,6 +71,7 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
         <>
           <Badge>{KINDS[id.kind].one}</Badge>
           {channel?.paused && <Badge tone="warning">paused</Badge>}
+          {channel?.pausedKeys ? <Badge tone="warning">{plural(channel.pausedKeys, "paused key")}</Badge> : null}
           {channel?.mirror && <Badge tone="info">mirror</Badge>}
           {channel?.compactedBy && <Badge tone="info">compacted by {channel.compactedBy}</Badge>}
         </>
@@ -103,6 +105,11 @@ export function ChannelScreen({ id }: { id: ChannelId }) {
   );
 }
 
+const hasSetting = (channel: ChannelDetails, ...names: string[]) =>
+  channel.settings.some((setting) => names.includes(setting.name));
+
+const RATES = ["maxDeliveryRate", "maxDeliveryRatePerKey"];
+
 function statsOf(channel: ChannelDetails): Stat[] {
   const receivers = { label: `${capitalize(KINDS[channel.kind].receiver)}s`, value: count(channel.consumers) };
   const oldest = { label: "Oldest", value: <Age time={channel.oldestAt} bare /> };
@@ -117,12 +124,15 @@ function statsOf(channel: ChannelDetails): Stat[] {
     return [{ label: "Sent", value: count(sent) }, { label: "Delivered", value: count(delivered) }, receivers];
   }
   const backingOff = channel.backingOff ?? 0;
-  const showsBackoff = backingOff > 0 || channel.settings.some((setting) => setting.name === "backoff");
+  const showsBackoff = backingOff > 0 || hasSetting(channel, "backoff");
   const behindKey = channel.behindKey ?? 0;
-  const showsKeys = behindKey > 0 || channel.settings.some((setting) => setting.name === "orderBy");
+  const showsKeys = behindKey > 0 || hasSetting(channel, "orderBy");
+  const limited = channel.limited ?? 0;
+  const showsLimits = limited > 0 || hasSetting(channel, "maxInFlight", "maxInFlightPerKey", ...RATES);
   return [
     { label: "Waiting", value: count(channel.ready) },
     { label: "In flight", value: count(channel.inFlight) },
+    ...(showsLimits ? [{ label: "Limited", value: count(limited) }] : []),
     ...(showsKeys ? [{ label: "Behind a key", value: count(behindKey) }] : []),
     ...(showsBackoff ? [{ label: "Backing off", value: count(backingOff) }] : []),
     { label: "Delayed", value: count(channel.delayed) },
@@ -141,7 +151,7 @@ function Activity({ channel }: { channel: ChannelDetails }) {
     missing: channel.missing.join(),
   });
   const isQueue = channel.kind === "queues";
-  const diagnosis = isQueue && diagnose(channel, points.at(-1));
+  const diagnosis = isQueue && diagnose({ ...channel, hasRate: hasSetting(channel, ...RATES) }, points.at(-1));
   return (
     <>
       {diagnosis && (
@@ -163,8 +173,10 @@ function Activity({ channel }: { channel: ChannelDetails }) {
 function Sections({ channel, changes }: { channel: ChannelDetails; changes: number }) {
   const { query } = useRoute();
   const { admin } = useSession();
+  const hasKeys = hasSetting(channel, "fairBy", "orderBy") || Boolean(channel.pausedKeys);
   const sections = [
     ...(KINDS[channel.kind].isStored ? ["messages"] : []),
+    ...(hasKeys && channel.canRead ? ["keys"] : []),
     ...(channel.kind === "events_store" ? ["offsets", "partitions"] : []),
     ...(admin ? ["clients"] : []),
     "details",
@@ -180,6 +192,7 @@ function Sections({ channel, changes }: { channel: ChannelDetails; changes: numb
     <>
       <Tabs label="Channel" tabs={tabs} />
       {current === "messages" && <Messages channel={channel} changes={changes} />}
+      {current === "keys" && <Keys channel={channel} />}
       {current === "tail" && <Tail channel={channel} />}
       {current === "offsets" && <Subscribers channel={channel} />}
       {current === "partitions" && <Partitions channel={channel} />}

@@ -1,10 +1,24 @@
 import type { Message } from "../../api/types";
 import { Age, Badge, None } from "../../components/Text";
+import { RESTRICTIONS } from "../../lib/restrictions";
 
 const MAX_CLIENT_CHARACTERS = 32;
 
 /** What a queue message is waiting for. */
-export function MessageStatus({ message: { status, holder, blockedBy, nextAttemptAt } }: { message: Message }) {
+export function MessageStatus({ message }: { message: Message }) {
+  const { status, holder, blockedBy, nextAttemptAt, limitedBy, leaseUntil } = message;
+  if (limitedBy)
+    return (
+      <>
+        <Badge tone="info">{RESTRICTIONS[limitedBy]}</Badge>{" "}
+        {nextAttemptAt && (
+          <>
+            next attempt <Age time={nextAttemptAt} />
+          </>
+        )}
+      </>
+    );
+
   switch (status) {
     case "ready":
     case "delayed":
@@ -24,6 +38,11 @@ export function MessageStatus({ message: { status, holder, blockedBy, nextAttemp
           {holder && (
             <>
               <bdi>{holder.clientId.slice(0, MAX_CLIENT_CHARACTERS)}</bdi> for <Age time={holder.since} bare />
+            </>
+          )}
+          {leaseUntil && (
+            <>
+              {holder && ", "}lease ends <Age time={leaseUntil} />
             </>
           )}
         </>

@@ -78,7 +78,7 @@ async fn run_round(queue: &Channel, client: &Client, key: u64, fates: &mut BTree
                 fates.extend(current.replace(id).map(|previous| (previous, Fate::Superseded(queue.stage.now()))));
                 fates.insert(id, Fate::Kept);
             }
-            SendOutcome::Rejected => {}
+            SendOutcome::Rejected | SendOutcome::KeyFull => {}
             SendOutcome::Unknown | SendOutcome::Duplicate => {
                 return fates.extend(current.map(|id| (id, Fate::Unknown)));
             }

@@ -112,6 +112,7 @@ impl Channel {
         let outcome = match response.await {
             Some(Ok(receipt)) if receipt.is_duplicate => SendOutcome::Duplicate,
             Some(Ok(_)) => SendOutcome::Stored,
+            Some(Err(Error::KeyFull(_))) => SendOutcome::KeyFull,
             Some(Err(
                 Error::QueueFull
                 | Error::Unavailable(Unavailable::NotLeader | Unavailable::DiskStalled | Unavailable::OutOfService(_)),

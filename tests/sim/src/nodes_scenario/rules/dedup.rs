@@ -110,6 +110,7 @@ fn check(history: &History, stored: &BTreeMap<usize, u64>, window: u64) -> Resul
         let others = stored.iter().filter(|(other, _)| **other != id && history.sends[**other].key == sent.key);
         let mut others = others.map(|(other, time)| (history.sends[*other], *time));
         let problem = match (sent.outcome, stored.get(&id)) {
+            (SendOutcome::KeyFull, _) => Some("is rejected by a bound that its key does not have"),
             (SendOutcome::Stored, None) => Some("is lost"),
             (SendOutcome::Rejected | SendOutcome::Duplicate, Some(_)) => Some("is stored against its response"),
             (_, Some(time)) => others

@@ -35,6 +35,8 @@ pub(super) struct Sent {
 pub(super) enum SendOutcome {
     Stored,
     Duplicate,
+    /// Rejected because its key has reached its bound.
+    KeyFull,
     Rejected,
     Unknown,
 }
@@ -136,7 +138,7 @@ impl History {
         for (sequence, deliveries) in self.by_sequence() {
             for (index, later) in deliveries.iter().enumerate() {
                 let outcome = self.sends[later.id].outcome;
-                if matches!(outcome, SendOutcome::Rejected | SendOutcome::Duplicate) {
+                if matches!(outcome, SendOutcome::Rejected | SendOutcome::KeyFull | SendOutcome::Duplicate) {
                     return Err(format!("a message was delivered although its send was {outcome:?}: {later:?}"));
                 }
                 for earlier in &deliveries[..index] {

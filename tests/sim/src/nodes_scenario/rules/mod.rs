@@ -1,7 +1,7 @@
 //! The scenario in which clients use channel rules while the leader keeps changing.
 //!
 //! It consists of independent `Workload`s, each with its own channels, clients, checks and planted bugs. A seed runs
-//! a few of them, which keeps a run short.
+//! a few of them, which keeps a run short. The scene `jobs` is the same scenario with other workloads.
 
 mod backoff;
 mod bounds;
@@ -12,6 +12,7 @@ mod dedup;
 mod fan_out;
 mod filters;
 mod history;
+mod jobs;
 mod order;
 mod priority;
 mod replace;
@@ -33,10 +34,10 @@ use self::stage::{ColdStarts, Stage};
 use super::{NODES, Nodes, Scenario, Sizes, wall_clock_error};
 use crate::cluster::{CONVERGENCE_TIMEOUT, Cluster};
 use crate::faults::{FaultKind, FaultPlan, end_faults, inject_faults};
-use crate::run::{PlantedBug, RunConfig, RunReport};
+use crate::run::{PlantedBug, RunConfig, RunReport, Scenario as Scene};
 use crate::world::Simulation;
 
-/// All workloads. To add one, write a module with a `WORKLOAD` and list it here.
+/// The workloads of the scene `rules`. To add one, write a module with a `WORKLOAD` and list it here.
 const WORKLOADS: &[Workload] = &[
     // One per line.
     bounds::REJECT,
@@ -70,9 +71,13 @@ struct Workload {
     run: fn(Stage) -> BoxFuture<'static, Result<String, String>>,
 }
 
-/// Returns the name of each bug that a workload can plant, with a part of the failure that it must cause.
-pub fn planted_bugs() -> impl Iterator<Item = (&'static str, &'static str)> {
-    WORKLOADS.iter().flat_map(|workload| workload.planted_bugs.iter().copied())
+fn workloads_of(scene: Scene) -> &'static [Workload] {
+    if scene == Scene::Jobs { jobs::WORKLOADS } else { WORKLOADS }
+}
+
+/// Returns the name of each bug that a workload of `scene` can plant, with a part of the failure that it must cause.
+pub fn planted_bugs(scene: Scene) -> impl Iterator<Item = (&'static str, &'static str)> {
+    workloads_of(scene).iter().flat_map(|workload| workload.planted_bugs.iter().copied())
 }
 
 /// Returns a plan with frequent faults, most of which change the leader. It takes a third of `seconds`, because many
@@ -94,7 +99,7 @@ pub fn run(config: &RunConfig) -> RunReport {
     let time_limit = Duration::from_secs(config.seconds) + 8 * CONVERGENCE_TIMEOUT;
     let mut simulation = Simulation::new(config.seed, plan.order, time_limit, config.trace);
     let random = simulation.world().random("workloads");
-    let workloads = choose(&random, config.planted_bug);
+    let workloads = choose(workloads_of(config.scenario), &random, config.planted_bug);
     let rules = rules_of(&workloads, config.planted_bug);
     // These workloads write little, so the thresholds for snapshots must be lower still.
     let sizes = Sizes::draw(&simulation.world().random("sizes"));
@@ -126,8 +131,8 @@ pub fn run(config: &RunConfig) -> RunReport {
 }
 
 /// Draws the workloads of a run. A planted bug needs only its own.
-fn choose(random: &Random, planted_bug: PlantedBug) -> Vec<Workload> {
-    let mut workloads = WORKLOADS.to_vec();
+fn choose(all: &[Workload], random: &Random, planted_bug: PlantedBug) -> Vec<Workload> {
+    let mut workloads = all.to_vec();
     if let PlantedBug::Named(name) = planted_bug {
         workloads.retain(|workload| workload.planted_bugs.iter().any(|(bug, _)| *bug == name));
     }

@@ -88,6 +88,18 @@ impl Stage {
         outages.any(|outage| outage.cause != Cause::Down && outage.overlaps(span))
     }
 
+    /// Returns whether [`Self::was_cut_off`] holds for any node.
+    pub(super) fn was_any_cut_off(&self, span: &RangeInclusive<u64>) -> bool {
+        self.scenario.cluster.nodes().into_iter().any(|node| self.was_cut_off(node, span))
+    }
+
+    /// Returns whether any node was down, stalled or out of reach during a part of `span`.
+    pub(super) fn had_any_outage(&self, span: &RangeInclusive<u64>) -> bool {
+        let nodes = self.scenario.cluster.nodes();
+
+        nodes.iter().any(|node| nodes.iter().any(|other| self.was_out_of_reach(*node, *other, span)))
+    }
+
     /// Checks that a `delay` in cluster time can have passed during `span`. The error is by how many nanoseconds the
     /// span is too short.
     pub(super) fn check_elapsed(&self, span: RangeInclusive<u64>, delay: Duration) -> Result<(), u64> {

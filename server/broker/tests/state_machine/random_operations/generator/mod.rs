@@ -1,5 +1,6 @@
 //! Generates random operations that fit the state of the model.
 
+mod jobs;
 mod quotas;
 mod rules;
 
@@ -32,6 +33,8 @@ pub(super) struct Shape {
     has_rules: bool,
     /// Whether quotas are set among those operations.
     has_quotas: bool,
+    /// Whether full keys, waits and leases are among them.
+    has_jobs: bool,
 }
 
 impl Shape {
@@ -68,6 +71,7 @@ impl Shape {
             max_step_ms: [2, 3_000, 2_000_000][random.below(3) as usize],
             has_rules: random.once_in(2),
             has_quotas: !large && random.once_in(2),
+            has_jobs: !large && random.once_in(2),
         }
     }
 }
@@ -164,10 +168,12 @@ impl Generator<'_> {
                 expires_at,
                 stored: self.stored(from, sequence),
                 arrival: None,
+                unique_key: None,
             });
         }
         if self.shape.has_rules && self.random.once_in(2) {
             items.iter_mut().for_each(|item| item.arrival = self.arrival());
+            items.iter_mut().for_each(|item| item.unique_key = self.unique_key());
         }
         if self.random.once_in(4) {
             items.reverse();
@@ -176,7 +182,14 @@ impl Generator<'_> {
             // Add a duplicate item, and one beyond the tail, where a copy made by this same move may be stored.
             items.extend(items.first().copied());
             let next = self.sequences_of(from).last().map_or(1, |last| last + 1);
-            items.push(MoveItem { sequence: next, receive_count: 9, expires_at: 9, stored: None, arrival: None });
+            items.push(MoveItem {
+                sequence: next,
+                receive_count: 9,
+                expires_at: 9,
+                stored: None,
+                arrival: None,
+                unique_key: None,
+            });
         }
         use MoveMode::{DeadLetter, Expired, Redrive, Requeue, Return, Transfer};
         let modes = [Return, DeadLetter, Requeue, Redrive, Transfer, Expired];
@@ -207,6 +220,9 @@ impl Generator<'_> {
 
     /// Generates one operation, or a burst of them.
     pub(super) fn generate(&mut self, time: u64, into: &mut Vec<Option<Operation>>) {
+        if self.shape.has_rules && self.shape.has_jobs && self.random.once_in(3) {
+            return into.push(Some(self.job()));
+        }
         if self.shape.has_rules && self.random.once_in(3) {
             return self.generate_for_rules(into);
         }

@@ -2,6 +2,7 @@
 
 use kubemq_broker::{
     Arrival, Cause, Death, Dedup, Deferral, DeliveryOrder, Feature, KeyHash, Kind, Name, Operation, PublishOptions,
+    QueueKey, Unique,
 };
 
 use super::Generator;
@@ -19,7 +20,8 @@ impl Generator<'_> {
         let stored = self.model.channels.iter().filter(|it| Some(it.id) == id).flat_map(|it| &it.messages);
         let delayed = self.model.timers.iter().filter(|timer| Some(timer.channel) == id);
         let window_ms = self.random.below(3 * self.shape.max_step_ms);
-        PublishOptions {
+        let order = self.order();
+        let options = PublishOptions {
             max_messages: self
                 .random
                 .once_in(5)
@@ -28,19 +30,40 @@ impl Generator<'_> {
                 .random
                 .once_in(5)
                 .then(|| stored.map(|it| it.size).sum::<u64>() + size * self.random.below(4)),
+            max_messages_per_key: self.key_bound(id, order),
             dedup: self.random.once_in(3).then(|| Dedup { key: self.key(), window_ms }),
-            order: self.order(),
+            order,
             delay_key: self.random.once_in(6).then(|| self.key()),
             // What becomes of a time that has passed depends on the blocks of timers, which the model does not have.
             due_at: self.random.once_in(12).then(|| self.model.time + (1 << 50)),
             death: self.random.once_in(8).then(|| self.death()),
             record: None,
+            unique: self.unique_key().map(|key| Unique { key, is_checked: !self.random.once_in(5) }),
+        };
+        if !self.random.once_in(4) {
+            return options;
         }
+
+        // A rule may name one tag in all three settings.
+        let key = KeyHash([self.random.below(3), 0]);
+        PublishOptions {
+            dedup: options.dedup.map(|dedup| Dedup { key, ..dedup }),
+            delay_key: Some(key),
+            unique: options.unique.map(|unique| Unique { key, ..unique }),
+            ..options
+        }
+    }
+
+    /// Returns a unique key or none. Below their level, there is rarely one.
+    pub(super) fn unique_key(&mut self) -> Option<KeyHash> {
+        let once_in = if self.model.level < Feature::UniqueKeys.level() { 100 } else { 2 };
+        self.random.once_in(once_in).then(|| self.key())
     }
 
     fn order(&mut self) -> DeliveryOrder {
         match self.random.below(4) {
-            0 => DeliveryOrder::Key(self.random.next() as u32),
+            _ if self.shape.has_jobs && self.random.once_in(2) => self.keyed_order(),
+            0 => DeliveryOrder::Key(QueueKey::short(self.random.next() as u32)),
             1 => DeliveryOrder::Priority(1 + self.random.below(9) as u8),
             _ => DeliveryOrder::Arrival,
         }
@@ -82,6 +105,9 @@ impl Generator<'_> {
             _ if self.model.level < Feature::WorkControl.level() && self.random.once_in(3) => {
                 Operation::Raise { level: Feature::WorkControl.level() }
             }
+            _ if self.model.level < Feature::UniqueKeys.level() && self.random.once_in(8) => {
+                Operation::Raise { level: Feature::UniqueKeys.level() }
+            }
             0..3 => {
                 let channel = self.channel();
                 let sequences = self.sequences(channel);
@@ -91,7 +117,8 @@ impl Generator<'_> {
                 };
                 Operation::Defer { channel, items: sequences.iter().take(40).map(deferral).collect() }
             }
-            3..5 => Operation::Cancel { channel: self.name(), key: self.key() },
+            3 => Operation::Cancel { channel: self.name(), key: self.key() },
+            4 => Operation::Cancel { channel: self.name(), key: KeyHash([self.random.below(3), 0]) },
             5 if self.random.once_in(2) => self.end_delays(),
             5 => Operation::ForgetKeys,
             _ => {

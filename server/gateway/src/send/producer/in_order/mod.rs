@@ -8,7 +8,7 @@
 //! | The channel limit, or a channel that is a partition | All go to the same channel |
 //! | `maxMessages` | All have the same bound. Only the first may replace a delayed message, which needs no free space |
 //! | `maxBytes` | Each requires as much free space as the largest one up to it |
-//! | A quota | An [`Operation::InOrder`] precedes them |
+//! | A quota, `maxMessagesPerKey` | An [`Operation::InOrder`] precedes them |
 //!
 //! A later duplicate succeeds, but stores nothing.
 

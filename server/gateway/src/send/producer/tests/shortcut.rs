@@ -23,10 +23,11 @@ const MAX_MESSAGE_BYTES: usize = 2048;
 const TRACE_PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 /// The rules of the queues `ruled.0`, `ruled.1` and so on. The first [`RULES_WITHOUT_TAGS`] read no tag.
-fn rules() -> [Value; 10] {
+fn rules() -> [Value; 13] {
     [
         json!({"maxReceiveCount": 5, "deadLetterQueue": "dead"}),
         json!({"maxReceiveCount": 2000, "maxDelay": "1m"}),
+        json!({"uniqueBy": "metadata"}),
         json!({"maxMessages": 5, "maxBytes": 980, "maxAge": "5s"}),
         json!({"maxBytes": 980, "overflow": "drop_oldest"}),
         json!({"dedupBy": "message_id"}),
@@ -35,10 +36,12 @@ fn rules() -> [Value; 10] {
         json!({"orderBy": "tags.key"}),
         json!({"delayKey": "tags.key"}),
         json!({"deliverAt": "tags.other"}),
+        json!({"uniqueBy": "tags.key"}),
+        json!({"fairBy": "tags.key", "maxMessagesPerKey": 5}),
     ]
 }
 
-const RULES_WITHOUT_TAGS: usize = 5;
+const RULES_WITHOUT_TAGS: usize = 6;
 
 /// Returns the first value, or in one of `chances` cases any.
 fn mostly<T: Copy>(random: &Random, chances: u64, values: &[T]) -> T {

@@ -35,7 +35,9 @@ pub(crate) fn rejected(error: OperationError) -> KafkaError {
         OperationError::CatalogFull => {
             return ErrorCode::PolicyViolation.because("too many topics have a configuration, or the catalog is full");
         }
-        OperationError::Malformed | OperationError::NotStored | OperationError::QueueFull => ErrorCode::InvalidRequest,
+        OperationError::Malformed | OperationError::NotStored | OperationError::QueueFull | OperationError::KeyFull => {
+            ErrorCode::InvalidRequest
+        }
     };
     code.because(error.to_string())
 }

@@ -8,8 +8,9 @@
 //! `DeferredAck`.
 //!
 //! When the stream ends, all unsettled messages return to their queue. If it ends because the connection broke, that
-//! counts as a delivery, because the message may have crashed the client. Auto-acked messages are already gone from
-//! their queue, so they are sent before the stream ends, even during shutdown.
+//! counts as a delivery, because the message may have crashed the client. Only leases outlast such an end, and a shutdown.
+//! Auto-acked messages are already gone from their queue, so they are sent before the stream ends, even during shutdown.
+//! A shutdown also waits for settlements: see [`stopping`].
 //!
 //! A bridge puts two keys into the metadata of its Gets. With `x-uncounted`, which the response repeats, only a nack
 //! counts against the messages. With `x-consumer`, the stream also replaces earlier ones of that name.
@@ -17,6 +18,7 @@
 //! Once the caller's credentials have expired, every Get fails, and the stream ends when its transactions are closed.
 
 mod completions;
+mod stopping;
 
 use std::collections::VecDeque;
 use std::future::Future as _;
@@ -46,6 +48,7 @@ use kubemq_runtime::sync::mpsc;
 use kubemq_runtime::{Instant, OnFailure};
 
 use self::completions::Completions;
+use self::stopping::ended_or_stopping;
 use super::queues::check_empty;
 use super::settlement::{self, Settling, empty_response};
 use super::sizes::{DeferredAck, OversizeWatch};
@@ -100,6 +103,8 @@ where
         done: VecDeque::new(),
         oversize_watch: None,
         deferred_acks: VecDeque::new(),
+        has_polled: false,
+        stopping: Stop::new(),
         replaced: replaced.clone(),
         named: None,
     };
@@ -129,6 +134,7 @@ where
 {
     let mut end = None;
     let mut expiry_check = stream.session.credentials_expiry();
+    let mut stop_check = std::future::pending().boxed();
 
     loop {
         if let Some(ended) = stream.due_end(&mut end) {
@@ -144,12 +150,11 @@ where
 
         let response = tokio::select! {
             biased;
-            ended = sender.ended() => {
+            ended = ended_or_stopping(sender, &mut stop_check) => {
                 if ended != Ended::Stopped {
                     return Ok(ended);
                 }
-                stream.cancel_waiting_gets();
-                end = Some(Ok(Ended::Stopped));
+                stop_check = stream.continue_stopping(&mut end);
                 None
             },
             () = &mut expiry_check => {
@@ -219,8 +224,8 @@ struct Downstream {
     last_requeue: u64,
     /// Gets that have not started, each with the number of settlements that must be applied first.
     blocked: VecDeque<(u64, Get)>,
-    /// Gets that wait for messages. Dropping one releases its messages.
-    taking: FuturesUnordered<BoxFuture<'static, (Get, Result<Held, Error>)>>,
+    /// Gets that wait for messages. Dropping one releases its messages. One yields `None` if the stream is stopping.
+    taking: FuturesUnordered<BoxFuture<'static, (Get, Option<Taken>)>>,
     /// Gets whose messages are being auto-acked. Each yields whether the ack took effect.
     acking: FuturesUnordered<BoxFuture<'static, (Get, bool)>>,
     /// Completed Gets whose responses are not sent yet.
@@ -229,6 +234,10 @@ struct Downstream {
     oversize_watch: Option<OversizeWatch>,
     /// Responses whose messages are auto-acked unless the client rejects them as too large.
     deferred_acks: VecDeque<DeferredAck>,
+    /// Whether the client has sent a Get. Otherwise it may use the stream only to settle those of other streams.
+    has_polled: bool,
+    /// Raised when the stream delivers no more. Unlike the node's signal, it has no lock that all streams share.
+    stopping: Stop,
     /// Raised when the consumer has opened another stream under the same name.
     replaced: Stop,
     /// The last field, because the successor starts when it is dropped.
@@ -240,7 +249,11 @@ impl Drop for Downstream {
     /// released.
     fn drop(&mut self) {
         // If the node is shutting down or out of service, the end of the stream counts against no message.
-        if !self.session.caller.stop.is_raised() && !self.session.is_strict() {
+        let caller = &self.session.caller;
+        if caller.stop.is_raised() || caller.connection.is_lost() && !self.session.was_disconnected() {
+            self.transactions.keep_leases();
+        }
+        if !caller.stop.is_raised() && !self.session.is_strict() {
             self.release_unsettled();
         }
 
@@ -261,6 +274,9 @@ impl Drop for Downstream {
         drop(self.session.runtime().tasks.spawn("settle", OnFailure::Log, finish));
     }
 }
+
+/// The messages of a Get, or why it has failed.
+type Taken = Result<Held, Error>;
 
 /// A settlement in progress.
 enum PendingSettlement {
@@ -436,6 +452,7 @@ impl Downstream {
     }
 
     fn get(&mut self, request: QueuesDownstreamRequest, began: Instant) -> Option<Response> {
+        self.has_polled = true;
         let mut response = Response {
             transaction_id: id::uuid(&self.session.runtime().random),
             ref_request_id: request.request_id.clone(),
@@ -468,11 +485,12 @@ impl Downstream {
         }
 
         let wait_end = self.session.receiver().poll_wait_end(began, wanted.wait);
-        let is_late = wait_end.is_none();
+        let is_late = wait_end.is_none() && !self.stopping.is_raised();
         let wait_end = wait_end.unwrap_or(began);
         let fetch = self.client.response_limit.fetch(&consumer, wanted.max, wait_end);
 
         let auto_ack = request.auto_ack;
+        let consumer = if auto_ack || is_uncounted { consumer } else { consumer.leasing() };
         let after = self.submitted;
         let get = Get {
             consumer,
@@ -502,9 +520,10 @@ impl Downstream {
 
     fn begin(&mut self, mut get: Get) {
         let replacement = self.named.as_ref().map(NamedStream::replacement);
+        let stopping = self.stopping.clone();
         self.taking.push(Box::pin(async move {
-            let taken = get.take(replacement).await;
-            if taken.as_ref().is_ok_and(Held::is_settled) {
+            let taken = get.take_unless(&stopping, replacement).await;
+            if matches!(&taken, Some(Ok(held)) if held.is_settled()) {
                 get.consumer.session().finish_cut_wait(get.wait_end).await;
             }
             (get, taken)
@@ -513,7 +532,7 @@ impl Downstream {
 
     /// Releases the messages of a Get, which the client has not seen, and restarts it. A late one ends instead.
     fn restart(&mut self, mut get: Get) {
-        let late = get.held.take().filter(Held::is_late);
+        let late = get.held.take().filter(|held| held.is_late() && !self.stopping.is_raised());
         get.encoded = None;
         get.memory = MemoryReservation::default();
         get.bytes = 0;
@@ -545,7 +564,8 @@ impl Downstream {
     }
 
     /// Handles a Get that has its messages or has timed out.
-    fn on_taken(&mut self, mut get: Get, taken: Result<Held, Error>) {
+    fn on_taken(&mut self, mut get: Get, taken: Option<Result<Held, Error>>) {
+        let Some(taken) = taken else { return self.done.push_back(get) };
         let encode = |messages: StoredMessages<'_>| {
             stored::deliver_all(&get.response, messages.channel, messages.iter(), messages.response_bytes()).map(Some)
         };
@@ -601,6 +621,7 @@ impl Downstream {
             }
 
             let abandon = |mut held: Held| {
+                held.keep_leases();
                 let sequences: Vec<u64> = held.unsettled().collect();
                 (held.abandon(&sequences), held, sequences)
             };

@@ -1,15 +1,18 @@
 //! Tests of delivery by key and by priority, of backoffs, and of the choice of overflowing messages.
 
+mod jobs;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use kubemq_broker::DeliveryOrder::{Arrival, Key, Priority};
 use kubemq_broker::{
     BatchView, ChannelId, Deferral, DeliveryOrder, Feature, Kind, MoveItem, MoveMode, Name, Operation, PublishOptions,
-    Sequences, State,
+    QueueKey, Sequences, State,
 };
 use kubemq_runtime::Random;
 use parking_lot::Mutex;
@@ -25,11 +28,15 @@ const MESSAGE: &[u8] = b"ten bytes.";
 struct Fixture {
     core: Arc<Mutex<Core>>,
     queue: ChannelId,
-    now: u64,
+    clock: Arc<AtomicU64>,
 }
 
 fn name() -> Name {
     Name::new("q").unwrap()
+}
+
+fn key(number: u32) -> DeliveryOrder {
+    Key(QueueKey::new(number, 1))
 }
 
 fn sequences(reserved: Vec<Reserved>) -> Vec<u64> {
@@ -43,11 +50,18 @@ fn is_woken(poll: &Poll) -> bool {
 impl Fixture {
     fn new() -> Self {
         let core = Arc::new(Mutex::new(Core::new(State::default())));
-        let fixture = Self { core, queue: ChannelId::default(), now: MILLISECOND };
-        fixture.apply(Operation::Raise { level: Feature::Rules.level() });
+        let fixture = Self { core, queue: ChannelId::default(), clock: Arc::new(MILLISECOND.into()) };
+        let clock = Arc::clone(&fixture.clock);
+        fixture.core.lock().dispatch.wakeups.clock = Some(Box::new(move || clock.load(Ordering::Relaxed)));
+
+        fixture.apply(Operation::Raise { level: Feature::Jobs.level() });
         fixture.apply(Operation::Create { kind: Kind::Queue, channel: name() });
         let queue = fixture.core.lock().state.channel(Kind::Queue, "q").unwrap().id();
         Self { queue, ..fixture }
+    }
+
+    fn now(&self) -> u64 {
+        self.clock.load(Ordering::Relaxed)
     }
 
     fn apply(&self, operation: Operation) {
@@ -58,7 +72,7 @@ impl Fixture {
         let mut core = self.core.lock();
         let entry = core.state.entry() + 1;
         let batch = BatchView { origin: NODE, epoch: 1, number: entry, first_part: 1, operations };
-        let applied = core.state.apply(entry, self.now, &[batch]);
+        let applied = core.state.apply(entry, self.now(), &[batch]);
         core.process_effects(applied.effects);
     }
 
@@ -75,7 +89,7 @@ impl Fixture {
 
     fn poll(&self) -> Poll {
         let request = PollRequest { gateway: NODE, channel: "q".into(), max_bytes: u64::MAX };
-        Poll::new(Arc::clone(&self.core), request).opened_at(self.now)
+        Poll::new(Arc::clone(&self.core), request)
     }
 
     /// Polls without waiting.
@@ -100,13 +114,13 @@ impl Fixture {
 
     /// Gives one turn. Returns when the next one is due.
     fn turn(&self) -> Option<u64> {
-        self.core.lock().wake(self.now)
+        self.core.lock().wake(self.now())
     }
 
     /// Advances the clock, and gives all turns that are due.
-    fn advance(&mut self, millis: u64) {
-        self.now += millis * MILLISECOND;
-        while self.turn().is_some_and(|due| due <= self.now) {}
+    fn advance(&self, millis: u64) {
+        self.clock.fetch_add(millis * MILLISECOND, Ordering::Relaxed);
+        while self.turn().is_some_and(|due| due <= self.now()) {}
     }
 
     fn lead_again(&self) {
@@ -124,7 +138,14 @@ impl Fixture {
     }
 
     fn dead_letter(&self, sequences: impl IntoIterator<Item = u64>) {
-        let item = |sequence| MoveItem { sequence, receive_count: 0, expires_at: 0, stored: None, arrival: None };
+        let item = |sequence| MoveItem {
+            sequence,
+            receive_count: 0,
+            expires_at: 0,
+            stored: None,
+            arrival: None,
+            unique_key: None,
+        };
         let items = sequences.into_iter().map(item).collect();
         self.apply(Operation::Move { from: self.queue, to: (Kind::Queue, name()), mode: MoveMode::DeadLetter, items });
     }
@@ -133,7 +154,7 @@ impl Fixture {
 #[test]
 fn a_key_waits_for_its_oldest_message_and_others_go_on() {
     let fixture = Fixture::new();
-    fixture.publish([Key(1), Key(1), Arrival, Key(2), Key(1), Key(1)]);
+    fixture.publish([key(1), key(1), Arrival, key(2), key(1), key(1)]);
     assert_eq!(fixture.take(10), [1, 3, 4]);
     fixture.fail(1, 0);
     assert_eq!(fixture.take(10), [1], "a failed message stays the head of its key");
@@ -150,7 +171,7 @@ fn a_key_waits_for_its_oldest_message_and_others_go_on() {
 #[test]
 fn a_message_claimed_at_a_new_leader_blocks_its_key() {
     let fixture = Fixture::new();
-    fixture.publish([Key(1), Key(1), Key(2)]);
+    fixture.publish([key(1), key(1), key(2)]);
     fixture.lead_again();
     fixture.core.lock().claim(2, fixture.queue, [1]);
     assert_eq!(fixture.take(10), [3]);
@@ -161,7 +182,7 @@ fn a_message_claimed_at_a_new_leader_blocks_its_key() {
 #[test]
 fn the_key_of_a_dead_letter_is_dormant() {
     let fixture = Fixture::new();
-    fixture.publish([Key(1), Key(1), Key(1)]);
+    fixture.publish([key(1), key(1), key(1)]);
     fixture.dead_letter([1, 2]);
     assert_eq!(fixture.take(10), [3, 4, 5]);
 }
@@ -170,9 +191,9 @@ fn the_key_of_a_dead_letter_is_dormant() {
 fn a_poll_without_a_wait_gets_past_a_blocked_key_with_a_backlog_of_several_turns() {
     let fixture = Fixture::new();
     let backlog = 2 * MAX_SKIPPED_PER_TURN + 10;
-    fixture.publish([Key(1)]);
+    fixture.publish([key(1)]);
     assert_eq!(fixture.take(1), [1]);
-    fixture.publish(std::iter::repeat_n(Key(1), backlog).chain([Key(2)]));
+    fixture.publish(std::iter::repeat_n(key(1), backlog).chain([key(2)]));
     let mut first = fixture.poll();
     let mut second = fixture.poll();
     assert!(first.next(1).is_empty() && second.next(1).is_empty());
@@ -187,7 +208,7 @@ fn a_poll_without_a_wait_gets_past_a_blocked_key_with_a_backlog_of_several_turns
     assert_eq!(sequences(first.next(1)), [backlog as u64 + 2]);
     assert!(is_woken(&second) && !second.has_more(), "a poll that gets nothing learns that the scan has ended");
     drop(second);
-    fixture.publish([Key(3)]);
+    fixture.publish([key(3)]);
     assert_eq!(fixture.take(10), [backlog as u64 + 3], "the backlog is not scanned again");
     assert_eq!(fixture.turn(), None);
 }
@@ -204,7 +225,7 @@ fn nothing_is_delivered_until_a_long_backlog_is_scanned_for_priorities() {
 
 #[test]
 fn a_waiting_poll_gets_a_message_when_its_backoff_ends() {
-    let mut fixture = Fixture::new();
+    let fixture = Fixture::new();
     fixture.publish([Arrival, Arrival]);
     assert_eq!(fixture.take(2), [1, 2]);
     let mut poll = fixture.poll();
@@ -213,9 +234,9 @@ fn a_waiting_poll_gets_a_message_when_its_backoff_ends() {
     for (sequence, delay_ms) in [(1, 900), (2, 300)] {
         fixture.fail(sequence, delay_ms);
         assert!(signal.notified().now_or_never().is_some(), "the timer learns of the earlier turn");
-        assert_eq!(fixture.turn(), Some(fixture.now + delay_ms * MILLISECOND));
+        assert_eq!(fixture.turn(), Some(fixture.now() + delay_ms * MILLISECOND));
     }
-    assert!(fixture.core.lock().visible("q", 0, 10, fixture.now).0.is_empty(), "a peek skips them");
+    assert!(fixture.core.lock().visible("q", 0, 10, fixture.now()).0.is_empty(), "a peek skips them");
     fixture.advance(299);
     assert!(!is_woken(&poll));
     fixture.advance(1);
@@ -224,12 +245,12 @@ fn a_waiting_poll_gets_a_message_when_its_backoff_ends() {
 
 #[test]
 fn a_poll_without_a_wait_gets_a_message_whose_backoff_ended_while_the_log_was_idle() {
-    let mut fixture = Fixture::new();
+    let fixture = Fixture::new();
     fixture.publish([Arrival]);
     assert_eq!(fixture.take(1), [1]);
     fixture.fail(1, 100);
     // No poll has seen the backoff, so no turn is due.
-    fixture.now += 100 * MILLISECOND;
+    fixture.clock.fetch_add(100 * MILLISECOND, Ordering::Relaxed);
     assert_eq!(fixture.take(1), [1]);
 }
 
@@ -239,7 +260,7 @@ fn a_new_leader_forgets_the_time_that_it_estimated_before() {
     fixture.publish([Arrival]);
     assert_eq!(fixture.take(1), [1]);
     fixture.fail(1, 100);
-    fixture.core.lock().wake(fixture.now + 3_600_000 * MILLISECOND);
+    fixture.core.lock().wake(fixture.now() + 3_600_000 * MILLISECOND);
     fixture.lead_again();
     assert!(fixture.take(1).is_empty());
 }
@@ -249,7 +270,7 @@ fn overflow_takes_the_oldest_messages_except_dead_letters_and_those_in_flight() 
     let fixture = Fixture::new();
     fixture.publish([Arrival]);
     fixture.dead_letter([1]);
-    fixture.publish([Arrival, Key(1), Priority(9), Arrival, Arrival]);
+    fixture.publish([Arrival, key(1), Priority(9), Arrival, Arrival]);
     assert_eq!(fixture.take(1), [5]);
     assert_eq!(fixture.overflow(6, 60, 0), (vec![], None));
     assert_eq!(fixture.overflow(3, u64::MAX, 0), (vec![3, 4, 6], None));
@@ -298,7 +319,7 @@ fn ready(messages: &BTreeMap<u64, Modeled>, now: u64) -> Vec<u64> {
 fn every_poll_gets_exactly_the_messages_that_are_ready() {
     for seed in 0..300 {
         let random = Random::from_seed(seed);
-        let mut fixture = Fixture::new();
+        let fixture = Fixture::new();
         let mut messages = BTreeMap::<u64, Modeled>::new();
         let mut next = 1;
         for step in 0..200 {
@@ -306,7 +327,7 @@ fn every_poll_gets_exactly_the_messages_that_are_ready() {
             let held = chosen.filter(|sequence| messages[sequence].is_held);
             match (random.below(12), chosen, held) {
                 (0..3, ..) => {
-                    let orders = [Arrival, Key(1), Key(1), Key(2), Priority(1), Priority(9)];
+                    let orders = [Arrival, key(1), key(1), key(2), Priority(1), Priority(9)];
                     let order = orders[random.below(1 + seed % 6) as usize];
                     fixture.publish([order]);
                     messages.insert(next, Modeled { order, is_held: false, not_before: 0 });
@@ -321,13 +342,13 @@ fn every_poll_gets_exactly_the_messages_that_are_ready() {
                     let message = messages.get_mut(&sequence).unwrap();
                     fixture.fail(sequence, delay_ms);
                     message.is_held = false;
-                    message.not_before = fixture.now + delay_ms * MILLISECOND;
+                    message.not_before = fixture.now() + delay_ms * MILLISECOND;
                 }
                 (9, ..) if random.below(4) == 0 => fixture.lead_again(),
                 (9, ..) => fixture.advance(random.below(15)),
                 _ => {
                     let want = 1 + random.below(3) as usize;
-                    let mut expected = ready(&messages, fixture.now);
+                    let mut expected = ready(&messages, fixture.now());
                     expected.truncate(want);
                     assert_eq!(fixture.take(want), expected, "seed {seed}, step {step}");
                     expected.iter().for_each(|sequence| messages.get_mut(sequence).unwrap().is_held = true);
@@ -343,7 +364,7 @@ fn every_poll_gets_exactly_the_messages_that_are_ready() {
 fn holder_of_a_key_claims_its_successors_and_no_other_consumer_gets_them() {
     let fixture = Fixture::new();
     let successors = |held: &[u64], max: usize| sequences(fixture.core.lock().successors("q", held, max));
-    fixture.publish([Key(1), Key(2), Key(1), Key(2), Key(1), Key(1)]);
+    fixture.publish([key(1), key(2), key(1), key(2), key(1), key(1)]);
     assert!(successors(&[1], 9).is_empty(), "it is not in flight");
 
     assert_eq!(fixture.take(9), [1, 2]);

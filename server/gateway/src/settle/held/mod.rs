@@ -1,5 +1,7 @@
 //! Unacknowledged messages that a consumer holds, and how they are settled.
 
+mod leased;
+
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,10 +10,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kubemq_broker::limits::MAX_MOVE_ITEMS;
-use kubemq_broker::{ChannelId, Deferral, DropReason, Kind, MoveItem, MoveMode, Operation, Sequences, Step, Stored};
+use kubemq_broker::{
+    ChannelId, Deferral, DropReason, JobOperation, Kind, MoveItem, MoveMode, Operation, Sequences, Step, Stored,
+    WaitScope,
+};
 use kubemq_formats::Dequeued;
 use kubemq_maintenance::move_operations;
-use kubemq_policy::access::Action;
 use kubemq_policy::rules::{Backoff, Settings};
 use kubemq_replica::response_budget::MemoryReservation;
 use kubemq_replica::{Submitted, Unavailable, WallClock};
@@ -19,39 +23,17 @@ use kubemq_runtime::Instant;
 use kubemq_status::clients::{ChannelUse, InFlightGauge};
 
 use super::holders::HolderRegistration;
-use super::{Settlements, Settler};
+use super::leases::HeldLease;
+use super::{Destination, Settlements};
+use crate::Caller;
 use crate::delivery::{Delivery, decode_all};
 use crate::send::arrival::{Requeued, Verdict, millis};
 use crate::traces::{HeldSpans, Tracer};
 use crate::unsettled::{Policies, Unsettled, UnsettledMessages};
-use crate::{Caller, Error};
 
 /// A backoff ends at most this long after its message has expired, by when it has expired on every node's clock. A
 /// waiting poll then removes the message, which unblocks the later messages of its key.
 const EXPIRED_BACKOFF: Duration = Duration::from_secs(1);
-
-/// A queue that the caller is allowed to move messages to.
-#[derive(Clone, Copy, Debug)]
-pub struct Destination<'a>(&'a str);
-
-impl Settler<'_> {
-    /// Authorizes `client` to move messages to `queue` with [`Held::requeue`].
-    ///
-    /// # Errors
-    ///
-    /// If it may not write to the queue.
-    pub fn destination<'a>(self, client: &str, queue: &'a str) -> Result<Destination<'a>, Error> {
-        self.session.check(client, Kind::Queue, queue, Action::Send).map(|()| Destination(queue))
-    }
-}
-
-impl<'a> Destination<'a> {
-    /// Returns the name of the queue.
-    #[must_use]
-    pub fn name(self) -> &'a str {
-        self.0
-    }
-}
 
 /// The deliveries of one transaction. Dropping it releases the unsettled messages: they keep their sequences, and the
 /// delivery is not counted.
@@ -78,6 +60,7 @@ pub struct Held {
     in_flight: InFlightGauge,
     spans: HeldSpans,
     holder: Option<HolderRegistration>,
+    lease: Option<HeldLease>,
 }
 
 impl fmt::Debug for Held {
@@ -104,6 +87,7 @@ impl Held {
             in_flight: InFlightGauge::default(),
             spans: HeldSpans::default(),
             holder: None,
+            lease: None,
         }
     }
 
@@ -117,6 +101,12 @@ impl Held {
     pub fn register_holder(&mut self, caller: &Caller, client: &str) {
         let register = |queue| self.service.register_holder(caller, client, queue, self.unsettled().collect());
         self.holder = self.channel_id.map(register);
+    }
+
+    /// Records that the consumer has asked for more time, so that it is not reported as stuck. The caller must take the
+    /// messages back when that time is over.
+    pub fn mark_extended(&mut self) {
+        self.in_flight.mark_extended();
     }
 
     /// Makes a nack the only failed delivery: neither a close, a broken connection nor `processingTimeout` counts.
@@ -162,6 +152,14 @@ impl Held {
     #[must_use]
     pub fn is_paused(&self) -> bool {
         self.channel_id.is_some_and(|queue| self.service.0.shared_state.is_paused(queue))
+    }
+
+    /// Returns the unsettled messages whose keys are paused.
+    #[must_use]
+    pub fn of_paused_keys(&self) -> Vec<u64> {
+        let Some(queue) = self.channel_id else { return Vec::new() };
+
+        self.service.0.shared_state.queues().of_paused_keys(queue, self.unsettled())
     }
 
     /// Returns whether it has messages of a queue that was deleted. A later queue of that name reuses their sequences.
@@ -338,7 +336,8 @@ impl Held {
     }
 
     /// Rejects the messages, which counts as a delivery. Depending on its policy and the queue's rules, each is
-    /// dead-lettered, discarded or stored again at the tail. With a key or a backoff, it keeps its position instead.
+    /// dead-lettered, discarded or stored again at the tail. With an ordering key, a backoff or a lease, it keeps its
+    /// position instead.
     pub fn nack(&mut self, sequences: &[u64]) -> Submitted {
         let settled = self.settle(sequences);
         let Some(channel) = self.channel_id else {
@@ -350,14 +349,15 @@ impl Held {
         self.spans.settle(sequences, "nack");
 
         let backoff = self.backoff(settings.as_deref());
+        let keep_positions = backoff.is_some() || self.is_leased();
         let (deferred, returned): (Vec<Unsettled>, Vec<Unsettled>) =
-            retry.into_iter().partition(|message| backoff.is_some() || self.policies.of(message).has_key);
+            retry.into_iter().partition(|message| keep_positions || self.policies.of(message).has_key);
         let items: Vec<MoveItem> = returned.iter().map(to_tail).collect();
         returned.into_iter().for_each(|message| self.moving.insert(message));
 
         let mut operations = move_operations(channel, &self.channel, MoveMode::Return, &items);
         operations.extend(final_operations);
-        self.service.submit_failures(channel, self.deferrals(channel, &deferred, backoff), operations)
+        self.submit_and_release(channel, self.deferrals(channel, &deferred, backoff), operations)
     }
 
     /// Counts a failed delivery, as when the consumer's connection broke. The messages keep their positions and are
@@ -374,8 +374,9 @@ impl Held {
         self.update_holder();
 
         let failures = match self.backoff(settings.as_deref()) {
-            Some(backoff) => self.deferrals(channel, &retry, Some(backoff)),
-            None => {
+            // A deferral is not counted again if the end of the lease has counted it.
+            backoff if backoff.is_some() || self.is_leased() => self.deferrals(channel, &retry, backoff),
+            _ => {
                 let pieces = retry.iter().map(|message| message.sequence).collect::<Sequences>().split().into_iter();
                 let fail = |sequences: Sequences| {
                     (Operation::FailDelivery { channel, sequences: sequences.clone() }, sequences)
@@ -383,18 +384,59 @@ impl Held {
                 pieces.filter(|sequences| !sequences.is_empty()).map(fail).collect()
             }
         };
-        self.service.submit_failures(channel, failures, final_operations)
+        self.submit_and_release(channel, failures, final_operations)
+    }
+
+    /// Makes the messages, their keys or their queue wait. They keep their positions, and the delivery is not counted.
+    /// Needs level 9.
+    pub fn postpone(&mut self, sequences: &[u64], scope: WaitScope, delay: Duration) -> Submitted {
+        self.spans.settle(sequences, "postpone");
+        let settled: Sequences = self.settle(sequences).iter().map(|message| message.sequence).collect();
+        let Some(channel) = self.channel_id.filter(|_| !settled.is_empty()) else {
+            return self.service.0.proposer.submit(Vec::new());
+        };
+
+        self.update_holder();
+        let postpone = JobOperation::Postpone { sequences: settled.clone(), scope, delay_ms: millis(delay) };
+        self.submit_and_release(channel, vec![(postpone.on(channel), settled)], Vec::new())
+    }
+
+    /// Submits `returns`, each of which leaves its sequences in the queue, and then `others`. Releases those messages with
+    /// their commit.
+    fn submit_and_release(
+        &self,
+        channel: ChannelId,
+        returns: Vec<(Operation, Sequences)>,
+        others: Vec<Bytes>,
+    ) -> Submitted {
+        let Some(lease) = &self.lease else { return self.service.submit_failures(channel, returns, others) };
+
+        let with_ends =
+            returns.into_iter().flat_map(|(operation, sequences)| [operation, lease.end(channel, sequences)]);
+        self.service.0.proposer.submit(with_ends.map(|operation| operation.to_bytes()).chain(others).collect())
+    }
+
+    /// Makes messages ready again, without counting their delivery.
+    fn make_ready(&self, channel: ChannelId, sequences: Sequences) {
+        if !self.is_leased() {
+            self.service.release(channel, sequences.iter());
+        }
+
+        // A lease that was not confirmed may have begun all the same.
+        if let Some(lease) = &self.lease {
+            self.service.0.proposer.submit(vec![lease.end(channel, sequences).to_bytes()]).forget();
+        }
     }
 
     /// Releases the messages, as dropping does for all of them.
     pub fn release(&mut self, sequences: &[u64]) {
-        let released: Vec<u64> = self.unsettled.take(sequences).iter().map(|message| message.sequence).collect();
+        let released: Sequences = self.unsettled.take(sequences).iter().map(|message| message.sequence).collect();
         self.in_flight.set(self.unsettled.len());
         if let Some(channel) = self.channel_id
             && !released.is_empty()
         {
             self.update_holder();
-            self.service.release(channel, released.into_iter());
+            self.make_ready(channel, released);
         }
     }
 
@@ -491,8 +533,13 @@ impl Held {
         (retry, operations)
     }
 
-    /// Moves the messages to the queue `to` as new messages. It may be the queue that they came from.
+    /// Moves the messages to the queue `to` as new messages. It may be the queue that they came from. A reserved name
+    /// [postpones](Self::postpone) them instead.
     pub fn requeue(&mut self, sequences: &[u64], to: Destination<'_>) -> Submitted {
+        if let Some((scope, delay)) = to.wait {
+            return self.postpone(sequences, scope, delay);
+        }
+
         self.spans.settle(sequences, "requeue");
         let settled = self.settle(sequences);
         let Some(channel) = self.channel_id else {
@@ -506,7 +553,7 @@ impl Held {
         };
         let messages = settled.iter().map(requeued).collect();
         settled.into_iter().for_each(|message| self.moving.insert(message));
-        self.service.0.arrivals.requeue(channel, messages, to.0)
+        self.service.0.arrivals.requeue(channel, messages, to.queue)
     }
 
     /// Marks messages as unsettled again after the state machine rejected their move.
@@ -517,9 +564,12 @@ impl Held {
         self.service.0.shared_state.read(|state| {
             let channel = state.channel_by_id(channel);
             restored.retain(|message| channel.is_some_and(|channel| channel.is_unsettled(message.sequence)));
+            restored.retain(|message| !self.is_leased() || self.has_lease(state, message.sequence));
         });
 
-        self.service.claim(channel, restored.iter().map(|message| message.sequence));
+        if !self.is_leased() {
+            self.service.claim(channel, restored.iter().map(|message| message.sequence));
+        }
 
         restored.into_iter().for_each(|message| self.unsettled.insert(message));
         self.in_flight.set(self.unsettled.len());
@@ -534,7 +584,7 @@ impl Held {
         );
         self.in_flight.set(self.unsettled.len());
 
-        if let Some(channel) = self.channel_id {
+        if let Some(channel) = self.channel_id.filter(|_| !self.is_leased()) {
             self.service.mark_settling(channel, settled.iter().map(|message| message.sequence));
         }
         settled
@@ -547,7 +597,7 @@ impl Drop for Held {
         if let Some(channel) = self.channel_id
             && !self.unsettled.is_empty()
         {
-            self.service.release(channel, self.unsettled.sequences());
+            self.make_ready(channel, self.unsettled.sequences().collect());
         }
     }
 }
@@ -555,7 +605,7 @@ impl Drop for Held {
 /// Returns the item that stores a message again at the tail of its queue.
 fn to_tail(message: &Unsettled) -> MoveItem {
     let Unsettled { sequence, receive_count, expires_at, stored, .. } = *message;
-    MoveItem { sequence, receive_count, expires_at, stored: Some(stored), arrival: None }
+    MoveItem { sequence, receive_count, expires_at, stored: Some(stored), arrival: None, unique_key: None }
 }
 
 /// Splits `sequences` into operations that each stay within the size limit.

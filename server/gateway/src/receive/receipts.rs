@@ -1,0 +1,169 @@
+//! What happens to a lease apart from the stream that got it: any node extends or settles it by its receipt, and the
+//! leader fails its delivery when it is overdue.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use kubemq_broker::{Kind, LeaseGuard, MoveMode, Operation, OperationError, Outcome, Sequences, State, Step};
+use kubemq_policy::access::Action;
+use kubemq_replica::Submitted;
+use kubemq_replica::dispatch::Reserved;
+
+use super::{QueueReader, Receiver};
+use crate::send::{DeadLetter, Origin};
+use crate::settle::LeaseReceipt;
+use crate::settle::leases::LEASE_CHECK_INTERVAL;
+use crate::{Delivery, Error, Gateway};
+
+/// How long a new leader ends no lease, so that the extensions which waited for it come first.
+const TAKEOVER_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The max number of one queue's overdue leases that the leader ends at once.
+const MAX_ENDED_AT_ONCE: usize = 1024;
+/// How many bytes of a worker's error become the reason of a dead letter.
+pub const MAX_REASON_BYTES: usize = 1024;
+
+/// What a worker does with its receipt.
+#[derive(Clone, Copy, Debug)]
+pub enum LeaseAction<'a> {
+    /// Starts the duration of the lease again.
+    Extend,
+    /// Removes the message.
+    Ack,
+    /// Counts a failed delivery. If that makes the message a dead letter, this error is its reason, unless it is empty.
+    Nack(&'a str),
+}
+
+impl Receiver<'_> {
+    /// Acts on a lease for `client`. Returns whether it was still held; otherwise nothing was done.
+    ///
+    /// # Errors
+    ///
+    /// If the client may not read the receipt's queue, or the change may not have been committed.
+    pub async fn use_receipt(
+        self,
+        client: &str,
+        receipt: LeaseReceipt,
+        action: LeaseAction<'_>,
+    ) -> Result<bool, Error> {
+        let gateway = &self.session.gateway;
+        let look_up = |state: &State| {
+            let queue = state.channel_by_id(receipt.queue).filter(|queue| queue.kind() == Kind::Queue)?;
+            let lease = queue.jobs().lease(receipt.sequence).filter(|lease| lease.token == receipt.token);
+            Some((queue.name().to_string(), lease.is_some()))
+        };
+
+        // This node may not have applied the lease yet.
+        let found = match gateway.state().read_local(look_up) {
+            held @ Some((_, true)) => held,
+            _ => gateway.state().read(look_up).await?,
+        };
+        let Some((queue, is_held)) = found else { return Ok(false) };
+        self.session.check(client, Kind::Queue, &queue, Action::Read)?;
+        if !is_held {
+            return Ok(false);
+        }
+
+        let sequences = Sequences::one(receipt.sequence);
+        let operations = match action {
+            LeaseAction::Extend => {
+                // Without its rule, a lease runs out.
+                let duration = self.reader().rules.resolve(Kind::Queue, &queue).and_then(|settings| settings.lease);
+                let Some(duration) = duration else { return Ok(true) };
+                vec![gateway.settlements().extension(&queue, sequences, receipt.token, duration).on(receipt.queue)]
+            }
+            LeaseAction::Ack => {
+                vec![receipt.end(LeaseGuard::Held), Operation::Ack { channel: receipt.queue, sequences }]
+            }
+            LeaseAction::Nack(error) => self.nack(&queue, receipt, error).await?,
+        };
+
+        gateway.leadership().available().await?;
+        let outcomes = gateway.proposer().submit(vec![chain(operations).to_bytes()]).await?;
+        match outcomes[..] {
+            [Outcome::Rejected(OperationError::Conflict)] => Ok(false),
+            _ => Error::first_of(&outcomes).map_or(Ok(true), Err),
+        }
+    }
+
+    /// Returns the operations that end a lease as a failed delivery.
+    async fn nack(self, queue: &str, receipt: LeaseReceipt, error: &str) -> Result<Vec<Operation>, Error> {
+        let reader = self.reader();
+        let end = receipt.end(LeaseGuard::Held);
+        let Some(message) = reader.messages.index().message(receipt.queue, receipt.sequence).await? else {
+            return Ok(vec![end]);
+        };
+        let Some(delivery) = reader.read_message(queue, &message, false).await? else { return Ok(vec![end]) };
+
+        let failure = reader.settlements.failure_of(receipt.queue, queue, &delivery);
+        if let [Operation::Move { mode: MoveMode::DeadLetter, to: (_, to), .. }] = &failure[..]
+            && let Some(publish) = self.dead_letter_with_reason(queue, &delivery, to.as_str(), error)
+        {
+            let sequences = Sequences::one(receipt.sequence);
+            return Ok(vec![end, publish, Operation::Ack { channel: receipt.queue, sequences }]);
+        }
+
+        Ok([end].into_iter().chain(failure).collect())
+    }
+
+    /// Returns the publish of a dead letter that carries `reason` in its tags, as that of a binding does. The state has
+    /// no room for a text. Returns `None` if there is no reason, or the message cannot be stored again.
+    fn dead_letter_with_reason(self, queue: &str, delivery: &Delivery, to: &str, reason: &str) -> Option<Operation> {
+        let reason = reason.get(..reason.floor_char_boundary(MAX_REASON_BYTES)).filter(|reason| !reason.is_empty())?;
+        let origin = Origin { kind: Some(Kind::Queue), channel: queue.to_owned(), ..Origin::default() };
+        let record = DeadLetter { reason: reason.to_owned(), attempts: Some(delivery.receive_count), origin };
+
+        let mut message = delivery.as_sent(Kind::Queue, queue)?;
+        to.clone_into(&mut message.message.channel);
+        self.session.sender().prepare_dead_letter(message, &record)
+    }
+}
+
+impl Gateway {
+    /// Renews the leases of this node's streams, and as the leader ends the overdue ones, until the node stops.
+    pub async fn keep_leases(self) {
+        tokio::join!(self.settlements().renew_leases(), self.queue_reader().end_overdue_leases());
+    }
+}
+
+impl QueueReader {
+    async fn end_overdue_leases(&self) {
+        loop {
+            self.leadership.wait_until_leader().await;
+            let losses = self.leadership.losses();
+            self.clock.sleep(self.time.stretch(TAKEOVER_GRACE_PERIOD)).await;
+
+            while self.leadership.is_leader() && self.leadership.losses() == losses {
+                let overdue = self.shared_state.queues().overdue_leases(self.time.now().0, MAX_ENDED_AT_ONCE);
+
+                let mut ends = Vec::new();
+                for (message, lease) in overdue {
+                    ends.extend(self.end_overdue(&message, lease.token).await);
+                }
+
+                // Whatever has failed is found again.
+                let ended = join_all(ends).await.into_iter().filter(Result::is_ok).count();
+                if ended < MAX_ENDED_AT_ONCE {
+                    self.clock.sleep(LEASE_CHECK_INTERVAL).await;
+                }
+            }
+        }
+    }
+
+    /// Counts the delivery of an overdue lease as failed. Returns `None` if its message cannot be read now.
+    async fn end_overdue(&self, message: &Reserved, token: u64) -> Option<Submitted> {
+        let Reserved { channel, sequence, .. } = *message;
+        let queue = self.shared_state.read(|state| Some(state.channel_by_id(channel)?.name().to_string()))?;
+        let delivery = self.read_message(&queue, message, false).await.ok()?;
+
+        let mut operations = vec![LeaseReceipt { queue: channel, sequence, token }.end(LeaseGuard::Overdue)];
+        if let Some(delivery) = delivery {
+            operations.extend(self.settlements.failure_of(channel, &queue, &delivery));
+        }
+        Some(self.settlements.end_overdue_lease(&queue, &chain(operations)))
+    }
+}
+
+/// Joins operations, so that each runs only if those before it have succeeded.
+fn chain(operations: Vec<Operation>) -> Operation {
+    Operation::Chain { steps: operations.into_iter().map(Step::Run).collect() }
+}

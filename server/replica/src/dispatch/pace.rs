@@ -1,0 +1,92 @@
+//! The rules `maxDeliveryRate` and `maxDeliveryRatePerKey`: deliveries are spaced evenly, so an idle queue saves up no
+//! burst.
+
+use std::collections::VecDeque;
+
+use kubemq_broker::QueueKey;
+use kubemq_policy::rules::{DeliveryLimits, Rate};
+use kubemq_runtime::FixedHashMap;
+
+/// A delivery that is late by up to this many nanoseconds does not move the following ones. Timers are not exact, and a
+/// high rate needs several deliveries for each tick.
+const MAX_CATCH_UP: u64 = 10_000_000;
+
+/// Returns the time between two deliveries. It allows for catching up, so that no period has more than the rate's count.
+fn interval(rate: Rate) -> u64 {
+    let period = u64::try_from(rate.period.as_nanos()).unwrap_or(u64::MAX);
+
+    period.saturating_add(MAX_CATCH_UP).div_ceil(rate.count)
+}
+
+/// When a queue and its keys had their last deliveries. The times are those of the schedule, not the actual ones.
+#[derive(Default)]
+pub(super) struct Pace {
+    last: Option<u64>,
+    last_by_key: FixedHashMap<QueueKey, u64>,
+    /// The entries of `last_by_key` in the order in which they were written, including those replaced since.
+    written: VecDeque<(u64, QueueKey)>,
+    /// From this time on, nothing here delays a delivery.
+    pub(super) obsolete_at: u64,
+}
+
+/// The rates of one queue at one moment.
+#[derive(Clone, Copy)]
+pub(super) struct Rates {
+    pub(super) limits: DeliveryLimits,
+    /// When this leader took the queue over. The previous one may have delivered any key until then.
+    pub(super) taken_over_at: Option<u64>,
+    pub(super) now: u64,
+}
+
+impl Rates {
+    /// Returns the earliest time of the queue's next delivery.
+    pub(super) fn queue_ready_at(self, pace: Option<&Pace>) -> u64 {
+        self.limits.rate.map_or(0, |rate| self.ready_at(rate, pace.and_then(|pace| pace.last)))
+    }
+
+    /// Returns the earliest time of a key's next delivery.
+    pub(super) fn key_ready_at(self, pace: Option<&Pace>, key: QueueKey) -> u64 {
+        let last = || pace?.last_by_key.get(&key).copied();
+
+        self.limits.rate_per_key.map_or(0, |rate| self.ready_at(rate, last()))
+    }
+
+    fn ready_at(self, rate: Rate, last: Option<u64>) -> u64 {
+        last.max(self.taken_over_at).map_or(0, |last| last.saturating_add(interval(rate)))
+    }
+
+    /// Counts a delivery, for which the queue and its key must be ready.
+    pub(super) fn record(self, pace: &mut Option<Box<Pace>>, key: Option<QueueKey>) {
+        let earliest = self.now.saturating_sub(MAX_CATCH_UP);
+
+        if let Some(rate) = self.limits.rate {
+            let time = self.queue_ready_at(pace.as_deref()).max(earliest);
+            debug_assert!(time <= self.now, "a delivery exceeds the rate of its queue");
+
+            let pace = pace.get_or_insert_default();
+            pace.last = Some(time);
+            pace.obsolete_at = pace.obsolete_at.max(time + interval(rate) + MAX_CATCH_UP);
+        }
+
+        if let Some((rate, key)) = self.limits.rate_per_key.zip(key) {
+            let time = self.key_ready_at(pace.as_deref(), key).max(earliest);
+            debug_assert!(time <= self.now, "a delivery exceeds the rate of its key");
+
+            let pace = pace.get_or_insert_default();
+            pace.forget_keys_before(earliest.saturating_sub(interval(rate)));
+            pace.last_by_key.insert(key, time);
+            pace.written.push_back((time, key));
+            pace.obsolete_at = pace.obsolete_at.max(time + interval(rate) + MAX_CATCH_UP);
+        }
+    }
+}
+
+impl Pace {
+    fn forget_keys_before(&mut self, time: u64) {
+        while let Some((last, key)) = self.written.pop_front_if(|(last, _)| *last < time) {
+            if self.last_by_key.get(&key) == Some(&last) {
+                self.last_by_key.remove(&key);
+            }
+        }
+    }
+}

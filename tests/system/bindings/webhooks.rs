@@ -1,0 +1,239 @@
+//! Guarantee: a tenant whose server asks for a wait, or that has a long backlog, holds up no other tenant's webhooks.
+#![expect(clippy::disallowed_types, reason = "the service runs outside the broker and uses real sockets")]
+
+use std::io;
+use std::sync::Arc;
+
+use kubemq_proto::kubemq::QueueMessage;
+use kubemq_runtime::OnFailure;
+use kubemq_runtime::task::AbortOnDrop;
+use kubemq_tests::api::Api;
+use kubemq_tests::client::message;
+use kubemq_tests::process::free_port;
+use kubemq_tests::wait::{WAIT_TIMEOUT, runtime};
+use kubemq_tests::{Client, Server, wait_until};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
+
+use super::{BindingsFile, bind, endpoint, wait_for_bodies};
+
+/// An HTTP service that asks for a wait after the body `limited`, never responds to `slow`, and accepts any other.
+struct Service {
+    port: u16,
+    bodies: Arc<Mutex<Vec<String>>>,
+    _accepting: AbortOnDrop<()>,
+}
+
+impl Service {
+    fn start() -> Self {
+        let (socket, port) = free_port();
+        let listener = socket.listen(64).unwrap();
+        let bodies = Arc::default();
+
+        let received = Arc::clone(&bodies);
+        let accepting = runtime().tasks.spawn("service", OnFailure::Log, async move {
+            let mut unanswered = Vec::new();
+            while let Ok((client, _)) = listener.accept().await {
+                let mut client = BufReader::new(client);
+                if matches!(serve(&mut client, &received).await, Ok(false)) {
+                    unanswered.push(client);
+                }
+            }
+        });
+        Self { port, bodies, _accepting: accepting.abort_on_drop() }
+    }
+
+    fn bodies(&self) -> Vec<String> {
+        self.bodies.lock().clone()
+    }
+
+    async fn wait_for(&self, body: &str) {
+        wait_until(body, WAIT_TIMEOUT, async || self.bodies().iter().any(|other| other == body).then_some(())).await;
+    }
+
+    fn webhook(&self, tenant: &str, body: &str) -> QueueMessage {
+        let tags = [("tenant".to_owned(), tenant.to_owned()), ("port".to_owned(), self.port.to_string())].into();
+        QueueMessage { tags, ..message("hooks", body.to_owned()) }
+    }
+}
+
+/// Reads one request, and returns whether it has responded.
+async fn serve(client: &mut BufReader<TcpStream>, bodies: &Mutex<Vec<String>>) -> io::Result<bool> {
+    let mut head = String::new();
+    while !head.ends_with("\r\n\r\n") && client.read_line(&mut head).await? > 0 {}
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+
+    let mut body = String::new();
+    client.take(length.unwrap_or(0)).read_to_string(&mut body).await?;
+    if head.starts_with("POST") {
+        bodies.lock().push(body.clone());
+    }
+
+    let status = match body.as_str() {
+        "slow" => return Ok(false),
+        "limited" => "429 Too Many Requests\r\nretry-after: 3600",
+        _ => "200 OK",
+    };
+    client.write_all(format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n").as_bytes()).await?;
+    Ok(true)
+}
+
+async fn bind_hooks(api: &Api, order: &str, properties: Value) {
+    let target = json!({"kind": "http", "properties": properties});
+    bind(api, "b", json!({"source": endpoint("queue", "hooks"), "target": target, "order": order})).await;
+}
+
+async fn wait_until_covered(api: &Api, covered: &str) {
+    let reason = format!("a wait of 3600 s, which covers {covered}");
+    let shows_it = |binding: &Value| {
+        binding["status"]["state"] == "waiting" && binding["status"]["error"].to_string().contains(&reason)
+    };
+    api.get_when("/bindings/b", shows_it).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retry_after_covers_one_host_until_its_message_is_skipped() {
+    let limited = Service::start();
+    let healthy = Service::start();
+    let hosts = format!("http://127.0.0.1:{},http://127.0.0.1:{}", limited.port, healthy.port);
+    let properties = json!({"url": "http://127.0.0.1:{tags.port}/hook", "allowed_hosts": hosts});
+    let target = json!({"kind": "http", "properties": properties});
+    let binding = json!({"name": "b", "source": endpoint("queue", "hooks"), "target": target, "order": "key:tenant"});
+    let file = BindingsFile::new(&json!({"bindings": [binding]}).to_string());
+
+    let server = Server::start_with(file.options()).await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+    client.fill_with([limited.webhook("ann", "limited")]).await;
+    wait_until_covered(&api, &format!("the messages to http://127.0.0.1:{}", limited.port)).await;
+    client.fill_with([limited.webhook("bob", "same host"), healthy.webhook("cat", "other host")]).await;
+    healthy.wait_for("other host").await;
+    wait_for_bodies(&api, "hooks", &["limited", "same host"]).await;
+    assert_eq!(limited.bodies(), ["limited"]);
+
+    api.ok("POST", "/bindings/b/skip", &Value::Null).await;
+    limited.wait_for("same host").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_setting_retry_after_chooses_what_waits_on_one_host() {
+    for (scope, order, covered, waiting) in [
+        (None, "none", "all messages", &["limited", "same key", "other key"][..]),
+        (Some("all"), "none", "all messages", &["limited", "same key", "other key"]),
+        (Some("key"), "key:tenant", "the messages of one key", &["limited", "same key"]),
+        (Some("message"), "none", "one message", &["limited"]),
+    ] {
+        let server = Server::start().await;
+        let api = Api::of(&server);
+        let client = Client::connect(&server.grpc()).await;
+        let service = Service::start();
+        let mut properties = json!({"url": format!("http://127.0.0.1:{}/hook", service.port)});
+        if let Some(scope) = scope {
+            properties["retry_after"] = scope.into();
+        }
+        bind_hooks(&api, order, properties).await;
+
+        client.fill_with([service.webhook("ann", "limited")]).await;
+        wait_until_covered(&api, covered).await;
+        client.fill_with([service.webhook("ann", "same key"), service.webhook("bob", "other key")]).await;
+        wait_for_bodies(&api, "hooks", waiting).await;
+
+        api.ok("POST", "/bindings/b/skip", &Value::Null).await;
+        wait_for_bodies(&api, "hooks", &[]).await;
+        wait_for_bodies(&api, "b.dead-letters", &["limited"]).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_for_a_key_follows_the_rule_of_the_queue() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+    let service = Service::start();
+    api.ok("PUT", "/rules/queues/hooks", &json!({"spec": {"orderBy": "tags.tenant"}})).await;
+    let url = format!("http://127.0.0.1:{}/hook", service.port);
+    bind_hooks(&api, "none", json!({"url": url, "retry_after": "key"})).await;
+
+    client.fill_with([service.webhook("ann", "limited")]).await;
+    wait_until_covered(&api, "the messages of one key").await;
+    client.fill_with([service.webhook("ann", "same key"), service.webhook("bob", "other key")]).await;
+
+    service.wait_for("other key").await;
+    assert_eq!(service.bodies(), ["limited", "other key"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_busy_tenant_holds_up_no_other_and_a_purge_reaches_its_backlog() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let client = Client::connect(&server.grpc()).await;
+    let service = Service::start();
+    let url = format!("http://127.0.0.1:{}/hook", service.port);
+    bind_hooks(&api, "key:tenant", json!({"url": url, "timeout_seconds": 3600})).await;
+
+    client.fill_with([service.webhook("busy", "slow")]).await;
+    client.fill_with((0..3000).map(|_| service.webhook("busy", "backlog"))).await;
+    client.fill_with([service.webhook("ann", "quiet")]).await;
+    service.wait_for("quiet").await;
+
+    api.ok("POST", "/channels/queues/hooks/purge", &Value::Null).await;
+    wait_for_bodies(&api, "hooks", &[]).await;
+    assert!(!service.bodies().contains(&"backlog".to_owned()));
+}
+
+/// Starts a binding on a queue with `fairBy`, and makes the key `ann` wait.
+async fn start_waiting_key(server: &Server, service: &Service, order: &str) {
+    let api = Api::of(server);
+    api.ok("PUT", "/rules/queues/hooks", &json!({"spec": {"fairBy": "tags.tenant"}})).await;
+    let url = format!("http://127.0.0.1:{}/hook", service.port);
+    bind_hooks(&api, order, json!({"url": url, "retry_after": "key"})).await;
+
+    Client::connect(&server.grpc()).await.fill_with([service.webhook("ann", "limited")]).await;
+    wait_until_covered(&api, "the messages of one key").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_wait_of_a_key_outlasts_a_crash() {
+    for order in ["none", "key:tenant"] {
+        let mut server = Server::start().await;
+        let service = Service::start();
+        start_waiting_key(&server, &service, order).await;
+
+        // This is acknowledged after the wait, so the wait is committed too.
+        Client::connect(&server.grpc()).await.fill_with([service.webhook("bob", "before")]).await;
+        wait_for_bodies(&Api::of(&server), "hooks", &["limited"]).await;
+        server.kill();
+        server.restart().await;
+
+        let client = Client::connect(&server.grpc()).await;
+        client.fill_with([service.webhook("ann", "same key"), service.webhook("bob", "after")]).await;
+        wait_for_bodies(&Api::of(&server), "hooks", &["limited", "same key"]).await;
+        assert_eq!(service.bodies(), ["limited", "before", "after"], "{order}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_skip_ends_the_wait_in_the_queue() {
+    let server = Server::start().await;
+    let service = Service::start();
+    start_waiting_key(&server, &service, "none").await;
+    Client::connect(&server.grpc()).await.fill_with([service.webhook("ann", "same key")]).await;
+
+    Api::of(&server).ok("POST", "/bindings/b/skip", &Value::Null).await;
+    service.wait_for("same key").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_wait_that_ends_in_the_queue_ends_in_the_binding() {
+    let server = Server::start().await;
+    let api = Api::of(&server);
+    let service = Service::start();
+    start_waiting_key(&server, &service, "none").await;
+
+    // The wait of a key ends with its last message.
+    api.ok("POST", "/channels/queues/hooks/purge", &Value::Null).await;
+    Client::connect(&server.grpc()).await.fill_with([service.webhook("ann", "same key")]).await;
+    service.wait_for("same key").await;
+}

@@ -1,0 +1,209 @@
+//! Guarantee: any node extends or settles a lease by its receipt, and a receipt never affects another delivery.
+
+use kubemq_proto::kubemq::Request;
+use kubemq_proto::kubemq::request::RequestType;
+use kubemq_tests::api::Api;
+use kubemq_tests::client::{MANAGEMENT_CHANNEL, unique};
+use kubemq_tests::cluster::Cluster;
+use kubemq_tests::pubsub::request;
+use kubemq_tests::rest::Rest;
+use kubemq_tests::{Client, Options, Server, connected_with};
+use serde_json::{Value, json};
+
+use super::{RECEIPT_TAG, TENANT, Worker, send_jobs, set_rule};
+
+/// How a worker sends its receipt.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Via {
+    Query,
+    Rest,
+}
+
+const ACTIONS: [&str; 3] = ["extend", "ack", "nack"];
+
+impl Via {
+    const ALL: [Self; 2] = [Self::Query, Self::Rest];
+
+    /// Returns the response, or the error that the call was rejected with.
+    async fn call(self, server: &Server, action: &str, body: &Value) -> Result<Value, String> {
+        match self {
+            Self::Query => {
+                let query = request(RequestType::Query, MANAGEMENT_CHANNEL, body.to_string(), 60_000);
+                let client = Client::connect(&server.grpc()).await;
+                let response = client.send_request(Request { metadata: action.to_owned(), ..query }).await.unwrap();
+
+                if response.executed {
+                    Ok(serde_json::from_slice(&response.body).unwrap())
+                } else {
+                    Err(response.error)
+                }
+            }
+            Self::Rest => {
+                let response = Rest::new(server.rest()).post(&format!("/queue/{action}"), body).await;
+
+                if response.status == 200 { Ok(response.data()) } else { Err(response.rejection().1) }
+            }
+        }
+    }
+
+    /// Acts on a lease, and returns whether it was held.
+    pub(super) async fn act(self, server: &Server, action: &str, receipt: &str) -> bool {
+        let response = self.call(server, action, &json!({"receipt": receipt})).await.unwrap();
+
+        response["held"].as_bool().unwrap_or_else(|| panic!("{action} by {self:?}: {response}"))
+    }
+}
+
+/// A message that was received through REST.
+pub(super) struct Leased {
+    pub(super) sequence: u64,
+    pub(super) receive_count: u64,
+    pub(super) receipt: String,
+}
+
+pub(super) async fn lease_through_rest(server: &Server, queue: &str) -> Leased {
+    let poll = json!({"ClientID": "C", "Channel": queue, "MaxNumberOfMessages": 1, "WaitTimeSeconds": 60});
+    let data = Rest::new(server.rest()).post("/queue/receive", &poll).await.data();
+    let message = &data["Messages"][0];
+
+    Leased {
+        receipt: message["Tags"][RECEIPT_TAG].as_str().unwrap_or_else(|| panic!("no receipt: {data}")).to_owned(),
+        sequence: message["Attributes"]["Sequence"].as_u64().unwrap(),
+        receive_count: message["Attributes"]["ReceiveCount"].as_u64().unwrap(),
+    }
+}
+
+pub(super) async fn assert_not_held(server: &Server, receipt: &str) {
+    for via in Via::ALL {
+        for action in ACTIONS {
+            assert!(!via.act(server, action, receipt).await, "{action} by {via:?}");
+        }
+    }
+}
+
+/// Receives through one node, and uses the receipts at another.
+async fn assert_receipts_settle(receiver: &Server, settler: &Server, via: Via) {
+    let queue = unique("jobs");
+    let dead_letters = format!("{queue}.dead");
+    set_rule([receiver, settler], &queue, &json!({"lease": "1h", "maxReceiveCount": 2, "fairBy": TENANT})).await;
+    send_jobs(receiver, &queue, &["a1", "a2"]).await;
+
+    let first = lease_through_rest(receiver, &queue).await;
+    assert!(via.act(settler, "extend", &first.receipt).await);
+    assert!(via.act(settler, "nack", &first.receipt).await);
+
+    let second = lease_through_rest(receiver, &queue).await;
+    assert_eq!((second.sequence, second.receive_count), (1, 2), "a nack counts, and keeps the position");
+    assert_not_held(settler, &first.receipt).await;
+    let failure = json!({"receipt": second.receipt, "error": "the mailbox is full"});
+    assert_eq!(via.call(settler, "nack", &failure).await, Ok(json!({"held": true})));
+
+    let other = lease_through_rest(receiver, &queue).await;
+    assert_eq!(other.sequence, 2);
+    assert!(via.act(settler, "ack", &other.receipt).await);
+    assert_not_held(receiver, &other.receipt).await;
+
+    let page = Api::of(settler).ok("POST", &format!("/channels/queues/{dead_letters}/browse"), &json!({})).await;
+    let letter = &page["items"][0];
+    let shown = json!([letter["body"], letter["reason"], letter["origin"], letter["attempts"]]);
+    assert_eq!(shown, json!(["a1", "the mailbox is full", queue, 2]), "{page}");
+
+    settler.manage(&["queues", "redrive", &dead_letters, "--yes"]).await;
+    let mut worker = Worker::connect(receiver, &queue).await;
+    let redriven = worker.take_expected("a1").await;
+    assert_eq!(redriven.receive_count(), 1);
+    assert!(via.act(settler, "ack", redriven.receipt()).await);
+    assert_eq!(worker.client.queue_info(&queue).await.waiting, 0);
+}
+
+#[tokio::test]
+async fn a_receipt_extends_acks_and_nacks_and_its_error_is_the_reason_of_the_dead_letter() {
+    let server = Server::start().await;
+
+    for via in Via::ALL {
+        Box::pin(assert_receipts_settle(&server, &server, via)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receipt_works_at_another_node() {
+    let cluster = Cluster::start().await;
+    let [a, b, c] = [0, 1, 2].map(|node| &cluster.nodes[node]);
+
+    Box::pin(assert_receipts_settle(a, b, Via::Query)).await;
+    Box::pin(assert_receipts_settle(b, c, Via::Rest)).await;
+}
+
+#[tokio::test]
+async fn a_settlement_on_the_stream_after_an_ack_by_receipt_changes_nothing() {
+    let server = Server::start().await;
+    set_rule([&server], "q", &json!({"lease": "1h", "maxInFlight": 1})).await;
+    send_jobs(&server, "q", &["a1", "a2", "a3", "a4"]).await;
+    let mut worker = Worker::connect(&server, "q").await;
+
+    let first = worker.take_expected("a1").await;
+    assert!(Via::Query.act(&server, "ack", first.receipt()).await);
+    let second = worker.take_expected("a2").await;
+    worker.ack(&first).await;
+    worker.assert_gets_nothing().await;
+
+    assert!(Via::Query.act(&server, "ack", second.receipt()).await);
+    worker.nack(&second).await;
+    let third = worker.take_expected("a3").await;
+
+    worker.ack(&third).await;
+    assert_not_held(&server, third.receipt()).await;
+    assert_eq!(worker.client.queue_info("q").await.waiting, 1);
+}
+
+/// Creates the queue `q` with one leased message, and returns its receipt.
+async fn lease_first_message(server: &Server) -> String {
+    set_rule([server], "q", &json!({"lease": "1h"})).await;
+    send_jobs(server, "q", &["a1"]).await;
+
+    lease_through_rest(server, "q").await.receipt
+}
+
+#[tokio::test]
+async fn a_malformed_or_foreign_receipt_touches_no_message() {
+    let server = Server::start().await;
+    let of_deleted_queue = lease_first_message(&server).await;
+    let of_other_broker = lease_first_message(&Server::start().await).await;
+    assert_not_held(&server, &of_other_broker).await;
+    assert!(Via::Rest.act(&server, "extend", &of_deleted_queue).await);
+
+    Api::of(&server).ok("DELETE", "/channels/queues/q", &Value::Null).await;
+    let receipt = lease_first_message(&server).await;
+    assert_not_held(&server, &of_deleted_queue).await;
+
+    let truncated = &receipt[..receipt.len() - 1];
+    for body in [json!({}), json!({"receipt": ""}), json!({"receipt": "1"}), json!({"receipt": truncated})] {
+        for via in Via::ALL {
+            let error = via.call(&server, "ack", &body).await.unwrap_err();
+            assert!(error.contains("invalid receipt"), "{body} by {via:?}: {error}");
+        }
+    }
+
+    assert!(Via::Rest.act(&server, "ack", &receipt).await);
+}
+
+#[tokio::test]
+async fn a_receipt_needs_the_right_to_read_its_queue() {
+    let policy = json!([{"ClientID": "C", "Channel": "q", "Queues": true, "Read": true, "Write": true}]);
+    let rules = json!([{"kind": "queues", "pattern": "q", "lease": "1h"}]);
+    let options = Options::of(&[
+        "AUTHORIZATION_ENABLE=true",
+        &format!("AUTHORIZATION_POLICY_DATA={policy}"),
+        &format!("KUBEMQ_CHANNELS={rules}"),
+    ]);
+    let (server, client) = connected_with(options).await;
+    client.fill("q", ["job"]).await;
+    let receipt = lease_through_rest(&server, "q").await.receipt;
+
+    for action in ACTIONS {
+        let response = Via::Rest.call(&server, action, &json!({"receipt": receipt, "clientId": "other"})).await;
+        assert!(response.as_ref().is_err_and(|error| error.contains("access denied")), "{action}: {response:?}");
+    }
+
+    assert!(Via::Query.act(&server, "ack", &receipt).await);
+}
