@@ -292,7 +292,9 @@ async fn a_queue_lacks_consumers_only_if_one_could_get_a_message() {
     clock.set(0);
     server.restart().await;
 
-    let overview = Api::of(&server).get("/overview").await;
+    // Cluster time catches up with the clock only with the next entry.
+    let has_finding = |overview: &Value| overview["problems"].to_string().contains("no_consumers");
+    let overview = Api::of(&server).get_when("/overview", has_finding).await;
     let of_queues = overview["problems"].as_array().unwrap().iter().filter(|problem| problem["kind"] == "queues");
     let found: Value = of_queues.map(|problem| fields(problem, &["code", "subject"])).collect();
     assert_eq!(found, json!([["no_consumers", "limited"]]));
