@@ -40,7 +40,7 @@ impl Held {
     /// Leases the messages, and returns whether that succeeded. Cancel safe: dropping `self` ends the leases.
     pub(crate) async fn begin_leases(&mut self) -> bool {
         let Some(queue) = self.channel_id else { return false };
-        let Some(lease) = &mut self.lease else { return false };
+        let Some(lease) = &self.lease else { return false };
         let sequences: Sequences = self.unsettled.sequences().collect();
 
         let duration_ms = millis(lease.duration);
@@ -52,10 +52,12 @@ impl Held {
 
         // After a lost connection this node claims its reservations again, and may do so before it has applied the leases.
         // The leader would then count the messages at this node for good, unless `self` is dropped and releases them.
-        if self.service.0.leadership.losses() != self.leader_losses {
+        // And a node that was frozen meanwhile may deliver nothing, because the leases may have ended.
+        if !self.is_exclusive() {
             return false;
         }
 
+        let Some(lease) = &mut self.lease else { return false };
         lease.renewal = Some(self.service.renew(queue, Arc::clone(&self.channel), sequences, lease));
         true
     }
