@@ -243,7 +243,7 @@ impl Core {
         ids.into_iter().for_each(|channel| self.serve(channel));
     }
 
-    /// Serves a queue in which messages that were passed over may be ready.
+    /// Serves a queue in which messages that were skipped may be ready.
     pub(super) fn serve_from_head(&mut self, id: ChannelId) {
         self.dispatch.rewind(id);
         self.serve(id);

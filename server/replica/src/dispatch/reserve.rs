@@ -53,7 +53,7 @@ impl Conditions<'_> {
 /// The result of looking for the next message.
 enum Next {
     Message(u64),
-    /// Something was passed over, and there may be more.
+    /// Something was skipped, and there may be more.
     Skipped,
     None,
 }
@@ -148,7 +148,7 @@ impl ChannelDispatch {
         });
         let is_complete = lists.scan(channel, MAX_SKIPPED_PER_TURN);
 
-        // The cursor would only pass over messages that are in their lanes.
+        // The cursor would only skip messages that are in their lanes.
         if is_complete && mode.is_fair && keyed.all == channel.waiting() {
             self.cursor = channel.next_sequence();
         }
