@@ -10,6 +10,9 @@ const DIGEST_BYTES: usize = 16;
 /// The end of the name of a return queue. Clients cannot use a queue whose name has an empty segment.
 const RETURN_QUEUE_SUFFIX: &str = "..redrive";
 
+/// The end of the name of a forward queue, which has an empty segment too.
+const FORWARD_QUEUE_SUFFIX: &str = "..forward";
+
 /// Returns the queue in which redriven dead letters wait for a binding whose source is not a queue. No two bindings
 /// share one.
 #[must_use]
@@ -26,6 +29,19 @@ pub fn return_queue(binding: &str) -> String {
 #[inline]
 pub fn is_return_queue(queue: &str) -> bool {
     queue.ends_with(RETURN_QUEUE_SUFFIX)
+}
+
+/// Returns the queue in which the messages that died in `queue` wait to be routed onwards. No two queues share one.
+#[must_use]
+pub fn forward_queue(queue: &str) -> String {
+    shortened("", queue, FORWARD_QUEUE_SUFFIX)
+}
+
+/// Returns whether a queue is the [`forward_queue`] of another.
+#[must_use]
+#[inline]
+pub fn is_forward_queue(queue: &str) -> bool {
+    queue.ends_with(FORWARD_QUEUE_SUFFIX)
 }
 
 /// Returns the queue that keeps the dead letters of `queue`, unless their sender or a rule names another.

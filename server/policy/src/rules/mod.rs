@@ -14,6 +14,7 @@
 //! batch that is too late for its client (`receive/batching.rs`). A queue's pause is a catalog document that every
 //! dispatcher follows (the replica's `dispatch/pauses.rs`).
 
+mod arguments;
 mod delivery;
 mod exemptions;
 mod rule;
@@ -30,6 +31,7 @@ use kubemq_formats::document::UnreadableDocument;
 use kubemq_runtime::sync::Notify;
 use parking_lot::RwLock;
 
+pub use self::arguments::{Priorities, QueueArguments};
 pub use self::delivery::{DeliveryLimits, MAX_RATE_COUNT, Rate};
 pub use self::exemptions::Exemption;
 pub use self::rule::{KINDS, MAX_PATTERN_BYTES, PatternError, Rule, RuleError, Spec, check_channel_pattern};

@@ -184,7 +184,9 @@ impl Rule {
     }
 
     pub(super) fn matches(&self, kind: Kind, channel: &str) -> bool {
-        self.kind == kind && wildcard::matches(&self.pattern, channel) && !names::is_return_queue(channel)
+        let is_private = || names::is_return_queue(channel) || names::is_forward_queue(channel);
+
+        self.kind == kind && wildcard::matches(&self.pattern, channel) && !is_private()
     }
 
     /// Returns whether both rules are for the same kind and pattern.

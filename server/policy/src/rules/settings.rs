@@ -14,6 +14,7 @@ use kubemq_runtime::Random;
 use kubemq_schema::quantities;
 use serde_json::Value;
 
+use super::arguments::Priorities;
 use super::delivery::{DeliveryLimits, Rate};
 use super::rule::{check_pattern, precedence};
 use crate::filter::Filter;
@@ -135,6 +136,10 @@ pub struct Settings {
     pub offload_after: Option<Option<Duration>>,
     /// `startPosition`.
     pub start_position: StartPolicy,
+    /// The priorities that the queue was declared with. `priorityBy` wins over them.
+    pub priorities: Option<Priorities>,
+    /// Whether the queue was declared to move every message that dies to its forward queue.
+    pub forwards: bool,
     /// `filters` by group pattern. A filter wins over those after it.
     filters: Vec<(String, Arc<Filter>)>,
 }
@@ -262,6 +267,13 @@ impl Settings {
             Some(max) if ttl.is_zero() || ttl > max => max,
             _ => ttl,
         }
+    }
+
+    /// Returns whether nothing but a consumer moves a message out of the queue, or keeps one from entering it.
+    #[must_use]
+    #[inline]
+    pub fn has_no_ttl_bound_or_forwarding(&self) -> bool {
+        self.max_age.is_none() && self.max_messages.is_none() && self.max_bytes.is_none() && !self.forwards
     }
 
     /// Returns whether any group has a filter.
