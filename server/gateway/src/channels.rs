@@ -276,6 +276,16 @@ impl ChannelAdmin<'_> {
         self.session.caller.lists_all_channels || self.session.caller.access.may_see(client, kind, channel)
     }
 
+    /// Returns how many messages of a queue are stored and not in flight, according to the leader; 0 if the queue was
+    /// deleted. This checks no permission. Needs level 9.
+    ///
+    /// # Errors
+    ///
+    /// If no leader responds in time.
+    pub async fn ready_count(self, queue: ChannelId) -> Result<u64, Error> {
+        Ok(Box::pin(self.directory.leadership.ready_count(queue)).await?)
+    }
+
     /// Returns how many messages of each queue are in flight, on this node and on those that respond in time.
     pub async fn in_flight_counts(self) -> BTreeMap<String, u64> {
         let remote = self.directory.inspector.remote_reports(false, REPORT_TIMEOUT).await;

@@ -20,6 +20,9 @@ pub struct Delivery {
     pub sequence: u64,
     /// The number of deliveries, including this one.
     pub receive_count: u32,
+    /// Whether the message may have been delivered before, even if that was not counted. It is false for a first
+    /// delivery, unless the message was stored before the last leader change or was reserved for a node that died.
+    pub is_redelivered: bool,
     /// When the message was stored, in nanoseconds of cluster time.
     pub time: u64,
     /// When the message expires, in nanoseconds of cluster time; 0 means never.

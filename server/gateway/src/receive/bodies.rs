@@ -227,6 +227,7 @@ pub(crate) fn delivery_of(reserved: &Reserved, time: u64, expiration_ms: u64, me
     Delivery {
         sequence: reserved.sequence,
         receive_count: reserved.receive_count + 1,
+        is_redelivered: reserved.receive_count > 0 || reserved.may_be_redelivered,
         time: copy.map_or(time, |copy| copy.time),
         expires_at,
         rerouted_from: copy.and_then(|copy| copy.rerouted_from.clone()),

@@ -51,6 +51,7 @@ pub struct Consumer {
     client: String,
     channel: String,
     may_lease: bool,
+    is_streaming: bool,
 }
 
 impl<'a> Receiver<'a> {
@@ -65,7 +66,7 @@ impl<'a> Receiver<'a> {
     /// If it may not read the queue.
     pub fn consumer(self, client: String, channel: String) -> Result<Consumer, Error> {
         self.session.check(&client, Kind::Queue, &channel, Action::Read)?;
-        Ok(Consumer { session: self.session.clone(), client, channel, may_lease: false })
+        Ok(Consumer { session: self.session.clone(), client, channel, may_lease: false, is_streaming: false })
     }
 
     /// Takes messages from a queue. Returns once it has `max` messages or enough bytes, or at the deadline with those
@@ -100,6 +101,7 @@ impl<'a> Receiver<'a> {
             reader.check_serving()?;
         }
 
+        held.mark_delivered();
         held.count_toward(permit.consumer);
         if self.session.caller.address.is_none() {
             // A binding keeps its messages outside any transaction.
@@ -137,6 +139,13 @@ impl Consumer {
     #[must_use]
     pub fn leasing(self) -> Self {
         Self { may_lease: true, ..self }
+    }
+
+    /// Makes its takes return with the first ready messages: they wait neither to fill a batch nor for `batchWait`, and
+    /// get no leases. A burst of messages is dealt evenly among the streaming takes that wait.
+    #[must_use]
+    pub fn streaming(self) -> Self {
+        Self { is_streaming: true, ..self }
     }
 
     /// Returns the session that the consumer belongs to.
@@ -220,6 +229,7 @@ impl Consumer {
             return Ok(Held::new(&self.reader().settlements, &self.channel));
         };
 
+        successors.mark_delivered();
         successors.count_toward(permit.consumer);
         successors.register_holder(&self.session.caller, &self.client);
         successors.trace(self.session.gateway.traces().tracer(), &self.client);
@@ -300,7 +310,7 @@ impl Consumer {
     }
 
     fn take_for(&self, fetch: Fetch) -> Take {
-        Take { channel: self.channel.clone(), fetch, may_lease: self.may_lease }
+        Take { channel: self.channel.clone(), fetch, may_lease: self.may_lease, is_streaming: self.is_streaming }
     }
 
     pub(super) fn reader(&self) -> &QueueReader {

@@ -45,6 +45,8 @@ pub struct Take {
     pub fetch: Fetch,
     /// Whether the messages get leases if the queue has the rule `lease`.
     pub(super) may_lease: bool,
+    /// Whether it returns with the first messages, and gets only its share of a burst.
+    pub(super) is_streaming: bool,
 }
 
 impl Take {
@@ -53,7 +55,7 @@ impl Take {
     pub fn new(channel: impl Into<String>, max: usize, deadline: Instant) -> Self {
         let fetch = Fetch { max, max_bytes: u64::MAX, max_message_bytes: u64::MAX, deadline };
 
-        Self { channel: channel.into(), fetch, may_lease: false }
+        Self { channel: channel.into(), fetch, may_lease: false, is_streaming: false }
     }
 }
 
@@ -103,7 +105,10 @@ impl QueueReader {
                     held.forget_settled();
                 }
 
-                self.finish_timer(timer, &mut held);
+                // A streaming consumer does not give up on a take.
+                if !take.is_streaming {
+                    self.finish_timer(timer, &mut held);
+                }
                 if held.is_late() {
                     self.release_late(held);
                     return Err(Unavailable::Undelivered);
@@ -150,6 +155,7 @@ impl QueueReader {
             gateway: self.node,
             channel: take.channel.as_str().into(),
             max_bytes: take.fetch.max_message_bytes,
+            is_streaming: take.is_streaming,
         };
         let mut waiter = leader.open_poll(wanted);
         let clock = &self.clock;
@@ -163,7 +169,8 @@ impl QueueReader {
 
             let reserved = ReservedMessages::new(self, waiter.next(want));
             if !reserved.messages.is_empty() {
-                if self.read_into(reserved, batch).await? == Fill::Full {
+                let fill = self.read_into(reserved, batch).await?;
+                if fill == Fill::Full || (take.is_streaming && !batch.held.deliveries.is_empty()) {
                     clock.timeout(close_timeout(), waiter.close()).await.ok();
                     return Ok(batch.held.is_exclusive());
                 }
@@ -229,8 +236,12 @@ impl QueueReader {
         let mut batch =
             Batch { take, buffers, held: Held::new(&self.settlements, &take.channel), bytes: 0, is_limited };
 
+        batch.held.is_streaming = take.is_streaming;
+
         let lease = settings.and_then(|settings| settings.lease);
-        if let Some(duration) = lease.filter(|_| take.may_lease && self.state.supports(Feature::Jobs)) {
+        if let Some(duration) =
+            lease.filter(|_| take.may_lease && !take.is_streaming && self.state.supports(Feature::Jobs))
+        {
             batch.held.prepare_leases(duration);
             // Each message is copied for its receipt.
             batch.buffers = Buffers::Separate;
@@ -426,7 +437,7 @@ impl Drop for ReservedMessages<'_> {
         let node = self.reader.node;
         if let Some(channel) = self.channel {
             let own = self.messages.iter().filter(|message| message.channel == channel);
-            leader.release(
+            leader.release_undelivered(
                 node,
                 channel,
                 &mut self.expired.iter().map(|item| item.sequence).chain(own.map(|message| message.sequence)),
@@ -435,7 +446,7 @@ impl Drop for ReservedMessages<'_> {
 
         // These belong to a channel that was deleted and recreated meanwhile.
         for other in self.messages.iter().filter(|message| Some(message.channel) != self.channel) {
-            leader.release(node, other.channel, &mut std::iter::once(other.sequence));
+            leader.release_undelivered(node, other.channel, &mut std::iter::once(other.sequence));
         }
     }
 }
@@ -494,8 +505,12 @@ mod tests {
         let mut messages: Vec<Reserved> = Vec::new();
         for channel in ["old", "new"] {
             send(channel).await;
-            let request =
-                PollRequest { gateway: node.gateway().node_id(), channel: channel.into(), max_bytes: u64::MAX };
+            let request = PollRequest {
+                gateway: node.gateway().node_id(),
+                channel: channel.into(),
+                max_bytes: u64::MAX,
+                is_streaming: false,
+            };
             let mut poll = shared_state.queues().poll(request);
             let mut reserved = poll.next(1);
             while reserved.is_empty() {

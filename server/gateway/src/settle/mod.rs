@@ -129,6 +129,11 @@ impl Settlements {
         self.0.leadership.leader().release(self.0.node, channel, &mut sequences);
     }
 
+    /// Releases messages that no consumer has seen.
+    fn release_undelivered(&self, channel: ChannelId, mut sequences: impl Iterator<Item = u64>) {
+        self.0.leadership.leader().release_undelivered(self.0.node, channel, &mut sequences);
+    }
+
     /// Tells the dispatcher that messages are being settled.
     fn mark_settling(&self, channel: ChannelId, mut sequences: impl Iterator<Item = u64>) {
         self.0.leadership.leader().mark_settling(self.0.node, channel, &mut sequences);

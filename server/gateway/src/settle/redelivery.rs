@@ -7,7 +7,7 @@ use kubemq_broker::{ChannelId, DropReason, MoveItem, Operation, Outcome, Sequenc
 use kubemq_maintenance::move_operations;
 use kubemq_replica::Submitted;
 use kubemq_replica::links::Transport as _;
-use kubemq_replica::links::wire::AwaitEntry;
+use kubemq_replica::links::wire::{AwaitEntry, Flush};
 use kubemq_runtime::OnFailure;
 
 use super::Settlements;
@@ -19,7 +19,8 @@ const REJECTED_MOVE_BACKOFF: Duration = Duration::from_secs(1);
 
 impl Settlements {
     /// Submits `failures`, each of which counts a failed delivery of its sequences, and then `others`. Releases those
-    /// messages after their commit, and only then completes.
+    /// messages after their commit, and only then completes. With `awaits_leader` it also waits until a remote leader has
+    /// them back, so that they are ready for the consumers of every node.
     ///
     /// If an operation is not confirmed, the outbox releases its messages under the next leader.
     pub(super) fn submit_failures(
@@ -27,6 +28,7 @@ impl Settlements {
         channel: ChannelId,
         failures: Vec<(Operation, Sequences)>,
         others: Vec<Bytes>,
+        awaits_leader: bool,
     ) -> Submitted {
         let proposer = &self.0.proposer;
         if failures.is_empty() {
@@ -49,6 +51,11 @@ impl Settlements {
                 }
                 results.push(result);
             }
+            if awaits_leader && let Some(link) = service.0.leadership.link_to_leader() {
+                // If the link fails, the messages are released when this node next claims what it holds.
+                link.call(Flush).await.ok();
+            }
+
             results.push(others.await);
             completion.complete(results.into_iter().collect::<Result<Vec<Vec<Outcome>>, _>>().map(|all| all.concat()));
         };

@@ -31,6 +31,9 @@ impl ServedLink {
                 let operation = server.leader.purge(&request.queue);
                 self.respond(responder, operation.map(Result::ok));
             }
+            Incoming::CountReady(request, responder) => {
+                self.respond(responder, server.leader.ready_count(request.queue))
+            }
             Incoming::CountMembers(request, responder) => {
                 self.respond_now(responder, server.shared_state.subscribers().member_counts(&request.channel));
             }

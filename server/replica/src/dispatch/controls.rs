@@ -1,6 +1,6 @@
 //! What the leader knows about a queue beyond its messages: its rules, its pauses, and whether another leader has served it.
 
-use kubemq_broker::{Channel, Kind};
+use kubemq_broker::{Channel, Kind, Location};
 use kubemq_policy::rules::Rules;
 
 use super::pace::Rates;
@@ -12,6 +12,14 @@ use super::reserve::Conditions;
 pub(super) struct Takeover {
     pub(super) entry: u64,
     pub(super) time: u64,
+}
+
+impl Takeover {
+    /// Returns whether a message was stored before, so that another leader may have delivered it.
+    #[inline]
+    pub(super) fn follows(self, message: &Location<'_>) -> bool {
+        message.entry <= self.entry && message.copy.is_none_or(|copy| copy.time <= self.time)
+    }
 }
 
 /// The sources of the [`Conditions`] of all queues.
@@ -39,6 +47,7 @@ impl Controls {
                 now: if is_timed { now() } else { 0 },
             },
             paused_keys: self.pauses.keys_of(queue.id()),
+            takeover,
         }
     }
 }

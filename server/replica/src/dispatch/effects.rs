@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use kubemq_broker::Effect;
 
-use super::Core;
 use super::in_flight_set::LEASED;
+use super::{Core, Exposure};
 
 impl Core {
     /// Processes the effects of applied entries, and serves the polls that they satisfy.
@@ -23,7 +23,7 @@ impl Core {
                 }
                 Effect::LeasesBegan { channel, sequences } => self.begin_leases(channel, &sequences),
                 Effect::LeasesEnded { channel, sequences } => {
-                    self.make_ready(LEASED, channel, sequences.iter());
+                    self.make_ready(LEASED, channel, sequences.iter(), Exposure::MayBeDelivered);
                     ready.insert(channel);
                 }
                 Effect::WaitsEnded { channel } => {

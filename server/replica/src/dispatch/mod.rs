@@ -13,6 +13,7 @@
 
 mod api;
 mod controls;
+mod deal;
 mod drops;
 mod effects;
 mod evicted;
@@ -123,11 +124,19 @@ struct WaitingPoll {
     want: usize,
     /// The maximum size of one message, in bytes.
     max_bytes: u64,
+    is_streaming: bool,
     /// Whether the poll is in a wait queue: that of its channel, or one of `absent_polls`.
     queued: bool,
     /// Messages that are in flight for this poll, and that it has not fetched yet.
     reserved: Vec<Reserved>,
     notify: Arc<Notify>,
+}
+
+/// Whether a consumer may have seen the messages that are released.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Exposure {
+    Undelivered,
+    MayBeDelivered,
 }
 
 impl Core {
@@ -271,15 +280,32 @@ impl Core {
     /// Releases messages that a consumer at `gateway` did not settle. They become ready again under the same sequence.
     /// A message that was also delivered at another node, by another leader, stays in flight there.
     fn release(&mut self, gateway: u64, id: ChannelId, sequences: impl IntoIterator<Item = u64>) {
-        self.make_ready(gateway, id, sequences);
+        self.make_ready(gateway, id, sequences, Exposure::MayBeDelivered);
+        self.serve_released(id);
+    }
 
+    /// Like [`Self::release`], for messages that no consumer has seen. They do not become redeliveries.
+    fn release_undelivered(&mut self, gateway: u64, id: ChannelId, sequences: impl IntoIterator<Item = u64>) {
+        self.make_ready(gateway, id, sequences, Exposure::Undelivered);
+        self.serve_released(id);
+    }
+
+    fn serve_released(&mut self, id: ChannelId) {
         self.serve_blocked_channels();
         self.serve(id);
         self.dispatch.remove_if_idle(id);
     }
 
     /// Like [`Self::release`], but serves no poll.
-    fn make_ready(&mut self, gateway: u64, id: ChannelId, sequences: impl IntoIterator<Item = u64>) {
+    fn make_ready(
+        &mut self,
+        gateway: u64,
+        id: ChannelId,
+        sequences: impl IntoIterator<Item = u64>,
+        exposure: Exposure,
+    ) {
+        // The next leader counts the whole backlog as delivered.
+        let is_marked = exposure == Exposure::MayBeDelivered && self.dispatch.is_delivering();
         let Some(dispatch) = self.dispatch.channels.get_mut(&id) else { return };
         let channel = self.state.channel_by_id(id);
         for sequence in sequences {
@@ -287,6 +313,7 @@ impl Core {
                 self.dispatch.in_flight.release(1);
                 if let Some(channel) = channel {
                     dispatch.make_ready(sequence, channel);
+                    dispatch.delivered.extend((is_marked && channel.is_unsettled(sequence)).then_some(sequence));
                 }
             }
         }
@@ -477,6 +504,13 @@ impl Core {
         dispatch.map_or(0, |dispatch| dispatch.queue.len().max(usize::from(dispatch.is_used())))
     }
 
+    /// Returns how many messages of a queue are stored and not in flight.
+    fn ready_count(&self, id: ChannelId) -> u64 {
+        let Some(channel) = self.state.channel_by_id(id) else { return 0 };
+
+        self.dispatch.channels.get(&id).map_or(channel.waiting(), |dispatch| dispatch.ready_count(channel))
+    }
+
     /// Returns the sequences of a channel that are in flight, being settled or unreadable here.
     fn exempt_from_purge(&self, id: ChannelId) -> BTreeSet<u64> {
         let Some(dispatch) = self.dispatch.channels.get(&id) else { return BTreeSet::new() };
@@ -492,6 +526,7 @@ impl Dispatcher {
         for channel in self.channels.values_mut() {
             channel.lists = None;
             channel.is_interrupted = false;
+            channel.delivered.clear();
         }
 
         // Wake the polls in arrival order.
@@ -541,6 +576,7 @@ impl Dispatcher {
         for sequence in sequences.iter() {
             self.in_flight.release(dispatch.in_flight.remove(sequence));
             dispatch.released.remove(&sequence);
+            dispatch.delivered.remove(&sequence);
             dispatch.corrupt.remove(&sequence);
             dispatch.oversized.remove(&sequence);
         }

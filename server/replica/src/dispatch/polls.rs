@@ -21,6 +21,8 @@ pub struct PollRequest {
     pub channel: Arc<str>,
     /// The maximum size of one message, in bytes.
     pub max_bytes: u64,
+    /// Whether the poll ends with its first messages. It then gets only its share of those that arrive while it waits.
+    pub is_streaming: bool,
 }
 
 /// A consumer's poll of a queue. Dropping it closes the poll and releases the messages that were reserved but not
@@ -107,6 +109,7 @@ impl LeaderPoll for Poll {
             channel: Arc::clone(&self.request.channel),
             want,
             max_bytes: self.request.max_bytes,
+            is_streaming: self.request.is_streaming,
             queued: false,
             reserved: Vec::new(),
             notify: Arc::clone(&self.notify),
@@ -166,13 +169,13 @@ impl Drop for Poll {
 
         // Release them one by one: if the queue was deleted and recreated, they belong to different channels.
         for message in poll.reserved {
-            core.release(self.request.gateway, message.channel, [message.sequence]);
+            core.release_undelivered(self.request.gateway, message.channel, [message.sequence]);
         }
     }
 }
 
 impl Core {
-    /// Assigns the ready messages of a channel to its waiting polls, first come first served.
+    /// Assigns the ready messages of a channel to its waiting polls.
     pub(super) fn serve(&mut self, id: ChannelId) {
         let Some(channel) = self.state.channel_by_id(id) else { return };
         if channel.kind() != Kind::Queue {
@@ -193,47 +196,7 @@ impl Core {
             return self.dispatch.remove_if_idle(id);
         }
 
-        let mut position = 0;
-        let conditions = self.dispatch.controls.of(channel, || self.dispatch.wakeups.now(self.state.time()));
-        while let Some(next) = dispatch.queue.get(position).copied() {
-            let Some(poll) = self.dispatch.polls.get_mut(&next) else {
-                dispatch.queue.remove(position);
-                continue;
-            };
-
-            debug_assert!(poll.queued, "poll {next} is in a wait queue but not marked as queued");
-            debug_assert_eq!(&poll.channel, channel.name(), "poll {next} waits at another queue than its own");
-
-            let before = poll.reserved.len();
-            let want = self.dispatch.in_flight.allowance(poll.want);
-            let demand = Demand { gateway: poll.gateway, want, max_bytes: poll.max_bytes };
-            let evicted = dispatch.reserve(channel, demand, &conditions, &mut poll.reserved);
-            self.dispatch.evicted.request(id, evicted);
-            self.dispatch.wakeups.schedule(id, dispatch);
-
-            let got = poll.reserved.len() - before;
-            self.dispatch.in_flight.acquire_allowed(got);
-            // The limit ended this reservation, so the queue may have more ready messages.
-            if want < poll.want && got == want {
-                self.dispatch.in_flight.mark_blocked(id);
-            }
-            if got > 0 {
-                poll.want -= got;
-                poll.notify.notify_one();
-            }
-
-            if poll.want == 0 {
-                poll.queued = false;
-                dispatch.queue.remove(position);
-            } else if dispatch.oversized.is_empty() {
-                // Nothing more can be delivered now, so the later polls would get nothing either.
-                return;
-            } else {
-                // The remaining messages are too large for this poll, but a later one may accept them.
-                position += 1;
-            }
-        }
-
+        self.dispatch.deal(channel, self.state.time());
         self.dispatch.remove_if_idle(id);
     }
 

@@ -22,6 +22,8 @@ pub(super) struct ChannelDispatch {
     pub(super) released: BTreeSet<u64>,
     /// Messages that are in flight or being settled, and therefore not ready.
     pub(super) in_flight: InFlightSet,
+    /// Unsettled messages that this leader has delivered and got back, whether or not that delivery was counted.
+    pub(super) delivered: BTreeSet<u64>,
     /// Messages whose body is unreadable on this node. It neither delivers nor settles them.
     pub(super) corrupt: BTreeSet<u64>,
     /// Messages that were too large for a consumer, with their sizes. They are ready only for consumers that accept
@@ -62,6 +64,8 @@ pub struct Reserved {
     pub bytes: u64,
     /// How many times it was delivered before.
     pub receive_count: u32,
+    /// Whether it may have had a delivery that `receive_count` does not include. Only a reservation sets this.
+    pub may_be_redelivered: bool,
     /// The metadata that overrides the body's, if the message was stored again.
     pub copy: Option<CopyMetadata>,
 }
@@ -90,7 +94,7 @@ impl Reserved {
     #[must_use]
     pub fn of_delayed(delayed: &Delayed) -> Self {
         let Delayed { channel, entry, part, .. } = *delayed;
-        Self { channel, sequence: 0, entry, part, bytes: 0, receive_count: 0, copy: None }
+        Self { channel, sequence: 0, entry, part, bytes: 0, receive_count: 0, may_be_redelivered: false, copy: None }
     }
 
     /// Returns whether the message was stored again, by a nack for example.
@@ -112,7 +116,7 @@ impl Reserved {
             order: copy.order(),
             death: copy.death(),
         });
-        Self { channel, sequence, entry, part, bytes, receive_count, copy }
+        Self { channel, sequence, entry, part, bytes, receive_count, may_be_redelivered: false, copy }
     }
 
     /// Returns the item that moves this expired message to a dead-letter queue, where it does not expire again.
@@ -140,7 +144,7 @@ impl ChannelDispatch {
     /// Returns whether the state can be removed without losing anything, or repeating a long scan.
     pub(super) fn is_idle(&self) -> bool {
         let has_messages = !self.in_flight.is_empty() || !self.released.is_empty() || self.lists.is_some();
-        let has_skipped = !self.corrupt.is_empty() || !self.oversized.is_empty();
+        let has_skipped = !self.corrupt.is_empty() || !self.oversized.is_empty() || !self.delivered.is_empty();
         let has_times = !self.backoffs.is_empty() || self.pace.is_some();
         !has_messages && !has_skipped && !has_times && self.queue.is_empty() && self.watchers.is_empty()
     }
@@ -148,6 +152,12 @@ impl ChannelDispatch {
     /// Returns whether a message is neither in flight nor corrupt.
     pub(super) fn is_deliverable(&self, sequence: u64) -> bool {
         !self.in_flight.contains(sequence) && !self.corrupt.contains(&sequence)
+    }
+
+    /// Returns how many messages of its queue are not in flight. Some may wait for a time or for their key.
+    #[inline]
+    pub(super) fn ready_count(&self, channel: &Channel) -> u64 {
+        channel.waiting().saturating_sub(self.in_flight.len() as u64)
     }
 
     /// Starts again at the head of the queue.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use kubemq_broker::{Channel, DeliveryOrder, Lookup, QueueKey};
 use kubemq_policy::rules::DeliveryLimits;
 
+use super::controls::Takeover;
 use super::evicted;
 use super::lanes::{KeyHold, LaneMode};
 use super::pace::{Pace, Rates};
@@ -28,6 +29,8 @@ pub(super) struct Conditions<'a> {
     pub(super) is_fair: bool,
     pub(super) rates: Rates,
     pub(super) paused_keys: Option<&'a BTreeSet<QueueKey>>,
+    /// Set if the queue existed before this node began to deliver.
+    pub(super) takeover: Option<Takeover>,
 }
 
 impl Conditions<'_> {
@@ -97,7 +100,9 @@ impl ChannelDispatch {
 
             match channel.locate(sequence) {
                 Lookup::Found(location) => {
-                    into.push(Reserved::new(channel.id(), sequence, &location));
+                    let may_be_redelivered = self.delivered.contains(&sequence)
+                        || conditions.takeover.is_some_and(|takeover| takeover.follows(&location));
+                    into.push(Reserved { may_be_redelivered, ..Reserved::new(channel.id(), sequence, &location) });
                     let is_new = self.in_flight.insert(demand.gateway, sequence);
                     debug_assert!(is_new, "message {sequence} was reserved while it was in flight");
 

@@ -283,13 +283,13 @@ impl Link {
         self.release(served.messages.iter().map(|found| (found.channel, found.sequence)));
     }
 
-    /// Tells the leader that these messages are released, with one notification for each channel.
+    /// Tells the leader that these undelivered messages are released, with one notification for each channel.
     pub fn release(&self, messages: impl Iterator<Item = (u64, u64)>) {
         let mut all: Vec<Messages> = Vec::new();
         for (channel, sequence) in messages {
             match all.last_mut() {
                 Some(last) if last.channel == channel => last.sequences.push(sequence),
-                _ => all.push(Messages { channel, sequences: vec![sequence] }),
+                _ => all.push(Messages { channel, sequences: vec![sequence], is_undelivered: true }),
             }
         }
         all.into_iter().for_each(|messages| self.notify(Notification::Release(messages)));
@@ -422,7 +422,7 @@ mod tests {
         link.close_poll(poll_id);
         link.handle(ServerMessage::Polled(served(2)), Vec::new());
         let sent = super::super::outgoing::read::<LinkMessage>(frames.next().await.unwrap()).unwrap();
-        let back = Notification::Release(Messages { channel: 5, sequences: vec![2] });
+        let back = Notification::Release(Messages { channel: 5, sequences: vec![2], is_undelivered: true });
         assert_eq!(
             sent.into_iter().map(|(message, _)| message).collect::<Vec<_>>(),
             [Notification::ClosePoll(poll_id).into(), back.into()]

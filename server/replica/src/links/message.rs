@@ -39,7 +39,7 @@ struct WireMessage {
         tags = "1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 16, 18, 20, 21, 22, 23, 26, 28, 95, 96"
     )]
     notification: Option<Notification>,
-    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 51, 60, 71, 81")]
+    #[prost(oneof = "WireRequest", tags = "2, 13, 14, 15, 17, 19, 24, 25, 27, 30, 32, 40, 50, 51, 52, 60, 71, 81")]
     request: Option<WireRequest>,
 }
 
@@ -94,6 +94,9 @@ pub enum WireRequest {
     ReadHolders(HoldersRequest),
     #[prost(message, tag = "51")]
     ReadDeliveries(KeysRequest),
+    /// It lists no sequences.
+    #[prost(message, tag = "52")]
+    CountReady(HoldersRequest),
     #[prost(message, tag = "60")]
     Routed(RoutedRequest),
     #[prost(message, tag = "71")]
@@ -115,6 +118,7 @@ impl WireRequest {
         | Self::ReadHealth(call)
         | Self::Routed(RoutedRequest { call, .. })
         | Self::ReadHolders(HoldersRequest { call, .. })
+        | Self::CountReady(HoldersRequest { call, .. })
         | Self::ReadDeliveries(KeysRequest { call, .. })
         | Self::ReplaceStream(StreamRequest { call, .. })
         | Self::DisconnectClient(ClientRequest { call, .. })
@@ -475,11 +479,14 @@ pub struct Messages {
     pub channel: u64,
     #[prost(uint64, repeated, tag = "2")]
     pub sequences: Vec<u64>,
+    /// In a release: whether it is certain that no consumer has seen them.
+    #[prost(bool, tag = "3")]
+    pub is_undelivered: bool,
 }
 
 impl Messages {
     pub fn new(channel: ChannelId, sequences: Vec<u64>) -> Self {
-        Self { channel: channel.0, sequences }
+        Self { channel: channel.0, sequences, is_undelivered: false }
     }
 
     pub fn channel(&self) -> ChannelId {
@@ -496,6 +503,9 @@ pub struct OpenPoll {
     /// The maximum message size that the consumer accepts, in bytes.
     #[prost(uint64, tag = "3")]
     pub max_bytes: u64,
+    /// Whether the poll ends with its first messages.
+    #[prost(bool, tag = "4")]
+    pub is_streaming: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -661,6 +671,8 @@ pub struct WireReserved {
     pub receive_count: u32,
     #[prost(message, optional, tag = "7")]
     pub copy: Option<WireCopy>,
+    #[prost(bool, tag = "8")]
+    pub may_be_redelivered: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -693,6 +705,7 @@ impl From<&Reserved> for WireReserved {
             part: reserved.part.into(),
             bytes: reserved.bytes,
             receive_count: reserved.receive_count,
+            may_be_redelivered: reserved.may_be_redelivered,
             copy: reserved.copy.as_ref().map(WireCopy::from),
         }
     }
@@ -707,6 +720,7 @@ impl From<WireReserved> for Reserved {
             part: u16::try_from(found.part).unwrap_or(u16::MAX),
             bytes: found.bytes,
             receive_count: found.receive_count,
+            may_be_redelivered: found.may_be_redelivered,
             copy: found.copy.map(CopyMetadata::from),
         }
     }
@@ -764,6 +778,9 @@ pub struct PollResponse {
     /// The leader delivers no messages at the moment, so a response without any does not mean that the queue is empty.
     #[prost(bool, tag = "6")]
     pub(crate) is_withheld: bool,
+    /// The rest of the poll's credit has lapsed.
+    #[prost(bool, tag = "7")]
+    pub(crate) ends_credit: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -875,6 +892,7 @@ mod tests {
         let dead = CopyMetadata { order: DeliveryOrder::Arrival, death, ..copy.clone() };
         for copy in [None, Some(copy), Some(dead)] {
             let reserved = Reserved {
+                may_be_redelivered: true,
                 channel: ChannelId(3),
                 sequence: 4,
                 entry: 5,

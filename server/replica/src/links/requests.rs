@@ -233,6 +233,24 @@ impl Request for ReadDeliveries {
 
 impl JsonResponse for QueueDeliveries {}
 
+/// Asks the leader how many messages of a queue are ready. Any other node rejects the request. Needs protocol level 9.
+#[derive(Clone, Debug, PartialEq)]
+pub struct CountReady {
+    /// The queue.
+    pub queue: ChannelId,
+}
+
+impl Request for CountReady {
+    type Response = u64;
+    type Transport = Link;
+
+    fn encode(self) -> EncodedRequest {
+        WireRequest::CountReady(HoldersRequest { call: 0, channel: self.queue.0, sequences: Vec::new() }).into()
+    }
+}
+
+impl JsonResponse for u64 {}
+
 /// Asks a node to end the queue streams of a consumer that has opened a new one. The node rejects the request unless the
 /// leader has their messages back.
 #[derive(Clone, Debug, PartialEq)]
@@ -405,6 +423,8 @@ pub enum Incoming {
     ReadHolders(ReadHolders, Responder<ReadHolders>),
     /// Counts the messages in flight of a queue and of some of its keys.
     ReadDeliveries(ReadDeliveries, Responder<ReadDeliveries>),
+    /// Counts the ready messages of a queue.
+    CountReady(CountReady, Responder<CountReady>),
     /// Ends a stream that its client has opened again on another node.
     ReplaceStream(ReplaceStream, Responder<ReplaceStream>),
     /// Closes the connections of a client.
@@ -451,6 +471,9 @@ impl Incoming {
             WireRequest::ReadDeliveries(KeysRequest { call, channel, firsts, rests }) => {
                 let keys = firsts.into_iter().zip(rests).map(|(first, rest)| QueueKey::new(first, rest)).collect();
                 Self::ReadDeliveries(ReadDeliveries { queue: ChannelId(channel), keys }, Responder::new(call))
+            }
+            WireRequest::CountReady(HoldersRequest { call, channel, .. }) => {
+                Self::CountReady(CountReady { queue: ChannelId(channel) }, Responder::new(call))
             }
             WireRequest::ReplaceStream(StreamRequest { call, key, successor_node, is_for_leader }) => {
                 Self::ReplaceStream(ReplaceStream { key, successor_node, is_for_leader }, Responder::new(call))

@@ -55,7 +55,16 @@ fn reserved() -> Reserved {
         order: Default::default(),
         death: None,
     };
-    Reserved { channel: ChannelId(3), sequence: 4, entry: 5, part: 6, bytes: 7, receive_count: 8, copy: Some(copy) }
+    Reserved {
+        channel: ChannelId(3),
+        sequence: 4,
+        entry: 5,
+        part: 6,
+        bytes: 7,
+        receive_count: 8,
+        may_be_redelivered: false,
+        copy: Some(copy),
+    }
 }
 
 fn port_request(route: Route, identity: Option<&str>, body: &'static str) -> PortRequest {
@@ -138,7 +147,7 @@ fn responses() {
 #[test]
 fn notifications() {
     let check = |notification, hex| check(LinkMessage::Notification(notification), hex);
-    let messages = || Messages { channel: 1, sequences: vec![2, 3] };
+    let messages = || Messages { channel: 1, sequences: vec![2, 3], is_undelivered: false };
     let interest = || Interest { pattern: 1, channel: "c".to_owned(), group: "g".to_owned(), ends: true, member: None };
     let received = vec![GroupClaim { channel: 1, group: "g".to_owned(), ranges: vec![2, 3], generation: 0 }];
     check(Notification::Hello(Hello { node: 1, incarnation: 2 }), "0a060a0408011002");
@@ -148,7 +157,7 @@ fn notifications() {
         "0a172215080112060801120202031a0908011201671a020203",
     );
     check(
-        Notification::OpenPoll(OpenPoll { poll_id: 1, queue: "q".to_owned(), max_bytes: 2 }),
+        Notification::OpenPoll(OpenPoll { poll_id: 1, queue: "q".to_owned(), max_bytes: 2, is_streaming: false }),
         "0a092a0708011201711802",
     );
     check(Notification::PollCredit(PollCredit { poll_id: 1, messages: 2 }), "0a06320408011002");
@@ -191,6 +200,7 @@ fn messages_of_the_serving_node() {
     check(ServerMessage::Rejected(1), "0a021001");
     check(
         ServerMessage::Polled(PollResponse {
+            ends_credit: false,
             poll_id: 1,
             messages,
             has_more: true,

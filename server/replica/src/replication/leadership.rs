@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use kubemq_broker::{Documents, MIN_LEVEL};
+use kubemq_broker::{ChannelId, Documents, MIN_LEVEL};
 use kubemq_raft::{Node, Status};
 use kubemq_runtime::Clock;
 use kubemq_runtime::sync::{Notify, watch};
@@ -18,7 +18,7 @@ use crate::dispatch::SharedState;
 use crate::links::followers::CLAIM_TIMEOUT;
 use crate::links::message::{Claims, Notification};
 use crate::links::request::Transport as _;
-use crate::links::requests::Register;
+use crate::links::requests::{CountReady, Register};
 use crate::links::{FollowerRegistry, Link, Links};
 
 /// Tracks which node leads, and switches this node between leading and following.
@@ -275,6 +275,52 @@ impl Leadership {
             confirmed = confirming => confirmed,
             () = run_without_stall(&self.clock, LEADER_TIMEOUT) => Err(self.why_unavailable()),
         }
+    }
+
+    /// Returns how many messages of a queue are stored and not in flight, including every write that was acknowledged
+    /// before this call. Needs level 9.
+    ///
+    /// # Errors
+    ///
+    /// [`Unavailable`] if no leader responds in time.
+    pub async fn ready_count(&self, queue: ChannelId) -> Result<u64, Unavailable> {
+        let counting = async {
+            loop {
+                self.available().await?;
+
+                // A request to a leader that hangs would not fail.
+                let count = tokio::select! {
+                    biased;
+                    () = self.lost_since(self.losses()) => None,
+                    count = self.request_ready_count(queue) => count,
+                };
+                match count {
+                    Some(count) => return Ok(count),
+                    None => self.clock.sleep(LEADER_RETRY_BACKOFF).await,
+                }
+            }
+        };
+
+        tokio::select! {
+            biased;
+            count = counting => count,
+            () = run_without_stall(&self.clock, LEADER_TIMEOUT) => Err(self.why_unavailable()),
+        }
+    }
+
+    async fn request_ready_count(&self, queue: ChannelId) -> Option<u64> {
+        match self.link_to_leader() {
+            Some(link) => link.call(CountReady { queue }).await.ok(),
+            None => self.own_ready_count(queue).await,
+        }
+    }
+
+    /// Counts the ready messages of a queue, if this node is the leader.
+    pub(super) async fn own_ready_count(&self, queue: ChannelId) -> Option<u64> {
+        // A follower may have applied and confirmed an entry that this node has not applied yet.
+        self.raft.read_barrier().await.ok()?;
+
+        self.shared_state.queues().ready_count(queue).filter(|_| self.is_leader())
     }
 
     /// Keeps the outbox and deliveries connected to the current leader until the node stops.

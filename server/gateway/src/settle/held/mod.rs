@@ -49,6 +49,10 @@ pub struct Held {
     /// The number of expired messages that were removed while taking these.
     pub expired: u32,
     is_uncounted: bool,
+    /// Whether the take has returned, so that its consumer may have seen the messages.
+    is_delivered: bool,
+    /// Whether the consumer is a streaming one.
+    pub(crate) is_streaming: bool,
     /// When it is too late to send the messages, if ever.
     pub(crate) send_by: Option<Instant>,
     unsettled: UnsettledMessages,
@@ -79,6 +83,8 @@ impl Held {
             memory: MemoryReservation::default(),
             expired: 0,
             is_uncounted: false,
+            is_delivered: false,
+            is_streaming: false,
             send_by: None,
             unsettled: UnsettledMessages::default(),
             leader_losses: service.0.leadership.losses(),
@@ -89,6 +95,11 @@ impl Held {
             holder: None,
             lease: None,
         }
+    }
+
+    /// Records that the consumer has the messages, so that they are redeliveries once they are released.
+    pub(crate) fn mark_delivered(&mut self) {
+        self.is_delivered = true;
     }
 
     /// Shows the unsettled messages to operators as those of this consumer.
@@ -409,7 +420,9 @@ impl Held {
         returns: Vec<(Operation, Sequences)>,
         others: Vec<Bytes>,
     ) -> Submitted {
-        let Some(lease) = &self.lease else { return self.service.submit_failures(channel, returns, others) };
+        let Some(lease) = &self.lease else {
+            return self.service.submit_failures(channel, returns, others, self.is_streaming);
+        };
 
         let with_ends =
             returns.into_iter().flat_map(|(operation, sequences)| [operation, lease.end(channel, sequences)]);
@@ -417,9 +430,11 @@ impl Held {
     }
 
     /// Makes messages ready again, without counting their delivery.
-    fn make_ready(&self, channel: ChannelId, sequences: Sequences) {
-        if !self.is_leased() {
+    fn make_ready(&self, channel: ChannelId, sequences: Sequences, is_delivered: bool) {
+        if !self.is_leased() && is_delivered {
             self.service.release(channel, sequences.iter());
+        } else if !self.is_leased() {
+            self.service.release_undelivered(channel, sequences.iter());
         }
 
         // A lease that was not confirmed may have begun all the same.
@@ -428,15 +443,24 @@ impl Held {
         }
     }
 
-    /// Releases the messages, as dropping does for all of them.
+    /// Releases the messages, as dropping does for all of them. Their next deliveries are marked as redelivered.
     pub fn release(&mut self, sequences: &[u64]) {
+        self.release_as(sequences, self.is_delivered);
+    }
+
+    /// Releases messages that were not passed on to the client. That does not make them redeliveries.
+    pub fn release_undelivered(&mut self, sequences: &[u64]) {
+        self.release_as(sequences, false);
+    }
+
+    fn release_as(&mut self, sequences: &[u64], is_delivered: bool) {
         let released: Sequences = self.unsettled.take(sequences).iter().map(|message| message.sequence).collect();
         self.in_flight.set(self.unsettled.len());
         if let Some(channel) = self.channel_id
             && !released.is_empty()
         {
             self.update_holder();
-            self.make_ready(channel, released);
+            self.make_ready(channel, released, is_delivered);
         }
     }
 
@@ -597,7 +621,7 @@ impl Drop for Held {
         if let Some(channel) = self.channel_id
             && !self.unsettled.is_empty()
         {
-            self.make_ready(channel, self.unsettled.sequences().collect());
+            self.make_ready(channel, self.unsettled.sequences().collect(), self.is_delivered);
         }
     }
 }

@@ -41,6 +41,17 @@ impl Queues<'_> {
         self.0.lock().release(gateway, channel, sequences);
     }
 
+    /// Like [`Self::release`], for messages that no consumer has seen. They do not become redeliveries.
+    pub fn release_undelivered(&self, gateway: u64, channel: ChannelId, sequences: impl IntoIterator<Item = u64>) {
+        self.0.lock().release_undelivered(gateway, channel, sequences);
+    }
+
+    /// Returns how many messages of a queue are stored and not in flight, or `None` if this node does not deliver.
+    pub(crate) fn ready_count(&self, channel: ChannelId) -> Option<u64> {
+        let core = self.0.lock();
+        core.dispatch.is_delivering().then(|| core.ready_count(channel))
+    }
+
     /// Releases a message that is too large for its consumer. Only consumers that accept `bytes` get it from now on.
     pub fn skip_oversized(&self, channel: ChannelId, sequence: u64, bytes: u64) {
         self.0.lock().skip_oversized(channel, sequence, bytes);

@@ -10,7 +10,7 @@ use crate::dispatch::{Core, LeaderPoll as _, Poll, PollRequest, Reserved};
 use crate::replication::testing::{apply_next, publish};
 
 fn poll(core: &Arc<Mutex<Core>>, queue: &str, max_bytes: u64) -> Poll {
-    Poll::new(Arc::clone(core), PollRequest { gateway: 1, channel: queue.into(), max_bytes })
+    Poll::new(Arc::clone(core), PollRequest { gateway: 1, channel: queue.into(), max_bytes, is_streaming: false })
 }
 
 /// A dispatcher with a low in-flight limit, and queues of ten messages each.

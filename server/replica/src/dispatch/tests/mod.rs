@@ -88,7 +88,7 @@ impl Fixture {
     }
 
     fn poll(&self) -> Poll {
-        let request = PollRequest { gateway: NODE, channel: "q".into(), max_bytes: u64::MAX };
+        let request = PollRequest { gateway: NODE, channel: "q".into(), max_bytes: u64::MAX, is_streaming: false };
         Poll::new(Arc::clone(&self.core), request)
     }
 

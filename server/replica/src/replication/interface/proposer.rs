@@ -52,7 +52,7 @@ impl Proposer {
 
     /// Makes withheld messages available to consumers again.
     pub fn release(&self, queue: ChannelId, sequences: &[u64]) {
-        self.0.leadership.leader().release(self.0.node, queue, &mut sequences.iter().copied());
+        self.0.leadership.leader().release_undelivered(self.0.node, queue, &mut sequences.iter().copied());
     }
 
     /// Like [`Self::submit`], but in one batch whatever their size, so that nothing is applied between them.

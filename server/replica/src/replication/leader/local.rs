@@ -49,6 +49,10 @@ impl Leader for Local {
         self.shared_state.queues().release(gateway, channel, sequences);
     }
 
+    fn release_undelivered(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>) {
+        self.shared_state.queues().release_undelivered(gateway, channel, sequences);
+    }
+
     fn skip_oversized(&self, channel: ChannelId, sequence: u64, bytes: u64) {
         self.shared_state.queues().skip_oversized(channel, sequence, bytes);
     }

@@ -47,6 +47,9 @@ pub trait Leader: Send + Sync + 'static {
     /// positions.
     fn release(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>);
 
+    /// Like [`Leader::release`], for messages that no consumer has seen. They do not become redeliveries.
+    fn release_undelivered(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>);
+
     /// Releases a message whose size, `bytes`, exceeds its consumer's limit. Other consumers that do not accept that
     /// size skip it too.
     fn skip_oversized(&self, channel: ChannelId, sequence: u64, bytes: u64);

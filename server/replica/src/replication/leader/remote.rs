@@ -101,8 +101,8 @@ impl Leader for Remote {
 
         let (number, inbox) = self.link.open_poll();
         let queue = request.channel.to_string();
-        let max_bytes = request.max_bytes;
-        self.link.notify(Notification::OpenPoll(OpenPoll { poll_id: number, queue, max_bytes }));
+        let PollRequest { max_bytes, is_streaming, .. } = request;
+        self.link.notify(Notification::OpenPoll(OpenPoll { poll_id: number, queue, max_bytes, is_streaming }));
 
         Box::new(RemotePoll {
             link: self.link.clone(),
@@ -127,6 +127,14 @@ impl Leader for Remote {
         let sequences: Vec<u64> = sequences.collect();
         self.shared_state.queues().release(gateway, channel, sequences.iter().copied());
         self.link.notify(Notification::Release(Messages::new(channel, sequences)));
+    }
+
+    fn release_undelivered(&self, gateway: u64, channel: ChannelId, sequences: Ascending<'_>) {
+        debug_assert_eq!(gateway, self.node, "a link carries only the releases of its own node");
+
+        let sequences: Vec<u64> = sequences.collect();
+        self.shared_state.queues().release_undelivered(gateway, channel, sequences.iter().copied());
+        self.link.notify(Notification::Release(Messages { is_undelivered: true, ..Messages::new(channel, sequences) }));
     }
 
     fn skip_oversized(&self, channel: ChannelId, sequence: u64, bytes: u64) {
@@ -214,7 +222,7 @@ impl RemotePoll {
             self.has_response = true;
             self.has_more = response.has_more;
             self.is_withheld = response.is_withheld;
-            self.credit = self.credit.saturating_sub(response.messages.len());
+            self.credit = if response.ends_credit { 0 } else { self.credit.saturating_sub(response.messages.len()) };
             self.applied = self.applied.max(response.applied);
             self.reserved.extend(response.messages.into_iter().map(Reserved::from));
             if let Some(Oversized { channel, sequence, bytes }) = response.oversized {

@@ -47,7 +47,12 @@ impl ServedFollower {
             Notification::Batch(batch) => self.submit(&batch, payloads),
             Notification::Claims(claims) => self.accept_claims(claims),
             Notification::OpenPoll(poll) if has_capacity => {
-                let request = PollRequest { gateway: node, channel: poll.queue.into(), max_bytes: poll.max_bytes };
+                let request = PollRequest {
+                    gateway: node,
+                    channel: poll.queue.into(),
+                    max_bytes: poll.max_bytes,
+                    is_streaming: poll.is_streaming,
+                };
                 return Some(self.open_poll(poll.poll_id, request).serve());
             }
             Notification::PollCredit(want) => {
@@ -60,7 +65,10 @@ impl ServedFollower {
                     credit.close();
                 }
             }
-            Notification::Release(Messages { channel, sequences }) => {
+            Notification::Release(Messages { channel, sequences, is_undelivered: true }) => {
+                local.release_undelivered(node, ChannelId(channel), &mut sequences.into_iter());
+            }
+            Notification::Release(Messages { channel, sequences, is_undelivered: false }) => {
                 local.release(node, ChannelId(channel), &mut sequences.into_iter());
             }
             Notification::SkipOversized(Oversized { channel, sequence, bytes }) => {

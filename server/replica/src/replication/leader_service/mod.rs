@@ -78,6 +78,13 @@ impl LeaderService {
         self.0.local.peek(queue, from, max).map(peeked)
     }
 
+    /// Counts the ready messages of a queue. Returns `None` if this node is not the leader.
+    pub fn ready_count(&self, queue: ChannelId) -> impl Future<Output = Option<u64>> + Send + use<> {
+        let leadership = self.0.leadership.clone();
+
+        async move { leadership.own_ready_count(queue).await }
+    }
+
     /// Waits until a message arrives in a queue.
     pub fn arrival(&self, queue: &str) -> BoxFuture<'static, ()> {
         self.0.local.arrival(queue)

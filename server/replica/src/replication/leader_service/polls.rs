@@ -85,7 +85,7 @@ impl ServedPoll {
             if remaining > 0 && leader.is_delivering() {
                 leader_deadline = None;
                 let reserved = poll.next(remaining);
-                remaining -= reserved.len().min(remaining);
+                remaining = if self.ends_credit(&reserved) { 0 } else { remaining.saturating_sub(reserved.len()) };
                 let obstacles = match reserved.is_empty() {
                     true => Obstacles { has_more: poll.has_more(), is_withheld: poll.is_withheld() },
                     false => Obstacles::default(),
@@ -117,6 +117,11 @@ impl ServedPoll {
         }
     }
 
+    /// Returns whether the poll gets no more after these messages. That saves a streaming poll the round trip of closing.
+    fn ends_credit(&self, reserved: &[Reserved]) -> bool {
+        self.request.is_streaming && !reserved.is_empty()
+    }
+
     fn response(&self, reserved: &[Reserved], Obstacles { has_more, is_withheld }: Obstacles) -> PollResponse {
         let PollRequest { channel: queue, max_bytes, .. } = &self.request;
         self.service.0.shared_state.view(|view| {
@@ -127,6 +132,7 @@ impl ServedPoll {
                 messages: reserved.iter().map(WireReserved::from).collect(),
                 has_more,
                 is_withheld,
+                ends_credit: self.ends_credit(reserved),
                 applied: view.state().entry(),
                 oversized: oversized.map(|(sequence, bytes)| Oversized { channel, sequence, bytes }),
             }

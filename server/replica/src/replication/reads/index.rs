@@ -381,6 +381,7 @@ fn location_of(channel: ChannelId, FoundEvent { sequence, event }: &FoundEvent) 
         part,
         bytes: event.bytes.len() as u64,
         receive_count: 0,
+        may_be_redelivered: false,
         copy: None,
     }
 }
