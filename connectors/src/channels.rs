@@ -193,7 +193,7 @@ pub fn on_error(pattern: Pattern) -> &'static [OnError] {
         Pattern::Queue => &[OnError::DeadLetter, OnError::Block, OnError::Requeue, OnError::Skip],
         Pattern::EventsStore => &[OnError::DeadLetter, OnError::Block, OnError::Skip],
         Pattern::Events => &[OnError::DeadLetter, OnError::Skip],
-        Pattern::Commands | Pattern::Queries => &[],
+        Pattern::Commands | Pattern::Queries | Pattern::Exchange => &[],
     }
 }
 
@@ -205,7 +205,8 @@ pub fn target(pattern: Pattern) -> &'static KindInfo {
 
 fn index_of(pattern: Pattern) -> usize {
     match pattern {
-        Pattern::Queue => 0,
+        // No kind of binding names an exchange.
+        Pattern::Queue | Pattern::Exchange => 0,
         Pattern::Events => 1,
         Pattern::EventsStore => 2,
         Pattern::Commands => 3,

@@ -13,6 +13,7 @@ pub(crate) fn broker_kind(kind: ChannelKind) -> Kind {
         ChannelKind::Events => Kind::Events,
         ChannelKind::Commands => Kind::Commands,
         ChannelKind::Queries => Kind::Queries,
+        ChannelKind::Exchanges => Kind::Exchange,
     }
 }
 
@@ -24,6 +25,7 @@ pub(crate) fn api_kind(kind: Kind) -> ChannelKind {
         Kind::Events => ChannelKind::Events,
         Kind::Commands => ChannelKind::Commands,
         Kind::Queries => ChannelKind::Queries,
+        Kind::Exchange => ChannelKind::Exchanges,
     }
 }
 

@@ -33,6 +33,8 @@ pub enum ChannelKind {
     Commands,
     /// Queries.
     Queries,
+    /// Exchanges, which route messages to queues.
+    Exchanges,
 }
 
 impl ChannelKind {
@@ -45,6 +47,7 @@ impl ChannelKind {
             Self::Events => "events",
             Self::Commands => "commands",
             Self::Queries => "queries",
+            Self::Exchanges => "exchanges",
         }
     }
 }

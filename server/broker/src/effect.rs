@@ -343,6 +343,13 @@ pub enum Effect {
         /// Its id.
         channel: ChannelId,
     },
+    /// Documents of a channel were written or removed.
+    DocumentsChanged {
+        /// The channel.
+        channel: ChannelId,
+    },
+    /// The set of channels with documents has changed: one got its first document, lost its last one, or was deleted.
+    DeclarationsChanged,
     /// A cursor was reset or removed. Subscriptions that started before must end.
     CursorReset {
         /// The channel.

@@ -96,6 +96,8 @@ pub enum Feature {
     UniqueKeys,
     /// Rules that read the metadata instead of a tag.
     MetadataKeys,
+    /// Exchanges, the documents of channels, routes, priorities above 9, and the causes *rejected* and *overflow*.
+    Topology,
 }
 
 impl Feature {
@@ -130,6 +132,7 @@ impl Feature {
             | Self::BackupInventory
             | Self::UniqueKeys
             | Self::MetadataKeys
+            | Self::Topology
             | Self::UserGroups
             | Self::PreviousPasswords
             | Self::Jobs => 9,

@@ -17,11 +17,12 @@
 //! | `cursors`, `options`, `sequences`, `timer`, `groups`, `time_index`, `clock_history`, `pack`, `pending_offsets` | Values that operations and the state share |
 //! | `objects`, `quota` | The objects of offloaded packs; the limits of a quota |
 //! | `codec` | The encoding of numbers and strings |
-//! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history`, [`wildcard`] | Names and their patterns, locations in the log, and marks on sequences |
+//! | `name`, `reference`, `settled`, `failed_deliveries`, `start_history`, `channel_documents`, [`wildcard`] | Names and their patterns, locations in the log, marks on sequences, and the documents of a channel |
 //! | [`limits`], `levels` | Constants |
 
 mod catalog;
 mod channel;
+mod channel_documents;
 mod clock_history;
 mod codec;
 mod copies;
@@ -65,6 +66,7 @@ pub use channel::{
     BatchSlice, CertainSize, Channel, ChannelKafka, ChannelPacks, Location, Lookup, MessageRange, Piece, PieceKind,
     Totals,
 };
+pub use channel_documents::{ARGUMENTS_DOCUMENT, ChannelDocuments};
 pub use clock_history::{ClockChange, ClockHistory};
 pub use codec::DecodeError;
 pub use copies::{KeyedCounts, MessageCopy};
@@ -77,10 +79,10 @@ pub use limits::Limits;
 pub use name::{AUDIT_CHANNEL, ChannelId, Kind, Name, NameError};
 pub use objects::{OBJECT_FOLDER, ObjectId, PackObject, RetiredObject, UnusedObjects};
 pub use operation::{
-    AddPack, Append, BatchCodec, BatchId, CopyRecords, Deferral, DropReason, Freed, JobOperation, KafkaOperation,
-    LeaseGuard, MoveItem, MoveMode, NewPack, Offload, OffsetSender, Operation, PACK_PART_HEADER, PackOperation,
-    PackShare, ProducerEpoch, ReplacePacks, RequestOrigin, SetCursor, SetQuota, SetTopic, SplitSpan, Step,
-    TransactionOperation, WaitScope, put_publish_header,
+    AddPack, Append, BatchCodec, BatchId, Condition, CopyRecords, Deferral, DropReason, Freed, JobOperation,
+    KafkaOperation, LeaseGuard, MoveItem, MoveMode, NewPack, Offload, OffsetSender, Operation, PACK_PART_HEADER,
+    PackOperation, PackShare, ProducerEpoch, ReplacePacks, RequestOrigin, SetCursor, SetQuota, SetTopic, SplitSpan,
+    Step, TransactionOperation, WaitScope, put_publish_header,
 };
 pub use options::{
     Arrival, ArrivalParts, Cause, Death, Dedup, DeliveryOrder, KeyHash, PublishOptions, QueueKey, RecordOptions, Unique,

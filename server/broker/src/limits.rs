@@ -42,7 +42,19 @@ pub const MAX_CHAIN_STEPS: usize = 64;
 pub const MAX_ATOMIC_PUBLISHES: u16 = 64;
 
 /// The highest priority of a message. The lowest, and the default, is 0.
-pub const MAX_PRIORITY: u8 = 9;
+pub const MAX_PRIORITY: u8 = 127;
+
+/// The highest priority that a rule gives, and the highest among the messages of one key.
+pub const MAX_RULE_PRIORITY: u8 = 9;
+
+/// Max length of the name of a channel's document.
+pub const MAX_CHANNEL_DOCUMENT_NAME_BYTES: usize = 1 << 10;
+
+/// Max size of a channel's document.
+pub const MAX_CHANNEL_DOCUMENT_BYTES: usize = 4 << 10;
+
+/// Max number of documents in one `PutDocuments`.
+pub const MAX_PUT_DOCUMENTS: usize = 10_000;
 
 /// Max size of one catalog document.
 pub const MAX_DOCUMENT_BYTES: usize = 64 << 10;

@@ -30,11 +30,17 @@ pub enum Kind {
     Commands = 4,
     /// Not stored; listed in the catalog only if it was created explicitly.
     Queries = 5,
+    /// Not stored; its documents say to which queues its messages are routed. Needs level 9.
+    Exchange = 6,
 }
 
 impl Kind {
     /// Every kind, in the order of their numbers.
-    pub const ALL: [Self; 5] = [Self::Queue, Self::EventsStore, Self::Events, Self::Commands, Self::Queries];
+    pub const ALL: [Self; 6] =
+        [Self::Queue, Self::EventsStore, Self::Events, Self::Commands, Self::Queries, Self::Exchange];
+
+    /// The kinds that KubeMQ's own API has.
+    pub const NATIVE: [Self; 5] = [Self::Queue, Self::EventsStore, Self::Events, Self::Commands, Self::Queries];
 
     /// Whether messages of this kind are stored.
     #[must_use]
@@ -51,6 +57,7 @@ impl Kind {
             Self::Events => "events",
             Self::Commands => "commands",
             Self::Queries => "queries",
+            Self::Exchange => "exchanges",
         }
     }
 
@@ -187,6 +194,6 @@ mod tests {
             assert_eq!(kind.index(), index);
         }
         assert_eq!(Kind::from_number(0), None);
-        assert_eq!(Kind::from_number(6), None);
+        assert_eq!(Kind::from_number(7), None);
     }
 }

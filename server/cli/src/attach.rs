@@ -129,6 +129,7 @@ impl Watcher {
     async fn watch(mut self, channel: String) -> Result<LocalBoxStream<'static, Observation>, Failure> {
         let (kind, events_store_type_data) = match self.kind {
             Kind::Queue => return Ok(self.poll_queue(channel)),
+            Kind::Exchange => return Err(Failure::Usage("an exchange has no messages; attach to a queue".to_owned())),
             Kind::Events => (SubscribeType::Events, EventsStoreType::Undefined),
             Kind::EventsStore => (SubscribeType::EventsStore, EventsStoreType::StartNewOnly),
             Kind::Commands => (SubscribeType::Commands, EventsStoreType::Undefined),

@@ -47,7 +47,7 @@ async fn find(session: &Session, kind: Kind, channel: &str, if_used: Option<&str
         )));
     }
 
-    for other in Kind::ALL.into_iter().filter(|other| *other != kind) {
+    for other in Kind::NATIVE.into_iter().filter(|other| *other != kind) {
         if is_used(session, other, channel).await? {
             return Ok(Some(format!(
                 "'{channel}' has had messages of another kind; try `kubemq {} receive`",

@@ -362,13 +362,13 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Returns the pub/sub pattern of a kind, or `None` if its messages are stored.
+/// Returns the pub/sub pattern of a kind, or `None` if it has none.
 fn pattern_of(kind: Kind) -> Option<Pattern> {
     match kind {
         Kind::Events => Some(Pattern::Events),
         Kind::Commands => Some(Pattern::Commands),
         Kind::Queries => Some(Pattern::Queries),
-        Kind::Queue | Kind::EventsStore => None,
+        Kind::Queue | Kind::EventsStore | Kind::Exchange => None,
     }
 }
 
@@ -390,7 +390,7 @@ fn channel_name(kind: Kind, name: &str) -> Result<Name, Error> {
             }
             Error::QueueName
         }
-        Kind::EventsStore | Kind::Events | Kind::Commands | Kind::Queries => {
+        Kind::EventsStore | Kind::Events | Kind::Commands | Kind::Queries | Kind::Exchange => {
             validate::channel_name(name)?;
             Error::ChannelName
         }

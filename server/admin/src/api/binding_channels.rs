@@ -158,7 +158,7 @@ fn endpoints(binding: &kubemq_connectors::Binding) -> Vec<Endpoint> {
 /// Returns the sources of a binding that only other nodes have in their files.
 fn reported_endpoints(binding: &Binding) -> Vec<Endpoint> {
     let is_its_kind = |kind: &Kind| SourceType::Channel(*kind).about().name == binding.status.source_kind;
-    let Some((kind, source)) = Kind::ALL.into_iter().find(is_its_kind).zip(binding.spec.get("source")) else {
+    let Some((kind, source)) = Kind::NATIVE.into_iter().find(is_its_kind).zip(binding.spec.get("source")) else {
         return Vec::new();
     };
     let all = source["connections"].as_array().into_iter().flatten().chain(source.get("properties"));

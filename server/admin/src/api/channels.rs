@@ -227,7 +227,7 @@ fn limits(call: &Call, kind: Kind, name: &str, compact_by: Option<&ChannelSettin
                 limit("maxBytes", bytes.map(format_size), |it| it.bytes.is_some(), "store.maxQueueSize"),
             ]
         }
-        Kind::Events | Kind::Commands | Kind::Queries => Vec::new(),
+        Kind::Events | Kind::Commands | Kind::Queries | Kind::Exchange => Vec::new(),
     }
 }
 

@@ -73,6 +73,7 @@ async fn send_message(
             call.session.events().store_event(message).await?
         }
         ChannelKind::Events => call.session.events().send_event(message).await?,
+        ChannelKind::Exchanges => return Err(Problem::invalid("kind", "send to one of the exchange's queues")),
         ChannelKind::Commands | ChannelKind::Queries => {
             return Err(Problem::invalid(
                 "kind",

@@ -137,9 +137,9 @@ impl Resource for UserGroup {
         Ok(read(&call.management.user_groups.view().documents, name).ok_or_else(|| USER_GROUPS.not_found(name))?)
     }
 
-    async fn validate(_: &Call, name: &str, spec: UserGroupSpec, origin: Origin) -> Result<(Value, Self), Problem> {
+    async fn validate(call: &Call, name: &str, spec: UserGroupSpec, origin: Origin) -> Result<(Value, Self), Problem> {
         check_group_name(name).map_err(|rule| Problem::invalid("name", rule))?;
-        let group = StoredUserGroup { grants: parse_grants(&spec.grants)? };
+        let group = StoredUserGroup { grants: parse_grants(call, &spec.grants).await? };
 
         Ok((json!(group), describe(name, group, origin.revision())))
     }

@@ -4,7 +4,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use kubemq_access::Authenticated;
 use kubemq_access::users::{ADMIN, Password, StoredUser, Users, Verifiers};
-use kubemq_api::{DryRunQuery, NewUser, Page, User, UserGrant, UserQuery, UserSpec, UserStatus};
+use kubemq_api::{ChannelKind, DryRunQuery, NewUser, Page, User, UserGrant, UserQuery, UserSpec, UserStatus};
 use kubemq_broker::{Documents, Feature};
 use kubemq_formats::document::decode;
 use kubemq_management::definitions::{Definitions, Kind, Origin};
@@ -208,7 +208,7 @@ pub(super) async fn change(
     check_name(name)?;
     let groups = request.spec.groups;
     check_groups(&groups)?;
-    let grants = parse_grants(&request.spec.grants)?;
+    let grants = parse_grants(call, &request.spec.grants).await?;
 
     let user = match request.password {
         Some(password) => with_password(call, stored, &password, request.keep_previous).await?,
@@ -380,10 +380,15 @@ pub(super) fn check_group_name(group: &str) -> Result<(), String> {
     Ok(())
 }
 
-pub(super) fn parse_grants(grants: &[UserGrant]) -> Result<Vec<Grant>, Problem> {
+pub(super) async fn parse_grants(call: &Call, grants: &[UserGrant]) -> Result<Vec<Grant>, Problem> {
     if grants.len() > MAX_GRANTS {
         let rule = format!("must have at most {MAX_GRANTS} grants: cover several channels with a pattern");
         return Err(Problem::invalid("/spec/grants", rule));
+    }
+
+    // Older members could not read the user.
+    if grants.iter().any(|grant| grant.kind == ChannelKind::Exchanges) {
+        require_feature(&call.session, Feature::Topology).await?;
     }
 
     let parsed = grants.iter().enumerate().map(|(index, grant)| {

@@ -257,6 +257,7 @@ impl Broker for Client {
             Pattern::EventsStore => session.events().store_event(message).await.map_err(classify)?,
             Pattern::Events if is_relayed => self.relay.send_event(message).await.map_err(classify)?,
             Pattern::Events => self.session.events().send_event(message).await.map_err(classify)?,
+            Pattern::Exchange => return Err(Failure::permanent("a binding cannot send to an exchange")),
             Pattern::Commands | Pattern::Queries => {
                 return Err(Failure::permanent(
                     "commands and queries must be sent as requests, not as one-way messages",

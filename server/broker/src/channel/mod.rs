@@ -16,6 +16,7 @@ pub use self::batches::BatchSlice;
 pub use self::kafka::ChannelKafka;
 pub use self::packs::ChannelPacks;
 pub use self::sizes::{CertainSize, Piece, PieceKind};
+use crate::channel_documents::ChannelDocuments;
 use crate::copies::{Copies, KeyedCounts, MessageCopy, RemovedCopies};
 use crate::cursors::{Cursors, SubscriberKey};
 use crate::failed_deliveries::FailedDeliveries;
@@ -214,6 +215,7 @@ struct RareParts {
     delayed_bytes: u64,
     /// `None` unless some events have been packed. Their sequences count as settled.
     packed: Option<Arc<Packed>>,
+    documents: ChannelDocuments,
 }
 
 impl ChannelId {
@@ -409,6 +411,19 @@ impl Channel {
         &self.jobs
     }
 
+    /// Returns the channel's documents.
+    #[must_use]
+    #[inline]
+    pub fn documents(&self) -> &ChannelDocuments {
+        static EMPTY: ChannelDocuments = ChannelDocuments::EMPTY;
+
+        self.rare.as_ref().map_or(&EMPTY, |rare| &rare.documents)
+    }
+
+    pub(crate) fn documents_mut(&mut self) -> &mut ChannelDocuments {
+        &mut self.rare.get_or_insert_default().documents
+    }
+
     /// Returns the delivery order of a message.
     #[must_use]
     pub fn order(&self, sequence: u64) -> DeliveryOrder {
@@ -539,6 +554,7 @@ impl Channel {
             + self.copy_bytes()
             + self.settled.index_bytes()
             + self.cursors.index_bytes()
+            + self.documents().index_bytes()
             + self.failed_deliveries.index_bytes()
             + self.topic.as_ref().map_or(0, |topic| topic.index_bytes())
             + self.packs().packed().map_or(0, Packed::index_bytes)

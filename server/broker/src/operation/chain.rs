@@ -5,13 +5,13 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::Operation;
 use super::codes::{CHAIN, RELEASE_VERSION};
-use super::decode::take_timers;
-use super::encode::put_timers;
+use super::decode::{take_channel, take_timers};
+use super::encode::{put_channel, put_timers};
+use super::{Condition, Operation};
 use crate::codec::{DecodeError, put_number, put_text, take_byte, take_bytes, take_count, take_number};
 use crate::limits::MAX_CHAIN_STEPS;
-use crate::name::{ChannelId, Name};
+use crate::name::{ChannelId, Kind, Name};
 use crate::sequences::Sequences;
 use crate::timer::TimerRef;
 
@@ -19,6 +19,7 @@ const RUN: u8 = 1;
 const REVISION: u8 = 2;
 const ALIVE: u8 = 3;
 const REPLACES: u8 = 4;
+const CHANNEL: u8 = 6;
 
 /// One step of an [`Operation::Chain`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,6 +32,15 @@ pub enum Step {
         name: Name,
         /// The expected revision; 0 if the document must not exist.
         revision: u64,
+    },
+    /// Ends the chain unless a condition on a channel holds. Needs level 9.
+    Channel {
+        /// Kind of the channel.
+        kind: Kind,
+        /// Name of the channel.
+        name: Name,
+        /// The condition.
+        condition: Condition,
     },
     /// Ends the chain unless all these messages are still unsettled.
     Alive {
@@ -53,7 +63,7 @@ impl Step {
     pub fn into_operation(self) -> Option<Operation> {
         match self {
             Self::Run(operation) => Some(operation),
-            Self::Revision { .. } | Self::Alive { .. } | Self::Replaces { .. } => None,
+            Self::Revision { .. } | Self::Channel { .. } | Self::Alive { .. } | Self::Replaces { .. } => None,
         }
     }
 }
@@ -72,6 +82,11 @@ pub(crate) fn encode(steps: &[Step], out: &mut BytesMut) {
                 out.put_u8(REVISION);
                 put_text(out, name.as_str());
                 put_number(out, *revision);
+            }
+            Step::Channel { kind, name, condition } => {
+                out.put_u8(CHANNEL);
+                put_channel(out, *kind, name);
+                condition.encode(out);
             }
             Step::Alive { channel, sequences } => {
                 out.put_u8(ALIVE);
@@ -105,6 +120,10 @@ fn decode_step(from: &mut Bytes) -> Result<Step, DecodeError> {
             }
         }
         REVISION => Ok(Step::Revision { name: Name::from_bytes(take_bytes(from)?)?, revision: take_number(from)? }),
+        CHANNEL => {
+            let (kind, name) = take_channel(from)?;
+            Ok(Step::Channel { kind, name, condition: Condition::decode(from)? })
+        }
         ALIVE => Ok(Step::Alive { channel: ChannelId(take_number(from)?), sequences: Sequences::decode(from)? }),
         REPLACES => Ok(Step::Replaces { timers: take_timers(from, RELEASE_VERSION)? }),
         other => Err(DecodeError::UnknownCode(other)),

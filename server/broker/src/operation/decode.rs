@@ -9,10 +9,11 @@ use super::codes::{
     DELETE_IF_IDLE, DROP, DROP_VERSION, END_DELAYS, EXTENDED_PUBLISH_VERSION, FAIL_DELIVERY, FORGET_KEYS,
     FORGET_OBJECTS, FORGET_TRANSACTIONS, IN_ORDER, INIT_TRANSACTIONS, JOB, LAST_CODE, LIMIT_CHANNELS, MOVE,
     MOVE_ARRIVALS_VERSION, MOVE_CURSOR, MOVE_CURSOR_VERSION, MOVE_KEYS_VERSION, MOVE_VERSION, OFFLOAD, OPEN_CURSOR,
-    PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE, RECORD_START, REJECT, RELEASE, RELEASE_VERSION,
-    REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR, REWIND_CURSOR, SET_GROUP, SET_QUOTA,
-    SET_SOURCE_STARTS, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
+    PACK_PART, PUBLISH, PUBLISH_VERSION, PURGE, PUT, PUT_DOCUMENTS, RAISE, RECORD_START, REJECT, RELEASE,
+    RELEASE_VERSION, REMOVE_STALE_CURSORS, REPLACE_PACKS, RESET_CURSOR, RESUME_CURSOR, REWIND_CURSOR, SET_GROUP,
+    SET_QUOTA, SET_SOURCE_STARTS, SET_TOPIC, SKIP_SEQUENCES, SPLIT_SPAN, TRIM, TRIM_AFTER_SPLIT, latest_version,
 };
+use super::documents::take_documents;
 use super::{
     Deferral, DropReason, JobOperation, KafkaOperation, MoveItem, MoveMode, Operation, PackOperation, SetQuota,
     TransactionOperation,
@@ -119,6 +120,7 @@ impl Operation {
             }
             RAISE => decode_raise(&mut rest)?,
             PUT => decode_put(&mut rest)?,
+            PUT_DOCUMENTS => decode_put_documents(&mut rest)?,
             CHAIN => Self::Chain { steps: chain::decode(&mut rest)? },
             LIMIT_CHANNELS => Self::LimitChannels { channels: take_number(&mut rest)? },
             DEFER => decode_defer(&mut rest)?,
@@ -142,7 +144,7 @@ impl Operation {
 }
 
 fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
-    if !(PUBLISH..=LAST_CODE).contains(&code) {
+    if !matches!(code, PUBLISH..=JOB | PUT_DOCUMENTS..=LAST_CODE) {
         return Err(DecodeError::UnknownCode(code));
     }
     if version == 0 || version > latest_version(code) {
@@ -151,7 +153,7 @@ fn check_header(code: u8, version: u8) -> Result<(), DecodeError> {
     Ok(())
 }
 
-fn take_channel(from: &mut Bytes) -> Result<(Kind, Name), DecodeError> {
+pub(super) fn take_channel(from: &mut Bytes) -> Result<(Kind, Name), DecodeError> {
     let number = take_byte(from)?;
     let kind = Kind::from_number(number).ok_or(DecodeError::UnknownKind(number))?;
     let name = Name::from_bytes(take_bytes(from)?)?;
@@ -248,6 +250,11 @@ fn decode_put(from: &mut Bytes) -> Result<Operation, DecodeError> {
     let name = Name::from_bytes(take_bytes(from)?)?;
     let revision = Some(take_number(from)?).filter(|revision| *revision != u64::MAX);
     Ok(Operation::Put { name, revision, value: take_bytes(from)? })
+}
+
+fn decode_put_documents(from: &mut Bytes) -> Result<Operation, DecodeError> {
+    let (kind, channel) = take_channel(from)?;
+    Ok(Operation::PutDocuments { kind, channel, documents: take_documents(from)? })
 }
 
 fn decode_cancel(from: &mut Bytes) -> Result<Operation, DecodeError> {

@@ -5,11 +5,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::codes::{
     ACK, ALL_OR_NONE, CANCEL, CHAIN, CREATE, DEFER, DELETE, DELETE_IF_IDLE, DROP, END_DELAYS, EXTENDED_PUBLISH_VERSION,
     FAIL_DELIVERY, FORGET_KEYS, IN_ORDER, JOB, LIMIT_CHANNELS, MOVE, MOVE_ARRIVALS_VERSION, MOVE_CURSOR,
-    MOVE_CURSOR_VERSION, MOVE_KEYS_VERSION, MOVE_VERSION, OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT, RAISE,
-    RECORD_START, REJECT, RELEASE, REMOVE_STALE_CURSORS, RESET_CURSOR, RESUME_CURSOR, REWIND_CURSOR, SET_QUOTA,
-    SKIP_SEQUENCES, TICK, TRIM, VERSION, latest_version,
+    MOVE_CURSOR_VERSION, MOVE_KEYS_VERSION, MOVE_VERSION, OPEN_CURSOR, PUBLISH, PUBLISH_VERSION, PURGE, PUT,
+    PUT_DOCUMENTS, RAISE, RECORD_START, REJECT, RELEASE, REMOVE_STALE_CURSORS, RESET_CURSOR, RESUME_CURSOR,
+    REWIND_CURSOR, SET_QUOTA, SKIP_SEQUENCES, TICK, TRIM, VERSION, latest_version,
 };
-use super::{Deferral, DropReason, MoveItem, MoveMode, Operation, chain};
+use super::documents::put_documents;
+use super::{Deferral, DropReason, MoveItem, MoveMode, Operation, Step, chain};
 use crate::codec::{put_number, put_optional};
 use crate::cursors::{Start, SubscriberKey};
 use crate::name::{ChannelId, Kind, Name};
@@ -91,10 +92,8 @@ impl Operation {
             Self::FailDelivery { channel, sequences } => put_sequences(out, FAIL_DELIVERY, *channel, sequences),
             Self::Raise { level } => put_numbers(out, RAISE, [u64::from(*level)]),
             Self::Put { name, revision, value } => put_document(out, name, *revision, value),
-            Self::Chain { steps } => {
-                put_header(out, CHAIN);
-                chain::encode(steps, out);
-            }
+            Self::PutDocuments { kind, channel, documents } => put_channel_documents(out, *kind, channel, documents),
+            Self::Chain { steps } => put_chain(out, steps),
             Self::LimitChannels { channels } => put_numbers(out, LIMIT_CHANNELS, [*channels]),
             Self::Defer { channel, items } => put_defer(out, *channel, items),
             Self::Job { channel, operation } => {
@@ -223,6 +222,16 @@ fn put_document(out: &mut BytesMut, name: &Name, revision: Option<u64>, value: &
     out.put_slice(value);
 }
 
+fn put_channel_documents(out: &mut BytesMut, kind: Kind, channel: &Name, documents: &[(Bytes, Bytes)]) {
+    put_on_channel(out, PUT_DOCUMENTS, kind, channel);
+    put_documents(out, documents);
+}
+
+fn put_chain(out: &mut BytesMut, steps: &[Step]) {
+    put_header(out, CHAIN);
+    chain::encode(steps, out);
+}
+
 fn put_defer(out: &mut BytesMut, channel: ChannelId, items: &[Deferral]) {
     put_numbers(out, DEFER, [channel.0, items.len() as u64]);
     for item in items {
@@ -276,7 +285,7 @@ fn put_move_item(out: &mut BytesMut, item: &MoveItem, version: u8) {
     }
 }
 
-fn put_channel(out: &mut BytesMut, kind: Kind, name: &Name) {
+pub(super) fn put_channel(out: &mut BytesMut, kind: Kind, name: &Name) {
     out.put_u8(kind.number());
     put_name(out, name);
 }

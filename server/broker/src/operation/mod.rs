@@ -3,6 +3,7 @@
 mod chain;
 mod codes;
 mod decode;
+mod documents;
 mod encode;
 mod job;
 mod kafka;
@@ -19,6 +20,7 @@ use std::num::NonZeroU16;
 use bytes::Bytes;
 
 pub use self::chain::Step;
+pub use self::documents::Condition;
 pub use self::encode::put_publish_header;
 pub use self::job::{JobOperation, LeaseGuard, WaitScope};
 pub(crate) use self::job::{put_key, take_key};
@@ -314,6 +316,16 @@ pub enum Operation {
         revision: Option<u64>,
         /// The new content. An empty value removes the document.
         value: Bytes,
+    },
+    /// Writes or removes documents of a channel: all or none. It is rejected as a conflict if the channel does not exist.
+    /// Needs level 9.
+    PutDocuments {
+        /// Kind of the channel.
+        kind: Kind,
+        /// Name of the channel.
+        channel: Name,
+        /// Their names and new values. An empty value removes the document.
+        documents: Vec<(Bytes, Bytes)>,
     },
     /// Runs operations and guards in order, up to the first rejection. The outcome is that rejection, or else the
     /// outcome of the first operation. Needs level 3.

@@ -4,7 +4,7 @@ use super::*;
 use crate::codec::DecodeError;
 use crate::groups::Group;
 use crate::levels::NEWEST_LEVEL;
-use crate::limits::{ENTRY_BOUND, MAX_PACK_PARTS, MAX_PRIORITY};
+use crate::limits::{ENTRY_BOUND, MAX_PACK_PARTS, MAX_PRIORITY, MAX_RULE_PRIORITY};
 use crate::name::NameError;
 use crate::objects::{ObjectId, PackObject};
 use crate::options::{Cause, Death, Dedup, DeliveryOrder, QueueKey, RecordOptions};
@@ -53,7 +53,7 @@ fn job_examples() -> Vec<Operation> {
     examples.push(Operation::Chain { steps: examples.iter().take(2).cloned().map(Step::Run).collect() });
 
     let fair = |priority| DeliveryOrder::Fair { key, priority };
-    for order in [DeliveryOrder::Key(key), fair(0), fair(MAX_PRIORITY)] {
+    for order in [DeliveryOrder::Key(key), fair(0), fair(MAX_RULE_PRIORITY), DeliveryOrder::Priority(MAX_PRIORITY)] {
         for options in [longest_options(order), PublishOptions { order, ..PublishOptions::default() }] {
             examples.push(Operation::Publish {
                 kind: Kind::Queue,

@@ -4,6 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{ArrivalParts, DeliveryOrder};
 use crate::codec::Malformed;
+use crate::limits::MAX_RULE_PRIORITY;
 
 /// Why a message became a dead letter. The numbers are tags that no [`DeliveryOrder`] has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,11 +18,16 @@ pub enum Cause {
     Expired = 130,
     /// A binding gave up on it. The stored message has the reason and the origin.
     Binding = 131,
+    /// A consumer rejected it. Needs level 9.
+    Rejected = 132,
+    /// It was the oldest in a queue that exceeded its bounds. Needs level 9.
+    Overflow = 133,
 }
 
 impl Cause {
     /// All causes.
-    pub const ALL: [Self; 4] = [Self::ReceiveLimit, Self::OverLimit, Self::Expired, Self::Binding];
+    pub const ALL: [Self; 6] =
+        [Self::ReceiveLimit, Self::OverLimit, Self::Expired, Self::Binding, Self::Rejected, Self::Overflow];
 }
 
 /// What is recorded when a message becomes a dead letter.
@@ -59,6 +65,14 @@ impl Arrival {
     #[must_use]
     pub fn death(self) -> Option<Death> {
         if let Self::DeadLetter(death) = self { Some(death) } else { None }
+    }
+
+    /// Returns whether it has a priority or a cause that [`Feature::Topology`](crate::Feature::Topology) added.
+    pub(crate) fn needs_topology(self) -> bool {
+        match self {
+            Self::Work(order) => order.priority() > MAX_RULE_PRIORITY,
+            Self::DeadLetter(death) => matches!(death.cause, Cause::Rejected | Cause::Overflow),
+        }
     }
 
     /// Returns it as plain numbers.

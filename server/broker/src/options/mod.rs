@@ -126,6 +126,10 @@ impl PublishOptions {
             Feature::Jobs
         } else if self.unique.is_some() {
             Feature::UniqueKeys
+        } else if Arrival::Work(self.order).needs_topology()
+            || self.death.map(Arrival::DeadLetter).is_some_and(Arrival::needs_topology)
+        {
+            Feature::Topology
         } else if self.due_at.is_some() || self.death.is_some() || self.record.is_some() {
             Feature::Arrivals
         } else {

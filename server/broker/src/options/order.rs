@@ -4,12 +4,12 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::QueueKey;
 use crate::codec::{Malformed, put_number, take_byte, take_number_u32, take_word};
-use crate::limits::MAX_PRIORITY;
+use crate::limits::{MAX_PRIORITY, MAX_RULE_PRIORITY};
 
 const ARRIVAL: u8 = 0;
 /// The tag of a fair message is this plus its priority.
-const FAIR: u8 = 64;
-const LAST_FAIR: u8 = FAIR + MAX_PRIORITY;
+const FAIR: u8 = 192;
+const LAST_FAIR: u8 = FAIR + MAX_RULE_PRIORITY;
 const KEY: u8 = 254;
 const SHORT_KEY: u8 = 255;
 
@@ -21,13 +21,14 @@ pub enum DeliveryOrder {
     Arrival,
     /// After all earlier messages with this key are settled. Unless the key is short, this needs level 9.
     Key(QueueKey),
-    /// Before all messages of a lower priority. The value is from 1 to [`MAX_PRIORITY`].
+    /// Before all messages of a lower priority. The value is from 1 to [`MAX_PRIORITY`], and needs level 9 above
+    /// [`MAX_RULE_PRIORITY`].
     Priority(u8),
     /// In a turn of its key, before that key's messages of a lower priority. Needs level 9.
     Fair {
         /// The key, which is not short.
         key: QueueKey,
-        /// From 0 to [`MAX_PRIORITY`].
+        /// From 0 to [`MAX_RULE_PRIORITY`].
         priority: u8,
     },
 }

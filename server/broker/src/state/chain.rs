@@ -1,6 +1,6 @@
 //! Runs the steps of a chain.
 
-use super::{ApplyContext, State};
+use super::{ApplyContext, State, documents};
 use crate::effect::{OperationError, Outcome};
 use crate::levels::Feature;
 use crate::operation::Step;
@@ -26,6 +26,10 @@ impl State {
                     true
                 }
                 Step::Revision { name, revision } => self.documents.revision(name.as_str()) == revision,
+                Step::Channel { kind, name, condition } => {
+                    self.documents.require(Feature::Topology)?;
+                    documents::holds(&condition, self.channel(kind, name.as_str()))
+                }
                 Step::Alive { channel, sequences } => self
                     .channel_by_id(channel)
                     .is_some_and(|channel| sequences.iter().all(|sequence| channel.is_unsettled(sequence))),

@@ -85,6 +85,10 @@ fn add_channel(sum: &mut Checksum, channel: &Channel) {
 
     add_messages(sum, channel);
     add_cursors(sum, channel);
+    for (name, value) in channel.documents().from(&[]) {
+        sum.slice(name);
+        sum.slice(value);
+    }
     add_records(sum, Records::of_channel(channel));
     add_records(sum, packs::records::of_channel(channel));
     add_records(sum, transactions::of_channel(channel));

@@ -1,11 +1,12 @@
 //! The replicated state, and the only way to change it: [`State::apply`]. The individual operations are implemented in
-//! `publish`, `queue`, `jobs`, `events_store`, `kafka`, `packs`, `chain`, `quotas`, `clock`, `first_sequences` and
-//! [`crate::catalog`]. No other code changes the state.
+//! `publish`, `queue`, `jobs`, `events_store`, `kafka`, `packs`, `chain`, `documents`, `quotas`, `clock`,
+//! `first_sequences` and [`crate::catalog`]. No other code changes the state.
 
 pub(crate) mod audit;
 mod chain;
 mod clock;
 mod digest;
+mod documents;
 mod end_delays;
 mod events_store;
 pub(crate) mod expiries;
@@ -307,6 +308,9 @@ impl State {
             Operation::FailDelivery { channel, sequences } => Ok(self.fail_delivery(channel, &sequences, context)),
             Operation::Raise { level } => Ok(self.raise(level)),
             Operation::Put { name, revision, value } => self.documents.put(at.entry(), name.as_str(), revision, &value),
+            Operation::PutDocuments { kind, channel, documents } => {
+                documents::put(self, Destination { kind, name: &channel }, &documents, context)
+            }
             Operation::LimitChannels { channels } => self.limit_channels(channels),
             Operation::SkipSequences { count } => self.skip_sequences(count, context),
             Operation::SetQuota(change) => self.set_quota(at.entry(), *change),

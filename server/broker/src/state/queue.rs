@@ -316,6 +316,9 @@ impl State {
         name: &Name,
         context: &mut ApplyContext,
     ) -> Result<Outcome, OperationError> {
+        if kind == Kind::Exchange {
+            self.documents.require(Feature::Topology)?;
+        }
         self.admit_channel(Destination { kind, name })?;
 
         let new = self.find(kind, name.as_str()).is_none();
@@ -347,9 +350,12 @@ impl State {
         Outcome::Deleted { existed: self.remove(id, context) }
     }
 
-    /// Whether a channel was created implicitly and holds nothing, not even de-duplication keys.
+    /// Whether a channel was created implicitly and holds nothing, not even documents or de-duplication keys.
     pub(crate) fn is_disposable(&self, channel: &Channel) -> bool {
-        !channel.explicit && channel.is_empty() && !self.keys.dedup.has_keys(channel.id())
+        !channel.explicit
+            && channel.is_empty()
+            && channel.documents().is_empty()
+            && !self.keys.dedup.has_keys(channel.id())
     }
 
     pub(super) fn remove(&mut self, id: ChannelId, context: &mut ApplyContext) -> bool {
@@ -371,6 +377,9 @@ impl State {
         }
         if channel.totals().delayed > 0 {
             self.forget_deleted_delays();
+        }
+        if !channel.documents().is_empty() {
+            context.effects.push(Effect::DeclarationsChanged);
         }
         context.ready.retain(|ready| *ready != id);
         context.effects.push(Effect::Deleted { channel: id });
@@ -416,6 +425,9 @@ fn require_move_features(documents: &Documents, mode: MoveMode, items: &[MoveIte
     }
     if items.iter().any(|item| item.arrival.is_some_and(|arrival| arrival.order().full_key().is_some())) {
         documents.require(Feature::Jobs)?;
+    }
+    if items.iter().any(|item| item.arrival.is_some_and(Arrival::needs_topology)) {
+        documents.require(Feature::Topology)?;
     }
     if items.iter().any(|item| item.unique_key.is_some()) {
         documents.require(Feature::UniqueKeys)?;

@@ -138,7 +138,7 @@ impl State {
 /// Returns the names under which a channel counts in quotas. The audit trail has none, so that the change of a full
 /// quota can be recorded. A default dead-letter queue also has those of its queue, because no quota rejects a dead letter.
 fn counted_names(kind: Kind, name: &str, includes_dead_letters: bool) -> impl Iterator<Item = &str> {
-    let own = Some(name).filter(|_| kind.is_stored() && name != AUDIT_CHANNEL);
+    let own = Some(name).filter(|_| (kind.is_stored() || kind == Kind::Exchange) && name != AUDIT_CHANNEL);
     let may_hold_dead_letters = includes_dead_letters && kind == Kind::Queue;
 
     std::iter::successors(own, move |&name| name.strip_suffix(DEAD_LETTER_SUFFIX).filter(|_| may_hold_dead_letters))

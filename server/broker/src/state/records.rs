@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use crate::codec::put_number;
 
 /// A record takes no more items once it has this size.
-const FULL_RECORD_BYTES: usize = 64 << 10;
+pub(super) const FULL_RECORD_BYTES: usize = 64 << 10;
 
 /// Records with their tags.
 #[derive(Default)]

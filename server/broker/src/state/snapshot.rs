@@ -3,8 +3,8 @@
 //! of output.
 //!
 //! A record consists of its length, its tag and its content. The stream starts with a header and ends with a checksum
-//! of everything before it. Each channel is written as its header, its settled set, its cursors, its blocks of runs and
-//! its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists, the
+//! of everything before it. Each channel is written as its header, its settled set, its cursors, its documents, its blocks of
+//! runs and its blocks of copies. The blocks of delayed messages follow, minute by minute, and then the expiry lists, the
 //! origins, the catalog, the quotas, the clock's changes, the first sequences of future channels, the unused objects, the
 //! keys, and Kafka's producers, groups and transactions.
 
@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use super::documents::{self, CHANNEL_DOCUMENTS};
 use super::expiries::ExpiryKey;
 use super::kafka::transactions::records as transactions;
 use super::kafka::{generations, sources};
@@ -116,6 +117,8 @@ impl Snapshot {
 enum Stage {
     Header,
     Channels,
+    /// The documents of a channel, starting at this name.
+    Documents(Arc<Channel>, Vec<u8>),
     /// Blocks of runs, starting at this sequence.
     Runs(Arc<Channel>, u64),
     /// Blocks of copies, starting at this sequence.
@@ -234,10 +237,11 @@ impl SnapshotChunks {
             Stage::Channels => match self.channels.next() {
                 Some((_, channel)) => {
                     self.channel_records(&channel);
-                    Stage::Runs(channel, 0)
+                    Stage::Documents(channel, Vec::new())
                 }
                 None => Stage::Timers(0, Reference::default()),
             },
+            Stage::Documents(channel, first) => self.channel_documents(channel, &first),
             Stage::Runs(channel, _) => Stage::Copies(channel, 0),
             Stage::Copies(channel, from) => match channel.copies.block_from(from) {
                 Some((first, block)) => {
@@ -290,7 +294,7 @@ impl SnapshotChunks {
         }
     }
 
-    /// Writes the records of a channel that precede its runs.
+    /// Writes the records of a channel that precede its documents.
     fn channel_records(&mut self, channel: &Channel) {
         self.channel_header(channel);
         self.settled_set(channel);
@@ -301,6 +305,19 @@ impl SnapshotChunks {
         self.records(transactions::of_channel(channel));
         self.failed_deliveries(channel);
         self.records(jobs::records::of_channel(channel));
+    }
+
+    /// Writes the next documents of a channel, and returns the next stage.
+    fn channel_documents(&mut self, channel: Arc<Channel>, first: &[u8]) -> Stage {
+        let mut next = None;
+        if !channel.documents().is_empty() {
+            self.record(CHANNEL_DOCUMENTS, |out| next = documents::write(out, &channel, first));
+        }
+
+        match next {
+            Some(name) => Stage::Documents(channel, name),
+            None => Stage::Runs(channel, 0),
+        }
     }
 
     /// Writes the next block of runs. Returns the next stage, and whether more of the previous snapshot is needed

@@ -28,8 +28,8 @@ pub(crate) const BACKOFFS: u8 = 17;
 pub(crate) const DEDUP_KEYS: u8 = 18;
 pub(crate) const DELAYED_OPTIONS: u8 = 19;
 // The tags from 20 to 28 are in `kafka::records`, 30 to 32 and 49 to 51 in `packs::records`, 33 to 39 in
-// `kafka::transactions::records`, 48 in `clock`, 52 in `quotas`, 56 and 57 in `first_sequences`, and 64
-// to 67 in `jobs::records`.
+// `kafka::transactions::records`, 48 in `clock`, 52 in `quotas`, 56 and 57 in `first_sequences`, 64
+// to 67 in `jobs::records`, and 72 in `documents`.
 pub(crate) const START_HISTORIES: u8 = 29;
 pub(crate) const UNIQUE_KEYS: u8 = 40;
 

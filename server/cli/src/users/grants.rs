@@ -13,7 +13,7 @@ use crate::output::{self, Failure};
 pub(super) struct Scope {
     /// The user, or group:NAME for all users in a group
     name: String,
-    /// The kind of the channels: queues, events_store (also Kafka topics), events, commands or queries
+    /// The kind of the channels: queues, events_store (also Kafka topics), events, commands, queries or exchanges
     #[arg(value_parser = channel_kind)]
     kind: ChannelKind,
     /// A channel's name, with * for one segment or a final > for the rest; quote it for the shell
@@ -21,7 +21,7 @@ pub(super) struct Scope {
 }
 
 fn channel_kind(text: &str) -> Result<ChannelKind, &'static str> {
-    serde_json::from_value(json!(text)).map_err(|_| "use queues, events_store, events, commands or queries")
+    serde_json::from_value(json!(text)).map_err(|_| "use queues, events_store, events, commands, queries or exchanges")
 }
 
 impl Scope {

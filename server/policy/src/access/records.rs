@@ -18,12 +18,13 @@ use crate::mistakes;
 pub const MAX_COMPILED_BYTES: usize = 10 * 1024 * 1024;
 
 /// The record fields that name messaging patterns, in lowercase.
-const PATTERNS: [(&str, Kind); 5] = [
+const PATTERNS: [(&str, Kind); 6] = [
     ("events", Kind::Events),
     ("eventsstore", Kind::EventsStore),
     ("commands", Kind::Commands),
     ("queries", Kind::Queries),
     ("queues", Kind::Queue),
+    ("exchanges", Kind::Exchange),
 ];
 
 /// A parsed and compiled policy.

@@ -30,7 +30,12 @@ impl Core {
                     self.dispatch.rewind(channel);
                     ready.insert(channel);
                 }
-                Effect::Deleted { channel } => self.dispatch.deleted(channel),
+                Effect::Deleted { channel } => {
+                    self.dispatch.deleted(channel);
+                    self.dispatch.watches.deleted(channel);
+                }
+                Effect::DocumentsChanged { channel } => self.dispatch.watches.documents_changed(channel),
+                Effect::DeclarationsChanged => self.dispatch.watches.declarations_changed(),
                 Effect::Lost { queue, reason, count } => self.dispatch.drops.add(&queue, reason, count),
                 Effect::CursorReset { channel } => self.dispatch.subscriptions.end_outdated(&self.state, Some(channel)),
                 Effect::GroupRewound { channel, group, after } => {

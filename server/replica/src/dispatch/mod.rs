@@ -35,6 +35,7 @@ mod tests;
 pub(crate) mod view;
 mod waiting_lists;
 mod wakeups;
+mod watches;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -67,6 +68,8 @@ pub use self::subscriptions::{
 };
 pub use self::view::View;
 use self::wakeups::Wakeups;
+pub use self::watches::ChannelWatch;
+use self::watches::Watches;
 
 /// The replicated state and the bookkeeping of deliveries, behind one lock. Clones share them.
 #[derive(Clone)]
@@ -106,6 +109,8 @@ struct Dispatcher {
     /// The subscriptions to stored events.
     subscriptions: SubscriptionTable,
     fetches: WaitingFetches,
+    /// The tasks that wait for documents to change, or for a channel to be deleted.
+    watches: Watches,
     /// Evicted index blocks that a caller is waiting for.
     evicted: BlockRequests,
     /// Counts of messages that were dropped without being processed.
@@ -160,6 +165,7 @@ impl Core {
         self.dispatch.subscriptions.end_outdated(&self.state, None);
         self.dispatch.subscriptions.wake_all();
         self.dispatch.fetches.wake_all();
+        self.dispatch.watches.replaced(&self.state);
         self.dispatch.timer_set.notify_one();
         self.dispatch.applied.notify_waiters();
     }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use kubemq_broker::limits::MAX_PRIORITY;
 use kubemq_broker::{Channel, DeliveryOrder};
 
 use super::lanes::{LaneMode, Lanes};
@@ -15,8 +14,8 @@ use super::lanes::{LaneMode, Lanes};
 pub(super) struct WaitingLists {
     /// In a fair queue, all messages with a key. Otherwise those that the cursor has reached.
     pub(super) lanes: Lanes,
-    /// The ready messages without a key, for each priority from 1 on.
-    prioritized: [BTreeSet<u64>; MAX_PRIORITY as usize],
+    /// The ready messages without a key, for each priority from 1 to the highest that a message has had.
+    prioritized: Vec<BTreeSet<u64>>,
     /// The messages below this sequence have been sorted into the lists.
     scanned: u64,
     /// The position in line of the messages without a key, if the queue is fair.
@@ -61,8 +60,11 @@ impl WaitingLists {
 
     /// Makes a message ready that has a priority and no key.
     pub(super) fn add_prioritized(&mut self, priority: u8, sequence: u64, channel: &Channel) {
-        let index = usize::from(priority).checked_sub(1);
-        let Some(level) = index.and_then(|index| self.prioritized.get_mut(index)) else { return };
+        let Some(index) = usize::from(priority).checked_sub(1) else { return };
+        if index >= self.prioritized.len() {
+            self.prioritized.resize_with(index + 1, BTreeSet::new);
+        }
+        let level = &mut self.prioritized[index];
 
         // Expiry and overflow remove listed messages. Forget those, or a starved priority would grow without bound.
         while level.first().is_some_and(|oldest| !channel.is_unsettled(*oldest)) {

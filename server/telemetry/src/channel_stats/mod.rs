@@ -225,7 +225,7 @@ fn read_traffic(view: &View<'_>, gateway: &Gateway) -> TrafficCounts {
         TrafficKind::Messages(Kind::Events) => pubsub.is_counted_by_name(Pattern::Events, channel),
         TrafficKind::Messages(Kind::Commands) => pubsub.is_counted_by_name(Pattern::Commands, channel),
         TrafficKind::Messages(Kind::Queries) => pubsub.is_counted_by_name(Pattern::Queries, channel),
-        TrafficKind::Messages(kind @ (Kind::Queue | Kind::EventsStore)) => {
+        TrafficKind::Messages(kind @ (Kind::Queue | Kind::EventsStore | Kind::Exchange)) => {
             view.state().channel(kind, channel).is_some()
         }
         TrafficKind::Responses => true,

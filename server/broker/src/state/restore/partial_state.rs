@@ -19,6 +19,7 @@ use crate::runs::{Run, Runs, SEALED_LIST_BYTES, Seal};
 use crate::settled::{Bits, Settled};
 use crate::state::State;
 use crate::state::clock::{self, CLOCK_CHANGES};
+use crate::state::documents::{self, CHANNEL_DOCUMENTS};
 use crate::state::first_sequences::{self, KEPT_SEQUENCES, SEQUENCE_FLOOR};
 use crate::state::jobs::records::{self as jobs, LEASES, QUEUE_KEYS};
 use crate::state::kafka::generations::{self, GENERATION_STARTS};
@@ -73,7 +74,8 @@ pub(super) struct PartialState {
 
 /// Returns whether a record continues the channel before it.
 fn belongs_to_channel(tag: u8) -> bool {
-    let is_common = matches!(tag, FULL | PARTIAL | CURSORS | GENERATIONS | START_HISTORIES | RUNS | COPIES);
+    let is_common =
+        matches!(tag, FULL | PARTIAL | CURSORS | GENERATIONS | START_HISTORIES | CHANNEL_DOCUMENTS | RUNS | COPIES);
     let is_of_queue = matches!(tag, FAILED_DELIVERIES | BACKOFFS | QUEUE_KEYS..=LEASES);
     let is_of_topic = matches!(tag, TOPIC..=COMMITS | PACKED..=PACKS | OFFLOADED_PACKS | OWN_START..=PENDING_OFFSETS);
 
@@ -137,6 +139,7 @@ impl PartialState {
             FAILED_DELIVERIES => read_failed_deliveries(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             BACKOFFS => read_backoffs(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             QUEUE_KEYS..=LEASES => jobs::read(tag, record, self.channel()?).ok_or(RestoreError::Record(tag)),
+            CHANNEL_DOCUMENTS => documents::read(record, self.channel()?).ok_or(RestoreError::Record(tag)),
             DEDUP_KEYS => self.state.keys.dedup.restore(record).ok_or(RestoreError::Record(tag)),
             DELAYED_OPTIONS => self.state.keys.delayed.restore(record).ok_or(RestoreError::Record(tag)),
             UNIQUE_KEYS => self.state.keys.unique.restore(record).ok_or(RestoreError::Record(tag)),

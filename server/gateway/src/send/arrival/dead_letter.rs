@@ -93,7 +93,7 @@ impl DeadLetter {
     }
 
     fn read_tags(tags: &BTreeMap<String, String>) -> Option<Self> {
-        let kind = tags.get(KIND_TAG).and_then(|name| Kind::ALL.into_iter().find(|kind| kind.name() == name));
+        let kind = tags.get(KIND_TAG).and_then(|name| Kind::NATIVE.into_iter().find(|kind| kind.name() == name));
         Some(Self {
             reason: tags.get(REASON_TAG)?.clone(),
             attempts: tags.get(ATTEMPTS_TAG).and_then(|attempts| attempts.parse().ok()),
@@ -192,6 +192,8 @@ impl Arrivals {
             Some(Death { cause: Cause::OverLimit, attempts }) => {
                 format!("receive limit exceeded after {attempts} deliveries")
             }
+            Some(Death { cause: Cause::Rejected, .. }) => "rejected".to_owned(),
+            Some(Death { cause: Cause::Overflow, .. }) => "the queue was full".to_owned(),
             Some(Death { attempts, .. }) => format!("receive limit of {attempts} reached"),
             None => {
                 let rule = self.0.rules.resolve(Kind::Queue, channel).and_then(|it| it.max_receive_count);

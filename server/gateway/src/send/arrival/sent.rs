@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kubemq_broker::limits::MAX_PRIORITY;
+use kubemq_broker::limits::MAX_RULE_PRIORITY;
 use kubemq_broker::{Dedup, DeliveryOrder, Feature, KeyHash, Kind, Operation, PublishOptions, Stored, Unique};
 use kubemq_formats::Message;
 use kubemq_policy::rules::{DedupSource, OrderSource, Settings, Tag};
@@ -173,9 +173,9 @@ pub(super) fn priority(settings: &Settings, message: &Message) -> Result<u8, Err
     let Some(OrderSource::Priority(tag)) = &settings.order else { return Ok(0) };
     let Some(value) = tag.value(message) else { return Ok(0) };
 
-    let priority = value.trim().parse().ok().filter(|priority| *priority <= MAX_PRIORITY);
+    let priority = value.trim().parse().ok().filter(|priority| *priority <= MAX_RULE_PRIORITY);
     priority.ok_or_else(|| {
-        invalid_tag(tag, "priorityBy", value, &format!("is not a whole number from 0 to {MAX_PRIORITY}"))
+        invalid_tag(tag, "priorityBy", value, &format!("is not a whole number from 0 to {MAX_RULE_PRIORITY}"))
     })
 }
 

@@ -176,7 +176,7 @@ fn split_error(result: Result<Bytes, Error>) -> Result<Result<Bytes, Rejection>,
 }
 
 fn kind_of(name: &str) -> Option<Kind> {
-    Kind::ALL.into_iter().find(|kind| kind.name() == name)
+    Kind::NATIVE.into_iter().find(|kind| kind.name() == name)
 }
 
 fn delivered(queue: &ChannelView) -> u64 {
@@ -339,10 +339,11 @@ mod tests {
 
     #[test]
     fn every_channel_type_is_found_by_name() {
-        for kind in Kind::ALL {
+        for kind in Kind::NATIVE {
             assert_eq!(kind_of(kind.name()), Some(kind));
         }
         assert_eq!(kind_of("topics"), None);
+        assert_eq!(kind_of("exchanges"), None);
     }
 
     #[test]

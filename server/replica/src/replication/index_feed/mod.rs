@@ -42,6 +42,8 @@ impl IndexFeed {
                 Effect::Dropped { key } => self.remove(*key),
                 Effect::Deleted { channel } => self.index.remove(KeySpace::Runs, channel.0, 0..=u64::MAX),
                 Effect::Created { .. }
+                | Effect::DocumentsChanged { .. }
+                | Effect::DeclarationsChanged
                 | Effect::Lost { .. }
                 | Effect::CursorReset { .. }
                 | Effect::GroupRewound { .. }

@@ -7,7 +7,7 @@ use kubemq_policy::rules::Rules;
 use kubemq_runtime::Clock;
 use kubemq_runtime::sync::{SyncArc, watch};
 
-use crate::dispatch::{SharedState, View};
+use crate::dispatch::{ChannelWatch, SharedState, View};
 use crate::replication::leadership::Leadership;
 use crate::replication::reads::index::IndexLookup;
 use crate::replication::reads::store::MessageStore;
@@ -52,6 +52,24 @@ impl StateReader {
     /// Reads this node's copy of the state together with its deliveries, polls and subscribers.
     pub fn view<T>(&self, read: impl FnOnce(&View<'_>) -> T) -> T {
         self.0.shared_state.view(read)
+    }
+
+    /// Waits until a channel does not exist on this node. It is cancel safe.
+    pub async fn deleted(&self, channel: ChannelId) {
+        self.0.shared_state.watch_deletion(channel).changed().await;
+    }
+
+    /// Returns a watch that reports when a channel's documents change, or the channel is deleted.
+    #[must_use]
+    pub fn watch_documents(&self, channel: ChannelId) -> ChannelWatch {
+        self.0.shared_state.watch_documents(channel)
+    }
+
+    /// Returns a watch that reports when any channel gets its first document, or loses its last one, or is deleted with
+    /// its documents.
+    #[must_use]
+    pub fn watch_declarations(&self) -> ChannelWatch {
+        self.0.shared_state.watch_declarations()
     }
 
     /// Returns whether a queue is paused.
